@@ -180,8 +180,7 @@ type Brings = Vec<(String, String)>;
 
 /// Returns the packages that are compiled on [`TARGET`], and their dependencies.
 fn packages(root: &Path) -> Outcome<(Vec<Package>, Brings)> {
-    let mut command =
-        cargo(root, &["metadata", "--format-version=1", "--locked", "--offline", "--all-features"]);
+    let mut command = cargo(root, &["metadata", "--format-version=1", "--locked", "--all-features"]);
     command.args(["--filter-platform", TARGET]);
     let output = command.output().map_err(|e| format!("cargo metadata: {e}"))?;
     if !output.status.success() {
