@@ -2,10 +2,9 @@
 //! The tasks of `cargo xtask`, as a library, so that tests can run them too.
 //!
 //! Owns      the order of the checks and the sum of their results, and the scan for cited rules.
-//! Never     needs a dependency: a fresh checkout builds this first, so it should be small.
+//! Never     depends on a crate of Cairn: a fresh checkout builds this first, so it should be small.
 
 pub mod full;
-pub mod json;
 pub mod parts;
 pub mod rules;
 pub mod runner;

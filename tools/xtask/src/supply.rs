@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::Outcome;
-use crate::json::Json;
+use serde_json::Value;
+
 use crate::runner::{Ran, Tally, at, cargo, check};
 
 /// The target of `deny.toml` that most builds are for.
@@ -186,33 +187,32 @@ fn packages(root: &Path) -> Outcome<(Vec<Package>, Brings)> {
     if !output.status.success() {
         return Err(format!("cargo metadata: {}", String::from_utf8_lossy(&output.stderr).trim()));
     }
-    let metadata = Json::read(&String::from_utf8_lossy(&output.stdout))?;
-    let field = |json: &Json, name: &str| json.get(name).text().unwrap_or_default().to_owned();
+    let metadata: Value =
+        serde_json::from_slice(&output.stdout).map_err(|e| format!("cargo metadata: {e}"))?;
+    let field = |json: &Value, name: &str| json[name].as_str().unwrap_or_default().to_owned();
     let mut by_id = BTreeMap::new();
-    for package in metadata.get("packages").list() {
+    for package in items(&metadata["packages"]) {
         let read = Package {
             name: field(package, "name"),
             version: field(package, "version"),
             licence: field(package, "license"),
-            source: package.get("source").text().map(str::to_owned),
+            source: package["source"].as_str().map(str::to_owned),
         };
         by_id.insert(field(package, "id"), read);
     }
     // `cargo metadata` also lists packages that no feature needs, so follow the graph from our own packages.
-    let nodes = metadata.get("resolve").get("nodes").list();
+    let nodes = items(&metadata["resolve"]["nodes"]);
     let needs: BTreeMap<String, Vec<String>> = nodes
         .iter()
         .map(|node| {
-            let deps = node.get("deps").list().iter().map(|dep| field(dep, "pkg"));
+            let deps = items(&node["deps"]).iter().map(|dep| field(dep, "pkg"));
             (field(node, "id"), deps.collect())
         })
         .collect();
     let mut found = BTreeSet::new();
-    let mut open: Vec<String> = metadata
-        .get("workspace_members")
-        .list()
+    let mut open: Vec<String> = items(&metadata["workspace_members"])
         .iter()
-        .filter_map(|id| id.text().map(str::to_owned))
+        .filter_map(|id| id.as_str().map(str::to_owned))
         .collect();
     let mut brings = Vec::new();
     while let Some(id) = open.pop() {
@@ -227,6 +227,10 @@ fn packages(root: &Path) -> Outcome<(Vec<Package>, Brings)> {
         }
     }
     Ok((found.iter().filter_map(|id| by_id.get(id).cloned()).collect(), brings))
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Returns the command that checks advisories, if it and a database for it are installed.
