@@ -25,6 +25,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::commit::{CheckpointSeq, CommitMeta};
 use crate::db::Inner;
 use crate::error::Result;
 use crate::failpoints::failpoint;
@@ -40,12 +41,12 @@ use crate::shrink::{Shrink, ShrinkWatch};
 use crate::space::Space;
 use crate::tree::{self, Ctx, Shape, ValueRef, Weight};
 use crate::treefile::{Source, TreeFile, count};
-use crate::view::{CommitMeta, Published};
+use crate::view::Published;
 use crate::writequeue::WriteQueue;
 
 /// The trees of one checkpoint. Its pages are not written again while anyone holds this.
 pub(crate) struct Checkpoint {
-    pub(crate) seq: u64,
+    pub(crate) seq: CheckpointSeq,
     /// The metadata of the newest commit in the checkpoint.
     pub(crate) meta: CommitMeta,
     pub(crate) stamp: u64,
@@ -57,7 +58,7 @@ pub(crate) struct Checkpoint {
 impl Checkpoint {
     /// Returns the checkpoint that `slot` records.
     pub(crate) fn new(slot: Slot, roots: Vec<TreeRoot>, ctxs: Vec<Ctx>, source: Source) -> Self {
-        Self { seq: slot.seq, meta: slot.meta, stamp: slot.stamp, roots, ctxs, source }
+        Self { seq: CheckpointSeq(slot.seq), meta: slot.meta, stamp: slot.stamp, roots, ctxs, source }
     }
 
     pub(crate) fn get(&self, place: usize, key: &[u8]) -> Result<Option<ValueRef>> {
@@ -177,7 +178,7 @@ impl Checkpointer {
         self.read_space_map(inner)?;
         let seq = self.newest().seq + 1;
         self.forget_unheld();
-        let readers: Vec<u64> = self.retained.iter().map(|retained| retained.checkpoint.seq).collect();
+        let readers: Vec<u64> = self.retained.iter().map(|retained| retained.checkpoint.seq.0).collect();
         self.space.begin(seq, &readers);
         let waiting = inner.purges();
         let purges_taken = waiting.len();

@@ -12,11 +12,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use crate::checkpoint::{Checkpoint, Checkpointer, with_checkpoint};
+use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::failpoints::failpoint;
 use crate::fold::Purge;
-use crate::holds::{Holds, Lock};
 use crate::io::{Budget, FileLock, Progress};
+use crate::locktimes::{Lock, LockTimes};
 use crate::options::Options;
 use crate::overlay::{Batch, Overlay};
 use crate::page::PAGE_BYTES;
@@ -28,7 +29,7 @@ use crate::space::SpaceStats;
 use crate::stats::Stats;
 use crate::treefile::TreeFile;
 use crate::txn::WriteTxn;
-use crate::view::{Captured, CommitMeta, Frozen, Published, Seq, View};
+use crate::view::{Captured, Frozen, Published, View};
 
 /// A store. Clones share it, and dropping the last one releases the directory.
 #[derive(Clone)]
@@ -69,7 +70,7 @@ pub(crate) struct Inner {
     pub(crate) size: SizeMark,
     /// True while the disk is nearly full.
     pub(crate) tight: AtomicBool,
-    holds: Arc<Holds>,
+    holds: Arc<LockTimes>,
     pub(crate) pins: Pins,
     _lock: Box<dyn FileLock>,
 }
@@ -130,11 +131,11 @@ impl Db {
 
     pub(crate) fn start(trees: Arc<Trees>, options: Options, opened: Opened) -> (Db, Recovered) {
         let Opened { lock, checkpointer, checkpoint, last_keys, recovered, size_mark } = opened;
-        let holds = Arc::new(Holds::new(options.stopwatch.clone()));
+        let holds = Arc::new(LockTimes::new(options.stopwatch.clone()));
         let published = Published {
             active: Captured::new(Arc::new(Overlay::new(&trees, recovered.stamp, Arc::clone(&holds)))),
             trees,
-            seq: Seq(0),
+            seq: CommitSeq(0),
             stamp: recovered.stamp,
             meta: recovered.meta.clone(),
             frozen: None,
@@ -351,8 +352,8 @@ impl Inner {
         self.writer.lock().expect("no writer panics in a transaction")
     }
 
-    pub(crate) fn frozen_seq(&self) -> Seq {
-        Seq(self.frozen_seq.load(Ordering::Acquire))
+    pub(crate) fn frozen_seq(&self) -> CommitSeq {
+        CommitSeq(self.frozen_seq.load(Ordering::Acquire))
     }
 
     /// Returns true if a commit or a frozen overlay waits for a checkpoint.
@@ -379,13 +380,13 @@ impl Inner {
     }
 
     /// Merges a batch into the active overlay and publishes it. The caller holds the writer lock.
-    pub(crate) fn publish_commit(&self, batch: Batch, meta: CommitMeta, stamp: u64) -> Seq {
+    pub(crate) fn publish_commit(&self, batch: Batch, meta: CommitMeta, stamp: u64) -> CommitSeq {
         // Only a freeze replaces the active overlay, and it needs the writer lock too.
         let overlay = Arc::clone(&self.published().active.overlay);
         overlay.apply(batch, stamp);
         let append_lens = overlay.append_lens();
         self.publish(|next| {
-            next.seq = Seq(next.seq.0 + 1);
+            next.seq = CommitSeq(next.seq.0 + 1);
             next.stamp = stamp;
             next.meta = meta;
             next.active.append_lens = append_lens;
@@ -419,7 +420,7 @@ impl Inner {
     }
 
     /// Returns true if a checkpoint of commit `seq` can do one of the waiting purges.
-    pub(crate) fn purge_ready(&self, seq: Seq) -> bool {
+    pub(crate) fn purge_ready(&self, seq: CommitSeq) -> bool {
         self.purge_list().iter().any(|purge| purge.after <= seq)
     }
 
@@ -455,7 +456,7 @@ impl Inner {
             space: checkpointer.space.stats(),
             seq,
             confirmed: checkpointer.confirmed,
-            oldest_reader: checkpointer.retained.iter().map(|r| r.checkpoint.seq).min().unwrap_or(seq),
+            oldest_reader: checkpointer.retained.iter().map(|r| r.checkpoint.seq.0).min().unwrap_or(seq),
             untidy: checkpointer.is_untidy(self) || checkpointer.shrink_wants_checkpoint(),
             map_read: checkpointer.unread.is_none(),
         };

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::options::Growth;
 use crate::page::TreeRoot;
@@ -21,7 +22,7 @@ use crate::shrink::Relocation;
 use crate::space::Space;
 use crate::tree::{self, Ctx};
 use crate::treefile::Source;
-use crate::view::{Captured, CommitMeta, Seq};
+use crate::view::Captured;
 use crate::writequeue::{BuildSource, Sink, WriteQueue};
 
 /// A slice of the fold ends once it has written this much.
@@ -45,13 +46,13 @@ pub(crate) struct Purge {
     pub(crate) place: usize,
     /// Shared, so that copying a list of purges is cheap.
     pub(crate) request: Arc<PurgeRequest>,
-    pub(crate) after: Seq,
+    pub(crate) after: CommitSeq,
 }
 
 /// A checkpoint that is being built.
 pub(crate) struct Building {
     pub(crate) frozen: Captured,
-    pub(crate) seq: Seq,
+    pub(crate) seq: CommitSeq,
     pub(crate) stamp: u64,
     pub(crate) meta: CommitMeta,
     pub(crate) roots: Vec<TreeRoot>,
@@ -230,7 +231,7 @@ pub(crate) fn sink<'b>(
 
 /// Joins the due purges of each tree into two: one with the highest bound, and one with all single keys at or above
 /// it, sorted. Purges that are not due stay as they are.
-pub(crate) fn join(purges: Vec<Purge>, ready: Seq) -> Vec<Purge> {
+pub(crate) fn join(purges: Vec<Purge>, ready: CommitSeq) -> Vec<Purge> {
     let (due, mut out): (Vec<Purge>, Vec<Purge>) = purges.into_iter().partition(|purge| purge.after <= ready);
     let mut places: Vec<usize> = due.iter().map(|purge| purge.place).collect();
     places.sort_unstable();

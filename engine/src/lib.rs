@@ -6,6 +6,7 @@
 //! Never     starts a thread, reads a clock, or knows Raft, revisions or requests.
 
 mod checkpoint;
+mod commit;
 mod cursor;
 mod db;
 mod error;
@@ -14,9 +15,9 @@ mod fold;
 pub mod format;
 #[cfg(feature = "sim")]
 pub mod fuzz;
-mod holds;
 pub mod inspect;
 pub mod io;
+mod locktimes;
 mod maintain;
 #[cfg(not(feature = "sim"))]
 mod marks;
@@ -49,11 +50,12 @@ mod view;
 pub mod wal;
 mod writequeue;
 
+pub use commit::{CheckpointSeq, CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
 pub use cursor::Cursor;
 pub use db::{Db, Why};
 pub use error::{BrokenTransfer, Corruption, Error, FormatMismatch, IoFailure, Result};
 pub use fold::PurgeRequest;
-pub use holds::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, Lock, LockStats, Stopwatch};
+pub use locktimes::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, Lock, LockStats, Stopwatch};
 pub use maintain::Verified;
 pub use options::{Growth, Options, PageSourceKind};
 pub use recover::Recovered;
@@ -62,4 +64,8 @@ pub use scrub::{Damage, Scrub, Scrubbed};
 pub use shrink::{Aim, Shrinking};
 pub use stats::Stats;
 pub use txn::WriteTxn;
-pub use view::{CommitMeta, OWNER_META_BYTES_MAX, Seq, Value, View};
+pub use view::{Value, View};
+
+/// The old name of [`CommitSeq`]. A type alias could not be called as `Seq(0)`.
+#[deprecated(note = "use `CommitSeq`")]
+pub use commit::CommitSeq as Seq;

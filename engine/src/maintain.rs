@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::checkpoint::Checkpointer;
+use crate::commit::CommitSeq;
 use crate::db::Db;
 use crate::error::{Corruption, Result};
 use crate::fold::{Purge, PurgeRequest};
@@ -20,7 +21,6 @@ use crate::page::PAGE_BYTES;
 use crate::schema::{TreeDef, TreeKind};
 use crate::space::HoleRule;
 use crate::tree::{self, TreeStats};
-use crate::view::Seq;
 
 /// On a full disk, free extents of this many pages or more are given back.
 const GIVEN_PAGES: u64 = 16;
@@ -74,7 +74,7 @@ impl Checkpointer {
 impl Db {
     /// Deletes keys of an append tree, in the file too, once a checkpoint has commit `after`. From then on no caller
     /// may read these keys. A crash before that checkpoint loses the request, so the owner must be able to repeat it.
-    pub fn purge(&self, tree: &TreeDef, request: PurgeRequest, after: Seq) {
+    pub fn purge(&self, tree: &TreeDef, request: PurgeRequest, after: CommitSeq) {
         let inner = self.inner();
         let place = inner.trees().place_of_kind(tree, TreeKind::Append);
         inner.add_purge(Purge { place, request: Arc::new(request), after });
@@ -156,7 +156,7 @@ impl Db {
         let state = inner.published();
         let checkpoint = &state.checkpoint;
         let mut extents = Vec::new();
-        let mut verified = Verified { seq: checkpoint.seq, ..Verified::default() };
+        let mut verified = Verified { seq: checkpoint.seq.0, ..Verified::default() };
         for place in 0..state.trees.len() {
             let mut see = |extent: &tree::Extent| extents.push((extent.page.get(), u64::from(extent.npages)));
             let root = &checkpoint.roots[place];

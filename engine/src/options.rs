@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use crate::holds::Stopwatch;
 use crate::io::{StdVfs, Vfs};
+use crate::locktimes::Stopwatch;
 use crate::page::PAGE_BYTES;
 
 /// How pages are read.

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::checkpoint::{Checkpoint, Checkpointer, Written, contexts, mapped};
+use crate::commit::CommitMeta;
 use crate::db::{Db, Inner};
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::format::crc;
@@ -36,7 +37,6 @@ use crate::shrink::ShrinkWatch;
 use crate::space::{self, Loaded, Previous, Space};
 use crate::tree;
 use crate::treefile::TreeFile;
-use crate::view::CommitMeta;
 
 /// The name of the tree file in the store's directory.
 pub(crate) const FILE_NAME: &str = "engine.db";

@@ -11,6 +11,7 @@
 //! Never     repairs, waits for the disk while it holds a lock that others need, or sets its own speed.
 
 use crate::checkpoint::Checkpoint;
+use crate::commit::CheckpointSeq;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
 use crate::format::slot::{self, Slot};
@@ -30,7 +31,7 @@ const REREADS_MAX: u32 = 3;
 pub struct Scrub {
     at: At,
     /// The newest checkpoint when the pass began.
-    began: u64,
+    began: CheckpointSeq,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -77,7 +78,7 @@ impl Db {
             }
             At::Tree(place, from) => {
                 let kind = state.trees.schema()[place].kind;
-                let newest = if kind == TreeKind::Append { scrub.began } else { u64::MAX };
+                let newest = if kind == TreeKind::Append { scrub.began.0 } else { u64::MAX };
                 let pages_max = budget.bytes.div_ceil(PAGE_BYTES as u64).max(1);
                 let part = Part { from: &from, pages_max, newest };
                 let next = self.scrub_tree(&state.checkpoint, place, part, &mut scrubbed);
@@ -126,9 +127,9 @@ impl Db {
             check_page(file, PageId::new(copy), "superblock", is, scrubbed);
         }
         // After four more checkpoints another slot is at this position.
-        let at = slot::position(checkpoint.seq);
+        let at = slot::position(checkpoint.seq.0);
         let is = |page: &[u8; PAGE_BYTES]| {
-            Slot::decode(page, uuid, at).is_some_and(|slot| slot.seq >= checkpoint.seq)
+            Slot::decode(page, uuid, at).is_some_and(|slot| slot.seq >= checkpoint.seq.0)
         };
         check_page(file, at, "commit slot", is, scrubbed);
         for version in map {

@@ -4,7 +4,7 @@
 //! Owns      the public snapshot of a store's figures.
 //! Never     decides anything.
 
-use crate::holds::LockStats;
+use crate::locktimes::LockStats;
 
 /// A store's figures at one moment. Counters start at zero when the store is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -11,13 +11,14 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 
+use crate::commit::{CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
 use crate::cursor::Cursor;
 use crate::db::{Inner, Writer};
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
 use crate::overlay::Batch;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
-use crate::view::{CommitMeta, OWNER_META_BYTES_MAX, Published, Seq, Value};
+use crate::view::{Published, Value};
 
 /// The one writer of a store, from [`Db::begin`](crate::Db::begin) to its commit or its drop.
 pub struct WriteTxn<'db> {
@@ -97,7 +98,7 @@ impl<'db> WriteTxn<'db> {
     ///
     /// # Panics
     /// If the applied index goes back: the caller has already reported the higher one as applied.
-    pub fn commit(mut self, meta: CommitMeta, stamp: u64) -> Result<Seq> {
+    pub fn commit(mut self, meta: CommitMeta, stamp: u64) -> Result<CommitSeq> {
         if meta.owner.len() > OWNER_META_BYTES_MAX {
             let (bytes, bytes_max) = (meta.owner.len() as u64, OWNER_META_BYTES_MAX as u64);
             return Err(Error::TooLarge { what: "owner meta", bytes, bytes_max });

@@ -16,35 +16,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::checkpoint::Checkpoint;
+use crate::commit::{CommitMeta, CommitSeq};
 use crate::cursor::Cursor;
 use crate::error::Result;
 use crate::overlay::Overlay;
 use crate::schema::{TreeDef, TreeKind, Trees};
 use crate::tree::ValueRef;
 
-/// The number of a commit, counted from when the store was opened.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Seq(pub u64);
-
-/// Metadata of a commit. The slot of the checkpoint that folds the commit carries it to the disk.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CommitMeta {
-    /// The newest log index whose effect is in the commit.
-    pub applied_index: u64,
-    /// The term of that index.
-    pub applied_term: u64,
-    /// Data of the owner that the engine does not read. At most [`OWNER_META_BYTES_MAX`] bytes.
-    pub owner: Bytes,
-}
-
-/// Most bytes of [`CommitMeta::owner`]: they are part of a commit slot.
-pub const OWNER_META_BYTES_MAX: usize = 512;
-
 /// One state of the store. A commit, a freeze or a checkpoint replaces it as a whole.
 #[derive(Clone)]
 pub(crate) struct Published {
     pub(crate) trees: Arc<Trees>,
-    pub(crate) seq: Seq,
+    pub(crate) seq: CommitSeq,
     pub(crate) stamp: u64,
     pub(crate) meta: CommitMeta,
     pub(crate) active: Captured,
@@ -56,7 +39,7 @@ pub(crate) struct Published {
 #[derive(Clone)]
 pub(crate) struct Frozen {
     pub(crate) captured: Captured,
-    pub(crate) seq: Seq,
+    pub(crate) seq: CommitSeq,
     pub(crate) stamp: u64,
     pub(crate) meta: CommitMeta,
 }
@@ -177,7 +160,7 @@ impl View {
     }
 
     /// Returns the number of the newest commit in the view.
-    pub fn seq(&self) -> Seq {
+    pub fn seq(&self) -> CommitSeq {
         self.0.seq
     }
 }

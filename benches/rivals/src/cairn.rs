@@ -18,7 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use cairn_engine::io::{Budget, Progress, StdVfs};
 use cairn_engine::wal::{Base, Entry, Evidence, Record, Wal, WalOptions};
 use cairn_engine::{
-    Aim, CommitMeta, Db, InstallId, Options, PurgeRequest, Schema, Seq, Shrinking, TreeDef, TreeKind,
+    Aim, CommitMeta, CommitSeq, Db, InstallId, Options, PurgeRequest, Schema, Shrinking, TreeDef, TreeKind,
 };
 
 use crate::store::{Answer, Key, Size, Store, disk_bytes};
@@ -198,14 +198,14 @@ impl Cairn {
         Ok(())
     }
 
-    fn purge(&self, after: Seq) {
+    fn purge(&self, after: CommitSeq) {
         self.shared.db.purge(&TREE, PurgeRequest::Below(work::key(self.floor)), after);
     }
 
     /// Applies the log entries that the tree file lacks.
     fn replay(&mut self) -> Answer<()> {
         if self.floor > 0 {
-            self.purge(Seq(0));
+            self.purge(CommitSeq(0));
         }
         let last = self.shared.wal.last_index();
         self.shared.db.log_durable(last);

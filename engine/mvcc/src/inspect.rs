@@ -59,19 +59,19 @@ pub struct ContentCheck {
 }
 
 /// The state of a store, in a view of its trees.
-pub struct Stored {
+pub struct InspectedStore {
     view: View,
     meta: Meta,
 }
 
-impl Stored {
+impl InspectedStore {
     /// Opens the view of a checkpoint.
     ///
     /// # Errors
     /// If the checkpoint's facts about the store cannot be read.
-    pub fn new(view: View) -> Result<Stored> {
+    pub fn new(view: View) -> Result<InspectedStore> {
         let meta = Meta::of(&view)?;
-        Ok(Stored { view, meta })
+        Ok(InspectedStore { view, meta })
     }
 
     /// Returns the revision of the store.
@@ -110,7 +110,7 @@ impl Stored {
     /// negative revision means the newest.
     ///
     /// # Errors
-    /// As [`get`](Stored::get).
+    /// As [`get`](InspectedStore::get).
     pub fn keys<E: From<OpError>>(
         &self,
         keys: &KeyRange,
@@ -132,7 +132,7 @@ impl Stored {
     /// because a watcher may still ask for them. Starts with the revision `from`.
     ///
     /// # Errors
-    /// As [`get`](Stored::get).
+    /// As [`get`](InspectedStore::get).
     pub fn changes_at<E: From<OpError>>(
         &self,
         revision: i64,
@@ -198,7 +198,7 @@ impl Stored {
     /// Calls `each` with the stored changes of one key, newest first.
     ///
     /// # Errors
-    /// As [`changes`](Stored::changes).
+    /// As [`changes`](InspectedStore::changes).
     pub fn changes_of<E: From<OpError>>(
         &self,
         key: &[u8],
@@ -248,7 +248,7 @@ fn stored_record(revision: Revision, value: &Value) -> Result<Record> {
 }
 
 struct Check<'c> {
-    stored: &'c Stored,
+    stored: &'c InspectedStore,
     tick: &'c mut dyn FnMut() -> Result<()>,
     found: &'c mut dyn FnMut(Corruption),
     done: ContentCheck,
@@ -258,7 +258,7 @@ impl Check<'_> {
     /// Compares records and history in parallel. Both are sorted by revision, and each change above the compact
     /// revision is in both.
     fn records(&mut self) -> Result<()> {
-        let Stored { view, meta } = self.stored;
+        let InspectedStore { view, meta } = self.stored;
         let mut history = view.cursor(&HIST);
         let mut entry = history.next()?.map(|(key, value)| (key.to_vec(), value.clone()));
         let mut records = view.cursor(&REV);
@@ -320,7 +320,7 @@ impl Check<'_> {
 
     /// Checks that each cell leads to the record of its newest revision, and agrees with it.
     fn index(&mut self) -> Result<()> {
-        let Stored { view, meta } = self.stored;
+        let InspectedStore { view, meta } = self.stored;
         let (mut live_bytes, mut attached) = (0, 0);
         let mut cells = view.cursor(&IDX);
         while let Some((key, value)) = cells.next()? {

@@ -47,7 +47,7 @@ pub use counts::Counts;
 pub use hash::{HASHED_STORE_BYTES_MAX, HASHES_MAX, HashDone, HashScan};
 pub use history::{HistoryBudget, HistoryDone};
 pub use holds::RevisionHold;
-pub use inspect::{Change, ContentCheck, Stored};
+pub use inspect::{Change, ContentCheck, InspectedStore};
 pub use keyset::KeySet;
 pub use kv::KvRef;
 pub use load::{LoadError, Loader};
@@ -67,3 +67,7 @@ pub use store::Store;
 pub use stream::{RangeChunk, RangeStream, RangeTotals};
 pub use trees::{SCHEMA, SmallTree};
 pub use turns::{LOOKS_A_TURN, Turns};
+
+/// The old name of [`InspectedStore`].
+#[deprecated(note = "use `InspectedStore`")]
+pub type Stored = InspectedStore;

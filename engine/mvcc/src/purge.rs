@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use cairn_engine::failpoints::failpoint;
-use cairn_engine::{AppendKey, PurgeRequest, Result, Seq, View};
+use cairn_engine::{AppendKey, CommitSeq, PurgeRequest, Result, View};
 
 use crate::counts::Counts;
 use crate::hash::{HASHED_STORE_BYTES_MAX, HashScan, compaction_scan};
@@ -227,7 +227,7 @@ impl Purger {
 
 /// Deletes the index cells of keys whose newest change is the given tombstone. The records can be removed after the
 /// returned commit.
-fn delete_cells(shared: &Shared, view: &View, dead: &[(Vec<u8>, Revision)]) -> Result<Seq> {
+fn delete_cells(shared: &Shared, view: &View, dead: &[(Vec<u8>, Revision)]) -> Result<CommitSeq> {
     if dead.is_empty() {
         return Ok(view.seq());
     }

@@ -17,7 +17,7 @@ use crate::batch::{keys_of_lease, next_key_of_lease, small_scan};
 use crate::counts::{Counts, Tally};
 use crate::holds::RevisionHold;
 use crate::index::{self, Snapshot, record_at};
-use crate::inspect::Stored;
+use crate::inspect::InspectedStore;
 use crate::kv::Record;
 use crate::meta::Meta;
 use crate::ops::{Op, RangeOp, TxnOp};
@@ -81,8 +81,8 @@ impl Reader {
     ///
     /// # Errors
     /// If the facts in the newest commit cannot be read.
-    pub fn stored(&self) -> Result<Stored, Error> {
-        Stored::new(self.shared.db.view())
+    pub fn stored(&self) -> Result<InspectedStore, Error> {
+        InspectedStore::new(self.shared.db.view())
     }
 
     /// Returns the current revision.

@@ -11,9 +11,9 @@
 
 use bytes::Bytes;
 
+use crate::commit::{CommitMeta, OWNER_META_BYTES_MAX};
 use crate::page::{PAGE_BYTES, PageId, TREE_ROOT_BYTES, TreeRoot};
 use crate::schema::TREES_MAX;
-use crate::view::{CommitMeta, OWNER_META_BYTES_MAX};
 
 /// Slots in the ring.
 pub const SLOTS: u64 = 4;

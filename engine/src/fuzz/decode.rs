@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::{Target, fix_last, padded, start};
+use crate::commit::CommitMeta;
 use crate::error::Error;
 use crate::format::blob::Segment;
 use crate::format::header::{Header, Kind, check_extent, seal};
@@ -16,7 +17,6 @@ use crate::page::{NodePtr, PAGE_BYTES, PageId, PageSink, TreeRoot};
 use crate::schema::InstallId;
 use crate::space::fuzz as bitmap;
 use crate::tree::{self, Ctx, Shape, Weight};
-use crate::view::CommitMeta;
 
 pub(super) const UUID: u64 = 0x1122_3344_5566_7788;
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Target, pages};
+use crate::commit::CommitMeta;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::format::blob::BlobRef;
@@ -26,7 +27,7 @@ use crate::schema::{InstallId, Schema, TreeDef, TreeKind};
 use crate::scrub::Scrub;
 use crate::sim::SimVfs;
 use crate::space::fuzz as bitmap;
-use crate::view::{CommitMeta, View};
+use crate::view::View;
 
 const DIR: &str = "/fuzz";
 const FILE: &str = "/fuzz/engine.db";

@@ -22,18 +22,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::checkpoint::{Checkpoint, contexts, mapped};
+use crate::commit::CommitSeq;
 use crate::error::{Corruption, Error, Result};
 use crate::format::slot::{SLOTS, Slot};
 use crate::format::superblock::Superblock;
-use crate::holds::Holds;
 use crate::io::{OpenHow, Vfs};
+use crate::locktimes::LockTimes;
 use crate::options::{Options, PageSourceKind};
 use crate::overlay::Overlay;
 use crate::page::PageId;
 use crate::recover::{FILE_NAME, Ring, match_schema, read_superblock};
 use crate::schema::{Schema, Trees};
 use crate::treefile::TreeFile;
-use crate::view::{Captured, Published, Seq, View};
+use crate::view::{Captured, Published, View};
 
 /// A look that the writer overtakes begins again, at most this many times.
 const LOOKS_MAX: u32 = 20;
@@ -192,11 +193,11 @@ impl Store {
 
     /// Returns the checkpoint as a normal view.
     pub fn view(&self) -> View {
-        let holds = Arc::new(Holds::new(None));
+        let holds = Arc::new(LockTimes::new(None));
         let active = Captured::new(Arc::new(Overlay::new(&self.trees, self.slot.stamp, holds)));
         View(Arc::new(Published {
             trees: Arc::clone(&self.trees),
-            seq: Seq(0),
+            seq: CommitSeq(0),
             stamp: self.slot.stamp,
             meta: self.slot.meta.clone(),
             active,

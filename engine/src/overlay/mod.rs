@@ -22,7 +22,7 @@ use bytes::Bytes;
 pub(crate) use append_log::AppendLog;
 pub(crate) use ordered::{Cell, DeltaRun, KeyCell, OrderedMap, copy_back, copy_forward};
 
-use crate::holds::{Holds, Lock};
+use crate::locktimes::{Lock, LockTimes};
 use crate::schema::{AppendKey, TreeKind, Trees};
 
 /// Cells that a cursor copies each time it takes the lock.
@@ -43,7 +43,7 @@ pub(crate) struct Overlay {
     runs: OnceLock<Vec<DeltaRun>>,
     bytes: AtomicU64,
     entries: AtomicU64,
-    holds: Arc<Holds>,
+    holds: Arc<LockTimes>,
 }
 
 #[derive(Debug)]
@@ -108,7 +108,7 @@ impl Batch {
 
 impl Overlay {
     /// Makes an empty overlay that continues at `stamp`.
-    pub(crate) fn new(trees: &Trees, stamp: u64, holds: Arc<Holds>) -> Self {
+    pub(crate) fn new(trees: &Trees, stamp: u64, holds: Arc<LockTimes>) -> Self {
         let append =
             trees.schema().iter().map(|t| (t.kind == TreeKind::Append).then(|| AppendLog::new(t.weight)));
         let maps = || (0..trees.len()).map(|_| OrderedMap::default()).collect();

@@ -25,13 +25,13 @@ use std::path::Path;
 use bytes::Bytes;
 use crc32fast::Hasher;
 
+use crate::commit::{CommitMeta, OWNER_META_BYTES_MAX};
 use crate::error::{Corruption, Error, FormatMismatch};
 use crate::format::Fault;
 use crate::format::header::EXTENT_PAGES_MAX;
 use crate::page::{PAGE_BYTES, PageId, TREE_ROOT_BYTES, TreeRoot};
 use crate::schema::TREES_MAX;
 use crate::space::FIRST_DATA;
-use crate::view::{CommitMeta, OWNER_META_BYTES_MAX};
 
 /// The format that this build writes and reads.
 pub const FORMAT: u32 = 1;

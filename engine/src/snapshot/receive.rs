@@ -26,6 +26,7 @@ use super::format::{
 use super::send::{Extents, Position, whole_extents};
 use super::whole::{check_end, check_next, pages_around};
 use crate::checkpoint::contexts;
+use crate::commit::CommitMeta;
 use crate::error::{BrokenTransfer, Corruption, Error, FormatMismatch, Result};
 use crate::format::Fault;
 use crate::io::{OpenHow, Vfs};
@@ -35,7 +36,6 @@ use crate::schema::{InstallId, Schema, Trees};
 use crate::space::{FIRST_DATA, LivePages, REUSE_AFTER};
 use crate::tree;
 use crate::treefile::{Source, TreeFile};
-use crate::view::CommitMeta;
 
 /// A store that is being received.
 #[derive(Debug)]

@@ -383,7 +383,7 @@ impl Db {
         let file: &Arc<TreeFile> = checkpoint.source().file();
         let header = Header {
             uuid: checkpointer.uuid,
-            seq: checkpoint.seq,
+            seq: checkpoint.seq.0,
             meta: checkpoint.meta.clone(),
             stamp: checkpoint.stamp,
             high_water: live.end().unwrap_or(FIRST_DATA),
@@ -392,7 +392,7 @@ impl Db {
         let ids = state.trees.schema().iter().map(|tree| tree.id);
         let roots = ids.zip(checkpoint.roots.iter().copied()).collect();
         let pin = Arc::new(Pin {
-            seq: checkpoint.seq,
+            seq: checkpoint.seq.0,
             path: Arc::clone(file.path()),
             held: Mutex::new(Held::Checkpoint(checkpoint)),
             frames: AtomicU64::new(0),

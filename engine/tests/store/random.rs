@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cairn_engine::io::{Budget, Progress, StdVfs, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_engine::{Aim, Db, Options, PageSourceKind, PurgeRequest, Seq, Shrinking, View};
+use cairn_engine::{Aim, CommitSeq, Db, Options, PageSourceKind, PurgeRequest, Shrinking, View};
 
 use crate::model::{Commit, INSTALL, LOG, MAP, Model, SCHEMA, WIDE, key, read, runs, seeds, tiny};
 
@@ -289,7 +289,7 @@ impl Run {
         self.generation += 1;
         // Purges are lost with the process, so their owner asks again.
         let keys = self.model.maybe_gone.iter().map(|key| key[..].try_into().expect("16 bytes")).collect();
-        self.db().purge(&LOG, PurgeRequest::Keys(keys), Seq(0));
+        self.db().purge(&LOG, PurgeRequest::Keys(keys), CommitSeq(0));
     }
 
     fn check(&mut self) {

@@ -16,7 +16,7 @@ use cairn_engine::{
     io::Vfs,
     wal::{LogLook, LogRecord},
 };
-use cairn_mvcc::{SCHEMA, SmallTree, Stored};
+use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use prost::Message as _;
 use std::{
@@ -69,7 +69,7 @@ pub fn set_aside(vfs: &dyn Vfs, dir: &Path) -> Result<PathBuf> {
 pub fn members_named(vfs: &Arc<dyn Vfs>, dir: &Path) -> Vec<Member> {
     let read = |path: PathBuf| {
         let store = Store::open_file(vfs, path, SCHEMA).ok()?;
-        Stored::new(store.view()).ok()?.small_scan(SmallTree::Member).ok()
+        InspectedStore::new(store.view()).ok()?.small_scan(SmallTree::Member).ok()
     };
     let records = read(store_file(dir)).or_else(|| read(aside_file(dir))).unwrap_or_default();
     let living = records.into_iter().filter(|(_, value)| value != REMOVED);

@@ -23,7 +23,7 @@ use cairn_engine::{
     io::Vfs,
     wal::{Entry, LogLook, LogRecord, Wal},
 };
-use cairn_mvcc::{SCHEMA, SmallTree, Stored};
+use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use prost::Message as _;
 use std::{
@@ -80,7 +80,7 @@ impl Found {
         }
         let Some(owner) = Wal::owner(&**vfs, wal_dir)? else { return Ok(None) };
         let found = look(vfs, dir, SCHEMA, |store| {
-            let stored = Stored::new(store.view())?;
+            let stored = InspectedStore::new(store.view())?;
             let mut members = Members::default();
             for (id, value) in stored.small_scan(SmallTree::Member)? {
                 match Member::decode(value.clone()) {

@@ -9,7 +9,7 @@ use cairn_engine::{
     inspect,
     io::{StdVfs, Vfs},
 };
-use cairn_mvcc::{SCHEMA, Stored};
+use cairn_mvcc::{InspectedStore, SCHEMA};
 use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use futures_util::stream;
 use prost::Message as _;
@@ -71,9 +71,10 @@ fn a_signal_ends_streams_answers_requests_and_loses_nothing() {
 }
 
 /// Returns the newest checkpoint of a member, without the log that follows it.
-fn newest_checkpoint(data_dir: &Path) -> Stored {
+fn newest_checkpoint(data_dir: &Path) -> InspectedStore {
     let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
-    let looked = inspect::look(&vfs, &data_dir.join("member"), SCHEMA, |store| Stored::new(store.view()));
+    let looked =
+        inspect::look(&vfs, &data_dir.join("member"), SCHEMA, |store| InspectedStore::new(store.view()));
     looked.expect("a checkpoint")
 }
 

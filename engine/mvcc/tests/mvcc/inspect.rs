@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_engine::sim::SplitMix;
 use cairn_engine::{CommitMeta, TreeKind};
 use cairn_mvcc::{
-    Change, DeleteOp, KeyRange, KvRef, OpError, PutOp, RangeEnd, RangeOp, Revision, SCHEMA, Stored,
+    Change, DeleteOp, InspectedStore, KeyRange, KvRef, OpError, PutOp, RangeEnd, RangeOp, Revision, SCHEMA,
 };
 
 use crate::world::World;
@@ -30,13 +30,13 @@ fn delete(world: &mut World, rng: &mut SplitMix) {
     world.apply(|batch, _| batch.delete_range(&op)).0.expect("deletes");
 }
 
-fn contradictions(stored: &Stored) -> Vec<String> {
+fn contradictions(stored: &InspectedStore) -> Vec<String> {
     let mut found = Vec::new();
     stored.check(&mut || Ok(()), &mut |damage| found.push(damage.to_string())).expect("reads");
     found
 }
 
-fn pairs(stored: &Stored, keys: &KeyRange, revision: i64) -> Vec<Bytes> {
+fn pairs(stored: &InspectedStore, keys: &KeyRange, revision: i64) -> Vec<Bytes> {
     let mut pairs = Vec::new();
     let each = |kv: KvRef<'_>| {
         let message = stored.get(kv.key, revision)?.expect("the walk has just seen it");

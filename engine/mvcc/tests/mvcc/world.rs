@@ -13,7 +13,7 @@ use cairn_engine::io::Vfs;
 use cairn_engine::sim::SimVfs;
 use cairn_engine::{Db, InstallId, Options, inspect};
 use cairn_mvcc::{
-    Batch, OpDone, OpError, PurgeBudget, PurgeProgress, Reader, RevisionEvents, SCHEMA, Store, Stored,
+    Batch, InspectedStore, OpDone, OpError, PurgeBudget, PurgeProgress, Reader, RevisionEvents, SCHEMA, Store,
 };
 
 const DIR: &str = "/member";
@@ -59,10 +59,10 @@ impl World {
     }
 
     /// Returns the state in the newest checkpoint, as a process sees it that only reads the disk.
-    pub fn stored(&self) -> Stored {
+    pub fn stored(&self) -> InspectedStore {
         let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
         let looked = inspect::Store::open(&vfs, Path::new(DIR), SCHEMA).expect("opens beside the writer");
-        Stored::new(looked.view()).expect("reads")
+        InspectedStore::new(looked.view()).expect("reads")
     }
 
     pub fn reader(&self) -> Reader {

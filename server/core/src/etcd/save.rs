@@ -19,7 +19,7 @@ use crate::{
     state::{ClusterView, Fatal, members, stored_auth, stored_lease},
 };
 use cairn_bbolt::{Layout, Pairs, WriteError};
-use cairn_mvcc::{Change, KvRef, OpError, Revision, SmallTree, Stored};
+use cairn_mvcc::{Change, InspectedStore, KvRef, OpError, Revision, SmallTree};
 use prost::Message as _;
 use std::{io::Write, ops::ControlFlow};
 
@@ -62,7 +62,7 @@ impl Image {
     /// # Errors
     /// If the store cannot be read.
     pub fn of(
-        stored: Stored,
+        stored: InspectedStore,
         version: Version,
         wanted: Box<dyn Fn() -> bool + Send>,
     ) -> Result<Image, SaveError> {
@@ -92,7 +92,7 @@ impl Image {
 }
 
 struct Content {
-    stored: Stored,
+    stored: InspectedStore,
     cluster: ClusterView,
     auth: Auth,
     version: Version,

@@ -14,7 +14,7 @@ use cairn_engine::Error;
 use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{Copied, Phase, Snapshot, Step, backup};
 use cairn_engine::wal::LogPart;
-use cairn_mvcc::{SCHEMA, Stored};
+use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
 
 use super::follow::log_behind;
@@ -72,7 +72,7 @@ pub fn run(args: &cli::Backup, output: &mut Output) -> Outcome {
 fn copy(place: &Place, to: &Path) -> Result<Report, Error> {
     let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
     let part = log_behind(place, &store)?;
-    let stored = Stored::new(store.view()).map_err(|error| store.judge(error))?;
+    let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;
     let snapshot = Snapshot::of_store(store)?;
     let mut shown = Shown::new("copying", snapshot.header().pages);
     let copied = backup(&snapshot, Some(&part), &*place.vfs, to, &mut |step| shown.step(step))?;
@@ -93,7 +93,7 @@ fn done(report: &Report, output: &mut Output) -> Outcome {
 }
 
 impl Report {
-    pub fn new(file: &Path, copied: &Copied, part: &LogPart, stored: &Stored) -> Report {
+    pub fn new(file: &Path, copied: &Copied, part: &LogPart, stored: &InspectedStore) -> Report {
         Report {
             file: file.display().to_string(),
             file_bytes: copied.bytes,

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use cairn_engine::io::{Budget, OpenHow, Progress as Step};
 use cairn_engine::wal::{Base, Entry, HardState, Record, Wal, WalOptions};
 use cairn_engine::{Db, Error, InstallId, Options};
-use cairn_mvcc::{KeyRange, OpError, PutOp, RangeEnd, RangeOp, SCHEMA, Store, Stored};
+use cairn_mvcc::{InspectedStore, KeyRange, OpError, PutOp, RangeEnd, RangeOp, SCHEMA, Store};
 use serde::Serialize;
 
 use super::vfs;
@@ -309,7 +309,7 @@ fn reads(store: &Store, load: &Load) -> Outcome<Phase> {
 }
 
 fn scan(db: &Db, load: &Load) -> Outcome<Phase> {
-    let stored = Stored::new(db.view())?;
+    let stored = InspectedStore::new(db.view())?;
     let all = KeyRange { key: Bytes::from_static(b"bench/"), end: RangeEnd::FromKey };
     let mut progress = Progress::new("scanning", Unit::Things("keys"), load.keys);
     let mut clock = Clock::new();

@@ -8,7 +8,7 @@
 
 use cairn_engine::inspect::{Findings, Store, look};
 use cairn_engine::{Corruption, Error};
-use cairn_mvcc::{ContentCheck, SCHEMA, Stored};
+use cairn_mvcc::{ContentCheck, InspectedStore, SCHEMA};
 use serde::Serialize;
 
 use super::PAGE;
@@ -182,7 +182,7 @@ fn walk(
 }
 
 fn check_content(store: &Store, findings: &mut Findings) -> Result<Content, Error> {
-    let stored = Stored::new(store.view())?;
+    let stored = InspectedStore::new(store.view())?;
     let entries: u64 = store.slot().roots.iter().map(|(_, root)| root.entries).sum();
     let mut progress = Progress::new("comparing the trees", Unit::Things("entries"), entries);
     let mut found = |damage: Corruption| {

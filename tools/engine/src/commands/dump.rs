@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use cairn_mvcc::{Change, KvRef, Revision, Stored};
+use cairn_mvcc::{Change, InspectedStore, KvRef, Revision};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -59,7 +59,7 @@ pub fn each_key(
     let moved = Cell::new(0);
     let mut revision = at;
     let mut from = Vec::new();
-    contents.follow(&moved, |stored: &Stored| {
+    contents.follow(&moved, |stored: &InspectedStore| {
         let revision = *revision.get_or_insert(stored.revision());
         readable(stored, revision)?;
         stored.keys::<Stop>(&range(prefix, from.clone()), revision, |kv| {
@@ -79,7 +79,7 @@ pub fn each_change(
 ) -> Outcome<()> {
     let moved = Cell::new(0);
     let mut from = Revision::new(since.max(0), 0);
-    contents.follow(&moved, |stored: &Stored| {
+    contents.follow(&moved, |stored: &InspectedStore| {
         stored.changes::<Stop>(from, |change| {
             let flow = each(change)?;
             from = Revision::new(change.revision.main, change.revision.sub + 1);

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::lessor::StoredLease;
 use cairn_core::state::stored_lease;
-use cairn_mvcc::{Revision, SmallTree, Stored};
+use cairn_mvcc::{InspectedStore, Revision, SmallTree};
 use serde::{Deserialize, Serialize};
 
 use super::follow::{Contents, Stop, readable};
@@ -143,7 +143,7 @@ fn lines(
     let mut end = End::default();
     let mut from = Revision::default();
     let mut progress = Progress::new("exporting", Unit::Things("changes"), 0);
-    contents.follow(&moved, |stored: &Stored| {
+    contents.follow(&moved, |stored: &InspectedStore| {
         let head = match head {
             Some(head) => head,
             None => {
@@ -178,7 +178,7 @@ fn lines(
     Ok((head.expect("the first look sets it"), end))
 }
 
-fn begin(args: &cli::Export, stored: &Stored) -> Result<Head, Stop> {
+fn begin(args: &cli::Export, stored: &InspectedStore) -> Result<Head, Stop> {
     let revision = args.at.unwrap_or(stored.revision());
     readable(stored, revision)?;
     // An export of one revision holds no older state, so it counts as compacted up to that revision.
@@ -186,7 +186,7 @@ fn begin(args: &cli::Export, stored: &Stored) -> Result<Head, Stop> {
     Ok(Head { cairn_export: FORMAT, history: args.history, revision, compact_revision })
 }
 
-fn leases(stored: &Stored, line: &mut dyn FnMut(&str) -> Outcome<()>) -> Result<u64, Stop> {
+fn leases(stored: &InspectedStore, line: &mut dyn FnMut(&str) -> Outcome<()>) -> Result<u64, Stop> {
     let mut leases = 0;
     for (_, value) in stored.small_scan(SmallTree::Lease)? {
         let lease = stored_lease(&value).map_err(|e| Stop::Failure(Failure::Damage(e.to_string())))?;

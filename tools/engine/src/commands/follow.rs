@@ -18,7 +18,7 @@ use cairn_core::state::Fatal;
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
 use cairn_engine::wal::{Base, LogPart};
-use cairn_mvcc::{OpError, SCHEMA, Stored};
+use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
 use super::log;
 use crate::cli;
@@ -68,7 +68,7 @@ impl From<Fatal> for Stop {
 }
 
 /// Checks that the store has `revision`: it is neither compacted nor in the future.
-pub fn readable(stored: &Stored, revision: i64) -> Result<(), Stop> {
+pub fn readable(stored: &InspectedStore, revision: i64) -> Result<(), Stop> {
     let (oldest, newest) = (stored.compact_revision().max(1), stored.revision());
     if (oldest..=newest).contains(&revision) {
         return Ok(());
@@ -92,7 +92,7 @@ pub struct Contents {
 
 struct Looked {
     store: Store,
-    stored: Stored,
+    stored: InspectedStore,
 }
 
 impl Contents {
@@ -124,7 +124,7 @@ impl Contents {
     pub fn follow<T>(
         &mut self,
         moved: &Cell<u64>,
-        mut step: impl FnMut(&Stored) -> Result<T, Stop>,
+        mut step: impl FnMut(&InspectedStore) -> Result<T, Stop>,
     ) -> Outcome<T> {
         let (mut idle, mut at) = (0, moved.get());
         loop {
@@ -154,7 +154,7 @@ impl Contents {
         let store = Store::open(&self.place.vfs, &self.place.store, SCHEMA)?;
         let stored = match self.with_log {
             true => self.with_log_on(&store),
-            false => Stored::new(store.view()).map_err(Stop::from),
+            false => InspectedStore::new(store.view()).map_err(Stop::from),
         };
         let stored = stored.map_err(|stop| match judged(&store, stop) {
             Stop::Store(Error::Corrupt(damage)) if self.with_log => Failure::Damage(hinted(&damage)).into(),
@@ -165,7 +165,7 @@ impl Contents {
     }
 
     /// Applies the whole log after the checkpoint `store` to it, in memory.
-    fn with_log_on(&mut self, store: &Store) -> Result<Stored, Stop> {
+    fn with_log_on(&mut self, store: &Store) -> Result<InspectedStore, Stop> {
         let part = log_behind(&self.place, store)?;
         self.check_history(&part)?;
         let db = store.in_memory()?;
@@ -176,7 +176,7 @@ impl Contents {
             Ok(())
         })?;
         self.last = Some(state.applied());
-        Ok(Stored::new(db.view())?)
+        Ok(InspectedStore::new(db.view())?)
     }
 
     /// A new leader may have cut uncommitted entries from the log. If the command has already printed them, it cannot

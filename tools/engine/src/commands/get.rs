@@ -7,7 +7,7 @@
 
 use std::cell::Cell;
 
-use cairn_mvcc::{KvRef, Stored};
+use cairn_mvcc::{InspectedStore, KvRef};
 
 use super::follow::{Contents, Stop, readable};
 use super::pair::{ChangeJson, PairJson, lease_shown, typed, value_shown};
@@ -25,7 +25,7 @@ pub fn run(args: &cli::Get, output: &mut Output) -> Outcome {
     if args.history {
         return history(&mut contents, &key, output);
     }
-    let (message, at, newest) = contents.follow(&Cell::new(0), |stored: &Stored| {
+    let (message, at, newest) = contents.follow(&Cell::new(0), |stored: &InspectedStore| {
         let newest = stored.revision();
         let at = args.at.unwrap_or(newest);
         readable(stored, at)?;
@@ -63,7 +63,7 @@ pub fn run(args: &cli::Get, output: &mut Output) -> Outcome {
 
 fn history(contents: &mut Contents, key: &[u8], output: &mut Output) -> Outcome {
     // A key has few changes, so if the checkpoint is overtaken, the whole list is read again.
-    let rows = contents.follow(&Cell::new(0), |stored: &Stored| {
+    let rows = contents.follow(&Cell::new(0), |stored: &InspectedStore| {
         let mut rows = Vec::new();
         stored.changes_of::<Stop>(key, |change| {
             let kv = change.kv;

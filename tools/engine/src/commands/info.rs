@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use cairn_engine::Error;
 use cairn_engine::format::superblock::FORMAT;
 use cairn_engine::inspect::{Findings, Position, Store, look};
-use cairn_mvcc::{SCHEMA, Stored};
+use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
 
 use super::damage::{self, Damage};
@@ -135,7 +135,7 @@ fn read(store: &Store) -> Result<(Report, u64), Error> {
         store.check_space(Vec::new(), false, &mut findings)?;
     }
     let slot = store.slot();
-    let stored = Stored::new(store.view())?;
+    let stored = InspectedStore::new(store.view())?;
     let trees = slot.roots.iter().filter_map(|(id, root)| {
         let tree = store.schema().iter().find(|tree| tree.id == *id)?;
         Some(Tree {

@@ -36,7 +36,7 @@ use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::page::PAGE_BYTES;
 use cairn_engine::tree::ExtentKind;
 use cairn_engine::{TreeDef, TreeKind};
-use cairn_mvcc::{SCHEMA, SmallTree, Stored};
+use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use serde::Serialize;
 
 use crate::outcome::{Failure, Outcome};
@@ -53,7 +53,7 @@ struct CheckpointReport {
 
 impl CheckpointReport {
     fn of(store: &Store) -> Outcome<CheckpointReport> {
-        let stored = Stored::new(store.view()).map_err(|error| store.judge(error))?;
+        let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;
         let slot = store.slot();
         Ok(CheckpointReport {
             seq: slot.seq,
@@ -67,7 +67,7 @@ impl CheckpointReport {
 
 /// Returns the ids of the members that the store lists.
 fn members_of(store: &Store) -> Outcome<Vec<u64>> {
-    let stored = Stored::new(store.view()).map_err(|error| store.judge(error))?;
+    let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;
     let members = stored.small_scan(SmallTree::Member).map_err(|error| store.judge(error))?;
     // The store keeps the ids of removed members, with this mark as the value.
     let members = members.into_iter().filter(|(_, value)| &value[..] != REMOVED);

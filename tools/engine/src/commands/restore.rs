@@ -19,7 +19,7 @@ use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{Copied, RestoreTo, read_head, restore};
 use cairn_engine::wal::{Base, HardState, LogPart};
 use cairn_engine::{Db, InstallId, Options};
-use cairn_mvcc::{SCHEMA, Stored};
+use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
 
 use super::backup::{Report, Shown};
@@ -177,7 +177,7 @@ pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
         bytes: metadata.len(),
     };
     let store = Store::open(&vfs(), target.store(), SCHEMA)?;
-    let backup = Report::new(file, &copied, &part, &Stored::new(store.view())?);
+    let backup = Report::new(file, &copied, &part, &InspectedStore::new(store.view())?);
     let founding = match given {
         None if members_in(&store, &part)? > 1 => Some(Founding::of(args)?),
         given => given,
@@ -224,7 +224,7 @@ pub(super) fn found(
     drop(state);
     load::settle(&db)?;
     db.confirm()?;
-    let stored = Stored::new(db.view())?;
+    let stored = InspectedStore::new(db.view())?;
     let (revision, compact_revision) = (stored.revision(), stored.compact_revision());
     drop((stored, db));
     let member_id = founding.member_id();

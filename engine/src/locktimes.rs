@@ -79,13 +79,13 @@ struct Figures {
 }
 
 #[derive(Debug)]
-pub(crate) struct Holds {
+pub(crate) struct LockTimes {
     stopwatch: Option<Arc<dyn Stopwatch>>,
     by_lock: [Figures; Lock::ALL.len()],
     entries_max: AtomicU64,
 }
 
-impl Holds {
+impl LockTimes {
     pub(crate) fn new(stopwatch: Option<Arc<dyn Stopwatch>>) -> Self {
         Self { stopwatch, by_lock: Default::default(), entries_max: AtomicU64::new(0) }
     }
@@ -121,7 +121,7 @@ impl Holds {
 /// Measures one hold of a lock, from `begin` to its drop.
 #[must_use]
 pub(crate) struct Hold<'h> {
-    holds: &'h Holds,
+    holds: &'h LockTimes,
     lock: Lock,
     since_ns: u64,
 }
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_hold_is_measured_under_its_own_name_and_a_long_one_is_told() {
-        let holds = Holds::new(Some(Arc::new(Steps(AtomicU64::new(7), LONG_HOLD_NS))));
+        let holds = LockTimes::new(Some(Arc::new(Steps(AtomicU64::new(7), LONG_HOLD_NS))));
         drop(holds.begin(Lock::Merge));
         let outer = holds.begin(Lock::Publish);
         drop(holds.begin(Lock::Merge));
@@ -164,7 +164,7 @@ mod tests {
         let publish = HoldStats { holds: 1, longest_ns: 3 * LONG_HOLD_NS, long: 1 };
         assert_eq!((stats.of(Lock::Merge), stats.of(Lock::Publish)), (merge, publish));
         assert_eq!((stats.of(Lock::Freeze), stats.entries_max), (HoldStats::default(), 9));
-        let blind = Holds::new(None);
+        let blind = LockTimes::new(None);
         drop(blind.begin(Lock::Freeze));
         assert_eq!(blind.stats().of(Lock::Freeze), HoldStats { holds: 1, longest_ns: 0, long: 0 });
     }
