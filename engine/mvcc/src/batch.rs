@@ -17,20 +17,16 @@ use cairn_engine::{CommitMeta, Error, WriteTxn};
 use crate::cell::{self, Cell, Life};
 use crate::counts::Tally;
 use crate::hist;
-use crate::index::{Trees, Walk, Writing, cell_of, record_at};
-use crate::inspect::Change;
+use crate::index::{Trees, Walk, Writing, cell_of, record_at, small_scan};
 use crate::kv::{KvRef, Stored};
 use crate::meta::Meta;
 use crate::ops::{DeleteOp, KeyRange, PutOp, RangeOp};
 use crate::outcome::{
-    Changes, Deferred, DeleteDone, Event, EventKind, OpError, PutDone, Revision, RevisionEvents,
+    Change, Changes, Deferred, DeleteDone, Event, EventKind, OpError, PutDone, Revision, RevisionEvents,
 };
 use crate::purge::{Compaction, Purger};
-use crate::store::{Shared, damaged};
-use crate::trees::{ATTACH, HIST, IDX, REV, SmallTree};
-
-/// The bytes that a record's key adds to the record.
-pub(crate) const REVISION_BYTES: u64 = 16;
+use crate::shared::Shared;
+use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
 
 /// A revision at or above every change.
 pub(crate) const NEWEST: Revision = Revision::new(i64::MAX, i64::MAX);
@@ -493,14 +489,4 @@ pub(crate) fn next_key_of_lease<T: Trees>(
     cursor.seek(&attachment(lease, from));
     let next = cursor.next()?.and_then(|(attachment, _)| attachment.strip_prefix(&lease.to_be_bytes()));
     Ok(next.map(Bytes::copy_from_slice))
-}
-
-pub(crate) fn small_scan<T: Trees>(trees: &T, tree: SmallTree) -> Result<Vec<(Bytes, Bytes)>, Error> {
-    let mut cursor = trees.cursor(tree.def());
-    let mut all = Vec::new();
-    while let Some((key, value)) = cursor.next()? {
-        trees.look()?;
-        all.push((Bytes::copy_from_slice(key), value.clone().into_bytes()));
-    }
-    Ok(all)
 }

@@ -17,10 +17,9 @@ use bytes::Bytes;
 use cairn_engine::Result;
 
 use crate::index::{Found, Trees, Walk, find, record_at};
-use crate::kv::KvRef;
+use crate::kv::{KvRef, pair_of};
 use crate::ops::{Compare, CompareResult, CompareTarget, KeyRange, RangeEnd};
 use crate::outcome::Revision;
-use crate::txn::pair_of;
 
 const NOTHING: KvRef<'static> = KvRef { key: &[], create: 0, modified: 0, version: 0, value: &[], lease: 0 };
 

@@ -21,8 +21,7 @@ use crate::meta::NEVER_COMPACTED;
 use crate::ops::KeyRange;
 use crate::outcome::{OpError, Revision};
 use crate::read::Reader;
-use crate::store::damaged;
-use crate::trees::{HIST, REV};
+use crate::trees::{HIST, REV, damaged};
 use crate::turns::LOOKS_A_TURN;
 
 /// The number of remembered hashes of compactions.

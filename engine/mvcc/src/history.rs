@@ -21,8 +21,7 @@ use crate::kv::KvRef;
 use crate::ops::KeyRange;
 use crate::outcome::{Event, EventKind, OpError, Revision, RevisionEvents};
 use crate::read::Reader;
-use crate::store::damaged;
-use crate::trees::HIST;
+use crate::trees::{HIST, damaged};
 
 /// Bounds for one call. The scan stops after the revision that reaches one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,18 +11,17 @@
 use std::cell::{Cell as StdCell, RefCell};
 use std::ops::Bound;
 
+use bytes::Bytes;
 use cairn_engine::{Cursor, Db, Error, Result, TreeDef, Value, View, WriteTxn};
 
 use crate::cell::{Cell, Life, Seen};
 use crate::counts::{Counters, Counts};
 use crate::hist;
-use crate::kv::Record;
+use crate::kv::{Record, pair_of};
 use crate::ops::{KeyRange, RangeEnd};
 use crate::outcome::Revision;
-use crate::store::damaged;
-use crate::trees::{HIST, IDX, REV};
+use crate::trees::{HIST, IDX, REV, SmallTree, damaged};
 use crate::turns::{LOOKS_A_TURN, Turns};
-use crate::txn::pair_of;
 
 /// A source through which the trees can be read.
 pub(crate) trait Trees {
@@ -438,6 +437,16 @@ fn walk_count(snapshot: &Snapshot<'_>, keys: &KeyRange, lo: Bound<&[u8]>, at: Re
         count += 1;
     }
     Ok(count)
+}
+
+pub(crate) fn small_scan<T: Trees>(trees: &T, tree: SmallTree) -> Result<Vec<(Bytes, Bytes)>> {
+    let mut cursor = trees.cursor(tree.def());
+    let mut all = Vec::new();
+    while let Some((key, value)) = cursor.next()? {
+        trees.look()?;
+        all.push((Bytes::copy_from_slice(key), value.clone().into_bytes()));
+    }
+    Ok(all)
 }
 
 #[cfg(test)]

@@ -12,16 +12,15 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use cairn_engine::{Corruption, Cursor, Result, TreeDef, Value, View};
 
-use crate::batch::{REVISION_BYTES, small_scan};
 use crate::cell::Life;
+use crate::index::small_scan;
 use crate::index::{self, Trees, Walk, cell_of, entry_of, record_at, revision_of};
-use crate::kv::{KvRef, Record};
+use crate::kv::{KvRef, Record, pair_of};
 use crate::meta::Meta;
 use crate::ops::KeyRange;
-use crate::outcome::{OpError, Revision};
-use crate::store::damaged;
-use crate::trees::{ATTACH, HIST, IDX, REV, SmallTree};
-use crate::txn::{check_revision, pair_of};
+use crate::outcome::{Change, OpError, Revision};
+use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
+use crate::txn::check_revision;
 
 /// This view has no writer.
 impl Trees for View {
@@ -32,15 +31,6 @@ impl Trees for View {
     fn cursor(&self, tree: &TreeDef) -> Cursor<'_> {
         View::cursor(self, tree)
     }
-}
-
-/// One change of one key, as the store has it.
-#[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
-    pub revision: Revision,
-    pub delete: bool,
-    /// The pair. For a deletion, only the key and mod revision are set.
-    pub kv: KvRef<'a>,
 }
 
 /// What a check of the trees went through.

@@ -9,8 +9,9 @@
 //! Never     accepts fields out of order: only this file writes them.
 
 use bytes::Bytes;
-use cairn_engine::Value;
+use cairn_engine::{Error, Result, Value};
 
+use crate::trees::damaged;
 use crate::varint;
 
 const KEY: u8 = 0x0a;
@@ -190,6 +191,11 @@ impl Record {
         let key = KvRef::decode(message)?.key;
         message.get(..key_offset(key) + key.len())
     }
+}
+
+/// Returns the fields of a record, which must be a pair.
+pub(crate) fn pair_of(record: &Record) -> Result<KvRef<'_>> {
+    record.kv().ok_or_else(|| Error::from(damaged("rev", "record of a pair")))
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ mod purge;
 mod range;
 mod read;
 mod share;
+mod shared;
 mod store;
 mod stream;
 mod trees;
@@ -47,7 +48,7 @@ pub use counts::Counts;
 pub use hash::{HASHED_STORE_BYTES_MAX, HASHES_MAX, HashDone, HashScan};
 pub use history::{HistoryBudget, HistoryDone};
 pub use holds::RevisionHold;
-pub use inspect::{Change, ContentCheck, InspectedStore};
+pub use inspect::{ContentCheck, InspectedStore};
 pub use keyset::KeySet;
 pub use kv::KvRef;
 pub use load::{LoadError, Loader};
@@ -56,8 +57,8 @@ pub use ops::{
     SortTarget, TxnOp,
 };
 pub use outcome::{
-    Deferred, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, Revision, RevisionEvents,
-    TxnDone,
+    Change, Deferred, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, Revision,
+    RevisionEvents, TxnDone,
 };
 pub use parts::RangeParts;
 pub use purge::{PurgeBudget, PurgeProgress};

@@ -11,9 +11,8 @@
 use bytes::Bytes;
 use cairn_engine::{Db, Error, Result};
 
-use crate::inspect::Change;
 use crate::kv::KvRef;
-use crate::outcome::{OpError, Revision};
+use crate::outcome::{Change, OpError, Revision};
 use crate::store::Store;
 use crate::trees::SmallTree;
 

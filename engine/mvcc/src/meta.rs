@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use cairn_engine::{Error, Result, View};
 
-use crate::store::damaged;
+use crate::trees::damaged;
 use crate::varint;
 
 /// The compact revision before the first compaction.

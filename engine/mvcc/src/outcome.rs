@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cairn_engine::AppendKey;
 
 use crate::holds::RevisionHold;
+use crate::kv::KvRef;
 use crate::ops::RangeOp;
 
 /// The place of a change: the number of its transaction, and its number inside the transaction.
@@ -161,3 +162,18 @@ pub struct RevisionEvents {
 
 /// The changes of a batch, one item for each revision.
 pub(crate) type Changes = Vec<Arc<RevisionEvents>>;
+
+/// Returns the result of a read under a hold. If a purge broke the hold, the result may lack data, or its error may
+/// come from that, so this returns [`OpError::Compacted`].
+pub(crate) fn end<T>(hold: &RevisionHold, read: Result<T, cairn_engine::Error>) -> Result<T, OpError> {
+    if hold.is_intact() { Ok(read?) } else { Err(OpError::Compacted) }
+}
+
+/// One change of one key, as the store has it.
+#[derive(Clone, Copy, Debug)]
+pub struct Change<'a> {
+    pub revision: Revision,
+    pub delete: bool,
+    /// The pair. For a deletion, only the key and mod revision are set.
+    pub kv: KvRef<'a>,
+}

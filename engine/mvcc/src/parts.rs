@@ -15,12 +15,12 @@ use cairn_engine::Result;
 
 use crate::counts::Counts;
 use crate::index::{Snapshot, record_at};
+use crate::kv::pair_of;
 use crate::ops::{KeyRange, RangeEnd, RangeOp};
-use crate::outcome::{Deferred, OpError, RangeDone, Revision};
+use crate::outcome::{Deferred, OpError, RangeDone, Revision, end};
 use crate::range::{Order, Pair, Ranked, count_of, each_pair, ranked, shows_lease};
-use crate::read::{Reader, end};
-use crate::store::damaged;
-use crate::txn::pair_of;
+use crate::read::Reader;
+use crate::trees::damaged;
 use crate::varint;
 
 /// See the module.

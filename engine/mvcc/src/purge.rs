@@ -20,7 +20,7 @@ use crate::index::{Snapshot, cell_of, entry_of, revision_of};
 use crate::meta::{Meta, NEVER_COMPACTED};
 use crate::mutants::planted;
 use crate::outcome::Revision;
-use crate::store::Shared;
+use crate::shared::Shared;
 use crate::trees::{HIST, IDX, REV};
 
 /// How many records the engine may hold for removal before the purge waits for a checkpoint. Their keys stay in

@@ -14,10 +14,9 @@ use bytes::Bytes;
 use cairn_engine::Result;
 
 use crate::index::{self, Found, Snapshot, Walk, record_at};
-use crate::kv::{KvRef, Record};
+use crate::kv::{KvRef, Record, pair_of};
 use crate::ops::{RangeEnd, RangeOp, SortOrder, SortTarget};
 use crate::outcome::Revision;
-use crate::txn::pair_of;
 
 /// A found pair. Its record is read at most once, when it is needed.
 pub(crate) struct Pair<'k> {

@@ -13,17 +13,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::Error;
 
-use crate::batch::{keys_of_lease, next_key_of_lease, small_scan};
+use crate::batch::{keys_of_lease, next_key_of_lease};
 use crate::counts::{Counts, Tally};
 use crate::holds::RevisionHold;
+use crate::index::small_scan;
 use crate::index::{self, Snapshot, record_at};
 use crate::inspect::InspectedStore;
 use crate::kv::Record;
 use crate::meta::Meta;
 use crate::ops::{Op, RangeOp, TxnOp};
-use crate::outcome::{Deferred, OpDone, OpError, RangeDone, Revision, TxnDone};
+use crate::outcome::{Deferred, OpDone, OpError, RangeDone, Revision, TxnDone, end};
 use crate::parts::answer;
-use crate::store::Shared;
+use crate::shared::Shared;
 use crate::trees::{IDX, SmallTree};
 use crate::turns::Turns;
 use crate::txn::{Branch, check_revision, choose, next_branch};
@@ -46,12 +47,6 @@ impl Reading<'_> {
     pub(crate) fn end<T>(&self, read: Result<T, Error>) -> Result<T, OpError> {
         end(&self.hold, read)
     }
-}
-
-/// Returns the result of a read under a hold. If a purge broke the hold, the result may lack data, or its error may
-/// come from that, so this returns [`OpError::Compacted`].
-pub(crate) fn end<T>(hold: &RevisionHold, read: Result<T, Error>) -> Result<T, OpError> {
-    if hold.is_intact() { Ok(read?) } else { Err(OpError::Compacted) }
 }
 
 impl Reader {

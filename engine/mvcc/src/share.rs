@@ -13,11 +13,10 @@ use std::ops::Bound;
 
 use cairn_engine::{Error, View};
 
-use crate::kv::Record;
+use crate::kv::{Record, pair_of};
 use crate::outcome::Revision;
 use crate::read::Reader;
 use crate::trees::REV;
-use crate::txn::pair_of;
 
 const RECORDS_MAX: u64 = 256;
 const BYTES_MAX: usize = 16 << 20;

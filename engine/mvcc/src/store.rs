@@ -1,31 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The store: the only handle that writes, and what it shares with its readers.
+//! The store: the only handle that writes.
 //!
-//! Owns      the database handle, the holds, the remembered hashes, and the running purge.
+//! Owns      the opening of a store, and the running purge.
 //! Holds     the revisions come from the newest commit, and the store keeps no copy of them.
 //! Never     starts a thread: its owner calls `batch` and `purge_step` from the thread that applies.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use cairn_engine::{Corruption, Db, Result};
+use cairn_engine::{Db, Result};
 
 use crate::batch::Batch;
-use crate::counts::Counters;
-use crate::hash::Hashes;
 use crate::holds::Holds;
 use crate::meta::Meta;
 use crate::purge::{PurgeBudget, PurgeProgress, Purger};
 use crate::read::Reader;
-
-/// What the writer shares with its readers.
-#[derive(Clone)]
-pub(crate) struct Shared {
-    pub(crate) db: Db,
-    pub(crate) holds: Arc<Holds>,
-    pub(crate) hashes: Arc<Hashes>,
-    pub(crate) counters: Arc<Counters>,
-}
+use crate::shared::Shared;
 
 /// etcd's data model over a [`Db`] with the schema [`SCHEMA`](crate::SCHEMA). This is the only writer.
 pub struct Store {
@@ -112,9 +101,4 @@ fn go_back_to_the_newest_record(db: &Db, view: &cairn_engine::View, meta: Meta) 
         txn.commit(commit, view.stamp())?;
     }
     Ok(())
-}
-
-/// Describes damage in a tree's content that the checksums of its pages did not detect.
-pub(crate) fn damaged(tree: &str, what: impl Into<String>) -> Corruption {
-    Corruption::new(Path::new("engine.db"), what).tree(tree)
 }

@@ -5,7 +5,9 @@
 //! Holds     ids are part of the file format, and no other tree ever gets an id that was used.
 //! Never     knows the content of the small trees: their owner does.
 
-use cairn_engine::{Schema, TreeDef, TreeKind};
+use std::path::Path;
+
+use cairn_engine::{Corruption, Schema, TreeDef, TreeKind};
 
 use crate::cell;
 
@@ -56,3 +58,11 @@ impl SmallTree {
         }
     }
 }
+
+/// Describes damage in a tree's content that the checksums of its pages did not detect.
+pub(crate) fn damaged(tree: &str, what: impl Into<String>) -> Corruption {
+    Corruption::new(Path::new("engine.db"), what).tree(tree)
+}
+
+/// The bytes that a record's key adds to the record.
+pub(crate) const REVISION_BYTES: u64 = 16;

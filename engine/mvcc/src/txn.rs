@@ -9,17 +9,15 @@
 //!              many operations it has.
 //! Never     checks or runs a branch that was not chosen.
 
-use cairn_engine::{Error, Result};
+use cairn_engine::Result;
 
 use crate::batch::{Batch, NEWEST, lease_is_granted};
 use crate::compares::first_failures;
 use crate::index::{Trees, find};
 use crate::keyset::KeySet;
-use crate::kv::{KvRef, Record};
 use crate::mutants::planted;
 use crate::ops::{Compare, Op, PutOp, TxnOp};
 use crate::outcome::{OpDone, OpError, Revision, TxnDone};
-use crate::store::damaged;
 
 /// The chosen branch of a transaction, and those of its nested transactions, in order.
 pub(crate) struct Branch<'t> {
@@ -105,11 +103,6 @@ fn branches<'t>(ops: &'t [Op], failures: &mut impl Iterator<Item = Option<usize>
         chosen.push(branch);
     }
     chosen
-}
-
-/// Returns the fields of a record, which must be a pair.
-pub(crate) fn pair_of(record: &Record) -> Result<KvRef<'_>> {
-    record.kv().ok_or_else(|| Error::from(damaged("rev", "record of a pair")))
 }
 
 /// Checks a range's explicit revision against the state before the transaction.
