@@ -30,6 +30,7 @@ pub mod mutants;
 mod options;
 mod overlay;
 pub mod page;
+pub mod random;
 mod recover;
 mod schema;
 mod scrub;

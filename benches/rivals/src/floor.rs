@@ -50,7 +50,7 @@ impl Floor {
             file.write_all_at(&zeros, at)?;
         }
         file.sync_all()?;
-        let mut rng = Rng(3);
+        let mut rng = Rng::new(3);
         let (reads, memory_bytes) = settings.floor_reads();
         let mut memory: Vec<u64> = (0..memory_bytes / 8).collect();
         // Sattolo's shuffle makes one cycle through all of the memory, so the reads never settle into a short loop.

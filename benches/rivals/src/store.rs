@@ -157,7 +157,7 @@ fn answer<S: Store>(slot: &mut Option<S>, dir: &Path, values: &Values, request: 
             Ok(reply)
         }
         Request::Read { lo, hi, count, seed } => {
-            let mut rng = Rng(seed);
+            let mut rng = Rng::new(seed);
             let begin = Instant::now();
             for _ in 0..count {
                 expect_value(store, values, lo + rng.below(hi - lo))?;

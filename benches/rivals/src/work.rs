@@ -7,6 +7,7 @@
 //! Never     costs more than a look-up, because the clock runs meanwhile.
 
 use crate::store::Key;
+use cairn_engine::random::SplitMix;
 
 /// Size of the pool of bytes that values are cut from.
 const POOL_BYTES: usize = 1 << 20;
@@ -19,7 +20,7 @@ pub struct Values {
 
 impl Values {
     pub fn new(bytes: usize) -> Values {
-        let mut rng = Rng(1);
+        let mut rng = Rng::new(1);
         let pool = (0..(POOL_BYTES + bytes).div_ceil(8)).flat_map(|_| rng.next().to_le_bytes()).collect();
         Values { pool, bytes }
     }
@@ -50,15 +51,15 @@ pub fn revision(key: &[u8]) -> Option<u64> {
 }
 
 /// Random numbers, the same in every run.
-pub struct Rng(pub u64);
+pub struct Rng(SplitMix);
 
 impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        Rng(SplitMix::new(seed))
+    }
+
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     pub fn below(&mut self, end: u64) -> u64 {

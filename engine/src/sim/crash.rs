@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use super::disk::{Change, Disk, SECTOR_BYTES, Sector};
-use super::rng::SplitMix;
+use crate::random::SplitMix;
 
 /// One moment at which the power may fail.
 #[derive(Clone, Debug)]

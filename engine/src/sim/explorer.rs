@@ -16,8 +16,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::crash::{Fate, Point, Selection, cause};
 use super::fault::Fault;
-use super::rng::SplitMix;
 use super::vfs::SimVfs;
+use crate::random::SplitMix;
 
 /// The phase under which images are counted if they come from a crash during the check's own recovery.
 const IN_RECOVERY: &str = "in-recovery";

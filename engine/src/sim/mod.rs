@@ -47,12 +47,11 @@ mod crash;
 mod disk;
 mod explorer;
 mod fault;
-mod rng;
 mod room;
 mod vfs;
 
 pub use self::beside::Beside;
 pub use self::explorer::{Explorer, Failure, Limits, Report};
 pub use self::fault::Fault;
-pub use self::rng::SplitMix;
 pub use self::vfs::{Counters, SimVfs};
+pub use crate::random::SplitMix;

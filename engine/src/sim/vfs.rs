@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::crash::Point;
 use super::disk::{Change, Disk, Ino};
 use super::fault::{Call, Fault};
-use super::rng::SplitMix;
 use super::room::Blocks;
 use crate::io::{FileLock, MapView, OpenHow, Room, VFile, Vfs};
+use crate::random::SplitMix;
 
 /// The number of outcomes of a power loss from which one is drawn.
 const SELECTIONS: usize = 60;

@@ -19,6 +19,7 @@ use super::{BatchNo, DurablePoint, LiveSegment, RecordBatch, Shared, Wal, WalOpt
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
 use crate::mutants::planted;
+use crate::random::{STEP, mix};
 
 /// The largest size of one append. It is a bound of the format, far above any request limit.
 const APPEND_BYTES_MAX: usize = 1 << 30;
@@ -471,8 +472,5 @@ fn name_segment(
 
 /// A salt for segment `seq` (one step of SplitMix64), so that no two segments of a process share one.
 fn salt(seed: u64, seq: u64) -> u64 {
-    let mut z = seed ^ seq.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (z ^ (z >> 31)) | 1
+    mix(seed ^ seq.wrapping_mul(STEP)) | 1
 }

@@ -183,7 +183,7 @@ fn leaves_that_a_purge_left_almost_empty_between_full_ones_are_joined() {
 fn keys_put_at_random_fill_most_of_their_pages() {
     let seed = seed("fill of ordered trees", 99);
     for (pages, file_per_live_max) in [(1, 1.9), (2, 1.2), (4, 1.2)] {
-        let (file, mut rng) = (MemFile::new(), Rng(seed));
+        let (file, mut rng) = (MemFile::new(), Rng::new(seed));
         let mut ctx = ctx(Shape::ordered(pages), Weight::One);
         let mut root = TreeRoot::EMPTY;
         let mut model = Model::new();

@@ -102,7 +102,7 @@ fn every_kind(uuid: u64) -> Tree {
     let mut ctx =
         ctx(Shape { leaf_bytes: 2000, branch_bytes: 8192, fill: 100, join: 50 }, Weight::Of(by_first_byte));
     ctx.uuid = uuid;
-    let mut rng = Rng(5);
+    let mut rng = Rng::new(5);
     let mut changes = vec![(b"!".to_vec(), Some(b"first".to_vec()))];
     for pair in 0..7u8 {
         let stem = [&[b'a' + pair][..], &rng.bytes(880)].concat();
@@ -124,7 +124,7 @@ fn every_kind(uuid: u64) -> Tree {
 
 /// Makes a tree with a history. Also returns the file as each of its checkpoints left it.
 fn with_history(seed: u64, uuid: u64) -> (Tree, Vec<Vec<u8>>) {
-    let mut rng = Rng(seed);
+    let mut rng = Rng::new(seed);
     let shape = Shape { leaf_bytes: *rng.pick(&[1000, 4096, 8192]), branch_bytes: 700, fill: 85, join: 50 };
     let mut ctx = ctx(shape, Weight::Of(by_first_byte));
     ctx.uuid = uuid;
@@ -150,7 +150,7 @@ fn with_history(seed: u64, uuid: u64) -> (Tree, Vec<Vec<u8>>) {
 
 #[test]
 pub fn every_flipped_byte_is_found_or_does_not_matter() {
-    let mut rng = Rng(seed("flips", 4711));
+    let mut rng = Rng::new(seed("flips", 4711));
     let mut tree = every_kind(1);
     if full() {
         // Add more nodes of the same kinds, about a mebibyte in total.
@@ -196,7 +196,7 @@ pub fn pages_zeroed_swapped_stale_foreign_or_torn_are_found() {
     let mut counts = [0u64; WAYS.len()];
     let (mut consistent, mut failed_reads) = (0u64, 0u64);
     for round in 0..cases / per_tree {
-        let mut rng = Rng(seed ^ (round << 32));
+        let mut rng = Rng::new(seed ^ (round << 32));
         let (tree, images) = with_history(seed ^ round, 1);
         let (_, foreign) = with_history(seed ^ round, 2);
         let extents = tree.reached();

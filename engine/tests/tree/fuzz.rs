@@ -188,7 +188,7 @@ fn wrong_nodes_with_right_checksums_are_refused_or_read_and_never_panic() {
     let (mut decoded, mut refused, mut noticed) = (0u64, 0u64, 0u64);
     let corpora = [corpus(500), corpus(8192)];
     for input in 0..inputs {
-        let mut rng = Rng(seed ^ (input << 20));
+        let mut rng = Rng::new(seed ^ (input << 20));
         let corpus = rng.pick(&corpora);
         let (page, npages) = *rng.pick(&corpus.extents);
         let from = page.byte_offset() as usize;

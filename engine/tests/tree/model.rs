@@ -36,7 +36,7 @@ fn trees_are_as_the_model_says_after_every_step() {
     let histories = if full() { HISTORIES_FULL } else { HISTORIES };
     let (mut steps, mut heights, mut blobs, mut falls, mut moved) = (0, 0u64, 0u64, 0u64, 0u64);
     for history in 0..histories {
-        let mut rng = Rng(seed ^ history.wrapping_mul(0x1000_0000_01b3));
+        let mut rng = Rng::new(seed ^ history.wrapping_mul(0x1000_0000_01b3));
         let leaf_bytes = *rng.pick(&[200, 300, 600, 1500, 4096, 8192, 32768]);
         let branch_bytes = *rng.pick(&[160, 300, 700, 4096]);
         let (fill, join) = *rng.pick(&[(85, 50), (100, 60)]);

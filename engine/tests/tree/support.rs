@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use cairn_engine::io::{MapView, OpenHow, StdVfs, VFile, Vfs};
 use cairn_engine::page::{PAGE_BYTES, PageBuf, PageId, PageSink, PageSource, TreeRoot};
+use cairn_engine::random::SplitMix;
 use cairn_engine::tree::{self, Ctx, Shape, Weight};
 use cairn_engine::{Corruption, Error};
 
@@ -24,15 +25,15 @@ pub type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// SplitMix64: random enough for tests, and the same on every machine.
 #[derive(Clone)]
-pub struct Rng(pub u64);
+pub struct Rng(SplitMix);
 
 impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        Rng(SplitMix::new(seed))
+    }
+
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     pub fn below(&mut self, end: u64) -> u64 {

@@ -22,6 +22,7 @@ use crate::{
     },
     state::{Carried, Fatal, State},
 };
+pub use cairn_engine::random::draw;
 use cairn_engine::{
     Db, Error as EngineError, InstallId, Options,
     wal::{Base, Evidence, HardState, Wal, WalOptions},
@@ -387,14 +388,6 @@ pub fn election_ticks(heartbeat_ms: u64, election_ms: u64) -> u64 {
 /// Returns how long a request waits for its result: five seconds and two election timeouts (RT-5).
 pub fn request_timeout_ms(heartbeat_ms: u64, election_ms: u64) -> u64 {
     5_000 + 2 * election_ticks(heartbeat_ms, election_ms) * heartbeat_ms
-}
-
-/// Returns the `n`th random number from the seed of a start.
-pub fn draw(seed: u64, n: u64) -> u64 {
-    let mut z = seed.wrapping_add(n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]

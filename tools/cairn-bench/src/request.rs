@@ -205,10 +205,7 @@ fn write_key(index: u64, key: &mut [u8]) {
 
 /// Scatters a number with the finalizer of splitmix64, a bijection of 64 bits.
 pub fn scatter(index: u64) -> u64 {
-    let mut z = index.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    cairn_engine::random::draw(index, 1)
 }
 
 /// Returns a value of printable bytes without a pattern that a disk or a tree could compress.

@@ -38,9 +38,7 @@ pub fn key(n: u64) -> Bytes {
 
 /// Returns the `n`th of a fixed series of numbers that look random.
 pub fn scatter(n: u64) -> u64 {
-    let z = (n ^ n >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ z >> 31
+    cairn_engine::random::mix(n)
 }
 
 pub fn options(vfs: &Arc<dyn Vfs>) -> Options {

@@ -6,7 +6,7 @@
 //! Never     uses random numbers that differ between two runs of one seed.
 
 use super::Replica;
-use crate::boot::draw;
+use cairn_engine::random::draw;
 use raft::StateRole;
 
 impl<W, R> Replica<W, R> {

@@ -10,6 +10,7 @@
 
 use super::interest::Interest;
 pub use super::interest::{End, Watched};
+use cairn_engine::random::draw;
 use std::{
     borrow::Borrow,
     cell::Cell,
@@ -73,7 +74,7 @@ impl<W: Copy + Ord> Ranges<W> {
         let node = Node {
             reach: watched.clone(),
             range: watched,
-            priority: scramble(self.inserted),
+            priority: draw(0, self.inserted),
             watchers: Set::One(watcher),
             left: None,
             right: None,
@@ -184,14 +185,6 @@ impl PartialEq for Start {
 
 impl Eq for Start {}
 
-/// splitmix64: spreads a counter over all 64 bits.
-fn scramble(counter: u64) -> u64 {
-    let mut z = counter.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
-
 impl<W> Node<W> {
     fn update(mut self: Box<Self>) -> Box<Self> {
         let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.reach);
@@ -300,7 +293,7 @@ mod tests {
         let mut list: Vec<(u64, Watched)> = Vec::new();
         let mut matched = 0;
         for step in 0..20_000u64 {
-            let draw = scramble(step + 7);
+            let draw = draw(0, step + 7);
             if draw.is_multiple_of(3) && !list.is_empty() {
                 let (id, watched) = list.swap_remove((draw >> 8) as usize % list.len());
                 ranges.remove(&watched, id);

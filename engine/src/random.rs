@@ -1,9 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The random numbers of the simulation.
+//! Random numbers from a seed.
 //!
 //! Owns      one small generator, SplitMix64.
 //! Holds     1. the same seed gives the same numbers on every machine and in every release.
-//! Never     serves anything but tests.
+//! Never     makes secrets: its numbers are easy to predict.
+
+/// The generator adds this to its state for each number.
+pub(crate) const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Scatters a number over all 64 bits. No two numbers have the same result.
+pub const fn mix(z: u64) -> u64 {
+    let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    z ^ (z >> 31)
+}
+
+/// Returns the `n`th number of the generator that starts at `seed`. The first one is `n = 1`.
+pub const fn draw(seed: u64, n: u64) -> u64 {
+    mix(seed.wrapping_add(n.wrapping_mul(STEP)))
+}
 
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 #[derive(Clone, Debug)]
@@ -17,11 +32,8 @@ impl SplitMix {
 
     /// Returns the next 64 bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0 = self.0.wrapping_add(STEP);
+        mix(self.0)
     }
 
     /// Returns a number below `bound`, which must not be zero. The small bias of the remainder does not matter here.
