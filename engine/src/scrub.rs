@@ -13,7 +13,7 @@
 use crate::checkpoint::Checkpoint;
 use crate::commit::CheckpointSeq;
 use crate::db::Db;
-use crate::error::{Corruption, Error, Result};
+use crate::error::{Error, Result};
 use crate::format::slot::{self, Slot};
 use crate::format::superblock::{SUPERBLOCKS, Superblock};
 use crate::inspect::Keys;
@@ -22,9 +22,6 @@ use crate::page::{PAGE_BYTES, PageId};
 use crate::schema::TreeKind;
 use crate::tree::{self, Extent, Part, Visitor};
 use crate::treefile::{Medium, TreeFile};
-
-/// How often a page outside the trees is read again.
-const REREADS_MAX: u32 = 3;
 
 /// The position of a scrub. A new one begins at the first page.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -142,7 +139,7 @@ impl Db {
     }
 }
 
-/// Reads a page and checks it with `is`.
+/// Checks a page, and adds the result to `scrubbed`.
 fn check_page(
     file: &TreeFile,
     at: PageId,
@@ -151,22 +148,9 @@ fn check_page(
     scrubbed: &mut Scrubbed,
 ) {
     scrubbed.bytes += PAGE_BYTES as u64;
-    let mut rereads = 0;
-    loop {
-        let mut page = [0; PAGE_BYTES];
-        let error = match file.read_medium(at, &mut page) {
-            Ok(()) if is(&page) => {
-                scrubbed.reread += u64::from(rereads > 0);
-                return;
-            }
-            Ok(()) => Corruption::new(file.path(), what).page(at.get()).at(at.byte_offset()).into(),
-            Err(error) => error,
-        };
-        if rereads == REREADS_MAX {
-            scrubbed.damage.push(Damage { error, keys: None });
-            return;
-        }
-        rereads += 1;
+    match file.check_page(at, what, is) {
+        Ok(rereads) => scrubbed.reread += u64::from(rereads > 0),
+        Err(error) => scrubbed.damage.push(Damage { error, keys: None }),
     }
 }
 

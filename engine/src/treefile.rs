@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crate::error::{Error, Result};
+use crate::error::{Corruption, Error, Result};
 use crate::io::{MapView, VFile};
 use crate::mutants::planted;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
@@ -20,6 +20,8 @@ use crate::verified::VerifiedBits;
 
 /// How often a read is tried before its failure counts.
 pub(crate) const READS_MAX: u32 = 3;
+/// How often a scrub reads a wrong page again before it reports damage.
+const REREADS_MAX: u32 = 3;
 
 /// Most pages to cut off the file in one call: a few milliseconds of work for the file system.
 const CUT_PAGES_MAX: u64 = (16 << 20) / PAGE_BYTES as u64;
@@ -95,6 +97,29 @@ impl TreeFile {
     pub(crate) fn read_medium(&self, first: PageId, out: &mut [u8]) -> Result<()> {
         let offset = first.byte_offset();
         self.file.read_medium(out, offset).map_err(|e| Error::io("read", &self.path, Some(offset), e))
+    }
+
+    /// Reads one page from the medium until `is_right` accepts it. Returns how often it had to read the page again.
+    /// `what` names the page in the error.
+    pub(crate) fn check_page(
+        &self,
+        at: PageId,
+        what: &str,
+        is_right: impl Fn(&[u8; PAGE_BYTES]) -> bool,
+    ) -> Result<u32> {
+        let mut rereads = 0;
+        loop {
+            let mut page = [0; PAGE_BYTES];
+            let error = match self.read_medium(at, &mut page) {
+                Ok(()) if is_right(&page) => return Ok(rereads),
+                Ok(()) => Corruption::new(self.path(), what).page(at.get()).at(at.byte_offset()).into(),
+                Err(error) => error,
+            };
+            if rereads == REREADS_MAX {
+                return Err(error);
+            }
+            rereads += 1;
+        }
     }
 
     /// Writes whole pages, beginning at `first`.

@@ -91,19 +91,7 @@ impl Store {
         is: impl Fn(&[u8; PAGE_BYTES]) -> bool,
         findings: &mut Findings,
     ) -> Result<()> {
-        let mut tries = 1;
-        loop {
-            let mut page = [0; PAGE_BYTES];
-            let error = match self.file.read_medium(at, &mut page) {
-                Ok(()) if is(&page) => return Ok(()),
-                Ok(()) => Corruption::new(self.path(), what).page(at.get()).at(at.byte_offset()).into(),
-                Err(error) => error,
-            };
-            if tries == READS_MAX {
-                return self.wrong(error, None, findings);
-            }
-            tries += 1;
-        }
+        self.file.check_page(at, what, is).map(drop).or_else(|error| self.wrong(error, None, findings))
     }
 
     /// Adds a finding, unless the writer has reused the page.
