@@ -14,11 +14,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::compare::{cpus, goals_json, warning};
+use crate::compare::{cpus, warning};
 use crate::load::{self, Failures, Load, Measured, Span};
 use crate::members::Members;
 use crate::process;
 use crate::progress::Progress;
+use crate::report::Head;
 use crate::request::{Operation, Shape};
 use crate::server::Spec;
 use crate::single::{Others, print_failures};
@@ -214,23 +215,15 @@ fn json(
             "leader_anonymous_mib": side.anonymous_mib(),
         })
     };
-    json!({
+    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
         "server": plan.server.name,
         "members": MEMBERS,
         "missed_bytes": plan.missed_bytes,
         "in_flight": plan.in_flight,
-        "keys": plan.shape.keys,
-        "key_bytes": plan.shape.key_bytes,
-        "value_bytes": plan.shape.value_bytes,
-        "pinned": plan.pinned,
         "caught_up_s": took.as_secs_f64(),
         "before": side(&sides[0]),
         "during": side(&sides[1]),
-        "goals": goals_json(goals),
-        "others_busy": others.most,
-        "failed": failures.count,
-        "failures": failures.reasons,
-    })
+    }))
 }
 
 #[cfg(test)]

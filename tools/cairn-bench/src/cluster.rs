@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::compare::{cpus, goals_json, warning};
+use crate::compare::{cpus, warning};
 use crate::load::{self, Failures, Load, Span};
 use crate::members::{ELECTION, HEARTBEAT, Members};
 use crate::outage::Crowd;
 use crate::progress::Progress;
+use crate::report::Head;
 use crate::request::{Operation, Shape};
 use crate::round::{FIGURES, Figure, P99_MS, PER_SECOND, Round, Rounds};
 use crate::server::{Cpus, Spec};
@@ -258,24 +259,16 @@ fn json(plan: &Plan, sides: &[Side; 2], goals: &[Goal], failures: &Failures, oth
             "stop_gap_ms": side.gaps[1],
         })
     };
-    json!({
+    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
         "members": MEMBERS,
         "rounds": plan.rounds,
         "strikes": plan.strikes,
         "clients": plan.clients,
         "connections": plan.connections,
         "seconds": plan.length.as_secs_f64(),
-        "keys": plan.shape.keys,
-        "key_bytes": plan.shape.key_bytes,
-        "value_bytes": plan.shape.value_bytes,
-        "pinned": plan.pinned,
         "left": side(&plan.sides[0], &sides[0]),
         "right": side(&plan.sides[1], &sides[1]),
-        "goals": goals_json(goals),
-        "others_busy": others.most,
-        "failed": failures.count,
-        "failures": failures.reasons,
-    })
+    }))
 }
 
 #[cfg(test)]

@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::client::{CallError, Connection};
-use crate::compare::{cpus, goals_json, warning};
+use crate::compare::{cpus, warning};
 use crate::histogram::Histogram;
 use crate::load::{self, Failures, Load, Measured, Span};
 use crate::progress::Progress;
 use crate::reply;
+use crate::report::Head;
 use crate::request::{COMPACT_PATH, Operation, Shape, Template, compaction};
 use crate::server::{Place, Server, Spec};
 use crate::single::{Others, print_failures};
@@ -220,24 +221,16 @@ fn json(
             "puts": side.puts.count(),
         })
     };
-    json!({
+    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
         "server": plan.server.name,
         "revisions": plan.revisions,
         "in_flight": plan.in_flight,
-        "keys": plan.shape.keys,
-        "key_bytes": plan.shape.key_bytes,
-        "value_bytes": plan.shape.value_bytes,
         "rounds": plan.rounds,
         "seconds": plan.length.as_secs_f64(),
-        "pinned": plan.pinned,
         "compaction_ms": took.iter().map(|took| ms(*took)).collect::<Vec<_>>(),
         "without": side(&sides[0]),
         "with": side(&sides[1]),
-        "goals": goals_json(goals),
-        "others_busy": others.most,
-        "failed": failures.count,
-        "failures": failures.reasons,
-    })
+    }))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::load::{self, Failures, Load, Span};
 use crate::process;
 use crate::progress::Progress;
+use crate::report::Head;
 use crate::request::{Operation, Shape};
 use crate::round::{FIGURES, Figure, PER_SECOND, Round, Rounds, SERVER_US};
 use crate::server::{Cpus, Place, Server, Spec};
@@ -220,34 +221,14 @@ fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &Failures, others
             "ratio": ratios.collect::<serde_json::Map<_, _>>(),
         })
     };
-    json!({
+    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
         "left": plan.sides[0].name,
         "right": plan.sides[1].name,
         "rounds": plan.rounds,
         "seconds": plan.length.as_secs_f64(),
-        "keys": plan.shape.keys,
-        "key_bytes": plan.shape.key_bytes,
-        "value_bytes": plan.shape.value_bytes,
         "connections": plan.connections,
-        "pinned": plan.pinned,
         "cells": cells.iter().map(cell).collect::<Vec<_>>(),
-        "goals": goals_json(goals),
-        "others_busy": others.most,
-        "failed": failures.count,
-        "failures": failures.reasons,
-    })
-}
-
-pub fn goals_json(goals: &[Goal]) -> Vec<Value> {
-    let goal = |goal: &Goal| {
-        json!({
-            "name": goal.name,
-            "value": goal.value,
-            "target": goal.target(),
-            "verdict": goal.verdict(),
-        })
-    };
-    goals.iter().map(goal).collect()
+    }))
 }
 
 #[cfg(test)]

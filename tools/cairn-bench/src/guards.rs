@@ -14,9 +14,10 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::access::{self, Certificate};
-use crate::compare::{cpus, goals_json, warning};
+use crate::compare::{cpus, warning};
 use crate::load::{self, Failures, Load, Span};
 use crate::progress::Progress;
+use crate::report::Head;
 use crate::request::{Operation, Shape};
 use crate::round::{PER_SECOND, Round, Rounds, SERVER_US};
 use crate::server::{Cpus, Place, Server, Spec};
@@ -252,7 +253,7 @@ fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &Failures, others
             "guards": guards.collect::<Map<_, _>>(),
         })
     };
-    json!({
+    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
         "left": plan.sides[0].name,
         "right": plan.sides[1].name,
         "rounds": plan.rounds,
@@ -260,16 +261,8 @@ fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &Failures, others
         "in_flight": plan.in_flight,
         "connections": plan.connections,
         "pairs": plan.pairs,
-        "keys": plan.shape.keys,
-        "key_bytes": plan.shape.key_bytes,
-        "value_bytes": plan.shape.value_bytes,
-        "pinned": plan.pinned,
         "cells": cells.iter().map(cell).collect::<Vec<_>>(),
-        "goals": goals_json(goals),
-        "others_busy": others.most,
-        "failed": failures.count,
-        "failures": failures.reasons,
-    })
+    }))
 }
 
 #[cfg(test)]

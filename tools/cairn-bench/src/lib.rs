@@ -25,6 +25,7 @@ mod plans;
 mod process;
 mod progress;
 mod reply;
+mod report;
 mod request;
 mod round;
 mod scale;

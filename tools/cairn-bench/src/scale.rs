@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::client::Connection;
-use crate::compare::{cpus, goals_json, warning};
+use crate::compare::{cpus, warning};
 use crate::load::{self, Failures, Load, Span};
 use crate::process;
 use crate::progress::Progress;
 use crate::reply;
+use crate::report::Head;
 use crate::request::{Operation, Shape, Template};
 use crate::server::{Cpus, Place, Server, Spec};
 use crate::single::{Others, print_failures};
@@ -289,20 +290,12 @@ fn json(plan: &Plan, sides: &[Figures; 2], goals: &[Goal], failures: &Failures, 
             "restart_ms": { "median": f.restart_ms.median, "min": f.restart_ms.min, "max": f.restart_ms.max },
         })
     };
-    json!({
-        "keys": plan.shape.keys,
-        "key_bytes": plan.shape.key_bytes,
-        "value_bytes": plan.shape.value_bytes,
+    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
         "idle_s": plan.idle.as_secs_f64(),
         "restarts": plan.restarts,
-        "pinned": plan.pinned,
         "left": side(&plan.sides[0], &sides[0]),
         "right": side(&plan.sides[1], &sides[1]),
-        "goals": goals_json(goals),
-        "others_busy": others.most,
-        "failed": failures.count,
-        "failures": failures.reasons,
-    })
+    }))
 }
 
 #[cfg(test)]
