@@ -31,11 +31,13 @@ pub fn section(about: &About<'_>, tables: &[Titled], goals: Option<&Titled>) -> 
     }
 }
 
-/// Returns `whole` with the new text between the marks.
+/// Returns `whole` with the new text between the marks. The first run with a value size adds its section at the end.
 pub fn replace(whole: &str, section: &Section) -> Answer<String> {
     let Section { begin, end, text } = section;
     let missing = |mark| format!("benches/README.md has no mark {mark:?}");
-    let (before, rest) = whole.split_once(begin.as_str()).ok_or_else(|| missing(begin))?;
+    let Some((before, rest)) = whole.split_once(begin.as_str()) else {
+        return Ok(format!("{whole}\n{begin}\n{text}{end}\n"));
+    };
     let (_, after) = rest.split_once(end.as_str()).ok_or_else(|| missing(end))?;
     Ok(format!("{before}{begin}\n{text}{end}{after}"))
 }
@@ -52,5 +54,6 @@ mod tests {
             Some("x\n<a>\nnew\n</a>\ny\n")
         );
         assert!(replace("x\n<a>\nold\n", &section).is_err());
+        assert_eq!(replace("x\n", &section).ok().as_deref(), Some("x\n\n<a>\nnew\n</a>\n"));
     }
 }
