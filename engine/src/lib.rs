@@ -3,12 +3,14 @@
 //!
 //! Owns      the store ([`Db`]) and its log.
 //! Holds     the invariants at the head of each file; I1 to I6 are in `checkpoint.rs`.
-//! Never     starts a thread, reads a clock, or knows Raft, revisions or requests.
+//! Never     knows Raft or requests. Only [`embedded`], the owner for programs that embed the engine, starts a
+//!           thread or reads a clock.
 
 mod checkpoint;
 mod commit;
 mod cursor;
 mod db;
+pub mod embedded;
 mod error;
 pub mod failpoints;
 mod fold;

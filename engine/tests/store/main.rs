@@ -2,6 +2,7 @@
 //! Tests of the whole store: against a model, and with crashes, failures and damage.
 
 mod crash;
+mod embedded;
 mod faults;
 mod golden;
 mod holds;
