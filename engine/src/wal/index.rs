@@ -13,7 +13,7 @@ use super::batch::{Base, Carry, HardState};
 
 /// The live part of the log, without the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LogIndex {
+pub(super) struct LogOutline {
     pub(super) base: Base,
     pub(super) hard_state: HardState,
     /// The index before the first entry, and its term.
@@ -32,10 +32,10 @@ pub(super) enum OutOfOrder {
     TermBack { before: u64 },
 }
 
-impl LogIndex {
+impl LogOutline {
     /// Returns a log that begins after `base` and has no entry.
-    pub(super) fn new(base: Base) -> LogIndex {
-        LogIndex {
+    pub(super) fn new(base: Base) -> LogOutline {
+        LogOutline {
             base,
             hard_state: HardState::default(),
             before: (base.index, base.term),
@@ -45,8 +45,8 @@ impl LogIndex {
     }
 
     /// Returns the log that begins with this carry, after the segments before it were removed.
-    pub(super) fn from_carry(carry: &Carry) -> LogIndex {
-        LogIndex {
+    pub(super) fn from_carry(carry: &Carry) -> LogOutline {
+        LogOutline {
             base: carry.base,
             hard_state: carry.hard_state,
             before: (carry.last_index, carry.last_term),
@@ -119,7 +119,7 @@ impl LogIndex {
 
     /// Brings back the entries of `before` that are above the last one.
     #[cfg(feature = "mutants")]
-    pub(super) fn revive(&mut self, before: &LogIndex) {
+    pub(super) fn revive(&mut self, before: &LogOutline) {
         for index in self.last + 1..=before.last {
             let term = before.term(index).unwrap_or_default();
             if self.runs.back().is_none_or(|run| run.1 != term) {
@@ -131,7 +131,7 @@ impl LogIndex {
 
     /// Starts the log again after `base`. Keeps the hard state.
     pub(super) fn reset(&mut self, base: Base) {
-        *self = LogIndex { hard_state: self.hard_state, ..LogIndex::new(base) };
+        *self = LogOutline { hard_state: self.hard_state, ..LogOutline::new(base) };
     }
 
     /// Forgets the entries below `first`, which must not be past the end.
@@ -232,8 +232,8 @@ mod tests {
     use super::*;
     use crate::schema::InstallId;
 
-    fn index_of(entries: &[(u64, u64)]) -> LogIndex {
-        let mut index = LogIndex::new(Base { index: 10, term: 2, install: InstallId(1) });
+    fn index_of(entries: &[(u64, u64)]) -> LogOutline {
+        let mut index = LogOutline::new(Base { index: 10, term: 2, install: InstallId(1) });
         for (i, term) in entries {
             index.push(*i, *term).expect("in order");
         }

@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::cache::EntryCache;
 use self::files::{LogFiles, Segment};
-use self::index::{BatchMap, LogIndex};
+use self::index::{BatchMap, LogOutline};
 use self::recover::Want;
 use self::writer::{Pending, Writer};
 use crate::error::{Error, Result};
@@ -156,7 +156,7 @@ pub struct Wal {
 #[derive(Debug)]
 struct Shared {
     /// The log with everything appended so far.
-    index: LogIndex,
+    index: LogOutline,
     cache: EntryCache,
     batches: BatchMap,
     /// Batches that are appended and not yet written, oldest first.
@@ -226,7 +226,7 @@ impl Wal {
         for stale in files.list()?.into_iter().filter(|path| segment::is_spare(path)) {
             files.remove(&stale)?;
         }
-        let index = LogIndex::new(base);
+        let index = LogOutline::new(base);
         let mut shared = Shared::new(&options, index.clone());
         let start = writer::Start { seq: 1, carry: index.carry(), new_base: None, last_no: 0, chain: 0 };
         let writer = Writer::begin(&options, &files, start, &mut shared)?;
@@ -424,7 +424,7 @@ impl Wal {
 }
 
 impl Shared {
-    fn new(options: &WalOptions, index: LogIndex) -> Shared {
+    fn new(options: &WalOptions, index: LogOutline) -> Shared {
         Shared {
             durable: DurablePoint { batch_no: BatchNo(0), last_index: index.last() },
             index,
@@ -454,7 +454,7 @@ impl Shared {
     }
 }
 
-fn replay(index: &LogIndex, evidence: &Evidence, tail: Tail) -> Replay {
+fn replay(index: &LogOutline, evidence: &Evidence, tail: Tail) -> Replay {
     let commit = index.hard_state.commit.max(evidence.applied_index);
     Replay {
         base: index.base,

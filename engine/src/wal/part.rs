@@ -13,7 +13,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::batch::{self, Base, Carry, Entry, Found, HardState, Record, Records};
-use super::index::LogIndex;
+use super::index::LogOutline;
 use super::look::{LogLook, LogRecord};
 use super::segment::{BLOCK, SegmentHeader, segment_name};
 use super::{RecordBatch, Wal, WalOptions};
@@ -150,7 +150,7 @@ impl LogPart {
             let damage = Corruption::new(file, "length of the log's part").at(bytes.len() as u64);
             return Err(damage.mismatch(header.file_bytes, bytes.len()).into());
         }
-        let mut found: Option<(LogPart, LogIndex)> = None;
+        let mut found: Option<(LogPart, LogOutline)> = None;
         let (mut offset, mut last) = (BLOCK, (0, 0));
         while offset < header.file_bytes {
             let damaged = |what: &str| Error::from(Corruption::new(file, what).at(offset));
@@ -168,7 +168,7 @@ impl LogPart {
                         }
                         let (member_id, hard_state) = (header.member_id, carry.hard_state);
                         let part = LogPart { member_id, base: carry.base, hard_state, entries: Vec::new() };
-                        found = Some((part, LogIndex::from_carry(&carry)));
+                        found = Some((part, LogOutline::from_carry(&carry)));
                     }
                     (Found::Entry { index, term, kind, data }, Some((part, log))) => {
                         if index != log.last() + 1 || log.push(index, term).is_err() {

@@ -16,7 +16,7 @@
 use std::path::{Path, PathBuf};
 
 use super::batch::{self, BATCH_HEADER_BYTES, Base, BatchHeader, Carry, Found, Records};
-use super::index::{BatchMap, BatchPlace, BatchRange, LogIndex, OutOfOrder};
+use super::index::{BatchMap, BatchPlace, BatchRange, LogOutline, OutOfOrder};
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::marks::hit;
@@ -78,7 +78,7 @@ const KEPT_BYTES_MAX: u64 = 64 << 20;
 /// The content of the segments.
 #[derive(Debug)]
 pub(super) struct Recovered {
-    pub(super) index: LogIndex,
+    pub(super) index: LogOutline,
     pub(super) batches: BatchMap,
     pub(super) run: Vec<RunSegment>,
     /// Files that are no longer part of the log, by their place in the list.
@@ -185,7 +185,7 @@ struct Head {
 struct Reader<'a> {
     files: &'a [PathBuf],
     member_id: u64,
-    index: Option<LogIndex>,
+    index: Option<LogOutline>,
     batches: BatchMap,
     run: Vec<RunSegment>,
     leftovers: Vec<usize>,
@@ -348,7 +348,7 @@ impl<'a> Reader<'a> {
         if offset == BLOCK {
             match records.next() {
                 Some(Ok(Found::Carry(carry))) => match &self.index {
-                    None => self.index = Some(LogIndex::from_carry(&carry)),
+                    None => self.index = Some(LogOutline::from_carry(&carry)),
                     Some(index) if index.carry() == carry => {}
                     Some(_) => {
                         return Err(damaged("the state carried over differs from the log before it".into()));

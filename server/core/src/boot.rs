@@ -10,7 +10,7 @@
 
 use crate::{
     force::{ForceRefused, Forcing, forcing},
-    ids::{ClusterId, MemberId},
+    ids::{ClusterId, EntryId, MemberId},
     lessor::{Lessor, min_ttl_s},
     marks::hit,
     mutants::planted,
@@ -149,7 +149,7 @@ pub struct Booted<A, R> {
 struct Files {
     db: Db,
     wal: Wal,
-    applied: (u64, u64),
+    applied: EntryId,
 }
 
 /// Opens the files of a member, or makes a new member.
@@ -218,7 +218,7 @@ pub fn boot<A, R>(config: BootConfig) -> Result<Booted<A, R>, BootError> {
         seed: draw(config.seed, 2),
         boot_nonce: draw(config.seed, 3),
         patience_ms: request_timeout_ms(config.heartbeat_ms, config.election_ms),
-        applied: applied.0,
+        applied: applied.index.0,
         voters,
         learners,
         promise: promise_of(&wal),
@@ -251,7 +251,7 @@ fn force(
 ) -> Result<Option<u64>, BootError> {
     let promise = promise_of(wal);
     let members = state.cluster().members.clone();
-    let (applied, _) = state.applied();
+    let applied = state.last_applied().index.0;
     let forcing = forcing(wal, members, member_id, &config.peer_urls, applied, promise)?;
     let Some(Forcing { entries, promise }) = forcing else { return Ok(None) };
     append_whole(wal, &entries, promise)?;
@@ -266,7 +266,7 @@ fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<Files, Boot
     let (wal, _) = Wal::open(&config.wal_dir, wal_options, evidence).map_err(|error| {
         if error.is_corrupt() { judge(config, applied_index, error) } else { error.into() }
     })?;
-    Ok(Files { db, wal, applied: (applied_index, applied_term) })
+    Ok(Files { db, wal, applied: EntryId::from(&recovered.meta) })
 }
 
 /// Decides what is wrong when log and store do not fit. If the log is whole, no entry is lost, and the fault is in
@@ -307,7 +307,7 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<F
         wal.sync()?;
     }
     let db = Db::create(&config.dir, SCHEMA, install, config.options.clone())?;
-    Ok(Files { db, wal, applied: (0, 0) })
+    Ok(Files { db, wal, applied: EntryId::default() })
 }
 
 /// Makes the log of a member that is its own cluster and has applied nothing. Its store was filled by other means,

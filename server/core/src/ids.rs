@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Ids of members, of the cluster and of requests.
+//! Ids of members, of the cluster, of log entries and of requests.
 //!
 //! Owns      the derivation of ids from peer URLs, and the numbering of requests.
 //! Holds     1. the same URLs and token give the same ids as in etcd (ID-1, ID-3);
 //!           2. two requests of one member never share an id within 2^48 requests and one boot.
 //! Never     reads a clock: the caller passes the wall time of the boot once, in milliseconds.
 
+use cairn_engine::CommitMeta;
 use sha1::{Digest, Sha1};
 use std::{
     fmt,
@@ -19,6 +20,35 @@ pub struct MemberId(pub u64);
 /// The number that all members of a cluster share. No other cluster has it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClusterId(pub u64);
+
+/// The place of an entry in the Raft log. The first entry has index 1.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct LogIndex(pub u64);
+
+/// The number of a Raft election. A term has at most one leader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct Term(pub u64);
+
+/// Names one entry: two logs that have an entry with this index and term agree up to it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct EntryId {
+    pub index: LogIndex,
+    pub term: Term,
+}
+
+impl From<&CommitMeta> for EntryId {
+    /// Returns the last entry that a commit of the store contains.
+    fn from(meta: &CommitMeta) -> EntryId {
+        EntryId { index: LogIndex(meta.applied_index), term: Term(meta.applied_term) }
+    }
+}
+
+impl From<(u64, u64)> for EntryId {
+    /// Takes the index first and then the term, as the crates below this one report them.
+    fn from((index, term): (u64, u64)) -> EntryId {
+        EntryId { index: LogIndex(index), term: Term(term) }
+    }
+}
 
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

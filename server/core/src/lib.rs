@@ -44,5 +44,5 @@ pub mod whose;
 pub use cairn_proto::errors::WireError as Refusal;
 pub use command::Command;
 pub use compactor::AutoCompaction;
-pub use ids::{ClusterId, MemberId};
+pub use ids::{ClusterId, EntryId, LogIndex, MemberId, Term};
 pub use version::Version;

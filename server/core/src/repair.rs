@@ -9,7 +9,7 @@
 //!           3. the damaged file keeps another name until the next damage. The member never serves data from it.
 //! Never     asks a peer, or checks that a received store is whole: the receiver of a snapshot does.
 
-use crate::{marks::hit, mutants::planted, state::members::REMOVED};
+use crate::{LogIndex, Term, marks::hit, mutants::planted, state::members::REMOVED};
 use cairn_engine::{
     Error, InstallId, Result,
     inspect::Store,
@@ -87,7 +87,7 @@ pub struct KnownLog {
     last: u64,
     commit: u64,
     /// The first index of each term, in ascending order.
-    terms: Vec<(u64, u64)>,
+    terms: Vec<(LogIndex, Term)>,
 }
 
 /// How a peer's store fits this member's log.
@@ -109,19 +109,21 @@ impl KnownLog {
     /// If the log is damaged: this member then cannot know what it promised.
     pub fn read(vfs: &dyn Vfs, wal_dir: &Path) -> Result<KnownLog> {
         let look = LogLook::open(vfs, wal_dir, || Ok(None))?;
-        let mut terms: Vec<(u64, u64)> = vec![(look.base.index, look.base.term)];
+        let mut terms = vec![(LogIndex(look.base.index), Term(look.base.term))];
         look.batches::<Error>(|_, batch| {
             for record in &batch.records {
                 match record {
                     LogRecord::Entry(entry) => {
-                        terms.retain(|(from, _)| *from < entry.index);
-                        if terms.last().is_none_or(|(_, term)| *term != entry.term) {
-                            terms.push((entry.index, entry.term));
+                        terms.retain(|(from, _)| *from < LogIndex(entry.index));
+                        if terms.last().is_none_or(|(_, term)| *term != Term(entry.term)) {
+                            terms.push((LogIndex(entry.index), Term(entry.term)));
                         }
                     }
-                    LogRecord::Base(base) => terms = vec![(base.index, base.term)],
-                    LogRecord::Carry(carry) if terms.last().is_none_or(|last| last.0 < carry.last_index) => {
-                        terms.push((carry.last_index, carry.last_term));
+                    LogRecord::Base(base) => terms = vec![(LogIndex(base.index), Term(base.term))],
+                    LogRecord::Carry(carry)
+                        if terms.last().is_none_or(|last| last.0 < LogIndex(carry.last_index)) =>
+                    {
+                        terms.push((LogIndex(carry.last_index), Term(carry.last_term)));
                     }
                     LogRecord::HardState(_) | LogRecord::Carry(_) => {}
                 }
@@ -143,14 +145,20 @@ impl KnownLog {
         self.first - 1
     }
 
-    fn term(&self, index: u64) -> Option<u64> {
-        let run = self.terms.iter().rev().find(|(from, _)| *from <= index);
+    fn term(&self, index: u64) -> Option<Term> {
+        let run = self.terms.iter().rev().find(|(from, _)| *from <= LogIndex(index));
         run.filter(|_| index <= self.last).map(|(_, term)| *term)
+    }
+
+    /// As [`KnownLog::fit_store`], with bare numbers.
+    #[deprecated(note = "use `fit_store`")]
+    pub fn fit(&self, applied: u64, term: u64, other: InstallId) -> Fit {
+        self.fit_store(LogIndex(applied), Term(term), other)
     }
 
     /// Decides how a store fits whose last entry is `applied`, of this term. `other` is an id that no store of this
     /// member has had.
-    pub fn fit(&self, applied: u64, term: u64, other: InstallId) -> Fit {
+    pub fn fit_store(&self, LogIndex(applied): LogIndex, term: Term, other: InstallId) -> Fit {
         if applied < self.wanted() && !planted("repair-takes-an-old-store") {
             return Fit::TooOld { wanted: self.wanted() };
         }
@@ -188,7 +196,7 @@ mod tests {
             first: 11,
             last: 20,
             commit: 17,
-            terms: vec![(10, 2), (16, 4)],
+            terms: vec![(LogIndex(10), Term(2)), (LogIndex(16), Term(4))],
         }
     }
 
@@ -203,14 +211,22 @@ mod tests {
             (21, 4, Fit::Install(OTHER)),
             (500, 9, Fit::Install(OTHER)),
         ] {
-            assert_eq!(log().fit(applied, term, OTHER), fit, "{applied} of term {term}");
+            assert_eq!(
+                log().fit_store(LogIndex(applied), Term(term), OTHER),
+                fit,
+                "{applied} of term {term}"
+            );
         }
     }
 
     #[test]
     fn another_entry_where_one_is_committed_is_of_another_history() {
-        assert_eq!(log().fit(15, 4, OTHER), Fit::Foreign);
-        assert_eq!(log().fit(17, 5, OTHER), Fit::Foreign);
-        assert_eq!(log().fit(18, 5, OTHER), Fit::Install(OTHER), "only what is committed is sure");
+        assert_eq!(log().fit_store(LogIndex(15), Term(4), OTHER), Fit::Foreign);
+        assert_eq!(log().fit_store(LogIndex(17), Term(5), OTHER), Fit::Foreign);
+        assert_eq!(
+            log().fit_store(LogIndex(18), Term(5), OTHER),
+            Fit::Install(OTHER),
+            "only what is committed is sure"
+        );
     }
 }

@@ -170,7 +170,7 @@ mod tests {
             let looked = inspect::Store::open(&vfs, Path::new(DIR), SCHEMA).expect("a checkpoint");
             let memory = looked.in_memory().expect("reads");
             let state = replay(&memory, log[cut..].to_vec(), |_| Ok(())).expect("applies");
-            assert_eq!(state.applied(), (log.len() as u64, 2));
+            assert_eq!(state.last_applied(), (log.len() as u64, 2).into());
             assert!(content(&state) == expected, "a checkpoint after {cut} entries");
             assert_eq!(state.cluster(), whole.cluster());
         }
@@ -198,7 +198,7 @@ mod tests {
         // Members start from the stored data, so it must be complete.
         let opened = replay(&db, Vec::new(), |_| Ok(())).expect("opens");
         assert_eq!(opened.cluster(), state.cluster());
-        assert_eq!(opened.applied(), state.applied());
+        assert_eq!(opened.last_applied(), state.last_applied());
         let cluster = opened.cluster();
         assert_eq!(cluster.cluster_id, Some(founders.cluster_id));
         assert!(cluster.members.iter().eq(&founders.members) && !cluster.members.is_removed(3));

@@ -135,7 +135,7 @@ fn check(image: &SimVfs, acked: u64, submitted: u64) -> Result<(), String> {
     if members != (vec![member.member_id.0], vec![]) || !member.replica.leadership().leads {
         return Err(format!("it has {members:?}, and {:?}", member.replica.leadership()));
     }
-    let applied = member.state.applied().0;
+    let applied = member.state.last_applied().index.0;
     if applied < FOUNDERS + TAIL + 2 || ids != (member.member_id, member.cluster_id) {
         return Err(format!("applied {applied}, ids {ids:?}"));
     }

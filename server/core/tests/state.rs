@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use cairn_core::{
-    Command, Version,
+    Command, EntryId, Version,
     lessor::Lessor,
     replica::{
         Committed,
@@ -47,11 +47,11 @@ impl World {
         let mut options = Options::default();
         options.vfs = Arc::new(SimVfs::new());
         let db = Db::create(Path::new("/d"), SCHEMA, InstallId(1), options).expect("a new store");
-        let (lessor, state) = World::open(&db, (0, 0));
+        let (lessor, state) = World::open(&db, EntryId::default());
         World { db, lessor, state, index: 0, now_ms: 0 }
     }
 
-    fn open(db: &Db, applied: (u64, u64)) -> (Arc<Mutex<Lessor>>, State) {
+    fn open(db: &Db, applied: EntryId) -> (Arc<Mutex<Lessor>>, State) {
         let lessor = Arc::new(Mutex::new(Lessor::new(MIN_TTL_S, true)));
         let store = Store::open(db.clone()).expect("it opens");
         let state = State::open(store, lessor.clone(), applied).expect("it opens");
@@ -225,7 +225,7 @@ impl World {
                 write!(out, "{left:?}").expect("a string takes all");
             }
             "restart" => {
-                let applied = self.state.applied();
+                let applied = self.state.last_applied();
                 (self.lessor, self.state) = World::open(&self.db, applied);
                 write!(out, "{} alarms", self.state.cluster().alarms.list(0).len())
                     .expect("a string takes all");
@@ -553,7 +553,7 @@ fn a_refused_entry_moves_the_applied_index_like_any_other() {
     let mut out = String::new();
     world.run("put k v lease=9", &mut out);
     world.run("revoke 3", &mut out);
-    assert_eq!(world.state.applied(), (2, 1));
+    assert_eq!(world.state.last_applied(), (2, 1).into());
     assert_eq!(world.db.view().meta().applied_index, 2, "in the same transaction as the data");
 }
 

@@ -28,7 +28,7 @@ pub use there::*;
 #[cfg(feature = "failpoints")]
 mod there {
     use super::{http, terms};
-    use cairn_core::replica::peer::{MessageKind, PeerMessage};
+    use cairn_core::replica::message::{MessageKind, PeerMessage};
     use cairn_engine::failpoints::{self, Missing};
 
     /// Why terms are refused.

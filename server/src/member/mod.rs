@@ -54,6 +54,7 @@ pub use watch::WatchStream;
 
 use crate::{failpoints::pass, jwt::Jwt};
 use cairn_core::{
+    EntryId, LogIndex, Term,
     boot::{BootConfig, BootError, Booted, boot, draw},
     ids::RequestIds,
     repair,
@@ -234,7 +235,7 @@ impl Member {
             ..HubOptions::default()
         };
         let revision = reader.revision().map_err(|e| BootError::State(e.into()))?;
-        let (applied_index, applied_term) = state.applied();
+        let EntryId { index: LogIndex(applied_index), term: Term(applied_term) } = state.last_applied();
         let passwords = Passwords::new(config.auth.bcrypt_cost)
             .map_err(|e| StartError::Ended(Failure::other(format!("cannot draw random bytes: {e}"))))?;
         let figures = RaftFigures::default();

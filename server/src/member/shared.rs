@@ -31,7 +31,7 @@ use cairn_core::{
     auth::cell::AuthCell,
     ids::RequestIds,
     lessor::Lessor,
-    replica::{Committed, Leadership, Proposal, conf::ConfChange, log::EntryKind, peer::PeerMessage},
+    replica::{Committed, Leadership, Proposal, conf::ConfChange, log::EntryKind, message::PeerMessage},
     state::{Applied, Carried, ClusterView, members::is_learner},
     watch::Hub,
 };

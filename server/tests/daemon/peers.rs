@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn::member::peers::wire::{Batch, Hello, MESSAGES_MAX, SNAPSHOT, TALK, body, frame, raw_frame};
-use cairn_core::replica::peer::{MessageKind, PeerEntry, PeerMessage};
+use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_proto::etcdserverpb as pb;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, client::conn::http2, service::service_fn};

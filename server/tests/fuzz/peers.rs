@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use cairn::member::peers::wire::{Batch, Frames, Hello, frame};
-use cairn_core::replica::peer::{MessageKind, PeerEntry, PeerMessage};
+use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_engine::fuzz::Target;
 use futures_util::FutureExt as _;
 use http_body_util::Full;

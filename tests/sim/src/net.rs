@@ -7,7 +7,7 @@
 //! Never     reads more of a message than these rules need.
 
 use crate::swarm::NetworkOptions;
-use cairn_core::replica::peer::{MessageKind, PeerMessage};
+use cairn_core::replica::message::{MessageKind, PeerMessage};
 use cairn_engine::sim::SplitMix;
 use std::collections::{BTreeSet, VecDeque};
 

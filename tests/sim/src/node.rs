@@ -6,18 +6,16 @@
 //! Never     makes random choices: the world does.
 
 use bytes::Bytes;
-use cairn_core::{
-    Command, Refusal,
-    auth::Identity,
-    boot::{BootConfig, BootError, Booted, boot},
-    lessor::{CHECKPOINTS_PER_ENTRY, Lessor},
-    replica::{
-        Committed, Effects, Input, Leadership, Proposal, Replica, Stopped, conf::ConfChange, log::EntryKind,
-        peer::PeerMessage,
-    },
-    state::{Applied, Carried, Outcome, State},
-    watch::{Caught, HistoryError, Hub, HubOptions, Plan, ReaderHistory, Step},
-};
+use cairn_core::auth::Identity;
+use cairn_core::boot::{BootConfig, BootError, Booted, boot};
+use cairn_core::lessor::{CHECKPOINTS_PER_ENTRY, Lessor};
+use cairn_core::replica::conf::ConfChange;
+use cairn_core::replica::log::EntryKind;
+use cairn_core::replica::message::PeerMessage;
+use cairn_core::replica::{Committed, Effects, Input, Leadership, Proposal, Replica, Stopped};
+use cairn_core::state::{Applied, Carried, Outcome, State};
+use cairn_core::watch::{Caught, HistoryError, Hub, HubOptions, Plan, ReaderHistory, Step};
+use cairn_core::{Command, EntryId, LogIndex, Refusal, Term};
 use cairn_engine::{
     Db, Error, Scrub,
     io::{Budget, Progress},
@@ -161,7 +159,7 @@ impl Node {
             db,
             wal,
             hub,
-            applied: state.applied().0,
+            applied: state.last_applied().index.0,
             state,
             lessor,
             reader,
@@ -275,7 +273,7 @@ impl Node {
         if let Some(batch) = self.durable.take() {
             step(Input::Durable { batch });
         }
-        let index = self.state.applied().0;
+        let index = self.state.last_applied().index.0;
         if index > self.applied && self.conf.is_empty() {
             self.applied = index;
             step(Input::Applied { index });
@@ -369,7 +367,7 @@ impl Node {
             let history = history(&self.reader);
             self.hub.publish(&outcome.events, &history).map_err(|e| e.to_string())?;
         }
-        let (index, term) = self.state.applied();
+        let EntryId { index: LogIndex(index), term: Term(term) } = self.state.last_applied();
         if self.leadership.leads && term == self.leadership.term && !self.leads {
             self.leads = true;
             self.lessor.lock().expect("one thread").promote(now_ms, 1_000);
@@ -499,7 +497,7 @@ impl Node {
             && self.conf.is_empty()
             && self.waiting.is_empty()
             && self.inputs.is_empty()
-            && self.wal.durable().last_index == self.state.applied().0
+            && self.wal.durable().last_index == self.state.last_applied().index.0
     }
 }
 

@@ -8,7 +8,7 @@
 //!           3. the size is bounded: the member that received each proposal counted it against its own limit.
 //! Never     looks at Raft: the caller says whether entries are on their way.
 
-use super::{Proposal, peer::PeerEntry};
+use super::{Proposal, message::PeerEntry};
 
 /// The longest time that a proposal waits for the next commit. A single append then tells the followers of both. Over
 /// a slow network a commit takes longer, and proposals do not wait for it.

@@ -8,7 +8,7 @@
 use super::{
     conf::ConfChange,
     log::{EntryKind, LogEntry, LogError},
-    peer::PeerMessage,
+    message::PeerMessage,
 };
 use crate::Refusal;
 use bytes::Bytes;

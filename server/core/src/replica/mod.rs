@@ -14,21 +14,21 @@ mod gathered;
 mod io;
 pub mod log;
 mod membership;
-pub mod peer;
-mod peers;
+pub mod message;
 mod proposals;
 mod proposing;
 mod reads;
+mod receiving;
 mod turns;
 
-use crate::mutants::planted;
+use crate::{LogIndex, MemberId, Term, mutants::planted};
 use bytes::Bytes;
 use cairn_proto::errors;
 use conf::ConfChange;
 use gathered::Gathered;
 pub use io::{Committed, Effects, Input, Leadership, Proposal, Stopped};
 use log::{EntryKind, Log, LogEntry, LogStorage, Promise, from_raft};
-use peer::{PeerEntry, PeerMessage, gather};
+use message::{PeerEntry, PeerMessage, gather};
 use proposals::Proposals;
 use raft::{
     Config, RawNode, StateRole,
@@ -40,11 +40,17 @@ use std::{
     sync::Arc,
 };
 
+/// The old name of [`message`].
+#[deprecated(note = "use `message`")]
+pub mod peer {
+    pub use super::message::*;
+}
+
 /// The most appends on their way to one follower (RT-1).
 const MESSAGES_IN_FLIGHT: usize = 512;
 /// The most bytes of entries in each append, which has at least one entry. So a slow follower gets at most 16 MiB
 /// ahead of its answers, and not the whole log. Appends from the same turn still leave as one message (see
-/// `peer::gather`).
+/// `message::gather`).
 const BYTES_PER_APPEND: usize = 32 << 10;
 /// The most bytes of committed entries that are released at once.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
@@ -126,7 +132,7 @@ pub struct Replica<W, R> {
     alone_after: u64,
     was_alone: bool,
     /// The last known leader, and its term.
-    led_by: Option<(u64, u64)>,
+    led_by: Option<(MemberId, Term)>,
     /// A message could not reach the leader, and the leader has sent nothing since.
     leader_unreachable: bool,
     applied: u64,
@@ -288,7 +294,7 @@ impl<W, R> Replica<W, R> {
             }
             Input::NotSent(message) => self.on_not_sent(now_ms, *message),
             Input::SnapshotEnded { peer, installed } => self.on_snapshot_ended(peer, installed),
-            Input::SnapshotReceived { index, term } => self.on_snapshot(index, term, effects),
+            Input::SnapshotReceived { index, term } => self.on_snapshot(LogIndex(index), Term(term), effects),
             Input::Transfer { to } => self.on_transfer(to),
             Input::FastForward { ticks } => self.on_fast_forward(ticks),
             Input::LogHangs => self.on_log_hangs(effects),
@@ -549,7 +555,7 @@ impl<W, R> Replica<W, R> {
             }
         }
         if now.leader != 0 {
-            let led = Some((now.leader, now.term));
+            let led = Some((MemberId(now.leader), Term(now.term)));
             // Without a leader, reads wait for one as long as their timeout allows (KV-25).
             if std::mem::replace(&mut self.led_by, led).is_some_and(|before| led != Some(before)) {
                 let asked = self.reads.abort();

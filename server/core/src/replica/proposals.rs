@@ -9,14 +9,16 @@
 //!           3. no two changes of the membership are on their way at once.
 //! Never     looks at Raft: the caller reports what happened to an entry.
 
-use super::log::{EntryKind, LogEntry};
+use super::{
+    log::{EntryKind, LogEntry},
+    message::PeerEntry,
+};
 use crate::{
     Refusal, command,
     mutants::planted,
     replica::{
         Proposal,
         conf::{ConfChange, Kind},
-        peer::PeerEntry,
     },
 };
 use bytes::Bytes;

@@ -13,7 +13,7 @@ use super::{
     gathered::Gathered,
     io::Effects,
     log::EntryKind,
-    peer::{BYTES_PER_MESSAGE, HOPS_MAX, MessageKind, PeerEntry, PeerMessage},
+    message::{BYTES_PER_MESSAGE, HOPS_MAX, MessageKind, PeerEntry, PeerMessage},
 };
 use crate::mutants::planted;
 use bytes::Bytes;

@@ -6,7 +6,7 @@
 //!           2. a round that began under one leader is never answered under the next.
 //! Never     knows whether an index is right: Raft does.
 
-use super::peer::CONTEXT_BYTES;
+use super::message::CONTEXT_BYTES;
 use crate::mutants::planted;
 use std::collections::VecDeque;
 

@@ -21,7 +21,7 @@ use crate::{
     Command, Refusal,
     auth::{Auth, Identity, cell::AuthCell},
     command::CommandKind,
-    ids::ClusterId,
+    ids::{ClusterId, EntryId, LogIndex, Term},
     lessor::{Lessor, StoredLease},
     replica::{
         Committed,
@@ -307,11 +307,15 @@ const CLUSTER_VERSION: &[u8] = b"cluster_version";
 const DOWNGRADE: &[u8] = b"downgrade";
 
 impl State {
-    /// Opens the store as the last run left it. `applied` is the index and term of its last commit.
+    /// Opens the store as the last run left it. `applied` is the last entry in its last commit.
     ///
     /// # Errors
     /// If the stored data cannot be read.
-    pub fn open(store: Store, lessor: Arc<Mutex<Lessor>>, applied: (u64, u64)) -> Result<State, Fatal> {
+    pub fn open(
+        store: Store,
+        lessor: Arc<Mutex<Lessor>>,
+        applied: impl Into<EntryId>,
+    ) -> Result<State, Fatal> {
         let reader = store.reader();
         let cluster = ClusterView::restore(|tree| reader.small_scan(tree))?;
         let mut leases = lessor.lock().expect("no one panics while holding the lessor");
@@ -323,7 +327,7 @@ impl State {
         let auth = stored_auth(reader.small_scan(SmallTree::Auth)?)?;
         let auth_cell = Arc::new(AuthCell::default());
         auth_cell.publish(auth.clone());
-        let (applied_index, applied_term) = applied;
+        let EntryId { index: LogIndex(applied_index), term: Term(applied_term) } = applied.into();
         Ok(State { store, lessor, cluster, auth, auth_cell, token_index_min: 0, applied_index, applied_term })
     }
 
@@ -350,7 +354,12 @@ impl State {
         &self.cluster
     }
 
+    pub fn last_applied(&self) -> EntryId {
+        EntryId { index: LogIndex(self.applied_index), term: Term(self.applied_term) }
+    }
+
     /// Returns the index and term of the last applied entry.
+    #[deprecated(note = "use `last_applied`")]
     pub fn applied(&self) -> (u64, u64) {
         (self.applied_index, self.applied_term)
     }

@@ -7,7 +7,7 @@
 //! Never     touches the log: the code that makes the new members makes their logs.
 
 use super::{CLUSTER_ID, Fatal, State, alarms::Alarms, members::Members};
-use crate::founders::Founders;
+use crate::{EntryId, LogIndex, Term, founders::Founders};
 use bytes::Bytes;
 use cairn_mvcc::SmallTree;
 use cairn_proto::etcdserverpb::AlarmType;
@@ -20,7 +20,7 @@ impl State {
     /// # Errors
     /// As for a batch of entries.
     pub fn refound(&mut self, founders: &Founders) -> Result<(), Fatal> {
-        let (index, term) = self.applied();
+        let EntryId { index: LogIndex(index), term: Term(term) } = self.last_applied();
         let mut batch = self.store.batch()?;
         for (key, _) in batch.small_scan(SmallTree::Member)? {
             batch.small_delete(SmallTree::Member, &key)?;

@@ -9,7 +9,7 @@
 //! Never     goes through Raft.
 
 use cairn_core::{
-    Command,
+    Command, EntryId,
     auth::{
         Identity,
         command::{AuthCommand, encode_base64},
@@ -40,7 +40,7 @@ struct World {
     index: u64,
 }
 
-fn open(db: &Db, applied: (u64, u64)) -> State {
+fn open(db: &Db, applied: EntryId) -> State {
     let lessor = Arc::new(Mutex::new(Lessor::new(2, true)));
     let store = Store::open(db.clone()).expect("it opens");
     State::open(store, lessor, applied).expect("it opens")
@@ -74,7 +74,7 @@ impl World {
         let mut options = Options::default();
         options.vfs = Arc::new(SimVfs::new());
         let db = Db::create(Path::new("/d"), SCHEMA, InstallId(1), options).expect("a new store");
-        let state = open(&db, (0, 0));
+        let state = open(&db, EntryId::default());
         World { db, state, index: 0 }
     }
 
@@ -183,7 +183,7 @@ impl World {
         let auth = self.state.auth_cell().auth();
         match words[0] {
             "restart" => {
-                let applied = self.state.applied();
+                let applied = self.state.last_applied();
                 self.state = open(&self.db, applied);
                 return format!("revision {}", self.state.auth_cell().auth().revision());
             }

@@ -6,7 +6,7 @@
 //! Never     measures time, only ticks and messages.
 
 use super::Cluster;
-use cairn_core::replica::{Input, peer::MessageKind};
+use cairn_core::replica::{Input, message::MessageKind};
 
 /// The most ticks after the first entry of a new leader until a lost write is reported.
 const TICKS_MAX: usize = 4;

@@ -16,7 +16,7 @@ use cairn_core::{
         Effects, Input, Leadership, Proposal, Replica, ReplicaConfig, Stopped, bootstrap_entries,
         conf::{ConfChange, Kind},
         log::{EntryKind, Log},
-        peer::{MessageKind, PeerEntry, PeerMessage},
+        message::{MessageKind, PeerEntry, PeerMessage},
     },
 };
 use cairn_proto::etcdserverpb::CompactionRequest;

@@ -17,7 +17,7 @@ use cairn_core::{
         Effects, Input, Proposal, Replica, ReplicaConfig, Stopped, bootstrap_entries,
         conf::{ConfChange, Kind},
         log::{EntryKind, Log},
-        peer::{MessageKind, PeerMessage},
+        message::{MessageKind, PeerMessage},
     },
     state::members::Members,
 };

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use cairn_core::{
+    EntryId,
     lessor::Lessor,
     replica::{
         Committed,
@@ -33,7 +34,7 @@ pub struct World {
 /// Everything that entries determine.
 #[derive(PartialEq, Debug)]
 pub struct Whole {
-    applied: (u64, u64),
+    applied: EntryId,
     cluster: ClusterView,
     revision: i64,
     pairs: Vec<Bytes>,
@@ -46,13 +47,13 @@ impl World {
         options.vfs = Arc::new(SimVfs::new());
         options.map_reserve = 1 << 20;
         let db = Db::create(Path::new("/d"), SCHEMA, InstallId(1), options).expect("a new store");
-        let state = open(&db, (0, 0));
+        let state = open(&db, EntryId::default());
         World { db, state, done: 0 }
     }
 
     /// Applies entries in one batch. Returns false if no version can apply one of them.
     pub fn apply(&mut self, entries: &[(EntryKind, Bytes)]) -> bool {
-        let first = self.state.applied().0 + 1;
+        let first = self.state.last_applied().index.0 + 1;
         let entry = |(index, (kind, data)): (u64, &(EntryKind, Bytes))| Committed {
             entry: LogEntry { index, term: 1, kind: *kind, data: data.clone() },
             carried: None,
@@ -71,7 +72,7 @@ impl World {
         let all = reader.range(&RangeOp::new(KeyRange::all())).expect("it is read");
         let trees = [SmallTree::Lease, SmallTree::Alarm, SmallTree::Member, SmallTree::Auth, SmallTree::Meta];
         Whole {
-            applied: self.state.applied(),
+            applied: self.state.last_applied(),
             cluster: self.state.cluster().clone(),
             revision: all.revision,
             pairs: all.kvs,
@@ -81,14 +82,14 @@ impl World {
 
     /// Returns the same world as another run of the member finds it.
     pub fn reopened(self) -> World {
-        let applied = self.state.applied();
+        let applied = self.state.last_applied();
         drop(self.state);
         let state = open(&self.db, applied);
         World { db: self.db, state, done: self.done }
     }
 }
 
-fn open(db: &Db, applied: (u64, u64)) -> State {
+fn open(db: &Db, applied: EntryId) -> State {
     let store = Store::open(db.clone()).expect("it opens");
     let lessor = Arc::new(Mutex::new(Lessor::new(MIN_TTL_S, true)));
     State::open(store, lessor, applied).expect("what entries left can be read again")

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::front::body::Body;
 use ::http::{Request, Response};
-use cairn_core::replica::peer::{MessageKind, PeerMessage};
+use cairn_core::replica::message::{MessageKind, PeerMessage};
 use callers::Callers;
 pub use callers::Names;
 pub use figures::PeerFigures;

@@ -25,7 +25,7 @@ use super::{
 use crate::front::body::Body;
 use ::http::{Request, Response, StatusCode};
 use cairn_core::{
-    ClusterId, MemberId,
+    ClusterId, LogIndex, MemberId, Term,
     boot::{BootError, draw},
     repair::{self, Fit, KnownLog},
 };
@@ -382,7 +382,7 @@ impl Repair<'_> {
             let mut receiver = receiver;
             let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
             let (index, term) = (received.meta().applied_index, received.meta().applied_term);
-            let fit = log.fit(index, term, other);
+            let fit = log.fit_store(LogIndex(index), Term(term), other);
             if let Fit::Install(install) = fit {
                 received.install(&path, install)?;
             }

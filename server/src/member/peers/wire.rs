@@ -10,7 +10,7 @@
 //! Never     decides who may connect.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use cairn_core::replica::peer::PeerMessage;
+use cairn_core::replica::message::PeerMessage;
 use cairn_engine::snapshot::Position;
 use futures_util::stream;
 use http_body::{Body, Frame};
@@ -319,7 +319,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_core::replica::peer::PeerEntry;
+    use cairn_core::replica::message::PeerEntry;
     use http_body_util::{Full, StreamBody};
 
     #[tokio::test]

@@ -15,7 +15,7 @@ use super::super::{
     },
 };
 use cairn_core::{
-    Command, Refusal,
+    Command, EntryId, LogIndex, Refusal, Term,
     compactor::Compactor,
     leaders::Leaders,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
@@ -195,7 +195,7 @@ impl Running<'_> {
             let took = now.duration_since(std::mem::replace(&mut since, now));
             self.shared.observer.request_applied(kind, succeeded, took.as_secs_f64());
         })?;
-        let (index, term) = self.state.applied();
+        let EntryId { index: LogIndex(index), term: Term(term) } = self.state.last_applied();
         let before = self.shared.cluster();
         let removed = || {
             let changes = outcome.conf.iter().filter_map(|(index, change)| Some((*index, change.as_ref()?)));
@@ -333,7 +333,7 @@ impl Running<'_> {
     }
 
     fn answer_reads(&mut self) {
-        let (index, _) = self.state.applied();
+        let index = self.state.last_applied().index.0;
         while let Some(first) = self.reads.first_entry() {
             if *first.key() > index {
                 break;
@@ -358,7 +358,7 @@ impl Running<'_> {
     /// Lets a new leader take over the leases once it has applied everything before its term (LEASE-8). From then on
     /// a leader that is alone answers reads from what it has applied.
     fn lead_if_due(&mut self) {
-        let (_, term) = self.state.applied();
+        let term = self.state.last_applied().term.0;
         if !self.leadership.leads || term != self.leadership.term || *self.shared.ready.borrow() {
             return;
         }

@@ -217,7 +217,7 @@ impl World {
         let now_ms = self.clock(at);
         let kept = self.node(at).lessor.lock().expect("one thread").keep_alive(now_ms, id);
         self.note(format_args!("member {at} keeps alive {id} -> {kept:?}"));
-        let applied = self.node(at).state.applied().0;
+        let applied = self.node(at).state.last_applied().index.0;
         let ended = self.ended_leases.get(&id).is_some_and(|end| *end <= applied);
         if matches!(kept, KeepAlive::Renewed { .. }) && ended {
             return broken(format!("lease {id} is renewed, and ended before"));

@@ -156,7 +156,7 @@ impl World {
         let rests = |host: &Host| match &host.node {
             Some(node) => {
                 let removed = self.model.is_removed(host.id);
-                !removed && node.is_quiet() && node.state.applied().0 == self.log.len() as u64
+                !removed && node.is_quiet() && node.state.last_applied().index.0 == self.log.len() as u64
             }
             None => host.gone,
         };
@@ -181,7 +181,7 @@ impl World {
         if !node.is_quiet() || !self.ops.is_empty() {
             return broken(format!("{} operations are never answered", self.ops.len()));
         }
-        let (applied, known) = (node.state.applied().0, self.log.len() as u64);
+        let (applied, known) = (node.state.last_applied().index.0, self.log.len() as u64);
         if applied != known {
             return broken(format!("{applied} entries are applied of {known}"));
         }

@@ -150,7 +150,7 @@ impl World {
         if same < answered {
             return broken(format!("it is forced with {same} entries of {answered} that it had applied"));
         }
-        let begun = known.commit.max(node.state.applied().0);
+        let begun = known.commit.max(node.state.last_applied().index.0);
         let is_begun = |entry: &&LogEntry| entry.index > begun && entry.kind != EntryKind::Normal;
         let pending = entries.iter().filter(|entry| entry.index <= known.last).filter(is_begun).count();
         self.stats.forced_pending += u64::from(pending > 0);

@@ -11,14 +11,10 @@ use crate::{
     node::{Node, Turn},
     swarm::{Action, Founders, Moment},
 };
-use cairn_core::{
-    ClusterId, MemberId,
-    boot::{BootConfig, BootError, Start},
-    replica::{
-        Input,
-        peer::{MessageKind, PeerMessage},
-    },
-};
+use cairn_core::boot::{BootConfig, BootError, Start};
+use cairn_core::replica::Input;
+use cairn_core::replica::message::{MessageKind, PeerMessage};
+use cairn_core::{ClusterId, EntryId, LogIndex, MemberId, Term};
 use cairn_engine::{
     io::{Budget, Vfs},
     sim::{Fault, SimVfs},
@@ -183,8 +179,9 @@ impl World {
             return broken(format!("the size is {size} after a start, and was {saved}"));
         }
         self.hosts[at].size = size;
-        self.hosts[at].applied = self.hosts[at].applied.max(node.state.applied().0);
-        self.note(format_args!("member {at} started: applied {:?}, log to {last}", node.state.applied()));
+        self.hosts[at].applied = self.hosts[at].applied.max(node.state.last_applied().index.0);
+        let EntryId { index: LogIndex(index), term: Term(term) } = node.state.last_applied();
+        self.note(format_args!("member {at} started: applied ({index}, {term}), log to {last}"));
         let (id, removed) = (node.id, node.state.cluster().members.is_removed(node.id));
         self.hosts[at].node = Some(node);
         if id != self.hosts[at].id {
@@ -356,7 +353,7 @@ impl World {
             self.note(format_args!("member {at}: no room for the log"));
         }
         let node = self.node(at);
-        if node.wal.durable().last_index > node.state.applied().0 {
+        if node.wal.durable().last_index > node.state.last_applied().index.0 {
             self.crash_at(at, Moment::DurableNotApplied);
         }
         Ok(())
@@ -365,7 +362,7 @@ impl World {
     pub(super) fn state_turn(&mut self, at: usize) -> Result<(), Ended> {
         let max = [1, 3, 1000][self.rng.index(3)];
         let now_ms = self.clock(at);
-        let (led, applied) = (self.node(at).leads, self.node(at).state.applied().0);
+        let (led, applied) = (self.node(at).leads, self.node(at).state.last_applied().index.0);
         let turn = self.node(at).state_turn(now_ms, max)?;
         let Turn { entries, outcome, reads, ops } = turn;
         let index_of: BTreeMap<_, _> = ops.into_iter().map(|(index, op)| (op, index)).collect();
@@ -373,7 +370,7 @@ impl World {
         for committed in entries {
             revisions.extend(self.take_entry(committed.entry)?);
         }
-        self.hosts[at].applied = self.node(at).state.applied().0;
+        self.hosts[at].applied = self.node(at).state.last_applied().index.0;
         self.see_lead(at, led, applied);
         self.check_events(&outcome.events, &revisions)?;
         self.node(at).db.raise_size();

@@ -180,7 +180,7 @@ impl World {
         if !led {
             self.lead = Some(Lead { at, since_ms: self.now_ms });
         }
-        let applied = self.node(at).state.applied().0;
+        let applied = self.node(at).state.last_applied().index.0;
         for life in self.leases.values_mut() {
             if (applied_before + 1..=applied).contains(&life.index) {
                 life.counted_ms = self.now_ms;
@@ -214,7 +214,7 @@ impl World {
     /// Checks that users, roles, permissions and the auth revision follow from the log alone (R03 of the test plan).
     pub(super) fn check_users(&mut self, at: usize) -> Result<(), Ended> {
         let node = self.node(at);
-        let (applied, _) = node.state.applied();
+        let applied = node.state.last_applied().index.0;
         let held = users::held(node)?;
         let due = self.model.users.after(applied);
         self.stats.users_held += u64::from(self.model.users.enabled());

@@ -11,7 +11,8 @@
 
 use super::{Ended, World, broken, members::DIR, members::Host, members::WAL_DIR};
 use crate::node::Sabotage;
-use cairn_core::repair::{self, Fit, KnownLog};
+use cairn_core::repair::{Fit, KnownLog};
+use cairn_core::{LogIndex, Term, repair};
 use cairn_engine::{
     Error, InstallId,
     io::{Budget, Vfs as _},
@@ -95,7 +96,7 @@ impl World {
         let Ok(mut receiver) = self.copy(from, at)? else { return Ok(false) };
         let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
         let (index, term) = (received.meta().applied_index, received.meta().applied_term);
-        match known.fit(index, term, InstallId(self.rng.next_u64())) {
+        match known.fit_store(LogIndex(index), Term(term), InstallId(self.rng.next_u64())) {
             Fit::Install(install) => {
                 let cut = self.faults && self.rng.one_in(4);
                 if cut {

@@ -15,6 +15,7 @@ use std::fmt::Display;
 
 use cairn_core::replay::replay;
 use cairn_core::state::Fatal;
+use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
 use cairn_engine::wal::{Base, LogPart};
@@ -86,8 +87,8 @@ pub struct Contents {
     pub place: Place,
     with_log: bool,
     looked: Option<Looked>,
-    /// Index and term of the last log entry that was applied.
-    last: Option<(u64, u64)>,
+    /// The last log entry that was applied.
+    last: Option<EntryId>,
 }
 
 struct Looked {
@@ -175,14 +176,16 @@ impl Contents {
             progress.tick(entries);
             Ok(())
         })?;
-        self.last = Some(state.applied());
+        self.last = Some(state.last_applied());
         Ok(InspectedStore::new(db.view())?)
     }
 
     /// A new leader may have cut uncommitted entries from the log. If the command has already printed them, it cannot
     /// take them back, so it fails.
     fn check_history(&self, part: &LogPart) -> Result<(), Stop> {
-        let Some((index, term)) = self.last.filter(|(index, _)| *index >= part.base.index) else {
+        let Some(EntryId { index: LogIndex(index), term: Term(term) }) =
+            self.last.filter(|last| last.index.0 >= part.base.index)
+        else {
             return Ok(());
         };
         let now = match index - part.base.index {

@@ -11,10 +11,10 @@
 use std::num::NonZeroU64;
 use std::path::Path;
 
-use cairn_core::Command;
 use cairn_core::founders::{Founders, Named, members_named, name_of};
 use cairn_core::replay::replay;
 use cairn_core::urls::printed;
+use cairn_core::{Command, EntryId, LogIndex, Term};
 use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{Copied, RestoreTo, read_head, restore};
 use cairn_engine::wal::{Base, HardState, LogPart};
@@ -220,7 +220,7 @@ pub(super) fn found(
     })?;
     drop(progress);
     state.refound(&founding.founders)?;
-    let (index, term) = state.applied();
+    let EntryId { index: LogIndex(index), term: Term(term) } = state.last_applied();
     drop(state);
     load::settle(&db)?;
     db.confirm()?;

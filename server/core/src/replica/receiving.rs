@@ -9,9 +9,9 @@
 use super::{
     Effects, Replica, Stopped,
     log::EntryKind,
-    peer::{HOPS_MAX, Known, MessageKind, PeerMessage, Verdict, judge},
+    message::{HOPS_MAX, Known, MessageKind, PeerMessage, Verdict, judge},
 };
-use crate::mutants::planted;
+use crate::{LogIndex, Term, mutants::planted};
 use raft::StateRole;
 use std::collections::btree_map::Entry;
 
@@ -103,7 +103,12 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Installs a received snapshot, unless the log already reaches that far.
-    pub(super) fn on_snapshot(&mut self, index: u64, term: u64, effects: &mut Effects<W, R>) {
+    pub(super) fn on_snapshot(
+        &mut self,
+        LogIndex(index): LogIndex,
+        Term(term): Term,
+        effects: &mut Effects<W, R>,
+    ) {
         let raft = &mut self.node.raft;
         let old = index <= raft.raft_log.committed && !planted("old-snapshot-installed");
         if raft.state == StateRole::Leader || old {
