@@ -11,6 +11,8 @@
 
 pub mod conf;
 mod gathered;
+#[cfg(feature = "mutants")]
+mod invariants;
 mod io;
 pub mod log;
 mod membership;
@@ -322,6 +324,8 @@ impl<W, R> Replica<W, R> {
             }
         }
         gather(&mut effects.messages);
+        #[cfg(feature = "mutants")]
+        self.assert_invariants(effects);
     }
 
     /// Returns whether everything in Raft's log is durable here.
@@ -482,24 +486,12 @@ impl<W, R> Replica<W, R> {
         let of_peers = |messages: Vec<Message>| messages.into_iter().map(PeerMessage::from_raft);
         let mut at_once: Vec<_> = of_peers(ready.take_messages()).collect();
         let mut held: Vec<_> = of_peers(ready.take_persisted_messages()).collect();
-        let term = self.node.raft.term;
         self.note_change();
-        let early = planted("messages-before-their-term-is-durable");
-        if (term > self.durable_term && !early) || self.owes_commit(self.durable_commit) {
+        if self.must_hold_messages() {
             held.append(&mut at_once);
         }
-        if planted("acknowledged-before-the-sync") {
-            at_once.append(&mut held);
-        }
-        if let Some(before) = self.in_sync.back_mut() {
-            if planted("messages-sent-with-the-write-before-theirs") {
-                before.held.append(&mut held);
-            }
-            let candidate = matches!(self.node.raft.state, StateRole::PreCandidate | StateRole::Candidate);
-            if candidate && planted("campaign-during-a-write-of-the-log") {
-                at_once.append(&mut held);
-            }
-        }
+        #[cfg(feature = "mutants")]
+        self.send_early_if_planted(&mut at_once, &mut held);
         effects.messages.append(&mut at_once);
         let number = ready.number();
         if ready.must_sync() || self.owes_commit(self.recorded_commit) {
@@ -519,6 +511,13 @@ impl<W, R> Replica<W, R> {
             self.node.on_persist_ready(number);
         }
         true
+    }
+
+    /// Returns whether all messages must wait for the next sync (invariants 2 and 5).
+    fn must_hold_messages(&self) -> bool {
+        let new_term = self.node.raft.term > self.durable_term;
+        (new_term && !planted("messages-before-their-term-is-durable"))
+            || self.owes_commit(self.durable_commit)
     }
 
     fn hand_out(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Effects<W, R>) {
