@@ -11,9 +11,9 @@ use super::{
     config::{Level, MemberStatus},
     hashing::Wanted,
     peers::hashes::Which,
-    shared::{CheckpointMessage, ReplicaMessage},
+    shared::CheckpointMessage,
 };
-use cairn_core::{ClusterId, Command, MemberId, state::Applied};
+use cairn_core::{ClusterId, Command, MemberId, replica::Input, state::Applied};
 use cairn_mvcc::{HashDone, Reader};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use std::{sync::atomic::Ordering, time::Duration};
@@ -142,7 +142,7 @@ impl Member {
         }
         let fields = [("transferee-member-id", format!("{to:x}"))];
         shared.log(Level::Info, "leadership transfer starting", &fields);
-        if shared.replica.push(ReplicaMessage::Transfer { to }).is_err() {
+        if shared.replica.push(Input::Transfer { to }.into()).is_err() {
             return Err(errors::STOPPED);
         }
         let moved = async {

@@ -10,7 +10,7 @@ use super::{
     Member, Refusal,
     config::RequestKind,
     reads::{Length, RangeChunks},
-    shared::{Answer, Kept, ReplicaMessage},
+    shared::{Kept, ReplyTo},
 };
 use bytes::Bytes;
 use cairn_core::{
@@ -18,7 +18,7 @@ use cairn_core::{
     auth::{Identity, needs},
     convert,
     door::{self, TxnPath},
-    replica::{Proposal, log::EntryKind},
+    replica::{Input, Proposal, log::EntryKind},
     state::{Applied, Carried},
 };
 use cairn_mvcc::{OpError, RangeParts, TxnDone};
@@ -229,7 +229,7 @@ impl Member {
         let units = shared.admission.enter(data.len(), gap).await?;
         let (kind, leader_only) = (RequestKind::Proposal(command.kind()), command.is_leaders());
         let (to, answer) = oneshot::channel();
-        let answer_to = Answer::Client { to, units, runtime: Handle::current() };
+        let answer_to = ReplyTo::Client { to, units, runtime: Handle::current() };
         let carried = Carried { command: Some(command), by, answer: answer_to };
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
         self.timed(kind, self.propose_admitted(proposal, answer)).await
@@ -242,7 +242,7 @@ impl Member {
     ) -> Result<Applied, Refusal> {
         let shared = &self.shared;
         let started = Instant::now();
-        let Ok(wake) = shared.replica.put(ReplicaMessage::Propose(proposal)) else {
+        let Ok(wake) = shared.replica.put(Input::Propose(vec![proposal]).into()) else {
             return Err(errors::STOPPED);
         };
         // Other tasks that are ready on this thread propose first: one wake-up and one sync then serve all of them.

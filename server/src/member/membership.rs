@@ -13,14 +13,14 @@ use super::{
     cluster::record,
     config::Level,
     peers::members,
-    shared::{Answer, ReplicaMessage},
+    shared::{ReplicaMessage, ReplyTo},
 };
 use crate::config::urls::{check_announced, printed};
 use ::http::StatusCode;
 use cairn_core::{
     MemberId,
     replica::{
-        Proposal,
+        Input, Proposal,
         conf::{ConfChange, Kind},
         log::EntryKind,
     },
@@ -189,7 +189,7 @@ impl Member {
     /// Returns how much of the log each member is known to have. The list is empty if this member does not lead.
     async fn progress(&self) -> Result<Vec<(u64, u64)>, Refusal> {
         let (to, answer) = oneshot::channel();
-        if self.shared.replica.push(ReplicaMessage::Progress(to)).is_err() {
+        if self.shared.replica.push(ReplicaMessage::AskProgress(to)).is_err() {
             return Err(errors::STOPPED);
         }
         answer.await.map_err(|_| errors::STOPPED)
@@ -240,11 +240,11 @@ impl Member {
         }
         let units = shared.admission.enter(data.len(), 0).await?;
         let (to, answer) = oneshot::channel();
-        let answer_to = Answer::Client { to, units, runtime: Handle::current() };
+        let answer_to = ReplyTo::Client { to, units, runtime: Handle::current() };
         let carried = Carried { command: None, by: None, answer: answer_to };
         let kind = EntryKind::ConfChangeV2;
         let proposal = Proposal { id: request_id, kind, leader_only: false, data, carried };
-        if shared.replica.push(ReplicaMessage::Propose(proposal)).is_err() {
+        if shared.replica.push(Input::Propose(vec![proposal]).into()).is_err() {
             return Err(errors::STOPPED);
         }
         let started = Instant::now();

@@ -58,6 +58,7 @@ use cairn_core::{
     boot::{BootConfig, BootError, Booted, boot, draw},
     ids::RequestIds,
     repair,
+    replica::Input,
     watch::{Hub, HubOptions},
 };
 use cairn_engine::{InstallId, Options, Stopwatch, failpoints::failpoint, wal::WalOptions};
@@ -65,7 +66,7 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use datadir::DataDir;
 use passwords::Passwords;
 use peers::Peers;
-use shared::{Answer, RaftFigures, ReadWaiter, ReplicaMessage, Shared, spawn};
+use shared::{RaftFigures, ReadWaiter, ReplyTo, Shared, spawn};
 use space::Space;
 use std::{
     path::PathBuf,
@@ -97,7 +98,7 @@ struct Opened {
     overlay_bytes: u64,
     /// Bytes that stay free on the disk for requests that make room.
     reserve_bytes: u64,
-    booted: Booted<Answer, ReadWaiter>,
+    booted: Booted<ReplyTo, ReadWaiter>,
     jwt: Option<Jwt>,
 }
 
@@ -433,7 +434,7 @@ impl Member {
             return Ok(());
         }
         let (waiter, answer) = oneshot::channel();
-        if shared.replica.push(ReplicaMessage::Read(waiter)).is_err() {
+        if shared.replica.push(Input::Read(vec![waiter]).into()).is_err() {
             return Err(errors::STOPPED);
         }
         let patience = Duration::from_millis(shared.config.request_timeout_ms());

@@ -10,7 +10,7 @@
 use super::{
     Member, Refusal,
     config::Level,
-    shared::{Answer, CheckpointMessage, Shared},
+    shared::{CheckpointMessage, ReplyTo, Shared},
 };
 use cairn_core::{
     Command,
@@ -163,7 +163,7 @@ impl Shared {
     fn end_nospace(&self, member_id: u64) {
         let action = pb::alarm_request::AlarmAction::Deactivate as i32;
         let alarm = pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Nospace as i32 };
-        self.propose_own(Command::Alarm(alarm), Answer::Nobody);
+        self.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
     }
 }
 

@@ -27,11 +27,11 @@ use super::{
 };
 use crate::jwt::Jwt;
 use cairn_core::{
-    ClusterId, Command, MemberId, Refusal,
+    ClusterId, Command, EntryId, MemberId, Refusal,
     auth::cell::AuthCell,
     ids::RequestIds,
     lessor::Lessor,
-    replica::{Committed, Leadership, Proposal, conf::ConfChange, log::EntryKind, message::PeerMessage},
+    replica::{Committed, Input, Leadership, Proposal, log::EntryKind, message::PeerMessage},
     state::{Applied, Carried, ClusterView, members::is_learner},
     watch::Hub,
 };
@@ -55,7 +55,7 @@ use tokio::{
 };
 
 /// Where the outcome of a request goes.
-pub(super) enum Answer {
+pub(super) enum ReplyTo {
     Client {
         to: oneshot::Sender<Result<Applied, Refusal>>,
         units: u32,
@@ -68,43 +68,31 @@ pub(super) enum Answer {
     Nobody,
 }
 
-pub(super) type Kept = Carried<Answer>;
+pub(super) type Kept = Carried<ReplyTo>;
+pub(super) type ReplicaInput = Input<Kept, ReadWaiter>;
 pub(super) type ReadWaiter = oneshot::Sender<Result<(), Refusal>>;
 
 /// Messages to the replica's thread.
 pub(super) enum ReplicaMessage {
-    Propose(Proposal<Kept>),
-    Read(ReadWaiter),
-    Durable(u64),
-    ConfApplied {
-        index: u64,
-        change: Option<ConfChange>,
-    },
-    /// Messages from a peer. Their room in the queue is free once they are taken in.
-    Received {
+    Input(ReplicaInput),
+    /// Messages from a peer, with their room in the queue. The room is free once the replica has taken them in.
+    FromPeer {
         messages: Vec<PeerMessage>,
-        _room: OwnedSemaphorePermit,
+        room: OwnedSemaphorePermit,
     },
-    Unreachable(u64),
-    /// Proposals that could not be sent to the leader.
-    NotSent(PeerMessage),
-    SnapshotEnded {
-        peer: u64,
-        installed: bool,
-    },
-    /// Asks whether the snapshot has to be installed.
-    SnapshotReceived {
-        index: u64,
-        term: u64,
+    /// Asks whether a snapshot that ends at this entry has to be installed.
+    AskInstall {
+        last: EntryId,
         to: oneshot::Sender<bool>,
     },
-    Transfer {
-        to: u64,
-    },
-    /// Skips this many ticks of the first wait for a leader.
-    FastForward(usize),
     /// Asks how much of the log each member is known to have, if this one leads.
-    Progress(oneshot::Sender<Vec<(u64, u64)>>),
+    AskProgress(oneshot::Sender<Vec<(u64, u64)>>),
+}
+
+impl From<ReplicaInput> for ReplicaMessage {
+    fn from(input: ReplicaInput) -> ReplicaMessage {
+        ReplicaMessage::Input(input)
+    }
 }
 
 /// Messages to the state's thread.
@@ -324,14 +312,14 @@ impl Shared {
     }
 
     /// Sends a request of the member itself through the log.
-    pub fn propose_own(&self, command: Command, answer: Answer) {
+    pub fn propose_own(&self, command: Command, answer: ReplyTo) {
         let id = self.ids.draw();
         let data = command.encode(id);
         let leader_only = command.is_leaders();
         let carried = Carried { command: Some(command), by: None, answer };
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
         // A closed queue means that the member ends.
-        self.replica.push(ReplicaMessage::Propose(proposal)).ok();
+        self.replica.push(Input::Propose(vec![proposal]).into()).ok();
     }
 
     /// Ends the member. The first reason stays.

@@ -4,7 +4,8 @@
 //! Owns      the ticks that are skipped once there is another member to vote.
 //! Never     starts an election: the rest of the wait is as random as ever.
 
-use super::{Level, Member, shared::ReplicaMessage};
+use super::{Level, Member};
+use cairn_core::replica::Input;
 use std::time::Duration;
 
 /// How long this member waits for another one.
@@ -49,7 +50,7 @@ impl Member {
         let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });
         self.say_ticks("initialized peer connections; fast-forwarding election ticks", ticks);
         // A closed queue means that the member ends.
-        shared.replica.push(ReplicaMessage::FastForward(ticks as usize)).ok();
+        shared.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
     }
 
     fn say_ticks(&self, message: &str, ticks: u64) {

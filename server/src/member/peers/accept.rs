@@ -208,7 +208,7 @@ async fn take_in(
         if !goes_on {
             return Ok(());
         }
-        if shared.replica.push(ReplicaMessage::Received { messages, _room: room }).is_err() {
+        if shared.replica.push(ReplicaMessage::FromPeer { messages, room }).is_err() {
             return Ok(());
         }
     }

@@ -6,11 +6,7 @@
 //! Never     keeps a message of a broken connection.
 
 use super::{
-    super::{
-        Level,
-        config::Ended,
-        shared::{ReplicaMessage, Shared},
-    },
+    super::{Level, config::Ended, shared::Shared},
     Peer, Way,
     accept::REMOVED,
     callers::{NAMES_ITSELF, Names},
@@ -21,7 +17,7 @@ use super::{
 };
 use ::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
-use cairn_core::ClusterId;
+use cairn_core::{ClusterId, replica::Input};
 use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::{
     body::Incoming,
@@ -215,7 +211,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, way: Way) {
             peer.outbox(way).set_open(false);
             peer.figures.disconnects.fetch_add(1, Relaxed);
             // A closed queue means that the member ends.
-            shared.replica.push(ReplicaMessage::Unreachable(peer.id)).ok();
+            shared.replica.push(Input::Unreachable { peer: peer.id }.into()).ok();
             told = None;
         }
         if error.is_removal() && removal::is_so(&shared, peer.id, url).await {

@@ -36,7 +36,10 @@ use super::{
 };
 use crate::front::body::Body;
 use ::http::{Request, Response};
-use cairn_core::replica::message::{MessageKind, PeerMessage};
+use cairn_core::replica::{
+    Input,
+    message::{MessageKind, PeerMessage},
+};
 use callers::Callers;
 pub use callers::Names;
 pub use figures::PeerFigures;
@@ -309,14 +312,14 @@ impl Peers {
                 peer.figures.sent_failures.fetch_add(1, Relaxed);
             }
             match message.kind() {
-                Some(MessageKind::Propose) => told.push(ReplicaMessage::NotSent(message)),
+                Some(MessageKind::Propose) => told.push(Input::NotSent(Box::new(message)).into()),
                 Some(MessageKind::Append) if !unreachable.contains(&message.to) => {
                     unreachable.push(message.to)
                 }
                 _ => {}
             }
         }
-        told.extend(unreachable.into_iter().map(ReplicaMessage::Unreachable));
+        told.extend(unreachable.into_iter().map(|peer| Input::Unreachable { peer }.into()));
         told
     }
 

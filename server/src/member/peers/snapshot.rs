@@ -22,7 +22,7 @@ use super::{
 };
 use crate::front::body::Body;
 use ::http::{Response, StatusCode};
-use cairn_core::boot::draw;
+use cairn_core::{boot::draw, replica::Input};
 use cairn_engine::{
     Error as EngineError, Options,
     failpoints::failpoint,
@@ -129,7 +129,7 @@ pub(super) async fn send(shared: Arc<Shared>, peer: u64) {
         }
     };
     // A closed queue means that the member ends.
-    shared.replica.push(ReplicaMessage::SnapshotEnded { peer, installed }).ok();
+    shared.replica.push(Input::SnapshotEnded { peer, installed }.into()).ok();
 }
 
 async fn transfer(shared: &Arc<Shared>, peer: u64) -> Result<(), String> {
@@ -280,7 +280,7 @@ async fn take(
     let (receiver, meta) = tokio::task::spawn_blocking(verifying).await.map_err(|e| e.to_string())?;
     let (index, term) = meta.map_err(|e| e.to_string())?;
     let (to, answer) = oneshot::channel();
-    if shared.replica.push(ReplicaMessage::SnapshotReceived { index, term, to }).is_err() {
+    if shared.replica.push(ReplicaMessage::AskInstall { last: (index, term).into(), to }).is_err() {
         return Err("the member ends".to_owned());
     }
     match answer.await {

@@ -5,7 +5,8 @@
 //! Holds     an entry is reported as durable only after a sync that covers it.
 //! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
 
-use super::super::shared::{CheckpointMessage, IDLE, ReplicaMessage, Shared};
+use super::super::shared::{CheckpointMessage, IDLE, Shared};
+use cairn_core::replica::Input;
 use cairn_engine::{Error, wal::Wal};
 use std::{
     sync::Arc,
@@ -50,7 +51,7 @@ fn sync(shared: &Shared) {
                 shared.observer.wal_synced(started.elapsed().as_secs_f64());
                 shared.db.log_durable(point.last_index);
                 // A closed queue means that the member ends, and then no thread needs this message.
-                shared.replica.push(ReplicaMessage::Durable(point.batch_no.0)).ok();
+                shared.replica.push(Input::Durable { batch: point.batch_no.0 }.into()).ok();
                 return;
             }
             // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.

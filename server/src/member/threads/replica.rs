@@ -9,9 +9,12 @@
 
 use super::super::{
     config::Ended,
-    shared::{Answer, Kept, ReadWaiter, ReplicaMessage, Shared, StateMessage},
+    shared::{Kept, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, Shared, StateMessage},
 };
-use cairn_core::replica::{Effects, Input, Proposal, Replica, conf::ConfChange};
+use cairn_core::{
+    EntryId, LogIndex, Term,
+    replica::{Effects, Input, Proposal, Replica},
+};
 use cairn_engine::failpoints::{self, failpoint};
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -27,12 +30,12 @@ struct Sorted {
     proposals: Vec<Proposal<Kept>>,
     reads: Vec<ReadWaiter>,
     durable: Option<u64>,
-    conf: Vec<(u64, Option<ConfChange>)>,
+    conf: Vec<ReplicaInput>,
     /// Messages from peers, and news about them.
-    inputs: Vec<Input<Kept, ReadWaiter>>,
+    inputs: Vec<ReplicaInput>,
     /// The room that messages from peers have in the queue. It is free once the replica has taken them in.
     rooms: Vec<OwnedSemaphorePermit>,
-    snapshots: Vec<(u64, u64, oneshot::Sender<bool>)>,
+    snapshots: Vec<(EntryId, oneshot::Sender<bool>)>,
     progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
 }
 
@@ -59,10 +62,7 @@ pub(in super::super) fn run(shared: &Arc<Shared>, mut replica: Machine) {
             applied = index;
             step(Input::Applied { index });
         }
-        for (index, change) in sorted.conf.drain(..) {
-            step(Input::ConfApplied { index, change });
-        }
-        for input in sorted.inputs.drain(..) {
+        for input in sorted.conf.drain(..).chain(sorted.inputs.drain(..)) {
             step(input);
         }
         sorted.rooms.clear();
@@ -80,7 +80,7 @@ pub(in super::super) fn run(shared: &Arc<Shared>, mut replica: Machine) {
             next_tick = (next_tick + tick).max(Instant::now());
         }
         replica.settle(now_ms, &mut effects);
-        for (index, term, to) in sorted.snapshots {
+        for (EntryId { index: LogIndex(index), term: Term(term) }, to) in sorted.snapshots {
             failpoint("raftBeforeApplySnap");
             replica.step(now_ms, Input::SnapshotReceived { index, term }, &mut effects);
             failpoint("raftAfterApplySnap");
@@ -116,23 +116,19 @@ fn sort(messages: &mut Vec<ReplicaMessage>) -> Sorted {
     let mut sorted = Sorted::default();
     for message in messages.drain(..) {
         match message {
-            ReplicaMessage::Propose(proposal) => sorted.proposals.push(proposal),
-            ReplicaMessage::Read(waiter) => sorted.reads.push(waiter),
-            ReplicaMessage::Durable(batch) => sorted.durable = sorted.durable.max(Some(batch)),
-            ReplicaMessage::ConfApplied { index, change } => sorted.conf.push((index, change)),
-            ReplicaMessage::Received { messages, _room } => {
+            ReplicaMessage::Input(Input::Propose(proposals)) => sorted.proposals.extend(proposals),
+            ReplicaMessage::Input(Input::Read(waiters)) => sorted.reads.extend(waiters),
+            ReplicaMessage::Input(Input::Durable { batch }) => {
+                sorted.durable = sorted.durable.max(Some(batch))
+            }
+            ReplicaMessage::Input(applied @ Input::ConfApplied { .. }) => sorted.conf.push(applied),
+            ReplicaMessage::Input(other) => sorted.inputs.push(other),
+            ReplicaMessage::FromPeer { messages, room } => {
                 sorted.inputs.extend(messages.into_iter().map(|m| Input::Received(Box::new(m))));
-                sorted.rooms.push(_room);
+                sorted.rooms.push(room);
             }
-            ReplicaMessage::Unreachable(peer) => sorted.inputs.push(Input::Unreachable { peer }),
-            ReplicaMessage::NotSent(message) => sorted.inputs.push(Input::NotSent(Box::new(message))),
-            ReplicaMessage::SnapshotEnded { peer, installed } => {
-                sorted.inputs.push(Input::SnapshotEnded { peer, installed });
-            }
-            ReplicaMessage::SnapshotReceived { index, term, to } => sorted.snapshots.push((index, term, to)),
-            ReplicaMessage::Transfer { to } => sorted.inputs.push(Input::Transfer { to }),
-            ReplicaMessage::FastForward(ticks) => sorted.inputs.push(Input::FastForward { ticks }),
-            ReplicaMessage::Progress(to) => sorted.progress.push(to),
+            ReplicaMessage::AskInstall { last, to } => sorted.snapshots.push((last, to)),
+            ReplicaMessage::AskProgress(to) => sorted.progress.push(to),
         }
     }
     sorted
@@ -186,7 +182,7 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
     shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
     for (kept, refusal) in effects.refused.drain(..) {
-        if let Answer::Client { to, units, .. } = kept.answer {
+        if let ReplyTo::Client { to, units, .. } = kept.answer {
             shared.admission.leave(units);
             // The caller may be gone.
             to.send(Err(refusal)).ok();

@@ -10,7 +10,7 @@
 
 use super::super::{
     config::{Ended, Level},
-    shared::{Answer, Shared},
+    shared::{ReplyTo, Shared},
 };
 use cairn_core::{Command, repair};
 use cairn_engine::{
@@ -98,7 +98,7 @@ impl Scrubber {
                 member_id: shared.member_id.0,
                 alarm: pb::AlarmType::Corrupt as i32,
             };
-            shared.propose_own(Command::Alarm(alarm), Answer::Nobody);
+            shared.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
         }
     }
 }

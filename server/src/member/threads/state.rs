@@ -10,16 +10,14 @@
 use super::super::{
     auth::cancel_reason,
     config::Level,
-    shared::{
-        Answer, CheckpointMessage, IDLE, Kept, ReadWaiter, ReplicaMessage, Shared, StateMessage, wake_all,
-    },
+    shared::{CheckpointMessage, IDLE, Kept, ReadWaiter, ReplyTo, Shared, StateMessage, wake_all},
 };
 use cairn_core::{
     Command, EntryId, LogIndex, Refusal, Term,
     compactor::Compactor,
     leaders::Leaders,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
-    replica::{Committed, Leadership, conf::Kind},
+    replica::{Committed, Input, Leadership, conf::Kind},
     state::{Applied, Fatal, Outcome, State},
     watch::{HistoryError, Hub, ReaderHistory, publish},
 };
@@ -240,7 +238,7 @@ impl Running<'_> {
         }
         outcome.alarms.iter().for_each(|change| self.shared.say_alarm(change));
         let conf = outcome.conf.into_iter();
-        self.shared.replica.extend(conf.map(|(index, change)| ReplicaMessage::ConfApplied { index, change }));
+        self.shared.replica.extend(conf.map(|(index, change)| Input::ConfApplied { index, change }.into()));
         self.shared.observer.applied(entries, started.elapsed().as_secs_f64());
         Ok(())
     }
@@ -298,26 +296,26 @@ impl Running<'_> {
         }
     }
 
-    fn answer(&mut self, answers: Vec<(Answer, Result<Applied, Refusal>)>) {
+    fn answer(&mut self, answers: Vec<(ReplyTo, Result<Applied, Refusal>)>) {
         let mut units_left = 0;
         let mut clients: Vec<(Handle, Vec<_>)> = Vec::new();
         for (answer, result) in answers {
             match answer {
-                Answer::Client { to, units, runtime } => {
+                ReplyTo::Client { to, units, runtime } => {
                     units_left += units;
                     match clients.iter_mut().find(|(known, _)| known.id() == runtime.id()) {
                         Some((_, results)) => results.push((to, result)),
                         None => clients.push((runtime, vec![(to, result)])),
                     }
                 }
-                Answer::Compaction(revision) => {
+                ReplyTo::Compaction(revision) => {
                     if result.is_ok() || result.as_ref().err() == Some(&errors::COMPACTED) {
                         self.compactor.succeeded(self.shared.now_ms(), revision);
                         let fields = [("revision", revision.to_string())];
                         self.shared.log(Level::Info, "completed auto compaction", &fields);
                     }
                 }
-                Answer::Nobody => {}
+                ReplyTo::Nobody => {}
             }
         }
         self.shared.admission.leave(units_left);
@@ -381,7 +379,7 @@ impl Running<'_> {
             if let Some(revision) = self.compactor.tick(now_ms, revision(self.shared), leads) {
                 self.auto_compacts = Some(revision);
                 let command = Command::Compact(pb::CompactionRequest { revision, physical: false });
-                self.shared.propose_own(command, Answer::Compaction(revision));
+                self.shared.propose_own(command, ReplyTo::Compaction(revision));
             }
         }
         let wakers = {
@@ -409,13 +407,13 @@ impl Running<'_> {
             (expired, lessor.checkpoints_due(now_ms, CHECKPOINTS_PER_ENTRY))
         };
         for (id, granted_index) in expired {
-            self.shared.propose_own(Command::LeaseEnd { id, granted_index }, Answer::Nobody);
+            self.shared.propose_own(Command::LeaseEnd { id, granted_index }, ReplyTo::Nobody);
         }
         if !checkpoints.is_empty() {
             let one = |(id, remaining_ttl)| pb::LeaseCheckpoint { id, remaining_ttl };
             let checkpoints = checkpoints.into_iter().map(one).collect();
             let command = Command::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
-            self.shared.propose_own(command, Answer::Nobody);
+            self.shared.propose_own(command, ReplyTo::Nobody);
         }
     }
 
