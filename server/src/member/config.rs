@@ -7,9 +7,9 @@
 
 use super::{
     auth::AuthConfig,
-    compare::CompareConfig,
+    cluster::compare::CompareConfig,
+    disk::space::Shortage,
     peers::{PeerFigures, reach::Reach},
-    space::Shortage,
 };
 use crate::jwt::KeyError;
 use cairn_core::{

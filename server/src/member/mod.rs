@@ -7,52 +7,32 @@
 //!           3. a member that fails reports the reason once, and answers no later request as done.
 //! Never     decides what a request means: `cairn-core` does.
 
-mod admission;
-mod aside;
 mod auth;
 mod cluster;
-mod compare;
 mod config;
-mod datadir;
-mod hashing;
-mod image;
-mod kv;
-mod late;
-mod lease;
-mod logwrite;
-mod membership;
-mod news;
-mod passwords;
+mod disk;
 pub mod peers;
-mod queue;
-mod quota;
-mod reads;
-mod removed;
+mod requests;
 mod shared;
-mod slowdisk;
-mod space;
 mod threads;
-mod ticks;
-mod version;
-mod walks;
-mod watch;
 
 pub use auth::{AuthConfig, Caller, TokenKind};
 pub use cairn_core::{
     AutoCompaction, ClusterId, MemberId, Refusal, boot::Start, command::CommandKind, state::LeaseChanges,
 };
-pub use compare::{AtStart, CompareConfig};
+pub use cluster::compare::{AtStart, CompareConfig};
+pub use cluster::news::Asked;
 pub use config::{
     Ended, Failure, FailureKind, Level, MemberConfig, MemberStatus, Observer, RequestKind, StartError,
 };
-pub use logwrite::HungWrite;
-pub use news::Asked;
+pub use disk::logwrite::HungWrite;
+pub use disk::space::Shortage;
 pub use peers::PeerFigures;
-pub use reads::{RangeChunks, TxnAnswer};
-pub use space::Shortage;
-pub use watch::WatchStream;
+pub use requests::reads::{RangeChunks, TxnAnswer};
+pub use requests::watch::WatchStream;
 
 use crate::{failpoints::pass, jwt::Jwt};
+use auth::passwords::Passwords;
 use cairn_core::{
     EntryId, LogIndex, Term,
     boot::{BootConfig, BootError, Booted, boot, draw},
@@ -63,11 +43,14 @@ use cairn_core::{
 };
 use cairn_engine::{InstallId, Options, Stopwatch, failpoints::failpoint, wal::WalOptions};
 use cairn_proto::{errors, etcdserverpb as pb};
-use datadir::DataDir;
-use passwords::Passwords;
+use cluster::compare;
+use disk::{
+    datadir::DataDir,
+    slow,
+    space::{self, Space},
+};
 use peers::Peers;
 use shared::{RaftFigures, ReadWaiter, ReplyTo, Shared, spawn};
-use space::Space;
 use std::{
     path::PathBuf,
     sync::{
@@ -174,7 +157,7 @@ impl Member {
     /// # Errors
     /// As [`Member::start`].
     pub async fn open(config: MemberConfig, observer: Arc<dyn Observer>) -> Result<Member, StartError> {
-        let vfs = Arc::new(slowdisk::Watched::new(config.vfs.clone(), observer.clone()));
+        let vfs = Arc::new(slow::Watched::new(config.vfs.clone(), observer.clone()));
         let config = MemberConfig { vfs, ..config };
         let task = tokio::task::spawn_blocking(move || open(config));
         let opened = match task.await {

@@ -10,18 +10,20 @@
 //! Never     judges what a message says: the replica does.
 
 use super::{
-    super::{
-        Member,
-        config::MemberConfig,
-        removed::Standing,
-        shared::{ReplicaMessage, Shared},
-    },
     callers::NAMES_ITSELF,
     figures::Figures,
     repair, snapshot, vouch,
     wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame},
 };
-use crate::front::body::Body;
+use crate::{
+    front::body::Body,
+    member::{
+        Member,
+        cluster::removed::Standing,
+        config::MemberConfig,
+        shared::{ReplicaMessage, Shared},
+    },
+};
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};

@@ -8,10 +8,10 @@
 //! Never     reads a body, or guards the records of `/members`: a new member asks for them before it has an id.
 
 use super::{
-    super::{removed::Standing, shared::Shared},
     accept::{REMOVED, Refusal, check_addressed},
     wire::{Hello, PROTOCOLS},
 };
+use crate::member::{cluster::removed::Standing, shared::Shared};
 use ::http::{HeaderMap, StatusCode};
 use cairn_core::{ClusterId, MemberId, state::members::Members};
 use std::{collections::BTreeSet, sync::Mutex};

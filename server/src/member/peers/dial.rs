@@ -6,7 +6,6 @@
 //! Never     keeps a message of a broken connection.
 
 use super::{
-    super::{Level, config::Ended, shared::Shared},
     Peer, Way,
     accept::REMOVED,
     callers::{NAMES_ITSELF, Names},
@@ -15,6 +14,7 @@ use super::{
     removal,
     wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, TALK, Welcome, body, frame},
 };
+use crate::member::{Level, config::Ended, shared::Shared};
 use ::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_core::{ClusterId, replica::Input};

@@ -5,11 +5,12 @@
 //! Holds     the leader answers only after it has made sure that it still leads.
 //! Never     measures the time of a lease.
 
-use super::{
-    super::{Caller, Member, Refusal},
-    http::reply,
+use super::http::reply;
+use crate::{
+    failpoints::pass,
+    front::body::Body,
+    member::{Caller, Member, Refusal},
 };
-use crate::{failpoints::pass, front::body::Body};
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use cairn_proto::{errors, etcdserverpb as pb, leasepb};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
@@ -100,18 +101,18 @@ async fn time_left(member: &Member, body: &[u8]) -> Told {
 }
 
 impl Member {
-    pub(in super::super) fn leads(&self) -> bool {
+    pub(in crate::member) fn leads(&self) -> bool {
         self.shared.raft.leads.load(Ordering::Acquire)
     }
 
     /// Returns whether there are other members. One of them may lead.
-    pub(in super::super) fn has_peers(&self) -> bool {
+    pub(in crate::member) fn has_peers(&self) -> bool {
         self.shared.peers.counts().0 > 0
     }
 
     /// Asks the leader to renew a lease, and returns the new TTL, or 0 if the leader does not know the lease. Returns
     /// `None` without an answer. Another leader may answer soon.
-    pub(in super::super) async fn renew_at_leader(&self, id: i64) -> Option<i64> {
+    pub(in crate::member) async fn renew_at_leader(&self, id: i64) -> Option<i64> {
         let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
         match self.ask_leader(RENEW, body).await? {
             None => Some(0),
@@ -121,7 +122,7 @@ impl Member {
 
     /// Asks the leader how long a lease has left. Returns `Some(None)` if the leader does not know the lease, and
     /// `None` without an answer.
-    pub(in super::super) async fn time_left_at_leader(
+    pub(in crate::member) async fn time_left_at_leader(
         &self,
         asked: pb::LeaseTimeToLiveRequest,
     ) -> Option<Option<pb::LeaseTimeToLiveResponse>> {

@@ -6,13 +6,15 @@
 //! Never     decides about a membership.
 
 use super::{
-    super::{Caller, Member},
     callers::{Asker, Names},
     hashes::Which,
     http::{self, Answer, reply},
     reach::{Reach, ReachError},
 };
-use crate::front::body::Body;
+use crate::{
+    front::body::Body,
+    member::{Caller, Member},
+};
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_mvcc::HashDone;

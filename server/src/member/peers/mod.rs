@@ -15,9 +15,8 @@ mod dial;
 mod figures;
 pub mod hashes;
 pub mod http;
-mod kept;
+mod inbound;
 pub mod leases;
-mod lines;
 pub mod members;
 mod race;
 pub mod reach;
@@ -25,6 +24,7 @@ mod removal;
 pub mod repair;
 pub mod room;
 mod snapshot;
+mod to_leader;
 mod turns;
 pub mod versions;
 mod vouch;
@@ -45,14 +45,14 @@ pub use callers::Names;
 pub use figures::PeerFigures;
 use figures::{Figures, Refusals};
 use hyper::body::Incoming;
-use kept::KeptLine;
-use lines::Lines;
+use inbound::InboundLines;
 use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, RwLock, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
+use to_leader::LeaderLine;
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore},
@@ -208,10 +208,10 @@ pub struct Peers {
     /// The counts of every peer that was ever in the table.
     figures: Mutex<BTreeMap<u64, Arc<Figures>>>,
     /// The connection for questions to the leader.
-    to_leader: KeptLine,
+    to_leader: LeaderLine,
     refused_handshakes: Refusals,
     refused_messages: Refusals,
-    lines: Lines,
+    lines: InboundLines,
     callers: Callers,
     doubt: Mutex<Option<removal::Doubt>>,
     received: Arc<Semaphore>,
@@ -233,10 +233,10 @@ impl Peers {
             told: Told::new(known, named),
             table: RwLock::default(),
             figures: Mutex::default(),
-            to_leader: KeptLine::default(),
+            to_leader: LeaderLine::default(),
             refused_handshakes: Refusals::default(),
             refused_messages: Refusals::default(),
-            lines: Lines::default(),
+            lines: InboundLines::default(),
             callers: Callers::default(),
             doubt: Mutex::default(),
             received: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),

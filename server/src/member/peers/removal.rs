@@ -8,12 +8,11 @@
 //!           3. a removed member ends even if only the peer that makes the claim is left to ask.
 //! Never     decides who is a member: it asks members that have applied the changes.
 
-use super::{
-    super::{Level, shared::Shared},
-    members::ask_for_members,
-    reach::Reach,
+use super::{members::ask_for_members, reach::Reach};
+use crate::{
+    member::{Level, shared::Shared},
+    tls::settings::Trust,
 };
-use crate::tls::settings::Trust;
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 

@@ -10,19 +10,21 @@
 //! Never     gives up while a peer may still answer, or decides which store fits: the core does.
 
 use super::{
-    super::{
-        Level, Member,
-        config::{MemberConfig, Observer, StartError},
-        datadir::DataDir,
-        shared::{CheckpointMessage, Shared},
-    },
     accept::{HELLO_BYTES_MAX, Refusal, answer, check_addressed, frame_bytes_max, greeting, hear},
     dial::{DialError, Line, welcome},
     members::ask_for_members,
     snapshot::{self, Incoming},
     wire::{Frames, Hello, RESEND, SNAPSHOT, Welcome, frame},
 };
-use crate::front::body::Body;
+use crate::{
+    front::body::Body,
+    member::{
+        Level, Member,
+        config::{MemberConfig, Observer, StartError},
+        disk::datadir::DataDir,
+        shared::{CheckpointMessage, Shared},
+    },
+};
 use ::http::{Request, Response, StatusCode};
 use cairn_core::{
     ClusterId, LogIndex, MemberId, Term,

@@ -6,13 +6,12 @@
 //! Never     decides what follows.
 
 use super::{
-    super::Member,
     callers::Names,
     hashes::Asked,
     http::{self, reply},
     reach::Reach,
 };
-use crate::front::body::Body;
+use crate::{front::body::Body, member::Member};
 use ::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};

@@ -10,17 +10,19 @@
 //! Never     changes a file that is in use.
 
 use super::{
-    super::{
-        Level,
-        shared::{ReplicaMessage, Shared},
-    },
     accept::{Refusal, answer, greeting},
     dial::{DialError, Line, hello, welcome},
     figures::UnderWay,
     reach::ReachError,
     wire::{At, FrameError, Frames, Hello, SNAPSHOT, Welcome, frame, raw_frame},
 };
-use crate::front::body::Body;
+use crate::{
+    front::body::Body,
+    member::{
+        Level,
+        shared::{ReplicaMessage, Shared},
+    },
+};
 use ::http::{Response, StatusCode};
 use cairn_core::{boot::draw, replica::Input};
 use cairn_engine::{

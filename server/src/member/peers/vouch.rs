@@ -10,14 +10,11 @@
 //!           3. the number of questions, and the memory for their answers, are bounded.
 //! Never     makes a caller a member: for Raft and for clients nothing changes.
 
-use super::{
-    super::{Level, shared::Shared},
-    accept::Refusal,
-    members::ask_for_members,
-    turns::Turns,
-    wire::Hello,
+use super::{accept::Refusal, members::ask_for_members, turns::Turns, wire::Hello};
+use crate::{
+    front::buckets,
+    member::{Level, shared::Shared},
 };
-use crate::front::buckets;
 use ::http::StatusCode;
 use cairn_core::state::members::Members;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};

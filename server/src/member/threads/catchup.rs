@@ -5,11 +5,11 @@
 //! Holds     the hub's lock is free while the history is read.
 //! Never     decides which events a watcher gets: the hub does.
 
-use super::super::shared::{IDLE, Shared, wake_all};
+use crate::member::shared::{IDLE, Shared, wake_all};
 use cairn_core::watch::{HistoryError, ReaderHistory, Step};
 use std::sync::Arc;
 
-pub(in super::super) fn run(shared: &Arc<Shared>) {
+pub(in crate::member) fn run(shared: &Arc<Shared>) {
     let history = ReaderHistory::new(shared.reader.clone());
     let mut wakes = Vec::new();
     while shared.catchup.drain(&mut wakes, IDLE) && !shared.is_ended() {

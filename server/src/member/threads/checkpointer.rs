@@ -10,13 +10,12 @@
 //! Never     holds up a writer: it works in short steps, and rests between them while no thread waits for a
 //!           checkpoint.
 
-use super::super::{
-    config::{Ended, Level},
-    quota::Keeper,
-    shared::{CheckpointMessage, Shared, StateMessage},
-    space::Needs,
-};
 use super::scrubber::Scrubber;
+use crate::member::{
+    config::{Ended, Level},
+    disk::{quota::Keeper, space::Needs},
+    shared::{CheckpointMessage, Shared, StateMessage},
+};
 use cairn_engine::{
     Aim, Error, Shrinking,
     failpoints::{failpoint, returned},
@@ -56,7 +55,7 @@ const SNAPSHOTS: SnapshotLimits = SnapshotLimits { stall_ms: 60_000, pinned_byte
 /// what the first one replaced.
 const FOLDS: u32 = 3;
 
-pub(in super::super) fn run(shared: &Arc<Shared>) {
+pub(in crate::member) fn run(shared: &Arc<Shared>) {
     let mut messages = Vec::new();
     let mut scrubber = Scrubber::new(shared.config.scrub_bytes_s, shared.now_ms());
     let mut upkeep = Upkeep::new();

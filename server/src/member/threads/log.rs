@@ -5,7 +5,7 @@
 //! Holds     an entry is reported as durable only after a sync that covers it.
 //! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
 
-use super::super::shared::{CheckpointMessage, IDLE, Shared};
+use crate::member::shared::{CheckpointMessage, IDLE, Shared};
 use cairn_core::replica::Input;
 use cairn_engine::{Error, wal::Wal};
 use std::{
@@ -18,7 +18,7 @@ const QUIET: Duration = Duration::from_millis(100);
 /// The pause before the next try on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
-pub(in super::super) fn run(shared: &Arc<Shared>) {
+pub(in crate::member) fn run(shared: &Arc<Shared>) {
     let mut wakes = Vec::new();
     let mut sealed = true;
     loop {

@@ -7,7 +7,7 @@
 //! Never     waits for anything except its queue, its next tick, and the time when the replica sends what it has
 //!           gathered.
 
-use super::super::{
+use crate::member::{
     config::Ended,
     shared::{Kept, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, Shared, StateMessage},
 };
@@ -39,7 +39,7 @@ struct Sorted {
     progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
 }
 
-pub(in super::super) fn run(shared: &Arc<Shared>, mut replica: Machine) {
+pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
     let tick = Duration::from_millis(shared.config.heartbeat_ms);
     let mut next_tick = Instant::now() + tick;
     let mut messages = Vec::new();

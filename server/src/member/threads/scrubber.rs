@@ -8,7 +8,7 @@
 //!              damage.
 //! Never     ends a member that is alone: its clients may never read the damaged part.
 
-use super::super::{
+use crate::member::{
     config::{Ended, Level},
     shared::{ReplyTo, Shared},
 };

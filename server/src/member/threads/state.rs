@@ -7,7 +7,7 @@
 //!           answers. So a client that has its answer finds its write wherever it looks.
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
-use super::super::{
+use crate::member::{
     auth::cancel_reason,
     config::Level,
     shared::{CheckpointMessage, IDLE, Kept, ReadWaiter, ReplyTo, Shared, StateMessage, wake_all},
@@ -86,7 +86,7 @@ enum Purge {
     Waiting,
 }
 
-pub(in super::super) fn run(shared: &Arc<Shared>, state: State) {
+pub(in crate::member) fn run(shared: &Arc<Shared>, state: State) {
     let compactor = Compactor::new(shared.config.auto_compaction, shared.now_ms(), revision(shared));
     let history = ReaderHistory::new(shared.reader.clone());
     let mut running = Running {

@@ -7,7 +7,7 @@
 //!              (DD-4).
 //! Never     opens a store or a log.
 
-use super::{
+use crate::member::{
     Member,
     config::{MemberConfig, StartError},
 };
@@ -24,7 +24,7 @@ const MARK: &str = "CAIRN";
 
 /// The directories of a member. See the module.
 #[derive(Debug)]
-pub(super) struct DataDir {
+pub(in crate::member) struct DataDir {
     pub member: PathBuf,
     pub wal: PathBuf,
     /// Held while the member runs.

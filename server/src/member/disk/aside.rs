@@ -8,7 +8,7 @@
 //!              writes that take room, and the log's reserve is left for requests that make room.
 //! Never     ends the alarm: `quota` does.
 
-use super::{
+use crate::member::{
     Member,
     peers::{hashes::others, room::with_room},
 };

@@ -5,8 +5,10 @@
 //! Holds     a call that takes longer than a second leaves one line, with etcd's message if it is a sync (WA-7).
 //! Never     changes what a call does or returns.
 
-use super::config::{Level, Observer};
-use crate::config::value::format_duration;
+use crate::{
+    config::value::format_duration,
+    member::config::{Level, Observer},
+};
 use cairn_engine::io::{FileLock, MapView, OpenHow, Room, VFile, Vfs};
 use std::{
     fmt,
@@ -21,7 +23,7 @@ use std::{
 const SLOW: Duration = Duration::from_secs(1);
 
 /// A file system whose slow calls are logged.
-pub(super) struct Watched {
+pub(in crate::member) struct Watched {
     inner: Arc<dyn Vfs>,
     clock: Clock,
 }

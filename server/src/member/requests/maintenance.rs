@@ -6,10 +6,10 @@
 //!           figures at the same moment.
 //! Never     changes a membership.
 
-use super::{
+use super::hashing::Wanted;
+use crate::member::{
     Caller, Member, Refusal,
     config::{Level, MemberStatus},
-    hashing::Wanted,
     peers::hashes::Which,
     shared::CheckpointMessage,
 };
@@ -80,7 +80,7 @@ impl Member {
     }
 
     /// Returns a hash for a peer, which may say which kind it wants.
-    pub(super) async fn hash_for_peer(
+    pub(in crate::member) async fn hash_for_peer(
         &self,
         revision: i64,
         which: Option<Which>,
@@ -98,7 +98,7 @@ impl Member {
 
     /// Returns the hash at a revision, where 0 is the current one. One hash is made at a time, and callers with the
     /// same question share it. A hash that a compaction left is returned at once, unless `anew` is set.
-    pub(super) async fn hash_store(&self, revision: i64, anew: bool) -> Result<HashDone, Refusal> {
+    pub(in crate::member) async fn hash_store(&self, revision: i64, anew: bool) -> Result<HashDone, Refusal> {
         let is_of_revision = |done: &HashDone| done.hash_revision == revision && revision != 0;
         if !anew && self.shared.reader.compaction_hashes().iter().any(is_of_revision) {
             return self.read(true, move |reader| reader.hash_kv(revision)).await;
@@ -228,7 +228,7 @@ impl Member {
 
     /// Publishes the member's name and client URLs through the log (CL-13). A leader also decides the version of a
     /// new cluster before it serves clients.
-    pub(super) async fn publish(&self) -> Result<(), Refusal> {
+    pub(in crate::member) async fn publish(&self) -> Result<(), Refusal> {
         let config = &self.shared.config;
         let attributes =
             membershippb::Attributes { name: config.name.clone(), client_urls: config.client_urls.clone() };
@@ -245,7 +245,7 @@ impl Member {
 }
 
 /// Returns a member in the form that clients get.
-pub(super) fn record(m: &membershippb::Member) -> pb::Member {
+pub(in crate::member) fn record(m: &membershippb::Member) -> pb::Member {
     let raft = m.raft_attributes.clone().unwrap_or_default();
     let attributes = m.member_attributes.clone().unwrap_or_default();
     pb::Member {

@@ -4,7 +4,7 @@
 //! Owns      the ticks that are skipped once there is another member to vote.
 //! Never     starts an election: the rest of the wait is as random as ever.
 
-use super::{Level, Member};
+use crate::member::{Level, Member};
 use cairn_core::replica::Input;
 use std::time::Duration;
 

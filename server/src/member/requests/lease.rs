@@ -6,8 +6,10 @@
 //!           (LEASE-13).
 //! Never     measures time: the lessor does.
 
-use super::{Member, Refusal};
-use crate::failpoints::pass;
+use crate::{
+    failpoints::pass,
+    member::{Member, Refusal},
+};
 use bytes::Bytes;
 use cairn_core::{
     Command,
@@ -109,7 +111,7 @@ impl Member {
     }
 
     /// Renews a lease on the leader. Returns the TTL, or 0 if there is no such lease.
-    pub(super) async fn renew_here(&self, id: i64) -> Result<i64, Refusal> {
+    pub(in crate::member) async fn renew_here(&self, id: i64) -> Result<i64, Refusal> {
         loop {
             if self.leads() {
                 // This member may have lost leadership without knowing it. Then it must not promise anything (R18).
@@ -167,7 +169,7 @@ impl Member {
     }
 
     /// Returns how long a lease has left. Only the leader knows that.
-    pub(super) async fn time_to_live_here(
+    pub(in crate::member) async fn time_to_live_here(
         &self,
         r: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Refusal> {

@@ -18,18 +18,18 @@ pub const LINES_MAX: usize = 4;
 
 /// The open connections, by caller. See the module.
 #[derive(Default)]
-pub struct Lines {
+pub struct InboundLines {
     open: Mutex<BTreeMap<u64, VecDeque<Arc<Notify>>>>,
 }
 
 /// One open connection. Dropping this takes it off the list.
 pub struct OpenLine<'a> {
-    lines: &'a Lines,
+    lines: &'a InboundLines,
     from: u64,
     end: Arc<Notify>,
 }
 
-impl Lines {
+impl InboundLines {
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, VecDeque<Arc<Notify>>>> {
         self.open.lock().expect("nothing fails under this lock")
     }
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn the_newest_lines_of_a_caller_stay_and_all_end_when_it_is_cut() {
-        let lines = Lines::default();
+        let lines = InboundLines::default();
         let other = lines.open(7);
         let of_one: Vec<_> = (0..LINES_MAX + 2).map(|_| lines.open(1)).collect();
         let ended = |line: &OpenLine<'_>| line.is_cut().now_or_never().is_some();

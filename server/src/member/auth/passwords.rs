@@ -10,7 +10,7 @@
 //!              are not wiped.
 //! Never     writes a password or a hash to a log or a file.
 
-use super::Refusal;
+use crate::member::Refusal;
 use bytes::Bytes;
 use cairn_core::auth::Auth;
 use cairn_proto::errors;
@@ -32,7 +32,7 @@ const WAITING_MAX: usize = 4096;
 const REMEMBERED_MAX: usize = 4096;
 
 /// The hashing and comparing of a member. See the module.
-pub(super) struct Passwords {
+pub(in crate::member) struct Passwords {
     cost: u32,
     places: Arc<Semaphore>,
     waiting: AtomicUsize,
@@ -192,14 +192,14 @@ fn hash(password: &str, cost: u32) -> Option<String> {
 }
 
 /// Returns the value that is stored in place of a token's letters. It cannot be used as a token.
-pub(super) fn fingerprint(letters: &str) -> String {
+pub(in crate::member) fn fingerprint(letters: &str) -> String {
     let digest = Sha256::digest(letters.as_bytes());
     let half = digest.first_chunk().expect("a digest has 32 bytes");
     format!("{:032x}", u128::from_be_bytes(*half))
 }
 
 /// Draws letters that cannot be guessed.
-pub(super) fn letters(count: usize) -> Result<String, Refusal> {
+pub(in crate::member) fn letters(count: usize) -> Result<String, Refusal> {
     const LETTERS: &[u8; 52] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     /// Bytes from here on are skipped, because they would make the first letters more likely.
     const EVEN: u8 = (256 / LETTERS.len() * LETTERS.len()) as u8;

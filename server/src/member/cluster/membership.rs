@@ -7,15 +7,17 @@
 //!           2. apply checks whether a change fits the records, in the same way on every member (CL-2).
 //! Never     adds or removes a member on its own.
 
-use super::{
-    Caller, Member, Refusal,
-    auth::wall_s,
-    cluster::record,
-    config::Level,
-    peers::members,
-    shared::{ReplicaMessage, ReplyTo},
+use crate::{
+    config::urls::{check_announced, printed},
+    member::{
+        Caller, Member, Refusal,
+        auth::wall_s,
+        config::Level,
+        peers::members,
+        requests::maintenance::record,
+        shared::{ReplicaMessage, ReplyTo},
+    },
 };
-use crate::config::urls::{check_announced, printed};
 use ::http::StatusCode;
 use cairn_core::{
     MemberId,
@@ -110,7 +112,7 @@ impl Member {
     }
 
     /// Promotes a learner on the leader (CL-8).
-    pub(super) async fn promote_here(&self, id: u64) -> Result<Vec<pb::Member>, Refusal> {
+    pub(in crate::member) async fn promote_here(&self, id: u64) -> Result<Vec<pb::Member>, Refusal> {
         let done = self.promote_if_ready(id).await;
         let raft = &self.shared.raft;
         match &done {
@@ -124,7 +126,7 @@ impl Member {
     }
 
     /// Returns how often promotions were refused, by the text of the refusal.
-    pub(super) fn promotions_refused(&self) -> Vec<(&'static str, u64)> {
+    pub(in crate::member) fn promotions_refused(&self) -> Vec<(&'static str, u64)> {
         let refused = self.shared.raft.promotions_refused.lock().expect("nothing fails under this lock");
         refused.iter().map(|(text, count)| (*text, *count)).collect()
     }

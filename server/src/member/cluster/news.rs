@@ -6,8 +6,10 @@
 //! Holds     each event is one line on each member that notices it.
 //! Never     decides when: the core reports the events, and the state's thread brings them here.
 
-use super::{Member, config::Level, shared::Shared};
-use crate::config::value::format_duration;
+use crate::{
+    config::value::format_duration,
+    member::{Member, config::Level, shared::Shared},
+};
 use cairn_core::{
     MemberId,
     ids::is_drawn_by,
@@ -28,7 +30,7 @@ const LEADERLESS_ELECTIONS: u64 = 10;
 
 /// The addresses of the clients whose compactions are under way, by revision.
 #[derive(Default)]
-pub(super) struct Askers(Mutex<BTreeMap<i64, Arc<str>>>);
+pub(in crate::member) struct Askers(Mutex<BTreeMap<i64, Arc<str>>>);
 
 impl Askers {
     fn by_revision(&self) -> MutexGuard<'_, BTreeMap<i64, Arc<str>>> {

@@ -9,7 +9,8 @@
 //!           3. writes continue without an operator once there is room.
 //! Never     frees anything: the checkpointer does, by the figures from here.
 
-use super::{Refusal, config::Level, datadir::DataDir, shared::Shared};
+use super::datadir::DataDir;
+use crate::member::{Refusal, config::Level, shared::Shared};
 use cairn_engine::{Options, io::Vfs, wal::WalOptions};
 use cairn_proto::errors;
 use std::{
@@ -60,13 +61,13 @@ impl fmt::Display for Shortage {
 }
 
 /// Returns the reserve of a member in `dir`.
-pub(super) fn reserve_bytes(vfs: &dyn Vfs, dir: &Path) -> u64 {
+pub(in crate::member) fn reserve_bytes(vfs: &dyn Vfs, dir: &Path) -> u64 {
     let total = vfs.room(dir).ok().flatten().map_or(u64::MAX, |room| room.total_bytes);
     (total / RESERVE_PART).clamp(RESERVE_BYTES.0, RESERVE_BYTES.1)
 }
 
 /// Fits the options to a small file system: everything that is made ahead is no larger than the reserve.
-pub(super) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mut WalOptions) {
+pub(in crate::member) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mut WalOptions) {
     wal.segment_bytes = wal.segment_bytes.min(reserve_bytes);
     for bytes in [
         &mut options.overlay_bytes,
@@ -81,7 +82,7 @@ pub(super) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mut WalOption
 
 /// The room of a member. See the module.
 #[derive(Debug)]
-pub(super) struct Space {
+pub(in crate::member) struct Space {
     reserve_bytes: u64,
     /// The log and the store are on the same file system.
     one_disk: bool,
@@ -168,7 +169,7 @@ impl Space {
 
 /// What the member's files need in addition to what they have, and how much is free for that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Needs {
+pub(in crate::member) struct Needs {
     pub log: Disk,
     pub tree: Disk,
     /// Both files are on the same disk.
@@ -181,7 +182,7 @@ pub(super) struct Needs {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Disk {
+pub(in crate::member) struct Disk {
     pub free_bytes: u64,
     /// What the file lacks for the next writes and the reserve. `spare_bytes` is what it has beyond that.
     pub lacks_bytes: u64,

@@ -7,7 +7,7 @@
 //!           2. dropping a stream ends its watchers.
 //! Never     holds the hub's lock while it waits.
 
-use super::{
+use crate::member::{
     Member,
     auth::cancel_reason,
     shared::{Shared, wake_all},

@@ -21,12 +21,12 @@ use tokio::{
 
 /// The shared connection. See the module.
 #[derive(Default)]
-pub(super) struct KeptLine {
+pub(super) struct LeaderLine {
     /// Locked while a connection is opened. Callers that come meanwhile wait, and then use it too.
     open: Mutex<Option<(String, Arc<Line>)>>,
 }
 
-impl KeptLine {
+impl LeaderLine {
     /// Sends a protobuf message to `path` at the member `url`, and returns the answer.
     ///
     /// # Errors
@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    async fn ask(kept: &KeptLine, leader: &Leader, said: usize) -> Option<Bytes> {
+    async fn ask(kept: &LeaderLine, leader: &Leader, said: usize) -> Option<Bytes> {
         let body = Bytes::from(said.to_string());
         let answer = kept.ask(&Reach::default(), &leader.url, "/leases", NAMES, body, PATIENCE).await;
         answer.ok().map(|answer| answer.body)
@@ -141,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn all_that_ask_share_one_connection_until_it_ends() {
         let (leader, next) = (Leader::start().await, Leader::start().await);
-        let kept = KeptLine::default();
+        let kept = LeaderLine::default();
         let many = futures_util::future::join_all((0..200).map(|said| ask(&kept, &leader, said))).await;
         for (said, answer) in many.into_iter().enumerate() {
             assert_eq!(answer, Some(Bytes::from(said.to_string())), "to whom it belongs");
@@ -164,7 +164,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_on_which_no_answer_comes_is_left_to_who_still_waits_on_it() {
         let leader = Leader::start().await;
-        let kept = KeptLine::default();
+        let kept = LeaderLine::default();
         assert!(ask(&kept, &leader, 1).await.is_some());
         let (body, brief) = (Bytes::from(UNANSWERED), Duration::from_millis(50));
         let late = kept.ask(&Reach::default(), &leader.url, "/leases", NAMES, body, brief).await;
@@ -176,6 +176,6 @@ mod tests {
     #[tokio::test]
     async fn nobody_waits_for_a_member_that_is_not_there() {
         let nobody = Leader { url: "http://127.0.0.1:1".into(), ..Leader::start().await };
-        assert!(ask(&KeptLine::default(), &nobody, 1).await.is_none());
+        assert!(ask(&LeaderLine::default(), &nobody, 1).await.is_none());
     }
 }

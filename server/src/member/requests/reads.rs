@@ -8,7 +8,7 @@
 //!           2. a long read ends soon after its caller has gone.
 //! Never     writes, or decides who may read.
 
-use super::{Member, Refusal, auth::Standing};
+use crate::member::{Member, Refusal, auth::Standing};
 use bytes::Bytes;
 use cairn_core::auth::needs;
 use cairn_mvcc::{
@@ -22,7 +22,7 @@ const PAIRS_ON_THE_SPOT: i64 = 64;
 
 /// How much a read may look at, however little it returns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Length {
+pub(in crate::member) enum Length {
     /// So little that the read is done on the spot.
     Short,
     /// Each key of an interval.
@@ -48,7 +48,7 @@ impl Length {
     }
 
     /// Returns how much the compares of a transaction look at. They decide which branches run.
-    pub(super) fn of_compares(op: &TxnOp) -> Length {
+    pub(in crate::member) fn of_compares(op: &TxnOp) -> Length {
         let ranged = op.compares.iter().any(|compare| compare.keys.end != RangeEnd::Single);
         let nested = op.success.iter().chain(&op.failure).filter_map(|op| match op {
             Op::Txn(txn) => Some(Length::of_compares(txn)),
@@ -58,7 +58,7 @@ impl Length {
     }
 
     /// Returns how much the ranges of a transaction look at.
-    pub(super) fn of_answers(done: &TxnDone) -> Length {
+    pub(in crate::member) fn of_answers(done: &TxnDone) -> Length {
         let lengths = done.responses.iter().map(|response| match response {
             OpDone::Range(deferred) => Length::of_range(&deferred.op),
             OpDone::Txn(done) => Length::of_answers(done),
@@ -79,7 +79,7 @@ impl Member {
         self.read(long, move |reader| Ok((reader.next_pairs(&mut parts, bytes_max)?, parts))).await
     }
 
-    pub(super) async fn read_range(
+    pub(in crate::member) async fn read_range(
         &self,
         op: RangeOp,
         first_bytes_max: usize,
@@ -108,7 +108,7 @@ impl Member {
     }
 
     /// Reads from a view. A long read runs outside the runtime's own threads.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(in crate::member) async fn read<T: Send + 'static>(
         &self,
         long: bool,
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
@@ -117,7 +117,7 @@ impl Member {
     }
 
     /// Reads from a view, where `length` decides how. A long read ends soon after its caller has gone.
-    pub(super) async fn read_of<T: Send + 'static>(
+    pub(in crate::member) async fn read_of<T: Send + 'static>(
         &self,
         length: Length,
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
@@ -210,7 +210,7 @@ pub struct RangeChunks {
 }
 
 impl RangeChunks {
-    pub(super) fn new(
+    pub(in crate::member) fn new(
         member: Member,
         guard: Option<(Standing, pb::RangeRequest)>,
         op: &RangeOp,

@@ -8,7 +8,7 @@
 //!           and which needs the vote of the member that ended.
 //! Never     decides who is a member.
 
-use super::shared::Shared;
+use crate::member::shared::Shared;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -19,7 +19,7 @@ use std::{
 
 /// The removals of this run. See the module.
 #[derive(Default)]
-pub(super) struct Removals {
+pub(in crate::member) struct Removals {
     /// The index of each removal, by member. A removal that is not here was applied by an earlier run, and its commit
     /// is durable.
     at: Mutex<BTreeMap<u64, u64>>,
@@ -52,7 +52,7 @@ impl Removals {
 
 /// What another node is to the cluster, as far as this member has applied changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Standing {
+pub(in crate::member) enum Standing {
     /// A member. Also a removed one that may not learn of its removal yet: this member treats it as before.
     Member,
     /// A removed member that has to learn of its removal.

@@ -7,7 +7,7 @@
 //!              are made at a time.
 //! Never     stops a writer: the image is read from a view.
 
-use super::{Member, Refusal, config::Level, shared::Shared};
+use crate::member::{Member, Refusal, config::Level, shared::Shared};
 use bytes::Bytes;
 use cairn_core::{
     Version,

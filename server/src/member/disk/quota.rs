@@ -7,7 +7,7 @@
 //!           2. a write that comes right after a compaction waits for the new room, for [`PATIENCE`] at most.
 //! Never     counts room that can be used again: `Db::held_bytes` leaves it out.
 
-use super::{
+use crate::member::{
     Member, Refusal,
     config::Level,
     shared::{CheckpointMessage, ReplyTo, Shared},
@@ -40,7 +40,7 @@ const END_RETRY: Duration = Duration::from_secs(2);
 
 /// What a member knows about its quota. See the module.
 #[derive(Default)]
-pub(super) struct Quota {
+pub(in crate::member) struct Quota {
     /// Since when room is being made.
     reclaiming: Mutex<Option<Instant>>,
     /// The state's thread has purged everything that was compacted. False until it has looked for the first time.
@@ -94,7 +94,7 @@ impl Shared {
 impl Member {
     /// Refuses a write that would exceed the quota, and raises the alarm if the store is full (ALARM-1, ALARM-2).
     /// etcd checks again at apply, and may then do a write that it refuses (ALARM-3). This member does not.
-    pub(super) async fn check_quota(&self, cost: u64) -> Result<(), Refusal> {
+    pub(in crate::member) async fn check_quota(&self, cost: u64) -> Result<(), Refusal> {
         let shared = &self.shared;
         if cost == 0 {
             return Ok(());
@@ -169,7 +169,7 @@ impl Shared {
 
 /// Looks after the quota from the checkpointer's thread, which is the first to know what is free.
 #[derive(Default)]
-pub(super) struct Keeper {
+pub(in crate::member) struct Keeper {
     warnings: Warnings,
     /// When the end of an alarm was last proposed.
     ended: Option<Instant>,

@@ -24,7 +24,7 @@ const PLACES: usize = 32;
 const SORTS: usize = 2;
 
 /// The places and the turns. See the module.
-pub(super) struct Walks {
+pub(in crate::member) struct Walks {
     places: Arc<Semaphore>,
     sorts: Arc<Semaphore>,
     round: Arc<Round>,
@@ -42,7 +42,7 @@ impl Default for Walks {
 }
 
 /// The permission to begin a read. Dropping it frees the place.
-pub(super) struct Place {
+pub(in crate::member) struct Place {
     _place: OwnedSemaphorePermit,
     _sort: Option<OwnedSemaphorePermit>,
 }
@@ -65,7 +65,7 @@ impl Walks {
 }
 
 /// One long read.
-pub(super) struct Walk {
+pub(in crate::member) struct Walk {
     round: Arc<Round>,
     abandoned: AtomicBool,
 }
@@ -97,7 +97,7 @@ impl Turns for Walk {
 }
 
 /// Shows that a caller waits for a read. Dropping this ends the read.
-pub(super) struct Waiting(Arc<Walk>);
+pub(in crate::member) struct Waiting(Arc<Walk>);
 
 impl Drop for Waiting {
     fn drop(&mut self) {

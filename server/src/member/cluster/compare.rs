@@ -9,7 +9,7 @@
 //!           3. a member that starts waits a bounded time for its peers, and starts if they do not answer.
 //! Never     judges the hashes, which `cairn_core::divergence` does, and never repairs data.
 
-use super::{
+use crate::member::{
     Member, Opened,
     config::{Level, Observer, StartError},
     peers::{
@@ -229,7 +229,7 @@ fn every(period: Duration) -> Interval {
 }
 
 /// What a member compares before it starts.
-pub(super) struct AboutToStart {
+pub(in crate::member) struct AboutToStart {
     member_id: MemberId,
     cluster_id: ClusterId,
     at_start: AtStart,
@@ -241,7 +241,7 @@ pub(super) struct AboutToStart {
 
 impl AboutToStart {
     /// Returns `None` if there is nothing to compare: the member is alone, or has applied nothing yet.
-    pub(super) fn new(opened: &Opened) -> Option<AboutToStart> {
+    pub(in crate::member) fn new(opened: &Opened) -> Option<AboutToStart> {
         let (config, booted) = (&opened.config, &opened.booted);
         let at_start = config.compare.at_start;
         let patience = match at_start {
@@ -271,7 +271,7 @@ impl AboutToStart {
     ///
     /// # Errors
     /// [`StartError::Diverged`] if the member must not start.
-    pub(super) async fn check(self, observer: &dyn Observer) -> Result<(), StartError> {
+    pub(in crate::member) async fn check(self, observer: &dyn Observer) -> Result<(), StartError> {
         let (reader, strict) = (self.reader.clone(), self.at_start == AtStart::Anyone);
         let hashing = move || -> Result<Option<HashDone>, OpError> {
             let wanted = strict || reader.live_bytes()? < HASHED_STORE_BYTES_MAX;

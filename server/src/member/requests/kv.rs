@@ -6,10 +6,10 @@
 //!           2. a request is proposed at most once, and stays proposed if its caller stops waiting (LIMIT-8).
 //! Never     reads the store: `reads` does, where a long read holds up no other work.
 
-use super::{
+use super::reads::{Length, RangeChunks};
+use crate::member::{
     Member, Refusal,
     config::RequestKind,
-    reads::{Length, RangeChunks},
     shared::{Kept, ReplyTo},
 };
 use bytes::Bytes;
@@ -118,7 +118,7 @@ impl Member {
         .await
     }
 
-    pub(super) async fn txn_done(&self, r: pb::TxnRequest) -> Result<TxnDone, Refusal> {
+    pub(in crate::member) async fn txn_done(&self, r: pb::TxnRequest) -> Result<TxnDone, Refusal> {
         self.check_quota(door::txn_cost(&r)).await?;
         door::check_txn(&r, self.shared.config.max_txn_ops)?;
         match door::txn_path(&r) {
@@ -173,7 +173,7 @@ impl Member {
 
     /// Returns the refusal for a failed read. Damaged data are never served: the member ends, and its reason names
     /// the place.
-    pub(super) fn refusal(&self, error: OpError) -> Refusal {
+    pub(in crate::member) fn refusal(&self, error: OpError) -> Refusal {
         match convert::refusal(error) {
             Ok(refusal) => refusal,
             Err(engine) => {
@@ -184,7 +184,7 @@ impl Member {
     }
 
     /// Sends a request through the log and waits until it is applied here.
-    pub(super) async fn propose(&self, command: Command) -> Result<Applied, Refusal> {
+    pub(in crate::member) async fn propose(&self, command: Command) -> Result<Applied, Refusal> {
         let by = self.identity().await?;
         let encoded = self.encoded(&command, by.as_ref())?;
         if self.shared.auth.enabled() {
@@ -194,7 +194,7 @@ impl Member {
     }
 
     /// As [`Member::propose`], for a caller that was identified before, or for the member itself.
-    pub(super) async fn propose_by(
+    pub(in crate::member) async fn propose_by(
         &self,
         command: Command,
         by: Option<Identity>,

@@ -30,7 +30,7 @@ impl fmt::Display for HungWrite {
 
 /// The current write. See the module.
 #[derive(Default)]
-pub(super) struct LogWrite {
+pub(in crate::member) struct LogWrite {
     since: Mutex<Option<Instant>>,
     hung: watch::Sender<Option<HungWrite>>,
 }

@@ -7,7 +7,7 @@
 //!           2. while a member does not report its version, the cluster keeps the one that it has.
 //! Never     decides about a version: `cairn_core::version` does, and apply checks that again.
 
-use super::{
+use crate::member::{
     Member, Refusal,
     config::Level,
     peers::{
@@ -37,7 +37,7 @@ const TOLD_SINCE: Version = Version::new(3, 6);
 
 /// What a member knows about versions in addition to what is applied.
 #[derive(Default)]
-pub(super) struct Versions {
+pub(in crate::member) struct Versions {
     storage: Mutex<Option<Version>>,
     /// The cluster's version or its downgrade changed.
     changed: Notify,
@@ -56,7 +56,7 @@ impl Versions {
 
 impl Shared {
     /// Follows the cluster's version as it is applied. For a higher version the store needs no change.
-    pub(super) fn note_version(&self, before: &ClusterView, now: &ClusterView) {
+    pub(in crate::member) fn note_version(&self, before: &ClusterView, now: &ClusterView) {
         #[cfg(feature = "next")]
         if before.next_number != now.next_number {
             let fields = [("number", now.next_number.to_string())];
@@ -192,7 +192,7 @@ impl Member {
     }
 
     /// Proposes a new version for the cluster, if it needs one.
-    pub(super) async fn decide_version(&self) {
+    pub(in crate::member) async fn decide_version(&self) {
         let cluster = self.shared.cluster();
         let told = self.versions_of_all().await;
         let least = told.iter().copied().min().flatten();

@@ -19,7 +19,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// The semaphore counts in units of this size. A request takes one at least.
 const UNIT: usize = 1 << 10;
 
-pub(super) struct Admission {
+pub(in crate::member) struct Admission {
     units: Semaphore,
 }
 

@@ -10,10 +10,9 @@
 //!              only a fingerprint of a token.
 //! Never     decides what a user may do: the core does, again when a write is applied.
 
-use super::{
-    Member, Refusal,
-    passwords::{fingerprint, letters},
-};
+pub(super) mod passwords;
+
+use super::{Member, Refusal};
 use crate::jwt::{Jwt, JwtConfig, KeyError};
 use bytes::Bytes;
 use cairn_core::{
@@ -27,6 +26,7 @@ use cairn_core::{
     state::Applied,
 };
 use cairn_proto::{errors, etcdserverpb as pb, methods::Permission};
+use passwords::{fingerprint, letters};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::{SystemTime, UNIX_EPOCH},

@@ -5,7 +5,7 @@
 //!           LIMIT-6).
 //! Never     says that the proposal was not done: it may still be applied (LIMIT-8).
 
-use super::{Member, Refusal};
+use crate::member::{Member, Refusal};
 use cairn_proto::errors;
 use std::{
     sync::atomic::Ordering,

@@ -9,21 +9,20 @@
 //!           lessor's lock during its turn, and the locks of `auth` may be taken while another is held, because
 //!           nothing else happens under them.
 
+pub(super) mod inbox;
+
 use super::{
-    admission::Admission,
+    auth::passwords::Passwords,
+    cluster::{news::Askers, removed::Removals, version::Versions},
     config::{Ended, Failure, FailureKind, Level, MemberConfig, Observer},
-    datadir::DataDir,
-    hashing::Hashing,
-    logwrite::{HungWrite, LogWrite},
-    news::Askers,
-    passwords::Passwords,
+    disk::{
+        datadir::DataDir,
+        logwrite::{HungWrite, LogWrite},
+        quota::Quota,
+        space::Space,
+    },
     peers::{Names, Peers},
-    queue::Inbox,
-    quota::Quota,
-    removed::Removals,
-    space::Space,
-    version::Versions,
-    walks::Walks,
+    requests::{admission::Admission, hashing::Hashing, walks::Walks},
 };
 use crate::jwt::Jwt;
 use cairn_core::{
@@ -37,6 +36,7 @@ use cairn_core::{
 };
 use cairn_engine::{Db, Error, Options, snapshot::Receiver, wal::Wal};
 use cairn_mvcc::Reader;
+use inbox::Inbox;
 use std::{
     collections::BTreeMap,
     mem,
@@ -55,7 +55,7 @@ use tokio::{
 };
 
 /// Where the outcome of a request goes.
-pub(super) enum ReplyTo {
+pub(in crate::member) enum ReplyTo {
     Client {
         to: oneshot::Sender<Result<Applied, Refusal>>,
         units: u32,
@@ -68,12 +68,12 @@ pub(super) enum ReplyTo {
     Nobody,
 }
 
-pub(super) type Kept = Carried<ReplyTo>;
-pub(super) type ReplicaInput = Input<Kept, ReadWaiter>;
-pub(super) type ReadWaiter = oneshot::Sender<Result<(), Refusal>>;
+pub(in crate::member) type Kept = Carried<ReplyTo>;
+pub(in crate::member) type ReplicaInput = Input<Kept, ReadWaiter>;
+pub(in crate::member) type ReadWaiter = oneshot::Sender<Result<(), Refusal>>;
 
 /// Messages to the replica's thread.
-pub(super) enum ReplicaMessage {
+pub(in crate::member) enum ReplicaMessage {
     Input(ReplicaInput),
     /// Messages from a peer, with their room in the queue. The room is free once the replica has taken them in.
     FromPeer {
@@ -96,7 +96,7 @@ impl From<ReplicaInput> for ReplicaMessage {
 }
 
 /// Messages to the state's thread.
-pub(super) enum StateMessage {
+pub(in crate::member) enum StateMessage {
     Committed(Vec<Committed<Kept>>),
     /// Reads that are answered once this index is applied.
     Reads(u64, Vec<ReadWaiter>),
@@ -106,7 +106,7 @@ pub(super) enum StateMessage {
 }
 
 /// Messages to the checkpointer.
-pub(super) enum CheckpointMessage {
+pub(in crate::member) enum CheckpointMessage {
     /// A caller waits for a checkpoint.
     Checkpoint,
     /// A caller waits for a checkpoint that no crash can undo.
@@ -116,11 +116,11 @@ pub(super) enum CheckpointMessage {
 }
 
 /// A wake-up without a message.
-pub(super) type Signal = Inbox<()>;
+pub(in crate::member) type Signal = Inbox<()>;
 
 /// Raft's figures for other threads. The replica's and the state's threads write them.
 #[derive(Default)]
-pub(super) struct RaftFigures {
+pub(in crate::member) struct RaftFigures {
     pub term: AtomicU64,
     pub leader: AtomicU64,
     /// When this member learned of the current leader, or of the last one.
@@ -144,7 +144,7 @@ pub(super) struct RaftFigures {
     pub promotions_refused: Mutex<BTreeMap<&'static str, u64>>,
 }
 
-pub(super) struct Shared {
+pub(in crate::member) struct Shared {
     pub config: MemberConfig,
     pub observer: Arc<dyn Observer>,
     pub member_id: MemberId,
@@ -378,12 +378,12 @@ impl Shared {
 }
 
 /// Wakes tasks. The caller holds no lock meanwhile.
-pub(super) fn wake_all(wakers: Vec<Waker>) {
+pub(in crate::member) fn wake_all(wakers: Vec<Waker>) {
     wakers.into_iter().for_each(Waker::wake);
 }
 
 /// Starts a thread of the member. A panic in it ends the member, because its state is in doubt.
-pub(super) fn spawn(
+pub(in crate::member) fn spawn(
     shared: &Arc<Shared>,
     name: &'static str,
     run: impl FnOnce(&Arc<Shared>) + Send + 'static,
@@ -400,4 +400,4 @@ pub(super) fn spawn(
 }
 
 /// How long a thread waits when nothing is due.
-pub(super) const IDLE: Duration = Duration::from_secs(1);
+pub(in crate::member) const IDLE: Duration = Duration::from_secs(1);

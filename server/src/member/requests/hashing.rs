@@ -8,7 +8,7 @@
 //!              asked.
 //! Never     remembers an answer.
 
-use super::Refusal;
+use crate::member::Refusal;
 use cairn_mvcc::HashDone;
 use futures_util::{
     FutureExt as _,
@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The hash that a caller asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Wanted {
+pub(in crate::member) struct Wanted {
     /// The revision, where 0 is the current one.
     pub revision: i64,
     /// Whether a hash that a compaction left is not good enough.
@@ -33,7 +33,7 @@ type Answer = Result<HashDone, Refusal>;
 type Making = BoxFuture<'static, Answer>;
 
 /// The turn and the questions. See the module.
-pub(super) struct Hashing {
+pub(in crate::member) struct Hashing {
     turn: Arc<Semaphore>,
     /// Questions that have not begun. There are never more than callers, because a question ends with its last
     /// caller.
@@ -41,7 +41,7 @@ pub(super) struct Hashing {
 }
 
 /// The turn. The code that makes a hash drops it once the store is read, and not before.
-pub(super) type Turn = OwnedSemaphorePermit;
+pub(in crate::member) type Turn = OwnedSemaphorePermit;
 
 impl Default for Hashing {
     fn default() -> Hashing {

@@ -1,0 +1,13 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A member as a part of its cluster.
+//!
+//! Owns      changes of the membership, the cluster's version, comparisons of data, and the log lines about them.
+//! Holds     the promises at the top of each file.
+//! Never     opens a connection: `peers` does.
+
+pub(super) mod compare;
+pub(super) mod first_election;
+pub(super) mod membership;
+pub(super) mod news;
+pub(super) mod removed;
+pub(super) mod version;
