@@ -44,19 +44,12 @@ use cairn_core::{
 use cairn_engine::{InstallId, Options, Stopwatch, failpoints::failpoint, wal::WalOptions};
 use cairn_proto::{errors, etcdserverpb as pb};
 use cluster::compare;
-use disk::{
-    datadir::DataDir,
-    slow,
-    space::{self, Space},
-};
+use disk::{datadir::DataDir, slow, space};
 use peers::Peers;
-use shared::{RaftFigures, ReadWaiter, ReplyTo, Shared, spawn};
+use shared::{Access, Disk, Leases, RaftFigures, ReadWaiter, Reads, ReplyTo, Shared, Writes, spawn};
 use std::{
     path::PathBuf,
-    sync::{
-        Arc, Mutex, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, atomic::Ordering},
     thread::JoinHandle,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -184,7 +177,7 @@ impl Member {
                 why => return StartError::Again(why),
             })
         };
-        let mut led = self.shared.led.subscribe();
+        let mut led = self.shared.life.led.subscribe();
         tokio::select! {
             // The sender lives as long as the member.
             _ = led.wait_for(|led| *led) => {}
@@ -192,7 +185,7 @@ impl Member {
         }
         pass!("beforePublishing");
         while let Err(refusal) = self.publish().await {
-            if let Some(why) = self.shared.ended.get() {
+            if let Some(why) = self.shared.life.ended.get() {
                 return Err(ended(why.clone()).await);
             }
             let fields = [("error", refusal.text.to_owned())];
@@ -232,45 +225,26 @@ impl Member {
             member_id,
             cluster_id,
             started: Instant::now(),
-            db,
-            wal,
-            reader,
-            walks: Default::default(),
-            replica: Default::default(),
-            state: Default::default(),
-            log: Default::default(),
-            log_write: Default::default(),
-            checkpointer: Default::default(),
-            catchup: Default::default(),
-            overlay_room: Default::default(),
-            overlay_bytes,
             hub: Mutex::new(Hub::new(revision, hub_options)),
-            lessor,
-            auth: state.auth_cell(),
-            passwords,
-            jwt,
-            cluster: Mutex::default(),
-            versions: Default::default(),
             raft: figures,
-            removals: Default::default(),
-            hashing: Default::default(),
-            askers: Default::default(),
             peers,
-            received_store: Mutex::default(),
-            admission: Default::default(),
-            quota: Default::default(),
-            ids: RequestIds::new(member_id, wall_ms),
-            revoked: Notify::new(),
-            purged: watch_channel::Sender::new(-1),
-            space: Space::new(reserve_bytes, &dir),
-            stop_by: OnceLock::new(),
-            checkpoint_failed: AtomicBool::new(false),
-            stopping: AtomicBool::new(false),
-            ended: OnceLock::new(),
-            ended_notify: Notify::new(),
-            ready: watch_channel::Sender::new(false),
-            led: watch_channel::Sender::new(false),
-            dir,
+            queues: Default::default(),
+            reads: Reads {
+                reader,
+                walks: Default::default(),
+                hashing: Default::default(),
+                purged: watch_channel::Sender::new(-1),
+            },
+            writes: Writes {
+                admission: Default::default(),
+                ids: RequestIds::new(member_id, wall_ms),
+                askers: Default::default(),
+            },
+            leases: Leases { lessor, revoked: Notify::new() },
+            auth: Access { users: state.auth_cell(), passwords, jwt },
+            cluster: Default::default(),
+            life: Default::default(),
+            disk: Disk::new(dir, db, wal, overlay_bytes, reserve_bytes),
         });
         if let Some(commit) = forced {
             let fields = [
@@ -280,7 +254,7 @@ impl Member {
             ];
             shared.log(Level::Info, "forcing restart member", &fields);
         }
-        for damage in shared.wal.passed_over() {
+        for damage in shared.disk.wal.passed_over() {
             let fields = [("error", damage.to_string())];
             shared.log(Level::Warn, "an old segment of the log is damaged, and nothing needs it", &fields);
         }
@@ -313,11 +287,11 @@ impl Member {
     /// If the snapshot was not installed. The old store is still there.
     pub async fn install(self) -> Result<(), Failure> {
         self.join().await;
-        let received = self.shared.received_store.lock().expect("nothing fails under this lock").take();
+        let received = self.shared.disk.received_store.lock().expect("nothing fails under this lock").take();
         let Some(mut receiver) = received else {
             return Err(Failure::other("there is no snapshot to install"));
         };
-        let store = self.shared.dir.member.join("engine.db");
+        let store = self.shared.disk.dir.member.join("engine.db");
         let id = InstallId(draw(self.shared.config.seed, self.shared.now_ms()));
         let installing = move || {
             let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
@@ -336,7 +310,7 @@ impl Member {
     /// If the file cannot be renamed.
     pub async fn set_own_aside(self) -> Result<PathBuf, Failure> {
         self.join().await;
-        repair::set_aside(&*self.shared.config.vfs, &self.shared.dir.member).map_err(Failure::from)
+        repair::set_aside(&*self.shared.config.vfs, &self.shared.disk.dir.member).map_err(Failure::from)
     }
 
     /// Hands leadership to the voter that has been connected for the longest time (SD-6). If it does not, returns the
@@ -371,8 +345,8 @@ impl Member {
     /// As [`Member::stop`], but leaves to the next start what is not done by `deadline`.
     pub async fn stop_by(&self, deadline: Instant) {
         // The first deadline counts.
-        let deadline = *self.shared.stop_by.get_or_init(|| deadline);
-        self.shared.stopping.store(true, Ordering::Release);
+        let deadline = *self.shared.life.stop_by.get_or_init(|| deadline);
+        self.shared.life.stopping.store(true, Ordering::Release);
         while self.shared.raft.proposals.load(Ordering::Relaxed) > 0 || self.shared.applying() {
             if Instant::now() + FOLD_PATIENCE > deadline || self.shared.is_ended() {
                 break;
@@ -391,13 +365,13 @@ impl Member {
     /// Returns a receiver of the log's hanging write, which has waited longer than an election timeout. It gets the
     /// current value and each change. Meanwhile a member that is alone still answers reads, but is not ready.
     pub fn hung_write(&self) -> watch_channel::Receiver<Option<HungWrite>> {
-        self.shared.log_write.hung()
+        self.shared.disk.log_write.hung()
     }
 
     /// Returns a receiver of a lasting shortage of room on the disk. It gets the current value and each change.
     /// During a shortage the member refuses writes that take room.
     pub fn shortage(&self) -> watch_channel::Receiver<Option<Shortage>> {
-        self.shared.space.shortage()
+        self.shared.disk.space.shortage()
     }
 
     async fn join(&self) {
@@ -417,7 +391,7 @@ impl Member {
             return Ok(());
         }
         let (waiter, answer) = oneshot::channel();
-        if shared.replica.push(Input::Read(vec![waiter]).into()).is_err() {
+        if shared.queues.replica.push(Input::Read(vec![waiter]).into()).is_err() {
             return Err(errors::STOPPED);
         }
         let patience = Duration::from_millis(shared.config.request_timeout_ms());
@@ -434,7 +408,7 @@ impl Member {
 
     /// Returns the full header for an answer that is given now (HDR-3).
     pub fn header(&self) -> pb::ResponseHeader {
-        self.header_at(self.shared.reader.revision().unwrap_or_default())
+        self.header_at(self.shared.reads.reader.revision().unwrap_or_default())
     }
 
     fn header_at(&self, revision: i64) -> pb::ResponseHeader {

@@ -132,19 +132,19 @@ impl Member {
     }
 
     pub fn auth_enabled(&self) -> bool {
-        self.shared.auth.enabled()
+        self.shared.auth.users.enabled()
     }
 
     /// Returns whether a log line about a request may name the caller: a user that is known now, or any caller while
     /// authentication is off. Does not wait.
     pub fn is_caller_known(&self) -> bool {
-        if !self.shared.auth.enabled() {
+        if !self.shared.auth.users.enabled() {
             return true;
         }
-        match (&self.caller, &self.shared.jwt) {
+        match (&self.caller, &self.shared.auth.jwt) {
             (Caller::Nobody, _) => false,
             (Caller::Itself, _) => true,
-            (Caller::Certificate(user), _) => self.shared.auth.auth().has_user(user),
+            (Caller::Certificate(user), _) => self.shared.auth.users.auth().has_user(user),
             (Caller::Token(Token(token)), Some(jwt)) => jwt.verify(token, wall_s()).is_some(),
             (Caller::Token(Token(token)), None) => self.user_of(token).is_some(),
         }
@@ -153,16 +153,16 @@ impl Member {
     /// Returns the identity of the caller. Returns `None` while authentication is off, and for a caller that does not
     /// identify itself.
     pub(super) async fn identity(&self) -> Result<Option<Identity>, Refusal> {
-        if !self.shared.auth.enabled() {
+        if !self.shared.auth.users.enabled() {
             return Ok(None);
         }
         match &self.caller {
             Caller::Nobody | Caller::Itself => Ok(None),
             Caller::Certificate(user) => {
-                Ok(Some(Identity { user: user.clone(), revision: self.shared.auth.auth().revision() }))
+                Ok(Some(Identity { user: user.clone(), revision: self.shared.auth.users.auth().revision() }))
             }
             Caller::Token(Token(token)) => {
-                if let Some(jwt) = &self.shared.jwt {
+                if let Some(jwt) = &self.shared.auth.jwt {
                     let claims = jwt.verify(token, wall_s()).ok_or(errors::INVALID_AUTH_TOKEN)?;
                     return Ok(Some(Identity { user: claims.user, revision: claims.revision }));
                 }
@@ -171,7 +171,7 @@ impl Member {
                     None => Box::pin(self.late_user_of(token)).await?,
                 };
                 // Changes since the token was made do not matter (AU-25).
-                Ok(Some(Identity { user, revision: self.shared.auth.auth().revision() }))
+                Ok(Some(Identity { user, revision: self.shared.auth.users.auth().revision() }))
             }
         }
     }
@@ -190,16 +190,16 @@ impl Member {
         let (letters, _) = token.split_once('.')?;
         let known = tokens::name(&fingerprint(letters), tokens::index_of(token)?);
         let ttl_ms = self.shared.config.auth.token_ttl_ms;
-        self.shared.auth.with_tokens(|tokens| tokens.user_of(&known, self.shared.now_ms(), ttl_ms))
+        self.shared.auth.users.with_tokens(|tokens| tokens.user_of(&known, self.shared.now_ms(), ttl_ms))
     }
 
     /// Returns the caller with its rights, or `None` if there is nothing to check.
     pub(super) async fn standing(&self) -> Result<Option<Standing>, Refusal> {
-        if !self.shared.auth.enabled() || matches!(self.caller, Caller::Itself) {
+        if !self.shared.auth.users.enabled() || matches!(self.caller, Caller::Itself) {
             return Ok(None);
         }
         // The state comes first: then the identity is never older than the state.
-        let auth = self.shared.auth.auth();
+        let auth = self.shared.auth.users.auth();
         let by = self.identity().await?;
         Ok(Some(Standing { auth, by }))
     }
@@ -220,7 +220,7 @@ impl Member {
 
     /// Checks that the caller has an identity.
     pub(super) async fn check_known(&self) -> Result<(), Refusal> {
-        if !self.shared.auth.enabled() {
+        if !self.shared.auth.users.enabled() {
             return Ok(());
         }
         Box::pin(self.judged(|auth, by| auth.check_known(by))).await
@@ -228,7 +228,7 @@ impl Member {
 
     /// Checks that the caller has the role root.
     pub(super) async fn check_root(&self) -> Result<(), Refusal> {
-        if !self.shared.auth.enabled() {
+        if !self.shared.auth.users.enabled() {
             return Ok(());
         }
         Box::pin(self.judged(|auth, by| auth.check_root(by))).await
@@ -237,7 +237,7 @@ impl Member {
     /// Checks that the caller has the role root, by rights that are as new as the request. This is for changes that
     /// apply does not check again, because members of earlier builds would not.
     pub(super) async fn check_root_now(&self) -> Result<(), Refusal> {
-        if !self.shared.auth.enabled() {
+        if !self.shared.auth.users.enabled() {
             return Ok(());
         }
         self.linearize().await?;
@@ -305,7 +305,7 @@ impl Member {
             let Some(standing) = self.standing().await? else { return read(request).await };
             check(&standing.grants(), &request)?;
             let done = read(request.clone()).await?;
-            if standing.is_of(&self.shared.auth.auth()) {
+            if standing.is_of(&self.shared.auth.users.auth()) {
                 return Ok(done);
             }
         }
@@ -317,7 +317,7 @@ impl Member {
     pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, Refusal> {
         self.identity().await?;
         self.linearize().await?;
-        let auth = self.shared.auth.auth();
+        let auth = self.shared.auth.users.auth();
         Ok(pb::AuthStatusResponse {
             header: Some(self.header()),
             enabled: auth.enabled(),
@@ -334,8 +334,8 @@ impl Member {
     ) -> Result<pb::AuthenticateResponse, Refusal> {
         self.linearize().await?;
         for _ in 0..LOGIN_ATTEMPTS {
-            let auth = self.shared.auth.auth();
-            self.shared.passwords.check(&auth, &name, password.clone()).await?;
+            let auth = self.shared.auth.users.auth();
+            self.shared.auth.passwords.check(&auth, &name, password.clone()).await?;
             let letters = match &self.shared.config.auth.tokens {
                 TokenKind::Simple => letters(tokens::LETTERS)?,
                 TokenKind::Jwt(_) => String::new(),
@@ -351,7 +351,7 @@ impl Member {
             let Applied::Authenticate { revision, token } = self.propose_by(command, None).await? else {
                 unreachable!("a login comes to a token");
             };
-            if self.shared.auth.auth().revision() == auth.revision() {
+            if self.shared.auth.users.auth().revision() == auth.revision() {
                 let index = token.and_then(|token| tokens::index_of(&token)).unwrap_or_default();
                 let token = signed.unwrap_or_else(|| tokens::name(&letters, index));
                 return Ok(pb::AuthenticateResponse { header: Some(self.header_at(revision)), token });
@@ -362,11 +362,12 @@ impl Member {
 
     /// Makes a JSON web token if the member uses them (AU-27).
     async fn signed_token(&self, name: &str, revision: u64) -> Result<Option<String>, Refusal> {
-        if self.shared.jwt.is_none() {
+        if self.shared.auth.jwt.is_none() {
             return Ok(None);
         }
         let (shared, name) = (self.shared.clone(), name.to_owned());
-        let sign = move || shared.jwt.as_ref().map(|jwt| jwt.sign(&name, revision, wall_s())).transpose();
+        let sign =
+            move || shared.auth.jwt.as_ref().map(|jwt| jwt.sign(&name, revision, wall_s())).transpose();
         let signed = tokio::task::spawn_blocking(sign).await.map_err(|_| errors::STOPPED)?;
         signed.map_err(|_| errors::VERIFY_ONLY)
     }
@@ -376,7 +377,7 @@ impl Member {
     /// # Errors
     /// If the changed keys cannot be used. The earlier keys then stay in use.
     pub fn look_at_keys(&self) -> Result<bool, KeyError> {
-        self.shared.jwt.as_ref().map_or(Ok(false), Jwt::look)
+        self.shared.auth.jwt.as_ref().map_or(Ok(false), Jwt::look)
     }
 
     /// Proposes a change of users or roles, and returns the header of the answer.
@@ -424,7 +425,7 @@ impl Member {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(errors::PASSWORD_TOO_LONG);
         }
-        let hash = self.shared.passwords.hash(password).await?;
+        let hash = self.shared.auth.passwords.hash(password).await?;
         Ok(encode_base64(hash.as_bytes()))
     }
 
@@ -488,7 +489,7 @@ impl Member {
     ) -> Result<(Option<pb::ResponseHeader>, T), Refusal> {
         let by = self.identity().await?;
         self.linearize().await?;
-        let told = ask(&self.shared.auth.auth(), by.as_ref())?;
+        let told = ask(&self.shared.auth.users.auth(), by.as_ref())?;
         Ok((Some(self.header()), told))
     }
 

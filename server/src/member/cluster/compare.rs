@@ -78,7 +78,7 @@ impl Member {
     async fn watch_compactions(&self) {
         let Some(period) = self.shared.config.compare.compactions_every else { return };
         let mut due = every(period);
-        let mut purged = self.shared.purged.subscribe();
+        let mut purged = self.shared.reads.purged.subscribe();
         let mut checked = 0;
         loop {
             tokio::select! {
@@ -87,7 +87,7 @@ impl Member {
                 _ = due.tick() => {}
             }
             purged.mark_unchanged();
-            if *self.shared.ready.borrow() {
+            if *self.shared.life.ready.borrow() {
                 checked = self.compare_compactions(checked).await;
             }
         }
@@ -98,7 +98,7 @@ impl Member {
         let mut due = every(period);
         loop {
             due.tick().await;
-            if *self.shared.ready.borrow() {
+            if *self.shared.life.ready.borrow() {
                 self.compare_stores().await;
             }
         }
@@ -108,7 +108,7 @@ impl Member {
     /// comparison is done: that of a compaction where the members were found to be equal, or to differ (CO-4).
     async fn compare_compactions(&self, checked: i64) -> i64 {
         let peers = self.peers_to_compare();
-        let hashes = self.shared.reader.compaction_hashes();
+        let hashes = self.shared.reads.reader.compaction_hashes();
         let unchecked = hashes.into_iter().rev().filter(|own| own.hash_revision > checked);
         for own in unchecked.take_while(|_| !peers.is_empty()) {
             let answers = self.ask(own.hash_revision, Which::Remembered, REMEMBERED_PATIENCE, &peers).await;

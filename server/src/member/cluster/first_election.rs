@@ -50,7 +50,7 @@ impl Member {
         let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });
         self.say_ticks("initialized peer connections; fast-forwarding election ticks", ticks);
         // A closed queue means that the member ends.
-        shared.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
+        shared.queues.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
     }
 
     fn say_ticks(&self, message: &str, ticks: u64) {

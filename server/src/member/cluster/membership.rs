@@ -191,7 +191,7 @@ impl Member {
     /// Returns how much of the log each member is known to have. The list is empty if this member does not lead.
     async fn progress(&self) -> Result<Vec<(u64, u64)>, Refusal> {
         let (to, answer) = oneshot::channel();
-        if self.shared.replica.push(ReplicaMessage::AskProgress(to)).is_err() {
+        if self.shared.queues.replica.push(ReplicaMessage::AskProgress(to)).is_err() {
             return Err(errors::STOPPED);
         }
         answer.await.map_err(|_| errors::STOPPED)
@@ -226,27 +226,27 @@ impl Member {
     ) -> Result<Vec<pb::Member>, Refusal> {
         self.check_root_now().await?;
         let shared = &self.shared;
-        if shared.stopping.load(Ordering::Acquire) {
+        if shared.life.stopping.load(Ordering::Acquire) {
             return Err(errors::STOPPED);
         }
         let member = urls.map(|peer_urls| {
             let attributes = RaftAttributes { peer_urls, is_learner: kind == Kind::AddLearner };
             Record { id: member_id, raft_attributes: Some(attributes), member_attributes: None }
         });
-        let request_id = shared.ids.draw();
+        let request_id = shared.writes.ids.draw();
         let learners_max = shared.config.learners_max;
         let change = ConfChange { request_id, kind, member_id, cluster_id: 0, member, learners_max };
         let data = change.encode();
         if data.len() > shared.config.max_request_bytes {
             return Err(errors::REQUEST_TOO_LARGE);
         }
-        let units = shared.admission.enter(data.len(), 0).await?;
+        let units = shared.writes.admission.enter(data.len(), 0).await?;
         let (to, answer) = oneshot::channel();
         let answer_to = ReplyTo::Client { to, units, runtime: Handle::current() };
         let carried = Carried { command: None, by: None, answer: answer_to };
         let kind = EntryKind::ConfChangeV2;
         let proposal = Proposal { id: request_id, kind, leader_only: false, data, carried };
-        if shared.replica.push(Input::Propose(vec![proposal]).into()).is_err() {
+        if shared.queues.replica.push(Input::Propose(vec![proposal]).into()).is_err() {
             return Err(errors::STOPPED);
         }
         let started = Instant::now();

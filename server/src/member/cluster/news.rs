@@ -53,7 +53,7 @@ impl Drop for Asked<'_> {
 impl Member {
     /// Remembers which client asks for a compaction, for the line about it, until the value it returns is dropped.
     pub fn note_asker(&self, revision: i64, address: &Arc<str>) -> Asked<'_> {
-        let askers = &self.shared.askers;
+        let askers = &self.shared.writes.askers;
         askers.by_revision().insert(revision, address.clone());
         Asked { askers, revision }
     }
@@ -131,7 +131,7 @@ impl Shared {
     /// Reports that there has been no leader for this time.
     pub fn say_leaderless(&self, waited_ms: u64) {
         let cluster = self.cluster();
-        let hung = self.log_write.hung().borrow().as_ref().map(ToString::to_string);
+        let hung = self.disk.log_write.hung().borrow().as_ref().map(ToString::to_string);
         let waits_for = if let Some(hung) = hung {
             hung
         } else if cluster.members.is_empty() {
@@ -167,7 +167,7 @@ impl Shared {
     pub fn asker_of(&self, compacted: &Compacted, auto: Option<i64>) -> String {
         let Compacted { revision, user, request_id } = compacted;
         let own = is_drawn_by(*request_id, self.member_id);
-        let client = own.then(|| self.askers.by_revision().get(revision).cloned()).flatten();
+        let client = own.then(|| self.writes.askers.by_revision().get(revision).cloned()).flatten();
         let asker = match client {
             Some(address) => format!("client {address}"),
             None if own && auto == Some(*revision) => "auto-compaction".to_owned(),

@@ -68,7 +68,7 @@ impl Shared {
             Standing::Member
         } else if !cluster.members.is_removed(member_id) {
             Standing::Unknown
-        } else if self.removals.is_durable(member_id) {
+        } else if self.cluster.removals.is_durable(member_id) {
             Standing::Removed
         } else {
             Standing::Member

@@ -77,11 +77,13 @@ impl Shared {
                 fields.push(("cluster-version", version.short()));
                 self.log(Level::Info, "set initial cluster version", &fields);
             }
-            if version >= TOLD_SINCE && self.versions.storage().is_none_or(|storage| storage < version) {
-                self.versions.set_storage(version);
+            if version >= TOLD_SINCE
+                && self.cluster.versions.storage().is_none_or(|storage| storage < version)
+            {
+                self.cluster.versions.set_storage(version);
             }
         }
-        self.versions.changed.notify_one();
+        self.cluster.versions.changed.notify_one();
     }
 }
 
@@ -143,11 +145,11 @@ impl Member {
     async fn keep_version(&self) {
         let shared = &self.shared;
         let mut due = every(LOOK);
-        let mut led = shared.ready.subscribe();
+        let mut led = shared.life.ready.subscribe();
         loop {
             tokio::select! {
                 _ = due.tick() => {}
-                () = shared.versions.changed.notified() => {}
+                () = shared.cluster.versions.changed.notified() => {}
                 // The sender belongs to this member.
                 _ = led.changed() => {}
                 _ = shared.wait_ended() => return,
@@ -177,15 +179,18 @@ impl Member {
     /// build does not know (VE-6).
     async fn follow_down(&self) {
         let shared = &self.shared;
-        let (Some(storage), Some(version)) = (shared.versions.storage(), shared.cluster().version) else {
+        let (Some(storage), Some(version)) = (shared.cluster.versions.storage(), shared.cluster().version)
+        else {
             return;
         };
         if version >= storage {
             return;
         }
         let (to, done) = oneshot::channel();
-        if shared.checkpointer.push(CheckpointMessage::CheckpointForGood(to)).is_ok() && done.await.is_ok() {
-            shared.versions.set_storage(version);
+        if shared.queues.checkpointer.push(CheckpointMessage::CheckpointForGood(to)).is_ok()
+            && done.await.is_ok()
+        {
+            shared.cluster.versions.set_storage(version);
             let fields = [("cluster-version", version.short())];
             shared.log(Level::Info, "The server is ready to downgrade", &fields);
         }

@@ -82,12 +82,12 @@ impl Shared {
     /// Returns how much of its quota the store holds, or `None` without a quota.
     pub fn usage(&self) -> Option<Usage> {
         let quota_bytes = self.config.quota()?;
-        Some(Usage { held_bytes: self.db.held_bytes(), quota_bytes })
+        Some(Usage { held_bytes: self.disk.db.held_bytes(), quota_bytes })
     }
 
     /// Returns whether the overlays take a large part of the quota.
     fn overlay_counts(&self, usage: Usage) -> bool {
-        self.db.overlay_bytes() > (usage.quota_bytes / OVERLAY_PART).max(OVERLAY_BYTES)
+        self.disk.db.overlay_bytes() > (usage.quota_bytes / OVERLAY_PART).max(OVERLAY_BYTES)
     }
 }
 
@@ -101,7 +101,7 @@ impl Member {
         }
         shared.admit_growth(cost)?;
         let Some(usage) = shared.usage() else { return Ok(()) };
-        if usage.admits(cost) && !shared.quota.alarmed.load(Ordering::Acquire) {
+        if usage.admits(cost) && !shared.disk.quota.alarmed.load(Ordering::Acquire) {
             return Ok(());
         }
         Box::pin(self.make_room(cost, usage)).await
@@ -110,8 +110,8 @@ impl Member {
     async fn make_room(&self, cost: u64, usage: Usage) -> Result<(), Refusal> {
         let shared = &self.shared;
         if !usage.admits(cost) && shared.overlay_counts(usage) {
-            shared.quota.lock().get_or_insert_with(Instant::now);
-            shared.checkpointer.extend([CheckpointMessage::Checkpoint]);
+            shared.disk.quota.lock().get_or_insert_with(Instant::now);
+            shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
         }
         self.wait_for_room(cost).await;
         let Some(usage) = shared.usage().filter(|usage| !usage.admits(cost)) else {
@@ -130,13 +130,16 @@ impl Member {
 
     /// Returns when the write fits and no alarm forbids it, or when no more room will come.
     async fn wait_for_room(&self, cost: u64) {
-        let Quota { looked, alarmed, .. } = &self.shared.quota;
+        let Quota { looked, alarmed, .. } = &self.shared.disk.quota;
         let mut looked = looked.subscribe();
         let decided = async {
             loop {
                 let fits = self.shared.usage().is_none_or(|usage| usage.admits(cost));
                 let free = fits && !alarmed.load(Ordering::Acquire);
-                if free || self.shared.quota.reclaiming_since().is_none() || looked.changed().await.is_err() {
+                if free
+                    || self.shared.disk.quota.reclaiming_since().is_none()
+                    || looked.changed().await.is_err()
+                {
                     return;
                 }
             }
@@ -185,9 +188,9 @@ impl Keeper {
         {
             warn(shared, usage, percent);
         }
-        let has_room = usage.is_none_or(|usage| !usage.is_full()) && !shared.space.is_short();
+        let has_room = usage.is_none_or(|usage| !usage.is_full()) && !shared.disk.space.is_short();
         self.end_alarms(shared, has_room);
-        shared.quota.reclaiming_since().is_some() && reclaim(shared, usage, has_room)
+        shared.disk.quota.reclaiming_since().is_some() && reclaim(shared, usage, has_room)
     }
 
     fn end_alarms(&mut self, shared: &Shared, has_room: bool) {
@@ -205,12 +208,13 @@ impl Keeper {
 /// Ends the wait for room once no more will come. Returns whether a checkpoint would make room that a write waits
 /// for.
 fn reclaim(shared: &Shared, usage: Option<Usage>, has_room: bool) -> bool {
-    let quota = &shared.quota;
+    let quota = &shared.disk.quota;
     let alarmed = quota.alarmed.load(Ordering::Acquire);
     let own = shared.cluster().alarms.is_on(shared.member_id.0, pb::AlarmType::Nospace);
     // If this member has room, it ends its own alarm through the log. Every other member judges its own.
     let alarm_ends = alarmed && (has_room || !own);
-    let folds = shared.db.purges_waiting() > 0 || usage.is_some_and(|usage| shared.overlay_counts(usage));
+    let folds =
+        shared.disk.db.purges_waiting() > 0 || usage.is_some_and(|usage| shared.overlay_counts(usage));
     let more = alarm_ends || folds || !quota.purged.load(Ordering::Acquire);
     let late = quota.reclaiming_since().is_some_and(|since| since.elapsed() > PATIENCE);
     if late || !more {
@@ -224,7 +228,7 @@ fn reclaim(shared: &Shared, usage: Option<Usage>, has_room: bool) -> bool {
 fn warn(shared: &Shared, usage: Usage, percent: u64) {
     let named = |share: Share| format!("{} ({}%)", share.prefix.escape_ascii(), share.percent);
     // Damage is reported by the read that serves the damaged data.
-    let heaviest = shared.reader.heaviest_prefixes(PREFIXES).unwrap_or_default();
+    let heaviest = shared.reads.reader.heaviest_prefixes(PREFIXES).unwrap_or_default();
     let fields = [
         ("quota-percent", percent.to_string()),
         ("in-use-bytes", usage.held_bytes.to_string()),

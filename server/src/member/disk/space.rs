@@ -261,7 +261,7 @@ impl Shared {
     /// Refuses a write at once if there is no room for it.
     pub fn admit_growth(&self, cost: u64) -> Result<(), Refusal> {
         let cost = signed(cost * COPIES + BLOCKS_BYTES);
-        let space = &self.space;
+        let space = &self.disk.space;
         if space.left.fetch_sub(cost, Ordering::AcqRel) >= cost {
             return Ok(());
         }
@@ -276,7 +276,7 @@ impl Shared {
     /// Measures the room, for a caller that wants to write `wanted` bytes. Logs a shortage that begins, lasts or
     /// ends.
     pub fn look_at_room(&self, wanted: i64) -> Needs {
-        let (space, needs) = (&self.space, self.needs());
+        let (space, needs) = (&self.disk.space, self.needs());
         let left = if space.waits() { -1 } else { needs.left_bytes() };
         let calm = signed(space.reserve_bytes / CALM_PART);
         // One very large write does not stop the others.
@@ -297,13 +297,13 @@ impl Shared {
     }
 
     fn needs(&self) -> Needs {
-        let space = &self.space;
-        let (log, store) = (self.wal.stats(), self.db.stats());
-        let on_its_way = self.admission.bytes() * COPIES;
+        let space = &self.disk.space;
+        let (log, store) = (self.disk.wal.stats(), self.disk.db.stats());
+        let on_its_way = self.writes.admission.bytes() * COPIES;
         let tree_has = store.free_bytes.saturating_sub(store.hole_bytes);
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
         let free = |dir: &Path| self.config.vfs.room(dir).ok().flatten().map(|room| room.free_bytes);
-        let (log_free, tree_free) = (free(&self.dir.wal), free(&self.dir.member));
+        let (log_free, tree_free) = (free(&self.disk.dir.wal), free(&self.disk.dir.member));
         // If the file system does not report its free space, a refused spare segment shows that it is full.
         let of_log = if space.spare_refused.load(Ordering::Acquire) { 0 } else { u64::MAX };
         Needs {
@@ -319,14 +319,14 @@ impl Shared {
     fn shortage_of(&self, needs: &Needs) -> Shortage {
         let (disk, is_log) = needs.worst();
         Shortage {
-            file_system: mount_of(if is_log { &self.dir.wal } else { &self.dir.member }),
+            file_system: mount_of(if is_log { &self.disk.dir.wal } else { &self.disk.dir.member }),
             free_bytes: disk.free_bytes,
-            wanted_bytes: disk.lacks_bytes + self.space.reserve_bytes / CALM_PART,
+            wanted_bytes: disk.lacks_bytes + self.disk.space.reserve_bytes / CALM_PART,
         }
     }
 
     fn tell_of_room(&self, shortage: Option<Shortage>) {
-        let mut told = self.space.told.lock().expect("nothing fails under this lock");
+        let mut told = self.disk.space.told.lock().expect("nothing fails under this lock");
         let now = Instant::now();
         let Some(Shortage { file_system, free_bytes, wanted_bytes }) = shortage else {
             let Some(Told { over, .. }) = &mut *told else { return };

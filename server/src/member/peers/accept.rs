@@ -210,7 +210,7 @@ async fn take_in(
         if !goes_on {
             return Ok(());
         }
-        if shared.replica.push(ReplicaMessage::FromPeer { messages, room }).is_err() {
+        if shared.queues.replica.push(ReplicaMessage::FromPeer { messages, room }).is_err() {
             return Ok(());
         }
     }

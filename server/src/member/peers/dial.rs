@@ -211,7 +211,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, way: Way) {
             peer.outbox(way).set_open(false);
             peer.figures.disconnects.fetch_add(1, Relaxed);
             // A closed queue means that the member ends.
-            shared.replica.push(Input::Unreachable { peer: peer.id }.into()).ok();
+            shared.queues.replica.push(Input::Unreachable { peer: peer.id }.into()).ok();
             told = None;
         }
         if error.is_removal() && removal::is_so(&shared, peer.id, url).await {

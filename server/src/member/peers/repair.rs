@@ -106,11 +106,11 @@ impl Drop for Sending {
 /// Waits a limited time until the newest checkpoint holds the entry `wanted`.
 async fn await_checkpoint(shared: &Arc<Shared>, wanted: u64) {
     for _ in 0..CHECKPOINTS_AWAITED {
-        let db = shared.db.clone();
+        let db = shared.disk.db.clone();
         let newest = move || db.snapshot().map(|snapshot| snapshot.header().meta.applied_index);
         match tokio::task::spawn_blocking(newest).await {
             Ok(Ok(index)) if index < wanted && !shared.is_ended() => {
-                shared.checkpointer.extend([CheckpointMessage::Checkpoint]);
+                shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
                 sleep(CHECKPOINT).await;
             }
             // The checkpoint is new enough, or the transfer that follows reports the error.

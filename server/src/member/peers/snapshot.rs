@@ -131,12 +131,12 @@ pub(super) async fn send(shared: Arc<Shared>, peer: u64) {
         }
     };
     // A closed queue means that the member ends.
-    shared.replica.push(Input::SnapshotEnded { peer, installed }.into()).ok();
+    shared.queues.replica.push(Input::SnapshotEnded { peer, installed }.into()).ok();
 }
 
 async fn transfer(shared: &Arc<Shared>, peer: u64) -> Result<(), String> {
     let pinning = {
-        let db = shared.db.clone();
+        let db = shared.disk.db.clone();
         move || db.snapshot()
     };
     let snapshot = tokio::task::spawn_blocking(pinning).await.map_err(|e| e.to_string())?;
@@ -282,7 +282,7 @@ async fn take(
     let (receiver, meta) = tokio::task::spawn_blocking(verifying).await.map_err(|e| e.to_string())?;
     let (index, term) = meta.map_err(|e| e.to_string())?;
     let (to, answer) = oneshot::channel();
-    if shared.replica.push(ReplicaMessage::AskInstall { last: (index, term).into(), to }).is_err() {
+    if shared.queues.replica.push(ReplicaMessage::AskInstall { last: (index, term).into(), to }).is_err() {
         return Err("the member ends".to_owned());
     }
     match answer.await {

@@ -65,9 +65,9 @@ fn send(
     shared: &Arc<Shared>,
     sender: &mpsc::Sender<Result<SnapshotResponse, Refusal>>,
 ) -> Result<(), SaveError> {
-    let storage = shared.versions.storage();
+    let storage = shared.cluster.versions.storage();
     let wanted = sender.clone();
-    let stored = shared.reader.stored()?;
+    let stored = shared.reads.reader.stored()?;
     let image = Image::of(stored, storage.unwrap_or(Version::OWN), Box::new(move || !wanted.is_closed()))?;
     let version = storage.map(|version| version.to_string()).unwrap_or_default();
     let fields = [("total-bytes", image.bytes().to_string()), ("storage-version", version.clone())];

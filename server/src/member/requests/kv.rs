@@ -80,7 +80,7 @@ impl Member {
         }
         let guard = standing.map(|standing| (standing, r.clone()));
         let op = convert::range_op(r);
-        let stream = self.shared.reader.range_stream(&op).map_err(|error| self.refusal(error))?;
+        let stream = self.shared.reads.reader.range_stream(&op).map_err(|error| self.refusal(error))?;
         Ok(RangeChunks::new(self.clone(), guard, &op, stream))
     }
 
@@ -148,7 +148,7 @@ impl Member {
         let wait_for = match &applied {
             Ok(_) => Some(r.revision),
             // The compaction that the caller asked for may be under way already (COMPACT-9).
-            Err(errors::COMPACTED) => self.shared.reader.compact_revision().ok(),
+            Err(errors::COMPACTED) => self.shared.reads.reader.compact_revision().ok(),
             Err(_) => None,
         };
         if let Some(revision) = wait_for.filter(|_| r.physical) {
@@ -163,7 +163,7 @@ impl Member {
     }
 
     async fn wait_purged(&self, revision: i64) -> Result<(), Refusal> {
-        let mut purged = self.shared.purged.subscribe();
+        let mut purged = self.shared.reads.purged.subscribe();
         tokio::select! {
             // The sender lives as long as the member.
             _ = purged.wait_for(|done| *done >= revision) => Ok(()),
@@ -187,7 +187,7 @@ impl Member {
     pub(in crate::member) async fn propose(&self, command: Command) -> Result<Applied, Refusal> {
         let by = self.identity().await?;
         let encoded = self.encoded(&command, by.as_ref())?;
-        if self.shared.auth.enabled() {
+        if self.shared.auth.users.enabled() {
             Box::pin(self.check_write(&command, by.as_ref())).await?;
         }
         self.propose_encoded(command, by, encoded).await
@@ -205,10 +205,10 @@ impl Member {
 
     /// Returns the id and the bytes of a request, or the reason why the member does not take it.
     fn encoded(&self, command: &Command, by: Option<&Identity>) -> Result<(u64, Bytes), Refusal> {
-        if self.shared.stopping.load(Ordering::Acquire) {
+        if self.shared.life.stopping.load(Ordering::Acquire) {
             return Err(errors::STOPPED);
         }
-        let id = self.shared.ids.draw();
+        let id = self.shared.writes.ids.draw();
         let data = command.encode_by(id, by);
         if data.len() > self.shared.config.max_request_bytes {
             return Err(errors::REQUEST_TOO_LARGE);
@@ -226,7 +226,7 @@ impl Member {
         let raft = &shared.raft;
         let committed = raft.committed.load(Ordering::Relaxed);
         let gap = committed.saturating_sub(raft.applied_index.load(Ordering::Relaxed));
-        let units = shared.admission.enter(data.len(), gap).await?;
+        let units = shared.writes.admission.enter(data.len(), gap).await?;
         let (kind, leader_only) = (RequestKind::Proposal(command.kind()), command.is_leaders());
         let (to, answer) = oneshot::channel();
         let answer_to = ReplyTo::Client { to, units, runtime: Handle::current() };
@@ -242,7 +242,7 @@ impl Member {
     ) -> Result<Applied, Refusal> {
         let shared = &self.shared;
         let started = Instant::now();
-        let Ok(wake) = shared.replica.put(Input::Propose(vec![proposal]).into()) else {
+        let Ok(wake) = shared.queues.replica.put(Input::Propose(vec![proposal]).into()) else {
             return Err(errors::STOPPED);
         };
         // Other tasks that are ready on this thread propose first: one wake-up and one sync then serve all of them.

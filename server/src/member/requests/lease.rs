@@ -48,7 +48,7 @@ impl Member {
         self.check_quota(door::lease_grant_cost()).await?;
         self.check_known().await?;
         if r.id == 0 {
-            r.id = self.shared.ids.draw_lease();
+            r.id = self.shared.writes.ids.draw_lease();
         }
         // A TTL that is too large is proposed unchanged. Apply refuses it, after it has checked the alarms.
         r.ttl = self.shared.lessor().effective_ttl_s(r.ttl).unwrap_or(r.ttl);
@@ -90,7 +90,7 @@ impl Member {
         let Some(standing) = self.standing().await? else { return Ok(()) };
         self.check_known().await?;
         let mut next = |lease, from: &[u8]| {
-            let key = self.shared.reader.next_key_of_lease(lease, from);
+            let key = self.shared.reads.reader.next_key_of_lease(lease, from);
             key.map_err(|error| self.refusal(error))
         };
         Judge::new(&standing.grants(), &mut next).write_attached(id)
@@ -118,7 +118,7 @@ impl Member {
                 self.linearize().await?;
             }
             pass!("beforeCheckpointInLeaseRenew");
-            let revoked = self.shared.revoked.notified();
+            let revoked = self.shared.leases.revoked.notified();
             tokio::pin!(revoked);
             revoked.as_mut().enable();
             let now_ms = self.shared.now_ms();
@@ -196,7 +196,7 @@ impl Member {
         if let Some(standing) = standing {
             needs::read_all(&standing.grants(), &keys)?;
             // The caller may have lost a right while the keys were read.
-            let auth = self.shared.auth.auth();
+            let auth = self.shared.auth.users.auth();
             needs::read_all(&standing.grants_in(&auth), &keys)?;
         }
         Ok(keys)

@@ -89,7 +89,7 @@ impl Member {
             None => self.hash_store(revision, false).await,
             Some(Which::Anew) => self.hash_store(revision, true).await,
             Some(Which::Remembered) => {
-                let hashes = self.shared.reader.compaction_hashes();
+                let hashes = self.shared.reads.reader.compaction_hashes();
                 let done = hashes.into_iter().find(|done| done.hash_revision == revision);
                 done.ok_or(errors::COMPACTED)
             }
@@ -100,7 +100,7 @@ impl Member {
     /// same question share it. A hash that a compaction left is returned at once, unless `anew` is set.
     pub(in crate::member) async fn hash_store(&self, revision: i64, anew: bool) -> Result<HashDone, Refusal> {
         let is_of_revision = |done: &HashDone| done.hash_revision == revision && revision != 0;
-        if !anew && self.shared.reader.compaction_hashes().iter().any(is_of_revision) {
+        if !anew && self.shared.reads.reader.compaction_hashes().iter().any(is_of_revision) {
             return self.read(true, move |reader| reader.hash_kv(revision)).await;
         }
         let member = self.called_by(Caller::Itself);
@@ -112,7 +112,7 @@ impl Member {
             };
             member.read(true, walk).await
         };
-        self.shared.hashing.ask(Wanted { revision, anew }, make).await
+        self.shared.reads.hashing.ask(Wanted { revision, anew }, make).await
     }
 
     /// Folds the changes in memory into the tree file, and gives the free space at its end back. Readers and writers
@@ -122,7 +122,7 @@ impl Member {
     /// The engine's text, for a status with code Unknown (MT-3).
     pub async fn defragment(&self) -> Result<(), String> {
         let (to, done) = oneshot::channel();
-        if self.shared.checkpointer.push(CheckpointMessage::Defragment(to)).is_err() {
+        if self.shared.queues.checkpointer.push(CheckpointMessage::Defragment(to)).is_err() {
             return Err(errors::STOPPED.text.to_owned());
         }
         done.await.unwrap_or_else(|_| Err(errors::STOPPED.text.to_owned()))
@@ -142,7 +142,7 @@ impl Member {
         }
         let fields = [("transferee-member-id", format!("{to:x}"))];
         shared.log(Level::Info, "leadership transfer starting", &fields);
-        if shared.replica.push(Input::Transfer { to }.into()).is_err() {
+        if shared.queues.replica.push(Input::Transfer { to }.into()).is_err() {
             return Err(errors::STOPPED);
         }
         let moved = async {
@@ -179,17 +179,17 @@ impl Member {
             leader: raft.leader.load(Ordering::Relaxed),
             is_leader: raft.leads.load(Ordering::Relaxed),
             is_learner: record.and_then(|m| m.raft_attributes.as_ref()).is_some_and(|r| r.is_learner),
-            revision: shared.reader.revision().unwrap_or_default(),
-            compact_revision: shared.reader.compact_revision().unwrap_or_default(),
+            revision: shared.reads.reader.revision().unwrap_or_default(),
+            compact_revision: shared.reads.reader.compact_revision().unwrap_or_default(),
             raft_term: raft.term.load(Ordering::Relaxed),
             applied_term: raft.applied_term.load(Ordering::Relaxed),
             committed_index: raft.committed.load(Ordering::Relaxed),
             applied_index: raft.applied_index.load(Ordering::Relaxed),
             db_size: shared.db_size() as i64,
-            db_size_in_use: shared.reader.live_bytes().unwrap_or_default() + STORE_BYTES,
+            db_size_in_use: shared.reads.reader.live_bytes().unwrap_or_default() + STORE_BYTES,
             quota_bytes: shared.config.quota(),
             cluster_version: cluster.version,
-            storage_version: shared.versions.storage(),
+            storage_version: shared.cluster.versions.storage(),
             downgrade: cluster.downgrade,
             alarms: cluster.alarms.list(pb::AlarmType::None as i32),
             leases,
@@ -201,7 +201,7 @@ impl Member {
             pending_proposals: raft.proposals.load(Ordering::Relaxed) as usize,
             failed_proposals: raft.failed_proposals.load(Ordering::Relaxed),
             failed_read_indexes: raft.failed_read_indexes.load(Ordering::Relaxed),
-            auth_revision: shared.auth.auth().revision(),
+            auth_revision: shared.auth.users.auth().revision(),
             slow_read_indexes: raft.slow_read_indexes.load(Ordering::Relaxed),
             leader_changes: raft.leader_changes.load(Ordering::Relaxed),
             peers: shared.peers.figures(),
@@ -209,12 +209,12 @@ impl Member {
             peer_messages_refused,
             learners_promoted: raft.learners_promoted.load(Ordering::Relaxed),
             promotions_refused: self.promotions_refused(),
-            keys: shared.reader.keys().unwrap_or_default(),
-            counts: shared.reader.counts(),
-            wal_written_bytes: shared.wal.stats().written_bytes,
-            store: shared.db.stats(),
-            shortage: shared.space.shortage().borrow().clone(),
-            refused_for_space: shared.space.refused(),
+            keys: shared.reads.reader.keys().unwrap_or_default(),
+            counts: shared.reads.reader.counts(),
+            wal_written_bytes: shared.disk.wal.stats().written_bytes,
+            store: shared.disk.db.stats(),
+            shortage: shared.disk.space.shortage().borrow().clone(),
+            refused_for_space: shared.disk.space.refused(),
         }
     }
 

@@ -123,11 +123,11 @@ impl Member {
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
     ) -> Result<T, Refusal> {
         if length == Length::Short {
-            return read(&self.shared.reader).map_err(|error| self.refusal(error));
+            return read(&self.shared.reads.reader).map_err(|error| self.refusal(error));
         }
-        let place = self.shared.walks.place(length == Length::Sorting).await;
-        let (walk, _waiting) = self.shared.walks.begin();
-        let reader = self.shared.reader.in_turns(walk.clone());
+        let place = self.shared.reads.walks.place(length == Length::Sorting).await;
+        let (walk, _waiting) = self.shared.reads.walks.begin();
+        let reader = self.shared.reads.reader.in_turns(walk.clone());
         let task = tokio::task::spawn_blocking(move || {
             let _place = place;
             walk.run(|| read(&reader))
@@ -245,7 +245,7 @@ impl RangeChunks {
         };
         if let Some((standing, r)) = &self.guard {
             // If the caller loses its right meanwhile, the answer ends.
-            let auth = self.member.shared.auth.auth();
+            let auth = self.member.shared.auth.users.auth();
             if !standing.is_of(&auth)
                 && let Err(refusal) = needs::range(&standing.grants_in(&auth), r)
             {
@@ -332,7 +332,7 @@ mod tests {
             fill(&member, keys, size).await;
             keys = size;
             let looked = ranges().into_iter().map(|op| {
-                let parts = member.shared.reader.range_in_parts(&op, usize::MAX).expect("reads");
+                let parts = member.shared.reads.reader.range_in_parts(&op, usize::MAX).expect("reads");
                 parts.looked()
             });
             costs.push(looked.collect::<Vec<_>>());

@@ -35,7 +35,7 @@ pub struct WatchStream {
 impl Member {
     /// Opens a stream without watchers.
     pub fn watch_stream(&self) -> WatchStream {
-        let catchup = self.shared.catchup.clone();
+        let catchup = self.shared.queues.catchup.clone();
         let room = Arc::new(move || catchup.extend([()]));
         let (id, outbox) = self.shared.hub().open_stream(self.shared.now_ms(), room);
         if self.shared.is_ended() {
@@ -63,7 +63,7 @@ impl WatchStream {
     /// Creates a watcher, if the caller may read its keys (WATCH-11, WATCH-12). The check runs under the hub's lock,
     /// so if the right ends later, the watcher is already there to be ended.
     async fn create(&self, create: &pb::WatchCreateRequest) {
-        let auth = &self.shared().auth;
+        let auth = &self.shared().auth.users;
         let by = if create.start_revision < 0 { Ok(None) } else { self.member.identity().await };
         self.with_hub(|hub, now| {
             let judged = by.and_then(|by| {
@@ -117,13 +117,13 @@ impl WatchStream {
     fn with_hub(&self, change: impl FnOnce(&mut Hub, i64)) {
         let (wakers, lagging) = {
             let mut hub = self.shared().hub();
-            let now = self.shared().reader.revision().unwrap_or(hub.revision()).max(hub.revision());
+            let now = self.shared().reads.reader.revision().unwrap_or(hub.revision()).max(hub.revision());
             change(&mut hub, now);
             (hub.take_wakers(), hub.wants_plan())
         };
         wake_all(wakers);
         if lagging {
-            self.shared().catchup.extend([()]);
+            self.shared().queues.catchup.extend([()]);
         }
     }
 }
@@ -136,7 +136,7 @@ impl Drop for WatchStream {
         let more = hub.wants_plan();
         drop(hub);
         if more {
-            self.member.shared.catchup.extend([()]);
+            self.member.shared.queues.catchup.extend([()]);
         }
     }
 }

@@ -10,9 +10,9 @@ use cairn_core::watch::{HistoryError, ReaderHistory, Step};
 use std::sync::Arc;
 
 pub(in crate::member) fn run(shared: &Arc<Shared>) {
-    let history = ReaderHistory::new(shared.reader.clone());
+    let history = ReaderHistory::new(shared.reads.reader.clone());
     let mut wakes = Vec::new();
-    while shared.catchup.drain(&mut wakes, IDLE) && !shared.is_ended() {
+    while shared.queues.catchup.drain(&mut wakes, IDLE) && !shared.is_ended() {
         wakes.clear();
         if let Err(error) = catch_up(shared, &history) {
             shared.fail(error);

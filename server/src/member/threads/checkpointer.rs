@@ -61,11 +61,11 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
     let mut upkeep = Upkeep::new();
     let mut defragmentation = Defragmentation::default();
     // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.
-    judge(shared, shared.db.read_space_map().map(drop));
-    shared.db.raise_size();
+    judge(shared, shared.disk.db.read_space_map().map(drop));
+    shared.disk.db.raise_size();
     let mut patience = LOOK;
     loop {
-        let open = shared.checkpointer.drain(&mut messages, patience);
+        let open = shared.queues.checkpointer.drain(&mut messages, patience);
         if !open || shared.failed() {
             break;
         }
@@ -90,10 +90,10 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
         }
         judge(shared, progress.map(drop));
     }
-    if matches!(shared.ended.get(), Some(Ended::Stopped)) {
+    if matches!(shared.life.ended.get(), Some(Ended::Stopped)) {
         judge(shared, last_checkpoint(shared));
     }
-    shared.checkpointer.abandon();
+    shared.queues.checkpointer.abandon();
 }
 
 /// Ends the member if a write or a sync failed.
@@ -126,9 +126,9 @@ impl Upkeep {
     /// Does the work that is due. If some is left, returns how long to rest before the next call.
     fn work(&mut self, shared: &Shared, defragments: bool) -> Result<Option<Duration>, Error> {
         self.look_for_directory(shared);
-        let db = &shared.db;
+        let db = &shared.disk.db;
         let needs = shared.look_at_room(0);
-        let tight = needs.is_tight() || shared.space.is_short();
+        let tight = needs.is_tight() || shared.disk.space.is_short();
         db.set_tight(tight);
         let mut step = Step::begin();
         let spare = prepare_spare(shared, &needs);
@@ -162,15 +162,16 @@ impl Upkeep {
     /// Returns whether a checkpoint is due, and at which pace. During a defragmentation this does not ask the store
     /// whether the file can shrink: the defragmentation asks, and the store gives each answer only once.
     fn due(&self, shared: &Shared, tight: bool, defragments: bool) -> Result<Option<Pace>, Error> {
-        let (db, since) = (&shared.db, self.checkpointed.elapsed());
+        let (db, since) = (&shared.disk.db, self.checkpointed.elapsed());
         let shrinks = !defragments && db.shrink(shared.now_ms(), Aim::Background)? == Shrinking::Checkpoint;
         if Instant::now() < self.retry {
             return Ok(None);
         }
         let tidies = if shrinks { since >= SHRINK_EVERY } else { !defragments && db.tidy_due() };
         let overlay = db.overlay_bytes();
-        let soon =
-            since >= TIGHT_EVERY || shared.space.is_short() || overlay > shared.overlay_bytes / TIGHT_PART;
+        let soon = since >= TIGHT_EVERY
+            || shared.disk.space.is_short()
+            || overlay > shared.disk.overlay_bytes / TIGHT_PART;
         let makes_room = tight && overlay > 0 && soon;
         if self.wanted || makes_room {
             Ok(Some(Pace::Hurried))
@@ -196,18 +197,18 @@ fn prepare_spare(shared: &Shared, needs: &Needs) -> Result<Progress, Error> {
     if !needs.admits_spare() {
         return Ok(Progress::Done);
     }
-    let spare = shared.wal.prepare_spare(STEP);
-    shared.space.set_spare_refused(matches!(spare, Err(Error::NoSpace { .. })));
+    let spare = shared.disk.wal.prepare_spare(STEP);
+    shared.disk.space.set_spare_refused(matches!(spare, Err(Error::NoSpace { .. })));
     spare
 }
 
 /// Moves room between the log and the tree file on a disk that is nearly full: each gives the other what it can.
 fn give_back(shared: &Shared, needs: &Needs) -> Result<(), Error> {
     if needs.wants_spares() {
-        shared.wal.give_back_spares()?;
+        shared.disk.wal.give_back_spares()?;
     }
     if needs.wanted_by_log() > 0 {
-        shared.db.give_back(shared.now_ms(), needs.wanted_by_log())?;
+        shared.disk.db.give_back(shared.now_ms(), needs.wanted_by_log())?;
     }
     Ok(())
 }
@@ -237,27 +238,27 @@ impl Step {
 /// the log gives up its spare segments.
 fn checkpoint(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
     let mut folded = fold(shared, pace);
-    if matches!(folded, Err(Error::NoSpace { .. })) && shared.wal.give_back_spares()? > 0 {
+    if matches!(folded, Err(Error::NoSpace { .. })) && shared.disk.wal.give_back_spares()? > 0 {
         folded = fold(shared, pace);
     }
-    shared.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
+    shared.disk.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
     say_failed(shared, folded.as_ref().err());
     folded?;
     if tight {
         // The log may release what the previous checkpoint has only when this one is durable.
-        shared.db.confirm()?;
+        shared.disk.db.confirm()?;
     }
     release(shared, tight)?;
-    shared.db.raise_size();
+    shared.disk.db.raise_size();
     // The state's thread may wait for a smaller overlay, or its purge for this checkpoint.
-    shared.overlay_room.extend([()]);
-    shared.state.extend([StateMessage::Wake]);
+    shared.queues.overlay_room.extend([()]);
+    shared.queues.state.extend([StateMessage::Wake]);
     Ok(())
 }
 
 /// Logs the first checkpoint that fails, and the next one that succeeds.
 fn say_failed(shared: &Shared, error: Option<&Error>) {
-    let failed = shared.checkpoint_failed.swap(error.is_some(), Ordering::Relaxed);
+    let failed = shared.disk.checkpoint_failed.swap(error.is_some(), Ordering::Relaxed);
     match error {
         Some(error) if !failed => {
             shared.log(Level::Warn, "checkpoint failed", &[("error", error.to_string())]);
@@ -269,47 +270,47 @@ fn say_failed(shared: &Shared, error: Option<&Error>) {
 
 /// Folds the frozen overlay in steps.
 fn fold(shared: &Shared, pace: Pace) -> Result<(), Error> {
-    let (begin, written) = (Instant::now(), shared.db.stats().bytes_written);
+    let (begin, written) = (Instant::now(), shared.disk.db.stats().bytes_written);
     let mut rested = Duration::ZERO;
-    shared.db.log_durable(shared.wal.durable().last_index);
+    shared.disk.db.log_durable(shared.disk.wal.durable().last_index);
     // If a full disk cut the last checkpoint short, its overlay is still frozen, and this continues with it.
-    shared.db.freeze()?;
+    shared.disk.db.freeze()?;
     loop {
         let step = Step::begin();
-        if shared.db.checkpoint_step(STEP)? == Progress::Done {
+        if shared.disk.db.checkpoint_step(STEP)? == Progress::Done {
             break;
         }
         if pace == Pace::Rested {
             // The log grows meanwhile, and needs its next segment.
-            match shared.wal.prepare_spare(STEP) {
+            match shared.disk.wal.prepare_spare(STEP) {
                 Ok(_) | Err(Error::NoSpace { .. }) => {}
                 Err(error) => return Err(error),
             }
             let rest = Instant::now();
-            shared.checkpointer.wait(step.rest());
+            shared.queues.checkpointer.wait(step.rest());
             rested += rest.elapsed();
         }
     }
     // The rests do not count: alerts are made from the time that the checkpoint used the disk and the processors.
     shared.observer.checkpointed((begin.elapsed() - rested).as_secs_f64());
-    shared.space.folded(shared.db.stats().bytes_written - written);
+    shared.disk.space.folded(shared.disk.db.stats().bytes_written - written);
     Ok(())
 }
 
 /// Makes the last checkpoint of a clean stop. With it the next start has nothing to replay, and the tree file has
 /// everything that was acknowledged. Gives up when the time of the stop is over, because the log has everything too.
 fn last_checkpoint(shared: &Shared) -> Result<(), Error> {
-    let until = shared.stop_by.get().map_or_else(Instant::now, |until| *until - LAST_STEP);
-    shared.db.log_durable(shared.wal.durable().last_index);
-    shared.db.freeze()?;
-    while shared.db.checkpoint_step(STEP)? == Progress::More {
+    let until = shared.life.stop_by.get().map_or_else(Instant::now, |until| *until - LAST_STEP);
+    shared.disk.db.log_durable(shared.disk.wal.durable().last_index);
+    shared.disk.db.freeze()?;
+    while shared.disk.db.checkpoint_step(STEP)? == Progress::More {
         if Instant::now() > until {
             let text = "no time was left for a last checkpoint; the next start replays the log";
             shared.log(Level::Info, text, &[]);
             return Ok(());
         }
     }
-    shared.db.confirm()
+    shared.disk.db.confirm()
 }
 
 /// Makes a durable checkpoint and answers the callers that wait for it. Without room they get no answer, and ask
@@ -319,7 +320,7 @@ fn checkpoint_for_good(shared: &Shared, waiters: Vec<oneshot::Sender<()>>) -> Re
         return Ok(());
     }
     checkpoint(shared, Pace::Hurried, false)?;
-    shared.db.confirm()?;
+    shared.disk.db.confirm()?;
     for to in waiters {
         // The receiver is gone if the member ends.
         to.send(()).ok();
@@ -333,7 +334,7 @@ fn release(shared: &Shared, tight: bool) -> Result<(), Error> {
     let applied = shared.raft.applied_index.load(Ordering::Acquire);
     let for_followers = if tight { 0 } else { shared.config.catch_up_entries };
     let kept = applied.saturating_sub(for_followers).min(shared.peers.log_floor());
-    shared.wal.release(shared.db.log_floor().min(kept))?;
+    shared.disk.wal.release(shared.disk.db.log_floor().min(kept))?;
     failpoint("raftAfterWALRelease");
     Ok(())
 }
@@ -395,15 +396,15 @@ impl Defragmentation {
             checkpoint(shared, Pace::Hurried, false)?;
             return Ok(Progress::More);
         }
-        if shared.db.shrink(shared.now_ms(), Aim::Goal)? == Shrinking::Checkpoint {
+        if shared.disk.db.shrink(shared.now_ms(), Aim::Goal)? == Shrinking::Checkpoint {
             checkpoint(shared, Pace::Hurried, false)?;
             return Ok(Progress::More);
         }
         // No more space can be given back. One more checkpoint records that, so that a restart knows it.
         failpoint("defragBeforeRename");
-        shared.db.lower_size();
+        shared.disk.db.lower_size();
         checkpoint(shared, Pace::Hurried, false)?;
-        shared.db.confirm()?;
+        shared.disk.db.confirm()?;
         Ok(Progress::Done)
     }
 }

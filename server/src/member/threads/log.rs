@@ -24,7 +24,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
     loop {
         wakes.clear();
         let patience = if sealed { IDLE } else { QUIET };
-        let open = shared.log.drain(&mut wakes, patience);
+        let open = shared.queues.log.drain(&mut wakes, patience);
         if !wakes.is_empty() {
             sealed = false;
             sync(shared);
@@ -47,19 +47,19 @@ fn sync(shared: &Shared) {
     loop {
         match shared.writing_log(Wal::sync) {
             Ok(point) => {
-                shared.space.set_log_waits(false);
+                shared.disk.space.set_log_waits(false);
                 shared.observer.wal_synced(started.elapsed().as_secs_f64());
-                shared.db.log_durable(point.last_index);
+                shared.disk.db.log_durable(point.last_index);
                 // A closed queue means that the member ends, and then no thread needs this message.
-                shared.replica.push(Input::Durable { batch: point.batch_no.0 }.into()).ok();
+                shared.queues.replica.push(Input::Durable { batch: point.batch_no.0 }.into()).ok();
                 return;
             }
             // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
             Err(error @ Error::NoSpace { .. }) => {
-                shared.space.set_log_waits(true);
+                shared.disk.space.set_log_waits(true);
                 shared.look_at_room(0);
                 // The checkpointer knows what can be given back.
-                shared.checkpointer.extend([CheckpointMessage::Checkpoint]);
+                shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
                 if shared.is_ended() {
                     return shared.fail(error);
                 }

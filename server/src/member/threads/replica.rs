@@ -49,7 +49,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
         let due = replica.due_ms().map(|ms| shared.started + Duration::from_millis(ms));
         let wakes = due.map_or(next_tick, |due| due.min(next_tick));
         let patience = wakes.saturating_duration_since(Instant::now());
-        let open = shared.replica.drain(&mut messages, patience);
+        let open = shared.queues.replica.drain(&mut messages, patience);
         let mut sorted = sort(&mut messages);
         let now_ms = shared.now_ms();
         let mut step = |input| replica.take_in(now_ms, input, &mut effects);
@@ -95,7 +95,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
             shared.end(Ended::Removed);
         }
         shared.raft.committed.store(replica.committed(), Ordering::Release);
-        for removed in shared.removals.durable(replica.durable_commit()) {
+        for removed in shared.cluster.removals.durable(replica.durable_commit()) {
             shared.peers.tell_removed(removed);
         }
         shared.raft.proposals.store(replica.proposals() as u64, Ordering::Relaxed);
@@ -105,11 +105,11 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
             break;
         }
     }
-    shared.replica.abandon();
+    shared.queues.replica.abandon();
     replica.drain(&mut effects);
     perform(shared, &mut effects);
-    shared.state.close();
-    shared.log.close();
+    shared.queues.state.close();
+    shared.queues.log.close();
 }
 
 fn sort(messages: &mut Vec<ReplicaMessage>) -> Sorted {
@@ -140,7 +140,7 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     }
     if std::mem::take(&mut effects.sync) {
         failpoint("raftBeforeSave");
-        shared.log.extend([()]);
+        shared.queues.log.extend([()]);
     }
     if !effects.messages.is_empty() {
         if failpoints::ON {
@@ -148,7 +148,7 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
             failpoint(if leads { "raftBeforeLeaderSend" } else { "raftBeforeFollowerSend" });
         }
         let not_sent = shared.peers.send(effects.messages.drain(..));
-        shared.replica.extend(not_sent);
+        shared.queues.replica.extend(not_sent);
     }
     for peer in effects.snapshots.drain(..) {
         shared.peers.send_snapshot(shared, peer);
@@ -164,7 +164,10 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
             *shared.raft.elected.lock().expect("nothing fails under this lock") = Some(Instant::now());
             shared.raft.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
-        shared.led.send_if_modified(|led| !std::mem::replace(led, *led || leadership.leader != 0) && *led);
+        shared
+            .life
+            .led
+            .send_if_modified(|led| !std::mem::replace(led, *led || leadership.leader != 0) && *led);
         shared.raft.leads.store(leadership.leads, Ordering::Release);
         if !(leadership.leads && leadership.alone) {
             shared.raft.reads_alone.store(false, Ordering::Release);
@@ -176,14 +179,14 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     }
     messages.extend(effects.reads.drain(..).map(|(index, waiting)| StateMessage::Reads(index, waiting)));
     if !messages.is_empty() {
-        shared.state.extend(messages);
+        shared.queues.state.extend(messages);
     }
     let (failed, slow) = (effects.refused.len() as u64, std::mem::take(&mut effects.slow_reads));
     shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
     shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
     for (kept, refusal) in effects.refused.drain(..) {
         if let ReplyTo::Client { to, units, .. } = kept.answer {
-            shared.admission.leave(units);
+            shared.writes.admission.leave(units);
             // The caller may be gone.
             to.send(Err(refusal)).ok();
         }

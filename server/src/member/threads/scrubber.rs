@@ -67,7 +67,7 @@ impl Scrubber {
     }
 
     fn step(&mut self, shared: &Shared, now_ms: u64) {
-        let step = shared.db.scrub(&mut self.scrub, self.step);
+        let step = shared.disk.db.scrub(&mut self.scrub, self.step);
         self.due_ms = now_ms + self.pacer.take(step.bytes, now_ms);
         if step.pass_ended {
             self.began_ms = self.due_ms.max(self.began_ms + PASS_EVERY_MS);

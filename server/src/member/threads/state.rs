@@ -88,7 +88,7 @@ enum Purge {
 
 pub(in crate::member) fn run(shared: &Arc<Shared>, state: State) {
     let compactor = Compactor::new(shared.config.auto_compaction, shared.now_ms(), revision(shared));
-    let history = ReaderHistory::new(shared.reader.clone());
+    let history = ReaderHistory::new(shared.reads.reader.clone());
     let mut running = Running {
         shared,
         state,
@@ -108,7 +108,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, state: State) {
     };
     let mut messages = Vec::new();
     loop {
-        let open = shared.state.drain(&mut messages, running.patience());
+        let open = shared.queues.state.drain(&mut messages, running.patience());
         if let Err(fatal) = running.turn(&mut messages) {
             shared.fail(fatal);
         }
@@ -116,8 +116,8 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, state: State) {
             break;
         }
     }
-    shared.checkpointer.close();
-    shared.catchup.close();
+    shared.queues.checkpointer.close();
+    shared.queues.catchup.close();
     let wakers = {
         let mut hub = shared.hub();
         hub.close();
@@ -135,7 +135,7 @@ fn next_slice(entries: usize, took: Duration) -> usize {
 }
 
 fn revision(shared: &Shared) -> i64 {
-    shared.reader.revision().unwrap_or_default()
+    shared.reads.reader.revision().unwrap_or_default()
 }
 
 impl Running<'_> {
@@ -202,13 +202,13 @@ impl Running<'_> {
                 .map(|(at, change)| (at, change.member_id))
         };
         // Before any other thread can see that the members are gone.
-        removed().for_each(|(index, id)| self.shared.removals.applied(id, index));
+        removed().for_each(|(index, id)| self.shared.cluster.removals.applied(id, index));
         if outcome.cluster_changed {
             self.shared.note_cluster(self.state.cluster());
             // The alarm that ended may have kept leases from ending.
             self.next_scan_ms = 0;
         }
-        for (_, id) in removed().filter(|(_, id)| self.shared.removals.is_durable(*id)) {
+        for (_, id) in removed().filter(|(_, id)| self.shared.cluster.removals.is_durable(*id)) {
             self.shared.peers.tell_removed(id);
         }
         if outcome.auth_changed {
@@ -216,15 +216,15 @@ impl Running<'_> {
         }
         self.shared.raft.applied_term.store(term, Ordering::Release);
         self.shared.raft.applied_index.store(index, Ordering::Release);
-        self.shared.db.raise_size();
+        self.shared.disk.db.raise_size();
         self.publish(&outcome.events, outcome.skipped)?;
         self.lead_if_due();
         if outcome.leases.revoked > 0 {
-            self.shared.revoked.notify_waiters();
+            self.shared.leases.revoked.notify_waiters();
         }
         self.shared.observer.leases_changed(&outcome.leases);
         for compacted in &outcome.compactions {
-            self.shared.quota.compacted();
+            self.shared.disk.quota.compacted();
             self.purge = Purge::Ready;
             self.compactions.push_back(Compaction {
                 revision: compacted.revision,
@@ -238,7 +238,10 @@ impl Running<'_> {
         }
         outcome.alarms.iter().for_each(|change| self.shared.say_alarm(change));
         let conf = outcome.conf.into_iter();
-        self.shared.replica.extend(conf.map(|(index, change)| Input::ConfApplied { index, change }.into()));
+        self.shared
+            .queues
+            .replica
+            .extend(conf.map(|(index, change)| Input::ConfApplied { index, change }.into()));
         self.shared.observer.applied(entries, started.elapsed().as_secs_f64());
         Ok(())
     }
@@ -249,7 +252,7 @@ impl Running<'_> {
         if !self.shared.config.auth.revoke_watches {
             return;
         }
-        let auth = self.shared.auth.auth();
+        let auth = self.shared.auth.users.auth();
         let may = |owner: Option<&str>, key: &[u8], end: &[u8]| {
             auth.grants_now(owner).read(key, end).map_err(cancel_reason)
         };
@@ -292,7 +295,7 @@ impl Running<'_> {
         };
         wake_all(wakers);
         if lagging {
-            self.shared.catchup.extend([()]);
+            self.shared.queues.catchup.extend([()]);
         }
     }
 
@@ -318,7 +321,7 @@ impl Running<'_> {
                 ReplyTo::Nobody => {}
             }
         }
-        self.shared.admission.leave(units_left);
+        self.shared.writes.admission.leave(units_left);
         // Wakes each thread that serves clients once. That thread passes the answers on.
         for (runtime, results) in clients {
             runtime.spawn(async move {
@@ -349,7 +352,7 @@ impl Running<'_> {
         let led = std::mem::replace(&mut self.leadership, leadership).leads;
         if led && !leadership.leads {
             self.shared.lessor().demote();
-            self.shared.ready.send_replace(false);
+            self.shared.life.ready.send_replace(false);
         }
     }
 
@@ -357,12 +360,12 @@ impl Running<'_> {
     /// a leader that is alone answers reads from what it has applied.
     fn lead_if_due(&mut self) {
         let term = self.state.last_applied().term.0;
-        if !self.leadership.leads || term != self.leadership.term || *self.shared.ready.borrow() {
+        if !self.leadership.leads || term != self.leadership.term || *self.shared.life.ready.borrow() {
             return;
         }
         self.shared.lessor().promote(self.shared.now_ms(), self.shared.config.election_ms);
         self.shared.raft.reads_alone.store(self.leadership.alone, Ordering::Release);
-        self.shared.ready.send_replace(true);
+        self.shared.life.ready.send_replace(true);
     }
 
     fn timers(&mut self) {
@@ -391,9 +394,9 @@ impl Running<'_> {
     }
 
     fn scan_leases(&mut self, now_ms: u64) {
-        if self.shared.auth.enabled() {
+        if self.shared.auth.users.enabled() {
             let ttl_ms = self.shared.config.auth.token_ttl_ms;
-            self.shared.auth.change_tokens(|tokens| tokens.sweep(now_ms, ttl_ms));
+            self.shared.auth.users.change_tokens(|tokens| tokens.sweep(now_ms, ttl_ms));
         }
         // While this alarm is on, entries that end leases are refused, and would only fill the log.
         let refused = self.state.cluster().alarms.has(pb::AlarmType::Corrupt);
@@ -432,7 +435,7 @@ impl Running<'_> {
         }
         self.purge = match progress {
             PurgeProgress::Idle => {
-                self.shared.quota.purged();
+                self.shared.disk.quota.purged();
                 Purge::Idle
             }
             PurgeProgress::More => {
@@ -443,7 +446,7 @@ impl Running<'_> {
             }
             PurgeProgress::Done(revision) => {
                 self.shared.observer.purge_slice(started.elapsed().as_secs_f64());
-                self.shared.purged.send_replace(revision);
+                self.shared.reads.purged.send_replace(revision);
                 self.say_purged(revision);
                 Purge::Ready
             }
@@ -452,7 +455,7 @@ impl Running<'_> {
                 Purge::Waiting
             }
             PurgeProgress::AwaitsCheckpoint => {
-                self.shared.checkpointer.extend([CheckpointMessage::Checkpoint]);
+                self.shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
                 Purge::Waiting
             }
         };
@@ -462,7 +465,7 @@ impl Running<'_> {
     /// Reports the compactions up to this revision, whose purge is done.
     fn say_purged(&mut self, revision: i64) {
         while let Some(done) = self.compactions.pop_front_if(|done| done.revision <= revision) {
-            let purged = self.shared.reader.counts().purged;
+            let purged = self.shared.reads.reader.counts().purged;
             let entries = purged - std::mem::replace(&mut self.purged, purged);
             let took = done.since.elapsed();
             self.shared.observer.compacted(took.as_secs_f64());
@@ -474,11 +477,14 @@ impl Running<'_> {
     /// full disk, where the checkpointer may be behind for long. The only writes there are a few deletions, which
     /// make room.
     fn wait_for_overlay(&mut self) {
-        let max = self.shared.overlay_bytes * OVERLAY_TIMES_MAX;
+        let max = self.shared.disk.overlay_bytes * OVERLAY_TIMES_MAX;
         let mut wakes = Vec::new();
-        while self.shared.db.overlay_bytes() > max && !self.shared.failed() && !self.shared.space.is_short() {
-            self.shared.checkpointer.extend([CheckpointMessage::Checkpoint]);
-            self.shared.overlay_room.drain(&mut wakes, OVERLAY_PATIENCE);
+        while self.shared.disk.db.overlay_bytes() > max
+            && !self.shared.failed()
+            && !self.shared.disk.space.is_short()
+        {
+            self.shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+            self.shared.queues.overlay_room.drain(&mut wakes, OVERLAY_PATIENCE);
             wakes.clear();
         }
     }

@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The files of a running member.
+//!
+//! Owns      the handles of the store and the log, and a received store until it is installed.
+//! Holds     the data directory stays locked while any part of the member is in use.
+//! Never     decides when to write.
+
+use super::Shared;
+use crate::member::{
+    config::{Ended, Failure, FailureKind, Level},
+    disk::{
+        datadir::DataDir,
+        logwrite::{HungWrite, LogWrite},
+        quota::Quota,
+        space::Space,
+    },
+};
+use cairn_engine::{Db, Options, snapshot::Receiver, wal::Wal};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, atomic::AtomicBool},
+    time::{Duration, Instant},
+};
+
+/// The member's files, and what is known of the disks under them.
+pub(in crate::member) struct Disk {
+    pub db: Db,
+    pub wal: Arc<Wal>,
+    pub log_write: LogWrite,
+    /// The overlay's size at which a checkpoint is due.
+    pub overlay_bytes: u64,
+    /// The last checkpoint failed.
+    pub checkpoint_failed: AtomicBool,
+    pub space: Space,
+    pub quota: Quota,
+    /// The received store that replaces the current one once every part of the member has ended.
+    pub received_store: Mutex<Option<Receiver>>,
+    /// Keeps the directory locked while any part of the member is in use.
+    pub dir: DataDir,
+}
+
+impl Disk {
+    /// `reserve_bytes` stay free on the disk for requests that make room.
+    pub fn new(dir: DataDir, db: Db, wal: Arc<Wal>, overlay_bytes: u64, reserve_bytes: u64) -> Disk {
+        Disk {
+            db,
+            wal,
+            log_write: LogWrite::default(),
+            overlay_bytes,
+            checkpoint_failed: AtomicBool::new(false),
+            space: Space::new(reserve_bytes, &dir),
+            quota: Quota::default(),
+            received_store: Mutex::default(),
+            dir,
+        }
+    }
+}
+
+impl Shared {
+    /// Returns the size that clients see: a high-water mark (QU-6). Space below it that became free still counts,
+    /// even after a restart. Only a defragmentation lowers it.
+    pub fn db_size(&self) -> u64 {
+        self.disk.db.size()
+    }
+
+    /// Logs a write of the log that hangs. Returns whether one has begun to hang since the last call.
+    pub fn judge_log_write(&self) -> bool {
+        let limit = Duration::from_millis(self.config.election_ms);
+        if let Some(hung) = self.disk.log_write.judge(Instant::now(), limit, || self.disk.wal.segment_path())
+        {
+            self.log(Level::Warn, "a write of the log hangs", &[("file", hung.file.display().to_string())]);
+            return true;
+        }
+        false
+    }
+
+    /// Returns options for another store on the same file system as the member's own.
+    pub fn engine_options(&self) -> Options {
+        let mut options = Options::default();
+        options.vfs = self.config.vfs.clone();
+        options
+    }
+
+    /// Returns the file into which a snapshot is received.
+    pub fn snapshot_file(&self) -> PathBuf {
+        self.disk.dir.member.join("incoming.tmp")
+    }
+
+    /// Ends the member, so that a received snapshot can replace its store.
+    pub fn replace_store(&self, received: Receiver) {
+        *self.disk.received_store.lock().expect("nothing fails under this lock") = Some(received);
+        self.end(Ended::Replaced);
+    }
+
+    /// Runs a call of the log that waits for the disk, and measures its time.
+    pub fn writing_log<T>(&self, write: impl FnOnce(&Wal) -> T) -> T {
+        self.disk.log_write.begin(Instant::now());
+        let done = write(&self.disk.wal);
+        if let Some(HungWrite { file, since }) = self.disk.log_write.end() {
+            let took = format!("{:?}", since.elapsed());
+            let fields = [("file", file.display().to_string()), ("took", took)];
+            self.log(Level::Warn, "a write of the log ended late", &fields);
+        }
+        done
+    }
+
+    /// Returns a failure if the files of the running member were removed.
+    pub fn files_gone(&self) -> Option<Failure> {
+        let file = self.disk.dir.missing(&*self.config.vfs, &self.disk.wal.segment_path())?;
+        let text = format!(
+            "{} was removed while the member ran: what it acknowledged since its last backup is lost; restore that, or \
+             remove the member from its cluster and add it anew",
+            file.display()
+        );
+        Some(Failure { kind: FailureKind::FilesGone, text })
+    }
+}

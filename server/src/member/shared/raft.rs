@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Raft's figures, for threads that cannot ask the replica.
+//!
+//! Owns      the term, the leader, the indexes, and the counts of proposals and reads.
+//! Holds     `applied_index` rises only after the view with that index is published, so a reader that sees the index
+//!           reads at least that view.
+//! Never     decides anything.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicU64},
+    },
+    time::Instant,
+};
+
+/// Raft's figures for other threads. The replica's and the state's threads write them.
+#[derive(Default)]
+pub(in crate::member) struct RaftFigures {
+    pub term: AtomicU64,
+    pub leader: AtomicU64,
+    /// When this member learned of the current leader, or of the last one.
+    pub elected: Mutex<Option<Instant>>,
+    pub leads: AtomicBool,
+    /// This member is a learner.
+    pub learns: AtomicBool,
+    pub committed: AtomicU64,
+    pub applied_index: AtomicU64,
+    pub applied_term: AtomicU64,
+    /// This member leads alone and has applied the first entry of its term. Nothing newer exists than what it has
+    /// applied, so a linearizable read needs no round.
+    pub reads_alone: AtomicBool,
+    pub leader_changes: AtomicU64,
+    pub proposals: AtomicU64,
+    pub failed_proposals: AtomicU64,
+    pub failed_read_indexes: AtomicU64,
+    pub slow_read_indexes: AtomicU64,
+    pub learners_promoted: AtomicU64,
+    /// Refused promotions by the text of the refusal. There are only a few texts.
+    pub promotions_refused: Mutex<BTreeMap<&'static str, u64>>,
+}
