@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The exit statuses of the process.
 //!
-//! Owns      the statuses and their meanings, as `--help` and docs/operating.md list them.
+//! Owns      the statuses and their meanings, as `--help` and docs/operating.md list them, and the other ways in
+//!           which a run ends.
 //! Never     ends the process.
 
+use crate::signals::Signal;
 use cairn_engine::io::SIGBUS_EXIT_CODE;
 
 /// Why the process ended without a signal.
@@ -61,4 +63,14 @@ impl ExitStatus {
             }
         }
     }
+}
+
+/// How a run of the daemon ended.
+pub enum End {
+    /// The daemon ended without a signal, and logged why.
+    Status(ExitStatus),
+    /// A signal ended it, and the process should end by the same signal.
+    Signal(Signal),
+    /// A snapshot has replaced the store, so the process should start again with the same arguments.
+    Again,
 }

@@ -6,8 +6,7 @@
 //! Never     decides whether something failed.
 
 use crate::{
-    daemon::End,
-    exit::ExitStatus,
+    exit::{End, ExitStatus},
     log::{Log, Value},
     member::{Failure, FailureKind, StartError},
 };

@@ -7,10 +7,12 @@
 
 mod bootstrap;
 pub mod cert;
+mod checks;
 pub mod config;
 pub mod daemon;
 pub mod discovery;
 pub mod exit;
+pub mod expiry;
 pub mod failed;
 pub mod failpoints;
 mod files;
@@ -27,6 +29,9 @@ pub mod signals;
 pub mod stream;
 mod text;
 pub mod tls;
+pub mod transport;
+pub mod urls;
+pub mod value;
 mod whose;
 
 /// The version of etcd whose API a member speaks, as shown by `Status` and `/version`.

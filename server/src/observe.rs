@@ -5,10 +5,10 @@
 //! Never     blocks the thread that reports an event.
 
 use crate::{
-    config::value::format_duration,
     log::{self, Log, Value},
     member::{CommandKind, LeaseChanges, Level, Observer, RequestKind},
     metrics::{self, Metrics},
+    value::format_duration,
 };
 use cairn_engine::Scrubbed;
 use std::{

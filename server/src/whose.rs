@@ -13,7 +13,7 @@ use crate::{
     config::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url},
     log::Log,
     member::{
-        ClusterId, Member, MemberConfig, MemberId,
+        ClusterId, Member, MemberId,
         peers::{members::ask_for_members, reach::Reach},
     },
 };
@@ -128,9 +128,7 @@ async fn waits_for(config: &Config, found: &Found, reach: &Reach) -> Option<(Str
 
 /// Empties the directory, which holds only the start by mistake.
 fn replace(config: Config, log: &Log) -> Result<Config, String> {
-    let member =
-        MemberConfig { wal_dir: config.wal_dir.clone(), ..MemberConfig::new(config.data_dir.clone(), 0) };
-    Member::give_up_data(&member).map_err(|error| error.to_string())?;
+    Member::give_up_data(&config.member).map_err(|error| error.to_string())?;
     let fields = [("data-dir", config.data_dir.display().to_string().into())];
     let message = "the data directory held nothing but a start of this member as one of a new cluster; it joins the \
                    cluster to which it was added";

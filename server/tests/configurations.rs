@@ -7,7 +7,6 @@ use cairn::{
         given::{Asked, Given, Remark},
         value::format_duration,
     },
-    front::grpc::effective_quota,
     member::AutoCompaction,
 };
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
@@ -107,7 +106,7 @@ fn told(config: &Config) -> BTreeMap<&'static str, String> {
         ("listen-metrics-urls", listen(&config.listen_metrics)),
         ("initial-cluster-state", if config.found_cluster { "new" } else { "existing" }.to_owned()),
         ("initial-cluster-token", config.cluster_token.clone()),
-        ("quota-backend-bytes", effective_quota(config).to_string()),
+        ("quota-backend-bytes", config.effective_quota().to_string()),
         ("max-request-bytes", config.max_request_bytes.to_string()),
         ("pre-vote", config.pre_vote.to_string()),
         ("auto-compaction-mode", mode.to_owned()),

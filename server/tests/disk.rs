@@ -13,7 +13,7 @@ use cairn::{
     daemon,
     front::{Front, Role, web},
     log::Log,
-    member::{Ended, FailureKind, Level, Member, MemberConfig, Observer},
+    member::{Ended, FailureKind, Level, Member, Observer, config::MemberConfig},
     metrics::Metrics,
 };
 use cairn_engine::io::{FileLock, MapView, OpenHow, Room, StdVfs, VFile, Vfs};
@@ -171,7 +171,7 @@ struct Running {
 impl Running {
     async fn start(dir: &Path, disk: &Disk) -> Running {
         let mut config = MemberConfig::new(dir.to_path_buf(), 7);
-        config.vfs = Arc::new(disk.clone());
+        config.options.vfs = Arc::new(disk.clone());
         (config.heartbeat_ms, config.election_ms) = (10, 100);
         let (to, said) = mpsc::unbounded_channel();
         Running { member: Member::start(config, Arc::new(Said(to))).await.expect("it starts"), said }

@@ -6,7 +6,7 @@
 //! Never     sleeps: it waits for the expected event, within a time limit.
 
 use bytes::Bytes;
-use cairn::member::{Caller, Ended, Level, Member, MemberConfig, Observer, StartError, WatchStream};
+use cairn::member::{Caller, Ended, Level, Member, Observer, StartError, WatchStream, config::MemberConfig};
 use cairn_proto::{etcdserverpb as pb, mvccpb, serve};
 use pb::{request_op::Request, watch_request::RequestUnion};
 use prost::Message;

@@ -5,7 +5,7 @@
 //! Never     sleeps: it waits for the member's reports, within a time limit.
 
 use bytes::Bytes;
-use cairn::member::{Level, Member, MemberConfig, Observer};
+use cairn::member::{Level, Member, Observer, config::MemberConfig};
 use cairn_engine::Scrubbed;
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::{

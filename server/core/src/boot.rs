@@ -58,6 +58,13 @@ pub struct BootConfig {
     pub wal_options: WalOptions,
 }
 
+impl PartialEq for BootConfig {
+    /// Compares the printed forms, because the options hold a file system and a clock, which have no other equality.
+    fn eq(&self, other: &BootConfig) -> bool {
+        format!("{self:?}") == format!("{other:?}")
+    }
+}
+
 /// How a member joins its cluster. A member with a log has joined already.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Start {

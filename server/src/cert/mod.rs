@@ -116,7 +116,7 @@ impl Options {
             ["issue", purpose, name] => {
                 let purpose = Purpose::named(purpose)
                     .ok_or(format!("a certificate is for a server, a peer or a client, not {purpose:?}"))?;
-                let hosts = crate::config::value::parse_list(&take("hosts").unwrap_or_default());
+                let hosts = crate::value::parse_list(&take("hosts").unwrap_or_default());
                 if purpose != Purpose::Client && hosts.is_empty() {
                     return Err(format!("a {} needs --hosts: what it is called by", purpose.name()));
                 }

@@ -5,7 +5,11 @@
 //! Holds     a member that has data ignores `--initial-cluster` (BO-1).
 //! Never     contacts another member.
 
-use super::{Config, ConfigError, refuse, urls, urls::ListenUrl, value};
+use super::{Config, ConfigError, refuse};
+use crate::{
+    urls::{self, ListenUrl},
+    value,
+};
 use cairn_core::founders::members_named;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -181,7 +185,7 @@ mod tests {
             "--name=a --listen-client-urls=http://0.0.0.0:1 --advertise-client-urls=http://localhost:2379";
         let (config, remarks) = judge(line);
         assert_eq!(
-            (config.advertise_client, remarks),
+            (config.member.advertise_client, remarks),
             (vec!["http://10.1.2.3:1".to_owned()], vec![detected])
         );
     }

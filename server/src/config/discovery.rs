@@ -1,20 +1,59 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Checks the flags of discovery.
 //!
-//! Owns      which of the flags belong together (BO-11, DI-1, DI-4).
+//! Owns      the settings of discovery, and which of the flags belong together (BO-11, DI-1, DI-4).
 //! Holds     a discovery service with an https URL is only contacted over TLS, with a known authority, or not at all.
 //! Never     contacts a server.
 
-use super::{ConfigError, Reader, refuse, urls};
+use super::{ConfigError, Reader, refuse};
 use crate::{
-    discovery::{
-        Discovery,
-        service::{Password, Service},
-        srv::Domain,
-    },
     tls::settings::{Allowed, Dialled, Protocol, Trust},
+    urls,
 };
-use std::path::PathBuf;
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+/// How to find the other members (BO-11).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Discovery {
+    Srv(Domain),
+    Service(Box<Service>),
+}
+
+/// The settings of `--discovery-srv` and its related flags.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Domain {
+    pub name: String,
+    /// `--discovery-srv-name`: added to the names of the services.
+    pub suffix: String,
+    /// `--discovery-srv-server`, or `None` for the system's DNS servers.
+    pub server: Option<SocketAddr>,
+}
+
+/// The settings of the flags `--discovery-*`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Service {
+    pub token: String,
+    /// The URLs of the cluster that keeps the registry.
+    pub endpoints: Vec<String>,
+    pub dial_timeout: Duration,
+    pub request_timeout: Duration,
+    pub keepalive_time: Duration,
+    pub keepalive_timeout: Duration,
+    /// `None` for a connection without TLS.
+    pub tls: Option<Dialled>,
+    /// Name and password.
+    pub user: Option<(String, Password)>,
+}
+
+/// A password. Its debug form does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Password(pub String);
+
+impl std::fmt::Debug for Password {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a password")
+    }
+}
 
 const CONFLICT: &str = "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
                         \"discovery-endpoints\" or \"discovery-srv\"";

@@ -13,8 +13,8 @@ use super::{
     given::Remark,
     old::{self, Old},
     tree::{self, Node},
-    value,
 };
+use crate::value;
 use std::rc::Rc;
 
 /// The settings of a file, and the log lines about them.

@@ -8,9 +8,8 @@ use super::{
     ConfigError,
     flags::{Class, GATES},
     given::Remark,
-    value,
 };
-use crate::member::AtStart;
+use crate::{member::AtStart, value};
 use std::collections::BTreeMap;
 
 /// The gates that have an effect here.

@@ -11,9 +11,8 @@ use super::{
     file,
     flags::{self, FLAGS, Flag, Kind, variable_of},
     old::{self, OLD},
-    value,
 };
-use crate::text;
+use crate::{text, value};
 use std::collections::BTreeMap;
 
 /// The source of a value.

@@ -6,10 +6,8 @@
 //! Never     decides where an old name is accepted: a config file accepts it, a command line does not, as in etcd
 //!           3.7.
 
-use super::{
-    flags::{self, Kind},
-    value,
-};
+use super::flags::{self, Kind};
+use crate::value;
 
 /// The replacement of an old name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,10 +6,14 @@
 //!           that its flags ask for, and no member is dialled over TLS unless the flags name an authority.
 //! Never     reads a file.
 
-use super::{ConfigError, Reader, given::Remark, refuse, urls::ListenUrl, value, warn};
-use crate::tls::{
-    made,
-    settings::{Allowed, Dialled, Protocol, Settings, Suite, Trust, Version},
+use super::{ConfigError, Reader, given::Remark, refuse, warn};
+use crate::{
+    tls::{
+        made,
+        settings::{Allowed, Dialled, Protocol, Settings, Suite, Trust, Version},
+    },
+    urls::ListenUrl,
+    value,
 };
 use std::path::{Path, PathBuf};
 

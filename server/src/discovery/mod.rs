@@ -10,17 +10,11 @@
 pub mod service;
 pub mod srv;
 
+pub use crate::config::discovery::Discovery;
 use crate::{
     config::{Config, ConfigError, check_members},
     log::Log,
 };
-
-/// How to find the other members (BO-11).
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Discovery {
-    Srv(srv::Domain),
-    Service(Box<service::Service>),
-}
 
 /// Why the members cannot be found, or cannot begin a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +31,7 @@ pub enum DiscoveryError {
 ///
 /// # Errors
 /// One line that says why no cluster can begin with them.
-pub async fn complete(config: Config, log: &Log) -> Result<Config, DiscoveryError> {
+pub async fn complete(mut config: Config, log: &Log) -> Result<Config, DiscoveryError> {
     let Some(discovery) = &config.discovery else { return Ok(config) };
     if config.has_member() {
         let message = "discovery token is ignored since cluster already initialized; valid logs are found";
@@ -49,7 +43,7 @@ pub async fn complete(config: Config, log: &Log) -> Result<Config, DiscoveryErro
         // The token also keeps clusters apart (DI-3).
         Discovery::Service(service) => (service::join(&config, service, log).await?, service.token.clone()),
     };
-    let config = Config { cluster_token, ..config };
+    config.cluster_token = cluster_token;
     let initial_cluster = check_members(&config, &members)?;
     Ok(Config { initial_cluster, ..config })
 }

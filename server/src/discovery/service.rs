@@ -7,11 +7,12 @@
 //!           3. an entry is only ever read as a list of URLs, because anyone may have written it.
 //! Never     removes an entry from the registry: a token is good for one cluster.
 
+pub use crate::config::discovery::{Password, Service};
 use crate::{
     config::Config,
     log::Log,
     member::{MemberId, peers::reach::Reach},
-    tls::{Dial, load::TlsError, settings::Dialled},
+    tls::{Dial, load::TlsError},
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{
@@ -25,32 +26,6 @@ use tonic::{
     transport::{Channel, Endpoint, Uri},
 };
 use tower::service_fn;
-
-/// The settings of the flags `--discovery-*`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Service {
-    pub token: String,
-    /// The URLs of the cluster that keeps the registry.
-    pub endpoints: Vec<String>,
-    pub dial_timeout: Duration,
-    pub request_timeout: Duration,
-    pub keepalive_time: Duration,
-    pub keepalive_timeout: Duration,
-    /// `None` for a connection without TLS.
-    pub tls: Option<Dialled>,
-    /// Name and password.
-    pub user: Option<(String, Password)>,
-}
-
-/// A password. Its debug form does not show it.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Password(pub String);
-
-impl std::fmt::Debug for Password {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a password")
-    }
-}
 
 /// Why this member cannot register.
 #[derive(Debug, thiserror::Error)]

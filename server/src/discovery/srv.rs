@@ -6,10 +6,8 @@
 //!           ids that are made from them (ID-1).
 //! Never     uses an answer as a member's address: a dial resolves the name again.
 
-use crate::{
-    config::{Config, urls::parse_peer},
-    log::Log,
-};
+pub use crate::config::discovery::Domain;
+use crate::{config::Config, log::Log, urls::parse_peer};
 use hickory_resolver::{
     TokioResolver,
     config::{ConnectionConfig, NameServerConfig, ResolverConfig},
@@ -18,16 +16,6 @@ use hickory_resolver::{
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::net::lookup_host;
-
-/// The settings of `--discovery-srv` and its related flags.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Domain {
-    pub name: String,
-    /// `--discovery-srv-name`: added to the names of the services.
-    pub suffix: String,
-    /// `--discovery-srv-server`, or `None` for the system's DNS servers.
-    pub server: Option<SocketAddr>,
-}
 
 /// Why DNS gives no list of members.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@
 //!           and a count before a chance, because gofail also counts the times when the chance skips the action.
 //! Never     carries out a term.
 
-use crate::config::value::parse_duration_ns;
+use crate::value::parse_duration_ns;
 use cairn_engine::failpoints::{Act, Term};
 use std::time::Duration;
 

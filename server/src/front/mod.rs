@@ -6,13 +6,10 @@
 //! Never     binds a socket.
 
 pub mod body;
-pub mod buckets;
-pub mod connection;
 pub mod grpc;
-pub mod room;
-pub mod taking;
 pub mod web;
 
+pub use crate::transport::{buckets, connection};
 use crate::{
     config::Config,
     log::Log,
@@ -22,18 +19,16 @@ use crate::{
     },
     metrics::Metrics,
     tls::Tls,
+    transport::{body::Body, buckets::Buckets, connection::Connection, room::Room},
 };
-use body::Body;
-use buckets::Buckets;
-use connection::Connection;
 use futures_util::future::BoxFuture;
 use grpc::logins::Logins;
 use http::{Request, Response, header};
 use hyper::body::Incoming;
-use room::Room;
 use std::{
     future::{Future, ready},
     sync::{Arc, Mutex, OnceLock},
+    time::Duration,
 };
 use tokio::sync::watch;
 
@@ -283,4 +278,18 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
         Some([next, ..]) => matches!(next, b'+' | b';'),
         None => false,
     })
+}
+
+/// After this many checks in a row without a leader, streams that require one end (LIMIT-12).
+const LEADERLESS_CHECKS: u32 = 3;
+
+/// Checks once in each election timeout whether a leader is known, and counts the failures in a row (LIMIT-12).
+pub(crate) async fn watch_leader(front: Arc<Front>, has_leader: impl Fn() -> bool) {
+    let mut interval = tokio::time::interval(Duration::from_millis(front.config.election_ms));
+    let mut leaderless = 0;
+    loop {
+        interval.tick().await;
+        leaderless = if has_leader() { 0 } else { leaderless + 1 };
+        front.set_leaderless(leaderless >= LEADERLESS_CHECKS);
+    }
 }

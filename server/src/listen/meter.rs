@@ -12,7 +12,7 @@
 //! Never     holds a byte of payload, or counts frames unless the connection is HTTP/2.
 
 use super::budget::{Budget, Came, Shared, Turn};
-use crate::front::connection::Connection;
+use crate::transport::connection::Connection;
 use cairn_proto::errors;
 use std::{
     future::Future as _,

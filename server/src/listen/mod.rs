@@ -11,17 +11,16 @@ pub mod budget;
 pub mod meter;
 
 use crate::{
-    config::{
-        Config,
-        urls::{Host, ListenUrl, Place},
-    },
-    front::{self, Front, Remote, Role, connection::Connection as Traffic, taking::Streams, until_true},
+    config::Config,
+    front::{self, Front, Remote, Role, until_true},
     log::Every,
     stream::{Socket as Wire, Stream},
     tls::{
         accept::{self, HANDSHAKE_LIMIT},
         gather::Gather,
     },
+    transport::{connection::Connection as Traffic, taking::Streams},
+    urls::{Host, ListenUrl, Place},
 };
 use budget::Shared;
 use hyper::service::service_fn;
@@ -514,7 +513,7 @@ mod tests {
         let Ok(Asked::Serve(given)) = Given::read(&[], std::iter::empty()) else { panic!("no flags") };
         let (config, _) = Config::new(&given).expect("the defaults are served");
         let front = Arc::new(Front::new(config, log, Arc::new(Metrics::new(false))));
-        let url = crate::config::urls::parse_listen("http://127.0.0.1:0").expect("a URL");
+        let url = crate::urls::parse_listen("http://127.0.0.1:0").expect("a URL");
         let listener = bind(Role::Client, &url, false).expect("a port");
         let address = listener.address.clone();
         let closing = watch::Sender::new(false);
@@ -548,7 +547,7 @@ mod tests {
     #[tokio::test]
     async fn all_addresses_are_those_of_both_families() {
         for text in ["http://0.0.0.0:0", "http://[::]:0"] {
-            let url = crate::config::urls::parse_listen(text).expect("a URL");
+            let url = crate::urls::parse_listen(text).expect("a URL");
             let listener = bind(Role::Client, &url, false).expect("bound");
             let port = listener.address.rsplit_once(':').expect("a port").1.parse().expect("a number");
             std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("by IPv4");
@@ -561,7 +560,7 @@ mod tests {
                 std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("by IPv6");
             }
         }
-        let place = |text| crate::config::urls::parse_listen(text).expect("a URL").place;
+        let place = |text| crate::urls::parse_listen(text).expect("a URL").place;
         for (a, b, one) in [
             ("http://0.0.0.0:1", "https://[::]:1", true),
             ("http://127.0.0.1:1", "https://127.0.0.1:1", true),
@@ -578,7 +577,7 @@ mod tests {
     async fn a_port_in_use_is_told_with_its_address() {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = taken.local_addr().expect("bound").port();
-        let url = crate::config::urls::parse_listen(&format!("http://127.0.0.1:{port}")).expect("a URL");
+        let url = crate::urls::parse_listen(&format!("http://127.0.0.1:{port}")).expect("a URL");
         let error = bind(Role::Client, &url, false).err().expect("in use").to_string();
         assert!(
             error.contains(&format!("listen tcp 127.0.0.1:{port}: bind: address already in use")),

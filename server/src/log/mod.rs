@@ -7,18 +7,19 @@
 //!           3. the length of a line is bounded, and it has no character that controls a terminal.
 //! Never     formats a key's value or a password: callers only pass fields that may be seen.
 
+mod config;
 mod every;
 mod line;
 mod sampler;
 mod sink;
 mod text;
 
+pub use config::{LogConfig, LogOutput};
 pub use every::Every;
 pub use line::timestamp;
 pub use serde_json::Value;
 pub use text::{key, sent};
 
-use crate::config::LogConfig;
 use sampler::Sampler;
 use sink::Sink;
 use std::{

@@ -5,8 +5,7 @@
 //! Holds     files are appended to, never truncated. Only the owner can read a file that the log creates.
 //! Never     reports its own failures, because it has no place to report them.
 
-use super::Level;
-use crate::config::LogOutput;
+use super::{Level, LogOutput};
 use std::{
     fs::{File, OpenOptions},
     io::{self, Write as _},

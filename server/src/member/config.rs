@@ -14,36 +14,39 @@ use super::{
 use crate::jwt::KeyError;
 use cairn_core::{
     AutoCompaction, ClusterId, MemberId, Version,
-    boot::{BootError, Start, election_ticks, request_timeout_ms},
+    boot::{BootConfig, BootError, Start, election_ticks, request_timeout_ms},
     command::CommandKind,
     repair::is_of_store,
     replica::{Stopped, log::LogError},
     state::{Fatal, LeaseChanges},
     watch::HistoryError,
 };
-use cairn_engine::{Error as EngineError, Scrubbed, Stats, io::Vfs};
+use cairn_engine::{Error as EngineError, Options, Scrubbed, Stats, wal::WalOptions};
 use cairn_mvcc::{Counts, OpError};
 use cairn_proto::etcdserverpb as pb;
-use std::{collections::BTreeMap, panic::Location, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, DerefMut},
+    panic::Location,
+    path::PathBuf,
+    time::Duration,
+};
 
-/// Everything that a member needs to know before it starts.
-#[derive(Clone, Debug)]
+/// The quota if `--quota-backend-bytes` is 0.
+const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
+
+/// Everything that a member needs to know before it starts. The fields of `boot` can be used as its own.
+#[derive(Clone, PartialEq, Debug)]
 pub struct MemberConfig {
+    /// What the core needs. The member sets the directories and the sizes of files when it opens.
+    pub boot: BootConfig,
     pub name: String,
     /// The data directory. The member's own files are below `member/` in it.
     pub data_dir: PathBuf,
     /// `--wal-dir`: another directory for the log.
     pub wal_dir: Option<PathBuf>,
-    /// `--initial-advertise-peer-urls`: the member's id is made from these and the token.
-    pub peer_urls: Vec<String>,
     /// `--advertise-client-urls`.
-    pub client_urls: Vec<String>,
-    /// `--initial-cluster-token`.
-    pub cluster_token: String,
-    /// How a member without a log begins a cluster or joins one.
-    pub start: Start,
-    /// `--force-new-cluster`: a member that has a log becomes the only member of its cluster.
-    pub force_new_cluster: bool,
+    pub advertise_client: Vec<String>,
     /// The URLs of other members by id. They are used until this member has applied its own membership.
     pub known_peers: BTreeMap<u64, Vec<String>>,
     /// `--initial-cluster`: the URLs of the other members. They may vouch for members that this one does not know
@@ -54,9 +57,6 @@ pub struct MemberConfig {
     pub names: BTreeMap<String, String>,
     /// How this member reaches the others.
     pub reach: Reach,
-    pub heartbeat_ms: u64,
-    pub election_ms: u64,
-    pub pre_vote: bool,
     /// `--quota-backend-bytes` as given: 0 means 2 GiB, and a negative number means no quota.
     pub quota_bytes: i64,
     /// `--quota-auto-disarm`: the alarm NOSPACE ends once there is room again.
@@ -69,41 +69,45 @@ pub struct MemberConfig {
     /// `--snapshot-catchup-entries`: applied entries that the log keeps for followers that are a little behind.
     pub catch_up_entries: u64,
     pub auto_compaction: AutoCompaction,
-    pub watch_progress_interval_ms: u64,
+    pub progress_interval: Duration,
     pub auth: AuthConfig,
     /// `--strict-reconfig-check`: refuses changes of the membership that would endanger the quorum.
     pub strict_reconfig: bool,
-    /// `--downgrade-check-time`. With `None` the operator has to say when a downgrade is over.
-    pub downgrade_check: Option<Duration>,
+    /// `--downgrade-check-time`. If it is zero, the operator has to say when a downgrade is over.
+    pub downgrade_check: Duration,
     /// `--max-learners`.
     pub learners_max: u32,
-    /// Whether the remaining times of leases are recorded through the log (LEASE-26).
-    pub lease_checkpoints: bool,
-    /// The seed of this member's random numbers: election timeouts, lease ids, timers, the log's salt.
-    pub seed: u64,
-    /// The file system. Only tests use another one than the system's.
-    pub vfs: Arc<dyn Vfs>,
 }
 
 impl MemberConfig {
     /// Returns etcd's defaults for a member with its files in `data_dir`. Each start needs a fresh `seed`.
     pub fn new(data_dir: PathBuf, seed: u64) -> MemberConfig {
-        MemberConfig {
-            name: "default".to_owned(),
-            data_dir,
-            wal_dir: None,
+        let options = Options::default();
+        let boot = BootConfig {
+            dir: data_dir.join("member"),
+            wal_dir: data_dir.join("member/wal"),
             peer_urls: vec!["http://localhost:2380".to_owned()],
-            client_urls: vec!["http://localhost:2379".to_owned()],
             cluster_token: "etcd-cluster".to_owned(),
             start: Start::New { others: Vec::new() },
             force_new_cluster: false,
+            heartbeat_ms: 100,
+            election_ms: 1000,
+            pre_vote: true,
+            lease_checkpoints: true,
+            seed,
+            wal_options: WalOptions::new(options.vfs.clone(), 0, 0),
+            options,
+        };
+        MemberConfig {
+            boot,
+            name: "default".to_owned(),
+            data_dir,
+            wal_dir: None,
+            advertise_client: vec!["http://localhost:2379".to_owned()],
             known_peers: BTreeMap::new(),
             named_peers: Vec::new(),
             names: BTreeMap::new(),
             reach: Reach::default(),
-            heartbeat_ms: 100,
-            election_ms: 1000,
-            pre_vote: true,
             quota_bytes: 0,
             quota_auto_disarm: true,
             max_request_bytes: 1_572_864,
@@ -111,24 +115,23 @@ impl MemberConfig {
             scrub_bytes_s: 10_000_000,
             compare: CompareConfig::default(),
             catch_up_entries: 5000,
-            downgrade_check: Some(Duration::from_secs(5)),
+            downgrade_check: Duration::from_secs(5),
             auto_compaction: AutoCompaction::Off,
-            watch_progress_interval_ms: 600_000,
+            progress_interval: Duration::from_secs(600),
             auth: AuthConfig::default(),
             strict_reconfig: true,
             learners_max: 1,
-            lease_checkpoints: true,
-            seed,
-            vfs: Arc::new(cairn_engine::io::StdVfs),
         }
+    }
+
+    /// Returns the quota as etcd reports it: the default for 0, otherwise the configured value.
+    pub fn effective_quota(&self) -> i64 {
+        if self.quota_bytes == 0 { QUOTA_BYTES_DEFAULT } else { self.quota_bytes }
     }
 
     /// Returns the quota in bytes, or `None` if there is none (QU-1).
     pub(super) fn quota(&self) -> Option<u64> {
-        match self.quota_bytes {
-            0 => Some(2 << 30),
-            n => u64::try_from(n).ok(),
-        }
+        u64::try_from(self.effective_quota()).ok()
     }
 
     /// Returns the election timeout in heartbeats.
@@ -144,6 +147,20 @@ impl MemberConfig {
     /// Returns the size above which a watch response is cut into fragments, if the client asked for that (WATCH-32).
     pub(super) fn fragment_bytes(&self) -> usize {
         self.max_request_bytes + (512 << 10)
+    }
+}
+
+impl Deref for MemberConfig {
+    type Target = BootConfig;
+
+    fn deref(&self) -> &BootConfig {
+        &self.boot
+    }
+}
+
+impl DerefMut for MemberConfig {
+    fn deref_mut(&mut self) -> &mut BootConfig {
+        &mut self.boot
     }
 }
 

@@ -9,8 +9,9 @@
 
 mod auth;
 mod cluster;
-mod config;
+pub mod config;
 mod disk;
+mod flat;
 pub mod peers;
 mod requests;
 mod shared;
@@ -22,11 +23,11 @@ pub use cairn_core::{
 };
 pub use cluster::compare::{AtStart, CompareConfig};
 pub use cluster::news::Asked;
-pub use config::{
-    Ended, Failure, FailureKind, Level, MemberConfig, MemberStatus, Observer, RequestKind, StartError,
-};
+pub use config::{Ended, Failure, FailureKind, Level, MemberStatus, Observer, RequestKind, StartError};
 pub use disk::logwrite::HungWrite;
 pub use disk::space::Shortage;
+#[expect(deprecated, reason = "released")]
+pub use flat::MemberConfig;
 pub use peers::PeerFigures;
 pub use requests::reads::{RangeChunks, TxnAnswer};
 pub use requests::watch::WatchStream;
@@ -41,7 +42,7 @@ use cairn_core::{
     replica::Input,
     watch::{Hub, HubOptions},
 };
-use cairn_engine::{InstallId, Options, Stopwatch, failpoints::failpoint, wal::WalOptions};
+use cairn_engine::{InstallId, Stopwatch, failpoints::failpoint};
 use cairn_proto::{errors, etcdserverpb as pb};
 use cluster::compare;
 use disk::{datadir::DataDir, slow, space};
@@ -69,7 +70,7 @@ const TIDY_PART: u64 = 8;
 
 /// An open data directory, and the parts of the member that work in it.
 struct Opened {
-    config: MemberConfig,
+    config: config::MemberConfig,
     dir: DataDir,
     overlay_bytes: u64,
     /// Bytes that stay free on the disk for requests that make room.
@@ -88,38 +89,30 @@ impl Stopwatch for Clock {
     }
 }
 
-fn open(config: MemberConfig) -> Result<Opened, StartError> {
+fn open(config: config::MemberConfig) -> Result<Opened, StartError> {
     let jwt = match &config.auth.tokens {
         TokenKind::Jwt(keys) => Some(Jwt::open(keys.clone())?),
         TokenKind::Simple | TokenKind::None => None,
     };
     let dir = DataDir::take(&config)?;
-    let mut options = Options::default();
-    options.vfs = config.vfs.clone();
+    let mut options = config.options.clone();
     options.stopwatch = Some(Arc::new(Clock(Instant::now())));
     options.lazy_space_map = true;
     if let Some(quota) = config.quota() {
         options.tidy_bytes = options.tidy_bytes.min(quota / TIDY_PART);
     }
-    let mut wal_options = WalOptions::new(config.vfs.clone(), 0, 0);
+    let mut wal_options = config.wal_options.clone();
+    wal_options.vfs = options.vfs.clone();
     wal_options.entries_kept = config.catch_up_entries;
-    let reserve_bytes = space::reserve_bytes(&*config.vfs, &dir.member);
+    let reserve_bytes = space::reserve_bytes(&*config.options.vfs, &dir.member);
     space::fit(reserve_bytes, &mut options, &mut wal_options);
     let overlay_bytes = options.overlay_bytes;
     let booted = boot(BootConfig {
         dir: dir.member.clone(),
         wal_dir: dir.wal.clone(),
-        peer_urls: config.peer_urls.clone(),
-        cluster_token: config.cluster_token.clone(),
-        start: config.start.clone(),
-        force_new_cluster: config.force_new_cluster,
-        heartbeat_ms: config.heartbeat_ms,
-        election_ms: config.election_ms,
-        pre_vote: config.pre_vote,
-        lease_checkpoints: config.lease_checkpoints,
-        seed: config.seed,
         options,
         wal_options,
+        ..config.boot.clone()
     })?;
     Ok(Opened { config, dir, overlay_bytes, reserve_bytes, booted, jwt })
 }
@@ -138,7 +131,10 @@ impl Member {
     ///
     /// # Errors
     /// One line that says what, where, and what to do; nothing was overwritten.
-    pub async fn start(config: MemberConfig, observer: Arc<dyn Observer>) -> Result<Member, StartError> {
+    pub async fn start(
+        config: impl Into<config::MemberConfig>,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Member, StartError> {
         let member = Member::open(config, observer).await?;
         member.publish_itself().await?;
         Ok(member)
@@ -149,9 +145,12 @@ impl Member {
     ///
     /// # Errors
     /// As [`Member::start`].
-    pub async fn open(config: MemberConfig, observer: Arc<dyn Observer>) -> Result<Member, StartError> {
-        let vfs = Arc::new(slow::Watched::new(config.vfs.clone(), observer.clone()));
-        let config = MemberConfig { vfs, ..config };
+    pub async fn open(
+        config: impl Into<config::MemberConfig>,
+        observer: Arc<dyn Observer>,
+    ) -> Result<Member, StartError> {
+        let mut config = config.into();
+        config.options.vfs = Arc::new(slow::Watched::new(config.options.vfs.clone(), observer.clone()));
         let task = tokio::task::spawn_blocking(move || open(config));
         let opened = match task.await {
             Ok(opened) => opened?,
@@ -194,7 +193,7 @@ impl Member {
         let fields = [
             ("local-member-id", self.shared.member_id.to_string()),
             ("name", self.shared.config.name.clone()),
-            ("client-urls", self.shared.config.client_urls.join(",")),
+            ("client-urls", self.shared.config.advertise_client.join(",")),
             ("cluster-id", self.shared.cluster_id.to_string()),
         ];
         self.shared.log(Level::Info, "published local member to cluster through raft", &fields);
@@ -207,7 +206,7 @@ impl Member {
         let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let reader = state.reader();
         let hub_options = HubOptions {
-            progress_interval_ms: config.watch_progress_interval_ms,
+            progress_interval_ms: config.progress_interval.as_millis() as u64,
             seed: draw(config.seed, 4),
             ..HubOptions::default()
         };
@@ -310,7 +309,8 @@ impl Member {
     /// If the file cannot be renamed.
     pub async fn set_own_aside(self) -> Result<PathBuf, Failure> {
         self.join().await;
-        repair::set_aside(&*self.shared.config.vfs, &self.shared.disk.dir.member).map_err(Failure::from)
+        repair::set_aside(&*self.shared.config.options.vfs, &self.shared.disk.dir.member)
+            .map_err(Failure::from)
     }
 
     /// Hands leadership to the voter that has been connected for the longest time (SD-6). If it does not, returns the
@@ -332,8 +332,8 @@ impl Member {
     ///
     /// # Errors
     /// [`StartError::MadeByEtcd`], or an error if the directory cannot be read.
-    pub fn check_owner(config: &MemberConfig) -> Result<(), StartError> {
-        DataDir::check_owner(config)
+    pub fn check_owner(config: &(impl Clone + Into<config::MemberConfig>)) -> Result<(), StartError> {
+        DataDir::check_owner(&config.clone().into())
     }
 
     /// Stops the member. It takes no new requests, and answers those under way as far as a few seconds allow. Then it

@@ -6,13 +6,33 @@
 //! Never     grows with what clients send, except for a bounded number of short client versions.
 
 use super::{Counter, Histogram, text::Text};
-use crate::front::grpc::status::CODES;
 use cairn_proto::methods::{self, Kind, Method};
 use std::{
     collections::BTreeMap,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
+
+/// The names of gRPC's codes, by number.
+pub const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
 
 /// At most this many client versions get a counter, besides those of etcd's API. The limit exists because a client
 /// can send any text.

@@ -17,10 +17,12 @@ pub use grpc::GrpcMetrics;
 pub use process::{descriptor_limit, descriptors_used};
 pub use values::{Counter, Gauge, Histogram, Outcomes};
 
+pub use grpc::CODES;
+
 use crate::{
     ETCD_VERSION,
+    checks::CHECKS,
     config::{Config, flags::GATES},
-    front::web::health::CHECKS,
     member::{AtStart, CommandKind, MemberStatus, RequestKind},
 };
 use std::{
@@ -359,7 +361,7 @@ fn render_member(text: &mut Text, config: &Config, status: &MemberStatus) {
         ("etcd_server_proposals_committed_total", "Committed index.", status.committed_index as i64),
         ("etcd_server_proposals_applied_total", "Applied index.", status.applied_index as i64),
         ("etcd_server_proposals_pending", "Proposals that wait.", status.pending_proposals as i64),
-        ("etcd_server_quota_backend_bytes", "Effective quota.", crate::front::grpc::effective_quota(config)),
+        ("etcd_server_quota_backend_bytes", "Effective quota.", config.effective_quota()),
         ("etcd_mvcc_db_total_size_in_bytes", "What Status.dbSize tells.", status.db_size),
         ("etcd_mvcc_db_total_size_in_use_in_bytes", "What Status.dbSizeInUse tells.", status.db_size_in_use),
         ("etcd_debugging_mvcc_keys_total", "Live keys.", status.keys),

@@ -13,7 +13,6 @@ mod authorities;
 mod chain;
 mod clients;
 pub mod dial;
-pub mod expiry;
 pub mod gather;
 mod judge;
 mod keys;
@@ -26,6 +25,9 @@ pub mod settings;
 #[cfg(test)]
 mod table;
 pub mod x509;
+
+#[deprecated(note = "use `cairn::expiry`")]
+pub use crate::expiry;
 
 use crate::{files::Stamps, log::Log};
 use load::TlsError;

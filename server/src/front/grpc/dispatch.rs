@@ -10,7 +10,7 @@ use super::{
     status::Status,
     watch, whole,
 };
-use crate::front::body::Body;
+use crate::transport::body::Body;
 use cairn_proto::{errors, etcdserverpb as pb};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};

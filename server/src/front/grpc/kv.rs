@@ -15,8 +15,8 @@ use super::{
     status::Status,
 };
 use crate::{
-    front::room::{FREE_BYTES, Room, Share},
     member::{Member, RangeChunks, TxnAnswer},
+    transport::room::{FREE_BYTES, Room, Share},
 };
 use cairn_core::convert;
 use cairn_mvcc::{OpDone, RangeDone, RangeParts, TxnDone};

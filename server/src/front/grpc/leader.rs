@@ -12,10 +12,9 @@ use crate::{
         Config,
         given::{Asked, Given},
     },
-    daemon,
-    front::{Front, Remote},
+    front::{Front, Remote, watch_leader},
     log::Log,
-    member::{Level, Member, MemberConfig, Observer},
+    member::{Level, Member, Observer, config::MemberConfig},
     metrics::Metrics,
 };
 use cairn_proto::errors;
@@ -102,7 +101,7 @@ async fn an_open_stream_that_asked_for_a_leader_ends_after_three_checks_without_
     let election = Duration::from_millis(front.config.election_ms);
     let leads = Arc::new(AtomicBool::new(true));
     let known = leads.clone();
-    tokio::spawn(daemon::watch_leader(front.clone(), move || known.load(Ordering::Relaxed)));
+    tokio::spawn(watch_leader(front.clone(), move || known.load(Ordering::Relaxed)));
     let mut asked = Box::pin(silent(&front, true));
     let mut plain = Box::pin(silent(&front, false));
     // Wait half a timeout, so that each later sleep ends between two checks.

@@ -17,9 +17,6 @@ use crate::{
 use cairn_proto::{errors, etcdserverpb as pb};
 use futures_util::{Stream, stream};
 
-/// The quota for `--quota-backend-bytes=0` (QU-1).
-pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
-
 pub fn status(config: &Config, status: &MemberStatus, header: pb::ResponseHeader) -> pb::StatusResponse {
     let mut problems = Vec::new();
     if status.leader == 0 {
@@ -43,7 +40,7 @@ pub fn status(config: &Config, status: &MemberStatus, header: pb::ResponseHeader
         db_size_in_use: status.db_size_in_use,
         is_learner: status.is_learner,
         storage_version: status.storage_version.map(|version| version.to_string()).unwrap_or_default(),
-        db_size_quota: effective_quota(config),
+        db_size_quota: config.effective_quota(),
         downgrade_info: Some(pb::DowngradeInfo {
             enabled: status.downgrade.is_some(),
             target_version: status.downgrade.map(|version| version.to_string()).unwrap_or_default(),
@@ -51,9 +48,10 @@ pub fn status(config: &Config, status: &MemberStatus, header: pb::ResponseHeader
     }
 }
 
-/// Returns the quota as etcd reports it: the default for 0, otherwise the configured value.
+/// Returns the quota as etcd reports it.
+#[deprecated(note = "use `MemberConfig::effective_quota`")]
 pub fn effective_quota(config: &Config) -> i64 {
-    if config.quota_bytes == 0 { QUOTA_BYTES_DEFAULT } else { config.quota_bytes }
+    config.effective_quota()
 }
 
 /// Streams the store to a client (SN-1 to SN-3). The member makes the messages.

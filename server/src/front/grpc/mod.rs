@@ -22,21 +22,25 @@ mod lock;
 pub mod logins;
 mod maintenance;
 mod outgoing;
+#[expect(deprecated, reason = "released")]
 pub use maintenance::effective_quota;
 pub mod message;
+pub(super) mod pieces;
 mod routes;
 mod session;
 mod slow;
 pub mod status;
 mod watch;
 
-use super::{
-    Front, Remote,
-    body::{Body, Pieces},
-    room::{FREE_BYTES, Room, Share},
-    until_true,
+use super::{Front, Remote, until_true};
+use crate::{
+    config::MESSAGE_OVERHEAD_BYTES,
+    member::Member,
+    transport::{
+        body::Body,
+        room::{FREE_BYTES, Room, Share},
+    },
 };
-use crate::{config::MESSAGE_OVERHEAD_BYTES, member::Member};
 use cairn_proto::{
     errors,
     methods::{Kind, Route as AnswerRoute},
@@ -49,6 +53,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use message::{Encoding, Messages, Wire};
 use outgoing::Outgoing;
+use pieces::Pieces;
 use prost::Message;
 use routes::{Route, Rpc};
 use status::{INTERNAL, Status, UNIMPLEMENTED};

@@ -7,13 +7,13 @@
 //!              it.
 //! Never     knows the structure of a message: its caller writes it from its end to its beginning.
 
-use super::status::{INTERNAL, RESOURCE_EXHAUSTED, Status};
+use super::{
+    pieces::Piece,
+    status::{INTERNAL, RESOURCE_EXHAUSTED, Status},
+};
 use crate::{
-    front::{
-        body::Piece,
-        room::{Room, Share},
-    },
     member::Member,
+    transport::room::{Room, Share},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
 use cairn_mvcc::RangeParts;

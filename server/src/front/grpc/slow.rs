@@ -8,8 +8,8 @@
 
 use super::{Call, status::Status};
 use crate::{
-    config::value::format_duration,
     log::{self, Level, Value},
+    value::format_duration,
 };
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb, health, v3electionpb, v3lockpb};

@@ -1,33 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The result of a call: a code and a text.
 //!
-//! Owns      the names of the codes.
+//! Owns      the numbers of the codes.
 //! Never     words a text: `cairn_proto::errors` has those that clients compare.
 
-use crate::front::body::Body;
+pub use crate::metrics::CODES;
+use crate::transport::body::Body;
 use cairn_proto::errors::WireError;
 use http::Response;
 use std::borrow::Cow;
 
-pub const CODES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
 pub const CANCELED: u32 = 1;
 pub const UNKNOWN: u32 = 2;
 pub const DEADLINE_EXCEEDED: u32 = 4;

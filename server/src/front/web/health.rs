@@ -6,9 +6,12 @@
 //! Never     fails for lack of permission: the checks run with root's rights (HT-4).
 
 use super::{NOSNIFF, TEXT, answer, error};
+pub use crate::checks::Check;
 use crate::{
-    front::{Front, body::Body},
+    checks::{self, Probe},
+    front::Front,
     member::{Caller, Member},
+    transport::body::Body,
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{AlarmType, RangeRequest};
@@ -16,32 +19,8 @@ use http::{Response, StatusCode, header};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// One check of `/livez` or `/readyz`.
-pub struct Check {
-    /// `livez` or `readyz`.
-    pub kind: &'static str,
-    pub name: &'static str,
-    probe: Probe,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Probe {
-    Corruption,
-    SerializableRead,
-    LinearizableRead,
-    NonLearner,
-    Room,
-}
-
-/// The last check is Cairn's own. It is only shown if it fails, so that the page otherwise equals etcd's.
-pub const CHECKS: [Check; 6] = [
-    Check { kind: "livez", name: "serializable_read", probe: Probe::SerializableRead },
-    Check { kind: "readyz", name: "data_corruption", probe: Probe::Corruption },
-    Check { kind: "readyz", name: "serializable_read", probe: Probe::SerializableRead },
-    Check { kind: "readyz", name: "linearizable_read", probe: Probe::LinearizableRead },
-    Check { kind: "readyz", name: "non_learner", probe: Probe::NonLearner },
-    Check { kind: "readyz", name: "disk_space", probe: Probe::Room },
-];
+/// The checks that etcd has too.
+pub const CHECKS: [Check; 5] = *checks::CHECKS.first_chunk().expect("they come first");
 
 pub const STARTING: &str = "the member is starting";
 
@@ -112,7 +91,7 @@ async fn read(member: &Member, serializable: bool) -> Result<(), String> {
 
 /// Returns true for `/livez`, `/readyz`, and each of their single checks.
 pub fn is_check(path: &str) -> bool {
-    path == "/livez" || path == "/readyz" || CHECKS.iter().any(|check| path_of(check) == path)
+    path == "/livez" || path == "/readyz" || checks::CHECKS.iter().any(|check| path_of(check) == path)
 }
 
 fn path_of(check: &Check) -> String {
@@ -128,7 +107,7 @@ pub async fn checks(front: &Front, path: &str, query: Option<&str>) -> Response<
     let excluded: Vec<String> = if root { values(query, "exclude").collect() } else { Vec::new() };
     let mut lines = String::new();
     let mut failed = false;
-    for (check, metrics) in CHECKS.iter().zip(&front.metrics.checks) {
+    for (check, metrics) in checks::CHECKS.iter().zip(&front.metrics.checks) {
         let asked = if root { check.kind == kind } else { path_of(check) == path };
         if !asked || excluded.iter().any(|excluded| excluded == check.name) {
             continue;

@@ -9,10 +9,11 @@
 
 pub mod health;
 
-use super::{Front, Role, body::Body};
+use super::{Front, Role};
 use crate::{
     ETCD_VERSION, log,
     member::peers::members::{CLUSTER_ID, MEMBERS, records},
+    transport::body::Body,
 };
 use bytes::Buf;
 use cairn_core::Version;

@@ -8,7 +8,6 @@
 //! Never     adds or removes a member on its own.
 
 use crate::{
-    config::urls::{check_announced, printed},
     member::{
         Caller, Member, Refusal,
         auth::wall_s,
@@ -17,6 +16,7 @@ use crate::{
         requests::maintenance::record,
         shared::{ReplicaMessage, ReplyTo},
     },
+    urls::{check_announced, printed},
 };
 use ::http::StatusCode;
 use cairn_core::{

@@ -7,8 +7,8 @@
 //! Never     decides when: the core reports the events, and the state's thread brings them here.
 
 use crate::{
-    config::value::format_duration,
     member::{Member, config::Level, shared::Shared},
+    value::format_duration,
 };
 use cairn_core::{
     MemberId,

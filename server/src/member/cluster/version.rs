@@ -228,7 +228,9 @@ impl Member {
 
     /// Ends a downgrade once all members run the lower version (VE-8).
     async fn end_downgrades(&self) {
-        let Some(period) = self.shared.config.downgrade_check else { return };
+        let Some(period) = Some(self.shared.config.downgrade_check).filter(|period| !period.is_zero()) else {
+            return;
+        };
         let mut due = every(period);
         loop {
             due.tick().await;

@@ -36,12 +36,12 @@ impl DataDir {
     pub fn check_owner(config: &MemberConfig) -> Result<(), StartError> {
         let member = config.data_dir.join("member");
         let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-        refuse_etcd(&*config.vfs, &config.data_dir, &member, &wal)
+        refuse_etcd(&*config.options.vfs, &config.data_dir, &member, &wal)
     }
 
     /// Makes the missing directories and takes the lock.
     pub fn take(config: &MemberConfig) -> Result<DataDir, StartError> {
-        let vfs = &*config.vfs;
+        let vfs = &*config.options.vfs;
         let member = config.data_dir.join("member");
         let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         refuse_etcd(vfs, &config.data_dir, &member, &wal)?;
@@ -71,7 +71,8 @@ impl Member {
     /// If another process uses the directory, or the disk fails.
     pub fn give_up_data(config: &MemberConfig) -> Result<(), StartError> {
         let dir = DataDir::take(config)?;
-        whose::give_up(&*config.vfs, &dir.member, &dir.wal).map_err(|error| BootError::from(error).into())
+        whose::give_up(&*config.options.vfs, &dir.member, &dir.wal)
+            .map_err(|error| BootError::from(error).into())
     }
 }
 

@@ -6,8 +6,8 @@
 //! Never     changes what a call does or returns.
 
 use crate::{
-    config::value::format_duration,
     member::config::{Level, Observer},
+    value::format_duration,
 };
 use cairn_engine::io::{FileLock, MapView, OpenHow, Room, VFile, Vfs};
 use std::{

@@ -302,7 +302,7 @@ impl Shared {
         let on_its_way = self.writes.admission.bytes() * COPIES;
         let tree_has = store.free_bytes.saturating_sub(store.hole_bytes);
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
-        let free = |dir: &Path| self.config.vfs.room(dir).ok().flatten().map(|room| room.free_bytes);
+        let free = |dir: &Path| self.config.options.vfs.room(dir).ok().flatten().map(|room| room.free_bytes);
         let (log_free, tree_free) = (free(&self.disk.dir.wal), free(&self.disk.dir.member));
         // If the file system does not report its free space, a refused spare segment shows that it is full.
         let of_log = if space.spare_refused.load(Ordering::Acquire) { 0 } else { u64::MAX };

@@ -16,13 +16,13 @@ use super::{
     wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame},
 };
 use crate::{
-    front::body::Body,
     member::{
         Member,
         cluster::removed::Standing,
         config::MemberConfig,
         shared::{ReplicaMessage, Shared},
     },
+    transport::body::Body,
 };
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;

@@ -6,7 +6,7 @@
 //! Never     tries again.
 
 use super::reach::{Connection, Reach, ReachError};
-use crate::front::body::Body;
+use crate::transport::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};

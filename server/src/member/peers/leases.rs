@@ -8,8 +8,8 @@
 use super::http::reply;
 use crate::{
     failpoints::pass,
-    front::body::Body,
     member::{Caller, Member, Refusal},
+    transport::body::Body,
 };
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use cairn_proto::{errors, etcdserverpb as pb, leasepb};

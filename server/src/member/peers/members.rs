@@ -12,8 +12,8 @@ use super::{
     reach::{Reach, ReachError},
 };
 use crate::{
-    front::body::Body,
     member::{Caller, Member},
+    transport::body::Body,
 };
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;

@@ -34,7 +34,7 @@ use super::{
     Member,
     shared::{ReplicaMessage, Shared},
 };
-use crate::front::body::Body;
+use crate::transport::body::Body;
 use ::http::{Request, Response};
 use cairn_core::replica::{
     Input,

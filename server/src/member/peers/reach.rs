@@ -8,7 +8,6 @@
 
 use super::race;
 use crate::{
-    config::urls::{PeerUrl, parse_peer},
     stream::{Socket, Stream},
     tls::{
         Dial,
@@ -16,6 +15,7 @@ use crate::{
         gather::Gather,
         refused::{End, Refused, of_tls},
     },
+    urls::{PeerUrl, parse_peer},
 };
 use std::{
     fmt, io,
@@ -33,6 +33,12 @@ use tokio::{
 pub struct Reach {
     /// `None` if no trusted authorities are configured.
     pub tls: Option<Arc<Dial>>,
+}
+
+impl PartialEq for Reach {
+    fn eq(&self, other: &Reach) -> bool {
+        self.tls.as_ref().map(Arc::as_ptr) == other.tls.as_ref().map(Arc::as_ptr)
+    }
 }
 
 impl fmt::Debug for Reach {

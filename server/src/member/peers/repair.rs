@@ -17,13 +17,13 @@ use super::{
     wire::{Frames, Hello, RESEND, SNAPSHOT, Welcome, frame},
 };
 use crate::{
-    front::body::Body,
     member::{
         Level, Member,
         config::{MemberConfig, Observer, StartError},
         disk::datadir::DataDir,
         shared::{CheckpointMessage, Shared},
     },
+    transport::body::Body,
 };
 use ::http::{Request, Response, StatusCode};
 use cairn_core::{
@@ -218,20 +218,22 @@ impl Member {
     ///
     /// # Errors
     /// If the data directory is in use, or the file cannot be renamed.
-    pub fn set_aside(config: &MemberConfig) -> Result<PathBuf, StartError> {
+    pub fn set_aside(config: &(impl Clone + Into<MemberConfig>)) -> Result<PathBuf, StartError> {
+        let config: &MemberConfig = &config.clone().into();
         let dir = DataDir::take(config)?;
         let set_aside = || {
-            if repair::is_aside(&*config.vfs, &dir.member)? {
+            if repair::is_aside(&*config.options.vfs, &dir.member)? {
                 return Ok(repair::aside_file(&dir.member));
             }
-            repair::set_aside(&*config.vfs, &dir.member)
+            repair::set_aside(&*config.options.vfs, &dir.member)
         };
         set_aside().map_err(|error| StartError::Boot(error.into()))
     }
 
     /// Returns the peer URLs of the other members, as far as the damaged store can still tell.
-    pub fn others_named(config: &MemberConfig) -> Vec<String> {
-        let members = repair::members_named(&config.vfs, &config.data_dir.join("member"));
+    pub fn others_named(config: &(impl Clone + Into<MemberConfig>)) -> Vec<String> {
+        let config: &MemberConfig = &config.clone().into();
+        let members = repair::members_named(&config.options.vfs, &config.data_dir.join("member"));
         let urls = |member: cairn_proto::membershippb::Member| {
             member.raft_attributes.map(|raft| raft.peer_urls).unwrap_or_default()
         };
@@ -245,14 +247,15 @@ impl Member {
     /// # Errors
     /// If this member's log or disk fails. If no peer answers, this waits and does not fail.
     pub async fn repair(
-        config: &MemberConfig,
+        config: &(impl Clone + Into<MemberConfig>),
         urls: &[String],
         observer: &dyn Observer,
         open_door: impl FnOnce(Arc<Taker>),
     ) -> Result<(), StartError> {
+        let config: &MemberConfig = &config.clone().into();
         let dir = DataDir::take(config)?;
         let reading = {
-            let (vfs, wal) = (config.vfs.clone(), dir.wal.clone());
+            let (vfs, wal) = (config.options.vfs.clone(), dir.wal.clone());
             move || KnownLog::read(&*vfs, &wal)
         };
         let log = tokio::task::spawn_blocking(reading).await.expect("reading a log does not panic");
@@ -280,7 +283,7 @@ impl Member {
             sleep(ROUND).await;
         };
         let mut options = Options::default();
-        options.vfs = config.vfs.clone();
+        options.vfs = config.options.vfs.clone();
         let (taken, stores) = mpsc::channel(1);
         let file = dir.member.join("incoming.tmp");
         let taker = Arc::new(Taker {

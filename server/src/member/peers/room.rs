@@ -11,7 +11,7 @@ use super::{
     http::{self, reply},
     reach::Reach,
 };
-use crate::{front::body::Body, member::Member};
+use crate::{member::Member, transport::body::Body};
 use ::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};

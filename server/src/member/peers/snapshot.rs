@@ -17,11 +17,11 @@ use super::{
     wire::{At, FrameError, Frames, Hello, SNAPSHOT, Welcome, frame, raw_frame},
 };
 use crate::{
-    front::body::Body,
     member::{
         Level,
         shared::{ReplicaMessage, Shared},
     },
+    transport::body::Body,
 };
 use ::http::{Response, StatusCode};
 use cairn_core::{boot::draw, replica::Input};

@@ -12,8 +12,8 @@
 
 use super::{accept::Refusal, members::ask_for_members, turns::Turns, wire::Hello};
 use crate::{
-    front::buckets,
     member::{Level, shared::Shared},
+    transport::buckets,
 };
 use ::http::StatusCode;
 use cairn_core::state::members::Members;

@@ -230,8 +230,10 @@ impl Member {
     /// new cluster before it serves clients.
     pub(in crate::member) async fn publish(&self) -> Result<(), Refusal> {
         let config = &self.shared.config;
-        let attributes =
-            membershippb::Attributes { name: config.name.clone(), client_urls: config.client_urls.clone() };
+        let attributes = membershippb::Attributes {
+            name: config.name.clone(),
+            client_urls: config.advertise_client.clone(),
+        };
         let set = membershippb::ClusterMemberAttrSetRequest {
             member_id: self.shared.member_id.0,
             member_attributes: Some(attributes),

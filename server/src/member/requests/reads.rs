@@ -281,7 +281,7 @@ impl RangeChunks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::{Level, MemberConfig, Observer};
+    use crate::member::{Level, Observer, config::MemberConfig};
     use cairn_mvcc::{Compare, CompareResult, CompareTarget, KeyRange, SortOrder};
     use std::{panic::Location, sync::Arc};
 

@@ -77,7 +77,7 @@ impl Shared {
     /// Returns options for another store on the same file system as the member's own.
     pub fn engine_options(&self) -> Options {
         let mut options = Options::default();
-        options.vfs = self.config.vfs.clone();
+        options.vfs = self.config.options.vfs.clone();
         options
     }
 
@@ -106,7 +106,7 @@ impl Shared {
 
     /// Returns a failure if the files of the running member were removed.
     pub fn files_gone(&self) -> Option<Failure> {
-        let file = self.disk.dir.missing(&*self.config.vfs, &self.disk.wal.segment_path())?;
+        let file = self.disk.dir.missing(&*self.config.options.vfs, &self.disk.wal.segment_path())?;
         let text = format!(
             "{} was removed while the member ran: what it acknowledged since its last backup is lost; restore that, or \
              remove the member from its cluster and add it anew",

@@ -5,10 +5,10 @@
 //! Holds     each warning is logged once for a certificate.
 //! Never     changes a certificate.
 
-use super::{Kept, Source};
 use crate::{
     log::Log,
     metrics::{Metrics, Shown},
+    tls::{Kept, Source},
 };
 use std::{
     sync::Arc,

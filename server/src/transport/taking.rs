@@ -99,7 +99,7 @@ impl Wait {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::front::room::ROOM_BYTES;
+    use crate::transport::room::ROOM_BYTES;
 
     /// Imitates a body with this many parts, whose client reads one part in each `pace`.
     async fn answer(parts: u32, pace: Duration) {

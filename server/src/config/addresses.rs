@@ -1,0 +1,62 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The flags that say where a member listens, and which URLs it announces.
+//!
+//! Owns      the checks between these flags.
+//! Holds     a member has a listener for clients and one for peers.
+//! Never     binds an address.
+
+use super::{
+    ConfigError, Reader,
+    cluster::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL, announce_host},
+    given::Remark,
+    refuse,
+};
+use crate::urls::ListenUrl;
+use std::net::IpAddr;
+
+pub(super) struct Addresses {
+    pub listen_client: Vec<ListenUrl>,
+    pub listen_peer: Vec<ListenUrl>,
+    pub advertise_peer: Vec<String>,
+    pub advertise_client: Vec<String>,
+    pub listen_client_http: Vec<ListenUrl>,
+    pub listen_metrics: Vec<ListenUrl>,
+}
+
+impl Addresses {
+    /// `host` returns the machine's own address.
+    pub fn new(
+        read: &Reader<'_>,
+        host: impl Fn() -> Option<IpAddr>,
+        remarks: &mut Vec<Remark>,
+    ) -> Result<Addresses, ConfigError> {
+        let mut all = Addresses {
+            listen_client: read.listeners("listen-client-urls")?,
+            listen_peer: read.listeners("listen-peer-urls")?,
+            advertise_peer: read.announced("initial-advertise-peer-urls")?,
+            advertise_client: read.announced("advertise-client-urls")?,
+            listen_client_http: read.listeners("listen-client-http-urls")?,
+            listen_metrics: read.listeners("listen-metrics-urls")?,
+        };
+        let for_peers = announce_host(&mut all.advertise_peer, DEFAULT_PEER_URL, &all.listen_peer, &host);
+        let for_clients =
+            announce_host(&mut all.advertise_client, DEFAULT_CLIENT_URL, &all.listen_client, &host);
+        if let Some(host) = for_peers.or(for_clients) {
+            let message = "detected default host for advertise";
+            remarks.push(Remark { warning: false, message, field: "host", value: host.to_string() });
+        }
+        Ok(all)
+    }
+
+    pub fn check(&self, read: &Reader<'_>) -> Result<(), ConfigError> {
+        let has = |flag| read.given.text(flag).is_some();
+        // In a config file, etcd does not require the second URL if the first is set.
+        if !read.given.is_of_file() && has("listen-client-urls") && !has("advertise-client-urls") {
+            return refuse("--advertise-client-urls is required when --listen-client-urls is set explicitly");
+        }
+        if self.listen_client.is_empty() || self.listen_peer.is_empty() {
+            return refuse("--listen-client-urls and --listen-peer-urls need at least one URL each");
+        }
+        Ok(())
+    }
+}

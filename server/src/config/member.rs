@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The flags of the member itself: its name, its files, its times and its limits.
+//!
+//! Owns      their checks, and the warnings about them.
+//! Holds     each of these flags is read here, into the one field that the member or the core uses.
+//! Never     reads a flag about sockets.
+
+use super::{ConfigError, Gates, MESSAGE_OVERHEAD_BYTES, Reader, cluster, given::Remark, refuse, warn};
+use crate::{
+    member::{CompareConfig, config::MemberConfig},
+    value,
+};
+use cairn_core::{AutoCompaction, boot::BootConfig};
+use std::{path::PathBuf, time::Duration};
+
+/// A larger `--max-request-bytes` causes a warning, as in etcd (RT-7).
+const REQUEST_BYTES_RECOMMENDED: u64 = 10 * 1024 * 1024;
+/// A larger quota causes a warning, as in etcd (QU-1).
+const QUOTA_RECOMMENDED: i64 = 8 << 30;
+const ELECTION_MS_MAX: u64 = 50_000;
+const PROGRESS_MIN: Duration = Duration::from_millis(100);
+const PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
+
+pub(super) fn member_config(
+    read: &Reader<'_>,
+    gates: Gates,
+    remarks: &mut Vec<Remark>,
+) -> Result<MemberConfig, ConfigError> {
+    let name = read.text("name").to_owned();
+    let data_dir = match read.text("data-dir") {
+        "" => PathBuf::from(format!("{name}.etcd")),
+        dir => PathBuf::from(dir),
+    };
+    let defaults = MemberConfig::new(data_dir, 0);
+    let config = MemberConfig {
+        boot: boot_config(read, gates, defaults.boot)?,
+        name,
+        wal_dir: Some(PathBuf::from(read.text("wal-dir"))).filter(|dir| !dir.as_os_str().is_empty()),
+        quota_bytes: read.int("quota-backend-bytes"),
+        quota_auto_disarm: read.bool("quota-auto-disarm"),
+        max_txn_ops: usize_of("max-txn-ops", read.uint("max-txn-ops"))?,
+        max_request_bytes: usize_of("max-request-bytes", read.uint("max-request-bytes"))?,
+        scrub_bytes_s: read.uint("scrub-rate"),
+        compare: compare_config(read, gates)?,
+        catch_up_entries: read.uint("snapshot-catchup-entries"),
+        strict_reconfig: read.bool("strict-reconfig-check"),
+        learners_max: u32::try_from(read.int("max-learners"))
+            .map_err(|_| ConfigError("--max-learners must not be negative, nor above 2^32".to_owned()))?,
+        downgrade_check: read.duration("downgrade-check-time")?,
+        auto_compaction: auto_compaction(read)?,
+        progress_interval: match read.duration("watch-progress-notify-interval")? {
+            Duration::ZERO => PROGRESS_DEFAULT,
+            interval => interval.max(PROGRESS_MIN),
+        },
+        ..defaults
+    };
+    advise(&config, remarks);
+    Ok(config)
+}
+
+fn boot_config(read: &Reader<'_>, gates: Gates, defaults: BootConfig) -> Result<BootConfig, ConfigError> {
+    let (heartbeat_ms, election_ms) = (read.uint("heartbeat-interval"), read.uint("election-timeout"));
+    check_times(heartbeat_ms, election_ms)?;
+    Ok(BootConfig {
+        heartbeat_ms,
+        election_ms,
+        pre_vote: read.bool("pre-vote"),
+        cluster_token: read.text("initial-cluster-token").to_owned(),
+        force_new_cluster: read.bool("force-new-cluster"),
+        lease_checkpoints: gates.lease_checkpoint,
+        ..defaults
+    })
+}
+
+/// Warns about values that work, but that etcd advises against.
+fn advise(config: &MemberConfig, remarks: &mut Vec<Remark>) {
+    if config.name == cluster::DEFAULT_NAME {
+        remarks.push(warn(cluster::NAME_ADVICE, "name", &config.name));
+    }
+    if config.max_request_bytes as u64 > REQUEST_BYTES_RECOMMENDED {
+        remarks.push(warn(
+            "exceeded recommended request limit",
+            "max-request-bytes",
+            config.max_request_bytes,
+        ));
+    }
+    if config.quota_bytes > QUOTA_RECOMMENDED {
+        remarks.push(warn("quota exceeds the maximum value", "quota-backend-bytes", config.quota_bytes));
+    }
+}
+
+fn usize_of(name: &str, value: u64) -> Result<usize, ConfigError> {
+    match usize::try_from(value) {
+        Ok(value) if value <= i32::MAX as usize - MESSAGE_OVERHEAD_BYTES => Ok(value),
+        _ => refuse(format!("--{name}={value} is more than a message can hold")),
+    }
+}
+
+fn check_times(heartbeat_ms: u64, election_ms: u64) -> Result<(), ConfigError> {
+    if heartbeat_ms == 0 {
+        return refuse("--heartbeat-interval must be >0 (set to 0ms)");
+    }
+    if election_ms == 0 {
+        return refuse("--election-timeout must be >0 (set to 0ms)");
+    }
+    if heartbeat_ms.saturating_mul(5) > election_ms {
+        return refuse(format!(
+            "--election-timeout[{election_ms}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat_ms}ms]"
+        ));
+    }
+    if election_ms > ELECTION_MS_MAX {
+        return refuse(format!(
+            "--election-timeout[{election_ms}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
+        ));
+    }
+    Ok(())
+}
+
+/// Reads the settings for comparing stores (CO-1, CO-3, CO-4).
+fn compare_config(read: &Reader<'_>, gates: Gates) -> Result<CompareConfig, ConfigError> {
+    let compactions_every = read.duration("compact-hash-check-time")?;
+    if compactions_every.is_zero() {
+        return refuse("--compact-hash-check-time must be >0 (set to 0s)");
+    }
+    Ok(CompareConfig {
+        compactions_every: gates.compare_compactions.then_some(compactions_every),
+        stores_every: Some(read.duration("corrupt-check-time")?).filter(|period| !period.is_zero()),
+        at_start: gates.compare_at_start,
+    })
+}
+
+/// Reads the settings of automatic compaction (AUTOC-1, AUTOC-2, FL-10).
+fn auto_compaction(read: &Reader<'_>) -> Result<AutoCompaction, ConfigError> {
+    let retention = read.text("auto-compaction-retention");
+    let bad =
+        || ConfigError(format!("--auto-compaction-retention={retention} cannot be read: error parsing it"));
+    match read.text("auto-compaction-mode") {
+        // A duration is accepted too, as in etcd: its nanoseconds are the number of revisions.
+        "revision" => match value::parse_int(retention)
+            .or_else(|| value::parse_duration_ns(retention))
+            .ok_or_else(bad)?
+        {
+            0 => Ok(AutoCompaction::Off),
+            n if n < 0 => refuse(format!("--auto-compaction-retention={retention} must not be negative")),
+            retention => Ok(AutoCompaction::Revision { retention }),
+        },
+        "periodic" => {
+            let ns = match value::parse_int(retention) {
+                Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or_else(bad)?,
+                None if retention.is_empty() => 0,
+                None => value::parse_duration_ns(retention).ok_or_else(bad)?,
+            };
+            match ns {
+                0 => Ok(AutoCompaction::Off),
+                ns if ns < 0 => {
+                    refuse(format!("--auto-compaction-retention={retention} must not be negative"))
+                }
+                ns => Ok(AutoCompaction::Periodic { period_ms: (ns as u64).div_ceil(1_000_000) }),
+            }
+        }
+        other => refuse(format!("--auto-compaction-mode must be periodic or revision, not {other:?}")),
+    }
+}

@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads the value of a flag by its name.
+//!
+//! Owns      the step from the text of a value to its type.
+//! Holds     a flag that was not given has the default of its row in the table.
+//! Never     knows what a flag means.
+
+use super::{ConfigError, flags::FLAGS, given::Given};
+use crate::{
+    urls::{self, ListenUrl},
+    value,
+};
+use std::time::Duration;
+
+/// Reads values by flag name, and uses the default if none was given.
+pub(super) struct Reader<'a> {
+    pub given: &'a Given,
+}
+
+impl<'a> Reader<'a> {
+    pub fn text(&self, name: &str) -> &'a str {
+        self.given.text(name).unwrap_or_else(|| {
+            FLAGS.iter().find(|flag| flag.name == name).expect("a flag of the table").default
+        })
+    }
+
+    pub fn bool(&self, name: &str) -> bool {
+        value::parse_bool(self.text(name)).expect("checked as given")
+    }
+
+    pub fn uint(&self, name: &str) -> u64 {
+        value::parse_uint(self.text(name)).expect("checked as given")
+    }
+
+    pub fn int(&self, name: &str) -> i64 {
+        value::parse_int(self.text(name)).expect("checked as given")
+    }
+
+    pub fn duration(&self, name: &str) -> Result<Duration, ConfigError> {
+        let ns = value::parse_duration_ns(self.text(name)).expect("checked as given");
+        u64::try_from(ns)
+            .map(Duration::from_nanos)
+            .map_err(|_| ConfigError(format!("--{name}={} must not be negative", self.text(name))))
+    }
+
+    pub fn listeners(&self, name: &str) -> Result<Vec<ListenUrl>, ConfigError> {
+        value::parse_list(self.text(name))
+            .iter()
+            .map(|url| urls::parse_listen(url).map_err(|why| ConfigError(format!("--{name}: {why}"))))
+            .collect()
+    }
+
+    pub fn announced(&self, name: &str) -> Result<Vec<String>, ConfigError> {
+        let urls = value::parse_list(self.text(name));
+        for url in &urls {
+            urls::check_announced(url).map_err(|why| ConfigError(format!("--{name}: {why}")))?;
+        }
+        Ok(urls.iter().map(|url| urls::printed(url)).collect())
+    }
+}

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tasks that accept connections, and the threads that serve them.
+//!
+//! Owns      one runtime for each processor, and the order in which listeners close.
+//! Holds     a connection stays on one thread, so its requests never wait for another one.
+//! Never     reads a request.
+
+use crate::{
+    front::{Front, Role},
+    listen::Listener,
+    log::Log,
+};
+use std::{sync::Arc, thread};
+use tokio::{
+    runtime::{Builder, Handle},
+    sync::watch,
+    task::JoinHandle,
+};
+
+pub(super) struct Listeners {
+    front: Arc<Front>,
+    workers: Arc<[Handle]>,
+    connections_max: usize,
+    /// These close last, when the member owes its peers nothing more (SD-3).
+    pub peers: Group,
+    pub others: Group,
+}
+
+/// Listeners that close together.
+#[derive(Default)]
+pub(super) struct Group {
+    closing: watch::Sender<bool>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Listeners {
+    /// Starts the worker threads.
+    pub fn new(front: Arc<Front>, connections_max: usize) -> Listeners {
+        let workers = thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let workers = (0..workers).map(|i| start_worker(i, front.log.clone())).collect();
+        Listeners { front, workers, connections_max, peers: Group::default(), others: Group::default() }
+    }
+
+    pub fn start(&mut self, listeners: Vec<Listener>) {
+        for listener in listeners {
+            let (front, workers) = (self.front.clone(), self.workers.clone());
+            let group = if listener.role == Role::Peer { &mut self.peers } else { &mut self.others };
+            let serving = listener.serve(front, workers, self.connections_max, group.closing.subscribe());
+            group.tasks.push(tokio::spawn(serving));
+        }
+    }
+}
+
+impl Group {
+    /// Closes the listeners, and waits until their connections have ended.
+    pub async fn close(&mut self) {
+        self.closing.send_replace(true);
+        for task in self.tasks.drain(..) {
+            // A listener that panicked has already logged it.
+            drop(task.await);
+        }
+    }
+}
+
+/// Starts a thread with its own runtime, which lives as long as the process.
+fn start_worker(number: usize, log: Log) -> Handle {
+    let runtime =
+        Builder::new_current_thread().enable_all().build().expect("descriptors were counted at start");
+    let handle = runtime.handle().clone();
+    let spawned = thread::Builder::new()
+        .name(format!("rpc-{number}"))
+        .spawn(move || runtime.block_on(std::future::pending::<()>()));
+    if let Err(error) = spawned {
+        log.fatal("cannot start a thread", &[("error", error.to_string().into())]);
+    }
+    handle
+}

@@ -1,0 +1,128 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The daemon while it serves clients.
+//!
+//! Owns      the moment at which it is ready, and the tasks that run in the background from then on.
+//! Holds     the init system hears that the daemon is ready only after the listeners for clients have started.
+//! Never     serves a request itself.
+
+use super::Running;
+use crate::{
+    front::{Front, Unhealthy, watch_leader},
+    listen::{Listener, Protection},
+    log::Log,
+    member::{Ended, HungWrite, Member, Shortage},
+    metrics, notify,
+    signals::{self, Signal},
+};
+use std::{io, sync::Arc, time::Duration};
+use tokio::sync::watch;
+
+/// How often the number of open files is compared with its limit.
+const DESCRIPTORS_INTERVAL: Duration = Duration::from_secs(600);
+/// How often the key files for tokens are checked for changes.
+const KEYS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why the daemon stops serving.
+pub(super) enum Cause {
+    Signal(Signal),
+    Member(Ended),
+}
+
+/// Serves clients until a signal comes or the member ends. Fails if it cannot handle signals.
+pub(super) async fn serve(running: &mut Running, clients: Vec<Listener>) -> io::Result<Cause> {
+    let Running { front, member, listeners, tasks } = running;
+    let log = &front.log;
+    front.open(member.clone());
+    let signalled = signals::install()?;
+    for client in &clients {
+        say_ready(log, client);
+    }
+    listeners.start(clients);
+    notify_init(log);
+    let asked = member.clone();
+    tasks.spawn(watch_leader(front.clone(), move || asked.has_leader()));
+    tasks.spawn(watch_descriptors(log.clone()));
+    tasks.spawn(watch_log(front.clone(), member.hung_write()));
+    tasks.spawn(watch_room(front.clone(), member.shortage()));
+    tasks.spawn(member.clone().watch_room());
+    tasks.spawn(watch_keys(log.clone(), member.clone()));
+    tasks.spawn(member.clone().compare_with_peers());
+    tokio::select! {
+        Ok(signal) = signalled => {
+            log.info("received signal; shutting down", &[("signal", signal.name().into())]);
+            Ok(Cause::Signal(signal))
+        }
+        ended = member.ended() => Ok(Cause::Member(ended)),
+    }
+}
+
+fn say_ready(log: &Log, client: &Listener) {
+    log.info("ready to serve client requests", &[]);
+    let fields = [("traffic", client.role.traffic().into()), ("address", client.address.as_str().into())];
+    if client.protection() != Protection::Plain {
+        log.info("serving client traffic securely", &fields);
+    }
+    if client.protection() != Protection::Tls {
+        log.info("serving client traffic insecurely; this is strongly discouraged!", &fields);
+    }
+}
+
+fn notify_init(log: &Log) {
+    log.info("notifying init daemon", &[]);
+    let Some(socket) = std::env::var("NOTIFY_SOCKET").ok().filter(|socket| !socket.is_empty()) else {
+        return;
+    };
+    match notify::ready(&socket) {
+        Ok(()) => log.info("successfully notified init daemon", &[]),
+        Err(error) => log.warn("failed to notify init daemon", &[("error", error.to_string().into())]),
+    }
+}
+
+/// Reports to the health service when a write to the log hangs, until the member is gone.
+pub async fn watch_log(front: Arc<Front>, mut hung: watch::Receiver<Option<HungWrite>>) {
+    hung.mark_changed();
+    while hung.changed().await.is_ok() {
+        let hangs = hung.borrow_and_update().is_some();
+        front.set_unhealthy(Unhealthy::HungWrite, hangs);
+    }
+}
+
+/// Reports to the health service when the disk has no room for writes, until the member is gone.
+pub async fn watch_room(front: Arc<Front>, mut shortage: watch::Receiver<Option<Shortage>>) {
+    shortage.mark_changed();
+    while shortage.changed().await.is_ok() {
+        let short = shortage.borrow_and_update().is_some();
+        front.set_unhealthy(Unhealthy::NoRoom, short);
+    }
+}
+
+/// Loads the keys for tokens again when their files change.
+async fn watch_keys(log: Log, member: Member) {
+    let mut interval = tokio::time::interval(KEYS_INTERVAL);
+    loop {
+        interval.tick().await;
+        let member = member.clone();
+        match tokio::task::spawn_blocking(move || member.look_at_keys()).await {
+            Ok(Ok(false)) => {}
+            Ok(Ok(true)) => log.info("loaded changed keys of tokens", &[]),
+            Ok(Err(why)) => log.warn(
+                "cannot load changed keys of tokens; those loaded before stay in force",
+                &[("error", why.to_string().into())],
+            ),
+            Err(_) => return,
+        }
+    }
+}
+
+/// Warns when most file descriptors are used (SD-9).
+async fn watch_descriptors(log: Log) {
+    let mut interval = tokio::time::interval(DESCRIPTORS_INTERVAL);
+    loop {
+        interval.tick().await;
+        if let (Some(limit), Some(used)) = (metrics::descriptor_limit(), metrics::descriptors_used())
+            && used > limit / 5 * 4
+        {
+            log.warn("80% of file descriptors are used", &[("used", used.into()), ("limit", limit.into())]);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The start of the daemon, up to a member that can serve clients.
+//!
+//! Owns      the order of the start: addresses, directory, certificates, cluster, member.
+//! Holds     nothing is written to a data directory before every address is bound.
+//! Never     accepts a client: `serve` does.
+
+use super::{
+    Running,
+    listeners::Listeners,
+    stop::{ended_by_itself, say_aside},
+    tls::{open_tls, watch_certificates},
+};
+use crate::{
+    ETCD_VERSION,
+    bootstrap::{self, Beginning},
+    config::{Config, help::go_arch},
+    discovery,
+    exit::{End, ExitStatus},
+    expiry,
+    failed::{not_started, status_of},
+    front::{Front, Role},
+    listen::{self, Listener},
+    log::{Log, Value},
+    member::{Member, StartError, TokenKind, config::MemberConfig, peers::reach::Reach},
+    metrics::{Metrics, Shown},
+    observe::Watcher,
+    value::format_duration,
+    whose,
+};
+use cairn_core::boot::BootError;
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+use tokio::task::JoinSet;
+
+/// Returns the running daemon, and its listeners for clients, which are bound and not served yet.
+pub(super) async fn start(
+    config: Config,
+    log: &Log,
+    connections_max: usize,
+) -> Result<(Running, Vec<Listener>), End> {
+    say_configuration(log, &config);
+    let bound = listen::bind_all(&config)
+        .map_err(|error| not_started(log, ExitStatus::Listen, &error.to_string()))?;
+    keep_to_owner(&config, log)?;
+    let (secure, reach) = open_tls(&config, log)?;
+    let refused = |text: String| not_started(log, ExitStatus::Refused, &text);
+    let config = whose::look(config, &reach, log).await.map_err(refused)?;
+    let config = discovery::complete(config, log).await.map_err(|error| refused(error.to_string()))?;
+    let beginning = bootstrap::beginning(&config, &reach).await.map_err(refused)?;
+    let metrics = Arc::new(Metrics::new(config.metrics_extensive));
+    watch_certificates(&secure, &metrics, log);
+    if let Some(dial) = reach.tls.as_ref().filter(|_| config.dials_with_another()) {
+        tokio::spawn(expiry::watch(dial.clone(), Shown::Dialled, metrics.clone(), log.clone()));
+    }
+    let front = Arc::new(Front::new(config, log.clone(), metrics).with_tls(secure));
+    let mut listeners = Listeners::new(front.clone(), connections_max);
+    let (early, clients): (Vec<_>, Vec<_>) =
+        bound.into_iter().partition(|listener| matches!(listener.role, Role::Peer | Role::Metrics));
+    for listener in &early {
+        let message = if listener.role == Role::Peer { "serving peer traffic" } else { "serving metrics" };
+        log.info(message, &[("address", listener.address.as_str().into())]);
+    }
+    listeners.start(early);
+    let mut tasks = JoinSet::new();
+    let member = start_member(&front, beginning, reach, &mut tasks).await?;
+    Ok((Running { front, member, listeners, tasks }, clients))
+}
+
+/// Opens the member, and waits until it has a leader and has published its name.
+async fn start_member(
+    front: &Front,
+    beginning: Beginning,
+    reach: Reach,
+    tasks: &mut JoinSet<()>,
+) -> Result<Member, End> {
+    let (log, config, fresh) = (&front.log, &front.config, beginning.fresh);
+    let observer =
+        Watcher { log: log.clone(), metrics: front.metrics.clone(), warn_apply: config.warn_apply };
+    if config.auth.tokens == TokenKind::Simple {
+        log.warn("simple token is not cryptographically signed", &[]);
+    }
+    let member = open(front, beginning, reach, Arc::new(observer), log).await?;
+    front.admit_peers(member.clone());
+    let (advanced, wanted) = (member.clone(), config.tick_advance);
+    tokio::spawn(async move { advanced.advance_ticks(wanted, fresh).await });
+    tasks.spawn(member.clone().watch_versions());
+    match member.publish_itself().await {
+        Ok(()) => {}
+        Err(StartError::Again(why)) => return Err(ended_by_itself(log, member, &why).await),
+        Err(error) => return Err(not_started(log, status_of(&error), &error.to_string())),
+    }
+    defragment_if_worth_it(log, config, &member).await;
+    Ok(member)
+}
+
+async fn open(
+    front: &Front,
+    beginning: Beginning,
+    reach: Reach,
+    observer: Arc<Watcher>,
+    log: &Log,
+) -> Result<Member, End> {
+    let config = &front.config;
+    let refused = |error: StartError| not_started(log, status_of(&error), &error.to_string());
+    let member = member_config(config, beginning, reach.clone());
+    match Member::open(member.clone(), observer.clone()).await {
+        // The member was joining a cluster, and stopped before it received anything from it.
+        Err(StartError::Boot(BootError::FirstEntry(_))) if !config.found_cluster => {}
+        Err(StartError::Boot(error)) if error.is_of_store() && !config.force_new_cluster => {
+            return Err(repair(front, &member, &error, &observer, log).await);
+        }
+        opened => return opened.map_err(refused),
+    }
+    let beginning =
+        bootstrap::join(config, &reach).await.map_err(|text| not_started(log, ExitStatus::Refused, &text))?;
+    Member::open(member_config(config, beginning, reach), observer).await.map_err(refused)
+}
+
+/// Completes the member's settings with what the start has found out.
+fn member_config(config: &Config, beginning: Beginning, reach: Reach) -> MemberConfig {
+    let mut member = config.member.clone();
+    member.start = beginning.start;
+    member.known_peers = beginning.peers;
+    member.named_peers = bootstrap::others(config).flatten().chain(&config.others_named).cloned().collect();
+    member.names = bootstrap::names(config);
+    member.peer_urls = bootstrap::founder_urls(config).to_vec();
+    member.reach = reach;
+    member.seed = seed();
+    member
+}
+
+/// Returns the daemon's only random number. All others are derived from it.
+fn seed() -> u64 {
+    use std::hash::{BuildHasher as _, RandomState};
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    RandomState::new().hash_one((now.as_nanos(), std::process::id()))
+}
+
+/// Replaces a damaged store by a peer's, and then starts the process again. A single member has no peer to ask.
+async fn repair(
+    front: &Front,
+    member: &MemberConfig,
+    error: &BootError,
+    observer: &Watcher,
+    log: &Log,
+) -> End {
+    let mut urls = member.named_peers.clone();
+    urls.extend(Member::others_named(member));
+    urls.sort_unstable();
+    urls.dedup();
+    let refused = |error: &StartError| not_started(log, status_of(error), &error.to_string());
+    if urls.is_empty() {
+        return not_started(log, ExitStatus::DataDamaged, &error.to_string());
+    }
+    match Member::set_aside(member) {
+        Ok(aside) => say_aside(log, &aside, &error.to_string()),
+        Err(error) => return refused(&error),
+    }
+    match Member::repair(member, &urls, observer, |taker| front.take_store(taker)).await {
+        Ok(()) => {
+            log.info("the member starts anew from the store of a peer", &[]);
+            End::Again
+        }
+        Err(error) => refused(&error),
+    }
+}
+
+/// Warns about directories that other users can read (DD-1), and closes the directory `member` to them (S06).
+fn keep_to_owner(config: &Config, log: &Log) -> Result<(), End> {
+    Member::check_owner(&config.member)
+        .map_err(|error| not_started(log, status_of(&error), &error.to_string()))?;
+    let wide = |dir: &Path| {
+        fs::metadata(dir)
+            .ok()
+            .map(|found| found.permissions().mode() & 0o777)
+            .filter(|mode| mode & 0o077 != 0)
+    };
+    let member = config.data_dir.join("member");
+    let told = [Some(&config.data_dir), Some(&member), config.wal_dir.as_ref()];
+    for dir in told.into_iter().flatten() {
+        let Some(mode) = wide(dir) else { continue };
+        log.warn(
+            "check file permission",
+            &[
+                ("path", dir.display().to_string().into()),
+                ("mode", format!("{mode:04o}").into()),
+                ("expected", "0700".into()),
+            ],
+        );
+    }
+    if wide(&member).is_none() {
+        return Ok(());
+    }
+    fs::set_permissions(&member, fs::Permissions::from_mode(0o700)).map_err(|error| {
+        let text = format!(
+            "{} can be read by others, and that cannot be changed: {error}: give it to the user that runs this member",
+            member.display()
+        );
+        not_started(log, ExitStatus::DataUnreadable, &text)
+    })
+}
+
+/// Defragments the store at start if that frees enough space (DD-8).
+async fn defragment_if_worth_it(log: &Log, config: &Config, member: &Member) {
+    let status = member.status();
+    let threshold = i64::try_from(config.defrag_threshold_mb.saturating_mul(1 << 20)).unwrap_or(i64::MAX);
+    let free = status.db_size - status.db_size_in_use;
+    if threshold == 0 {
+        return;
+    }
+    let fields = [
+        ("current-db-size-bytes", Value::from(status.db_size)),
+        ("current-db-size-in-use-bytes", status.db_size_in_use.into()),
+        ("bootstrap-defrag-threshold-bytes", threshold.into()),
+    ];
+    if free < threshold {
+        return log.info("Skipping defragmentation", &fields);
+    }
+    log.info("starting defragment", &fields);
+    match member.defragment().await {
+        Ok(()) => log.info("finished defragment", &[]),
+        Err(why) => log.warn("failed to defragment", &[("error", why.into())]),
+    }
+}
+
+/// Logs the configuration in the line that tools look for at the start of a log (LG-6).
+fn say_configuration(log: &Log, config: &Config) {
+    let urls = |urls: &[crate::urls::ListenUrl]| -> Value {
+        urls.iter().map(|url| Value::from(url.text.as_str())).collect()
+    };
+    log.info(
+        "starting an etcd server",
+        &[
+            ("etcd-version", ETCD_VERSION.into()),
+            ("cairn-version", env!("CARGO_PKG_VERSION").into()),
+            ("go-os", "linux".into()),
+            ("go-arch", go_arch().into()),
+            ("name", config.name.as_str().into()),
+            ("data-dir", config.data_dir.display().to_string().into()),
+            (
+                "wal-dir",
+                config.wal_dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default().into(),
+            ),
+            ("heartbeat-interval", format_duration(Duration::from_millis(config.heartbeat_ms)).into()),
+            ("election-timeout", format_duration(Duration::from_millis(config.election_ms)).into()),
+            ("listen-peer-urls", urls(&config.listen_peer)),
+            ("listen-client-urls", urls(&config.listen_client)),
+            ("listen-client-http-urls", urls(&config.listen_client_http)),
+            ("listen-metrics-urls", urls(&config.listen_metrics)),
+            ("initial-advertise-peer-urls", config.advertise_peer.clone().into()),
+            ("advertise-client-urls", config.advertise_client.clone().into()),
+            ("initial-cluster-token", config.cluster_token.as_str().into()),
+            ("quota-backend-bytes", config.effective_quota().into()),
+            ("max-request-bytes", config.max_request_bytes.into()),
+            ("max-txn-ops", config.max_txn_ops.into()),
+            // The stage of etcd 3.7. The flag --v2-deprecation does not change it.
+            ("v2-deprecation", "write-only".into()),
+            ("scrub-rate", config.scrub_bytes_s.into()),
+            ("max-concurrent-streams", config.max_concurrent_streams.into()),
+            ("lease-checkpoint", config.gates.lease_checkpoint.into()),
+        ],
+    );
+}

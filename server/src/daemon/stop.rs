@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The end of the daemon.
+//!
+//! Owns      the order of a stop, and what follows when a member has ended by itself.
+//! Holds     the process ends within [`STOP_LIMIT`] after the signal.
+//! Never     ends the process: `main` does.
+
+use super::Running;
+use crate::{
+    exit::{End, ExitStatus},
+    failed::{failed, status_of_failure},
+    log::Log,
+    member::{Ended, Failure, FailureKind, Member},
+};
+use std::{path::Path, time::Duration};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// The longest time from a signal to the end of the process.
+pub const STOP_LIMIT: Duration = Duration::from_secs(7);
+/// The part of it that is reserved for the member to seal its log.
+const SEAL_LIMIT: Duration = Duration::from_secs(2);
+/// The time for the connections of peers to end.
+const PEERS_LIMIT: Duration = Duration::from_secs(1);
+
+/// Stops the daemon (SD-3): active requests are answered, streams end, and the log is sealed, all within the limit.
+pub(super) async fn stop(running: &mut Running) {
+    let Running { front, member, listeners, tasks } = running;
+    let log = &front.log;
+    tasks.abort_all();
+    let deadline = Instant::now() + STOP_LIMIT;
+    log.info("closing etcd server", &[("name", front.config.name.as_str().into())]);
+    front.stop();
+    match timeout_at(deadline - SEAL_LIMIT, member.hand_over()).await {
+        // The member has logged how.
+        Ok(Ok(())) => {}
+        Ok(Err(why)) => log.info(why, &[]),
+        Err(_) => log.warn("leadership transfer failed", &[("error", "it took too long".into())]),
+    }
+    if timeout_at(deadline - SEAL_LIMIT, listeners.others.close()).await.is_err() {
+        log.warn("connections did not end in time and are closed", &[]);
+    }
+    if timeout_at(deadline, member.stop_by(deadline.into_std())).await.is_err() {
+        log.warn("the log could not be sealed in time; the next start recovers from it", &[]);
+    }
+    if timeout(PEERS_LIMIT, listeners.peers.close()).await.is_err() {
+        log.info("connections of peers are closed", &[]);
+    }
+    log.info("closed etcd server", &[("name", front.config.name.as_str().into())]);
+}
+
+pub(super) async fn ended_by_itself(log: &Log, member: Member, ended: &Ended) -> End {
+    match ended {
+        Ended::Stopped => End::Status(ExitStatus::Done),
+        // The cluster has removed the member (CL-4).
+        Ended::Removed => {
+            let error = "the member has been permanently removed from the cluster";
+            log.warn("server error", &[("error", error.into())]);
+            log.warn("data-dir used by this member must be removed", &[]);
+            End::Status(ExitStatus::Done)
+        }
+        Ended::Replaced => match member.install().await {
+            Ok(()) => {
+                log.info("applied snapshot; the member starts anew from it", &[]);
+                End::Again
+            }
+            Err(Failure { kind, text }) => {
+                failed(log, status_of_failure(kind), &format!("the snapshot cannot be installed: {text}"))
+            }
+        },
+        Ended::Damaged(Failure { text, .. }) => match member.set_own_aside().await {
+            Ok(aside) => {
+                say_aside(log, &aside, text);
+                End::Again
+            }
+            Err(Failure { kind, text }) => failed(
+                log,
+                status_of_failure(kind),
+                &format!("the damaged store cannot be set aside: {text}"),
+            ),
+        },
+        Ended::Failed(Failure { kind, text }) => {
+            let advice = match kind {
+                // The error's own text has the advice.
+                FailureKind::DiskFull
+                | FailureKind::Damaged
+                | FailureKind::StoreDamaged
+                | FailureKind::FilesGone => "",
+                FailureKind::Other => ": start it again to recover from its log",
+            };
+            failed(log, status_of_failure(*kind), &format!("the member stopped: {text}{advice}"))
+        }
+    }
+}
+
+pub(super) fn say_aside(log: &Log, aside: &Path, error: &str) {
+    let fields = [("file", aside.display().to_string().into()), ("error", error.into())];
+    log.warn("the store is damaged and set aside; the member gets another one from a peer", &fields);
+}

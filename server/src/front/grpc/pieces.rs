@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A large gRPC message that is made while the client reads it.
+//!
+//! Owns      the pieces of the message, and its trailers.
+//! Holds     1. the body ends with exactly one block of trailers. It counts the result of its call even if the client
+//!              leaves first;
+//!           2. if the message cannot be completed, the stream is reset, so the client never takes a part for the whole.
+//! Never     interprets the content.
+
+use super::ended::Ended;
+use crate::transport::room::{GivenOut, Share};
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use http::HeaderMap;
+use http_body::Frame;
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+/// A part of a large response, with its share of the room for responses.
+pub type Piece = (Bytes, Option<Arc<Share>>);
+
+/// A large message with its header, made in pieces as the client reads it, and then the trailers of a success.
+pub struct Pieces {
+    pieces: BoxStream<'static, Result<Piece, tonic::Status>>,
+    given_out: GivenOut,
+    /// `None` after the trailers are sent.
+    ended: Option<Ended>,
+}
+
+impl Pieces {
+    pub fn new(pieces: BoxStream<'static, Result<Piece, tonic::Status>>, ended: Ended) -> Pieces {
+        Pieces { pieces, given_out: GivenOut::default(), ended: Some(ended) }
+    }
+}
+
+impl http_body::Body for Pieces {
+    type Data = Bytes;
+    type Error = tonic::Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
+        ready!(self.given_out.poll_taken(context));
+        match ready!(self.pieces.as_mut().poll_next(context)) {
+            Some(Ok((bytes, share))) => {
+                let bytes = match &share {
+                    Some(share) => self.given_out.hold(bytes, share),
+                    None => bytes,
+                };
+                Poll::Ready(Some(Ok(Frame::data(bytes))))
+            }
+            Some(Err(status)) => {
+                if let Some(ended) = self.ended.take() {
+                    ended.with(status.code() as u32);
+                }
+                Poll::Ready(Some(Err(status)))
+            }
+            None => Poll::Ready(self.ended.take().map(success).map(Ok)),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.ended.is_none()
+    }
+}
+
+/// Counts a call as a success, and returns its trailers.
+pub fn success(ended: Ended) -> Frame<Bytes> {
+    ended.with(0);
+    let mut trailers = HeaderMap::with_capacity(1);
+    tonic::Status::ok("").add_header(&mut trailers).expect("a status without a text is a header");
+    Frame::trailers(trailers)
+}

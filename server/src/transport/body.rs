@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The bodies of responses, plain and gRPC.
+//!
+//! Owns      one type for all of them.
+//! Holds     a body keeps its request counted, and its share of the room, until the client has read it.
+//! Never     interprets the content.
+
+use super::{
+    connection::Active,
+    room::{GivenOut, Share},
+    taking::waits_for_client,
+};
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use http_body_util::Full;
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+/// The body of every response.
+pub struct Body {
+    inner: tonic::body::Body,
+    /// Counts the request as active until the response is finished.
+    _active: Option<Active>,
+    /// True if the stream must end when its client reads nothing for a long time.
+    impatient: bool,
+    /// The response's share of the room for responses, and the bytes that were handed out last.
+    share: Option<Arc<Share>>,
+    given_out: GivenOut,
+}
+
+impl Body {
+    pub fn empty() -> Body {
+        tonic::body::Body::empty().into()
+    }
+
+    pub fn plain(bytes: impl Into<Bytes>) -> Body {
+        tonic::body::Body::new(Full::new(bytes.into())).into()
+    }
+
+    /// Makes the stream end if its client reads nothing for a long time.
+    pub fn impatient(mut self) -> Body {
+        self.impatient = true;
+        self
+    }
+
+    /// Keeps a share of the room for responses until the client has read the body.
+    pub fn sharing(mut self, share: Option<Share>) -> Body {
+        self.share = share.map(Arc::new);
+        self
+    }
+
+    /// Makes the body count its request as active on the connection.
+    pub fn counted(mut self, active: Active) -> Body {
+        self._active = Some(active);
+        self
+    }
+}
+
+impl From<tonic::body::Body> for Body {
+    fn from(inner: tonic::body::Body) -> Body {
+        Body { inner, _active: None, impatient: false, share: None, given_out: GivenOut::default() }
+    }
+}
+
+impl http_body::Body for Body {
+    type Data = Bytes;
+    type Error = tonic::Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
+        ready!(self.given_out.poll_taken(context));
+        let polled = Pin::new(&mut self.inner).poll_frame(context);
+        if self.impatient {
+            waits_for_client(matches!(&polled, Poll::Ready(Some(Ok(frame))) if frame.is_data()));
+        }
+        match (polled, self.share.clone()) {
+            (Poll::Ready(Some(Ok(frame))), Some(share)) => {
+                Poll::Ready(Some(Ok(frame.map_data(|bytes| self.given_out.hold(bytes, &share)))))
+            }
+            (polled, _) => polled,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
