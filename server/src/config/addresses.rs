@@ -12,7 +12,7 @@ use super::{
     refuse,
 };
 use crate::urls::ListenUrl;
-use std::net::IpAddr;
+use std::{cell::LazyCell, net::IpAddr};
 
 pub(super) struct Addresses {
     pub listen_client: Vec<ListenUrl>,
@@ -27,7 +27,7 @@ impl Addresses {
     /// `host` returns the machine's own address.
     pub fn new(
         read: &Reader<'_>,
-        host: impl Fn() -> Option<IpAddr>,
+        host: impl FnOnce() -> Option<IpAddr>,
         remarks: &mut Vec<Remark>,
     ) -> Result<Addresses, ConfigError> {
         let mut all = Addresses {
@@ -38,9 +38,10 @@ impl Addresses {
             listen_client_http: read.listeners("listen-client-http-urls")?,
             listen_metrics: read.listeners("listen-metrics-urls")?,
         };
-        let for_peers = announce_host(&mut all.advertise_peer, DEFAULT_PEER_URL, &all.listen_peer, &host);
+        let host = LazyCell::new(host);
+        let for_peers = announce_host(&mut all.advertise_peer, DEFAULT_PEER_URL, &all.listen_peer, || *host);
         let for_clients =
-            announce_host(&mut all.advertise_client, DEFAULT_CLIENT_URL, &all.listen_client, &host);
+            announce_host(&mut all.advertise_client, DEFAULT_CLIENT_URL, &all.listen_client, || *host);
         if let Some(host) = for_peers.or(for_clients) {
             let message = "detected default host for advertise";
             remarks.push(Remark { warning: false, message, field: "host", value: host.to_string() });

@@ -157,7 +157,7 @@ impl Config {
     /// Does the same with a given function for the machine's own address.
     pub fn on_host(
         given: &Given,
-        address: impl Fn() -> Option<IpAddr>,
+        address: impl FnOnce() -> Option<IpAddr>,
     ) -> Result<(Config, Vec<Remark>), ConfigError> {
         let mut remarks = carry_out_classes(given)?;
         let read = Reader { given };

@@ -265,7 +265,7 @@ async fn answer_peer(
     request: Request<Incoming>,
 ) -> Response<Body> {
     match (front.running(), front.taker.get()) {
-        (Some(member), _) => peers::serve(member, address, is_certified, request).await,
+        (Some(member), _) => peers::serve_from(member, address, is_certified, request).await,
         (None, Some(taker)) => taker.serve(request).await,
         (None, None) => web::starting(),
     }

@@ -24,9 +24,17 @@ pub struct Connection {
     condemned: AtomicBool,
     /// True if the other end has shown an accepted certificate.
     certified: AtomicBool,
+    /// Only the deprecated functions use this.
+    answered: AtomicBool,
 }
 
 impl Connection {
+    /// Returns whether [`Active::answering`] was called since the last call.
+    #[deprecated(note = "the meter of a connection sees the frames of answers itself")]
+    pub fn take_answered(&self) -> bool {
+        self.answered.swap(false, Relaxed)
+    }
+
     /// Counts a request as active until the guard is dropped.
     pub fn begin(self: &Arc<Self>) -> Active {
         self.requests.fetch_add(BEGUN + UNDER_WAY, Relaxed);
@@ -70,6 +78,13 @@ impl Connection {
 /// An active request.
 pub struct Active {
     connection: Arc<Connection>,
+}
+
+impl Active {
+    #[deprecated(note = "the meter of a connection sees the frames of answers itself")]
+    pub fn answering(&self) {
+        self.connection.answered.store(true, Relaxed);
+    }
 }
 
 impl Drop for Active {

@@ -121,7 +121,7 @@ impl Alarms {
     }
 
     /// Loads a stored alarm. Returns false if the bytes are not an alarm.
-    pub fn restore(&mut self, key: &Bytes, value: &Bytes) -> bool {
+    pub fn restore_entry(&mut self, key: &Bytes, value: &Bytes) -> bool {
         let Ok(key) = <[u8; KEY_BYTES]>::try_from(&key[..]) else { return false };
         let (alarm, member) = key.split_at(4);
         let alarm = i32::from_be_bytes(alarm.try_into().expect("four bytes"));
@@ -129,6 +129,12 @@ impl Alarms {
         let end = if &value[..] == UNTIL_ROOM { End::Member } else { End::Operator };
         self.active.insert((alarm, member), end);
         true
+    }
+
+    /// Restores an alarm that only an operator ends.
+    #[deprecated(note = "use `restore_entry`")]
+    pub fn restore(&mut self, key: &Bytes) -> bool {
+        self.restore_entry(key, &Bytes::new())
     }
 }
 
@@ -162,11 +168,11 @@ mod tests {
         let mut restored = Alarms::default();
         for alarm in alarms.list(0) {
             let key = Alarms::key(alarm.member_id, alarm.alarm);
-            assert!(restored.restore(&Bytes::copy_from_slice(&key), &Bytes::new()));
+            assert!(restored.restore_entry(&Bytes::copy_from_slice(&key), &Bytes::new()));
         }
         assert_eq!(restored, alarms);
         assert_eq!(alarms.list(1), [pb::AlarmMember { member_id: u64::MAX, alarm: 1 }]);
-        assert!(!restored.restore(&Bytes::from_static(b"short"), &Bytes::new()));
+        assert!(!restored.restore_entry(&Bytes::from_static(b"short"), &Bytes::new()));
     }
 
     #[test]
@@ -179,8 +185,8 @@ mod tests {
         assert_eq!(alarms.set_until_room(8), None, "an operator ends it");
         assert_eq!(alarms.admit(true), Err(errors::NO_SPACE));
         let mut restored = Alarms::default();
-        assert!(restored.restore(&Bytes::copy_from_slice(&Alarms::key(7, nospace)), &value));
-        assert!(restored.restore(&Bytes::copy_from_slice(&Alarms::key(8, nospace)), &Bytes::new()));
+        assert!(restored.restore_entry(&Bytes::copy_from_slice(&Alarms::key(7, nospace)), &value));
+        assert!(restored.restore_entry(&Bytes::copy_from_slice(&Alarms::key(8, nospace)), &Bytes::new()));
         assert_eq!(restored, alarms);
         assert_eq!(restored.until_room().collect::<Vec<_>>(), [7]);
         restored.set(7, nospace);

@@ -214,7 +214,7 @@ impl ClusterView {
     ) -> Result<ClusterView, Fatal> {
         let mut cluster = ClusterView::default();
         for (key, value) in scan(SmallTree::Alarm)? {
-            if !cluster.alarms.restore(&key, &value) {
+            if !cluster.alarms.restore_entry(&key, &value) {
                 return Err(Fatal::Stored { what: "alarm", why: format!("a key of {} bytes", key.len()) });
             }
         }

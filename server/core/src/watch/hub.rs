@@ -237,7 +237,7 @@ impl Hub {
             if tenth == 0 { 0 } else { draw(self.options.seed, self.streams_opened) % (tenth + 1) };
         let all = self.outboxes.clone();
         let key = self.streams.insert_with(|key| Stream {
-            outbox: Arc::new(Outbox::new(StreamId(key), room, all)),
+            outbox: Arc::new(Outbox::of_stream(StreamId(key), room, all)),
             watchers: BTreeMap::new(),
             next_id: 0,
             lagging: BTreeSet::new(),

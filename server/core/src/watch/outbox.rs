@@ -124,7 +124,7 @@ impl Out {
 
 /// The totals of all outboxes of a hub, and the streams that have room again.
 pub(super) struct Outboxes {
-    pub events: AtomicUsize,
+    pub events: Arc<AtomicUsize>,
     pub bytes: AtomicUsize,
     pub bytes_max: AtomicUsize,
     drained: Mutex<Vec<StreamId>>,
@@ -133,7 +133,7 @@ pub(super) struct Outboxes {
 impl Default for Outboxes {
     fn default() -> Outboxes {
         Outboxes {
-            events: AtomicUsize::new(0),
+            events: Arc::default(),
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(ALL_BYTES_MAX),
             drained: Mutex::default(),
@@ -210,7 +210,17 @@ struct Inner {
 }
 
 impl Outbox {
-    pub(super) fn new(id: StreamId, room: Arc<dyn Fn() + Send + Sync>, all: Arc<Outboxes>) -> Outbox {
+    /// Makes an outbox that belongs to no hub. `pending` counts its events.
+    #[deprecated(note = "a hub makes the outbox of each of its streams")]
+    pub fn new(room: Arc<dyn Fn() + Send + Sync>, pending: Arc<AtomicUsize>) -> Outbox {
+        Outbox::of_stream(
+            StreamId::FIRST,
+            room,
+            Arc::new(Outboxes { events: pending, ..Outboxes::default() }),
+        )
+    }
+
+    pub(super) fn of_stream(id: StreamId, room: Arc<dyn Fn() + Send + Sync>, all: Arc<Outboxes>) -> Outbox {
         Outbox { id, inner: Mutex::default(), room, all }
     }
 
@@ -353,7 +363,7 @@ mod tests {
     use super::*;
 
     fn outbox(all: &Arc<Outboxes>) -> Outbox {
-        Outbox::new(StreamId::FIRST, Arc::new(|| {}), all.clone())
+        Outbox::of_stream(StreamId::FIRST, Arc::new(|| {}), all.clone())
     }
 
     fn events(bytes: &[usize]) -> Out {

@@ -158,7 +158,9 @@ impl Member {
         let names = self.shared.names_to(leader);
         for url in self.shared.peers.urls_of(leader) {
             let reach = &self.shared.config.reach;
-            let Ok(answer) = members::ask_to_promote(reach, &url, names, id, token).await else { continue };
+            let Ok(answer) = members::ask_to_promote_as(reach, &url, Some(names), id, token).await else {
+                continue;
+            };
             let text = String::from_utf8_lossy(&answer.body);
             match answer.status {
                 StatusCode::OK => {

@@ -39,8 +39,14 @@ pub fn is_ours(path: &str) -> bool {
     path == HASH_KV || path == PROMOTE || path.strip_prefix(PROMOTE).is_some_and(|id| id.starts_with('/'))
 }
 
+/// Serves a request without a check that a member has sent it.
+#[deprecated(note = "use `peers::serve_from`")]
+pub async fn serve(member: &Member, request: Request<Incoming>) -> Response<Body> {
+    serve_to(member, Asker::Unnamed, request).await
+}
+
 /// Serves a request of a peer.
-pub(super) async fn serve(member: &Member, asker: Asker, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn serve_to(member: &Member, asker: Asker, request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().path();
     let mut response = match path.strip_prefix(PROMOTE) {
         Some("") => {
@@ -203,17 +209,28 @@ pub async fn ask_for_members(
 ///
 /// # Errors
 /// If the leader does not answer.
-pub async fn ask_to_promote(
+pub async fn ask_to_promote_as(
     reach: &Reach,
     url: &str,
-    names: Names,
+    names: Option<Names>,
     id: u64,
     token: Option<&str>,
 ) -> Result<Answer, ReachError> {
     let token = token.map(|token| ("authorization", token.to_owned()));
-    let headers: Vec<_> = names.headers().into_iter().chain(token).collect();
+    let headers: Vec<_> = names.into_iter().flat_map(|names| names.headers()).chain(token).collect();
     let path = format!("{PROMOTE}/{id}");
     http::ask(reach, url, Method::POST, &path, &headers, Bytes::new(), PROMOTE_PATIENCE).await
+}
+
+/// Asks for a promotion without naming the member that asks.
+#[deprecated(note = "use `ask_to_promote_as`")]
+pub async fn ask_to_promote(
+    reach: &Reach,
+    url: &str,
+    id: u64,
+    token: Option<&str>,
+) -> Result<Answer, ReachError> {
+    ask_to_promote_as(reach, url, None, id, token).await
 }
 
 #[cfg(test)]

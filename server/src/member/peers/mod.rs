@@ -65,8 +65,14 @@ pub fn is_ours(path: &str) -> bool {
     accept::is_ours(path) || leases::is_ours(path) || members::is_ours(path) || path == room::ROOM
 }
 
+/// Serves a request of a caller whose address and certificate are not known.
+#[deprecated(note = "use `serve_from`")]
+pub async fn serve(member: &Member, request: Request<Incoming>) -> Response<Body> {
+    serve_from(member, "", false, request).await
+}
+
 /// Serves a request from `address`. `is_certified` says that the caller has shown a member's certificate.
-pub async fn serve(
+pub async fn serve_from(
     member: &Member,
     address: &str,
     is_certified: bool,
@@ -79,7 +85,7 @@ pub async fn serve(
     match callers::admit(shared, is_certified, request.headers()) {
         Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,
         Ok(_) if path == room::ROOM => room::serve(member),
-        Ok(asker) => members::serve(member, asker, request).await,
+        Ok(asker) => members::serve_to(member, asker, request).await,
         Err(refusal) => {
             shared.peers.refuse_caller(shared, None, &refusal.1);
             refusal.into()
