@@ -178,6 +178,11 @@ pub fn txn_path(r: &pb::TxnRequest) -> TxnPath {
     }
 }
 
+/// Returns whether a transaction has another one in either branch.
+pub fn has_nested(r: &pb::TxnRequest) -> bool {
+    r.success.iter().chain(&r.failure).any(|op| matches!(op.request, Some(Request::RequestTxn(_))))
+}
+
 pub fn put_cost(r: &pb::PutRequest) -> u64 {
     PUT_COST + (r.key.len() + r.value.len()) as u64
 }

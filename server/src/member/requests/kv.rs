@@ -131,6 +131,10 @@ impl Member {
                     if path == TxnPath::Linearizable {
                         self.linearize().await?;
                     }
+                    // etcd sends a nested transaction through its log, where the alarm CORRUPT refuses it (ALARM-6).
+                    if door::has_nested(&r) {
+                        self.shared.cluster().alarms.admit(false)?;
+                    }
                     let read = |r| {
                         let op = convert::txn_op(r);
                         self.read_of(Length::of_compares(&op), move |reader| reader.txn(&op))
