@@ -498,6 +498,33 @@ fn a_stream_of_chunks_is_the_range_in_pieces() {
     });
 }
 
+// rule: KV-29
+#[test]
+fn a_stream_with_any_sort_target_and_no_order_has_the_pairs_of_the_same_range() {
+    let dir = tempfile::tempdir().expect("a directory");
+    run(async {
+        let member = start(config(dir.path())).await;
+        for n in 0..60 {
+            let value = format!("{:02}", n * 11 % 47).repeat(2_000);
+            member.put(put(&format!("k{:02}", n * 7 % 47), &value)).await.expect("put");
+        }
+        for sort_target in 0..=pb::range_request::SortTarget::Value as i32 {
+            for (limit, count_only) in [(0, false), (30, false), (0, true)] {
+                let request = pb::RangeRequest { sort_target, limit, count_only, ..all() };
+                let mut chunks = member.range_stream(request.clone()).await.expect("stream");
+                let mut joined = cairn_proto::serve::RangeResponse::default();
+                while let Some(chunk) = chunks.next().await {
+                    let mut chunk = chunk.expect("a chunk").range_response.expect("set");
+                    chunk.kvs.splice(..0, joined.kvs);
+                    joined = chunk;
+                }
+                assert!(joined == member.range(request.clone()).await.expect("range"), "{request:?}");
+            }
+        }
+        member.stop().await;
+    });
+}
+
 #[test]
 fn many_writers_at_once_lose_nothing_and_share_syncs() {
     const WRITERS: usize = 64;

@@ -41,7 +41,7 @@ pub fn check_range_stream(r: &pb::RangeRequest) -> Result<(), Refusal> {
     use pb::range_request::{SortOrder, SortTarget};
     check_range(r)?;
     let by_key = r.sort_target == SortTarget::Key as i32;
-    // Without a sort order, the sort target has no effect.
+    // The order NONE goes with any target.
     let is_default =
         r.sort_order == SortOrder::None as i32 || by_key && r.sort_order == SortOrder::Ascend as i32;
     if !is_default {

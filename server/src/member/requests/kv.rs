@@ -79,9 +79,7 @@ impl Member {
             needs::range(&standing.grants(), &r)?;
         }
         let guard = standing.map(|standing| (standing, r.clone()));
-        let op = convert::range_op(r);
-        let stream = self.shared.reads.reader.range_stream(&op).map_err(|error| self.refusal(error))?;
-        Ok(RangeChunks::new(self.clone(), guard, &op, stream))
+        RangeChunks::begin(self.clone(), guard, convert::range_op(r)).await
     }
 
     pub async fn put(&self, r: pb::PutRequest) -> Result<serve::PutResponse, Refusal> {

@@ -12,7 +12,8 @@ use crate::member::{Member, Refusal, auth::Standing};
 use bytes::Bytes;
 use cairn_core::auth::needs;
 use cairn_mvcc::{
-    Op, OpDone, OpError, RangeEnd, RangeOp, RangeParts, RangeStream, Reader, SortTarget, TxnDone, TxnOp,
+    Op, OpDone, OpError, RangeChunk, RangeEnd, RangeOp, RangeParts, RangeStream, RangeTotals, Reader,
+    SortTarget, TxnDone, TxnOp,
 };
 use cairn_proto::{etcdserverpb as pb, serve};
 use std::time::Instant;
@@ -193,13 +194,15 @@ impl Reading<'_> {
 
 /// Pairs in the first chunk (KV-30).
 const FIRST_CHUNK_KEYS: usize = 10;
+/// The most bytes in a chunk of ranked pairs, unless it has only one pair.
+const RANKED_CHUNK_BYTES: usize = 64 << 10;
 
 /// A range that is sent in chunks at one revision (KV-27 to KV-31).
 pub struct RangeChunks {
     member: Member,
     /// The caller and its request, if authentication is on.
     guard: Option<(Standing, pb::RangeRequest)>,
-    stream: Option<RangeStream>,
+    source: Option<Source>,
     keys: usize,
     /// The size of the last chunk.
     bytes: usize,
@@ -209,16 +212,48 @@ pub struct RangeChunks {
     counts_long: bool,
 }
 
+/// Where the pairs of the next chunk come from.
+enum Source {
+    InKeyOrder(RangeStream),
+    /// A sort target without an order means ascending, as in `Range`. All pairs are ranked before the first chunk.
+    Ranked(RangeParts),
+}
+
+impl Source {
+    fn chunk(&mut self, reader: &Reader, keys_max: usize) -> Result<Option<RangeChunk>, OpError> {
+        match self {
+            Source::InKeyOrder(stream) => reader.range_chunk(stream, keys_max),
+            Source::Ranked(parts) => {
+                let kvs = reader.next_pairs(parts, RANKED_CHUNK_BYTES)?;
+                let totals =
+                    RangeTotals { revision: parts.revision(), count: parts.count(), more: parts.more() };
+                Ok(Some(RangeChunk { kvs, totals: (parts.left() == 0).then_some(totals) }))
+            }
+        }
+    }
+}
+
 impl RangeChunks {
-    pub(in crate::member) fn new(
+    pub(in crate::member) async fn begin(
         member: Member,
         guard: Option<(Standing, pb::RangeRequest)>,
-        op: &RangeOp,
-        stream: RangeStream,
-    ) -> RangeChunks {
+        op: RangeOp,
+    ) -> Result<RangeChunks, Refusal> {
         let (count_only, counts_long) = (op.count_only, op.revision > 0);
-        let (stream, keys) = (Some(stream), FIRST_CHUNK_KEYS);
-        RangeChunks { member, guard, stream, keys, bytes: 0, count_only, counts_long }
+        let source = if op.sort_target == SortTarget::Key {
+            Source::InKeyOrder(member.read(false, move |reader| reader.range_stream(&op)).await?)
+        } else {
+            Source::Ranked(member.read_range(op, 0).await?)
+        };
+        Ok(RangeChunks {
+            member,
+            guard,
+            source: Some(source),
+            keys: FIRST_CHUNK_KEYS,
+            bytes: 0,
+            count_only,
+            counts_long,
+        })
     }
 
     /// Returns about how large the next message is. A chunk has at most twice the keys of the one before.
@@ -228,18 +263,18 @@ impl RangeChunks {
 
     /// Returns the next message, or `None` after the last one. Only the last one has header, count and `more`.
     pub async fn next(&mut self) -> Option<Result<serve::RangeStreamResponse, Refusal>> {
-        let mut stream = self.stream.take()?;
+        let mut source = self.source.take()?;
         let keys = self.keys;
         let long = self.counts_long || keys > PAIRS_ON_THE_SPOT as usize;
         let chunk = self
             .member
             .read(long, move |reader| {
-                let chunk = reader.range_chunk(&mut stream, keys)?;
-                Ok((chunk, stream))
+                let chunk = source.chunk(reader, keys)?;
+                Ok((chunk, source))
             })
             .await;
-        let (chunk, stream) = match chunk {
-            Ok((Some(chunk), stream)) => (chunk, stream),
+        let (chunk, source) = match chunk {
+            Ok((Some(chunk), source)) => (chunk, source),
             Ok((None, _)) => return None,
             Err(refusal) => return Some(Err(refusal)),
         };
@@ -261,7 +296,7 @@ impl RangeChunks {
                 response.count = totals.count;
                 response.more = totals.more && !self.count_only;
             }
-            None => self.stream = Some(stream),
+            None => self.source = Some(source),
         }
         Some(Ok(serve::RangeStreamResponse { range_response: Some(response) }))
     }
