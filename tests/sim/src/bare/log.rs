@@ -57,15 +57,17 @@ impl Content {
 impl MemLog {
     /// Makes a log whose first entries are durable.
     pub fn new(entries: &[LogEntry], promise: Promise) -> MemLog {
-        let log = MemLog::default();
-        log.inner().seen.append(entries, Some(promise));
-        log.sync();
-        log
+        let mut content = Content::default();
+        content.append(entries, Some(promise));
+        MemLog::of(content)
     }
 
     /// Makes an empty log after `base`, with an earlier promise.
     pub fn after(base: (u64, u64), promise: Promise) -> MemLog {
-        let content = Content { base, promise, ..Content::default() };
+        MemLog::of(Content { base, promise, ..Content::default() })
+    }
+
+    fn of(content: Content) -> MemLog {
         MemLog(Mutex::new(Inner { seen: content.clone(), durable: content, ..Inner::default() }))
     }
 
@@ -76,8 +78,9 @@ impl MemLog {
     /// Makes everything durable, and returns the number of the newest batch.
     pub fn sync(&self) -> u64 {
         let mut inner = self.inner();
-        inner.pending.clear();
-        inner.durable = inner.seen.clone();
+        while let Some((entries, promise)) = inner.pending.pop_front() {
+            inner.durable.append(&entries, promise);
+        }
         inner.batches
     }
 
@@ -89,7 +92,7 @@ impl MemLog {
         for (entries, promise) in inner.pending.iter().take(count) {
             kept.append(entries, *promise);
         }
-        MemLog(Mutex::new(Inner { seen: kept.clone(), durable: kept, ..Inner::default() }))
+        MemLog::of(kept)
     }
 
     /// Returns whether some appends are not synced.
