@@ -12,11 +12,15 @@ use futures_util::{Stream, stream};
 
 /// After this many responses in a row, a request of the client is read.
 const RESPONSES_PER_TURN: u32 = 32;
+/// After this many requests, the thread serves its other connections. Thousands of requests may have arrived at once.
+const REQUESTS_PER_TURN: u64 = 16;
 
 struct Watching {
     watchers: WatchStream,
     /// Responses sent since the last request was read.
     sent: u32,
+    /// Requests that the watchers have accepted.
+    taken: u64,
     /// `None` after the client has closed its direction.
     messages: Option<Messages<WatchRequest>>,
     /// A request that the watchers have not accepted yet. They wait while the client does not read responses.
@@ -33,7 +37,7 @@ pub fn stream(
     watchers: WatchStream,
     messages: Messages<WatchRequest>,
 ) -> impl Stream<Item = Result<WatchResponse, Status>> {
-    let watching = Watching { watchers, sent: 0, messages: Some(messages), request: None };
+    let watching = Watching { watchers, sent: 0, taken: 0, messages: Some(messages), request: None };
     stream::unfold(Some(watching), |watching| async move {
         let mut watching = watching?;
         match watching.next().await {
@@ -63,7 +67,13 @@ impl Watching {
                     Some(request) => self.request = Some(request),
                     None => self.messages = None,
                 },
-                Turn::Taken => self.request = None,
+                Turn::Taken => {
+                    self.request = None;
+                    self.taken += 1;
+                    if self.taken.is_multiple_of(REQUESTS_PER_TURN) {
+                        tokio::task::yield_now().await;
+                    }
+                }
                 Turn::Response(response) => return Ok(response.ok_or(errors::STOPPED)?),
             }
         }
