@@ -3,7 +3,7 @@
 //!
 //! Owns      the script of these requests. [`beside`] has the client that runs at the same time.
 //! Holds     1. every request of the script is answered, and so is every put of the other client;
-//!           2. the member stays in its term of Raft;
+//!           2. the member stays the leader of its cluster;
 //!           3. the member's memory stays within the bound that SECURITY.md names.
 //! Never     fails for a time. It prints how long the other client's calls took.
 
@@ -12,6 +12,7 @@ use crate::{
     beside::{self, BesideScript, KEY, Span, is_full},
     cluster::by,
     http,
+    members::Members,
     support::{Daemon, memory_of, quiet_end, run, until},
 };
 use ::http::uri::PathAndQuery;
@@ -247,7 +248,9 @@ fn report(seen: &BesideScript<u64>) {
 #[test]
 fn the_worst_requests_of_a_reader_stop_neither_the_member_nor_its_other_clients() {
     let sizes = Sizes::of_run();
-    let daemon = Daemon::start(FLAGS);
+    // A member that is alone has no elections. The leader of three loses its lead if it is held up.
+    let mut members = Members::start(3, FLAGS);
+    let daemon = members.take(run(members.leader()));
     let (users, term_before) = run(async {
         fill(&daemon, sizes.keys).await;
         let reads = [(Type::Read, PREFIX, PREFIX_END)];
