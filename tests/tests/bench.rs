@@ -7,10 +7,13 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use cairn_tests::{scale, tools};
 
-/// Builds the load generator in release mode, which its figures need.
+/// Returns the load generator: `CAIRN_BENCH_BIN`, or a release build made now.
 fn cairn_bench() -> PathBuf {
     static BENCH: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
+        if let Some(given) = std::env::var_os("CAIRN_BENCH_BIN") {
+            return PathBuf::from(given);
+        }
         let args = ["build", "--release", "--quiet", "--package", "cairn-bench"];
         let status = Command::new(env!("CARGO")).args(args).current_dir(xtask::root()).status();
         assert!(status.expect("cargo runs").success(), "cairn-bench does not build");

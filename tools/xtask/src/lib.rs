@@ -6,6 +6,7 @@
 
 pub mod full;
 pub mod parts;
+mod programs;
 pub mod rules;
 pub mod runner;
 pub mod sabotage;

@@ -1,60 +1,192 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cargo xtask test`: runs every check of the repository, and prints one line that sums them up.
 //!
-//! Owns      the list of parts and their order: the quick ones come first.
-//! Holds     1. all parts run, even after one has failed;
+//! Owns      the list of parts, and when each runs. Tests of servers mostly wait, so the parts that only compute
+//!           run at the same time with a low priority.
+//! Holds     1. all parts run, even after one has failed, unless the code does not compile;
 //!           2. the output of each failed test is repeated at the end, where a truncated log still has it;
 //!           3. the scorecard figures that tests print stand together, above the results of the parts;
 //!           4. the last line is `N passed, N failed, N skipped` over all parts.
 //! Never     runs the large numbers: `full` does.
 
-use std::path::Path;
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::programs::{Program, Programs};
+use crate::runner::Failure;
 use crate::runner::{self, Ran, Tally, cargo};
 use crate::{Outcome, root, sources, supply};
 
 struct Part {
     name: &'static str,
-    run: fn(&Path) -> Outcome<Ran>,
+    lane: Lane,
+    /// How long it takes on two cores. Only the estimate of the time left uses this.
+    minutes: u64,
+    work: Work,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    /// Before anything is compiled.
+    First,
+    Foreground,
+    Background,
+}
+
+enum Work {
+    Check(fn(&Path) -> Outcome<Ran>),
+    /// The test programs that [`part_of`] gives to this part.
+    Tests,
+}
+
+#[rustfmt::skip]
 const PARTS: &[Part] = &[
-    Part { name: "licence", run: licence },
-    Part { name: "supply", run: supply::run },
-    Part { name: "fmt", run: |root| runner::check(cargo(root, &["fmt", "--all", "--check"])) },
-    Part { name: "lint", run: lint },
-    Part { name: "unit", run: unit },
-    Part { name: "loom", run: loom },
-    Part { name: "process", run: process },
+    Part { name: "licence", lane: Lane::First,      minutes: 0, work: Work::Check(licence) },
+    Part { name: "supply",  lane: Lane::First,      minutes: 0, work: Work::Check(supply::run) },
+    Part { name: "fmt",     lane: Lane::First,      minutes: 0, work: Work::Check(fmt) },
+    Part { name: "unit",    lane: Lane::Foreground, minutes: 3, work: Work::Tests },
+    Part { name: "daemon",  lane: Lane::Foreground, minutes: 4, work: Work::Tests },
+    Part { name: "process", lane: Lane::Foreground, minutes: 9, work: Work::Tests },
+    Part { name: "lint",    lane: Lane::Background, minutes: 2, work: Work::Check(lint) },
+    Part { name: "sim",     lane: Lane::Background, minutes: 5, work: Work::Tests },
+    Part { name: "fuzz",    lane: Lane::Background, minutes: 2, work: Work::Tests },
+    Part { name: "loom",    lane: Lane::Background, minutes: 1, work: Work::Check(loom) },
+    Part { name: "doc",     lane: Lane::Background, minutes: 0, work: Work::Check(doc) },
 ];
 
-/// The package with the tests that start servers.
-const PROCESS_TESTS: &str = "cairn-tests";
+/// The parts of `cargo xtask test quick`.
+const QUICK: [&str; 4] = ["licence", "fmt", "unit", "lint"];
+/// The lowest priority of a thread.
+const NICEST: i32 = 19;
 
-/// Runs one part, or all of them. Returns true if nothing failed and something passed.
+/// Returns the part that runs a test program. Every program has one.
+fn part_of(test: &Program) -> &'static str {
+    match (test.folder.as_str(), test.name.as_str()) {
+        ("tests", "coverage" | "imports") => "unit",
+        ("tests", _) => "process",
+        ("tests/sim", _) => "sim",
+        ("server", "daemon") => "daemon",
+        ("engine" | "engine/mvcc" | "server/core", "fuzz") => "fuzz",
+        _ => "unit",
+    }
+}
+
+/// A part that has run: its name, its time and its result.
+type Done = (&'static str, Duration, Ran);
+
+/// Runs one part, the quick ones, or all. Returns true if nothing failed and something passed.
 pub fn run(only: Option<&str>) -> Outcome<bool> {
-    let chosen: Vec<&Part> = PARTS.iter().filter(|p| only.is_none_or(|name| name == p.name)).collect();
+    let wanted = |part: &&Part| match only {
+        None => true,
+        Some("quick") => QUICK.contains(&part.name),
+        Some(name) => name == part.name,
+    };
+    let chosen: Vec<&Part> = PARTS.iter().filter(wanted).collect();
     if chosen.is_empty() {
         let names: Vec<&str> = PARTS.iter().map(|p| p.name).collect();
-        return Err(format!("no part {:?}; there are: {}", only.unwrap_or_default(), names.join(" ")));
+        return Err(format!("no part {:?}; there are: quick {}", only.unwrap_or_default(), names.join(" ")));
     }
-    let root = root();
-    let mut sum = Tally::default();
-    let (mut lines, mut scores) = (Vec::new(), Vec::new());
-    for part in chosen {
-        println!("==== {}", part.name);
+    let mut run = Run { root: root(), chosen, programs: Programs::default() };
+    let mut done = run.lane(Lane::First)?;
+    done.extend(run.build()?);
+    let (foreground, background) = std::thread::scope(|scope| {
+        let background = scope.spawn(|| {
+            // On Linux this concerns only this thread, and the programs that it starts.
+            rustix::process::setpriority_process(None, NICEST).map_err(|e| format!("setpriority: {e}"))?;
+            run.lane(Lane::Background)
+        });
+        (run.lane(Lane::Foreground), background.join().expect("a part does not panic"))
+    });
+    done.extend(foreground?.into_iter().chain(background?));
+    Ok(sum_up(done))
+}
+
+struct Run {
+    root: PathBuf,
+    chosen: Vec<&'static Part>,
+    programs: Programs,
+}
+
+impl Run {
+    /// Builds the programs that the chosen parts need, if they need any.
+    fn build(&mut self) -> Outcome<Option<Done>> {
+        if !self.chosen.iter().any(|part| matches!(part.work, Work::Tests)) {
+            return Ok(None);
+        }
+        let minutes =
+            |lane| self.chosen.iter().filter(|part| part.lane == lane).map(|part| part.minutes).sum::<u64>();
+        println!(
+            "==== build; about {} min of tests follow",
+            minutes(Lane::Foreground).max(minutes(Lane::Background))
+        );
         let begin = Instant::now();
-        let ran = (part.run)(&root)?;
-        lines.push(line(part.name, begin.elapsed(), &ran));
-        sum += ran.tally;
-        scores.extend(ran.scores);
+        self.programs = Programs::build(&self.root, self.chosen.iter().any(|part| part.name == "process"))?;
+        Ok(Some(("build", begin.elapsed(), Ran { tally: Tally::one(true), ..Ran::default() })))
     }
-    if !scores.is_empty() {
-        println!("==== scorecard\n{}", scorecard(&scores));
+
+    /// Runs the chosen parts of one lane, one after the other.
+    fn lane(&self, lane: Lane) -> Outcome<Vec<Done>> {
+        let parts = || self.chosen.iter().filter(|part| part.lane == lane);
+        let mut minutes_after: u64 = parts().map(|part| part.minutes).sum();
+        let mut done = Vec::new();
+        for part in parts() {
+            minutes_after -= part.minutes;
+            let begin = Instant::now();
+            let announce = |step: &str| {
+                let left = minutes_after + part.minutes.saturating_sub(begin.elapsed().as_secs() / 60);
+                match lane {
+                    Lane::First => println!("==== {}{step}", part.name),
+                    Lane::Foreground => println!("==== {}{step}; about {} min left", part.name, left.max(1)),
+                    Lane::Background => println!("==== {}{step}, in the background", part.name),
+                }
+            };
+            let ran = match part.work {
+                Work::Check(check) => {
+                    announce("");
+                    check(&self.root)?
+                }
+                Work::Tests => self.tests(part, announce)?,
+            };
+            done.push((part.name, begin.elapsed(), ran));
+        }
+        Ok(done)
     }
-    println!("====\n{}\n{sum}", lines.join("\n"));
-    Ok(sum.failed == 0 && sum.passed > 0)
+
+    fn tests(&self, part: &Part, announce: impl Fn(&str)) -> Outcome<Ran> {
+        let tests: Vec<&Program> =
+            self.programs.tests.iter().filter(|test| part_of(test) == part.name).collect();
+        if tests.is_empty() {
+            return Err(format!("the part {} has no tests: see `part_of`", part.name));
+        }
+        let run = if part.lane == Lane::Background { runner::tests_in_background } else { runner::tests };
+        let mut sum = Ran::default();
+        for (test, number) in tests.iter().zip(1..) {
+            let name = format!("{} in {}", test.name, test.folder);
+            announce(&format!(" {number} of {}: {name}", tests.len()));
+            let mut ran = run(&self.root, self.programs.command(&self.root, test))?;
+            if ran.tally.failed > 0 && ran.failures.is_empty() {
+                // The program crashed before it could name a test.
+                ran.failures.push(Failure { name, panicked: Vec::new(), said: VecDeque::new() });
+            }
+            sum += ran;
+        }
+        Ok(sum)
+    }
+}
+
+/// Prints the scorecard, a line for each part, and the sum. Returns true if nothing failed and something passed.
+fn sum_up(done: Vec<Done>) -> bool {
+    let (mut sum, mut lines) = (Ran::default(), Vec::new());
+    for (name, took, ran) in done {
+        lines.push(line(name, took, &ran));
+        sum += ran;
+    }
+    if !sum.scores.is_empty() {
+        println!("==== scorecard\n{}", scorecard(&sum.scores));
+    }
+    println!("====\n{}\n{}", lines.join("\n"), sum.tally);
+    sum.tally.failed == 0 && sum.tally.passed > 0
 }
 
 fn line(name: &str, took: Duration, ran: &Ran) -> String {
@@ -103,14 +235,17 @@ fn licence(root: &Path) -> Outcome<Ran> {
     Ok(Ran { tally: Tally::one(without.is_empty()), ..Ran::default() })
 }
 
-fn lint(root: &Path) -> Outcome<Ran> {
-    runner::check(cargo(root, &["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]))
+fn fmt(root: &Path) -> Outcome<Ran> {
+    runner::check(cargo(root, &["fmt", "--all", "--check"]))
 }
 
-/// Runs the tests of all packages except `cairn-tests`, which starts servers.
-fn unit(root: &Path) -> Outcome<Ran> {
-    let args = ["test", "--workspace", "--exclude", PROCESS_TESTS, "--no-fail-fast", "--", "--show-output"];
-    runner::tests(root, cargo(root, &args))
+/// Runs the examples in comments.
+fn doc(root: &Path) -> Outcome<Ran> {
+    runner::tests_in_background(root, cargo(root, &["test", "--quiet", "--workspace", "--doc"]))
+}
+
+fn lint(root: &Path) -> Outcome<Ran> {
+    runner::check(cargo(root, &["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]))
 }
 
 /// Tests the lock-free parts of the engine in every order of events. This needs a build of its own, because its
@@ -118,28 +253,23 @@ fn unit(root: &Path) -> Outcome<Ran> {
 fn loom(root: &Path) -> Outcome<Ran> {
     let mut command = cargo(
         root,
-        &["test", "--package", "cairn-engine", "--lib", "--target-dir", "target/loom", "loom_tests"],
+        &[
+            "test",
+            "--quiet",
+            "--package",
+            "cairn-engine",
+            "--lib",
+            "--target-dir",
+            "target/loom",
+            "loom_tests",
+        ],
     );
     command.env("RUSTFLAGS", "--cfg loom");
-    let mut ran = runner::tests(root, command)?;
+    let mut ran = runner::tests_in_background(root, command)?;
     if ran.tally == Tally::default() {
         println!("no test is called loom_tests");
         ran.tally.failed = 1;
     }
-    Ok(ran)
-}
-
-/// Runs the tests against the release build of the daemon.
-fn process(root: &Path) -> Outcome<Ran> {
-    let built = build_daemon(root)?;
-    if built.tally.failed > 0 {
-        return Ok(built);
-    }
-    let mut ran = runner::tests(
-        root,
-        cargo(root, &["test", "--package", PROCESS_TESTS, "--no-fail-fast", "--", "--show-output"]),
-    )?;
-    ran.tally += built.tally;
     Ok(ran)
 }
 

@@ -12,6 +12,7 @@ use std::io::{BufRead, BufReader};
 use std::ops::AddAssign;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::Outcome;
 
@@ -76,6 +77,16 @@ pub struct Ran {
     pub skips: Vec<String>,
     /// The tests that failed.
     pub failures: Vec<Failure>,
+}
+
+impl AddAssign for Ran {
+    fn add_assign(&mut self, other: Ran) {
+        self.tally += other.tally;
+        self.scores.extend(other.scores);
+        self.sabotage.extend(other.sabotage);
+        self.skips.extend(other.skips);
+        self.failures.extend(other.failures);
+    }
 }
 
 /// A test that failed.
@@ -147,8 +158,16 @@ pub fn tests(root: &Path, command: Command) -> Outcome<Ran> {
     count(root, command, |line| println!("{line}"))
 }
 
+/// Does the same, but shows the output in one piece at the end, because another command prints meanwhile.
+pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<Ran> {
+    let mut output = String::new();
+    let ran = count(root, command, |line| output.extend([line, "\n"]));
+    print!("{output}");
+    ran
+}
+
 /// Does the same, and passes each line to `show`.
-fn count(root: &Path, mut command: Command, show: impl Fn(&str)) -> Outcome<Ran> {
+fn count(root: &Path, mut command: Command, mut show: impl FnMut(&str)) -> Outcome<Ran> {
     let skip_log = SkipLog::begin(root)?;
     command.env(SKIP_LOG, &skip_log.path).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|e| format!("{command:?}: {e}"))?;
@@ -185,7 +204,10 @@ struct SkipLog {
 
 impl SkipLog {
     fn begin(root: &Path) -> Outcome<SkipLog> {
-        let path = root.join("target").join("skipped.log");
+        // Commands may run at the same time, so each has its own file.
+        static BEGUN: AtomicU64 = AtomicU64::new(0);
+        let name = format!("skipped-{}-{}.log", std::process::id(), BEGUN.fetch_add(1, Ordering::Relaxed));
+        let path = root.join("target").join(name);
         fs::create_dir_all(root.join("target"))
             .and_then(|()| fs::write(&path, ""))
             .map_err(|e| at(&path, &e))?;
@@ -194,6 +216,7 @@ impl SkipLog {
 
     fn end(self) -> Outcome<Vec<String>> {
         let text = fs::read_to_string(&self.path).map_err(|e| at(&self.path, &e))?;
+        fs::remove_file(&self.path).map_err(|e| at(&self.path, &e))?;
         Ok(text.lines().map(str::to_owned).collect())
     }
 }
