@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The programs that tests run: the reference etcd, the daemon under test, and the tool for its files.
 //!
-//! Owns      `target/etcd-3.5.1`, which is fetched once, and the release builds of `cairn` and `engine`.
+//! Owns      `target/etcd-3.5.1`, which is fetched once, `target/etcd-3.7.4`, which is built once, and the release
+//!           builds of `cairn`, `cairnctl` and `engine`.
 //! Holds     1. the reference is exactly the file with the SHA-256 below;
 //!           2. a missing tool counts as a skip, and as a failure under `CI=true`. A test that the machine does not
 //!              allow always counts as a skip.
@@ -32,6 +33,16 @@ pub struct Etcd {
 pub fn etcd() -> Option<Etcd> {
     static ETCD: OnceLock<Result<Etcd, String>> = OnceLock::new();
     ETCD.get_or_init(fetch_etcd).as_ref().map_err(|reason| skip(reason)).ok().cloned()
+}
+
+/// Returns etcd 3.7.4: `ETCD_3_7_BIN`, or a build of the Go module in `tests/etcd-3.7`. The first build takes
+/// minutes, so call this in full runs only. `None` after counting a skip.
+///
+/// # Panics
+/// Under `CI=true` if it cannot be built.
+pub fn etcd_3_7() -> Option<PathBuf> {
+    static ETCD: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    ETCD.get_or_init(build_etcd_3_7).as_ref().map_err(|reason| skip(reason)).ok().cloned()
 }
 
 /// Returns the release build of the daemon: `CAIRN_BIN`, or a build made now.
@@ -123,6 +134,33 @@ fn build(given: &str, package: &str, program: &str) -> PathBuf {
         Command::new(env!("CARGO")).args(args).current_dir(xtask::root()).status().expect("cargo runs");
     assert!(status.success(), "{program} does not build");
     target().join("release").join(program)
+}
+
+/// Go checks every module against `go.sum`.
+fn build_etcd_3_7() -> Result<PathBuf, String> {
+    if let Some(path) = std::env::var_os("ETCD_3_7_BIN") {
+        return Ok(PathBuf::from(path));
+    }
+    let home = create(&target().join("etcd-3.7.4"))?;
+    let program = home.join("etcd");
+    if program.is_file() {
+        return Ok(program);
+    }
+    // Another test may build at the same time, so the program gets its name when it is whole.
+    let fresh = tempfile::tempdir_in(&home).map_err(|e| format!("{}: {e}", home.display()))?;
+    let built = fresh.path().join("etcd");
+    let output = Command::new("go")
+        .args(["build", "-trimpath", "-buildvcs=false", "-o"])
+        .arg(&built)
+        .current_dir(xtask::root().join("tests/etcd-3.7"))
+        .output()
+        .map_err(|e| format!("go: {e}"))?;
+    if !output.status.success() {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("go build of etcd 3.7.4: {}", errors.lines().last().unwrap_or("failed")));
+    }
+    fs::rename(&built, &program).map_err(|e| format!("{}: {e}", program.display()))?;
+    Ok(program)
 }
 
 fn fetch_etcd() -> Result<Etcd, String> {
