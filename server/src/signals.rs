@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The signals SIGTERM, SIGINT and SIGXFSZ.
+//! The signals SIGTERM, SIGINT, SIGHUP and SIGXFSZ.
 //!
 //! Owns      the effect of the first and of the second signal.
 //! Holds     1. until [`install`] is called, SIGTERM and SIGINT end the process at once (SD-2). This also works for
@@ -10,7 +10,7 @@
 //! Never     touches the member.
 
 use signal_hook::{
-    consts::{SIGINT, SIGTERM, SIGXFSZ},
+    consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ},
     flag, iterator,
     low_level::emulate_default_handler,
 };
@@ -82,4 +82,13 @@ pub fn install() -> io::Result<oneshot::Receiver<Signal>> {
         }
     })?;
     Ok(told)
+}
+
+/// Calls `act` for each SIGHUP from now on. The signal then no longer ends the process.
+pub fn on_hangup(act: impl Fn() + Send + 'static) -> io::Result<()> {
+    let mut signals = iterator::Signals::new([SIGHUP])?;
+    thread::Builder::new()
+        .name("hangups".into())
+        .spawn(move || signals.forever().for_each(|_| act()))
+        .map(drop)
 }

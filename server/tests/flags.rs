@@ -101,6 +101,8 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
         "metrics" => ("extensive", &[]),
         "logger" => ("zap", &[]),
         "log-outputs" => ("stdout", &[]),
+        "enable-log-rotation" => ("true", &["--log-outputs=a.log"]),
+        "log-rotation-config-json" => ("{\"maxage\":7}", &["--enable-log-rotation", "--log-outputs=a.log"]),
         "log-level" => ("error", &[]),
         "log-format" => ("console", &[]),
         "feature-gates" => ("StopGRPCServiceOnDefrag=true", &[]),

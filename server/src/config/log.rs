@@ -1,15 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The flags of the log.
 //!
-//! Owns      the names of formats and outputs.
+//! Owns      the names of formats and outputs, and the keys for rotation.
 //! Never     opens an output.
 
 use super::{ConfigError, Reader, refuse};
 use crate::{
-    log::{Level, LogConfig, LogOutput},
+    log::{Level, LogConfig, LogOutput, Rotation},
     value,
 };
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
+
+/// The size of a log file if `maxsize` is missing or 0.
+const MEGABYTES_DEFAULT: u64 = 100;
+const DAY: Duration = Duration::from_hours(24);
 
 pub(super) fn log_config(read: &Reader<'_>) -> Result<LogConfig, ConfigError> {
     if read.text("logger") != "zap" {
@@ -41,4 +45,44 @@ pub(super) fn log_config(read: &Reader<'_>) -> Result<LogConfig, ConfigError> {
         return refuse("--log-outputs must not be empty");
     }
     Ok(LogConfig { level, console, outputs })
+}
+
+/// Reads the flags of rotation (LG-3).
+pub(super) fn rotation(read: &Reader<'_>) -> Result<Option<Rotation>, ConfigError> {
+    if !read.bool("enable-log-rotation") {
+        return Ok(None);
+    }
+    if log_config(read)?.outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count() != 1 {
+        return refuse("--enable-log-rotation needs exactly one file in --log-outputs");
+    }
+    let invalid = |why: String| ConfigError(format!("--log-rotation-config-json: {why}"));
+    let given: serde_json::Map<_, _> = serde_json::from_str(read.text("log-rotation-config-json"))
+        .map_err(|error| invalid(error.to_string()))?;
+    let mut rotation = Rotation {
+        bytes_max: MEGABYTES_DEFAULT << 20,
+        age_max: None,
+        backups_max: None,
+        local_time: false,
+        compress: false,
+    };
+    for (key, value) in given {
+        let switch = || value.as_bool().ok_or_else(|| invalid(format!("{key} must be true or false")));
+        let limit = || match value.as_u64().and_then(|number| u32::try_from(number).ok()) {
+            Some(number) => Ok((number > 0).then_some(number)),
+            None => Err(invalid(format!("{key} must be a whole number from 0 on"))),
+        };
+        match key.to_ascii_lowercase().as_str() {
+            "maxsize" => rotation.bytes_max = limit()?.map_or(MEGABYTES_DEFAULT, u64::from) << 20,
+            "maxage" => rotation.age_max = limit()?.map(|days| DAY * days),
+            "maxbackups" => rotation.backups_max = limit()?.map(|count| count as usize),
+            "localtime" => rotation.local_time = switch()?,
+            "compress" => rotation.compress = switch()?,
+            _ => {
+                return Err(invalid(format!(
+                    "{key} is not maxsize, maxage, maxbackups, localtime or compress"
+                )));
+            }
+        }
+    }
+    Ok(Some(rotation))
 }

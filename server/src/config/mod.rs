@@ -100,6 +100,7 @@ pub struct Config {
     pub auth_failures_s: u32,
     pub metrics_extensive: bool,
     pub log: LogConfig,
+    pub log_rotation: Option<crate::log::Rotation>,
     pub warn_apply: Duration,
     pub warn_unary: Duration,
 }
@@ -221,6 +222,7 @@ impl Config {
             auth_failures_s: u32::try_from(read.uint("auth-failure-rate")).expect("checked as given"),
             metrics_extensive: metrics_extensive(read)?,
             log: log::log_config(read)?,
+            log_rotation: log::rotation(read)?,
             warn_apply: read.duration("warning-apply-duration")?,
             warn_unary: read.duration("warning-unary-request-duration")?,
         })

@@ -21,9 +21,9 @@ use crate::{
     failed::failed,
     front::Front,
     limits,
-    log::{Log, Value},
+    log::{Log, LogOutput, Value},
     member::Member,
-    metrics,
+    metrics, signals,
 };
 use cairn_engine::io::install_sigbus_handler;
 use listeners::Listeners;
@@ -48,6 +48,9 @@ pub fn run(config: Config, remarks: &[Remark], log: Log) -> End {
     install_panic_hook(log.clone());
     if let Err(error) = install_sigbus_handler() {
         return failed(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}"));
+    }
+    if let Err(error) = keep_log_files(&config, &log) {
+        return failed(&log, ExitStatus::Refused, &format!("cannot rotate or reopen --log-outputs: {error}"));
     }
     for remark in remarks {
         let fields = [(remark.field, Value::from(remark.value.as_str()))];
@@ -97,6 +100,15 @@ async fn live(config: Config, log: Log, connections_max: usize) -> End {
         Ok(Cause::Member(ended)) => stop::ended_by_itself(&log, running.member, &ended).await,
         Err(error) => failed(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}")),
     }
+}
+
+/// Starts the rotation, and lets SIGHUP reopen the files. Without files, SIGHUP ends the process as usual.
+fn keep_log_files(config: &Config, log: &Log) -> std::io::Result<()> {
+    if config.log.outputs.iter().any(|output| matches!(output, LogOutput::File(_))) {
+        let log = log.clone();
+        signals::on_hangup(move || log.reopen())?;
+    }
+    config.log_rotation.map_or(Ok(()), |rotation| log.rotate_by(rotation))
 }
 
 /// Writes a panic to the log too (LG-5).

@@ -5,7 +5,7 @@
 //! Never     reads a flag: the module `config` does.
 
 use super::Level;
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogConfig {
@@ -20,4 +20,15 @@ pub enum LogOutput {
     Stdout,
     Journal,
     File(PathBuf),
+}
+
+/// When a log file becomes a backup, and which backups stay.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rotation {
+    pub bytes_max: u64,
+    pub age_max: Option<Duration>,
+    pub backups_max: Option<usize>,
+    /// True if the names of backups have the local time instead of UTC.
+    pub local_time: bool,
+    pub compress: bool,
 }

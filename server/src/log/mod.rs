@@ -9,12 +9,13 @@
 
 mod config;
 mod every;
+mod file;
 mod line;
 mod sampler;
 mod sink;
 mod text;
 
-pub use config::{LogConfig, LogOutput};
+pub use config::{LogConfig, LogOutput, Rotation};
 pub use every::Every;
 pub use line::timestamp;
 pub use serde_json::Value;
@@ -23,8 +24,12 @@ pub use text::{key, sent};
 use sampler::Sampler;
 use sink::Sink;
 use std::{
+    io,
     panic::Location,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
     time::SystemTime,
 };
 
@@ -74,7 +79,8 @@ pub struct Log {
 }
 
 struct Shared {
-    level: Level,
+    /// A [`Level`].
+    level: AtomicU8,
     console: bool,
     outputs: Mutex<Outputs>,
 }
@@ -98,12 +104,40 @@ impl Log {
 
     fn with(level: Level, console: bool, sinks: Vec<Sink>) -> Log {
         let outputs = Mutex::new(Outputs { sinks, sampler: Sampler::default() });
-        Log { shared: Arc::new(Shared { level, console, outputs }) }
+        Log { shared: Arc::new(Shared { level: AtomicU8::new(level as u8), console, outputs }) }
     }
 
     /// Returns true if lines of this level are written. Ask before you build fields that cost much.
     pub fn enabled(&self, level: Level) -> bool {
-        level >= self.shared.level
+        level as u8 >= self.shared.level.load(Relaxed)
+    }
+
+    pub fn set_level(&self, level: Level) {
+        self.shared.level.store(level as u8, Relaxed);
+    }
+
+    /// Rotates the log's files from now on.
+    pub fn rotate_by(&self, rotation: Rotation) -> io::Result<()> {
+        self.each_file(|file| file.rotate_by(rotation))
+    }
+
+    /// Opens the files again under their names. A file that cannot be opened stays as it is.
+    pub fn reopen(&self) {
+        match self.each_file(file::LogFile::reopen) {
+            Ok(()) => self.info("reopened the log files", &[]),
+            Err(error) => self.warn("cannot reopen a log file", &[("error", error.to_string().into())]),
+        }
+    }
+
+    /// Changes every file, also after an error, and returns the first error.
+    fn each_file(&self, change: impl Fn(&mut file::LogFile) -> io::Result<()>) -> io::Result<()> {
+        let mut result = Ok(());
+        for sink in &mut self.shared.outputs.lock().unwrap_or_else(PoisonError::into_inner).sinks {
+            if let Sink::File(file) = sink {
+                result = result.and(change(file));
+            }
+        }
+        result
     }
 
     #[track_caller]

@@ -5,22 +5,18 @@
 //! Holds     files are appended to, never truncated. Only the owner can read a file that the log creates.
 //! Never     reports its own failures, because it has no place to report them.
 
-use super::{Level, LogOutput};
+use super::{Level, LogOutput, file::LogFile};
 use std::{
-    fs::{File, OpenOptions},
     io::{self, Write as _},
-    os::unix::{fs::OpenOptionsExt as _, net::UnixDatagram},
+    os::unix::net::UnixDatagram,
 };
 
-/// The mode of new log files, because lines name keys and users. An existing file keeps its mode, because the
-/// operator chose it.
-const FILE_MODE: u32 = 0o600;
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 pub enum Sink {
     Stderr,
     Stdout,
-    File(File),
+    File(LogFile),
     Journal(UnixDatagram),
 }
 
@@ -29,11 +25,7 @@ impl Sink {
         match output {
             LogOutput::Stderr => Ok(Sink::Stderr),
             LogOutput::Stdout => Ok(Sink::Stdout),
-            LogOutput::File(path) => OpenOptions::new()
-                .append(true)
-                .create(true)
-                .mode(FILE_MODE)
-                .open(path)
+            LogOutput::File(path) => LogFile::open(path)
                 .map(Sink::File)
                 .map_err(|error| format!("cannot open log file {}: {error}", path.display())),
             LogOutput::Journal => journal(JOURNAL_SOCKET)
@@ -47,7 +39,7 @@ impl Sink {
         let _lost = match self {
             Sink::Stderr => io::stderr().lock().write_all(line.as_bytes()),
             Sink::Stdout => io::stdout().lock().write_all(line.as_bytes()),
-            Sink::File(file) => file.write_all(line.as_bytes()),
+            Sink::File(file) => file.write(line.as_bytes()),
             Sink::Journal(socket) => socket.send(&journal_entry(level, line)).map(drop),
         };
     }
