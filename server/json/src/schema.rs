@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The fields of every message, read from the descriptors on first use.
+//!
+//! Owns      the names, numbers and types of fields, and the names of enum values.
+//! Holds     a field type without a JSON form here stops the first test that translates anything.
+//! Never     looks at a message's bytes.
+
+use prost::Message as _;
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet,
+    field_descriptor_proto::{Label, Type},
+};
+use std::{collections::BTreeMap, sync::LazyLock};
+
+/// The type of a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Shape(usize);
+
+pub(crate) struct Field {
+    pub name: String,
+    pub camel_name: String,
+    pub number: u32,
+    pub kind: Kind,
+    pub repeated: bool,
+    pub oneof: Option<i32>,
+}
+
+pub(crate) enum Kind {
+    Bool,
+    Int64,
+    Uint64,
+    Uint32,
+    Enum(Vec<(String, i32)>),
+    Text,
+    Bytes,
+    Message(Shape),
+}
+
+/// Each message with its full name, sorted by name.
+static MESSAGES: LazyLock<Vec<(String, Vec<Field>)>> = LazyLock::new(|| {
+    let set = FileDescriptorSet::decode(cairn_proto::DESCRIPTOR_SET).expect("the build encoded it");
+    let mut types = Types::default();
+    for file in &set.file {
+        types.add(&format!(".{}", file.package()), &file.message_type, &file.enum_type);
+    }
+    let fields = |message: &DescriptorProto| message.field.iter().map(|field| types.field(field)).collect();
+    types.messages.iter().map(|(name, message)| (name.clone(), fields(message))).collect()
+});
+
+impl Shape {
+    pub(crate) fn named(package: &str, name: &str) -> Option<Shape> {
+        let full = format!(".{package}.{name}");
+        MESSAGES.binary_search_by(|(name, _)| name.cmp(&full)).ok().map(Shape)
+    }
+
+    pub(crate) fn fields(self) -> &'static [Field] {
+        &MESSAGES[self.0].1
+    }
+}
+
+#[derive(Default)]
+struct Types<'a> {
+    messages: BTreeMap<String, &'a DescriptorProto>,
+    enums: BTreeMap<String, &'a EnumDescriptorProto>,
+}
+
+impl<'a> Types<'a> {
+    fn add(&mut self, scope: &str, messages: &'a [DescriptorProto], enums: &'a [EnumDescriptorProto]) {
+        self.enums.extend(enums.iter().map(|one| (format!("{scope}.{}", one.name()), one)));
+        for message in messages {
+            let name = format!("{scope}.{}", message.name());
+            self.add(&name, &message.nested_type, &message.enum_type);
+            self.messages.insert(name, message);
+        }
+    }
+
+    fn field(&self, field: &FieldDescriptorProto) -> Field {
+        let kind = match field.r#type() {
+            Type::Bool => Kind::Bool,
+            Type::Int64 => Kind::Int64,
+            Type::Uint64 => Kind::Uint64,
+            Type::Uint32 => Kind::Uint32,
+            Type::String => Kind::Text,
+            Type::Bytes => Kind::Bytes,
+            Type::Enum => {
+                let values = self.enums[field.type_name()].value.iter();
+                Kind::Enum(values.map(|value| (value.name().to_owned(), value.number())).collect())
+            }
+            Type::Message => {
+                let place = self.messages.keys().position(|name| name == field.type_name());
+                Kind::Message(Shape(place.expect("the set has every type that it names")))
+            }
+            other => unreachable!("no message of the API has a field of type {other:?}"),
+        };
+        Field {
+            name: field.name().to_owned(),
+            camel_name: field.json_name().to_owned(),
+            number: field.number().cast_unsigned(),
+            kind,
+            repeated: field.label() == Label::Repeated,
+            oneof: field.oneof_index,
+        }
+    }
+}
