@@ -80,7 +80,11 @@ pub struct Config {
     pub ping_interval: Option<Duration>,
     pub ping_timeout: Duration,
     pub gateway: bool,
+    /// The path before the keys of plain values, with a slash at both ends. `None` if they are off.
+    pub rest_prefix: Option<String>,
     pub cors: AllowList,
+    /// True if the operator has set `--cors`. Its default lets no other site call the API (S01).
+    pub cors_given: bool,
     pub hosts: AllowList,
     pub advertise_peer: Vec<String>,
     /// True if the first start may found a cluster.
@@ -211,7 +215,9 @@ impl Config {
                 .filter(|_| !ping_interval.is_zero() && !ping_timeout.is_zero()),
             ping_timeout,
             gateway: read.bool("enable-grpc-gateway"),
+            rest_prefix: rest_prefix(read.text("rest-prefix"))?,
             cors: cors(read.text("cors"))?,
+            cors_given: read.given.text("cors").is_some_and(|text| !value::parse_list(text).is_empty()),
             hosts: AllowList::new(read.text("host-whitelist")),
             found_cluster,
             discovery: discovery::discovery(read, found_cluster)?,
@@ -304,6 +310,19 @@ fn cors(text: &str) -> Result<AllowList, ConfigError> {
         }
     }
     Ok(list)
+}
+
+fn rest_prefix(text: &str) -> Result<Option<String>, ConfigError> {
+    const TAKEN: [&str; 7] = ["", "v3", "v3beta", "config", "debug", "livez", "readyz"];
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let path = text.trim_matches('/');
+    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/-_".contains(c));
+    if !is_plain || path.split('/').next().is_some_and(|first| TAKEN.contains(&first)) {
+        return refuse(format!("--rest-prefix must be an unused path such as /kv, not {text:?}"));
+    }
+    Ok(Some(format!("/{path}/")))
 }
 
 fn concurrent_streams(read: &Reader<'_>) -> u32 {

@@ -30,7 +30,7 @@ use std::{
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 /// How many abusive connections of one address have no consequence, and how many are forgotten in a second.
 const ABUSES_BURST: u32 = 8;
@@ -96,6 +96,8 @@ pub struct Front {
     pub abuses: Buckets,
     /// Limits the memory of responses that clients have not read yet.
     pub room: Arc<Room>,
+    /// The places for calls over plain HTTP. Together they count as the streams of one connection, as in etcd.
+    http_calls: Arc<Semaphore>,
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
@@ -129,6 +131,7 @@ impl Front {
             logins: Logins::new(config.auth_failures_s),
             abuses: Buckets::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
             room: Arc::default(),
+            http_calls: Arc::new(Semaphore::new(config.max_concurrent_streams as usize)),
             config,
             secure: Secure::default(),
             log,
@@ -230,7 +233,7 @@ pub fn serve(
     request: Request<Incoming>,
 ) -> impl Future<Output = Response<Body>> + Send + use<> {
     let active = connection.begin();
-    let answer = answer(front, role, remote, connection.is_certified(), request);
+    let answer = answer(front, role, remote, connection, request);
     let served = async move {
         let response = answer.await;
         response.map(|body| body.counted(active))
@@ -243,16 +246,21 @@ fn answer(
     front: Arc<Front>,
     role: Role,
     remote: Remote,
-    is_certified: bool,
+    connection: &Arc<Connection>,
     request: Request<Incoming>,
 ) -> BoxFuture<'static, Response<Body>> {
     let path = request.uri().path();
     if role == Role::Peer && peers::is_ours(path) {
+        let is_certified = connection.is_certified();
         Box::pin(async move { answer_peer(&front, &remote.address, is_certified, request).await })
     } else if role.serves_grpc() && is_grpc(&request) {
         grpc::serve(front, remote, request)
     } else if role == Role::ClientGrpc {
         Box::pin(ready(grpc::not_grpc(&request)))
+    } else if role.serves_client_http()
+        && let Some(api) = web::api::Api::of(&front, &request)
+    {
+        Box::pin(api.serve(front, remote, connection.clone(), request))
     } else {
         Box::pin(async move { web::serve_connection(&front, role, remote.secure, request).await })
     }

@@ -19,7 +19,10 @@ use crate::{
         accept::{self, HANDSHAKE_LIMIT},
         gather::Gather,
     },
-    transport::{connection::Connection as Traffic, taking::Streams},
+    transport::{
+        connection::Connection as Traffic,
+        taking::{Streams, until_abandoned},
+    },
     urls::{Host, ListenUrl, Place},
 };
 use budget::Shared;
@@ -423,15 +426,21 @@ async fn serve_stream(
         let answer = front::serve(front.clone(), role, remote.clone(), &traffic, request);
         async move { Ok::<_, std::convert::Infallible>(answer.await) }
     });
-    let connection = builder.serve_connection(TokioIo::new(metered), service);
-    let mut connection = std::pin::pin!(connection);
-    let result = tokio::select! {
-        result = connection.as_mut() => result,
-        () = until_true(&mut closing) => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
+    let io = TokioIo::new(metered);
+    // With upgrades, hyper would also accept HTTP/1 on a listener that is only for gRPC.
+    let result = if role.serves_client_http() {
+        let connection = builder.serve_connection_with_upgrades(io, service);
+        let served = until_closed(connection, |connection| connection.graceful_shutdown(), &mut closing);
+        until_abandoned(served, front.room.clone()).await.unwrap_or(Ok(()))
+    } else {
+        until_closed(
+            builder.serve_connection(io, service),
+            |connection| connection.graceful_shutdown(),
+            &mut closing,
+        )
+        .await
     };
+    traffic.run_sequel().await;
     if role != Role::Peer && traffic.was_abused(result.is_err()) {
         let now = Instant::now();
         // No connection waits longer than `ABUSE_WAIT_MAX`, so further abuse need not be counted.
@@ -444,6 +453,22 @@ async fn serve_stream(
             "a connection ended early",
             &[("remote", (*remote.address).into()), ("error", error.to_string().into())],
         );
+    }
+}
+
+/// Runs a connection to its end, and calls `close` on it when the listener closes.
+async fn until_closed<C: Future>(
+    connection: C,
+    close: impl FnOnce(std::pin::Pin<&mut C>),
+    closing: &mut watch::Receiver<bool>,
+) -> C::Output {
+    let mut connection = std::pin::pin!(connection);
+    tokio::select! {
+        result = connection.as_mut() => result,
+        () = until_true(closing) => {
+            close(connection.as_mut());
+            connection.await
+        }
     }
 }
 

@@ -2,11 +2,12 @@
 //! State that the requests of a connection share with its handshake and its frame meter: whether requests are active,
 //! whether the other end has shown a certificate, and whether the connection was abused.
 //!
-//! Owns      a counter and three flags.
+//! Owns      a counter, three flags, and the work that continues the connection after an upgrade.
 //! Never     judges a ping or a flood: the frame meter does.
 
+use futures_util::future::BoxFuture;
 use std::sync::{
-    Arc,
+    Arc, Mutex,
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
@@ -24,6 +25,7 @@ pub struct Connection {
     condemned: AtomicBool,
     /// True if the other end has shown an accepted certificate.
     certified: AtomicBool,
+    sequel: Mutex<Option<BoxFuture<'static, ()>>>,
     /// Only the deprecated functions use this.
     answered: AtomicBool,
 }
@@ -39,6 +41,20 @@ impl Connection {
     pub fn begin(self: &Arc<Self>) -> Active {
         self.requests.fetch_add(BEGUN + UNDER_WAY, Relaxed);
         Active { connection: self.clone() }
+    }
+
+    /// Leaves work for the connection's task, for the time after HTTP has handed the connection over.
+    pub fn continue_with(&self, sequel: BoxFuture<'static, ()>) {
+        *self.sequel.lock().expect("nothing fails under this lock") = Some(sequel);
+    }
+
+    /// Does that work, if there is any. It counts as an active request.
+    pub async fn run_sequel(self: &Arc<Self>) {
+        let sequel = self.sequel.lock().expect("nothing fails under this lock").take();
+        if let Some(sequel) = sequel {
+            let _active = self.begin();
+            sequel.await;
+        }
     }
 
     pub fn is_idle(&self) -> bool {

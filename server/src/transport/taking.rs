@@ -5,7 +5,7 @@
 //! Holds     1. a stream ends if its client has read nothing of a ready response for [`PATIENCE`], or for
 //!              [`PATIENCE_SHORT`] if other responses wait for room;
 //!           2. a stream without a ready response is left alone, and so are other streams of the connection.
-//! Never     ends a connection.
+//! Never     ends a connection of HTTP/2. One of HTTP/1 is its only stream, and ends like one.
 
 use super::room::Room;
 use std::{
@@ -52,7 +52,7 @@ where
 
 /// Runs a stream until it ends, or until its client has read nothing for too long. Dropping an unfinished stream
 /// resets it.
-async fn until_abandoned<F: Future>(stream: F, room: Arc<Room>) -> Option<F::Output> {
+pub(crate) async fn until_abandoned<F: Future>(stream: F, room: Arc<Room>) -> Option<F::Output> {
     let mut stream = pin!(stream);
     let mut wait = Wait::default();
     poll_fn(|context| {

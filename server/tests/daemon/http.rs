@@ -74,12 +74,7 @@ fn the_client_port_answers_as_etcds_does() {
             ("/readyz/frob", 404, TEXT, "404 page not found\n"),
             ("/members", 404, TEXT, "404 page not found\n"),
             ("/debug/pprof/", 404, TEXT, "404 page not found\n"),
-            (
-                "/v3/kv/range",
-                501,
-                "application/json",
-                "{\"code\":12,\"message\":\"the JSON gateway is not there yet: use gRPC\"}",
-            ),
+            ("/v3/kv/range", 501, "application/json", "{\"code\":12,\"message\":\"Method Not Allowed\"}"),
         ] {
             let answer = get(address, path).await;
             assert_eq!((answer.status, answer.body.as_str()), (status, body), "{path}");

@@ -5,7 +5,7 @@
 //! Never     does the work itself.
 
 use super::{
-    Call, auth, election, health, kv, lease, lock, maintenance,
+    Call, Input, auth, election, health, kv, lease, lock, maintenance,
     routes::{AuthRpc, Rpc},
     status::Status,
     watch, whole,
@@ -14,11 +14,10 @@ use crate::transport::body::Body;
 use cairn_proto::{errors, etcdserverpb as pb};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use hyper::body::Incoming;
 
 impl Call {
     /// Answers the call. The futures differ a lot in size, so each method has its own on the heap.
-    pub(super) fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Response<Body>> {
+    pub(super) fn answer(&self, request: Request<Input>) -> BoxFuture<'_, Response<Body>> {
         let member = &self.member;
         match self.route.rpc {
             Rpc::Put => self.unary(request, move |r| async move { whole(member.put(r).await) }),
@@ -124,7 +123,7 @@ impl Call {
         }
     }
 
-    fn auth(&self, rpc: AuthRpc, request: Request<Incoming>) -> BoxFuture<'_, Response<Body>> {
+    fn auth(&self, rpc: AuthRpc, request: Request<Input>) -> BoxFuture<'_, Response<Body>> {
         let member = &self.member;
         match rpc {
             AuthRpc::Enable => {

@@ -124,11 +124,22 @@ pub struct Call {
     remote: Remote,
 }
 
-/// Serves one call.
+/// The frames of a request: from the network, or from a path of plain HTTP.
+pub(super) type Input = http_body_util::Either<Incoming, tonic::body::Body>;
+
+/// Serves one call from the network.
 pub fn serve(
     front: Arc<Front>,
     remote: Remote,
     request: Request<Incoming>,
+) -> BoxFuture<'static, Response<Body>> {
+    serve_input(front, remote, request.map(Input::Left))
+}
+
+pub(super) fn serve_input(
+    front: Arc<Front>,
+    remote: Remote,
+    request: Request<Input>,
 ) -> BoxFuture<'static, Response<Body>> {
     if request.method() != Method::POST {
         return Box::pin(ready(not_post(request.method())));
@@ -143,7 +154,7 @@ pub fn serve(
 
 /// Refuses a call before its body is read. First it reads the frame that follows the headers. Otherwise that frame
 /// would arrive for a closed stream, and a connection with too many such frames is ended (CVE-2025-8671).
-async fn refuse(request: Request<Incoming>, status: Status) -> Response<Body> {
+async fn refuse(request: Request<Input>, status: Status) -> Response<Body> {
     let mut body = request.into_body();
     if !body.is_end_stream() {
         // The client may send no frame. Then this gives up after the time limit.
@@ -221,7 +232,7 @@ impl Call {
     /// Lets tonic serve the call. `handler` gets the messages of the request and returns those of the response.
     async fn serve<Q, M, S, F>(
         &self,
-        request: Request<Incoming>,
+        request: Request<Input>,
         handler: impl FnOnce(Messages<Q>) -> F + Send,
     ) -> Response<Body>
     where
@@ -248,7 +259,7 @@ impl Call {
     /// Serves a call with one request and one response, within the caller's deadline.
     fn unary<'a, Q, M, F>(
         &'a self,
-        request: Request<Incoming>,
+        request: Request<Input>,
         handler: impl FnOnce(Q) -> F + Send + 'a,
     ) -> BoxFuture<'a, Response<Body>>
     where
@@ -324,7 +335,7 @@ impl Call {
     /// Serves a call like [`Call::unary`] that may wait without a limit. It gives up when the process stops.
     fn waiting<'a, Q, M, F>(
         &'a self,
-        request: Request<Incoming>,
+        request: Request<Input>,
         handler: impl FnOnce(Q) -> F + Send + 'a,
     ) -> BoxFuture<'a, Response<Body>>
     where
@@ -347,7 +358,7 @@ impl Call {
     /// Serves a call whose response has many messages.
     fn stream<'a, Q, M, S, F>(
         &'a self,
-        request: Request<Incoming>,
+        request: Request<Input>,
         open: impl FnOnce(Messages<Q>) -> F + Send + 'a,
     ) -> BoxFuture<'a, Response<Body>>
     where
@@ -498,7 +509,7 @@ impl StreamEnd {
 }
 
 /// Parses `grpc-timeout`: at most eight digits and a unit.
-fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+pub(super) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout") else {
         return Ok(None);
     };

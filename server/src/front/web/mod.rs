@@ -5,9 +5,16 @@
 //! Holds     1. paths must match exactly, and the checks before the client's paths cover all of them;
 //!           2. a short body is read to its end before the response, because a client that is still sending may lose
 //!              the response.
-//! Never     interprets the body of a request.
+//! Never     interprets the body of a request: the paths behind `api` do.
 
+pub(super) mod api;
+mod gateway;
 pub mod health;
+mod inner;
+mod level;
+mod plain;
+mod socket;
+mod upload;
 
 use super::{Front, Role};
 use crate::{
@@ -15,15 +22,11 @@ use crate::{
     member::peers::members::{CLUSTER_ID, MEMBERS, records},
     transport::body::Body,
 };
-use bytes::Buf;
 use cairn_core::Version;
 use cairn_proto::etcdserverpb::MemberListRequest;
 use health::STARTING;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::BodyExt as _;
 use serde_json::json;
-use std::time::Duration;
-use tokio::time::timeout;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -31,13 +34,6 @@ const JSON_UTF8: HeaderValue = HeaderValue::from_static("application/json; chars
 const METRICS: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
-
-/// The error for the missing JSON gateway: gRPC's code Unimplemented in the gateway's form.
-const GATEWAY_MISSING: &str = "{\"code\":12,\"message\":\"the JSON gateway is not there yet: use gRPC\"}";
-
-/// At most this much of an unused body is read, for at most this time.
-const BODY_BYTES_MAX: usize = 2 << 20;
-const BODY_LIMIT: Duration = Duration::from_secs(10);
 
 /// Serves one request of a connection, with or without TLS, after reading its body.
 pub async fn serve_connection<B: http_body::Body + Unpin>(
@@ -47,7 +43,7 @@ pub async fn serve_connection<B: http_body::Body + Unpin>(
     request: Request<B>,
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
-    pass_over(body).await;
+    upload::pass_over(body).await;
     answer_to(front, role, secure, Request::from_parts(head, ())).await
 }
 
@@ -68,25 +64,8 @@ async fn answer_to<B>(front: &Front, role: Role, secure: bool, request: Request<
     } else {
         route(front, role, &request).await
     };
-    add_cors(front, &request, &mut response);
+    add_cors(front, request.headers().get(header::ORIGIN), &mut response);
     response
-}
-
-/// Reads a body to its end, if it is short and fast. Otherwise an HTTP/2 client that is still sending resets the
-/// request, and curl then loses the response.
-async fn pass_over<B: http_body::Body + Unpin>(mut body: B) {
-    let read = async {
-        let mut left = BODY_BYTES_MAX;
-        while let Some(Ok(frame)) = body.frame().await {
-            let bytes = frame.data_ref().map_or(0, Buf::remaining);
-            match left.checked_sub(bytes) {
-                Some(rest) => left = rest,
-                None => return,
-            }
-        }
-    };
-    // After the time limit the response is sent anyway.
-    drop(timeout(BODY_LIMIT, read).await);
 }
 
 async fn route<B>(front: &Front, role: Role, request: &Request<B>) -> Response<Body> {
@@ -117,20 +96,19 @@ async fn route<B>(front: &Front, role: Role, request: &Request<B>) -> Response<B
             Some(refused) => refused,
             None => downgrade_enabled(front).await,
         },
-        _ if client && front.config.gateway && (path.starts_with("/v3/") || path.starts_with("/v3beta/")) => {
-            answer(StatusCode::NOT_IMPLEMENTED, JSON, GATEWAY_MISSING)
-        }
         _ => not_found(),
     }
 }
 
 /// Returns the error for a wrong method, or `None` for a GET.
 fn only_get<B>(request: &Request<B>) -> Option<Response<Body>> {
-    (request.method() != Method::GET).then(|| {
-        let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-        response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
-        response
-    })
+    (request.method() != Method::GET).then(|| wrong_method("GET"))
+}
+
+fn wrong_method(allowed: &'static str) -> Response<Body> {
+    let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
+    response
 }
 
 /// Answers `/version` (VE-1, HT-7).
@@ -207,10 +185,7 @@ fn add_cluster_id(response: &mut Response<Body>, id: cairn_core::ClusterId) {
 
 /// Refuses a request without TLS if its `Host`, without the port, is not in the list (HT-6).
 fn check_host<B>(front: &Front, request: &Request<B>) -> Option<Response<Body>> {
-    let host = match request.headers().get(header::HOST) {
-        Some(host) => host.to_str().unwrap_or(""),
-        None => request.uri().authority().map_or("", |authority| authority.as_str()),
-    };
+    let host = host_of(request);
     let bare = match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next().unwrap_or(""),
         None => host.rsplit_once(':').map_or(host, |(bare, _)| bare),
@@ -226,10 +201,17 @@ fn check_host<B>(front: &Front, request: &Request<B>) -> Option<Response<Body>> 
     })
 }
 
-fn add_cors<B>(front: &Front, request: &Request<B>, response: &mut Response<Body>) {
+fn host_of<B>(request: &Request<B>) -> &str {
+    match request.headers().get(header::HOST) {
+        Some(host) => host.to_str().unwrap_or(""),
+        None => request.uri().authority().map_or("", |authority| authority.as_str()),
+    }
+}
+
+fn add_cors(front: &Front, origin: Option<&HeaderValue>, response: &mut Response<Body>) {
     let origin = match &front.config.cors {
         crate::config::AllowList::Any => HeaderValue::from_static("*"),
-        list => match request.headers().get(header::ORIGIN) {
+        list => match origin {
             Some(origin) if origin.to_str().is_ok_and(|origin| list.allows(origin)) => origin.clone(),
             _ => return,
         },
