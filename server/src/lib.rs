@@ -26,6 +26,7 @@ pub mod metrics;
 mod notify;
 mod observe;
 pub mod signals;
+pub mod stages;
 pub mod stream;
 mod text;
 pub mod tls;

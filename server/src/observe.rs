@@ -6,7 +6,7 @@
 
 use crate::{
     log::{self, Log, Value},
-    member::{CommandKind, LeaseChanges, Level, Observer, RequestKind},
+    member::{CommandKind, LeaseChanges, Level, Observer, RequestKind, config::PeerTime},
     metrics::{self, Metrics},
     value::format_duration,
 };
@@ -85,6 +85,18 @@ impl Observer for Watcher {
         self.metrics.leases_granted.add(changes.granted_ttls_s.len() as u64);
         self.metrics.leases_revoked.add(changes.revoked as u64);
         self.metrics.leases_expired.add(changes.expired as u64);
+    }
+
+    fn peer_timed(&self, peer: u64, what: PeerTime, seconds: f64) {
+        self.metrics.traffic.peer_timed(peer, what, seconds);
+    }
+
+    fn heartbeats_late(&self, peers: usize) {
+        self.metrics.traffic.late_heartbeats.add(peers as u64);
+    }
+
+    fn installing(&self, is: bool) {
+        self.metrics.traffic.installing.set(is.into());
     }
 
     fn lease_renewed(&self) {

@@ -314,6 +314,20 @@ pub trait Observer: Send + Sync + 'static {
     fn purge_slice(&self, _seconds: f64) {}
     /// A compaction was purged, this long after it was applied.
     fn compacted(&self, _seconds: f64) {}
+    /// An exchange with a peer took this time.
+    fn peer_timed(&self, _peer: u64, _what: PeerTime, _seconds: f64) {}
+    /// This leader sends the heartbeats for so many peers a whole interval late.
+    fn heartbeats_late(&self, _peers: usize) {}
+    /// The member begins to verify and install a snapshot that it has received, or gives that up.
+    fn installing(&self, _is: bool) {}
+}
+
+/// The exchanges with a peer whose time is measured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PeerTime {
+    RoundTrip,
+    SnapshotSent,
+    SnapshotReceived,
 }
 
 /// The kind of a request, for statistics of its time.
@@ -366,6 +380,7 @@ pub struct MemberStatus {
     pub slow_watchers: usize,
     pub events_delivered: u64,
     pub pending_events: usize,
+    pub long_reads: u64,
     pub pending_proposals: usize,
     /// Proposals that Raft refused, or that were not applied in time.
     pub failed_proposals: u64,

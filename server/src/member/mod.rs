@@ -32,7 +32,11 @@ pub use peers::PeerFigures;
 pub use requests::reads::{RangeChunks, TxnAnswer};
 pub use requests::watch::WatchStream;
 
-use crate::{failpoints::pass, jwt::Jwt};
+use crate::{
+    failpoints::pass,
+    jwt::Jwt,
+    stages::{self, Stage},
+};
 use auth::passwords::Passwords;
 use cairn_core::{
     EntryId, LogIndex, Term,
@@ -390,6 +394,7 @@ impl Member {
         if shared.raft.reads_alone.load(Ordering::Acquire) {
             return Ok(());
         }
+        stages::enter(Stage::Raft);
         let (waiter, answer) = oneshot::channel();
         if shared.queues.replica.push(Input::Read(vec![waiter]).into()).is_err() {
             return Err(errors::STOPPED);
@@ -400,6 +405,7 @@ impl Member {
             Ok(Err(_)) => Err(errors::STOPPED),
             Err(_) => Err(errors::TIMEOUT),
         };
+        stages::enter(Stage::Apply);
         if answered.is_err() {
             shared.raft.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
         }

@@ -11,10 +11,12 @@ mod peers;
 mod process;
 mod store;
 mod text;
+mod traffic;
 mod values;
 
 pub use grpc::GrpcMetrics;
 pub use process::{descriptor_limit, descriptors_used};
+pub use traffic::{StreamApi, Traffic, WatchSent};
 pub use values::{Counter, Gauge, Histogram, Outcomes};
 
 pub use grpc::CODES;
@@ -43,6 +45,7 @@ const HASH_SECONDS: (f64, usize) = (0.01, 15);
 
 pub struct Metrics {
     pub grpc: GrpcMetrics,
+    pub traffic: Traffic,
     pub client_received_bytes: Counter,
     pub client_sent_bytes: Counter,
     pub health_good: Counter,
@@ -128,6 +131,7 @@ impl Metrics {
     pub fn new(extensive: bool) -> Metrics {
         Metrics {
             grpc: GrpcMetrics::new(extensive),
+            traffic: Traffic::default(),
             client_received_bytes: Counter::default(),
             client_sent_bytes: Counter::default(),
             health_good: Counter::default(),
@@ -175,6 +179,7 @@ impl Metrics {
         self.render_own(&mut text);
         self.render_certificates(&mut text, config);
         self.render_work(&mut text);
+        self.traffic.render(&mut text, status);
         render_fixed(&mut text, config);
         self.grpc.render(&mut text);
         process::render(&mut text);

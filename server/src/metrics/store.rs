@@ -34,6 +34,11 @@ pub fn render(text: &mut Text, status: &MemberStatus) {
         status.refused_for_space,
     );
     text.gauge("cairn_store_snapshots", "Snapshots that hold a checkpoint.", stats.snapshots);
+    text.gauge(
+        "etcd_mvcc_db_open_read_transactions",
+        "Long reads and snapshots that are under way.",
+        status.long_reads + stats.snapshots,
+    );
     let each = || Lock::ALL.map(|lock| (lock.name(), stats.locks.of(lock)));
     let name = "cairn_store_lock_holds_total";
     text.family(name, "counter", "Holds of locks that readers or the writer wait for.");

@@ -7,10 +7,11 @@
 use super::{
     Call, Input, auth, election, health, kv, lease, lock, maintenance,
     routes::{AuthRpc, Rpc},
+    sending,
     status::Status,
     watch, whole,
 };
-use crate::transport::body::Body;
+use crate::{metrics::StreamApi, transport::body::Body};
 use cairn_proto::{errors, etcdserverpb as pb};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -108,11 +109,22 @@ impl Call {
                     whole(Ok::<_, Status>(health::list(&self.front)))
                 })
             }
-            Rpc::Watch => self.stream(request, async move |m| Ok(watch::stream(member.watch_stream(), m))),
-            Rpc::LeaseKeepAlive => {
-                self.stream(request, async move |m| Ok(lease::keep_alive(member.clone(), m)))
-            }
-            Rpc::Snapshot => self.stream(request, move |m| maintenance::snapshot(member, m)),
+            Rpc::Watch => self.stream(request, async move |m| {
+                let responses = watch::stream(member.watch_stream(), m);
+                Ok(sending::measured(
+                    self.front.metrics.clone(),
+                    StreamApi::Watch,
+                    sending::of_watch,
+                    responses,
+                ))
+            }),
+            Rpc::LeaseKeepAlive => self.stream(request, async move |m| {
+                let responses = lease::keep_alive(member.clone(), m);
+                Ok(sending::measured(self.front.metrics.clone(), StreamApi::KeepAlive, |_| None, responses))
+            }),
+            Rpc::Snapshot => self.stream(request, async move |m| {
+                Ok(sending::of_snapshot(self.front.metrics.clone(), maintenance::snapshot(member, m).await?))
+            }),
             Rpc::RangeStream => {
                 let stream =
                     self.stream(request, move |m| kv::range_stream(member, self.front.room.clone(), m));

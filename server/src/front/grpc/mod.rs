@@ -27,6 +27,7 @@ pub use maintenance::effective_quota;
 pub mod message;
 pub(super) mod pieces;
 mod routes;
+mod sending;
 mod session;
 mod slow;
 pub mod status;
@@ -36,6 +37,7 @@ use super::{Front, Remote, until_true};
 use crate::{
     config::MESSAGE_OVERHEAD_BYTES,
     member::Member,
+    stages::{self, Stage, Stopwatch},
     transport::{
         body::Body,
         room::{FREE_BYTES, Room, Share},
@@ -314,9 +316,15 @@ impl Call {
         let work = async {
             let request = messages.only().await?;
             // The time begins now, because the server is not responsible for a client that sends slowly.
-            heard = Some((Instant::now(), request.subject()));
+            let stopwatch = Stopwatch::start(Instant::now().into_std());
+            heard = Some((
+                stopwatch.clone(),
+                slow::Subject { request_bytes: request.encoded_len(), ..request.subject() },
+            ));
             self.admit().await?;
-            Ok(handler(request).await?.in_room(&self.front.room).await)
+            let answer = stages::CURRENT.scope(stopwatch.clone(), handler(request)).await?;
+            stopwatch.enter(Stage::Send, Instant::now().into_std());
+            Ok(answer.in_room(&self.front.room).await)
         };
         let result = match self.deadline {
             None => work.await,
@@ -325,9 +333,14 @@ impl Call {
                 Err(_) => Err(self.late(since)),
             },
         };
-        if let Some((since, subject)) = heard {
+        if let Some((stopwatch, subject)) = heard {
+            let spent = stopwatch.stop(Instant::now().into_std());
+            // Other calls, such as Lock, wait by design, and would hide these.
+            if matches!(self.route.rpc, Rpc::Range | Rpc::Put | Rpc::DeleteRange | Rpc::Txn) {
+                self.front.metrics.traffic.request_ended(spent);
+            }
             let bytes = || result.as_ref().map_or(0, Answer::bytes);
-            slow::record(self, since, &subject, result.as_ref().err(), bytes);
+            slow::record(self, spent, &subject, result.as_ref().err(), bytes);
         }
         result
     }

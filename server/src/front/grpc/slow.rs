@@ -9,17 +9,18 @@
 use super::{Call, status::Status};
 use crate::{
     log::{self, Level, Value},
+    stages::Spent,
     value::format_duration,
 };
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb, health, v3electionpb, v3lockpb};
-use tokio::time::Instant;
 
 /// The parts of a request that can be logged.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
     pub key: Bytes,
     pub range_end: Bytes,
+    pub request_bytes: usize,
     pub value_bytes: Option<usize>,
     /// The number of compares, and of operations in the longer branch.
     pub ops: Option<(usize, usize)>,
@@ -53,7 +54,13 @@ impl Describe for pb::DeleteRangeRequest {
 impl Describe for pb::TxnRequest {
     fn subject(&self) -> Subject {
         let ops = (self.compare.len(), self.success.len().max(self.failure.len()));
-        Subject { ops: Some(ops), ..Subject::default() }
+        let first_op = || match self.success.iter().chain(&self.failure).next()?.request.as_ref()? {
+            pb::request_op::Request::RequestRange(range) => Some(range.subject()),
+            pb::request_op::Request::RequestPut(put) => Some(put.subject()),
+            pb::request_op::Request::RequestDeleteRange(delete) => Some(delete.subject()),
+            pb::request_op::Request::RequestTxn(txn) => Some(txn.subject()),
+        };
+        Subject { ops: Some(ops), ..first_op().unwrap_or_default() }
     }
 }
 
@@ -122,16 +129,16 @@ impl Subject {
     }
 }
 
-/// Logs the call if it was slow, or if the log is at debug level. `since` is the time at which its message was
+/// Logs the call if it was slow, or if the log is at debug level. `spent` is the time since its message was
 /// complete. `failed` is the error, if it failed.
 pub fn record(
     call: &Call,
-    since: Instant,
+    spent: Spent,
     subject: &Subject,
     failed: Option<&Status>,
     response_bytes: impl FnOnce() -> usize,
 ) {
-    let took = since.elapsed();
+    let took = spent.total();
     let slow_after = call.front.config.warn_unary;
     let slow = !slow_after.is_zero() && took > slow_after;
     let level = if slow { Level::Warn } else { Level::Debug };
@@ -144,11 +151,16 @@ pub fn record(
         status.code == errors::PERMISSION_DENIED.code || !call.member.is_caller_known()
     });
     let content = if refused { String::new() } else { subject.content() };
+    let stages: Vec<_> =
+        spent.iter().map(|(stage, time)| format!("{}:{}", stage.name(), format_duration(time))).collect();
     let fields = [
         ("start time", Value::from(log::timestamp(began))),
         ("time spent", format_duration(took).into()),
+        ("stage", spent.longest().name().into()),
+        ("stages", stages.join(" ").into()),
         ("remote", (*call.remote.address).into()),
         ("response type", call.route.method.path.into()),
+        ("request size", subject.request_bytes.into()),
         ("response size", response_bytes().into()),
         ("request content", content.into()),
     ];

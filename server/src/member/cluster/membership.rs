@@ -16,6 +16,7 @@ use crate::{
         requests::maintenance::record,
         shared::{ReplicaMessage, ReplyTo},
     },
+    stages::Stopwatch,
     urls::{check_announced, printed},
 };
 use ::http::StatusCode;
@@ -244,7 +245,8 @@ impl Member {
         }
         let units = shared.writes.admission.enter(data.len(), 0).await?;
         let (to, answer) = oneshot::channel();
-        let answer_to = ReplyTo::Client { to, units, runtime: Handle::current() };
+        let answer_to =
+            ReplyTo::Client { to, units, runtime: Handle::current(), stopwatch: Stopwatch::current() };
         let carried = Carried { command: None, by: None, answer: answer_to };
         let kind = EntryKind::ConfChangeV2;
         let proposal = Proposal { id: request_id, kind, leader_only: false, data, carried };

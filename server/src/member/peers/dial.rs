@@ -14,10 +14,14 @@ use super::{
     removal,
     wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, TALK, Welcome, body, frame},
 };
-use crate::member::{Level, config::Ended, shared::Shared};
+use crate::member::{
+    Level,
+    config::{Ended, PeerTime},
+    shared::Shared,
+};
 use ::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
-use cairn_core::{ClusterId, replica::Input};
+use cairn_core::{ClusterId, MemberId, replica::Input};
 use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::{
     body::Incoming,
@@ -41,6 +45,8 @@ const HANDSHAKE: Duration = Duration::from_secs(2);
 /// A peer is pinged this often. It is gone if it does not answer within `PING_PATIENCE`.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_PATIENCE: Duration = Duration::from_secs(3);
+/// A round trip to each peer is measured this often.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 const WINDOW_BYTES: u32 = 8 << 20;
 /// Frames between the queue and the connection.
 const FRAMES_AHEAD: usize = 2;
@@ -243,7 +249,7 @@ async fn talk(shared: &Shared, peer: &Peer, way: Way, url: &str) -> Result<Infal
         let (welcome, answers) = welcome(shared.cluster_id, peer.id, response).await?;
         Ok::<_, DialError>((line, answers, welcome.protocol))
     };
-    let (_line, mut answers, protocol) = timeout(HANDSHAKE, opening).await.unwrap_or(Err(DialError::Late))?;
+    let (line, mut answers, protocol) = timeout(HANDSHAKE, opening).await.unwrap_or(Err(DialError::Late))?;
     let outbox = peer.outbox(way);
     outbox.set_open(true);
     if way == Way::Urgent {
@@ -254,8 +260,10 @@ async fn talk(shared: &Shared, peer: &Peer, way: Way, url: &str) -> Result<Infal
         ];
         shared.log(Level::Info, "established connection to a peer", &fields);
     }
+    let mut probes = std::pin::pin!(probe(shared, peer.id, &line));
     loop {
         tokio::select! {
+            never = &mut probes, if way == Way::Urgent => match never {},
             messages = outbox.next() => {
                 let batch = frame(&Batch { messages });
                 peer.figures.sent_bytes.fetch_add(batch.len() as u64, Relaxed);
@@ -266,5 +274,17 @@ async fn talk(shared: &Shared, peer: &Peer, way: Way, url: &str) -> Result<Infal
                 return Err(DialError::Ended);
             }
         }
+    }
+}
+
+/// Measures round trips. Any answer counts, so it asks for a path that costs the peer nothing, whatever its version.
+async fn probe(shared: &Shared, peer: u64, line: &Line) -> Infallible {
+    loop {
+        let names = Names { cluster: shared.cluster_id, from: shared.member_id, to: MemberId(peer) };
+        let since = std::time::Instant::now();
+        if line.ask("/raft/probing", names, Bytes::new()).await.is_ok() {
+            shared.observer.peer_timed(peer, PeerTime::RoundTrip, since.elapsed().as_secs_f64());
+        }
+        tokio::time::sleep(PROBE_EVERY).await;
     }
 }

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     member::{
         Level,
+        config::PeerTime,
         shared::{ReplicaMessage, Shared},
     },
     transport::body::Body,
@@ -116,11 +117,13 @@ impl Incoming {
 pub(super) async fn send(shared: Arc<Shared>, peer: u64) {
     let figures = shared.peers.figures_of(peer);
     let under_way = UnderWay::begin(&figures.snapshots_sending);
+    let since = Instant::now();
     let sent = transfer(&shared, peer).await;
     drop(under_way);
     let installed = match sent {
         Ok(()) => {
             figures.snapshots_sent.fetch_add(1, Relaxed);
+            shared.observer.peer_timed(peer, PeerTime::SnapshotSent, since.elapsed().as_secs_f64());
             true
         }
         Err(error) => {
@@ -241,11 +244,14 @@ pub(super) async fn receive(
         shared.log(Level::Info, "receiving database snapshot", &fields);
         let figures = shared.peers.figures_of(from);
         let under_way = UnderWay::begin(&figures.snapshots_receiving);
+        let since = Instant::now();
         let taken = take(&shared, &mut slot, incoming, frames).await;
+        shared.observer.installing(matches!(taken, Ok(Some(_))));
         drop(under_way);
         match taken {
             Ok(taken) => {
                 figures.snapshots_received.fetch_add(1, Relaxed);
+                shared.observer.peer_timed(from, PeerTime::SnapshotReceived, since.elapsed().as_secs_f64());
                 // The sender may be gone. If not, it gets the answer before this member ends.
                 answers.send(made_up).await.ok();
                 tokio::time::sleep(FAREWELL).await;
@@ -270,6 +276,7 @@ async fn take(
     mut frames: Frames<RequestBody>,
 ) -> Result<Option<Receiver>, String> {
     let mut receiver = incoming.fill(slot, &mut frames).await?;
+    shared.observer.installing(true);
     let verifying = move || {
         failpoint("raftBeforeSaveSnap");
         let meta = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ()).map(|received| {

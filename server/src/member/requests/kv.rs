@@ -7,10 +7,13 @@
 //! Never     reads the store: `reads` does, where a long read holds up no other work.
 
 use super::reads::{Length, RangeChunks};
-use crate::member::{
-    Member, Refusal,
-    config::RequestKind,
-    shared::{Kept, ReplyTo},
+use crate::{
+    member::{
+        Member, Refusal,
+        config::RequestKind,
+        shared::{Kept, ReplyTo},
+    },
+    stages::Stopwatch,
 };
 use bytes::Bytes;
 use cairn_core::{
@@ -231,7 +234,8 @@ impl Member {
         let units = shared.writes.admission.enter(data.len(), gap).await?;
         let (kind, leader_only) = (RequestKind::Proposal(command.kind()), command.is_leaders());
         let (to, answer) = oneshot::channel();
-        let answer_to = ReplyTo::Client { to, units, runtime: Handle::current() };
+        let answer_to =
+            ReplyTo::Client { to, units, runtime: Handle::current(), stopwatch: Stopwatch::current() };
         let carried = Carried { command: Some(command), by, answer: answer_to };
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
         self.timed(kind, self.propose_admitted(proposal, answer)).await

@@ -198,6 +198,7 @@ impl Member {
             slow_watchers: hub.slow,
             events_delivered: hub.events_delivered,
             pending_events: hub.pending_events,
+            long_reads: self.shared.reads.walks.under_way(),
             pending_proposals: raft.proposals.load(Ordering::Relaxed) as usize,
             failed_proposals: raft.failed_proposals.load(Ordering::Relaxed),
             failed_read_indexes: raft.failed_read_indexes.load(Ordering::Relaxed),

@@ -8,7 +8,10 @@
 //!           2. a long read ends soon after its caller has gone.
 //! Never     writes, or decides who may read.
 
-use crate::member::{Member, Refusal, auth::Standing};
+use crate::{
+    member::{Member, Refusal, auth::Standing},
+    stages::{self, Stage},
+};
 use bytes::Bytes;
 use cairn_core::auth::needs;
 use cairn_mvcc::{
@@ -123,6 +126,7 @@ impl Member {
         length: Length,
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
     ) -> Result<T, Refusal> {
+        stages::enter(Stage::Apply);
         if length == Length::Short {
             return read(&self.shared.reads.reader).map_err(|error| self.refusal(error));
         }

@@ -48,6 +48,11 @@ pub(in crate::member) struct Place {
 }
 
 impl Walks {
+    /// Returns the number of long reads that have begun.
+    pub fn under_way(&self) -> u64 {
+        (PLACES - self.places.available_permits()) as u64
+    }
+
     /// Waits for a place.
     pub async fn place(&self, sorts: bool) -> Place {
         let take = async |places: &Arc<Semaphore>| {

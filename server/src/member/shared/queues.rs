@@ -6,6 +6,7 @@
 //! Never     handles a message.
 
 use super::inbox::Inbox;
+use crate::stages::Stopwatch;
 use cairn_core::{
     EntryId, Refusal,
     replica::{Committed, Input, Leadership, message::PeerMessage},
@@ -36,11 +37,21 @@ pub(in crate::member) enum ReplyTo {
         units: u32,
         /// The runtime of the client's task.
         runtime: Handle,
+        stopwatch: Option<Stopwatch>,
     },
     /// To auto-compaction, which learns whether its request succeeded.
     Compaction(i64),
     /// Nowhere. The member made the request itself, and repeats it if necessary.
     Nobody,
+}
+
+impl ReplyTo {
+    pub fn stopwatch(&self) -> Option<&Stopwatch> {
+        match self {
+            ReplyTo::Client { stopwatch, .. } => stopwatch.as_ref(),
+            ReplyTo::Compaction(_) | ReplyTo::Nobody => None,
+        }
+    }
 }
 
 pub(in crate::member) type Kept = Carried<ReplyTo>;

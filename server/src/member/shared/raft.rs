@@ -6,6 +6,7 @@
 //!           reads at least that view.
 //! Never     decides anything.
 
+use crate::stages::Syncs;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -31,6 +32,7 @@ pub(in crate::member) struct RaftFigures {
     /// This member leads alone and has applied the first entry of its term. Nothing newer exists than what it has
     /// applied, so a linearizable read needs no round.
     pub reads_alone: AtomicBool,
+    pub syncs: Mutex<Syncs>,
     pub leader_changes: AtomicU64,
     pub proposals: AtomicU64,
     pub failed_proposals: AtomicU64,

@@ -49,6 +49,12 @@ fn sync(shared: &Shared) {
             Ok(point) => {
                 shared.disk.space.set_log_waits(false);
                 shared.observer.wal_synced(started.elapsed().as_secs_f64());
+                shared
+                    .raft
+                    .syncs
+                    .lock()
+                    .expect("nothing fails under this lock")
+                    .record(point.last_index, started..Instant::now());
                 shared.disk.db.log_durable(point.last_index);
                 // A closed queue means that the member ends, and then no thread needs this message.
                 shared.queues.replica.push(Input::Durable { batch: point.batch_no.0 }.into()).ok();

@@ -7,9 +7,12 @@
 //! Never     waits for anything except its queue, its next tick, and the time when the replica sends what it has
 //!           gathered.
 
-use crate::member::{
-    config::Ended,
-    shared::{Kept, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, Shared, StateMessage},
+use crate::{
+    member::{
+        config::Ended,
+        shared::{Kept, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, Shared, StateMessage},
+    },
+    stages::Stage,
 };
 use cairn_core::{
     EntryId, LogIndex, Term,
@@ -51,6 +54,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
         let patience = wakes.saturating_duration_since(Instant::now());
         let open = shared.queues.replica.drain(&mut messages, patience);
         let mut sorted = sort(&mut messages);
+        time_turn(shared, &replica, &sorted, next_tick + tick);
         let now_ms = shared.now_ms();
         let mut step = |input| replica.take_in(now_ms, input, &mut effects);
         if let Some(batch) = sorted.durable {
@@ -134,6 +138,26 @@ fn sort(messages: &mut Vec<ReplicaMessage>) -> Sorted {
     sorted
 }
 
+/// Ends the wait of proposals in the queue. Reports a leader's heartbeats as late if the turn begins after `late`.
+fn time_turn(shared: &Shared, replica: &Machine, sorted: &Sorted, late: Instant) {
+    let now = Instant::now();
+    for stopwatch in sorted.proposals.iter().filter_map(|proposal| proposal.carried.answer.stopwatch()) {
+        stopwatch.enter(Stage::Raft, now);
+    }
+    if now > late {
+        shared.observer.heartbeats_late(replica.progress().skip(1).count());
+    }
+}
+
+fn time_commits(shared: &Shared, effects: &Effects<Kept, ReadWaiter>) {
+    let (syncs, now) = (shared.raft.syncs.lock().expect("nothing fails under this lock"), Instant::now());
+    for committed in &effects.committed {
+        if let Some(stopwatch) = committed.carried.as_ref().and_then(|kept| kept.answer.stopwatch()) {
+            stopwatch.committed(committed.entry.index, &syncs, now);
+        }
+    }
+}
+
 fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     if let Some(why) = effects.failed.take() {
         shared.fail(why);
@@ -175,6 +199,7 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
         messages.push(StateMessage::Leadership(leadership));
     }
     if !effects.committed.is_empty() {
+        time_commits(shared, effects);
         messages.push(StateMessage::Committed(std::mem::take(&mut effects.committed)));
     }
     messages.extend(effects.reads.drain(..).map(|(index, waiting)| StateMessage::Reads(index, waiting)));

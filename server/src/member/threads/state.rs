@@ -7,10 +7,13 @@
 //!           answers. So a client that has its answer finds its write wherever it looks.
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
-use crate::member::{
-    auth::cancel_reason,
-    config::Level,
-    shared::{CheckpointMessage, IDLE, Kept, ReadWaiter, ReplyTo, Shared, StateMessage, wake_all},
+use crate::{
+    member::{
+        auth::cancel_reason,
+        config::Level,
+        shared::{CheckpointMessage, IDLE, Kept, ReadWaiter, ReplyTo, Shared, StateMessage, wake_all},
+    },
+    stages::Stage,
 };
 use cairn_core::{
     Command, EntryId, LogIndex, Refusal, Term,
@@ -301,10 +304,14 @@ impl Running<'_> {
 
     fn answer(&mut self, answers: Vec<(ReplyTo, Result<Applied, Refusal>)>) {
         let mut units_left = 0;
+        let now = Instant::now();
         let mut clients: Vec<(Handle, Vec<_>)> = Vec::new();
         for (answer, result) in answers {
             match answer {
-                ReplyTo::Client { to, units, runtime } => {
+                ReplyTo::Client { to, units, runtime, stopwatch } => {
+                    if let Some(stopwatch) = stopwatch {
+                        stopwatch.enter(Stage::Send, now);
+                    }
                     units_left += units;
                     match clients.iter_mut().find(|(known, _)| known.id() == runtime.id()) {
                         Some((_, results)) => results.push((to, result)),
