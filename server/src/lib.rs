@@ -25,6 +25,7 @@ pub mod member;
 pub mod metrics;
 mod notify;
 mod observe;
+pub mod proxy;
 pub mod signals;
 pub mod stages;
 pub mod stream;

@@ -32,9 +32,21 @@ fn main() {
         eprintln!("cannot handle signals: {error}");
         std::process::exit(ExitStatus::Failed as i32);
     }
+    let end = match arguments.first().map(String::as_str) {
+        Some("gateway" | "grpc-proxy") => cairn::proxy::run(&arguments),
+        _ => member(&arguments),
+    };
+    match end {
+        End::Status(status) => std::process::exit(status as i32),
+        End::Signal(signal) => signal.end_process(),
+        End::Again => again(),
+    }
+}
+
+fn member(arguments: &[String]) -> End {
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
-    let end = match Given::read(&arguments, environment) {
+    match Given::read(arguments, environment) {
         Ok(Asked::Help) => print(&help::help()),
         Ok(Asked::Version) => print(&help::version()),
         Ok(Asked::Serve(given)) => serve(&given),
@@ -43,11 +55,6 @@ fn main() {
             End::Status(ExitStatus::Usage)
         }
         Err(GivenError::Refused(text)) => failed(&Log::fallback(), ExitStatus::Refused, &text),
-    };
-    match end {
-        End::Status(status) => std::process::exit(status as i32),
-        End::Signal(signal) => signal.end_process(),
-        End::Again => again(),
     }
 }
 

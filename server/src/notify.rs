@@ -4,6 +4,7 @@
 //! Owns      one datagram to the socket in `NOTIFY_SOCKET`.
 //! Never     sends anything else: no STOPPING, no watchdog (SD-1).
 
+use crate::log::Log;
 use std::{
     io,
     os::{
@@ -11,6 +12,18 @@ use std::{
         unix::net::{SocketAddr, UnixDatagram},
     },
 };
+
+/// Tells the init system, if there is one, and logs the result.
+pub fn init(log: &Log) {
+    log.info("notifying init daemon", &[]);
+    let Some(socket) = std::env::var("NOTIFY_SOCKET").ok().filter(|socket| !socket.is_empty()) else {
+        return;
+    };
+    match ready(&socket) {
+        Ok(()) => log.info("successfully notified init daemon", &[]),
+        Err(error) => log.warn("failed to notify init daemon", &[("error", error.to_string().into())]),
+    }
+}
 
 /// Sends `READY=1` to the socket. A name that begins with `@` is an abstract socket.
 pub fn ready(socket: &str) -> io::Result<()> {

@@ -274,11 +274,11 @@ fn undefined_flag(name: &str) -> String {
 }
 
 /// Explains an argument that is not a flag. `--f false` leaves `false` behind, because a boolean flag takes no
-/// separate value. `gateway` and `grpc-proxy` are commands of etcd (SD-12).
+/// separate value. `gateway` and `grpc-proxy` are commands (SD-12).
 fn stray_argument(argument: &str) -> GivenError {
     GivenError::Refused(match argument {
         "gateway" | "grpc-proxy" => {
-            format!("the command {argument} is not there yet: start cairn with flags only")
+            format!("the command {argument} must be the first argument")
         }
         _ => format!("{argument:?} is not a valid flag"),
     })
@@ -379,7 +379,7 @@ mod tests {
         for (line, text) in [
             ("--pre-vote false", "\"false\" is not a valid flag"),
             ("--name a -- b", "\"b\" is not a valid flag"),
-            ("gateway start", "the command gateway is not there yet: start cairn with flags only"),
+            ("--name=a gateway start", "the command gateway must be the first argument"),
         ] {
             match given(line, &[]) {
                 Err(GivenError::Refused(found)) => assert_eq!(found, text, "{line}"),

@@ -272,27 +272,32 @@ fn callers(names: &Names, read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Allow
 
 /// Reads the versions and cipher suites (TL-10).
 fn protocol(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<Protocol, ConfigError> {
-    let version = |name: &str, default: Version| match read.text(name) {
+    let suites = value::parse_list(read.text("cipher-suites"));
+    protocol_of(read.text("tls-min-version"), read.text("tls-max-version"), &suites, remarks)
+}
+
+pub(crate) fn protocol_of(
+    min_text: &str,
+    max_text: &str,
+    names: &[String],
+    remarks: &mut Vec<Remark>,
+) -> Result<Protocol, ConfigError> {
+    let version = |name: &str, text: &str, default: Version| match text {
         "" => Ok(default),
         text => Version::named(text).ok_or_else(|| {
             ConfigError(format!("--{name}: unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)"))
         }),
     };
-    let min = version("tls-min-version", Version::Tls12)?;
-    let max = version("tls-max-version", Version::Tls13)?;
+    let min = version("tls-min-version", min_text, Version::Tls12)?;
+    let max = version("tls-max-version", max_text, Version::Tls13)?;
     if min > max {
-        return refuse(format!(
-            "min version ({}) is greater than max version ({})",
-            read.text("tls-min-version"),
-            read.text("tls-max-version")
-        ));
+        return refuse(format!("min version ({min_text}) is greater than max version ({max_text})"));
     }
-    let names = value::parse_list(read.text("cipher-suites"));
     if !names.is_empty() && min == Version::Tls13 {
         return refuse("cipher suites cannot be configured when only TLS1.3 is enabled");
     }
     let mut suites = Vec::new();
-    for name in &names {
+    for name in names {
         match Suite::named(name) {
             Some(Suite::Offered(suite)) => suites.push(suite),
             Some(Suite::Tls13) => {}

@@ -38,7 +38,7 @@ pub(super) async fn serve(running: &mut Running, clients: Vec<Listener>) -> io::
         say_ready(log, client);
     }
     listeners.start(clients);
-    notify_init(log);
+    notify::init(log);
     let asked = member.clone();
     tasks.spawn(watch_leader(front.clone(), move || asked.has_leader()));
     tasks.spawn(watch_descriptors(log.clone()));
@@ -64,17 +64,6 @@ fn say_ready(log: &Log, client: &Listener) {
     }
     if client.protection() != Protection::Tls {
         log.info("serving client traffic insecurely; this is strongly discouraged!", &fields);
-    }
-}
-
-fn notify_init(log: &Log) {
-    log.info("notifying init daemon", &[]);
-    let Some(socket) = std::env::var("NOTIFY_SOCKET").ok().filter(|socket| !socket.is_empty()) else {
-        return;
-    };
-    match notify::ready(&socket) {
-        Ok(()) => log.info("successfully notified init daemon", &[]),
-        Err(error) => log.warn("failed to notify init daemon", &[("error", error.to_string().into())]),
     }
 }
 

@@ -8,6 +8,7 @@
 
 pub use crate::config::discovery::Domain;
 use crate::{config::Config, log::Log, urls::parse_peer};
+use cairn_proxy::tcp::Target;
 use hickory_resolver::{
     TokioResolver,
     config::{ConnectionConfig, NameServerConfig, ResolverConfig},
@@ -43,6 +44,8 @@ const RECORDS_MAX: usize = 64;
 struct Record {
     target: String,
     port: u16,
+    priority: u16,
+    weight: u16,
 }
 
 /// Returns the members that DNS lists, in the form of `--initial-cluster`.
@@ -91,6 +94,26 @@ pub async fn find(config: &Config, domain: &Domain, log: &Log) -> Result<String,
     }
 }
 
+/// Returns the client URLs that DNS lists, at least one.
+pub(crate) async fn for_clients(domain: &Domain) -> Result<Vec<Target>, String> {
+    let refusal = |why: String| format!("--discovery-srv={}: no SRV records for clients: {why}", domain.name);
+    let resolver = resolver(domain).map_err(|error| refusal(error.to_string()))?;
+    let (mut targets, mut failed) = (Vec::new(), Vec::new());
+    for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
+        let name = service_name(service, domain);
+        let target = |Record { target, port, priority, weight }| Target {
+            url: format!("{scheme}://{target}:{port}"),
+            priority,
+            weight,
+        };
+        match records(&resolver, &name).await {
+            Ok(records) => targets.extend(records.into_iter().take(RECORDS_MAX).map(target)),
+            Err(error) => failed.push(format!("{name}: {error}")),
+        }
+    }
+    if targets.is_empty() { Err(refusal(failed.join("; "))) } else { Ok(targets) }
+}
+
 fn resolver(domain: &Domain) -> Result<TokioResolver, NetError> {
     let mut builder = match domain.server {
         None => TokioResolver::builder_tokio()?,
@@ -128,6 +151,8 @@ async fn records(resolver: &TokioResolver, name: &str) -> Result<Vec<Record>, Ne
     let record = |srv: &hickory_resolver::proto::rr::rdata::SRV| Record {
         target: srv.target.to_utf8().trim_end_matches('.').to_owned(),
         port: srv.port,
+        priority: srv.priority,
+        weight: srv.weight,
     };
     Ok(records.into_values().map(record).collect())
 }
@@ -200,7 +225,7 @@ mod tests {
     // rule: DI-5
     #[test]
     fn this_member_has_its_name_and_others_have_numbers() {
-        let record = |target: &str, port| Record { target: target.into(), port };
+        let record = |target: &str, port| Record { target: target.into(), port, priority: 0, weight: 0 };
         let mut members = Members::new("me");
         let own = Some("http://10.0.0.1:2");
         for (scheme, record, announced) in [

@@ -71,7 +71,7 @@ const TLS_HANDSHAKE: u8 = 22;
 /// A full listener logs a line at most this often.
 const FULL_SAID_EVERY: Duration = Duration::from_secs(60);
 /// The pause after a failed accept. The usual cause is that the process has no free file descriptor.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// One bound socket.
 pub struct Listener {
@@ -396,8 +396,8 @@ async fn begin(
     }
 }
 
-fn prepare_tcp(stream: &std::net::TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
+    sockopt::set_tcp_nodelay(stream, true)?;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
@@ -479,25 +479,33 @@ pub fn builder(config: &Config, role: Role) -> auto::Builder<TokioExecutor> {
 
 /// Does the same with a given executor for the streams.
 fn builder_on<E>(executor: E, config: &Config, role: Role) -> auto::Builder<E> {
+    let builder = bounded(executor, config.max_concurrent_streams, config.ping_interval, config.ping_timeout);
+    if role == Role::ClientGrpc { builder.http2_only() } else { builder }
+}
+
+/// Returns the HTTP settings that members and proxies share.
+pub(crate) fn bounded<E>(
+    executor: E,
+    streams_max: u32,
+    ping_interval: Option<Duration>,
+    ping_timeout: Duration,
+) -> auto::Builder<E> {
     let mut builder = auto::Builder::new(executor);
-    if role == Role::ClientGrpc {
-        builder = builder.http2_only();
-    }
     // hyper's limit begins at the end of the previous request, so it would end idle connections. The meter has its
     // own limit.
     builder.http1().header_read_timeout(None);
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(config.max_concurrent_streams)
+        .max_concurrent_streams(streams_max)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES_MAX)
         .max_local_error_reset_streams(LOCAL_ERROR_RESETS_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-        .keep_alive_interval(config.ping_interval)
-        .keep_alive_timeout(config.ping_timeout);
+        .keep_alive_interval(ping_interval)
+        .keep_alive_timeout(ping_timeout);
     builder
 }
 

@@ -1,0 +1,225 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Watches on members, and their sharing. A feed is one such watch that many watchers read.
+//!
+//! Owns      the feeds, by what they watch and with whose token.
+//! Holds     1. a watcher only joins a feed that has not passed the next revision that the watcher needs;
+//!           2. a feed never waits for a watcher. One that falls behind loses its place;
+//!           3. a feed ends with its last watcher.
+//! Never     shares between different tokens.
+
+use crate::{
+    codec::{Answers, decode, encode},
+    lock,
+    upstream::{PATIENCE, Upstream},
+};
+use bytes::Bytes;
+use cairn_proto::etcdserverpb::{self as pb, WatchResponse, watch_request::RequestUnion};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+use tokio::{
+    sync::{Semaphore, broadcast, mpsc},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{
+    Status,
+    metadata::{AsciiMetadataValue, MetadataMap},
+};
+
+/// A watcher may be this many responses behind its feed.
+const BEHIND_MAX: usize = 64;
+/// This many watches are closed at a time; more wait.
+const CLOSING_MAX: usize = 64;
+static CLOSING: Semaphore = Semaphore::const_new(CLOSING_MAX);
+
+/// The metadata that decides what a member shows to a watcher.
+pub type Caller = Vec<(&'static str, AsciiMetadataValue)>;
+
+/// What two watchers must have in common to share a feed.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Subject {
+    pub caller: Caller,
+    /// Without an id, a start revision or fragments.
+    pub create: pb::WatchCreateRequest,
+}
+
+/// Where a watcher's responses come from.
+pub struct Source {
+    requests: mpsc::Sender<Bytes>,
+    responses: Responses,
+}
+
+enum Responses {
+    Own(Answers),
+    Ended,
+    Shared(broadcast::Receiver<WatchResponse>),
+}
+
+struct Feed {
+    /// The feed will bring every event from this revision on.
+    next: i64,
+    requests: mpsc::Sender<Bytes>,
+    watchers: broadcast::Sender<WatchResponse>,
+}
+
+pub struct Feeds {
+    upstream: Arc<Upstream>,
+    all: Mutex<HashMap<Subject, Feed>>,
+    events_saved: AtomicUsize,
+}
+
+impl Feeds {
+    pub fn new(upstream: Arc<Upstream>) -> Feeds {
+        Feeds { upstream, all: Mutex::default(), events_saved: AtomicUsize::new(0) }
+    }
+
+    /// Returns how many watchers the members are spared now, and how many events so far.
+    pub fn saved(&self) -> (usize, usize) {
+        let watchers =
+            lock(&self.all).values().map(|feed| feed.watchers.receiver_count().saturating_sub(1)).sum();
+        (watchers, self.events_saved.load(Relaxed))
+    }
+
+    /// Opens a watch on a member. Also returns the member's first response, which may be a refusal.
+    pub async fn open(
+        &self,
+        subject: &Subject,
+        start_revision: i64,
+    ) -> Result<(Source, WatchResponse), Status> {
+        let mut metadata = MetadataMap::new();
+        for (name, value) in &subject.caller {
+            metadata.insert(*name, value.clone());
+        }
+        let create = pb::WatchCreateRequest { start_revision, ..subject.create.clone() };
+        let (requests, later) = mpsc::channel(1);
+        let all =
+            stream::iter([request(RequestUnion::CreateRequest(create))]).chain(ReceiverStream::new(later));
+        let answers = self.upstream.call("/etcdserverpb.Watch/Watch", &metadata, all.boxed()).await?;
+        let mut source = Source { requests, responses: Responses::Own(answers) };
+        let created = source.next().await?;
+        Ok((source, created))
+    }
+
+    /// Replaces a watcher's own watch by a feed, if one fits. Without a feed, a watch that `is_current` becomes one.
+    pub fn share(self: &Arc<Self>, subject: &Subject, source: &mut Source, next: i64, is_current: bool) {
+        if matches!(source.responses, Responses::Shared(_)) {
+            return;
+        }
+        let mut all = lock(&self.all);
+        match all.get(subject) {
+            Some(feed) if feed.next <= next => *source = feed.join(),
+            None if is_current => {
+                let feed = Feed {
+                    next,
+                    requests: source.requests.clone(),
+                    watchers: broadcast::Sender::new(BEHIND_MAX),
+                };
+                let own = std::mem::replace(source, feed.join());
+                tokio::spawn(self.clone().pump(subject.clone(), own, feed.watchers.clone()));
+                all.insert(subject.clone(), feed);
+            }
+            _ => {}
+        }
+    }
+
+    /// Runs a feed. If it fails or is cancelled, each watcher opens a watch of its own and learns the reason there.
+    async fn pump(
+        self: Arc<Self>,
+        subject: Subject,
+        mut source: Source,
+        watchers: broadcast::Sender<WatchResponse>,
+    ) {
+        loop {
+            let response = tokio::select! {
+                response = source.next() => response,
+                () = watchers.closed() => break,
+            };
+            let Some(response) = response.ok().filter(|response| !response.canceled) else { break };
+            {
+                let mut all = lock(&self.all);
+                let feed = all.get_mut(&subject).expect("only this task removes its feed");
+                feed.next = feed.next.max(last_event(&response).unwrap_or(0) + 1);
+                let events = response.events.len();
+                let reached = watchers.send(response).unwrap_or(0);
+                self.events_saved.fetch_add(events * reached.saturating_sub(1), Relaxed);
+            }
+            // The watchers run now. Otherwise a burst would put all of them behind.
+            tokio::task::yield_now().await;
+        }
+        lock(&self.all).remove(&subject);
+    }
+}
+
+impl Feed {
+    fn join(&self) -> Source {
+        Source { requests: self.requests.clone(), responses: Responses::Shared(self.watchers.subscribe()) }
+    }
+}
+
+impl Source {
+    /// Returns the next response. The future may be dropped without losing one.
+    pub async fn next(&mut self) -> Result<WatchResponse, Status> {
+        let ended = || Status::unavailable("the proxy's watch on a member ended");
+        match &mut self.responses {
+            Responses::Own(answers) => {
+                let response: WatchResponse = decode(answers.try_next().await?.ok_or_else(ended)?)?;
+                if response.canceled {
+                    self.responses = Responses::Ended;
+                }
+                Ok(response)
+            }
+            Responses::Ended => Err(ended()),
+            Responses::Shared(feed) => feed.recv().await.map_err(|_| ended()),
+        }
+    }
+
+    pub fn ask_progress(&self) {
+        // A full queue already holds this request.
+        self.requests.try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))).ok();
+    }
+}
+
+/// Cancels a watch before its stream is reset. A member takes thousands of resets without answers between them for a
+/// flood, and would end the connection that all clients of the proxy share.
+impl Drop for Source {
+    fn drop(&mut self) {
+        let Responses::Own(mut answers) = std::mem::replace(&mut self.responses, Responses::Ended) else {
+            return;
+        };
+        let requests = self.requests.clone();
+        let cancelled = async move {
+            requests
+                .send(request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })))
+                .await
+                .ok()?;
+            while !decode::<WatchResponse>(answers.try_next().await.ok()??).ok()?.canceled {}
+            Some(())
+        };
+        // Without a runtime the process is ending.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async {
+                let _turn = CLOSING.acquire().await;
+                timeout(PATIENCE, cancelled).await
+            });
+        }
+    }
+}
+
+fn request(request: RequestUnion) -> Bytes {
+    encode(&pb::WatchRequest { request_union: Some(request) })
+}
+
+pub fn revision(response: &WatchResponse) -> i64 {
+    response.header.as_ref().map_or(0, |header| header.revision)
+}
+
+/// Returns the revision of a response's last event.
+pub fn last_event(response: &WatchResponse) -> Option<i64> {
+    Some(response.events.last()?.kv.as_ref()?.mod_revision)
+}

@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Two programs that stand in front of a cluster: a gRPC proxy, and a gateway that copies TCP.
+//!
+//! Owns      what happens to a call or a connection between a client and a member.
+//! Holds     the proxy has no rights of its own: each call of a client goes on with that client's token.
+//! Never     reads a flag or a certificate, or binds a socket. Its [`Host`] does.
+
+mod calls;
+mod codec;
+mod feeds;
+mod members;
+mod namespace;
+mod pages;
+pub mod tcp;
+mod upstream;
+mod watch;
+mod watcher;
+
+pub use calls::{Proxy, Settings};
+pub use members::Registration;
+pub use upstream::Dialling;
+
+use futures_util::future::BoxFuture;
+use std::sync::{Mutex, MutexGuard};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A connection, plain or with TLS.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// A connection to a member, with the member's host and port.
+pub type Connected = (Box<dyn Io>, String);
+
+/// What a proxy needs from the program around it.
+pub trait Host: Send + Sync {
+    /// Connects to a member. `protocol` is the name for the TLS handshake.
+    fn connect<'a>(&'a self, url: &'a str, protocol: &'a str) -> BoxFuture<'a, Result<Connected, String>>;
+    fn info(&self, message: &str, fields: &[(&str, serde_json::Value)]);
+    fn warn(&self, message: &str, fields: &[(&str, serde_json::Value)]);
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing fails under this lock")
+}

@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The list of members: the one that the proxy follows, and the one that it shows.
+//!
+//! Owns      the sync of endpoints, and the keys under which proxies find each other.
+//! Holds     a sync never leaves the proxy without endpoints, and never takes it from TLS to plain text.
+//! Never     changes the membership.
+
+use crate::{
+    namespace::{Namespace, end_of},
+    upstream::Upstream,
+};
+use bytes::Bytes;
+use cairn_proto::etcdserverpb as pb;
+use serde_json::{Value, json};
+use std::{convert::Infallible, sync::Arc, time::Duration};
+use tokio::time::sleep;
+use tonic::Status;
+
+/// The pause before a lost registration is made again.
+const REGISTER_PAUSE: Duration = Duration::from_secs(1);
+const RENEWALS_PER_TTL: u32 = 3;
+const PROXIES_MAX: i64 = 1024;
+
+/// How a proxy shows itself to clients.
+#[derive(Clone, Debug)]
+pub struct Registration {
+    pub name: String,
+    pub url: String,
+    /// The prefix under which all proxies register, and the TTL of an entry in seconds.
+    pub shared: Option<(String, u32)>,
+}
+
+/// Takes the endpoints from the cluster's voters, for as long as the process runs.
+pub async fn sync(upstream: Arc<Upstream>, every: Duration) {
+    let is_secure = |url: &String| url.starts_with("https://") || url.starts_with("unixs://");
+    let needs_tls = upstream.urls().iter().all(is_secure);
+    loop {
+        sleep(every).await;
+        let request = pb::MemberListRequest { linearizable: true };
+        match upstream.ask::<pb::MemberListResponse>("/etcdserverpb.Cluster/MemberList", request).await {
+            Ok(list) => {
+                let urls = list.members.into_iter().filter(|m| !m.is_learner).flat_map(|m| m.client_urls);
+                let urls: Vec<String> = urls.filter(|url| !needs_tls || is_secure(url)).collect();
+                if !urls.is_empty() && urls != upstream.urls() {
+                    upstream.set_urls(&urls);
+                    upstream
+                        .host
+                        .info("took the endpoints from the list of members", &[("endpoints", urls.into())]);
+                }
+            }
+            Err(status) => {
+                upstream.host.warn("cannot sync the endpoints", &[("error", status.message().into())])
+            }
+        }
+    }
+}
+
+impl Registration {
+    /// Keeps this proxy's entry alive, for as long as the process runs.
+    pub(crate) async fn keep(self, upstream: Arc<Upstream>, namespace: Namespace) {
+        let Some((prefix, ttl_s)) = &self.shared else { return };
+        let mut key = Bytes::from(format!("{prefix}/{}", self.url));
+        namespace.add(&mut key);
+        loop {
+            let Err(status) = self.register(&upstream, key.clone(), *ttl_s).await;
+            upstream.host.warn("the proxy is not registered", &[("error", status.message().into())]);
+            sleep(REGISTER_PAUSE).await;
+        }
+    }
+
+    async fn register(&self, upstream: &Upstream, key: Bytes, ttl_s: u32) -> Result<Infallible, Status> {
+        let grant = pb::LeaseGrantRequest { ttl: ttl_s.into(), id: 0 };
+        let lease = upstream.ask::<pb::LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant).await?.id;
+        // The resolver of etcd's Go client reads this form.
+        let value = json!({"Op": 0, "Addr": self.url, "Metadata": json!({"name": self.name}).to_string()});
+        let put = pb::PutRequest { key, value: value.to_string().into(), lease, ..Default::default() };
+        upstream.ask::<pb::PutResponse>("/etcdserverpb.KV/Put", put).await?;
+        upstream.host.info("registered session with lease", &[("addr", self.url.as_str().into())]);
+        loop {
+            sleep(Duration::from_secs(ttl_s.into()) / RENEWALS_PER_TTL).await;
+            let renew = pb::LeaseKeepAliveRequest { id: lease };
+            let renewed: pb::LeaseKeepAliveResponse =
+                upstream.ask("/etcdserverpb.Lease/LeaseKeepAlive", renew).await?;
+            if renewed.ttl <= 0 {
+                return Err(Status::not_found("its lease has ended"));
+            }
+        }
+    }
+
+    /// Returns the registered proxies, or this one alone if it can read none.
+    pub(crate) async fn list(&self, upstream: &Upstream, namespace: &Namespace) -> pb::MemberListResponse {
+        let mut members = Vec::new();
+        if let Some((prefix, _)) = &self.shared {
+            let mut key = Bytes::from(format!("{prefix}/"));
+            namespace.add(&mut key);
+            let range =
+                pb::RangeRequest { range_end: end_of(&key), key, limit: PROXIES_MAX, ..Default::default() };
+            let found: pb::RangeResponse =
+                upstream.ask("/etcdserverpb.KV/Range", range).await.unwrap_or_default();
+            members.extend(found.kvs.iter().filter_map(|pair| registered(&pair.value)));
+        }
+        if members.is_empty() {
+            members.push(member(&self.name, &self.url));
+        }
+        pb::MemberListResponse { header: Some(pb::ResponseHeader::default()), members }
+    }
+}
+
+fn registered(value: &[u8]) -> Option<pb::Member> {
+    let entry: Value = serde_json::from_slice(value).ok()?;
+    let about: Value = serde_json::from_str(entry["Metadata"].as_str()?).ok()?;
+    Some(member(about["name"].as_str()?, entry["Addr"].as_str()?))
+}
+
+fn member(name: &str, url: &str) -> pb::Member {
+    pb::Member { name: name.to_owned(), client_urls: vec![url.to_owned()], ..Default::default() }
+}

@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Puts a prefix before the keys of requests, and takes it off the keys of responses.
+//!
+//! Owns      the list of fields that hold keys.
+//! Holds     no key and no range of a request reaches outside the prefix. That includes locks and elections.
+//! Never     divides leases, users or maintenance: they belong to the whole cluster.
+
+use crate::codec::{decode, encode};
+use bytes::Bytes;
+use cairn_proto::{
+    etcdserverpb::{self as pb, request_op::Request, response_op::Response},
+    methods::Method,
+    mvccpb::KeyValue,
+    v3electionpb as election, v3lockpb as lock,
+};
+use prost::Message;
+use tonic::Status;
+
+#[derive(Clone)]
+pub struct Namespace(pub Bytes);
+
+impl Namespace {
+    pub fn request(&self, method: &Method, message: Bytes) -> Result<Bytes, Status> {
+        let leader = |leader: &mut Option<election::LeaderKey>| {
+            leader.iter_mut().flat_map(|l| [&mut l.name, &mut l.key]).for_each(|key| self.add(key));
+        };
+        match method.name() {
+            _ if self.0.is_empty() => Ok(message),
+            "Range" | "RangeStream" => {
+                edit(message, |r: &mut pb::RangeRequest| self.range(&mut r.key, &mut r.range_end))
+            }
+            "Put" => edit(message, |r: &mut pb::PutRequest| self.range(&mut r.key, &mut Bytes::new())),
+            "DeleteRange" => {
+                edit(message, |r: &mut pb::DeleteRangeRequest| self.range(&mut r.key, &mut r.range_end))
+            }
+            "Txn" => edit(message, |r| self.txn(r)),
+            "Lock" => edit(message, |r: &mut lock::LockRequest| self.add(&mut r.name)),
+            "Unlock" => edit(message, |r: &mut lock::UnlockRequest| self.add(&mut r.key)),
+            "Campaign" => edit(message, |r: &mut election::CampaignRequest| self.add(&mut r.name)),
+            "Leader" | "Observe" => edit(message, |r: &mut election::LeaderRequest| self.add(&mut r.name)),
+            "Proclaim" => edit(message, |r: &mut election::ProclaimRequest| leader(&mut r.leader)),
+            "Resign" => edit(message, |r: &mut election::ResignRequest| leader(&mut r.leader)),
+            _ => Ok(message),
+        }
+    }
+
+    pub fn response(&self, method: &Method, message: Bytes) -> Result<Bytes, Status> {
+        match method.name() {
+            _ if self.0.is_empty() => Ok(message),
+            "Range" => edit(message, |r: &mut pb::RangeResponse| self.strip_pairs(&mut r.kvs)),
+            "RangeStream" => edit(message, |r: &mut pb::RangeStreamResponse| {
+                self.strip_pairs(r.range_response.iter_mut().flat_map(|r| &mut r.kvs));
+            }),
+            "Put" => edit(message, |r: &mut pb::PutResponse| self.strip_pairs(&mut r.prev_kv)),
+            "DeleteRange" => {
+                edit(message, |r: &mut pb::DeleteRangeResponse| self.strip_pairs(&mut r.prev_kvs))
+            }
+            "Txn" => edit(message, |r| self.strip_txn(r)),
+            "LeaseTimeToLive" => edit(message, |r: &mut pb::LeaseTimeToLiveResponse| {
+                r.keys.retain(|key| key.starts_with(&self.0));
+                r.keys.iter_mut().for_each(|key| self.strip(key));
+            }),
+            "Lock" => edit(message, |r: &mut lock::LockResponse| self.strip(&mut r.key)),
+            "Campaign" => edit(message, |r: &mut election::CampaignResponse| {
+                r.leader.iter_mut().flat_map(|l| [&mut l.name, &mut l.key]).for_each(|key| self.strip(key));
+            }),
+            "Leader" | "Observe" => {
+                edit(message, |r: &mut election::LeaderResponse| self.strip_pairs(&mut r.kv))
+            }
+            _ => Ok(message),
+        }
+    }
+
+    /// Moves a range below the prefix. An empty single key stays empty, so that the member refuses it.
+    pub fn range(&self, key: &mut Bytes, end: &mut Bytes) {
+        match &end[..] {
+            [] if key.is_empty() => return,
+            [] => {}
+            [0] => *end = end_of(&self.0),
+            _ => self.add(end),
+        }
+        self.add(key);
+    }
+
+    pub fn add(&self, key: &mut Bytes) {
+        *key = [&self.0[..], key].concat().into();
+    }
+
+    pub fn strip_pairs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
+        pairs.into_iter().for_each(|pair| self.strip(&mut pair.key));
+    }
+
+    fn strip(&self, key: &mut Bytes) {
+        if key.starts_with(&self.0) {
+            *key = key.slice(self.0.len()..);
+        }
+    }
+
+    fn txn(&self, txn: &mut pb::TxnRequest) {
+        txn.compare.iter_mut().for_each(|c| self.range(&mut c.key, &mut c.range_end));
+        for request in txn.success.iter_mut().chain(&mut txn.failure).flat_map(|op| &mut op.request) {
+            match request {
+                Request::RequestRange(r) => self.range(&mut r.key, &mut r.range_end),
+                Request::RequestPut(r) => self.range(&mut r.key, &mut Bytes::new()),
+                Request::RequestDeleteRange(r) => self.range(&mut r.key, &mut r.range_end),
+                Request::RequestTxn(r) => self.txn(r),
+            }
+        }
+    }
+
+    fn strip_txn(&self, txn: &mut pb::TxnResponse) {
+        for response in txn.responses.iter_mut().flat_map(|op| &mut op.response) {
+            match response {
+                Response::ResponseRange(r) => self.strip_pairs(&mut r.kvs),
+                Response::ResponsePut(r) => self.strip_pairs(&mut r.prev_kv),
+                Response::ResponseDeleteRange(r) => self.strip_pairs(&mut r.prev_kvs),
+                Response::ResponseTxn(r) => self.strip_txn(r),
+            }
+        }
+    }
+}
+
+/// Returns the end of the range of all keys with this prefix.
+pub fn end_of(prefix: &[u8]) -> Bytes {
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
+        None => Bytes::from_static(&[0]),
+    }
+}
+
+pub fn edit<M: Message + Default>(bytes: Bytes, change: impl FnOnce(&mut M)) -> Result<Bytes, Status> {
+    let mut message = decode(bytes)?;
+    change(&mut message);
+    Ok(encode(&message))
+}

@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The plain HTTP paths of the gRPC proxy.
+//!
+//! Owns      `/health`, `/proxy/health`, `/proxy/metrics`, and `/metrics`, which is the page of a member.
+//! Holds     the proxy is healthy if a member answers a read, even with a refusal of its rights.
+//! Never     passes on a path that a client chose.
+
+use crate::{
+    feeds::Feeds,
+    upstream::{PATIENCE, Upstream},
+};
+use bytes::Bytes;
+use cairn_proto::{errors, etcdserverpb as pb};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper_util::rt::TokioIo;
+use serde_json::json;
+use tokio::time::timeout;
+use tonic::body::Body;
+
+pub async fn serve(upstream: &Upstream, feeds: &Feeds, path: &str) -> Response<Body> {
+    match path {
+        "/health" | "/proxy/health" => health(upstream).await,
+        "/proxy/metrics" => own_metrics(feeds),
+        "/metrics" => {
+            for url in upstream.urls() {
+                if let Ok(Some(page)) = timeout(PATIENCE, metrics_of(upstream, &url)).await {
+                    return page;
+                }
+            }
+            text(StatusCode::BAD_GATEWAY, "the proxy reaches no member\n".into())
+        }
+        _ => text(StatusCode::NOT_FOUND, "404 page not found\n".into()),
+    }
+}
+
+async fn health(upstream: &Upstream) -> Response<Body> {
+    let read = pb::RangeRequest { key: "a".into(), count_only: true, ..Default::default() };
+    match upstream.ask::<pb::RangeResponse>("/etcdserverpb.KV/Range", read).await {
+        Err(status)
+            if ![errors::USER_EMPTY.text, errors::PERMISSION_DENIED.text].contains(&status.message()) =>
+        {
+            let reason = format!("GET ERROR:{}", status.message());
+            text(StatusCode::SERVICE_UNAVAILABLE, json!({"health": "false", "reason": reason}).to_string())
+        }
+        _ => text(StatusCode::OK, json!({"health": "true", "reason": ""}).to_string()),
+    }
+}
+
+fn own_metrics(feeds: &Feeds) -> Response<Body> {
+    let (watchers, events) = feeds.saved();
+    let families = [
+        (
+            "etcd_grpc_proxy_watchers_coalescing_total",
+            "gauge",
+            "Watchers that use the watch of another.",
+            watchers,
+        ),
+        (
+            "etcd_grpc_proxy_events_coalescing_total",
+            "counter",
+            "Events that no member had to send again.",
+            events,
+        ),
+    ];
+    let page = families.map(|(name, kind, help, value)| {
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+    });
+    text(StatusCode::OK, page.concat())
+}
+
+async fn metrics_of(upstream: &Upstream, url: &str) -> Option<Response<Body>> {
+    let (stream, authority) = upstream.host.connect(url, "http/1.1").await.ok()?;
+    let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
+    tokio::spawn(connection);
+    let request = Request::get("/metrics").header(header::HOST, authority).body(Body::empty()).ok()?;
+    Some(send.send_request(request).await.ok()?.map(Body::new))
+}
+
+fn text(status: StatusCode, text: String) -> Response<Body> {
+    let mut response = Response::new(Body::new(Full::new(Bytes::from(text))));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}

@@ -1,0 +1,260 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A client's Watch stream.
+//!
+//! Owns      the ids of its watchers, their tasks, and the answer to a progress request.
+//! Holds     1. watchers are created in the order of their requests, and nothing follows a cancellation;
+//!           2. progress names a revision that all watchers have reached, and that none has passed.
+//! Never     talks to a member: its watchers do.
+
+use crate::{
+    codec::{Answers, decode, encode},
+    feeds::{Caller, Feeds, Subject, last_event, revision},
+    namespace::Namespace,
+    watcher::Watcher,
+};
+use bytes::Bytes;
+use cairn_proto::{
+    errors,
+    etcdserverpb::{self as pb, WatchResponse, watch_request::RequestUnion},
+};
+use futures_util::{StreamExt as _, stream};
+use prost::Message as _;
+use std::{
+    collections::{HashMap, HashSet, VecDeque},
+    sync::Arc,
+};
+use tokio::{
+    sync::{Notify, mpsc},
+    task::JoinHandle,
+};
+use tonic::{Status, Streaming, metadata::MetadataMap};
+
+/// The id in a refusal, and in the answer to a progress request.
+const NO_ID: i64 = -1;
+const WATCHERS_MAX: usize = 10_000;
+/// Responses of all watchers that wait for the client.
+const QUEUED_MAX: usize = 16;
+const FRAGMENT_BYTES: usize = 1 << 20;
+/// The watchers are asked this often for one progress request. Then it stays unanswered, as on a busy member.
+const PROGRESS_ROUNDS_MAX: u32 = 8;
+
+/// A response of a watcher, with the watcher's id and its task. A client may give an id to a later watcher.
+type Heard = (i64, tokio::task::Id, Result<WatchResponse, Status>);
+
+struct Watching {
+    feeds: Arc<Feeds>,
+    namespace: Namespace,
+    caller: Caller,
+    watchers: HashMap<i64, Running>,
+    next_id: i64,
+    tell: mpsc::Sender<Heard>,
+    heard: mpsc::Receiver<Heard>,
+    ready: VecDeque<WatchResponse>,
+    /// The header of the last response, and the newest revision that any watcher has shown to the client.
+    header: pb::ResponseHeader,
+    shown: i64,
+    progress: Option<Progress>,
+}
+
+struct Running {
+    task: JoinHandle<()>,
+    progress_wanted: Arc<Notify>,
+    fragments: bool,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// A progress request that waits for watchers.
+struct Progress {
+    missing: HashSet<i64>,
+    lowest: i64,
+    round: u32,
+}
+
+pub fn serve(
+    feeds: Arc<Feeds>,
+    namespace: Namespace,
+    metadata: &MetadataMap,
+    requests: Streaming<Bytes>,
+) -> Answers {
+    let names = ["token", "authorization", "hasleader"].into_iter();
+    let caller = names.filter_map(|name| Some((name, metadata.get(name)?.clone()))).collect();
+    let (tell, heard) = mpsc::channel(QUEUED_MAX);
+    let watching = Watching {
+        feeds,
+        namespace,
+        caller,
+        watchers: HashMap::new(),
+        next_id: 0,
+        tell,
+        heard,
+        ready: VecDeque::new(),
+        header: pb::ResponseHeader::default(),
+        shown: 0,
+        progress: None,
+    };
+    let answers =
+        stream::try_unfold((watching, requests.fuse()), |(mut watching, mut requests)| async move {
+            loop {
+                if let Some(response) = watching.ready.pop_front() {
+                    return Ok(Some((encode(&response), (watching, requests))));
+                }
+                tokio::select! {
+                    Some(request) = requests.next() => watching.on_request(decode(request?)?).await?,
+                    Some(heard) = watching.heard.recv() => watching.on_response(heard)?,
+                }
+            }
+        });
+    answers.boxed()
+}
+
+impl Watching {
+    async fn on_request(&mut self, request: pb::WatchRequest) -> Result<(), Status> {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create(create).await?,
+            Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }))
+                if self.watchers.contains_key(&watch_id) =>
+            {
+                self.end(WatchResponse { canceled: true, ..self.response(watch_id) });
+            }
+            Some(RequestUnion::ProgressRequest(_)) => self.ask_progress(0),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn response(&self, watch_id: i64) -> WatchResponse {
+        WatchResponse { header: Some(self.header), watch_id, ..Default::default() }
+    }
+
+    async fn create(&mut self, mut create: pb::WatchCreateRequest) -> Result<(), Status> {
+        let (asked_id, fragments) =
+            (std::mem::take(&mut create.watch_id), std::mem::take(&mut create.fragment));
+        if let Some(cancel_reason) = self.refusal(asked_id) {
+            self.ready.push_back(WatchResponse {
+                created: true,
+                canceled: true,
+                cancel_reason,
+                ..self.response(NO_ID)
+            });
+            return Ok(());
+        }
+        if create.key.is_empty() {
+            create.key = Bytes::from_static(&[0]);
+        }
+        self.namespace.range(&mut create.key, &mut create.range_end);
+        let start_revision = std::mem::take(&mut create.start_revision);
+        let subject = Subject { caller: self.caller.clone(), create };
+        let (mut created, watcher) = Watcher::open(self.feeds.clone(), subject, start_revision).await?;
+        if let Some(watcher) = watcher {
+            created.watch_id = if asked_id == 0 { self.free_id() } else { asked_id };
+            self.header = created.header.unwrap_or_default();
+            self.shown = self.shown.max(revision(&created));
+            let progress_wanted = Arc::new(Notify::new());
+            let task =
+                tokio::spawn(run(watcher, created.watch_id, progress_wanted.clone(), self.tell.clone()));
+            if let Some(progress) = &mut self.progress {
+                progress.missing.insert(created.watch_id);
+                progress_wanted.notify_one();
+            }
+            self.watchers.insert(created.watch_id, Running { task, progress_wanted, fragments });
+        }
+        self.ready.push_back(created);
+        Ok(())
+    }
+
+    fn refusal(&self, asked_id: i64) -> Option<String> {
+        if asked_id != 0 && self.watchers.contains_key(&asked_id) {
+            return Some(errors::CANCEL_WATCHER_DUPLICATE_ID.text.to_owned());
+        }
+        (self.watchers.len() >= WATCHERS_MAX)
+            .then(|| format!("a stream through the proxy has at most {WATCHERS_MAX} watchers"))
+    }
+
+    fn free_id(&mut self) -> i64 {
+        while self.watchers.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    fn on_response(&mut self, (watch_id, task, response): Heard) -> Result<(), Status> {
+        let Some(running) = self.watchers.get(&watch_id).filter(|running| running.task.id() == task) else {
+            return Ok(());
+        };
+        let mut response = response?;
+        self.header = response.header.unwrap_or(self.header);
+        if response.canceled {
+            self.end(WatchResponse { watch_id, ..response });
+        } else if response.watch_id == NO_ID {
+            self.on_progress(watch_id, revision(&response));
+        } else {
+            response.watch_id = watch_id;
+            self.shown = self.shown.max(last_event(&response).unwrap_or_else(|| revision(&response)));
+            self.namespace
+                .strip_pairs(response.events.iter_mut().flat_map(|e| e.kv.iter_mut().chain(&mut e.prev_kv)));
+            if running.fragments { self.push_fragments(response) } else { self.ready.push_back(response) }
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, last: WatchResponse) {
+        let watch_id = last.watch_id;
+        self.watchers.remove(&watch_id);
+        self.ready.push_back(last);
+        self.on_progress(watch_id, i64::MAX);
+    }
+
+    fn push_fragments(&mut self, mut response: WatchResponse) {
+        let mut bytes = 0;
+        for event in std::mem::take(&mut response.events) {
+            if bytes > 0 && bytes + event.encoded_len() > FRAGMENT_BYTES {
+                let events = std::mem::take(&mut response.events);
+                self.ready.push_back(WatchResponse { events, fragment: true, ..response.clone() });
+                bytes = 0;
+            }
+            bytes += event.encoded_len();
+            response.events.push(event);
+        }
+        self.ready.push_back(response);
+    }
+
+    fn ask_progress(&mut self, round: u32) {
+        if round < PROGRESS_ROUNDS_MAX && !self.watchers.is_empty() {
+            self.watchers.values().for_each(|running| running.progress_wanted.notify_one());
+            self.progress =
+                Some(Progress { missing: self.watchers.keys().copied().collect(), lowest: i64::MAX, round });
+        }
+    }
+
+    fn on_progress(&mut self, watch_id: i64, reached: i64) {
+        let is_complete = |progress: &mut Progress| {
+            if progress.missing.remove(&watch_id) {
+                progress.lowest = progress.lowest.min(reached);
+            }
+            progress.missing.is_empty()
+        };
+        let Some(Progress { lowest, round, .. }) = self.progress.take_if(is_complete) else { return };
+        // A client resumes all watchers after this revision. One that has passed it would get events twice.
+        if lowest < self.shown || self.watchers.is_empty() {
+            return self.ask_progress(round + 1);
+        }
+        (self.header.revision, self.shown) = (lowest, lowest);
+        self.ready.push_back(self.response(NO_ID));
+    }
+}
+
+async fn run(mut watcher: Watcher, id: i64, progress_wanted: Arc<Notify>, tell: mpsc::Sender<Heard>) {
+    loop {
+        let response = watcher.next(&progress_wanted).await;
+        let goes_on = response.as_ref().is_ok_and(|response| !response.canceled);
+        if tell.send((id, tokio::task::id(), response)).await.is_err() || !goes_on {
+            return;
+        }
+    }
+}

@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One watcher of a client of the proxy.
+//!
+//! Owns      the next revision that the client needs.
+//! Holds     1. a member judges every watcher: each begins with a watch of its own, and shares only afterwards;
+//!           2. the client gets each event once and in order, also when the watcher changes its source.
+//! Never     keeps events for a slow client: it reads them from a member again.
+
+use crate::feeds::{Feeds, Source, Subject, last_event, revision};
+use cairn_proto::{errors, etcdserverpb::WatchResponse};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::Notify;
+use tonic::{Code, Status};
+
+/// A lost watch is opened again this often. Then the client's stream ends, and the client resumes it.
+const REOPENS_MAX: u32 = 20;
+const REOPEN_PAUSE: Duration = Duration::from_millis(250);
+
+pub struct Watcher {
+    feeds: Arc<Feeds>,
+    subject: Subject,
+    source: Source,
+    next: i64,
+}
+
+impl Watcher {
+    /// Returns the member's first response, and the watcher unless the member refused it.
+    pub async fn open(
+        feeds: Arc<Feeds>,
+        subject: Subject,
+        start_revision: i64,
+    ) -> Result<(WatchResponse, Option<Watcher>), Status> {
+        let (source, created) = feeds.open(&subject, start_revision).await?;
+        if created.canceled {
+            return Ok((created, None));
+        }
+        let next = if start_revision == 0 { revision(&created) + 1 } else { start_revision };
+        let mut watcher = Watcher { feeds, subject, source, next };
+        watcher.share(&created);
+        Ok((created, Some(watcher)))
+    }
+
+    /// Returns the next response for the client. Meanwhile it asks the member for progress when told to.
+    pub async fn next(&mut self, progress_wanted: &Notify) -> Result<WatchResponse, Status> {
+        loop {
+            let response = tokio::select! {
+                response = self.source.next() => response,
+                () = progress_wanted.notified() => {
+                    self.source.ask_progress();
+                    continue;
+                }
+            };
+            let mut response = match response {
+                Ok(response) => response,
+                Err(status) => self.reopen(status).await?,
+            };
+            if response.canceled {
+                return Ok(WatchResponse { created: false, ..response });
+            }
+            let is_news = !response.created && self.advance(&mut response);
+            self.share(&response);
+            if is_news {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Drops what the client already has. Returns true if events or progress are left.
+    fn advance(&mut self, response: &mut WatchResponse) -> bool {
+        let next = self.next;
+        let reached = last_event(response).unwrap_or_else(|| revision(response));
+        self.next = next.max(reached + 1);
+        if response.events.is_empty() {
+            return reached + 1 >= next;
+        }
+        response.events.retain(|event| event.kv.as_ref().is_some_and(|pair| pair.mod_revision >= next));
+        !response.events.is_empty()
+    }
+
+    fn share(&mut self, newest: &WatchResponse) {
+        self.feeds.share(&self.subject, &mut self.source, self.next, self.next == revision(newest) + 1);
+    }
+
+    async fn reopen(&mut self, mut why: Status) -> Result<WatchResponse, Status> {
+        for _ in 0..REOPENS_MAX {
+            // A client that requires a leader wants to hear that there is none.
+            if why.code() != Code::Unavailable || why.message() == errors::NO_LEADER.text {
+                break;
+            }
+            match self.feeds.open(&self.subject, self.next).await {
+                Ok((source, created)) => {
+                    self.source = source;
+                    return Ok(created);
+                }
+                Err(status) => why = status,
+            }
+            tokio::time::sleep(REOPEN_PAUSE).await;
+        }
+        Err(why)
+    }
+}

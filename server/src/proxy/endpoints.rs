@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds and checks the endpoints of a proxy (S07).
+//!
+//! Owns      the choice between the flag and DNS, and what an endpoint must prove.
+//! Holds     1. no endpoint is the proxy's own address, because each connection would then make another;
+//!           2. an endpoint from DNS shows a certificate for the domain, unless `--insecure-discovery` is set.
+//! Never     falls back to other endpoints when those from DNS fail the check.
+
+use super::{Refused, flags::Common, refused};
+use crate::{
+    config::discovery::Domain,
+    discovery::srv,
+    log::Log,
+    member::peers::reach::{Reach, ReachError},
+    tls::{
+        self, Dial,
+        accept::HANDSHAKE_LIMIT,
+        settings::{Allowed, Dialled, Protocol, Trust},
+    },
+    urls::parse_peer,
+};
+use cairn_proxy::tcp::Target;
+use futures_util::future::join_all;
+use std::{
+    net::{SocketAddr, UdpSocket},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::{net::lookup_host, time::timeout};
+
+pub fn trusting(file: &Path) -> Trust {
+    Trust::Authorities { file: file.to_owned(), revoked: None, allowed: Allowed::Any }
+}
+
+pub fn dial(trust: Trust, shown: Option<(PathBuf, PathBuf)>, log: &Log) -> Result<Arc<Dial>, Refused> {
+    Dial::open(Dialled { shown, trust, protocol: Protocol::default() }, log.clone())
+        .map(Arc::new)
+        .map_err(refused)
+}
+
+/// Returns at least one endpoint. `tls_flag` is the flag that names the authorities.
+pub async fn find(
+    flags: &Common,
+    own: SocketAddr,
+    tls: Option<&Arc<Dial>>,
+    tls_flag: &str,
+    log: &Log,
+) -> Result<Vec<Target>, Refused> {
+    let targets = match flags.discovery_srv.clone() {
+        Some(name) => {
+            let suffix = flags.discovery_srv_name.clone().unwrap_or_default();
+            srv::for_clients(&Domain { name, suffix, server: flags.discovery_srv_server })
+                .await
+                .map_err(refused)?
+        }
+        None => flags.endpoints.iter().map(|endpoint| listed(endpoint.trim(), tls.is_some())).collect(),
+    };
+    for Target { url, .. } in &targets {
+        let parsed = parse_peer(url).map_err(|why| refused(format!("--endpoints: {why}")))?;
+        if lookup_host(parsed.authority).await.is_ok_and(|mut found| found.any(|at| reaches(at, own))) {
+            return Err(refused(format!(
+                "the endpoint {url} is the proxy's own address {own}: name a member instead"
+            )));
+        }
+    }
+    match (flags.discovery_srv.as_deref().filter(|_| !flags.insecure_discovery), tls) {
+        (None, _) => Ok(targets),
+        (Some(domain), Some(tls)) => proven(targets, tls, Some(domain.trim_end_matches('.')), log).await,
+        (Some(_), None) => Err(refused(format!(
+            "--discovery-srv needs {tls_flag} to check what DNS says, or --insecure-discovery"
+        ))),
+    }
+}
+
+fn listed(endpoint: &str, has_tls: bool) -> Target {
+    let scheme = if has_tls { "https" } else { "http" };
+    let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") };
+    Target { url, priority: 0, weight: 1 }
+}
+
+/// Returns true if a connection to `endpoint` would arrive at the listener on `own`.
+fn reaches(endpoint: SocketAddr, own: SocketAddr) -> bool {
+    let ip = endpoint.ip().to_canonical();
+    // Only an address of this machine can be bound.
+    let is_local = || UdpSocket::bind((ip, 0)).is_ok();
+    endpoint.port() == own.port()
+        && (ip == own.ip() || ip.is_unspecified() || own.ip().is_unspecified() && is_local())
+}
+
+/// Keeps the endpoints that show a trusted certificate for `name`, or for their own host.
+pub async fn proven(
+    targets: Vec<Target>,
+    tls: &Arc<Dial>,
+    name: Option<&str>,
+    log: &Log,
+) -> Result<Vec<Target>, Refused> {
+    let proofs =
+        join_all(targets.iter().map(|target| timeout(HANDSHAKE_LIMIT, prove(&target.url, tls, name)))).await;
+    let mut kept = Vec::new();
+    for (target, proof) in targets.into_iter().zip(proofs) {
+        match proof.unwrap_or(Err(ReachError::Late)) {
+            Ok(()) => kept.push(target),
+            Err(error) => log.warn(
+                "left out an endpoint",
+                &[("endpoint", target.url.into()), ("error", explain(error).into())],
+            ),
+        }
+    }
+    if kept.is_empty() {
+        return Err(refused(format!(
+            "no endpoint shows a trusted certificate for {}",
+            name.unwrap_or("its host")
+        )));
+    }
+    Ok(kept)
+}
+
+async fn prove(url: &str, tls: &Arc<Dial>, name: Option<&str>) -> Result<(), ReachError> {
+    let parsed = parse_peer(url).map_err(ReachError::Url)?;
+    if !parsed.secure {
+        return Err(ReachError::Url("it does not use TLS".to_owned()));
+    }
+    let plain = Reach::default().connect(&without_tls(url), "").await?;
+    tls::dial::dial(tls, plain.stream, name.unwrap_or(parsed.host), "h2")
+        .await
+        .map(drop)
+        .map_err(ReachError::Tls)
+}
+
+pub fn without_tls(url: &str) -> String {
+    url.replacen("s://", "://", 1)
+}
+
+/// Words an error without the advice for members, which names flags that a proxy does not have.
+pub fn explain(error: ReachError) -> String {
+    match error {
+        ReachError::Untrusted(url) => {
+            format!("{url} needs --cacert, the authorities of the members' certificates")
+        }
+        ReachError::Tls(refused) => refused.error,
+        other => other.to_string(),
+    }
+}

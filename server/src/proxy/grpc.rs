@@ -1,0 +1,242 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Starts the gRPC proxy, and serves its connections.
+//!
+//! Owns      the way from its flags to its settings, and TLS on both of its sides.
+//! Holds     1. it does not start with a certificate that names a user: all its clients would be that user (AU-32);
+//!           2. its listeners have the same bounds on frames as a member's.
+//! Never     starts without the protection that a flag asks for.
+
+use super::{
+    Around, Refused, accept, bind, endpoints,
+    flags::{GrpcProxy, OfClients, ToMembers},
+    refused,
+};
+use crate::{
+    config,
+    listen::{
+        self,
+        budget::Shared,
+        meter::{Meter, Pings},
+    },
+    log::{Level, Log},
+    member::peers::reach::{Reach, ReachError},
+    stream::{Socket, Stream},
+    tls::{
+        self, Dial, Source as _, Tls,
+        gather::Gather,
+        made,
+        settings::{self, Allowed, Dialled, Trust},
+    },
+    transport::{body::Body, connection::Connection},
+    urls::parse_peer,
+};
+use cairn_proxy::{Dialling, Proxy, Registration, Settings};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use tokio::net::{TcpListener, TcpStream};
+
+/// What the connections of one listener share.
+#[derive(Clone)]
+struct Port {
+    proxy: Arc<Proxy>,
+    tls: Option<Arc<Tls>>,
+    serves_calls: bool,
+    http: auto::Builder<TokioExecutor>,
+    pings: Pings,
+    debt: Arc<Shared>,
+    log: Log,
+}
+
+pub async fn start(flags: &GrpcProxy, log: &Log) -> Result<(), Refused> {
+    check(flags)?;
+    log.set_level(if flags.debug { Level::Debug } else { Level::Info });
+    let (listener, address) = bind(&flags.common.listen_addr).await?;
+    let (dial, tls) = (to_members(&flags.members, log)?, of_clients(&flags.clients, address, log)?);
+    let targets = endpoints::find(&flags.common, address, dial.as_ref(), "--cacert", log).await?;
+    let urls: Vec<String> = targets.into_iter().map(|target| target.url).collect();
+    if let Some(url) = urls.iter().find(|url| dial.is_none() && parse_peer(url).is_ok_and(|url| url.secure)) {
+        return Err(refused(endpoints::explain(ReachError::Untrusted(url.clone()))));
+    }
+    let host = Arc::new(Around { reach: Reach { tls: dial }, log: log.clone() });
+    let port = Port {
+        proxy: Proxy::start(settings(flags, address, urls.clone()), host),
+        tls,
+        serves_calls: true,
+        http: http_settings(&flags.clients),
+        pings: Pings::Apart(flags.clients.grpc_keepalive_min_time),
+        debt: Arc::default(),
+        log: log.clone(),
+    };
+    if let Some(url) = &flags.metrics_addr {
+        let url = parse_peer(url).map_err(|why| refused(format!("--metrics-addr: {why}")))?;
+        if url.secure && port.tls.is_none() {
+            return Err(refused("--metrics-addr with https needs --cert-file or --auto-tls"));
+        }
+        let (listener, address) = bind(url.authority).await?;
+        Port { serves_calls: false, tls: port.tls.clone().filter(|_| url.secure), ..port.clone() }
+            .open(listener);
+        log.info("serving metrics", &[("address", address.to_string().into())]);
+    }
+    port.open(listener);
+    log.info("started gRPC proxy", &[("address", address.to_string().into()), ("endpoints", urls.into())]);
+    Ok(())
+}
+
+fn check(flags: &GrpcProxy) -> Result<(), Refused> {
+    if flags.enable_pprof {
+        return Err(refused("--enable-pprof is refused: there is no Go runtime to profile"));
+    }
+    if flags.experimental_leasing_prefix.as_ref().is_some_and(|prefix| !prefix.is_empty()) {
+        return Err(refused(
+            "--experimental-leasing-prefix is refused: the proxy passes every read on to a member",
+        ));
+    }
+    if flags.resolver_prefix.is_some() && flags.advertise_client_url.as_deref() == Some("") {
+        return Err(refused("--resolver-prefix needs an --advertise-client-url to register"));
+    }
+    Ok(())
+}
+
+fn settings(flags: &GrpcProxy, address: SocketAddr, endpoints: Vec<String>) -> Settings {
+    let url = flags.advertise_client_url.clone().unwrap_or_else(|| address.to_string());
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+    let (shared, members) = (flags.resolver_prefix.clone().zip(flags.resolver_ttl), &flags.members);
+    Settings {
+        endpoints,
+        sync_every: unless_zero(flags.endpoints_auto_sync_interval),
+        dialling: Dialling {
+            ping_every: unless_zero(members.dial_keepalive_timeout)
+                .and(unless_zero(members.dial_keepalive_time)),
+            ping_timeout: members.dial_keepalive_timeout,
+            pings_while_idle: members.permit_without_stream,
+            response_bytes_max: members.max_recv_bytes.get(),
+        },
+        namespace: flags.namespace.clone().unwrap_or_default().into(),
+        registration: (!url.is_empty()).then_some(Registration { name, url, shared }),
+        request_bytes_max: members.max_send_bytes.get(),
+        ordered_reads: flags.experimental_serializable_ordering,
+        logs_calls: flags.experimental_enable_grpc_logging,
+    }
+}
+
+fn unless_zero(time: Duration) -> Option<Duration> {
+    Some(time).filter(|time| !time.is_zero())
+}
+
+fn http_settings(flags: &OfClients) -> auto::Builder<TokioExecutor> {
+    let ping_every =
+        unless_zero(flags.grpc_keepalive_timeout).and(unless_zero(flags.grpc_keepalive_interval));
+    listen::bounded(
+        TokioExecutor::new(),
+        flags.max_concurrent_streams,
+        ping_every,
+        flags.grpc_keepalive_timeout,
+    )
+}
+
+fn to_members(flags: &ToMembers, log: &Log) -> Result<Option<Arc<Dial>>, Refused> {
+    let trust = match &flags.cacert {
+        _ if flags.insecure_skip_tls_verify => {
+            log.warn("--insecure-skip-tls-verify is set: anybody can pose as a member", &[]);
+            Trust::Anyone
+        }
+        Some(file) => endpoints::trusting(file),
+        None if flags.cert.is_some() => {
+            return Err(refused("--cert needs --cacert, the authorities of the members' certificates"));
+        }
+        None => return Ok(None),
+    };
+    let dial = endpoints::dial(trust, flags.cert.clone().zip(flags.key.clone()), log)?;
+    check_nameless(&dial).map_err(refused)?;
+    Ok(Some(dial))
+}
+
+/// Refuses a certificate that names a user. Its file may change, so each new connection asks again.
+pub fn check_nameless(dial: &Dial) -> Result<(), String> {
+    match (Dialled::own(&dial.now()), &dial.settings().shown) {
+        (Some(own), Some((file, _))) if !own.common_name.is_empty() => Err(format!(
+            "cert has non empty Common Name ({}): {}: every client of the proxy would act as that user",
+            own.common_name,
+            file.display()
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn of_clients(flags: &OfClients, address: SocketAddr, log: &Log) -> Result<Option<Arc<Tls>>, Refused> {
+    let mut remarks = Vec::new();
+    let protocol = config::tls::protocol_of(
+        &flags.tls_min_version,
+        &flags.tls_max_version,
+        &flags.listen_cipher_suites,
+        &mut remarks,
+    )
+    .map_err(refused)?;
+    remarks.into_iter().for_each(|remark| log.warn(remark.message, &[(remark.field, remark.value.into())]));
+    let (cert, key) = match flags.cert_file.clone().zip(flags.key_file.clone()) {
+        Some(given) => given,
+        None if flags.auto_tls => {
+            let dir = flags.data_dir.join("fixtures/proxy");
+            made::ensure(&dir, &[address.ip().to_string()], flags.self_signed_cert_validity)
+                .map_err(refused)?;
+            made::paths(&dir)
+        }
+        None if flags.trusted_ca_file.is_some() => {
+            return Err(refused("--trusted-ca-file needs --cert-file or --auto-tls"));
+        }
+        None => return Ok(None),
+    };
+    let (authorities, revoked) = (flags.trusted_ca_file.clone(), flags.client_crl_file.clone());
+    let settings = settings::Settings {
+        cert,
+        key,
+        authorities,
+        revoked,
+        allowed: Allowed::Any,
+        names_users: false,
+        protocol,
+    };
+    Ok(Some(Arc::new(Tls::open(settings, log.clone()).map_err(refused)?)))
+}
+
+impl Port {
+    fn open(self, listener: TcpListener) {
+        let port = Arc::new(self);
+        tokio::spawn(accept(listener, port.log.clone(), move |stream, remote| {
+            port.clone().serve(stream, remote)
+        }));
+    }
+
+    async fn serve(self: Arc<Self>, stream: TcpStream, remote: SocketAddr) {
+        let stream = match &self.tls {
+            None => Stream::Plain(Socket::Tcp(stream)),
+            Some(tls) => match tls::accept::accept(tls, Socket::Tcp(stream), None).await {
+                Ok(accepted) => Stream::Tls(Box::new(Gather::new(accepted.stream.into()))),
+                Err(refused) => return refused.log(&self.log, false, &remote.to_string()),
+            },
+        };
+        let traffic = Arc::new(Connection::default());
+        let metered = Meter::new(stream, traffic.clone(), self.pings, Some(self.debt.clone()));
+        let service = service_fn(|request: http::Request<Incoming>| {
+            let (port, active) = (self.clone(), traffic.begin());
+            async move {
+                let response = if port.serves_calls {
+                    port.proxy.serve(request).await
+                } else {
+                    port.proxy.page(request.uri().path()).await
+                };
+                Ok::<_, Infallible>(response.map(|body| Body::from(body).counted(active)))
+            }
+        });
+        if let Err(error) = self.http.serve_connection(TokioIo::new(metered), service).await {
+            self.log.debug(
+                "a connection ended early",
+                &[("remote", remote.to_string().into()), ("error", error.to_string().into())],
+            );
+        }
+    }
+}

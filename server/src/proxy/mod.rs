@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The commands `cairn gateway start` and `cairn grpc-proxy start` (SD-12).
+//!
+//! Owns      their process: log, sockets, the limit on connections, signals, exit statuses.
+//! Holds     a proxy says that it is ready only after its endpoints were checked.
+//! Never     looks at a call: `cairn-proxy` does.
+
+mod endpoints;
+mod flags;
+mod grpc;
+
+use crate::{
+    exit::{End, ExitStatus},
+    failed::failed,
+    limits, listen,
+    log::{Field, Log},
+    member::peers::reach::Reach,
+    metrics, notify, signals,
+};
+use cairn_proxy::{Host, Io, tcp::Gateway};
+use flags::Command;
+use futures_util::future::BoxFuture;
+use std::{net::SocketAddr, sync::Arc};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    runtime::Builder,
+    sync::Semaphore,
+};
+
+/// Open files that are not for clients. Each client may take two of the others.
+const DESCRIPTORS_RESERVED: u64 = 64;
+
+/// Why a proxy does not start.
+struct Refused(ExitStatus, String);
+
+fn refused(why: impl ToString) -> Refused {
+    Refused(ExitStatus::Refused, why.to_string())
+}
+
+/// Runs the command that the first argument names.
+pub fn run(arguments: &[String]) -> End {
+    let command = match flags::read(arguments) {
+        Ok(command) => command,
+        Err(said) => {
+            // The reader may have closed the output.
+            drop(said.print());
+            return End::Status(if said.use_stderr() { ExitStatus::Usage } else { ExitStatus::Done });
+        }
+    };
+    let log = Log::fallback();
+    if let Err(error) = limits::forbid_images().and(limits::raise_open_files()) {
+        log.warn(
+            "cannot set the limits of core dumps and open files",
+            &[("error", error.to_string().into())],
+        );
+    }
+    live(command, &log).unwrap_or_else(|Refused(status, text)| failed(&log, status, &text))
+}
+
+fn live(command: Command, log: &Log) -> Result<End, Refused> {
+    let broken = |error: std::io::Error| Refused(ExitStatus::Failed, format!("cannot start: {error}"));
+    let runtime = Builder::new_multi_thread().enable_all().build().map_err(broken)?;
+    match command {
+        Command::Gateway(flags) => runtime.block_on(start_gateway(&flags, log))?,
+        Command::GrpcProxy(flags) => runtime.block_on(grpc::start(&flags, log))?,
+    }
+    let signalled = signals::install().map_err(broken)?;
+    notify::init(log);
+    let signal = signalled.blocking_recv().expect("the thread for signals runs as long as the process");
+    log.info("received signal; shutting down", &[("signal", signal.name().into())]);
+    runtime.shutdown_background();
+    Ok(End::Signal(signal))
+}
+
+async fn start_gateway(flags: &flags::Gateway, log: &Log) -> Result<(), Refused> {
+    let (listener, address) = bind(&flags.common.listen_addr).await?;
+    let tls = flags.trusted_ca_file.as_deref().map(endpoints::trusting);
+    let tls = tls.map(|trust| endpoints::dial(trust, None, log)).transpose()?;
+    let mut targets = endpoints::find(&flags.common, address, tls.as_ref(), "--trusted-ca-file", log).await?;
+    if let (Some(tls), None) = (&tls, &flags.common.discovery_srv) {
+        targets = endpoints::proven(targets, tls, None, log).await?;
+    }
+    let urls: Vec<String> = targets.iter().map(|target| target.url.clone()).collect();
+    // The client makes the handshake, so the gateway itself dials without TLS.
+    targets.iter_mut().for_each(|target| target.url = endpoints::without_tls(&target.url));
+    let host = Arc::new(Around { reach: Reach::default(), log: log.clone() });
+    let gateway = Arc::new(Gateway::new(targets, flags.retry_delay, host));
+    tokio::spawn(accept(listener, log.clone(), move |client, _| {
+        let gateway = gateway.clone();
+        async move { gateway.serve(client).await }
+    }));
+    log.info(
+        "ready to proxy client requests",
+        &[("address", address.to_string().into()), ("endpoints", urls.into())],
+    );
+    Ok(())
+}
+
+async fn bind(address: &str) -> Result<(TcpListener, SocketAddr), Refused> {
+    let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
+    let bound =
+        TcpListener::bind(whole).await.and_then(|listener| listener.local_addr().map(|at| (listener, at)));
+    bound.map_err(|error| {
+        Refused(
+            ExitStatus::Listen,
+            format!("listen tcp {address}: {error}: give a free HOST:PORT of this machine"),
+        )
+    })
+}
+
+async fn accept<F>(listener: TcpListener, log: Log, serve: impl Fn(TcpStream, SocketAddr) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let spare = metrics::descriptor_limit().unwrap_or(u64::MAX).saturating_sub(DESCRIPTORS_RESERVED);
+    let places = Arc::new(Semaphore::new((spare as usize / 2).clamp(1, Semaphore::MAX_PERMITS)));
+    while let Ok(place) = places.clone().acquire_owned().await {
+        match listener.accept().await.and_then(|accepted| listen::prepare_tcp(&accepted.0).map(|()| accepted))
+        {
+            Ok((stream, remote)) => {
+                let served = serve(stream, remote);
+                tokio::spawn(async move {
+                    served.await;
+                    drop(place);
+                });
+            }
+            Err(error) => {
+                log.warn("cannot accept a connection", &[("error", error.to_string().into())]);
+                tokio::time::sleep(listen::ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+/// The daemon's connections and log, for a proxy.
+struct Around {
+    reach: Reach,
+    log: Log,
+}
+
+impl Host for Around {
+    fn connect<'a>(
+        &'a self,
+        url: &'a str,
+        protocol: &'a str,
+    ) -> BoxFuture<'a, Result<(Box<dyn Io>, String), String>> {
+        Box::pin(async move {
+            if let Some(dial) = &self.reach.tls {
+                tokio::task::block_in_place(|| grpc::check_nameless(dial))?;
+            }
+            let connection = self.reach.connect(url, protocol).await.map_err(endpoints::explain)?;
+            Ok((Box::new(connection.stream) as Box<dyn Io>, connection.authority))
+        })
+    }
+
+    fn info(&self, message: &str, fields: &[Field<'_>]) {
+        self.log.info(message, fields);
+    }
+
+    fn warn(&self, message: &str, fields: &[Field<'_>]) {
+        self.log.warn(message, fields);
+    }
+}
