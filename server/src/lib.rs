@@ -31,6 +31,8 @@ pub mod stages;
 pub mod stream;
 mod text;
 pub mod tls;
+#[cfg(feature = "traces")]
+mod traces;
 pub mod transport;
 pub mod urls;
 pub mod value;

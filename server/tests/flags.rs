@@ -103,6 +103,8 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
         "log-outputs" => ("stdout", &[]),
         "enable-log-rotation" => ("true", &["--log-outputs=a.log"]),
         "log-rotation-config-json" => ("{\"maxage\":7}", &["--enable-log-rotation", "--log-outputs=a.log"]),
+        "distributed-tracing-address" => ("127.0.0.1:1", &["--enable-distributed-tracing"]),
+        name if name.starts_with("distributed-tracing-") => ("77", &["--enable-distributed-tracing"]),
         "log-level" => ("error", &[]),
         "log-format" => ("console", &[]),
         "feature-gates" => ("StopGRPCServiceOnDefrag=true", &[]),

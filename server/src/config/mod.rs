@@ -20,6 +20,7 @@ mod member;
 pub mod old;
 mod reader;
 pub mod tls;
+pub mod traces;
 pub mod tree;
 
 pub use crate::{
@@ -105,6 +106,7 @@ pub struct Config {
     pub metrics_extensive: bool,
     pub log: LogConfig,
     pub log_rotation: Option<crate::log::Rotation>,
+    pub traces: Option<traces::Traces>,
     pub warn_apply: Duration,
     pub warn_unary: Duration,
 }
@@ -229,6 +231,7 @@ impl Config {
             metrics_extensive: metrics_extensive(read)?,
             log: log::log_config(read)?,
             log_rotation: log::rotation(read)?,
+            traces: traces::traces(read)?,
             warn_apply: read.duration("warning-apply-duration")?,
             warn_unary: read.duration("warning-unary-request-duration")?,
         })

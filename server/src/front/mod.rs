@@ -90,6 +90,8 @@ pub struct Front {
     secure: Secure,
     pub log: Log,
     pub metrics: Arc<Metrics>,
+    #[cfg(feature = "traces")]
+    tracer: Option<crate::traces::Tracer>,
     /// The active logins, and the limit on how fast an address may guess.
     pub logins: Logins,
     /// Counts abusive connections by address.
@@ -126,11 +128,14 @@ pub enum Unhealthy {
 }
 
 impl Front {
+    /// With traces on, this must be called on a runtime, which then sends the spans.
     pub fn new(config: Config, log: Log, metrics: Arc<Metrics>) -> Front {
         Front {
             logins: Logins::new(config.auth_failures_s),
             abuses: Buckets::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
             room: Arc::default(),
+            #[cfg(feature = "traces")]
+            tracer: config.traces.as_ref().map(|traces| crate::traces::Tracer::start(traces, log.clone())),
             http_calls: Arc::new(Semaphore::new(config.max_concurrent_streams as usize)),
             config,
             secure: Secure::default(),

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counts how calls end, also if the client has left.
 //!
-//! Owns      the end of one call in the metrics.
+//! Owns      the end of one call in the metrics and in its trace.
 //! Holds     each call is counted once: with its code, or as Canceled if its body is dropped.
 
-use super::status::CANCELED;
-use crate::metrics::Metrics;
+use super::{routes::Rpc, status::CANCELED};
+use crate::{metrics::Metrics, stages::Spent};
 use std::{sync::Arc, time::Instant};
 
 /// Counts the end of one call.
@@ -15,13 +15,40 @@ pub struct Ended {
     method: usize,
     since: Instant,
     counted: bool,
+    #[cfg(feature = "traces")]
+    span: Option<Box<crate::traces::Span>>,
 }
 
 impl Ended {
     /// Counts the beginning of a call.
     pub fn begin(metrics: Arc<Metrics>, method: usize) -> Ended {
         metrics.grpc.started(method);
-        Ended { metrics, method, since: Instant::now(), counted: false }
+        Ended {
+            metrics,
+            method,
+            since: Instant::now(),
+            counted: false,
+            #[cfg(feature = "traces")]
+            span: None,
+        }
+    }
+
+    #[cfg(feature = "traces")]
+    pub(super) fn traced(mut self, span: Option<Box<crate::traces::Span>>) -> Ended {
+        self.span = span;
+        self
+    }
+
+    /// Records where a unary call spent its time.
+    pub(super) fn spent(&mut self, spent: Spent, rpc: Rpc) {
+        // Other calls, such as Lock, wait by design, and would hide these.
+        if matches!(rpc, Rpc::Range | Rpc::Put | Rpc::DeleteRange | Rpc::Txn) {
+            self.metrics.traffic.request_ended(spent);
+        }
+        #[cfg(feature = "traces")]
+        if let Some(span) = &mut self.span {
+            span.add_stages(spent);
+        }
     }
 
     /// Counts the end of the call with this code.
@@ -31,6 +58,10 @@ impl Ended {
 
     fn count(&mut self, code: u32) {
         self.counted = true;
+        #[cfg(feature = "traces")]
+        if let Some(span) = self.span.take() {
+            span.end(code);
+        }
         self.metrics.grpc.handled(self.method, code, self.since.elapsed());
     }
 }

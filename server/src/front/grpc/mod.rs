@@ -124,6 +124,8 @@ pub struct Call {
     deadline: Option<Instant>,
     requires_leader: bool,
     remote: Remote,
+    #[cfg(feature = "traces")]
+    span: Option<Box<crate::traces::Span>>,
 }
 
 /// The frames of a request: from the network, or from a path of plain HTTP.
@@ -219,7 +221,28 @@ impl Call {
         if requires_leader && !member.has_leader() {
             return Err(errors::NO_LEADER.into());
         }
-        Ok(Call { front, member, route, encoding, deadline, requires_leader, remote })
+        Ok(Call {
+            #[cfg(feature = "traces")]
+            span: front
+                .tracer
+                .as_ref()
+                .and_then(|tracer| tracer.begin(route.method, headers, &remote.address)),
+            front,
+            member,
+            route,
+            encoding,
+            deadline,
+            requires_leader,
+            remote,
+        })
+    }
+
+    /// Counts the beginning of the call.
+    fn count(&self) -> Ended {
+        let ended = Ended::begin(self.front.metrics.clone(), self.route.index);
+        #[cfg(feature = "traces")]
+        let ended = ended.traced(self.span.clone());
+        ended
     }
 
     /// Checks the permission that the table of methods requires for every request. Only needed if authentication is
@@ -273,8 +296,8 @@ impl Call {
             let (mut pieces, mut share) = (None, None);
             let response = self
                 .serve(request, async |messages| {
-                    let ended = Ended::begin(self.front.metrics.clone(), self.route.index);
-                    match self.only(messages, handler).await {
+                    let mut ended = self.count();
+                    match self.only(messages, handler, &mut ended).await {
                         Ok(Answer::Whole(message)) => Ok(Once { message: Some(message), ended: Some(ended) }),
                         Ok(Answer::Sharing(message, its)) => {
                             share = Some(its);
@@ -305,6 +328,7 @@ impl Call {
         &self,
         mut messages: Messages<Q>,
         handler: impl FnOnce(Q) -> F,
+        ended: &mut Ended,
     ) -> Result<Answer<M>, Status>
     where
         Q: slow::Describe,
@@ -335,10 +359,7 @@ impl Call {
         };
         if let Some((stopwatch, subject)) = heard {
             let spent = stopwatch.stop(Instant::now().into_std());
-            // Other calls, such as Lock, wait by design, and would hide these.
-            if matches!(self.route.rpc, Rpc::Range | Rpc::Put | Rpc::DeleteRange | Rpc::Txn) {
-                self.front.metrics.traffic.request_ended(spent);
-            }
+            ended.spent(spent, self.route.rpc);
             let bytes = || result.as_ref().map_or(0, Answer::bytes);
             slow::record(self, spent, &subject, result.as_ref().err(), bytes);
         }
@@ -382,7 +403,7 @@ impl Call {
     {
         Box::pin(async move {
             self.serve(request, async |messages| {
-                let ended = Ended::begin(self.front.metrics.clone(), self.route.index);
+                let ended = self.count();
                 let mut end = StreamEnd {
                     stopping: self.front.stopping(),
                     leaderless: self.requires_leader.then(|| self.front.leaderless()),

@@ -1,0 +1,154 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Traces: one span for each sampled call, sent to a collector over OTLP.
+//!
+//! Owns      the choice of calls, the attributes of a span, and the queue to the collector.
+//! Holds     a call never waits for the collector. If the queue is full, its span is lost.
+//! Never     puts a key, a value or a token into a span.
+
+mod otlp;
+
+use crate::{
+    config::traces::{RATE_MAX, Traces},
+    log::Log,
+    stages::Spent,
+};
+use cairn_proto::methods::Method;
+use http::{HeaderMap, uri::PathAndQuery};
+use otlp::{Attribute, Value};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tonic::{
+    Code, Status,
+    client::Grpc,
+    transport::{Channel, Endpoint},
+};
+use tonic_prost::ProstCodec;
+
+const QUEUED_MAX: usize = 4096;
+const BATCH_MAX: usize = 512;
+/// The pause after a batch that was not full, or that failed.
+const PAUSE: Duration = Duration::from_millis(200);
+const EXPORT_LIMIT: Duration = Duration::from_secs(10);
+
+pub struct Tracer {
+    rate: u64,
+    queue: mpsc::Sender<otlp::Span>,
+}
+
+/// The span of a call under way.
+#[derive(Clone)]
+pub struct Span {
+    span: otlp::Span,
+    queue: mpsc::Sender<otlp::Span>,
+}
+
+impl Tracer {
+    /// Starts the task that sends spans, on the current runtime.
+    pub fn start(settings: &Traces, log: Log) -> Tracer {
+        let (queue, queued) = mpsc::channel(QUEUED_MAX);
+        tokio::spawn(export(settings.clone(), queued, log));
+        Tracer { rate: settings.rate, queue }
+    }
+
+    /// Begins a span if the call is sampled. A caller that sends `traceparent` decides that itself.
+    pub fn begin(&self, method: &Method, headers: &HeaderMap, remote: &str) -> Option<Box<Span>> {
+        let random = || getrandom::u64().ok();
+        let (trace_id, parent_span_id) = match parent_in(headers) {
+            Some((trace, parent, true)) => (trace.to_be_bytes().to_vec(), parent.to_be_bytes().to_vec()),
+            None if self.rate > 0 && random()? % RATE_MAX < self.rate => {
+                ([random()?.to_be_bytes(), random()?.to_be_bytes()].concat(), Vec::new())
+            }
+            _ => return None,
+        };
+        let attributes = [
+            ("rpc.system", "grpc"),
+            ("rpc.service", method.service()),
+            ("rpc.method", method.name()),
+            ("client.address", remote),
+        ];
+        let span = otlp::Span {
+            trace_id,
+            span_id: random()?.to_be_bytes().to_vec(),
+            parent_span_id,
+            name: method.path[1..].to_owned(),
+            kind: otlp::SERVER,
+            start_ns: now_ns(),
+            attributes: attributes.map(Attribute::text).into(),
+            ..Default::default()
+        };
+        Some(Box::new(Span { span, queue: self.queue.clone() }))
+    }
+}
+
+impl Span {
+    pub fn add_stages(&mut self, spent: Spent) {
+        for (stage, time) in spent.iter() {
+            let key = format!("cairn.stage.{}_seconds", stage.name());
+            self.span.attributes.push(Attribute::new(&key, Value::Float(time.as_secs_f64())));
+        }
+    }
+
+    pub fn end(mut self, code: u32) {
+        use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
+        self.span.end_ns = now_ns();
+        self.span.attributes.push(Attribute::new("rpc.grpc.status_code", Value::Whole(code.into())));
+        // The other codes are mistakes of the client, which OpenTelemetry does not count against a server.
+        if matches!(
+            Code::from(code as i32),
+            Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss
+        ) {
+            self.span.status = Some(otlp::Status { code: otlp::ERROR });
+        }
+        self.queue.try_send(self.span).ok();
+    }
+}
+
+/// Reads W3C's `traceparent`: the trace, the caller's span, and whether it is sampled.
+fn parent_in(headers: &HeaderMap) -> Option<(u128, u64, bool)> {
+    let mut parts = headers.get("traceparent")?.to_str().ok()?.split('-');
+    let mut hex = |digits| u128::from_str_radix(parts.next().filter(|part| part.len() == digits)?, 16).ok();
+    let (version, trace, parent, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+    (version != 0xff && trace != 0 && parent != 0).then_some((trace, parent as u64, flags & 1 == 1))
+}
+
+fn now_ns() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
+}
+
+async fn export(settings: Traces, mut queued: mpsc::Receiver<otlp::Span>, log: Log) {
+    let mut collector =
+        Grpc::new(Endpoint::from(settings.url.clone()).connect_timeout(EXPORT_LIMIT).connect_lazy());
+    let about = [("service.name", settings.service.as_str()), ("service.instance.id", &settings.instance)];
+    let about: Vec<_> = about.into_iter().filter(|(_, text)| !text.is_empty()).map(Attribute::text).collect();
+    let (mut spans, mut is_failing) = (Vec::new(), false);
+    while let count @ 1.. = queued.recv_many(&mut spans, BATCH_MAX).await {
+        let batch = otlp::Export::of(about.clone(), std::mem::take(&mut spans));
+        let sent = timeout(EXPORT_LIMIT, send(&mut collector, batch)).await;
+        let sent = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        let address = ("address", settings.url.to_string().into());
+        match (&sent, is_failing) {
+            (Err(status), false) => {
+                log.warn("cannot send traces: spans are lost", &[address, ("error", status.message().into())])
+            }
+            (Ok(()), true) => log.info("traces are sent again", &[address]),
+            _ => {}
+        }
+        is_failing = sent.is_err();
+        if is_failing || count < BATCH_MAX {
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+async fn send(collector: &mut Grpc<Channel>, batch: otlp::Export) -> Result<(), Status> {
+    collector.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let sent = collector.unary(
+        tonic::Request::new(batch),
+        PathAndQuery::from_static(otlp::EXPORT),
+        ProstCodec::default(),
+    );
+    sent.await.map(tonic::Response::into_inner)
+}
