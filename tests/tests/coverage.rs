@@ -23,15 +23,13 @@ fn every_case_of_the_past_names_its_tests_or_what_is_missing() {
     let root = xtask::root();
     let tests = xtask::rules::test_names(&root).expect("the sources are read");
     let text = std::fs::read_to_string(root.join("tests/rules/cases.tsv")).expect("the table is there");
-    let (mut cases, mut open, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut cases, mut open) = (Vec::new(), Vec::new());
     for line in text.lines().skip(1) {
         let cells: Vec<&str> = line.split('\t').collect();
         let [case, named, what] = cells.as_slice() else { panic!("three cells, not {line:?}") };
         assert!(!what.is_empty(), "{case} says nothing");
         match *named {
             "open" => open.push(format!("{case}: {what}")),
-            // The feature that the case is about does not exist yet.
-            "waiting for the JSON gateway" => waiting.push(format!("{case}: {what}")),
             named => {
                 let missing: Vec<&str> = named.split(", ").filter(|name| !tests.contains(*name)).collect();
                 assert!(missing.is_empty(), "{case}: no test is called {missing:?}");
@@ -42,20 +40,11 @@ fn every_case_of_the_past_names_its_tests_or_what_is_missing() {
     let of = |(kind, count)| (1..=count).map(move |n| format!("{kind}{n:02}"));
     let all: Vec<String> = CASES.into_iter().flat_map(of).collect();
     assert_eq!(cases, all);
-    let (open_count, waiting_count) = (open.len(), waiting.len());
-    println!(
-        "{} cases, {open_count} open, {waiting_count} waiting:\n{}",
-        cases.len(),
-        [open, waiting].concat().join("\n")
+    assert!(
+        scale::score("cases-of-the-past-with-tests", cases.len() - open.len(), all.len()),
+        "cases are open: {open:#?}"
     );
-    assert_eq!(open_count, 0, "cases are open");
-    let (with_tests, floor) = (cases.len() - waiting_count, cases.len() - WAITING_MAX);
-    assert!(scale::score("cases-of-the-past-with-tests", with_tests, floor));
-    assert!(waiting_count <= WAITING_MAX, "{waiting_count} cases wait for the JSON gateway");
 }
-
-/// Most cases that are only about the JSON gateway.
-const WAITING_MAX: usize = 5;
 
 /// The folders of fuzz tests. Each target has a directory with its corpus there.
 const CORPORA: [&str; 4] = ["engine", "engine/mvcc", "server/core", "server"];

@@ -5,7 +5,10 @@
 //! Holds     if the table has a method that the matrix does not know, the test fails.
 //! Never     reads the member's state: it only tests the answers to callers.
 
-use crate::support::{Daemon, assert_hidden, raw_answer, raw_body, run};
+use crate::{
+    support::{Daemon, assert_hidden, raw_answer, raw_body, run},
+    web,
+};
 use bytes::Bytes;
 use cairn_proto::{
     authpb::{Permission, UserAddOptions, permission::Type},
@@ -35,7 +38,7 @@ pub struct Users {
     pub tokens: BTreeMap<&'static str, String>,
 }
 
-fn with<T>(token: &str, message: T) -> Request<T> {
+pub fn with<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if !token.is_empty() {
         request.metadata_mut().insert("token", token.parse().expect("a header"));
@@ -233,6 +236,8 @@ fn refusal(method: &methods::Method, caller: &str) -> Option<WireError> {
 
 /// The number of methods times callers, and three more depths of transactions. It can only grow.
 const CELLS_MIN: usize = 440;
+/// The same without RangeStream and the health service, which have no JSON route.
+const JSON_CELLS_MIN: usize = 408;
 
 /// Returns the code and text with which a watch was refused inside its stream, or zero if it was not refused.
 fn told_inside(answer: &[u8]) -> (u32, String) {
@@ -263,6 +268,61 @@ const REFUSALS: [WireError; 4] =
 // rule: LOCK-13
 #[test]
 fn s13_s14_every_method_refuses_whom_the_table_says() {
+    let cells = check_matrix(&methods::ALL.iter().collect::<Vec<_>>(), over_grpc);
+    assert!(cells.refused > 320 && cells.allowed > 100);
+    println!("score: auth-matrix-cells {} >={CELLS_MIN} ok", cells.refused + cells.allowed);
+    assert!(cells.refused + cells.allowed >= CELLS_MIN);
+}
+
+#[test]
+fn every_json_route_refuses_whom_the_table_says() {
+    let cells = check_matrix(
+        &methods::ALL.iter().filter(|method| route_of(method).is_some()).collect::<Vec<_>>(),
+        over_json,
+    );
+    assert!(cells.refused + cells.allowed >= JSON_CELLS_MIN);
+}
+
+fn route_of(method: &methods::Method) -> Option<&'static cairn_json::routes::Route> {
+    cairn_json::routes::ALL.iter().find(|route| route.method == method)
+}
+
+async fn over_grpc(daemon: &Daemon, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
+    let mut headers = vec![("token", token.as_bytes())];
+    headers.retain(|(_, token)| !token.is_empty());
+    if method.kind != methods::Kind::Unary {
+        // Some calls would never end.
+        headers.push(("grpc-timeout", b"250m"));
+    }
+    let body = http_body_util::Full::new(Bytes::from(framed));
+    let (code, text, answer) = raw_answer(&daemon.clients[0], method.path, &headers, body).await;
+    if method.permission == Needs::ReadEachWatcher { told_inside(&answer) } else { (code, text) }
+}
+
+async fn over_json(daemon: &Daemon, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
+    let route = route_of(method).expect("a route");
+    let body = cairn_json::Printer::unary(route.request).push(&framed).expect("a frame");
+    let headers = Vec::from_iter((!token.is_empty()).then_some(("authorization", token)));
+    let first = web::send(daemon, &format!("POST /v3/{}", route.path), &headers, body).await.json().await;
+    if method.permission == Needs::ReadEachWatcher {
+        return told_inside(
+            &cairn_json::parse(route.response, first["result"].to_string().as_bytes()).expect("a response"),
+        );
+    }
+    let error = first.get("error").unwrap_or(&first);
+    (error["code"].as_u64().unwrap_or(0) as u32, error["message"].as_str().unwrap_or_default().to_owned())
+}
+
+struct Cells {
+    refused: usize,
+    allowed: usize,
+}
+
+/// Tries each method as each caller. `call` returns the code and the text of the answer.
+fn check_matrix(
+    tried: &[&methods::Method],
+    call: impl AsyncFn(&Daemon, &methods::Method, &str, Vec<u8>) -> (u32, String),
+) -> Cells {
     run(async {
         let ttl = format!("--auth-token-ttl={TTL_S}");
         let daemon = Daemon::start(&[FLAGS, &[&ttl]].concat());
@@ -294,8 +354,8 @@ fn s13_s14_every_method_refuses_whom_the_table_says() {
         let (mut refused, mut allowed) = (0, 0);
         // Once authentication is off, all calls are allowed. So the method that turns it off comes last.
         let last = |method: &&methods::Method| method.name() == "AuthDisable";
-        let before = methods::ALL.iter().filter(|method| !last(method));
-        for method in before.chain(methods::ALL.iter().filter(last)) {
+        let before = tried.iter().copied().filter(|method| !last(method));
+        for method in before.chain(tried.iter().copied().filter(last)) {
             for caller in CALLERS {
                 let expected = refusal(method, caller);
                 for message in messages(method.name()) {
@@ -310,19 +370,8 @@ fn s13_s14_every_method_refuses_whom_the_table_says() {
                     if USERS.contains(&caller) && !last(&method) {
                         users.log_in(caller).await.expect("logged in");
                     }
-                    let mut headers = vec![("token", users.tokens[caller].as_bytes())];
-                    headers.retain(|(_, token)| !token.is_empty());
-                    if method.kind != methods::Kind::Unary {
-                        // Some calls would never end.
-                        headers.push(("grpc-timeout", b"250m"));
-                    }
                     let framed = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
-                    let body = http_body_util::Full::new(Bytes::from(framed));
-                    let (mut code, mut text, answer) =
-                        raw_answer(&daemon.clients[0], method.path, &headers, body).await;
-                    if method.permission == Needs::ReadEachWatcher {
-                        (code, text) = told_inside(&answer);
-                    }
+                    let (code, text) = call(&daemon, method, &users.tokens[caller], framed).await;
                     let composed = method.permission == Needs::AsInnerCalls;
                     match expected {
                         None => {
@@ -345,14 +394,12 @@ fn s13_s14_every_method_refuses_whom_the_table_says() {
                 }
             }
         }
-        let cells = CALLERS.len() * (methods::ALL.len() + messages("Txn").len() - 1);
+        let cells = CALLERS.len() * (tried.len() + messages("Txn").len() - 1);
         assert_eq!(refused + allowed, cells, "every method by every caller, transactions to every depth");
-        assert!(refused > 320 && allowed > 100, "{refused} refused, {allowed} allowed");
         println!("{refused} refused, {allowed} allowed");
-        println!("score: auth-matrix-cells {cells} >={CELLS_MIN} ok");
-        assert!(cells >= CELLS_MIN);
         kv.put(put("anything")).await.expect("it is off");
-    });
+        Cells { refused, allowed }
+    })
 }
 
 // rule: AUTH-6

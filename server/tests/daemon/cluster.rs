@@ -388,6 +388,13 @@ fn a_member_that_was_down_for_too_long_is_sent_a_snapshot_and_starts_anew_from_i
         let last = write_past_the_log(&trio, &[leader, other]).await;
         tokio::task::block_in_place(|| trio.restart(behind, dir));
         check_follows(&mut trio, behind, last).await;
+        let mut timed = 0.0;
+        for i in [leader, other] {
+            timed +=
+                crate::web::metric(trio.member(i), "etcd_network_snapshot_send_total_duration_seconds_sum")
+                    .await;
+        }
+        assert!(timed > 0.0, "the sender has measured the transfer");
     });
 }
 

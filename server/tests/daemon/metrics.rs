@@ -2,9 +2,11 @@
 //! Compares `/metrics` with the page of rules.
 
 use crate::{
+    gateway::KEY,
     http,
     members::{self, Members},
     support::{Daemon, run, until},
+    web::{metric, metric_becomes, send},
 };
 use cairn_proto::etcdserverpb as pb;
 use futures_util::stream;
@@ -103,7 +105,7 @@ fn rows(wanted: &str) -> BTreeMap<String, (String, BTreeSet<String>)> {
         let fields: Vec<&str> = line.split('\t').collect();
         let [name, kind, labels, .., cairn] = fields[..] else { panic!("{line}") };
         let known = ["served", "served of peers"].contains(&cairn);
-        assert!(known || cairn.starts_with("not-yet: ") || cairn.starts_with("never: "), "{name}: {cairn}");
+        assert!(known || cairn.starts_with("never: "), "{name}: {cairn}");
         if cairn == wanted {
             let labels = labels.split(',').filter(|label| *label != "-").map(str::to_owned).collect();
             served.insert(name.to_owned(), (kind.to_owned(), labels));
@@ -228,5 +230,66 @@ fn what_requests_did_is_counted_as_etcd_counts_it() {
         }
         assert!(value("etcd_debugging_mvcc_db_compaction_last") > 1.7e9);
         assert!(value("etcd_disk_wal_write_bytes_total") >= 4096.0);
+    });
+}
+
+#[test]
+fn stages_streams_and_snapshots_are_counted_as_they_happen() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let _watch = send(
+            &daemon,
+            "POST /v3/watch",
+            &[],
+            r#"{"create_request":{"key":"aw=="}}{"progress_request":{}}"#,
+        )
+        .await;
+        let sent = |part| format!("etcd_debugging_server_watch_send_loop_{part}_seconds_count");
+        metric_becomes(&daemon, &sent("progress_duration"), 1).await;
+        for path in ["kv/put", "kv/range", "maintenance/snapshot"] {
+            send(&daemon, &format!("POST /v3/{path}"), &[], KEY).await.bytes().await.expect("an answer");
+        }
+        for (stage, count) in [("queue", 2.0), ("sync", 1.0), ("apply", 2.0), ("send", 2.0)] {
+            assert_eq!(
+                metric(&daemon, &format!("cairn_request_stage_seconds_count{{stage=\"{stage}\"")).await,
+                count,
+                "{stage}"
+            );
+        }
+        for part in ["control_stream_duration", "watch_stream_duration", "watch_stream_duration_per_event"] {
+            metric_becomes(&daemon, &sent(part), 1).await;
+        }
+        metric_becomes(&daemon, "etcd_disk_backend_snapshot_duration_seconds_count", 1).await;
+        crate::support::raw_call(
+            &daemon.clients[0],
+            "/etcdserverpb.Watch/Watch",
+            &[],
+            &pb::LeaseRevokeRequest { id: 1 },
+        )
+        .await;
+        assert_eq!(metric(&daemon, "etcd_network_server_stream_failures_total").await, 1.0);
+    });
+}
+
+#[test]
+fn a_leader_measures_round_trips_and_counts_the_heartbeats_that_a_pause_made_late() {
+    members::run(async {
+        let mut cluster = Members::start(3, &[]);
+        let leader = cluster.leader().await;
+        let leader = &*cluster.member(leader);
+        until(|| async {
+            (metric(leader, "etcd_network_peer_round_trip_time_seconds_count").await >= 2.0).then_some(())
+        })
+        .await;
+        let late = || metric(leader, "etcd_server_heartbeat_send_failures_total");
+        let before = late().await;
+        until(|| async {
+            leader.signal(rustix::process::Signal::STOP);
+            // The pause is the fault: longer than two heartbeats, and shorter than an election timeout.
+            tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+            leader.signal(rustix::process::Signal::CONT);
+            (late().await >= before + 2.0).then_some(())
+        })
+        .await;
     });
 }

@@ -93,11 +93,21 @@ impl Daemon {
     }
 
     fn spawn_with_env(dir: TempDir, flags: &[&str], env: &[(&str, &str)]) -> Daemon {
+        let own = arguments(dir.path());
+        let all: Vec<&str> = own.iter().map(String::as_str).chain(flags.iter().copied()).collect();
+        Self::spawn_program(dir, &all, env)
+    }
+
+    /// Starts the program with exactly these arguments, for a command that is not a member.
+    pub fn spawn_command(arguments: &[&str]) -> Daemon {
+        Self::spawn_program(tempfile::tempdir().expect("a directory"), arguments, &[])
+    }
+
+    fn spawn_program(dir: TempDir, arguments: &[&str], env: &[(&str, &str)]) -> Daemon {
         let mut keeper = Command::new("timeout")
             .args(["--foreground", "--signal=KILL", &LIFE_S.to_string()])
             .arg(PROGRAM)
-            .args(arguments(dir.path()))
-            .args(flags)
+            .args(arguments)
             .current_dir(dir.path())
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())

@@ -7,7 +7,9 @@
 
 use crate::{
     certs::{Ask, Authority, Client, Issued, files},
+    gateway::KEY,
     support::{Daemon, PATIENCE, run, run_to_end, until},
+    web::{self, Headers, Reply, UPGRADE},
 };
 use cairn_proto::{
     authpb::{Permission, UserAddOptions, permission::Type},
@@ -668,5 +670,82 @@ fn s18_connections_that_never_shake_hands_end_in_ten_seconds_and_hold_up_nobody(
         }
         let took = begin.elapsed().as_secs();
         assert!((9..20).contains(&took), "{took} s");
+    });
+}
+
+/// Sends a request by HTTP/1.1. Returns `None` if the server refuses the connection.
+async fn https(
+    secured: &Secured,
+    shows: &Issued,
+    request: &str,
+    headers: Headers<'_>,
+    body: &str,
+) -> Option<Reply> {
+    let stream = secured.client(Some(shows)).connect(secured.address(), &[]).await.ok()?;
+    web::send_over(stream, request, headers, body.as_bytes()).await.ok()
+}
+
+// rule: AU-32
+#[test]
+fn s03_no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
+    let secured = Secured::start_showing(
+        Ask { name: "root", ..Ask::default() },
+        trusting,
+        &["--bcrypt-cost=4", "--rest-prefix=/kv"],
+    );
+    let (root, nameless) = (secured.issue("root", 7), secured.issue("", 8));
+    run(async {
+        let login = r#"{"name":"root","user":"root","role":"root","password":"p"}"#;
+        for path in ["user/add", "user/grant", "enable"] {
+            assert_eq!(
+                https(&secured, &root, &format!("POST /v3/auth/{path}"), &[], login)
+                    .await
+                    .expect("let in")
+                    .status,
+                200
+            );
+        }
+        assert!(enters(&secured.client(Some(&root)), secured.address()).await, "over gRPC the name counts");
+        let token = https(&secured, &nameless, "POST /v3/auth/authenticate", &[], login)
+            .await
+            .expect("let in")
+            .json()
+            .await;
+        let token = [("authorization", token["token"].as_str().expect("a token"))];
+        for request in ["POST /v3/kv/put", "POST /v3beta/kv/put", "PUT /kv/k"] {
+            for (shows, why) in [(&root, "CommonName of client sending"), (&nameless, "user name is empty")] {
+                let said =
+                    https(&secured, shows, request, &[], KEY).await.expect("let in").through("\n").await;
+                assert!(said.contains(why), "{request}: {said}");
+            }
+            assert!(https(&secured, &nameless, request, &token, KEY).await.expect("let in").status < 300);
+        }
+        assert_eq!(https(&secured, &root, "GET /v3/watch", UPGRADE, "").await.expect("let in").status, 400);
+    });
+}
+
+#[test]
+fn s17_a_revoked_certificate_opens_no_websocket_and_no_json_call() {
+    let revoking = |authority: &Authority, files: &crate::certs::Files| {
+        [
+            trusting(authority, files),
+            vec![format!("--client-crl-file={}", files.put("list.crl", authority.revoke(&[])))],
+        ]
+        .concat()
+    };
+    let secured = Secured::start_showing(Ask::default(), revoking, &[]);
+    let (good, bad) = (secured.issue("good", 7), secured.issue("bad", 8));
+    let statuses = async |shows| {
+        [
+            https(&secured, shows, "GET /v3/watch", UPGRADE, "").await,
+            https(&secured, shows, "POST /v3/kv/put", &[], KEY).await,
+        ]
+        .map(|reply| Some(reply?.status))
+    };
+    run(async {
+        assert_eq!(statuses(&bad).await, [Some(101), Some(200)]);
+        files(secured.dir.path()).put("list.crl", secured.authority.revoke(&[8]));
+        assert_eq!(statuses(&bad).await, [None, None]);
+        assert_eq!(statuses(&good).await, [Some(101), Some(200)]);
     });
 }

@@ -1,0 +1,200 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tests the guards and bounds of the JSON gateway. `tests/http/compare.py` compares its answers with etcd's.
+
+use crate::{
+    auth::{FLAGS, Users},
+    support::{Daemon, memory_of, quiet_end, run},
+    web::{UPGRADE, heard, metric_becomes, send, socket},
+};
+use cairn_proto::{errors, etcdserverpb as pb};
+use std::{process::Command, time::Duration};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+pub const KEY: &str = r#"{"key":"aw=="}"#;
+const WATCH: &str = r#"{"create_request":{"key":"aw=="}}"#;
+const REST: &str = "--rest-prefix=/kv";
+const SITE: &str = "http://site.example:8080";
+
+/// Returns the statuses of a put by JSON, a WebSocket, a plain put, and a change of the log's level.
+async fn statuses(daemon: &Daemon, header: (&str, &str)) -> [u16; 4] {
+    [
+        send(daemon, "POST /v3/kv/put", &[header], KEY).await.status,
+        send(daemon, "GET /v3/watch", &[UPGRADE, &[header]].concat(), "").await.status,
+        send(daemon, "PUT /kv/k", &[header], "v").await.status,
+        send(daemon, "PUT /config/local/log", &[header], r#"{"Level":"INFO"}"#).await.status,
+    ]
+}
+
+const SERVED: [u16; 4] = [200, 101, 204, 204];
+
+#[test]
+fn s01_a_page_of_another_origin_is_refused_unless_cors_names_it() {
+    run(async {
+        let daemon = Daemon::start(&[REST]);
+        for origin in [SITE, "null", "http://localhost:1", "http://localhost.example"] {
+            assert_eq!(statuses(&daemon, ("origin", origin)).await, [403; 4], "{origin}");
+        }
+        assert_eq!(send(&daemon, "GET /kv/k", &[], "").await.status, 404, "nothing was written");
+        assert_eq!(statuses(&daemon, ("content-type", "text/plain")).await, SERVED);
+        assert_eq!(statuses(&daemon, ("origin", "http://localhost")).await, SERVED);
+        for (cors, others) in [(SITE, [403; 4]), ("*", SERVED)] {
+            let daemon = Daemon::start(&[REST, &format!("--cors={cors}")]);
+            assert_eq!(statuses(&daemon, ("origin", SITE)).await, SERVED);
+            assert_eq!(statuses(&daemon, ("origin", "http://other.example")).await, others);
+        }
+    });
+}
+
+// rule: HT-6
+#[test]
+fn s02_a_host_that_is_not_on_the_list_reaches_no_call() {
+    run(async {
+        let daemon = Daemon::start(&[REST, "--host-whitelist=localhost"]);
+        assert_eq!(statuses(&daemon, ("host", "rebound.example:2379")).await, [421; 4]);
+        assert_eq!(send(&daemon, "GET /kv/k", &[], "").await.status, 404, "nothing was written");
+        assert_eq!(statuses(&daemon, ("host", "localhost:2379")).await, SERVED);
+    });
+}
+
+#[test]
+fn s26_a_token_counts_over_cors_and_websocket_with_and_without_bearer() {
+    run(async {
+        let daemon = Daemon::start(&[FLAGS[0], &format!("--cors={SITE}")]);
+        let users = Users::of(&daemon, &[]).await;
+        let asked = send(&daemon, "OPTIONS /v3/kv/put", &[("origin", SITE)], "").await;
+        assert_eq!(asked.headers["access-control-allow-headers"], "accept, content-type, authorization");
+        let refused = Some(errors::CANCEL_INVALID_AUTH_TOKEN.text);
+        for (token, status, reason) in [(users.tokens["root"].as_str(), 200, None), ("wrong.1", 401, refused)]
+        {
+            for before in ["", "Bearer "] {
+                let headers = [("origin", SITE), ("authorization", &format!("{before}{token}"))];
+                let reply = send(&daemon, "POST /v3/kv/put", &headers, KEY).await;
+                assert_eq!(reply.status, status);
+                assert_eq!(reply.headers["access-control-allow-origin"], SITE);
+            }
+            let protocol = "sec-websocket-protocol";
+            for (name, before) in
+                [(protocol, "Bearer, "), (protocol, ""), ("cookie", "a=b; token="), ("authorization", "")]
+            {
+                let (mut socket, head) =
+                    socket(&daemon, "/v3/watch", &[(name, &format!("{before}{token}"))], WATCH);
+                let first = &heard(&mut socket)["result"];
+                assert_eq!(
+                    (&first["created"], first["cancel_reason"].as_str()),
+                    (&true.into(), reason),
+                    "{name}"
+                );
+                assert_eq!(head.contains("sec-websocket-protocol: Bearer\r"), before == "Bearer, ");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_stream_ends_with_its_client_and_tells_its_client_of_a_stop() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let open = async || {
+            (send(&daemon, "POST /v3/watch", &[], WATCH).await, socket(&daemon, "/v3/watch", &[], WATCH).0)
+        };
+        let (leaving, (mut plain, mut web)) = (open().await, open().await);
+        metric_becomes(&daemon, "etcd_debugging_mvcc_watcher_total", 4).await;
+        drop(leaving);
+        metric_becomes(&daemon, "etcd_debugging_mvcc_watcher_total", 2).await;
+        assert_eq!(heard(&mut socket(&daemon, "/v3/watch", &[], "{").0)["error"]["code"], 3);
+        assert_eq!(plain.json().await, heard(&mut web));
+        quiet_end(daemon);
+        for last in [plain.json().await, heard(&mut web)] {
+            assert_eq!(last["error"]["message"], errors::STOPPED.text);
+        }
+        assert!(web.read().expect("a last frame").is_close());
+    });
+}
+
+#[test]
+fn a_request_in_a_chunked_body_is_answered_before_the_next_one_comes() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let (from, mut to) =
+            tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens").into_split();
+        let mut lines = BufReader::new(from).lines();
+        to.write_all(b"POST /v3/lease/keepalive HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
+            .await
+            .expect("sent");
+        for id in 1..4 {
+            to.write_all(format!("3\r\n{{\"I\r\n5\r\nD\":{id}}}\r\n").as_bytes()).await.expect("sent");
+            let mut line = String::new();
+            while !line.starts_with('{') {
+                line = lines.next_line().await.expect("text").expect("the stream goes on");
+            }
+            assert!(line.contains(&format!("\"ID\":\"{id}\"")), "{line}");
+        }
+    });
+}
+
+#[test]
+fn a_call_beyond_the_limit_of_streams_waits_for_a_place() {
+    run(async {
+        let daemon = Daemon::start(&["--max-concurrent-streams=1"]);
+        let watch = send(&daemon, "POST /v3/watch", &[], WATCH).await;
+        let mut range = Box::pin(send(&daemon, "POST /v3/kv/range", &[], KEY));
+        assert!(tokio::time::timeout(Duration::from_millis(200), &mut range).await.is_err());
+        drop(watch);
+        assert_eq!(range.await.status, 200);
+    });
+}
+
+#[test]
+fn curl_sees_the_refusal_of_a_large_body() {
+    let daemon = Daemon::start(&[]);
+    for (bytes, path, code) in [(20 << 20, "kv/put", 8), (20 << 20, "watch", 8), (1 << 20, "nothing", 5)] {
+        std::fs::write(daemon.path().join("body"), vec![b' '; bytes]).expect("written");
+        for protocol in ["--http1.1", "--http2-prior-knowledge"] {
+            let mut curl = Command::new("curl");
+            curl.args(["-sS", "-m", "60", "--noproxy", "*", protocol, "--data-binary", "@body"]);
+            let said = curl
+                .arg(format!("{}/v3/{path}", daemon.url()))
+                .current_dir(daemon.path())
+                .output()
+                .expect("curl");
+            assert!(
+                said.status.success() && said.stdout.starts_with(format!("{{\"code\":{code},").as_bytes()),
+                "{protocol} {path}: {said:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_large_answer_is_translated_while_its_client_reads() {
+    const PAIRS: usize = 200;
+    const VALUE_BYTES: usize = 120_000;
+    const CLIENTS: usize = 20;
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let mut kv = daemon.kv().await;
+        for key in 0..PAIRS {
+            let put = pb::PutRequest {
+                key: key.to_string().into(),
+                value: vec![0; VALUE_BYTES].into(),
+                ..Default::default()
+            };
+            kv.put(put).await.expect("put");
+        }
+        let (before, mut unread) = (memory_of(daemon.pid_number()), Vec::new());
+        for _ in 0..CLIENTS {
+            unread
+                .push(send(&daemon, "POST /v3/kv/range", &[], r#"{"key":"AA==","range_end":"AA=="}"#).await);
+        }
+        let whole = unread.remove(0).bytes().await.expect("a whole body");
+        let grown = memory_of(daemon.pid_number()).saturating_sub(before) as usize;
+        println!("{CLIENTS} answers of {} MiB took {} MiB", whole.len() >> 20, grown >> 20);
+        assert!(grown < CLIENTS * whole.len() / 4);
+        let whole: serde_json::Value = serde_json::from_slice(&whole).expect("JSON");
+        let value = "A".repeat(VALUE_BYTES / 3 * 4);
+        assert_eq!(
+            whole["kvs"].as_array().expect("pairs").iter().filter(|pair| pair["value"] == value).count(),
+            PAIRS
+        );
+    });
+}
