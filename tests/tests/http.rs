@@ -1,0 +1,145 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Programs by other authors judge everything that speaks HTTP: the JSON gateway, the metrics, the traces.
+//!
+//! Owns      the servers for the programs of `tests/http`, and their Python packages under `target`.
+//! Holds     each program must print `ok` for each of its parts. The heavy ones run under `CAIRN_FULL=1`.
+//! Never     leaves a package outside `target`. PostgreSQL, Prometheus and jsonnet are Debian's packages.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+
+use cairn_tests::server::{Program, Server, free_ports};
+use cairn_tests::{scale, tools};
+
+fn source(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("http").join(name)
+}
+
+fn output_of(command: &mut Command) -> Result<String, String> {
+    let output = command.output().map_err(|e| format!("{command:?}: {e}"))?;
+    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    if output.status.success() { Ok(out.into_owned()) } else { Err(format!("{command:?}:\n{out}{err}")) }
+}
+
+/// Returns a Python with these packages.
+fn python_with(requirements: &str) -> Result<PathBuf, String> {
+    static INSTALLING: Mutex<()> = Mutex::new(());
+    let _alone = INSTALLING.lock();
+    let home = tools::target().join("clients/http");
+    let python = home.join("bin/python");
+    if !python.exists() {
+        output_of(Command::new("python3").args(["-m", "venv"]).arg(home))?;
+    }
+    let pip =
+        ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check", "--requirement"];
+    output_of(Command::new(&python).args(pip).arg(source(requirements)))?;
+    Ok(python)
+}
+
+fn check(program: &str, requirements: Option<&str>, arguments: &[String], parts: &[&str]) {
+    let python = match requirements.map_or(Ok("python3".into()), python_with) {
+        Ok(python) => python,
+        Err(reason) => return tools::skip(&reason),
+    };
+    let mut command = Command::new("timeout");
+    // After SIGINT a program still ends its own children.
+    command.args(["--signal=INT", "--kill-after=30", "400"]).arg(python).arg("-B").arg(source(program));
+    let out = output_of(command.args(arguments).env("no_proxy", "*")).unwrap_or_else(|said| panic!("{said}"));
+    print!("{out}");
+    assert_eq!(out.lines().filter_map(|line| line.strip_prefix("ok ")).collect::<Vec<_>>(), parts);
+}
+
+fn address(server: &Server) -> String {
+    server.url().replace("http://", "")
+}
+
+fn addresses(cluster: &[(String, Server)]) -> Vec<String> {
+    cluster.iter().map(|(_, server)| address(server)).collect()
+}
+
+/// Returns etcd 3.7.4 in a full run.
+fn newest_etcd() -> Option<Program> {
+    let path = scale::is_full().then(tools::etcd_3_7)??;
+    Some(Program { path, args: Vec::new(), env: Vec::new(), secure: false })
+}
+
+#[tokio::test]
+async fn etcd3gw_tooz_curl_and_websocket_client_work_unchanged() {
+    for program in newest_etcd().into_iter().chain([Program::cairn()]) {
+        let server = Server::start(program).await;
+        check(
+            "libraries.py",
+            Some("requirements.txt"),
+            &[address(&server)],
+            &["etcd3gw", "tooz", "curl", "websocket"],
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_json_gateway_answers_as_that_of_etcd() {
+    let Some(etcd) = newest_etcd() else { return };
+    let start =
+        |program: Program| Server::start(program.arg("--bcrypt-cost=4").arg("--strict-reconfig-check=false"));
+    let (etcd, cairn) = (start(etcd).await, start(Program::cairn()).await);
+    check("compare.py", None, &[address(&etcd), address(&cairn)], &["compared"]);
+}
+
+#[tokio::test]
+async fn patroni_replaces_a_killed_primary() {
+    if !scale::is_full() {
+        return;
+    }
+    if !Path::new("/usr/lib/postgresql").is_dir() {
+        return tools::skip("Debian's package postgresql is missing");
+    }
+    let cluster = Server::start_cluster(&Program::cairn(), 3).await;
+    check(
+        "failover.py",
+        Some("requirements-full.txt"),
+        &addresses(&cluster),
+        &["elected", "killed", "replaced"],
+    );
+}
+
+#[tokio::test]
+async fn the_expressions_of_etcds_mixin_have_values() {
+    let Some(etcd) = newest_etcd() else { return };
+    let Ok(etcd_source) = std::env::var("ETCD_SRC") else {
+        return tools::skip("ETCD_SRC must name a work tree of etcd 3.7, which has the mixin");
+    };
+    if let Some(missing) =
+        ["prometheus", "jsonnet"].iter().find(|tool| output_of(Command::new(tool).arg("--version")).is_err())
+    {
+        return tools::skip(&format!("Debian's package {missing} is missing"));
+    }
+    let theirs = Server::start_cluster(&etcd.arg("--metrics=extensive"), 3).await;
+    let ours = Server::start_cluster(&Program::cairn().arg("--metrics=extensive"), 3).await;
+    let arguments =
+        [format!("{etcd_source}/contrib/mixin"), addresses(&theirs).join(","), addresses(&ours).join(",")];
+    check("mixin.py", None, &arguments, &["mixin"]);
+}
+
+#[tokio::test]
+async fn a_collector_gets_the_spans_of_sampled_calls() {
+    if !scale::is_full() {
+        return;
+    }
+    let collector = format!("127.0.0.1:{}", free_ports().0);
+    let sampling = |rate: u32| {
+        let flags =
+            [format!("address={collector}"), format!("sampling-rate={rate}"), format!("instance-id={rate}")];
+        let program = Program::cairn().arg("--enable-distributed-tracing");
+        Server::start(
+            flags.iter().fold(program, |program, flag| program.arg(format!("--distributed-tracing-{flag}"))),
+        )
+    };
+    let (all, none) = (sampling(1_000_000).await, sampling(0).await);
+    check(
+        "traces.py",
+        Some("requirements-full.txt"),
+        &[collector, address(&all), address(&none)],
+        &["rate", "parent"],
+    );
+}
