@@ -233,6 +233,10 @@ impl Node {
         self.state.cluster().members.voters_and_learners().0.contains(&self.id)
     }
 
+    pub fn has_applied_its_removal(&self) -> bool {
+        self.state.cluster().members.is_removed(self.id)
+    }
+
     /// Returns whether a linearizable read may run at once. A leader that is the only voter has applied everything.
     pub fn reads_alone(&self) -> bool {
         match self.sabotage {

@@ -100,7 +100,17 @@ fn clusters_with_crashes_partitions_and_failing_disks_break_no_rule() {
     println!("{leases_timed} leases were timed: the latest ended {lease_late_ms} ms after its time");
     assert!(lease_late_ms <= LEASE_LATE_MS_MAX, "a lease ended {lease_late_ms} ms late");
     println!("score: lease-late-ms {lease_late_ms} <={LEASE_LATE_MS_MAX} ok");
+    restart_removed_members();
     every_branch_was_taken();
+}
+
+/// Runs in which removed members start again on a store that has their removal.
+fn restart_removed_members() {
+    const SEEDS: u64 = 150;
+    for seed in 1..=SEEDS {
+        let world = World::new(seed, Founders::Drawn, false).with_crashes_at_removal();
+        run(world).unwrap_or_else(|violation| panic!("with crashes at removals: {violation}"));
+    }
 }
 
 /// Checks that the runs took every branch of recovery.
@@ -142,7 +152,7 @@ const SEEDS_OF_ROT: u64 = 200;
 /// The least number of damaged stores that those runs must find. All of them must become whole again.
 const REPAIRS: u64 = 200;
 /// Runs in which logs of a minority get damaged.
-const SEEDS_OF_LOG_ROT: u64 = 300;
+const SEEDS_OF_LOG_ROT: u64 = 340;
 /// The least number of members that do not start with their damaged logs. All of them must be replaced.
 const REPLACEMENTS: u64 = 200;
 

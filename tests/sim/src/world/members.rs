@@ -182,7 +182,7 @@ impl World {
         self.hosts[at].applied = self.hosts[at].applied.max(node.state.last_applied().index.0);
         let EntryId { index: LogIndex(index), term: Term(term) } = node.state.last_applied();
         self.note(format_args!("member {at} started: applied ({index}, {term}), log to {last}"));
-        let (id, removed) = (node.id, node.state.cluster().members.is_removed(node.id));
+        let (id, removed) = (node.id, node.has_applied_its_removal());
         self.hosts[at].node = Some(node);
         if id != self.hosts[at].id {
             return broken(format!("it started as {id:x}, and is {:x}", self.hosts[at].id));
@@ -363,6 +363,7 @@ impl World {
         let max = [1, 3, 1000][self.rng.index(3)];
         let now_ms = self.clock(at);
         let (led, applied) = (self.node(at).leads, self.node(at).state.last_applied().index.0);
+        let was_removed = self.node(at).has_applied_its_removal();
         let turn = self.node(at).state_turn(now_ms, max)?;
         let Turn { entries, outcome, reads, ops } = turn;
         let index_of: BTreeMap<_, _> = ops.into_iter().map(|(index, op)| (op, index)).collect();
@@ -390,6 +391,11 @@ impl World {
                 Want::Range(range) => self.read_now(at, &range, op.after_revision)?,
                 Want::KeepAlive(id) => self.renew(at, id, op.began_ms)?,
             }
+        }
+        if self.crashes_at_removal && self.faults && !was_removed && self.node(at).has_applied_its_removal() {
+            let (kept, hold) = (self.swarm.log_kept, self.held_by_transfers(at));
+            self.node(at).checkpoint(Budget::bytes(u64::MAX), true, kept, hold)?;
+            self.crash(at);
         }
         Ok(())
     }

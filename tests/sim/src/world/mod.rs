@@ -174,6 +174,7 @@ pub struct World {
     changed: u64,
     /// The entry that removed each member.
     removed: BTreeMap<u64, u64>,
+    crashes_at_removal: bool,
     /// Whether faults may happen.
     faults: bool,
     /// The next crash happens when a member is in this state.
@@ -233,6 +234,7 @@ impl World {
             removals: BTreeSet::new(),
             changed: 0,
             removed: BTreeMap::new(),
+            crashes_at_removal: false,
             faults: true,
             moment: None,
             sabotage: None,
@@ -243,6 +245,12 @@ impl World {
     /// Makes a run with a planted mistake, which the checks must find.
     pub fn sabotaged(seed: u64, founders: Founders, sabotage: Sabotage) -> World {
         World { sabotage: Some(sabotage), ..World::new(seed, founders, false) }
+    }
+
+    /// Makes each member that applies its own removal save it in a checkpoint and crash. That almost never happens by
+    /// chance, because a removed member stops at once.
+    pub fn with_crashes_at_removal(self) -> World {
+        World { crashes_at_removal: true, ..self }
     }
 
     /// Limits the run to these steps.
