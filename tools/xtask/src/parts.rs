@@ -67,7 +67,7 @@ fn part_of(test: &Program) -> &'static str {
         ("tests", _) => "process",
         ("tests/sim", _) => "sim",
         ("server", "daemon") => "daemon",
-        ("engine" | "engine/mvcc" | "server/core", "fuzz") => "fuzz",
+        (_, "fuzz") => "fuzz",
         _ => "unit",
     }
 }
