@@ -30,7 +30,7 @@ use std::{
 pub const REVISIONS_PER_RESPONSE: usize = 1000;
 /// The most bytes of events in one response, unless one revision has more. Clients accept 4 MiB by default.
 pub const BYTES_PER_RESPONSE: usize = 4_100_000;
-/// The same while the outboxes are more than half full. Waiting clients then get one small response at a time.
+/// The same when no room is left for large responses. Waiting clients then get one small response at a time.
 const BYTES_PER_SMALL_RESPONSE: usize = 64 << 10;
 /// The most watchers in one plan (WATCH-41).
 pub const WATCHERS_PER_PLAN: usize = 512;
@@ -306,13 +306,14 @@ impl Hub {
             let last = revisions.back().map(|last| last.main()).filter(|_| !all);
             (revisions, last.unwrap_or(self.revision))
         });
-        let small = self.outboxes.are_crowded();
+        // A client that waits gets a response even if there is no room, so the size of responses must fit all of them.
+        let room_of_each = self.outboxes.room_for_large() / watchers.len();
         Ok(Step::Read(Plan {
             now: self.revision,
             from,
             recent,
             compacted,
-            bytes_per_response: if small { BYTES_PER_SMALL_RESPONSE } else { BYTES_PER_RESPONSE },
+            bytes_per_response: room_of_each.clamp(BYTES_PER_SMALL_RESPONSE, BYTES_PER_RESPONSE),
             watchers,
         }))
     }

@@ -127,6 +127,8 @@ pub(super) struct Outboxes {
     pub events: Arc<AtomicUsize>,
     pub bytes: AtomicUsize,
     pub bytes_max: AtomicUsize,
+    /// The sum of `Inner::taken` over all streams.
+    taken_bytes: AtomicUsize,
     drained: Mutex<Vec<StreamId>>,
 }
 
@@ -136,6 +138,7 @@ impl Default for Outboxes {
             events: Arc::default(),
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(ALL_BYTES_MAX),
+            taken_bytes: AtomicUsize::new(0),
             drained: Mutex::default(),
         }
     }
@@ -149,9 +152,10 @@ impl Outboxes {
         left.min(BYTES_MAX)
     }
 
-    /// Returns whether more than half of the total is in use.
-    pub fn are_crowded(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) > self.bytes_max.load(Ordering::Relaxed) / 2
+    /// Returns how much is left for large responses: half of the total, less the bytes that wait or may be unsent.
+    pub fn room_for_large(&self) -> usize {
+        let used = self.bytes.load(Ordering::Relaxed) + self.taken_bytes.load(Ordering::Relaxed);
+        (self.bytes_max.load(Ordering::Relaxed) / 2).saturating_sub(used)
     }
 
     /// Returns the streams that were full and have had room since the last call.
@@ -181,7 +185,9 @@ pub struct Outbox {
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        for out in &self.lock().queue {
+        let inner = self.lock();
+        self.all.taken_bytes.fetch_sub(inner.taken.iter().sum(), Ordering::Relaxed);
+        for out in &inner.queue {
             self.all.sub(out);
         }
     }
@@ -196,6 +202,8 @@ impl fmt::Debug for Outbox {
 #[derive(Default)]
 struct Inner {
     queue: VecDeque<Out>,
+    /// The bytes of the last two responses that were taken. The connection keeps copies until the client reads them.
+    taken: [usize; 2],
     /// Responses with events in the queue, and answers to requests.
     responses: usize,
     answers: usize,
@@ -254,6 +262,10 @@ impl Outbox {
                 inner.bytes -= out.bytes();
                 let count = if out.events().is_some() { &mut inner.responses } else { &mut inner.answers };
                 *count -= 1;
+                let [older, newer] = inner.taken;
+                inner.taken = [newer, out.bytes()];
+                self.all.taken_bytes.fetch_add(out.bytes(), Ordering::Relaxed);
+                self.all.taken_bytes.fetch_sub(older, Ordering::Relaxed);
                 self.all.sub(out);
             }
             None => {

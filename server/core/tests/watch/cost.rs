@@ -146,3 +146,29 @@ fn a_revision_costs_its_events_and_its_watchers_but_not_their_product() {
     }
     assert_eq!(out.lines().filter(|line| line.ends_with("(1000 events)")).count(), 50, "{out}");
 }
+
+#[test]
+fn streams_that_take_one_response_and_then_stall_share_a_bound() {
+    for (streams, at_once) in [(30, 1), (300, 1), (300, 300)] {
+        let mut world = world();
+        let put = format!("put a {}", "x".repeat(50_000));
+        run(&mut world, &[put.as_str(); 60]);
+        let mut taken = 0;
+        for first in (0..streams).step_by(at_once) {
+            for n in first..first + at_once {
+                run(&mut world, &[&format!("create {n:03} a start=2")]);
+            }
+            // Each new client reads that its watcher was created, and waits.
+            world.outboxes().skip(first).for_each(|outbox| while outbox.pop().is_some() {});
+            run(&mut world, &["catchup"]);
+            for outbox in world.outboxes().skip(first) {
+                let Some(Out::Events { events, .. }) = outbox.pop() else {
+                    panic!("a client that waits is served")
+                };
+                taken += events.iter().map(|event| event.len()).sum::<usize>();
+            }
+        }
+        println!("{streams} streams, {at_once} at once: their connections hold {} MiB", taken >> 20);
+        assert!(taken <= outbox::ALL_BYTES_MAX / 2 + streams * (64 << 10));
+    }
+}
