@@ -7,6 +7,7 @@
 //!           2. purged data does not count as missing: nothing needs to exist below the compact revision.
 //! Never     writes, holds a revision, or knows where the view came from.
 
+use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -21,6 +22,9 @@ use crate::ops::KeyRange;
 use crate::outcome::{Change, OpError, Revision};
 use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
 use crate::txn::check_revision;
+
+/// The most superseded revisions that [`InspectedStore::kept_changes`] has in memory.
+const SUPERSEDED_MAX: usize = 500_000;
 
 /// This view has no writer.
 impl Trees for View {
@@ -145,6 +149,48 @@ impl InspectedStore {
             };
             if counts { each(change) } else { Ok(ControlFlow::Continue(())) }
         })
+    }
+
+    /// Calls `each` with the changes that a finished purge keeps, in order. Reads only the append trees, so the
+    /// result is exact even while a writer changes keys and compacts.
+    ///
+    /// # Errors
+    /// As [`changes`](InspectedStore::changes).
+    pub fn kept_changes<E: From<OpError>>(
+        &self,
+        mut each: impl FnMut(Change<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let compact = self.meta.compact;
+        let mut superseded = self.superseded(Revision::default()).map_err(OpError::from)?;
+        self.changes(Revision::default(), |change| {
+            let at = change.revision;
+            if superseded.len() == SUPERSEDED_MAX && superseded.last().is_some_and(|last| *last < at) {
+                superseded = self.superseded(at).map_err(OpError::from)?;
+            }
+            let purged = change.delete && at.main < compact || superseded.binary_search(&at).is_ok();
+            if !purged {
+                each(change)?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
+    /// Returns the lowest revisions from `from` on that a change up to the compact revision has superseded, sorted.
+    fn superseded(&self, from: Revision) -> Result<Vec<Revision>> {
+        let mut lowest = BinaryHeap::new();
+        let mut cursor = self.view.cursor(&HIST);
+        cursor.seek(&from.to_key());
+        while let Some((key, value)) = cursor.next()? {
+            let revision = revision_of("hist", key)?;
+            if revision.main > self.meta.compact {
+                break;
+            }
+            lowest.extend(entry_of(revision, value)?.prev.filter(|prev| *prev >= from));
+            if lowest.len() > SUPERSEDED_MAX {
+                lowest.pop();
+            }
+        }
+        Ok(lowest.into_sorted_vec())
     }
 
     /// Returns everything in a small tree, in key order.

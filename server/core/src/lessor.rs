@@ -212,6 +212,15 @@ impl Lessor {
         }
     }
 
+    /// Returns all leases in their stored form, sorted by id.
+    pub fn stored(&self) -> Vec<StoredLease> {
+        let stored = |(&id, lease): (&i64, &Lease)| {
+            let Lease { ttl_s, remaining_s, granted_index, .. } = *lease;
+            StoredLease { id, ttl_s, remaining_s, granted_index }
+        };
+        self.leases.iter().map(stored).collect()
+    }
+
     /// Starts the deadlines, because this member now leads. Every lease gets its remaining time plus `extend_ms`
     /// (LEASE-8). At most a few hundred leases expire within one second (LEASE-9).
     pub fn promote(&mut self, now_ms: u64, extend_ms: u64) {

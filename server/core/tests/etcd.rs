@@ -153,3 +153,25 @@ fn a_database_whose_compaction_did_not_end_is_loaded_as_after_its_end() {
     let pair = |store: &Store| store.reader().get_at(b"key-07", store.revision().expect("reads"));
     assert_eq!(pair(&back).expect("reads"), pair(&store).expect("reads"));
 }
+
+#[test]
+fn an_image_shows_one_moment_while_keys_leases_and_the_compact_revision_change() {
+    let mut store = changed(3, 300);
+    let before = image_of(&store);
+    let stored = store.reader().stored().expect("reads");
+    let image = Image::of(stored, Version::new(3, 7), Box::new(|| true)).expect("a layout");
+    // More changes of each key than its cell in the index remembers.
+    for round in 0..100 {
+        apply(&mut store, 300 + round, |batch| {
+            for n in 0..40 {
+                let (key, value) = (format!("key-{n:02}").into(), Some(Bytes::new()));
+                batch.put(&PutOp { key, value, lease: Some(0), prev_kv: false }, &|_| true)?;
+            }
+            batch.small_delete(SmallTree::Lease, &5_i64.to_be_bytes())?;
+            if round == 90 { batch.compact(batch.revision()) } else { Ok(()) }
+        });
+    }
+    let mut file = Vec::new();
+    image.write(&mut file).expect("writes");
+    assert!(file == before, "the image has changed");
+}

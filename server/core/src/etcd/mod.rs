@@ -9,7 +9,7 @@ mod load;
 mod save;
 
 pub use load::{LoadError, Loaded, Source};
-pub use save::{Image, SaveError};
+pub use save::{Image, Moment, SaveError};
 
 use cairn_mvcc::Revision;
 use cairn_proto::membershippb::Member;

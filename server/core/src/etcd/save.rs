@@ -16,18 +16,19 @@ use super::{
 use crate::{
     Version,
     auth::Auth,
+    lessor::StoredLease,
     state::{ClusterView, Fatal, members, stored_auth, stored_lease},
 };
 use cairn_bbolt::{Layout, Pairs, WriteError};
 use cairn_mvcc::{Change, InspectedStore, KvRef, OpError, Revision, SmallTree};
 use prost::Message as _;
-use std::{io::Write, ops::ControlFlow};
+use std::{io::Write, sync::Arc};
 
 /// The first version of etcd that writes its version into the database.
-const FIRST_STORAGE_VERSION: Version = Version::new(3, 6);
+pub(super) const FIRST_STORAGE_VERSION: Version = Version::new(3, 6);
 
-/// How many changes are written between two checks that the caller still wants the image.
-const CHANGES_UNASKED_MAX: u64 = 1_000;
+/// How many bytes of changes are written between two checks that the caller still wants the image.
+const SLICE_BYTES: usize = 64 << 10;
 
 /// Why an image was not written.
 #[derive(Debug, thiserror::Error)]
@@ -55,9 +56,16 @@ pub struct Image {
     layout: Layout,
 }
 
+/// The state between two batches of entries. A view alone is not enough while a writer runs, because it shows the
+/// newest leases and users.
+pub struct Moment {
+    pub stored: InspectedStore,
+    pub leases: Vec<StoredLease>,
+    pub auth: Arc<Auth>,
+}
+
 impl Image {
-    /// Plans the image of a store in one pass through its history. `version` is the version of etcd that will read
-    /// the image. The work ends early once `wanted` returns false.
+    /// Plans the image of a store that has no writer. See [`Image::at`].
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -66,13 +74,26 @@ impl Image {
         version: Version,
         wanted: Box<dyn Fn() -> bool + Send>,
     ) -> Result<Image, SaveError> {
-        let content = Content {
-            cluster: ClusterView::restore(|tree| stored.small_scan(tree))?,
-            auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
-            stored,
-            version,
-            wanted,
-        };
+        let auth = Arc::new(stored_auth(stored.small_scan(SmallTree::Auth)?)?);
+        let leases = stored.small_scan(SmallTree::Lease)?;
+        let leases = leases.iter().map(|(_, value)| stored_lease(value)).collect::<Result<_, _>>()?;
+        Image::at(Moment { stored, leases, auth }, version, wanted)
+    }
+
+    /// Plans the image of a moment in one pass through its history. `version` is the version of etcd that will read
+    /// the image. Calls `wanted` between slices of the work, and ends early once it returns false.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn at(
+        moment: Moment,
+        version: Version,
+        wanted: Box<dyn Fn() -> bool + Send>,
+    ) -> Result<Image, SaveError> {
+        let Moment { stored, mut leases, auth } = moment;
+        leases.sort_unstable_by_key(|lease| lease.id.to_be_bytes());
+        let cluster = ClusterView::restore(|tree| stored.small_scan(tree))?;
+        let content = Content { stored, cluster, leases, auth, version, wanted };
         let layout = Layout::of(|pairs| content.fill(pairs))?;
         Ok(Image { content, layout })
     }
@@ -94,7 +115,8 @@ impl Image {
 struct Content {
     stored: InspectedStore,
     cluster: ClusterView,
-    auth: Auth,
+    leases: Vec<StoredLease>,
+    auth: Arc<Auth>,
     version: Version,
     wanted: Box<dyn Fn() -> bool + Send>,
 }
@@ -152,9 +174,9 @@ impl Content {
     fn history(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
         pairs.bucket(KEY)?;
         let mut message = Vec::new();
-        let (mut last, mut changes) = (0, 0);
+        let (mut last, mut unasked) = (0, 0);
         let compact = self.stored.compact_revision();
-        self.stored.changes_at(compact, true, Revision::default(), |change| {
+        self.stored.kept_changes(|change| {
             let Change { revision, delete, kv } = change;
             let mut key = revision_key(revision).to_vec();
             message.clear();
@@ -165,12 +187,14 @@ impl Content {
                 kv.encode_into(&mut message);
             }
             last = revision.main;
-            changes += 1;
-            if changes % CHANGES_UNASKED_MAX == 0 && !(self.wanted)() {
-                return Err(SaveError::Unwanted);
+            unasked += key.len() + message.len();
+            if unasked >= SLICE_BYTES {
+                unasked = 0;
+                if !(self.wanted)() {
+                    return Err(SaveError::Unwanted);
+                }
             }
-            pairs.pair(&key, &message)?;
-            Ok::<_, SaveError>(ControlFlow::Continue(()))
+            Ok(pairs.pair(&key, &message)?)
         })?;
         // etcd takes the current revision from the last record. A restore that raised the revision leaves no record
         // there. So this writes an empty one, as `etcdutl` does when it raises a revision (EX-5).
@@ -182,8 +206,8 @@ impl Content {
 
     fn leases(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
         pairs.bucket(LEASE)?;
-        for (key, value) in self.stored.small_scan(SmallTree::Lease)? {
-            let lease = stored_lease(&value)?;
+        for lease in &self.leases {
+            let key = lease.id.to_be_bytes();
             pairs.pair(&key, &LeaseRecord::of(lease.id, lease.ttl_s, lease.remaining_s).encode_to_vec())?;
         }
         Ok(())

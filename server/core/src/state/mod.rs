@@ -365,7 +365,8 @@ impl State {
     }
 
     /// Applies entries as one transaction. Calls `done` after each request with its kind and whether it succeeded, so
-    /// the caller can time it.
+    /// the caller can time it. Holds the lessor until the transaction is committed, so a thread that has the lessor
+    /// sees keys, leases and users between two batches.
     ///
     /// # Errors
     /// If the engine failed, or this version cannot apply an entry. The caller must then answer no request of the

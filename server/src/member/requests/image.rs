@@ -11,11 +11,13 @@ use crate::member::{Member, Refusal, config::Level, shared::Shared};
 use bytes::Bytes;
 use cairn_core::{
     Version,
-    etcd::{Image, SaveError},
+    etcd::{Image, Moment, SaveError},
 };
+use cairn_mvcc::Reader;
 use cairn_proto::{errors, etcdserverpb::SnapshotResponse};
 use sha2::{Digest as _, Sha256};
 use std::{
+    cell::Cell,
     io,
     sync::{Arc, LazyLock},
     time::{Duration, Instant},
@@ -31,6 +33,9 @@ const IMAGES_MAX: usize = 4;
 /// An image is slow if it takes longer than this, and longer than its size needs at this rate. A slow one is logged.
 const SLOW: Duration = Duration::from_secs(30);
 const SLOW_BYTES_PER_S: u64 = 100 << 20;
+/// Beside writers, the thread of an image works and rests in turn, for these times.
+const WORK: Duration = Duration::from_micros(400);
+const REST: Duration = Duration::from_millis(2);
 
 static TURNS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(IMAGES_MAX)));
 
@@ -66,9 +71,12 @@ fn send(
     sender: &mpsc::Sender<Result<SnapshotResponse, Refusal>>,
 ) -> Result<(), SaveError> {
     let storage = shared.cluster.versions.storage();
-    let wanted = sender.clone();
-    let stored = shared.reads.reader.stored()?;
-    let image = Image::of(stored, storage.unwrap_or(Version::OWN), Box::new(move || !wanted.is_closed()))?;
+    let (caller, pace) = (sender.clone(), Pace::new(shared.reader.clone()));
+    let wanted = move || {
+        pace.rest();
+        !caller.is_closed()
+    };
+    let image = Image::at(moment(shared)?, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
     let version = storage.map(|version| version.to_string()).unwrap_or_default();
     let fields = [("total-bytes", image.bytes().to_string()), ("storage-version", version.clone())];
     shared.log(Level::Info, "sending database snapshot to client", &fields);
@@ -86,6 +94,38 @@ fn send(
     out.finish().map_err(cairn_bbolt::WriteError::from)?;
     shared.log(Level::Info, "successfully sent database snapshot to client", &fields);
     Ok(())
+}
+
+/// Captures the state between two batches: the thread `state` holds the lessor while it applies one.
+fn moment(shared: &Shared) -> Result<Moment, SaveError> {
+    let lessor = shared.lessor();
+    Ok(Moment { stored: shared.reader.stored()?, leases: lessor.stored(), auth: shared.auth.auth() })
+}
+
+/// Leaves processor time to clients that write. The image of an idle member is made at full speed.
+struct Pace {
+    reader: Reader,
+    /// When the last slice of work began, and the revision before its rest.
+    slice: Cell<(Instant, Option<i64>)>,
+}
+
+impl Pace {
+    fn new(reader: Reader) -> Pace {
+        Pace { slice: Cell::new((Instant::now(), reader.revision().ok())), reader }
+    }
+
+    /// Rests after a slice of work, if clients wrote during that slice or the rest before it.
+    fn rest(&self) {
+        let (since, before) = self.slice.get();
+        if since.elapsed() < WORK {
+            return;
+        }
+        let revision = self.reader.revision().ok();
+        if revision != before {
+            std::thread::sleep(REST);
+        }
+        self.slice.set((Instant::now(), revision));
+    }
 }
 
 /// Cuts an image into messages.
