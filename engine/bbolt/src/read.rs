@@ -2,7 +2,7 @@
 //! Reads a database page by page.
 //!
 //! Owns      the choice of the meta page, and the cursor.
-//! Holds     1. a cursor holds one path of pages, and a page's size is bounded by the file's;
+//! Holds     1. a cursor holds one path of pages, and the size of each is bounded;
 //!           2. the keys of a walk grow, and each page of a path has elements: a file whose pages form a circle ends in an
 //!              error after one path.
 //! Never     writes, or uses the free list: it walks what the root reaches.
@@ -15,6 +15,10 @@ use std::{cmp::Ordering, fs::File, io, os::unix::fs::FileExt as _};
 
 /// The levels of a tree. With two children a branch this is more than a file can have.
 const DEPTH_MAX: usize = 64;
+/// The largest leaf. bbolt keeps up to four pairs in one leaf whatever their size, and etcd advises 10 MiB a request.
+const LEAF_BYTES_MAX: u64 = 256 << 20;
+/// The largest branch. A key has at most 32 KiB.
+const BRANCH_BYTES_MAX: u64 = 1 << 20;
 
 /// A place from which bytes can be read by their position.
 pub trait ReadAt {
@@ -165,6 +169,10 @@ impl<R: ReadAt> Database<R> {
         }
         if u64::from(head.overflow) >= self.meta.page_end - id {
             return damaged(id, "it reaches behind the last page");
+        }
+        let bytes_max = if head.flags == LEAF { LEAF_BYTES_MAX } else { BRANCH_BYTES_MAX };
+        if u64::from(head.overflow) * page_bytes as u64 > bytes_max {
+            return damaged(id, "it claims to be larger than any page of its kind");
         }
         if head.overflow > 0 {
             bytes.resize(page_bytes * (1 + head.overflow as usize), 0);
