@@ -173,6 +173,16 @@ pub const ALL: &[Method] = &[
     row("/grpc.health.v1.Health/Watch", ServerStream, "HealthCheckRequest", "HealthCheckResponse", "", Route::Local, Permission::None),
 ];
 
+/// The RPC by which `cairnctl migrate live` feeds a cluster. etcd does not have it. `cairn_core::mirror` defines its
+/// messages.
+pub const MIRROR: Method =
+    row("/cairnpb.Mirror/Step", Unary, "StepRequest", "Standing", "", Route::Raft, Permission::Root);
+
+/// Returns the RPCs that a member serves to clients: [`ALL`], and then Cairn's own.
+pub fn served() -> impl Iterator<Item = &'static Method> {
+    ALL.iter().chain([&MIRROR])
+}
+
 /// Returns the method for the path of a call. `None` if it does not exist.
 pub fn find(path: &str) -> Option<&'static Method> {
     ALL.iter().find(|m| m.path == path)

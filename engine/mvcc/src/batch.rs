@@ -406,7 +406,7 @@ impl<'s> Batch<'s> {
     }
 
     /// Deletes a key. Returns `false` if it does not exist.
-    fn delete_key(&mut self, key: &[u8]) -> Result<bool, OpError> {
+    pub(crate) fn delete_key(&mut self, key: &[u8]) -> Result<bool, OpError> {
         let Some(found) = self.trees().get(&IDX, key)? else { return Ok(false) };
         let before = cell_of(&found)?;
         let Some(life) = before.life else { return Ok(false) };

@@ -24,6 +24,7 @@ mod keyset;
 mod kv;
 mod load;
 mod meta;
+mod mirror;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]

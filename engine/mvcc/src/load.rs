@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cairn_engine::{Db, Error, Result};
 
 use crate::kv::KvRef;
+use crate::mirror::REVISION_MAX;
 use crate::outcome::{Change, OpError, Revision};
 use crate::store::Store;
 use crate::trees::SmallTree;
@@ -64,6 +65,9 @@ impl Loader {
             if revision <= last || revision.main < 1 {
                 return refuse("it does not follow the one before it");
             }
+            if revision.main > REVISION_MAX || version > REVISION_MAX {
+                return refuse("its revision or version is too large");
+            }
             if modified != revision.main {
                 return refuse("its mod revision is another one");
             }
@@ -110,6 +114,9 @@ impl Loader {
         if revision < self.last.main.max(self.compact).max(1) {
             let (revision, why) = (Revision::new(revision, 0), "the store cannot end before its changes do");
             return Err(LoadError::Refused { revision, why });
+        }
+        if revision > REVISION_MAX {
+            return Err(LoadError::Refused { revision: Revision::new(revision, 0), why: "it is too large" });
         }
         let mut batch = self.store.batch()?;
         batch.end_load(revision, self.compact);

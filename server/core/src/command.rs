@@ -10,6 +10,7 @@
 
 use crate::{
     auth::{Identity, command::AuthCommand},
+    mirror::StepRequest,
     version::Version,
 };
 use bytes::{Bytes, BytesMut};
@@ -59,6 +60,8 @@ pub enum Command {
     },
     /// Boxed, because it is rare and larger than the others.
     Auth(Box<AuthCommand>),
+    /// A step of a live migration.
+    Mirror(Box<StepRequest>),
 }
 
 /// The kind of a command, with the name that etcd's metrics give it.
@@ -203,6 +206,8 @@ struct Wider {
     alarm: Option<Alarm>,
     #[prost(message, optional, tag = "15000")]
     gated: Option<Gated>,
+    #[prost(message, optional, tag = "15100")]
+    mirror: Option<StepRequest>,
 }
 
 /// A request that a later version added, as it is in the log. The version comes first, so that members that do not
@@ -238,8 +243,9 @@ mod field {
     pub const CLUSTER_VERSION_SET: u32 = 1300;
     pub const CLUSTER_MEMBER_ATTR_SET: u32 = 1301;
     pub const DOWNGRADE_INFO_SET: u32 = 1302;
-    /// A field that only Cairn has.
+    /// Fields that only Cairn has.
     pub const GATED: u32 = 15_000;
+    pub const MIRROR: u32 = 15_100;
 }
 
 impl Command {
@@ -256,7 +262,7 @@ impl Command {
             Command::ClusterVersion(_) => CommandKind::ClusterVersionSet,
             Command::MemberAttributes(_) => CommandKind::ClusterMemberAttrSet,
             Command::Downgrade(_) => CommandKind::DowngradeInfoSet,
-            Command::Later { .. } => CommandKind::Unknown,
+            Command::Later { .. } | Command::Mirror(_) => CommandKind::Unknown,
             #[cfg(feature = "next")]
             Command::Next { .. } => CommandKind::Unknown,
             Command::Auth(command) => command.kind(),
@@ -310,6 +316,7 @@ impl Command {
             #[cfg(feature = "next")]
             Command::Next { number } => write(field::GATED, &crate::next::Gated::new(*number), &header),
             Command::Auth(command) => command.encode(&header),
+            Command::Mirror(r) => write(field::MIRROR, &**r, &header),
         }
     }
 
@@ -380,7 +387,10 @@ impl Command {
         let known = known.or_else(|| crate::next::number_in(&bytes).map(|number| Command::Next { number }));
         let command = match known {
             Some(command) => command,
-            None => Wider::decode(bytes)?.gated.ok_or(BadCommand::Unknown)?.command(),
+            None => match Wider::decode(bytes)? {
+                Wider { mirror: Some(step), .. } => Command::Mirror(Box::new(step)),
+                Wider { gated, .. } => gated.ok_or(BadCommand::Unknown)?.command(),
+            },
         };
         Ok((command, by))
     }

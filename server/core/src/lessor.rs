@@ -79,6 +79,8 @@ pub struct Lessor {
     min_ttl_s: i64,
     checkpoints: bool,
     primary: bool,
+    /// No lease expires, because their holders renew them at another cluster.
+    paused: bool,
     orders: u64,
     leases: BTreeMap<i64, Lease>,
     by_deadline: BTreeSet<(u64, u64, i64)>,
@@ -102,6 +104,7 @@ impl Lessor {
             min_ttl_s,
             checkpoints,
             primary: false,
+            paused: false,
             orders: 0,
             leases: BTreeMap::new(),
             by_deadline: BTreeSet::new(),
@@ -180,7 +183,7 @@ impl Lessor {
             }
             return KeepAlive::NotFound;
         };
-        if lease.deadline_ms.is_some_and(|d| d <= now_ms) {
+        if !self.paused && lease.deadline_ms.is_some_and(|d| d <= now_ms) {
             return KeepAlive::Expiring;
         }
         if lease.remaining_s > 0 {
@@ -247,6 +250,19 @@ impl Lessor {
         }
     }
 
+    /// Keeps all leases from expiring while the cluster mirrors another one.
+    pub fn pause(&mut self) {
+        self.paused = true;
+    }
+
+    /// Ends the pause. Every lease begins its time again, as under a new leader.
+    pub fn resume(&mut self, now_ms: u64) {
+        self.paused = false;
+        if self.primary {
+            self.promote(now_ms, 0);
+        }
+    }
+
     /// Drops the deadlines, because this member no longer leads. The leases stay.
     pub fn demote(&mut self) {
         if planted("deposed-leader-ends-leases") {
@@ -266,7 +282,7 @@ impl Lessor {
     pub fn expired(&mut self, now_ms: u64, retry_ms: u64) -> Vec<(i64, u64)> {
         let mut ids = Vec::new();
         for &(deadline_ms, _, id) in &self.by_deadline {
-            if deadline_ms > now_ms || ids.len() == REVOKES_PER_SCAN {
+            if self.paused || deadline_ms > now_ms || ids.len() == REVOKES_PER_SCAN {
                 break;
             }
             let lease = self.leases.get_mut(&id).expect("every deadline has its lease");
@@ -289,7 +305,7 @@ impl Lessor {
     /// Returns leases that are due for a checkpoint, with their remaining time, rounded up: at most `max` (LEASE-26).
     pub fn checkpoints_due(&mut self, now_ms: u64, max: usize) -> Vec<(i64, i64)> {
         let mut due = Vec::new();
-        while due.len() < max {
+        while !self.paused && due.len() < max {
             let Some(&(when_ms, id)) = self.by_checkpoint.first() else { break };
             if when_ms > now_ms {
                 break;

@@ -24,6 +24,7 @@ pub mod looks;
 mod marks;
 #[cfg(feature = "mutants")]
 pub mod marks;
+pub mod mirror;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]

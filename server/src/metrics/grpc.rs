@@ -43,7 +43,7 @@ const UNKNOWN_VERSION: &str = "unknown";
 const HANDLING_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 pub struct GrpcMetrics {
-    /// In the order of `methods::ALL`.
+    /// In the order of `methods::served`.
     rows: Vec<Row>,
     /// Unary and streaming calls of clients that send no version.
     unversioned: [Counter; 2],
@@ -63,7 +63,7 @@ impl GrpcMetrics {
     pub fn new(extensive: bool) -> GrpcMetrics {
         let row = |_| Row { seconds: extensive.then(|| Histogram::new(HANDLING_SECONDS)), ..Row::default() };
         GrpcMetrics {
-            rows: methods::ALL.iter().map(row).collect(),
+            rows: methods::served().map(row).collect(),
             unversioned: Default::default(),
             versioned: RwLock::default(),
         }
@@ -109,7 +109,7 @@ impl GrpcMetrics {
 
     pub fn render(&self, text: &mut Text) {
         self.render_clients(text);
-        let rows = || methods::ALL.iter().zip(&self.rows).filter(|(method, row)| is_shown(method, row));
+        let rows = || methods::served().zip(&self.rows).filter(|(method, row)| is_shown(method, row));
         text.family("grpc_server_started_total", "counter", "Calls begun.");
         for (method, row) in rows() {
             text.sample("grpc_server_started_total", &labels(method), row.started.get());
@@ -176,7 +176,8 @@ fn is_api_version(text: &str) -> bool {
 
 /// Lock and Election only appear once they are used.
 fn is_shown(method: &Method, row: &Row) -> bool {
-    !matches!(method.service(), "v3lockpb.Lock" | "v3electionpb.Election") || row.started.get() > 0
+    !matches!(method.service(), "v3lockpb.Lock" | "v3electionpb.Election" | "cairnpb.Mirror")
+        || row.started.get() > 0
 }
 
 fn labels(method: &Method) -> [(&'static str, &'static str); 3] {

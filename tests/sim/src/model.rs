@@ -315,6 +315,7 @@ impl Model {
                 self.alarms.insert((nospace, *member_id));
                 Outcome::Alarms { revision: self.revision(), alarms: vec![(*member_id, nospace)] }
             }
+            Command::Mirror(_) => unreachable!("no simulated cluster mirrors another one"),
             Command::Skip { .. } => unreachable!("no simulated member is restored from a backup"),
             Command::Auth(command) => self.users.apply(index, self.revision(), by, command),
         }

@@ -5,6 +5,7 @@
 //! Never     checks a record: the store that it comes from did.
 
 use super::{Auth, ROLE_PREFIX, Record, STATE_KEY, USER_PREFIX, Write};
+use bytes::Bytes;
 use cairn_proto::authpb::{Role, User};
 use prost::Message as _;
 
@@ -31,4 +32,11 @@ pub fn user_record(user: &User) -> Write {
 
 pub fn role_record(role: &Role) -> Write {
     Write { key: [ROLE_PREFIX, &role.name].concat(), value: Some(role.encode_to_vec().into()) }
+}
+
+/// Returns the pairs of a whole tree of auth records.
+pub fn all(enabled: bool, revision: u64, users: &[User], roles: &[Role]) -> Vec<(Bytes, Bytes)> {
+    let records = users.iter().map(user_record).chain(roles.iter().map(role_record));
+    let records = records.chain([state_record(enabled, revision)]);
+    records.map(|Write { key, value }| (key.into(), value.unwrap_or_default())).collect()
 }

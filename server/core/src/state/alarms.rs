@@ -91,7 +91,7 @@ impl Alarms {
     /// The error of the alarm that forbids the request.
     pub fn admit_command(&self, command: &Command) -> Result<(), Refusal> {
         match command {
-            Command::Put(_) | Command::LeaseGrant(_) => self.admit(true),
+            Command::Put(_) | Command::LeaseGrant(_) | Command::Mirror(_) => self.admit(true),
             Command::Txn(r) => self.admit(txn_cost(r) > 0),
             Command::DeleteRange(_)
             | Command::Compact(_)

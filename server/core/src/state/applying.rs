@@ -7,7 +7,7 @@
 
 use super::{
     AlarmChange, Applied, CLUSTER_ID, ClusterView, Compacted, Fatal, LeaseChanges, alarms::Alarms,
-    lease_entry, members::REMOVED,
+    lease_entry, members::REMOVED, mirroring,
 };
 use crate::{
     Command, Refusal,
@@ -16,6 +16,7 @@ use crate::{
     convert,
     ids::ClusterId,
     lessor::{Lessor, MAX_TTL_S, StoredLease},
+    mirror,
     mutants::planted,
     replica::{
         conf::{ConfChange, Kind},
@@ -93,6 +94,9 @@ impl Applying<'_, '_> {
         if let Err(refusal) = self.cluster.alarms.admit_command(&command) {
             return Ok(Err(refusal));
         }
+        if self.cluster.mirror.is_active() && mirroring::is_write(&command) {
+            return Ok(Err(mirror::READ_ONLY));
+        }
         let done = match command {
             Command::Put(r) => self.put(r),
             Command::DeleteRange(r) => self.delete_range(r),
@@ -119,6 +123,7 @@ impl Applying<'_, '_> {
             #[cfg(feature = "next")]
             Command::Next { number } => self.next(number),
             Command::Auth(command) => self.change_auth(&command),
+            Command::Mirror(request) => self.mirror(*request),
         };
         match done {
             Ok(applied) => Ok(Ok(applied)),
@@ -149,7 +154,7 @@ impl Applying<'_, '_> {
         Ok(Applied::Txn(done))
     }
 
-    fn compact(&mut self, r: &pb::CompactionRequest) -> Result<Applied, Failure> {
+    pub(super) fn compact(&mut self, r: &pb::CompactionRequest) -> Result<Applied, Failure> {
         failpoint("compactBeforeCommitScheduledCompact");
         self.batch.compact(r.revision)?;
         self.outcome_flags.compacted = Some(r.revision);
@@ -216,7 +221,7 @@ impl Applying<'_, '_> {
         Ok(Applied::Done)
     }
 
-    fn store_lease(&mut self, lease: StoredLease) -> Result<(), Failure> {
+    pub(super) fn store_lease(&mut self, lease: StoredLease) -> Result<(), Failure> {
         let (key, value) = lease_entry(lease);
         self.batch.small_put(SmallTree::Lease, &key, value)?;
         Ok(())

@@ -13,6 +13,7 @@
 pub mod alarms;
 mod applying;
 pub mod members;
+mod mirroring;
 pub mod reconfig;
 mod refound;
 mod versions;
@@ -23,6 +24,7 @@ use crate::{
     command::CommandKind,
     ids::{ClusterId, EntryId, LogIndex, Term},
     lessor::{Lessor, StoredLease},
+    mirror::Mirror,
     replica::{
         Committed,
         conf::ConfChange,
@@ -202,6 +204,8 @@ pub struct ClusterView {
     pub next_number: u64,
     pub members: Members,
     pub alarms: Alarms,
+    /// The state of a live migration into this cluster.
+    pub mirror: Mirror,
 }
 
 impl ClusterView {
@@ -232,6 +236,7 @@ impl ClusterView {
                     cluster.cluster_id = Some(ClusterId(u64::from_be_bytes(id)));
                 }
                 CLUSTER_VERSION => cluster.version = Some(versions::stored("cluster version", &value)?),
+                MIRROR => cluster.mirror = decode("migration", &value)?,
                 DOWNGRADE => cluster.downgrade = Some(versions::stored("downgrade", &value)?),
                 #[cfg(feature = "next")]
                 versions::NEXT_NUMBER => cluster.next_number = versions::stored_number(&value)?,
@@ -304,6 +309,7 @@ pub fn cluster_version_entry(version: Version) -> (Vec<u8>, Bytes) {
 
 pub(crate) const CLUSTER_ID: &[u8] = b"cluster_id";
 const CLUSTER_VERSION: &[u8] = b"cluster_version";
+const MIRROR: &[u8] = b"mirror";
 const DOWNGRADE: &[u8] = b"downgrade";
 
 impl State {
@@ -321,6 +327,9 @@ impl State {
         let mut leases = lessor.lock().expect("no one panics while holding the lessor");
         for (_, value) in reader.small_scan(SmallTree::Lease)? {
             leases.restore(stored_lease(&value)?);
+        }
+        if cluster.mirror.is_active() {
+            leases.pause();
         }
         drop(leases);
         versions::check(cluster.version)?;
@@ -409,10 +418,10 @@ impl State {
                         }
                     };
                     applying.by = by;
-                    let kind = command.kind();
+                    let (kind, compacted) = (command.kind(), applying.outcome_flags.compacted);
                     let result = applying.command(command)?;
                     done(kind, result.is_ok());
-                    if kind == CommandKind::Compaction && result.is_ok() {
+                    if applying.outcome_flags.compacted != compacted {
                         outcome.compactions.extend(applying.last_compaction(&entry));
                     }
                     outcome.answers.extend(answer.map(|answer| (answer, result)));

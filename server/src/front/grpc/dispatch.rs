@@ -87,6 +87,7 @@ impl Call {
                 whole(moved.map(|()| pb::MoveLeaderResponse::default()))
             }),
             Rpc::Downgrade => self.unary(request, move |r| async move { whole(member.downgrade(r).await) }),
+            Rpc::Mirror => self.unary(request, move |r| async move { whole(member.mirror(r).await) }),
             Rpc::Lock => self.waiting(request, move |r| async move { whole(lock::lock(member, r).await) }),
             Rpc::Unlock => self.unary(request, move |r| async move { whole(lock::unlock(member, r).await) }),
             Rpc::Campaign => {

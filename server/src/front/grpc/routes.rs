@@ -36,6 +36,7 @@ pub enum Rpc {
     Downgrade,
     Hash,
     HashKv,
+    Mirror,
     Auth(AuthRpc),
     Lock,
     Unlock,
@@ -98,7 +99,7 @@ impl AuthRpc {
 
 /// A method and its handler.
 pub struct Route {
-    /// The method, as an index into `methods::ALL`.
+    /// The method, as an index into `methods::served`.
     pub index: usize,
     pub method: &'static Method,
     pub rpc: Rpc,
@@ -107,7 +108,7 @@ pub struct Route {
 static ROUTES: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
     let route =
         |(index, method): (usize, &'static Method)| (method.path, Route { index, method, rpc: rpc(method) });
-    methods::ALL.iter().enumerate().map(route).collect()
+    methods::served().enumerate().map(route).collect()
 });
 
 /// Finds the route of a path.
@@ -117,7 +118,7 @@ pub fn find(path: &str) -> Option<&'static Route> {
 
 /// Returns true if any method belongs to the service.
 pub fn service_exists(service: &str) -> bool {
-    methods::ALL.iter().any(|method| method.service() == service)
+    methods::served().any(|method| method.service() == service)
 }
 
 fn rpc(method: &Method) -> Rpc {
@@ -148,6 +149,7 @@ fn rpc(method: &Method) -> Rpc {
         ("etcdserverpb.Maintenance", "MoveLeader") => Rpc::MoveLeader,
         ("etcdserverpb.Maintenance", "Downgrade") => Rpc::Downgrade,
         ("etcdserverpb.Auth", name) => Rpc::Auth(AuthRpc::of(name).expect("every method has a handler")),
+        ("cairnpb.Mirror", "Step") => Rpc::Mirror,
         ("v3lockpb.Lock", "Lock") => Rpc::Lock,
         ("v3lockpb.Lock", "Unlock") => Rpc::Unlock,
         ("v3electionpb.Election", "Campaign") => Rpc::Campaign,

@@ -69,6 +69,7 @@ macro_rules! undescribed {
 }
 
 undescribed!(
+    cairn_core::mirror::StepRequest,
     pb::CompactionRequest,
     pb::LeaseGrantRequest,
     pb::LeaseRevokeRequest,

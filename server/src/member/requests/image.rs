@@ -71,7 +71,7 @@ fn send(
     sender: &mpsc::Sender<Result<SnapshotResponse, Refusal>>,
 ) -> Result<(), SaveError> {
     let storage = shared.cluster.versions.storage();
-    let (caller, pace) = (sender.clone(), Pace::new(shared.reader.clone()));
+    let (caller, pace) = (sender.clone(), Pace::new(shared.reads.reader.clone()));
     let wanted = move || {
         pace.rest();
         !caller.is_closed()
@@ -99,7 +99,11 @@ fn send(
 /// Captures the state between two batches: the thread `state` holds the lessor while it applies one.
 fn moment(shared: &Shared) -> Result<Moment, SaveError> {
     let lessor = shared.lessor();
-    Ok(Moment { stored: shared.reader.stored()?, leases: lessor.stored(), auth: shared.auth.auth() })
+    Ok(Moment {
+        stored: shared.reads.reader.stored()?,
+        leases: lessor.stored(),
+        auth: shared.auth.users.auth(),
+    })
 }
 
 /// Leaves processor time to clients that write. The image of an idle member is made at full speed.

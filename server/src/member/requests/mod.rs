@@ -11,6 +11,7 @@ pub(super) mod image;
 pub(super) mod kv;
 pub(super) mod lease;
 pub(super) mod maintenance;
+mod mirror;
 pub(super) mod reads;
 pub(super) mod timeouts;
 pub(super) mod walks;

@@ -1,0 +1,233 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The messages by which a cluster mirrors another one during a live migration.
+//!
+//! Owns      the steps of a migration, as they are on the wire and in the log, and their refusals.
+//! Holds     the mirror's own revision says how far the migration is. So the sender keeps no state, and a step that
+//!           arrives twice changes no key twice.
+//! Never     applies a step: `state::mirroring` does.
+
+use crate::Refusal;
+use bytes::Bytes;
+use cairn_mvcc::{KvRef, Revision};
+use cairn_proto::{authpb, mvccpb::KeyValue};
+use prost::{Enumeration, Message, Oneof};
+
+/// The size of a part of a large step.
+pub const PART_BYTES: usize = 512 << 10;
+/// The most parts of one step.
+pub const PARTS_MAX: u32 = 1024;
+
+const FAILED_PRECONDITION: u32 = 9;
+const ABORTED: u32 = 10;
+
+const fn refusal(symbol: &'static str, text: &'static str) -> Refusal {
+    Refusal { symbol, code: FAILED_PRECONDITION, text }
+}
+
+pub const READ_ONLY: Refusal = refusal(
+    "MirrorReadOnly",
+    "cairn: this cluster mirrors another one and takes no writes until `cairnctl migrate live --cut-over`",
+);
+pub const NOT_EMPTY: Refusal = refusal(
+    "MirrorNotEmpty",
+    "cairn: this cluster has had keys, leases or users: a migration needs a new, empty cluster",
+);
+pub const OTHER_SOURCE: Refusal =
+    refusal("MirrorOtherSource", "cairn: this cluster does not mirror that source");
+pub const OUT_OF_TURN: Refusal = Refusal {
+    symbol: "MirrorOutOfTurn",
+    code: ABORTED,
+    text: "cairn: the mirror is at another revision than the step expects",
+};
+pub const MISFIT: Refusal = refusal(
+    "MirrorMisfit",
+    "cairn: the changes of the source do not continue the history of this cluster: begin again with an empty cluster",
+);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
+#[repr(i32)]
+pub enum Phase {
+    /// No migration has begun.
+    Unused = 0,
+    /// The cluster has only a part of the source's keys.
+    Copying = 1,
+    /// The cluster has the source's state at some revision.
+    Following = 2,
+    /// The migration is over, and clients may write.
+    Open = 3,
+}
+
+/// The stored state of a migration.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Mirror {
+    /// The id of the source cluster.
+    #[prost(uint64, tag = "1")]
+    pub source: u64,
+    #[prost(enumeration = "Phase", tag = "2")]
+    pub phase: i32,
+}
+
+impl Mirror {
+    /// Returns whether only the migration may write.
+    pub fn is_active(&self) -> bool {
+        matches!(self.phase(), Phase::Copying | Phase::Following)
+    }
+}
+
+/// The answer to each step: where the cluster stands after it.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Standing {
+    #[prost(message, required, tag = "1")]
+    pub mirror: Mirror,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(int64, tag = "3")]
+    pub compact_revision: i64,
+    #[prost(uint64, tag = "4")]
+    pub auth_revision: u64,
+    #[prost(bool, tag = "5")]
+    pub auth_enabled: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StepRequest {
+    /// The id of the source cluster.
+    #[prost(uint64, tag = "1")]
+    pub source: u64,
+    /// The revision that the mirror must have before the step.
+    #[prost(int64, tag = "2")]
+    pub after: i64,
+    /// Without a step the request only asks for the standing, and does not go through the log.
+    #[prost(oneof = "Step", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
+    pub step: Option<Step>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Step {
+    /// Makes an empty cluster a mirror.
+    #[prost(message, tag = "3")]
+    Begin(()),
+    #[prost(message, tag = "4")]
+    Leap(Leap),
+    #[prost(message, tag = "5")]
+    Repeat(Repeat),
+    #[prost(int64, tag = "6")]
+    Compact(i64),
+    #[prost(message, tag = "7")]
+    Leases(Leases),
+    #[prost(message, tag = "8")]
+    Users(Users),
+    #[prost(message, tag = "9")]
+    Part(Part),
+    /// Ends the migration. Clients may write, and each lease begins its full TTL.
+    #[prost(message, tag = "10")]
+    Open(()),
+}
+
+/// One change of one key. The mod revision of the pair is the revision of the change, also for a deletion.
+#[derive(Clone, PartialEq, Message)]
+pub struct Change {
+    #[prost(message, required, tag = "1")]
+    pub kv: KeyValue,
+    #[prost(int64, tag = "2")]
+    pub sub: i64,
+    #[prost(bool, tag = "3")]
+    pub delete: bool,
+}
+
+impl Change {
+    pub fn of(cairn_mvcc::Change { revision, delete, kv }: cairn_mvcc::Change<'_>) -> Change {
+        let kv = KeyValue {
+            key: Bytes::copy_from_slice(kv.key),
+            create_revision: kv.create,
+            mod_revision: revision.main,
+            version: kv.version,
+            value: Bytes::copy_from_slice(kv.value),
+            lease: kv.lease,
+        };
+        Change { kv, sub: revision.sub, delete }
+    }
+
+    /// Returns the change as the store takes it.
+    pub fn borrowed(&self) -> cairn_mvcc::Change<'_> {
+        let KeyValue { ref key, create_revision: create, mod_revision: modified, version, ref value, lease } =
+            self.kv;
+        let kv = KvRef { key, create, modified, version, value, lease };
+        cairn_mvcc::Change { revision: Revision { main: modified, sub: self.sub }, delete: self.delete, kv }
+    }
+}
+
+/// Revisions that the source has compacted. See [`cairn_mvcc::Batch::leap`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Leap {
+    #[prost(int64, tag = "1")]
+    pub to: i64,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub stale: Vec<Bytes>,
+    #[prost(message, repeated, tag = "3")]
+    pub kept: Vec<Change>,
+    /// Whether `to` is the source's compact revision.
+    #[prost(bool, tag = "4")]
+    pub last: bool,
+}
+
+/// The next whole revisions of the source.
+#[derive(Clone, PartialEq, Message)]
+pub struct Repeat {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: Vec<Change>,
+}
+
+/// Leases that began or ended at the source. The deletions of their keys arrive as changes.
+#[derive(Clone, PartialEq, Message)]
+pub struct Leases {
+    /// The granted TTL in seconds, by id.
+    #[prost(btree_map = "int64, int64", tag = "1")]
+    pub granted: std::collections::BTreeMap<i64, i64>,
+    #[prost(int64, repeated, tag = "2")]
+    pub ended: Vec<i64>,
+}
+
+/// All users and roles of the source.
+#[derive(Clone, PartialEq, Message)]
+pub struct Users {
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub users: Vec<authpb::User>,
+    #[prost(message, repeated, tag = "4")]
+    pub roles: Vec<authpb::Role>,
+}
+
+/// A part of an encoded [`StepRequest`] that is too large for one entry of the log. One revision may delete millions
+/// of keys. The mirror stores the parts, and applies the step with the last one.
+#[derive(Clone, PartialEq, Message)]
+pub struct Part {
+    /// Counts from 0.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub bytes: Bytes,
+    /// Only the last part has the CRC-32C of all parts. It keeps the parts of two senders apart.
+    #[prost(fixed32, optional, tag = "3")]
+    pub checksum: Option<u32>,
+}
+
+impl StepRequest {
+    /// Returns the requests to send: this one, or its parts if it is large.
+    pub fn in_parts(self) -> Vec<StepRequest> {
+        if self.encoded_len() <= PART_BYTES {
+            return vec![self];
+        }
+        let whole = Bytes::from(self.encode_to_vec());
+        let count = whole.len().div_ceil(PART_BYTES);
+        let part = |(number, bytes): (usize, &[u8])| {
+            let checksum = (number + 1 == count).then(|| crc32c::crc32c(&whole));
+            let part = Part { number: number as u32, bytes: whole.slice_ref(bytes), checksum };
+            StepRequest { source: self.source, after: self.after, step: Some(Step::Part(part)) }
+        };
+        whole.chunks(PART_BYTES).enumerate().map(part).collect()
+    }
+}

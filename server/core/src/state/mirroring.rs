@@ -1,0 +1,173 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Applies the steps of a live migration.
+//!
+//! Owns      the phase of the migration, and the stored parts of a large step.
+//! Holds     1. only an empty cluster becomes a mirror, and only once;
+//!           2. nothing but the steps changes a mirror's keys, leases and users, and no lease of it expires;
+//!           3. with authentication on, each step needs the role root.
+//! Never     talks to the source: `cairnctl` does.
+
+use super::{
+    Applied, MIRROR,
+    applying::{Applying, Failure},
+    stored_auth,
+};
+use crate::{
+    Command,
+    auth::{Auth, EndedTokens, command::AuthCommand, records},
+    lessor::MAX_TTL_S,
+    mirror::{
+        Change, Leap, Leases, MISFIT, Mirror, NOT_EMPTY, OTHER_SOURCE, OUT_OF_TURN, PART_BYTES, PARTS_MAX,
+        Part, Phase, Step, StepRequest, Users,
+    },
+};
+use cairn_mvcc::SmallTree;
+use cairn_proto::etcdserverpb as pb;
+use prost::Message as _;
+
+/// Returns whether a mirror refuses this request.
+pub(super) fn is_write(command: &Command) -> bool {
+    match command {
+        Command::Put(_)
+        | Command::DeleteRange(_)
+        | Command::Txn(_)
+        | Command::Compact(_)
+        | Command::LeaseGrant(_)
+        | Command::LeaseRevoke(_)
+        | Command::LeaseEnd { .. }
+        | Command::LeaseCheckpoint(_) => true,
+        Command::Auth(command) => !matches!(**command, AuthCommand::Authenticate(_)),
+        _ => false,
+    }
+}
+
+/// Returns the key of a part in the tree of single values.
+fn part_key(number: u32) -> Vec<u8> {
+    [b"mirror_part/", &number.to_be_bytes()[..]].concat()
+}
+
+fn fits(fits: bool) -> Result<(), Failure> {
+    if fits { Ok(()) } else { Err(MISFIT.into()) }
+}
+
+impl Applying<'_, '_> {
+    pub(super) fn mirror(&mut self, request: StepRequest) -> Result<Applied, Failure> {
+        self.auth.check_root(self.by.as_ref())?;
+        let StepRequest { source, after, step } = request;
+        let mirror = self.cluster.mirror;
+        match step.ok_or(MISFIT)? {
+            Step::Begin(()) => self.begin_mirror(source),
+            _ if !mirror.is_active() || mirror.source != source => Err(OTHER_SOURCE.into()),
+            _ if after != self.batch.revision() => Err(OUT_OF_TURN.into()),
+            Step::Leap(leap) => self.leap(&leap),
+            Step::Leases(leases) => self.mirror_leases(leases),
+            Step::Users(users) => self.mirror_users(&users),
+            Step::Part(part) => self.take_part(part),
+            _ if mirror.phase() == Phase::Copying => Err(MISFIT.into()),
+            Step::Repeat(repeat) => {
+                let changes: Vec<_> = repeat.changes.iter().map(Change::borrowed).collect();
+                fits(self.batch.repeat(&changes)?)
+            }
+            Step::Compact(revision) => {
+                self.compact(&pb::CompactionRequest { revision, physical: false }).map(drop)
+            }
+            Step::Open(()) => {
+                self.take_parts()?;
+                self.lessor.resume(self.now_ms);
+                self.set_phase(source, Phase::Open)
+            }
+        }?;
+        Ok(Applied::Done)
+    }
+
+    fn begin_mirror(&mut self, source: u64) -> Result<(), Failure> {
+        let has_users = self.auth.revision() != Auth::default().revision();
+        let has_data = self.batch.revision() > 1 || !self.lessor.is_empty() || has_users;
+        if has_data || self.cluster.mirror.phase() != Phase::Unused {
+            return Err(NOT_EMPTY.into());
+        }
+        self.lessor.pause();
+        self.set_phase(source, Phase::Following)
+    }
+
+    fn set_phase(&mut self, source: u64, phase: Phase) -> Result<(), Failure> {
+        let mirror = Mirror { source, phase: phase as i32 };
+        if mirror != self.cluster.mirror {
+            self.batch.small_put(SmallTree::Meta, MIRROR, mirror.encode_to_vec().into())?;
+            self.cluster.mirror = mirror;
+            self.outcome_flags.cluster_changed = true;
+        }
+        Ok(())
+    }
+
+    fn leap(&mut self, leap: &Leap) -> Result<(), Failure> {
+        let kept: Vec<_> = leap.kept.iter().map(Change::borrowed).collect();
+        fits(self.batch.leap(leap.to, &leap.stale, &kept, leap.last)?)?;
+        self.outcome_flags.skipped = Some(leap.to);
+        if leap.last {
+            self.outcome_flags.compacted = Some(leap.to);
+        }
+        self.set_phase(self.cluster.mirror.source, if leap.last { Phase::Following } else { Phase::Copying })
+    }
+
+    fn mirror_leases(&mut self, Leases { granted, ended }: Leases) -> Result<(), Failure> {
+        fits(granted.iter().all(|(id, ttl_s)| *id != 0 && (1..=MAX_TTL_S).contains(ttl_s)))?;
+        for id in ended.iter().chain(granted.keys()) {
+            if self.lessor.revoke(*id) {
+                self.batch.small_delete(SmallTree::Lease, &id.to_be_bytes())?;
+            }
+        }
+        for (id, ttl_s) in granted {
+            let lease =
+                self.lessor.grant(self.now_ms, self.index, id, ttl_s).expect("the id was freed above");
+            self.store_lease(lease)?;
+        }
+        Ok(())
+    }
+
+    /// Replaces all users and roles. All tokens end, because any password may have changed.
+    fn mirror_users(&mut self, users: &Users) -> Result<(), Failure> {
+        let pairs = records::all(users.enabled, users.revision, &users.users, &users.roles);
+        let auth = stored_auth(pairs.clone()).map_err(|_| MISFIT)?;
+        for (key, _) in self.batch.small_scan(SmallTree::Auth)? {
+            self.batch.small_delete(SmallTree::Auth, &key)?;
+        }
+        for (key, value) in pairs {
+            self.batch.small_put(SmallTree::Auth, &key, value)?;
+        }
+        *self.auth = auth;
+        self.auth_cell.end_tokens(&EndedTokens::All);
+        self.outcome_flags.auth_changed = true;
+        Ok(())
+    }
+
+    /// Stores a part. The last one removes all parts, even if their step is refused.
+    fn take_part(&mut self, Part { number, bytes, checksum }: Part) -> Result<(), Failure> {
+        fits(number < PARTS_MAX && bytes.len() <= PART_BYTES)?;
+        if number == 0 {
+            self.take_parts()?;
+        } else if self.batch.small_get(SmallTree::Meta, &part_key(number - 1))?.is_none() {
+            return Err(OUT_OF_TURN.into());
+        }
+        self.batch.small_put(SmallTree::Meta, &part_key(number), bytes)?;
+        let Some(checksum) = checksum else { return Ok(()) };
+        let whole = self.take_parts()?;
+        if crc32c::crc32c(&whole) != checksum {
+            return Err(OUT_OF_TURN.into());
+        }
+        let request = StepRequest::decode(&whole[..]).map_err(|_| MISFIT)?;
+        fits(!matches!(request.step, Some(Step::Part(_))))?;
+        self.mirror(request).map(drop)
+    }
+
+    /// Removes the stored parts, and returns their bytes.
+    fn take_parts(&mut self) -> Result<Vec<u8>, Failure> {
+        let mut whole = Vec::new();
+        for key in (0..PARTS_MAX).map(part_key) {
+            let Some(bytes) = self.batch.small_get(SmallTree::Meta, &key)? else { break };
+            whole.extend_from_slice(&bytes);
+            self.batch.small_delete(SmallTree::Meta, &key)?;
+        }
+        Ok(whole)
+    }
+}
