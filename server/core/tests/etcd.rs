@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Converts a store into etcd's database and back. The result must be the same.
 
+#[path = "fuzz/etcd_log.rs"]
+mod etcd_log;
+
 use bytes::Bytes;
 use cairn_bbolt::Database;
 use cairn_core::{
     Version,
     auth::records::{role_record, state_record, user_record},
-    etcd::{Image, Source},
+    etcd::{Image, Source, log::LogReader},
     lessor::StoredLease,
     state::{lease_entry, stored_auth, stored_lease},
 };
@@ -174,4 +177,51 @@ fn an_image_shows_one_moment_while_keys_leases_and_the_compact_revision_change()
     let mut file = Vec::new();
     image.write(&mut file).expect("writes");
     assert!(file == before, "the image has changed");
+}
+
+/// A full run has more such records than an image remembers at once.
+#[test]
+fn an_image_leaves_out_the_records_that_wait_for_their_purge() {
+    let full = std::env::var_os("CAIRN_FULL").is_some_and(|value| value == "1");
+    let mut store = Store::open(new_db()).expect("opens");
+    for round in 1..=if full { 51 } else { 2 } {
+        apply(&mut store, round, |batch| {
+            for n in 0..10_100 {
+                let (key, value) = (format!("{n}").into(), Some(Bytes::new()));
+                batch.put(&PutOp { key, value, lease: Some(0), prev_kv: false }, &|_| true)?;
+            }
+            batch.compact(batch.revision())
+        });
+    }
+    let file = image_of(&store);
+    let loaded = Source::open(&file[..]).and_then(|source| source.load(&new_db(), &mut |_, _| Ok(())));
+    assert_eq!(loaded.expect("loads").changes, 10_100);
+}
+
+// rule: WA-4, WA-6, WD-2
+#[test]
+fn etcds_log_gives_the_last_entry_of_each_index_and_never_skips_one() {
+    let (entry, mut checksum) = (|index, term| etcd_log::entry(index, term, Bytes::new()), 99);
+    let [a, b, c] = [
+        vec![entry(5, 1), entry(6, 1), entry(7, 1), entry(8, 1)],
+        vec![entry(7, 2), etcd_log::commit(6)],
+        vec![etcd_log::commit(8)],
+    ]
+    .map(|records| etcd_log::segment([etcd_log::head(), records].concat(), &mut checksum));
+    let read = |after, segments: &[&[u8]]| {
+        let mut reader = LogReader::after(after);
+        let read = segments.iter().try_for_each(|segment| reader.segment(*segment, false));
+        match read.and_then(|()| reader.finish()) {
+            Ok(tail) => {
+                format!("{:?}", Vec::from_iter(tail.entries.iter().map(|entry| (entry.index, entry.term))))
+            }
+            Err(error) => error.to_string(),
+        }
+    };
+    assert_eq!(read(5, &[&a, &b]), "[(6, 1), (7, 2)]");
+    assert_eq!(read(7, &[&a, &b]), "[]");
+    assert!(read(3, &[&a, &b]).starts_with("entry 4 is neither"));
+    assert!(read(5, &[&a, &b, &c]).starts_with("entry 8 is neither"));
+    assert!(read(5, &[&a, &c]).contains("offset 0 is damaged"));
+    assert!(read(5, &[&a[..a.len() - 9], &b]).contains("is damaged"));
 }

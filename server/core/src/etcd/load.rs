@@ -11,23 +11,21 @@
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
-    FINISHED_COMPACTION, KEY, LEASE, META, SCHEDULED_COMPACTION, STORAGE_VERSION, revision_of,
-    save::LeaseRecord,
+    CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE, MEMBERS, META, MemberRecord, SCHEDULED_COMPACTION,
+    STORAGE_VERSION, revision_key, revision_of, save::LeaseRecord,
 };
 use crate::{
     Version,
-    auth::{
-        Write,
-        records::{role_record, state_record, user_record},
-    },
+    auth::records,
     lessor::StoredLease,
+    mirror::{self, Users},
     state::{alarms::Alarms, cluster_version_entry, lease_entry},
 };
 use bytes::Bytes;
 use cairn_bbolt::{Database, ReadAt, ReadError};
 use cairn_engine::Db;
 use cairn_mvcc::{Change, KvRef, Loader, Revision, SmallTree};
-use cairn_proto::{authpb, etcdserverpb::AlarmMember};
+use cairn_proto::{authpb, etcdserverpb::AlarmMember, membershippb::Member};
 use prost::Message;
 use std::collections::HashMap;
 
@@ -102,6 +100,10 @@ impl<R: ReadAt> Source<R> {
         let meta = database.bucket(META)?.ok_or(LoadError::NoBucket("meta"))?;
         let compaction = |name: &[u8]| -> Result<i64> {
             let Some(value) = meta.get(name)? else { return Ok(NEVER_COMPACTED) };
+            // etcd accepts a compaction at revision 0.
+            if value == revision_key(Revision::default()) {
+                return Ok(0);
+            }
             let (revision, _) = revision_of(&value).ok_or_else(|| bad(META, name, "it is no revision"))?;
             Ok(revision.main)
         };
@@ -115,6 +117,11 @@ impl<R: ReadAt> Source<R> {
 
     pub fn storage_version(&self) -> Option<Version> {
         self.storage_version
+    }
+
+    /// Returns the compact revision, or -1 before the first compaction.
+    pub fn compact_revision(&self) -> i64 {
+        self.compact
     }
 
     /// Returns the size of the database.
@@ -132,7 +139,6 @@ impl<R: ReadAt> Source<R> {
         db: &Db,
         after: &mut dyn FnMut(&Db, usize) -> cairn_engine::Result<()>,
     ) -> Result<Loaded> {
-        let newest = self.newest_before_compaction()?;
         let mut load = Load {
             loader: Loader::new(db.clone(), self.compact)?,
             db,
@@ -140,9 +146,9 @@ impl<R: ReadAt> Source<R> {
             loaded: Loaded { compact_revision: self.compact, ..Loaded::default() },
         };
         self.small(&mut load)?;
-        let last = self.history(&mut load, newest.as_ref())?;
+        let last = self.history(&mut load)?;
         let Load { loader, mut loaded, .. } = load;
-        loaded.revision = last.max(self.compact).max(1);
+        loaded.revision = last;
         loader.finish(loaded.revision)?;
         Ok(loaded)
     }
@@ -154,7 +160,7 @@ impl<R: ReadAt> Source<R> {
             return Ok(None);
         }
         let mut newest = HashMap::new();
-        self.records(KEY, |key, value| {
+        self.records::<LoadError>(KEY, |key, value| {
             let (revision, _) = revision_of(key).ok_or_else(|| bad(KEY, key, "it is no revision"))?;
             if revision.main <= self.compact
                 && let Some(kv) = KvRef::decode(value)
@@ -169,26 +175,43 @@ impl<R: ReadAt> Source<R> {
         Ok(Some(newest))
     }
 
-    /// Loads the bucket `key`, and returns its last revision.
-    fn history(&self, load: &mut Load<'_>, newest: Option<&HashMap<Vec<u8>, Revision>>) -> Result<i64> {
-        let mut last = 0;
-        let (mut waiting, mut waiting_bytes) = (Vec::new(), 0);
+    /// Calls `each` with the changes that count, in order. Returns the revision of the database.
+    ///
+    /// # Errors
+    /// If a record cannot be read, and the errors of `each`.
+    pub fn changes<E: From<LoadError>>(
+        &self,
+        mut each: impl FnMut(Change<'_>) -> Result<(), E>,
+    ) -> Result<i64, E> {
+        let newest = self.newest_before_compaction()?;
+        let mut last = self.compact.max(1);
         self.records(KEY, |key, value| {
             let (revision, delete) = revision_of(key).ok_or_else(|| bad(KEY, key, "it is no revision"))?;
-            last = revision.main;
+            last = last.max(revision.main);
             // When etcd's restore raises the revision, it leaves a record without a pair (EX-5).
             if value.is_empty() {
                 return Ok(());
             }
-            let kv = KvRef::decode(value).ok_or_else(|| bad(KEY, key, "its pair cannot be read"))?;
+            let kv = KvRef::decode(value).filter(|kv| !kv.key.is_empty());
+            let kv = kv.ok_or_else(|| bad(KEY, key, "its pair cannot be read"))?;
             let left_over = revision.main <= self.compact
                 && (delete && revision.main < self.compact
-                    || newest.is_some_and(|newest| newest.get(kv.key) != Some(&revision)));
+                    || newest.as_ref().is_some_and(|newest| newest.get(kv.key) != Some(&revision)));
             if left_over {
                 return Ok(());
             }
-            waiting_bytes += value.len();
-            waiting.push((revision, delete, value.to_vec()));
+            each(Change { revision, delete, kv: KvRef { modified: revision.main, ..kv } })
+        })?;
+        Ok(last)
+    }
+
+    /// Loads the bucket `key`, and returns the revision of the database.
+    fn history(&self, load: &mut Load<'_>) -> Result<i64> {
+        let (mut waiting, mut waiting_bytes) = (Vec::new(), 0);
+        let last = self.changes::<LoadError>(|change| {
+            let change = mirror::Change::of(change);
+            waiting_bytes += change.encoded_len();
+            waiting.push(change);
             if waiting_bytes >= TXN_BYTES {
                 load.changes(&waiting, std::mem::take(&mut waiting_bytes))?;
                 waiting.clear();
@@ -211,13 +234,13 @@ impl<R: ReadAt> Source<R> {
         })?;
         load.small(SmallTree::Lease, &mut leases)?;
         let mut alarms = Vec::new();
-        self.records(ALARM, |key, _| {
+        self.records::<LoadError>(ALARM, |key, _| {
             let AlarmMember { member_id, alarm } = decode(ALARM, key, key)?;
             alarms.push((Alarms::key(member_id, alarm).to_vec(), Bytes::new()));
             Ok(())
         })?;
         load.small(SmallTree::Alarm, &mut alarms)?;
-        self.users(load)?;
+        self.load_users(load)?;
         let version = self.value(CLUSTER, CLUSTER_VERSION)?;
         if let Some(version) = version.and_then(|text| Version::parse(&String::from_utf8_lossy(&text))) {
             if version > Version::OWN {
@@ -228,22 +251,58 @@ impl<R: ReadAt> Source<R> {
         Ok(())
     }
 
-    fn users(&self, load: &mut Load<'_>) -> Result<()> {
-        let enabled = self.value(AUTH, AUTH_ENABLED)?.is_some_and(|value| value == [1]);
-        let revision = self.value(AUTH, AUTH_REVISION)?.and_then(|value| <[u8; 8]>::try_from(value).ok());
-        let mut records = vec![state_record(enabled, revision.map_or(1, u64::from_be_bytes).max(1))];
-        self.records(AUTH_USERS, |key, value| {
-            records.push(user_record(&decode::<authpb::User>(AUTH_USERS, key, value)?));
-            load.loaded.users += 1;
+    fn load_users(&self, load: &mut Load<'_>) -> Result<()> {
+        let Users { enabled, revision, users, roles } = self.users()?;
+        (load.loaded.users, load.loaded.roles) = (users.len() as u64, roles.len() as u64);
+        let pairs = records::all(enabled, revision, &users, &roles).into_iter();
+        load.small(SmallTree::Auth, &mut pairs.map(|(key, value)| (key.into(), value)).collect())
+    }
+
+    /// Returns all users and roles.
+    ///
+    /// # Errors
+    /// If a record cannot be read.
+    pub fn users(&self) -> Result<Users> {
+        Ok(Users {
+            enabled: self.value(AUTH, AUTH_ENABLED)?.is_some_and(|value| value == [1]),
+            revision: self.number(AUTH, AUTH_REVISION)?.max(1),
+            users: self.all(AUTH_USERS, |value| authpb::User::decode(value).ok())?,
+            roles: self.all(AUTH_ROLES, |value| authpb::Role::decode(value).ok())?,
+        })
+    }
+
+    /// Returns the members that the database lists, sorted by id.
+    ///
+    /// # Errors
+    /// If a record cannot be read.
+    pub fn members(&self) -> Result<Vec<Member>> {
+        let mut members =
+            self.all(MEMBERS, |value| serde_json::from_slice(value).ok().map(MemberRecord::member))?;
+        members.sort_by_key(|member| member.id);
+        Ok(members)
+    }
+
+    /// Returns the index of the last entry of etcd's log that the database contains (BM-1).
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    pub fn consistent_index(&self) -> Result<u64> {
+        self.number(META, CONSISTENT_INDEX)
+    }
+
+    fn all<T>(&self, bucket: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Result<Vec<T>> {
+        let mut all = Vec::new();
+        self.records::<LoadError>(bucket, |key, value| {
+            all.push(decode(value).ok_or_else(|| bad(bucket, key, "its record cannot be read"))?);
             Ok(())
         })?;
-        self.records(AUTH_ROLES, |key, value| {
-            records.push(role_record(&decode::<authpb::Role>(AUTH_ROLES, key, value)?));
-            load.loaded.roles += 1;
-            Ok(())
-        })?;
-        let pair = |Write { key, value }| (key, value.unwrap_or_default());
-        load.small(SmallTree::Auth, &mut records.into_iter().map(pair).collect())
+        Ok(all)
+    }
+
+    /// Reads a number of eight bytes. A missing one is 0.
+    fn number(&self, bucket: &[u8], key: &[u8]) -> Result<u64> {
+        let Some(value) = self.value(bucket, key)? else { return Ok(0) };
+        value.try_into().map(u64::from_be_bytes).map_err(|_| bad(bucket, key, "it is no number"))
     }
 
     fn value(&self, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -254,10 +313,14 @@ impl<R: ReadAt> Source<R> {
     }
 
     /// Calls `each` with the records of a bucket. Databases of old etcd versions lack some buckets.
-    fn records(&self, bucket: &[u8], mut each: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
-        let Some(bucket) = self.database.bucket(bucket)? else { return Ok(()) };
+    fn records<E: From<LoadError>>(
+        &self,
+        bucket: &[u8],
+        mut each: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Some(bucket) = self.database.bucket(bucket).map_err(LoadError::from)? else { return Ok(()) };
         let mut cursor = bucket.cursor();
-        while let Some((key, value)) = cursor.next()? {
+        while let Some((key, value)) = cursor.next().map_err(LoadError::from)? {
             each(key, value)?;
         }
         Ok(())
@@ -272,12 +335,8 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
-    fn changes(&mut self, records: &[(Revision, bool, Vec<u8>)], bytes: usize) -> Result<()> {
-        self.loader.load(records.iter().map(|(revision, delete, message)| {
-            let kv = KvRef::decode(message).expect("it was decoded before");
-            let modified = revision.main;
-            Change { revision: *revision, delete: *delete, kv: KvRef { modified, ..kv } }
-        }))?;
+    fn changes(&mut self, records: &[mirror::Change], bytes: usize) -> Result<()> {
+        self.loader.load(records.iter().map(mirror::Change::borrowed))?;
         self.loaded.changes += records.len() as u64;
         Ok((self.after)(self.db, bytes)?)
     }

@@ -6,13 +6,18 @@
 //! Never     knows the layout of the file: `cairn_bbolt` does.
 
 mod load;
+pub mod log;
+mod older;
+mod requests;
 mod save;
 
 pub use load::{LoadError, Loaded, Source};
+pub use older::{ConvertError, OLDEST, convert};
+pub use requests::{Replayed, replay};
 pub use save::{Image, Moment, SaveError};
 
 use cairn_mvcc::Revision;
-use cairn_proto::membershippb::Member;
+use cairn_proto::membershippb::{Attributes, Member, RaftAttributes};
 use serde::{Deserialize, Serialize};
 
 // The buckets, in the order of the file.
@@ -82,30 +87,30 @@ struct Downgrade {
 }
 
 /// BB-15.
-#[derive(Serialize)]
-struct MemberRecord<'a> {
+#[derive(Serialize, Deserialize)]
+struct MemberRecord {
     id: u64,
     #[serde(rename = "peerURLs")]
-    peer_urls: &'a [String],
-    #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
+    peer_urls: Vec<String>,
+    #[serde(default, rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
     is_learner: bool,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    name: &'a str,
-    #[serde(rename = "clientURLs", skip_serializing_if = "<[String]>::is_empty")]
-    client_urls: &'a [String],
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    name: String,
+    #[serde(default, rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
+    client_urls: Vec<String>,
 }
 
-impl<'a> MemberRecord<'a> {
-    fn of(member: &'a Member) -> MemberRecord<'a> {
-        let raft = member.raft_attributes.as_ref();
-        let own = member.member_attributes.as_ref();
-        MemberRecord {
-            id: member.id,
-            peer_urls: raft.map_or(&[], |raft| &raft.peer_urls),
-            is_learner: raft.is_some_and(|raft| raft.is_learner),
-            name: own.map_or("", |own| &own.name),
-            client_urls: own.map_or(&[], |own| &own.client_urls),
-        }
+impl MemberRecord {
+    fn of(member: &Member) -> MemberRecord {
+        let RaftAttributes { peer_urls, is_learner } = member.raft_attributes.clone().unwrap_or_default();
+        let Attributes { name, client_urls } = member.member_attributes.clone().unwrap_or_default();
+        MemberRecord { id: member.id, peer_urls, is_learner, name, client_urls }
+    }
+
+    fn member(self) -> Member {
+        let MemberRecord { id, peer_urls, is_learner, name, client_urls } = self;
+        let raft_attributes = Some(RaftAttributes { peer_urls, is_learner });
+        Member { id, raft_attributes, member_attributes: Some(Attributes { name, client_urls }) }
     }
 }
 

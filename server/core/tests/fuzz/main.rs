@@ -10,6 +10,7 @@ mod auth;
 #[path = "../../../../tests/src/hostile/describe.rs"]
 #[allow(dead_code)] // what the tests of the daemon ask of it is more
 mod describe;
+mod etcd_log;
 #[path = "../../../../engine/tests/fuzz/harness.rs"]
 mod harness;
 mod leases;
@@ -17,6 +18,7 @@ mod leases;
 #[allow(dead_code)] // the tests of clusters ask for more
 mod memlog;
 mod messages;
+mod moving;
 #[path = "../../../../engine/tests/fuzz/program.rs"]
 mod program;
 mod raft;
@@ -34,13 +36,16 @@ const TARGETS: &[Target] = &[
     auth::STORE,
     ranges::GRANTED,
     ranges::WATCHED,
+    moving::DATABASE,
+    moving::LOG,
+    moving::STEPS,
 ];
 
 #[test]
 fn every_target_takes_any_bytes() {
     messages::check_table();
     raft::check_samples();
-    harness::run_all(TARGETS, "core-fuzz", 8);
+    harness::run_all(TARGETS, "core-fuzz", 11);
 }
 
 /// Returns four positions in an input: its start, where programs begin, and three later ones.

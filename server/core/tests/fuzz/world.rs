@@ -80,6 +80,16 @@ impl World {
         }
     }
 
+    /// Returns the revision and the pairs.
+    pub fn pairs(&self) -> (i64, Vec<Bytes>) {
+        let all = self.state.reader().range(&RangeOp::new(KeyRange::all())).expect("it is read");
+        (all.revision, all.kvs)
+    }
+
+    pub fn into_db(self) -> Db {
+        self.db
+    }
+
     /// Returns the same world as another run of the member finds it.
     pub fn reopened(self) -> World {
         let applied = self.state.last_applied();
