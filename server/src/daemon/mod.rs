@@ -5,6 +5,7 @@
 //! Holds     a daemon that has started also goes through its stop, whatever ends it.
 //! Never     serves a request itself.
 
+mod adopt;
 mod listeners;
 mod serve;
 mod start;

@@ -47,6 +47,8 @@ pub(super) async fn start(
     say_configuration(log, &config);
     let bound = listen::bind_all(&config)
         .map_err(|error| not_started(log, ExitStatus::Listen, &error.to_string()))?;
+    super::adopt::restored(&config.member, log)
+        .map_err(|text| not_started(log, ExitStatus::DataForeign, &text))?;
     keep_to_owner(&config, log)?;
     let (secure, reach) = open_tls(&config, log)?;
     let refused = |text: String| not_started(log, ExitStatus::Refused, &text);

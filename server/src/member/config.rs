@@ -167,7 +167,7 @@ impl DerefMut for MemberConfig {
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("{} was made by etcd and is left untouched: choose another --data-dir", .0.display())]
+    #[error("{} was made by etcd and is left untouched: choose another --data-dir, or copy it with `cairnctl migrate from-data-dir`", .0.display())]
     MadeByEtcd(PathBuf),
     #[error("data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
     InUse(PathBuf),

@@ -1,0 +1,125 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes over a data directory that `etcdutl snapshot restore` made, so that restore scripts for etcd keep working.
+//!
+//! Owns      the conversion into `member.converting`, and the two renames that end it.
+//! Holds     1. only a directory on which no etcd has run is taken over. All members of its cluster have the same
+//!              data, so each can convert its own;
+//!           2. etcd's files stay, as `member.etcd`;
+//!           3. after a crash at any point, the next start converts again or completes the renames.
+//! Never     takes over a member with `--wal-dir`, because etcd's log occupies that directory.
+
+use crate::{log::Log, member::config::MemberConfig};
+use cairn_core::{
+    ClusterId,
+    etcd::{
+        Source,
+        log::{LogReader, Owner},
+    },
+    founders::Founders,
+    replay::replay,
+};
+use cairn_engine::{
+    Db, InstallId,
+    wal::{Base, Entry, HardState, LogPart, WalOptions},
+};
+use cairn_mvcc::SCHEMA;
+use std::{
+    error::Error,
+    fs::{self, File},
+    io::{self, BufReader},
+    path::Path,
+};
+
+const CONVERTING: &str = "member.converting";
+const KEPT: &str = "member.etcd";
+/// The only segment of a log that a restore made (EX-4).
+const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
+/// A start may choose any of this many checkpoints, so all of them must have the whole state.
+const CHECKPOINTS: u32 = 4;
+
+/// Converts the data directory if a restore made it. Does nothing to any other directory.
+pub(super) fn restored(config: &MemberConfig, log: &Log) -> Result<(), String> {
+    take_over(config, log).map_err(|error| {
+        let dir = config.data_dir.display();
+        format!("cannot convert {dir}, which etcdutl restored: {error}: use `cairnctl snapshot restore`")
+    })
+}
+
+fn take_over(config: &MemberConfig, log: &Log) -> Result<(), Box<dyn Error>> {
+    let dir = &config.data_dir;
+    let (member, converting, kept) = (dir.join("member"), dir.join(CONVERTING), dir.join(KEPT));
+    let rename = |from: &Path, to: &Path| -> io::Result<()> {
+        fs::rename(from, to)?;
+        File::open(dir)?.sync_all()
+    };
+    if config.wal_dir.is_none()
+        && let Some((source, owner)) = unused(&member)
+    {
+        if kept.exists() {
+            return Err(format!("{} is in the way", kept.display()).into());
+        }
+        log.info(
+            "converting a data directory that etcdutl restored",
+            &[("kept-as", kept.display().to_string().into())],
+        );
+        if converting.exists() {
+            fs::remove_dir_all(&converting)?;
+        }
+        convert(&source, owner, &converting, config)?;
+        rename(&member, &kept)?;
+    }
+    if !member.exists() && kept.exists() && converting.exists() {
+        rename(&converting, &member)?;
+    }
+    Ok(())
+}
+
+/// Opens and locks etcd's database, if a restore made it and no election has followed.
+fn unused(member: &Path) -> Option<(Source<File>, Owner)> {
+    let file = File::open(member.join("snap/db")).ok()?;
+    file.try_lock().ok()?;
+    let mut reader = LogReader::after(0);
+    reader.segment(BufReader::new(File::open(member.join(SEGMENT)).ok()?), false).ok()?;
+    let snapshot_index = reader.snapshot_index();
+    let tail = reader.finish().ok()?;
+    let is_fresh =
+        tail.hard_state.term == 1 && snapshot_index > 0 && tail.entries.len() as u64 == snapshot_index;
+    is_fresh.then_some((Source::open(file).ok()?, tail.owner))
+}
+
+/// Makes a store and a log in `dir`, with the ids that the restore chose.
+fn convert(
+    source: &Source<File>,
+    owner: Owner,
+    dir: &Path,
+    config: &MemberConfig,
+) -> Result<(), Box<dyn Error>> {
+    let founders = Founders { cluster_id: ClusterId(owner.cluster_id), members: source.members()? };
+    if founders.members.iter().all(|member| member.id != owner.member_id) {
+        return Err("its database does not list its member".into());
+    }
+    let (options, random) = (&config.options, || getrandom::u64().map_err(|error| error.to_string()));
+    options.vfs.create_dir(dir)?;
+    File::create(dir.join("CAIRN"))?.sync_all()?;
+    let install = InstallId(random()?);
+    let db = Db::create(dir, SCHEMA, install, options.clone())?;
+    source.load(&db, &mut |db, _| {
+        if db.overlay_bytes() >= options.overlay_bytes { db.checkpoint().map(drop) } else { Ok(()) }
+    })?;
+    // The members begin with one empty entry applied, so that a store and its log agree on where they begin.
+    let mut state =
+        replay(&db, vec![Entry { index: 1, term: 1, kind: 0, data: Default::default() }], |_| Ok(()))?;
+    for _ in 0..CHECKPOINTS {
+        state.refound(&founders)?;
+        db.checkpoint()?;
+    }
+    db.confirm()?;
+    let (base, hard_state) = (Base { index: 1, term: 1, install }, HardState { term: 1, vote: 0, commit: 1 });
+    let part = LogPart { member_id: owner.member_id, base, hard_state, entries: Vec::new() };
+    part.make_log(
+        &dir.join("wal"),
+        WalOptions::new(options.vfs.clone(), owner.member_id, random()?),
+        install,
+    )?;
+    Ok(options.vfs.sync_dir(dir)?)
+}
