@@ -368,6 +368,10 @@ pub struct Restore {
     /// The data directory to make; it may exist if it has no member
     pub dir: PathBuf,
 
+    /// The directory for the new log; it must be empty [default: member/wal in the data directory]
+    #[arg(long, value_name = "DIR")]
+    pub wal_dir: Option<PathBuf>,
+
     /// The member to make, by its name in --initial-cluster [default: default]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,

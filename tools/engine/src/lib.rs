@@ -16,8 +16,9 @@ mod load;
 mod outcome;
 mod output;
 mod place;
-mod progress;
+pub mod progress;
 mod target;
+pub mod tasks;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

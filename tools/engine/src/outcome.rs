@@ -63,6 +63,14 @@ impl Failure {
         Failure::Unable(format!("cannot {what} {}: {error}", path.display()))
     }
 
+    /// Returns the reason. A closed output has none.
+    pub fn into_text(self) -> String {
+        match self {
+            Failure::Damage(text) | Failure::Unable(text) | Failure::Usage(text) => text,
+            Failure::OutputClosed => String::new(),
+        }
+    }
+
     /// Prints the reason to standard error.
     pub fn tell(&self) {
         match self {

@@ -51,7 +51,8 @@ impl Place {
             }
             Kind::Backup => Place::in_backup(file),
             Kind::Etcd => Err(Failure::Unable(format!(
-                "{} is a database or a snapshot of etcd: look at it with etcdutl snapshot status",
+                "{} is a database or a snapshot of etcd: look at it with etcdutl snapshot status, or restore it with \
+                 cairnctl snapshot restore",
                 file.display()
             ))),
             Kind::Other => {
@@ -130,7 +131,9 @@ fn has_segments(dir: &Path) -> bool {
 fn missing(dir: &Path) -> String {
     let dir_shown = dir.display();
     if dir.join("member/snap/db").exists() {
-        return format!("{dir_shown} is etcd's: look at it with etcdutl");
+        return format!(
+            "{dir_shown} is etcd's: look at it with etcdutl, or move it with cairnctl migrate from-data-dir"
+        );
     }
     if dir.is_file() {
         return format!("{dir_shown} is a file: name the directory that it is in");

@@ -27,6 +27,8 @@ const DIR_MODE: u32 = 0o700;
 pub struct Target {
     dir: PathBuf,
     partial: PathBuf,
+    /// The directory of the log, if it is outside the data directory.
+    log: Option<PathBuf>,
     made_dir: bool,
     done: bool,
 }
@@ -45,7 +47,7 @@ impl Target {
         let vfs = vfs();
         vfs.create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
         let partial = dir.join("member.partial");
-        let target = Target { dir: dir.to_path_buf(), partial, made_dir, done: false };
+        let target = Target { dir: dir.to_path_buf(), partial, log: None, made_dir, done: false };
         if let Err(error) = DirBuilder::new().mode(DIR_MODE).create(&target.partial) {
             let shown = target.partial.display().to_string();
             let failure = match error.kind() {
@@ -62,6 +64,17 @@ impl Target {
         Ok(target)
     }
 
+    /// Puts the log into `dir` if there is one. It must be empty or missing.
+    pub fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<Target> {
+        let Some(dir) = dir.filter(|dir| *dir != self.dir.join("member/wal")) else { return Ok(self) };
+        vfs().create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
+        if fs::read_dir(dir).map_err(|e| Failure::io("list", dir, &e))?.next().is_some() {
+            return Err(Failure::Unable(format!("{} is not empty: name an empty --wal-dir", dir.display())));
+        }
+        self.log = Some(dir.to_path_buf());
+        Ok(self)
+    }
+
     fn mark(&self) -> Outcome<()> {
         let path = self.partial.join(MARK);
         let made = fs::File::create_new(&path).and_then(|file| file.sync_all());
@@ -75,7 +88,7 @@ impl Target {
 
     /// The directory for the new log.
     pub fn log(&self) -> PathBuf {
-        self.partial.join("wal")
+        self.log.clone().unwrap_or_else(|| self.partial.join("wal"))
     }
 
     /// Renames the finished directory to `member`.
@@ -95,6 +108,9 @@ impl Drop for Target {
         }
         // The caller reports the failure that led here. An error while tidying up would hide it, so it is ignored.
         fs::remove_dir_all(&self.partial).ok();
+        for file in self.log.iter().flat_map(fs::read_dir).flatten().flatten() {
+            fs::remove_file(file.path()).ok();
+        }
         if self.made_dir {
             fs::remove_dir(&self.dir).ok();
         }

@@ -69,7 +69,7 @@ pub fn run(args: &cli::Backup, output: &mut Output) -> Outcome {
     }
 }
 
-fn copy(place: &Place, to: &Path) -> Result<Report, Error> {
+pub(super) fn copy(place: &Place, to: &Path) -> Result<Report, Error> {
     let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
     let part = log_behind(place, &store)?;
     let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;

@@ -11,7 +11,7 @@ use std::io::{BufReader, Read as _};
 use std::path::Path;
 
 use cairn_core::Command;
-use cairn_core::etcd::{LoadError, Loaded, Source};
+use cairn_core::etcd::{LoadError, Loaded, Replayed, Source, log::Entry, replay};
 use cairn_engine::wal::{Base, HardState, LogPart};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::SCHEMA;
@@ -30,15 +30,26 @@ use crate::target::{self, Target};
 /// The checksum at the end of a snapshot. A database without one has whole sectors.
 const CHECKSUM_BYTES: u64 = 32;
 const SECTOR_BYTES: u64 = 512;
+/// etcd's default cost of a password hash.
+const BCRYPT_COST: u32 = 10;
 
 #[derive(Serialize)]
 struct Restored {
     snapshot: String,
     snapshot_bytes: u64,
+    #[serde(flatten)]
+    made: Made,
+}
+
+/// What a new member took from etcd's database and log.
+#[derive(Serialize)]
+pub(super) struct Made {
     changes: u64,
     leases: u64,
     users: u64,
     roles: u64,
+    #[serde(skip)]
+    pub(super) replayed: Replayed,
     new_cluster: NewCluster,
 }
 
@@ -47,9 +58,30 @@ pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
     let file = args.file.as_path();
     let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
     check(file, bytes, args.skip_hash_check)?;
-    let source = Source::open(File::open(file).map_err(|e| Failure::io("open", file, &e))?)
-        .map_err(|error| refused(file, error))?;
-    let target = Target::begin(&args.dir)?;
+    let made = make(file, &[], args, &founding)?;
+    let restored = Restored { snapshot: file.display().to_string(), snapshot_bytes: bytes, made };
+    if output.json {
+        return output.json(&restored).map(|()| Verdict::Sound);
+    }
+    let mut facts = Facts::default();
+    facts.add("snapshot", format!("{}, {}, of etcd", restored.snapshot, size(bytes)));
+    restored.made.print(facts, &args.dir, output)
+}
+
+pub(super) fn open(file: &Path) -> Outcome<Source<File>> {
+    Source::open(File::open(file).map_err(|e| Failure::io("open", file, &e))?)
+        .map_err(|error| refused(file, error))
+}
+
+/// Makes the data directory from etcd's database in `file`, and the entries of etcd's log after it.
+pub(super) fn make(
+    file: &Path,
+    entries: &[Entry],
+    args: &cli::Restore,
+    founding: &Founding,
+) -> Outcome<Made> {
+    let source = open(file)?;
+    let target = Target::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
     let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
     let mut progress = Progress::new("restoring", Unit::Bytes, source.bytes());
@@ -59,33 +91,26 @@ pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
     });
     drop(progress);
     let Loaded { changes, leases, users, roles, .. } = loaded.map_err(|error| refused(file, error))?;
+    let replayed = replay(&db, entries, &|password| bcrypt::hash(password, BCRYPT_COST).ok(), &load::fold)?;
     load::settle(&db)?;
     db.confirm()?;
     drop(db);
-    // The members begin with one entry applied, so that a store and its log agree on where they begin.
-    let base = Base { index: 0, term: 0, install };
-    let hard_state = HardState { term: 1, vote: 0, commit: 1 };
+    // The members begin with at least one entry applied, so that a store and its log agree on where they begin.
+    let base = Base { index: replayed.requests, term: 1, install };
+    let hard_state = HardState { term: 1, vote: 0, commit: base.index + 1 };
     let mut part = LogPart { member_id: 0, base, hard_state, entries: Vec::new() };
     let first = args.bump_revision.map(|by| Command::Skip { by: by.get() }.encode(0));
     part.append(REQUEST, first.unwrap_or_default());
-    let new_cluster = found(&target, part, &founding, install)?;
+    let new_cluster = found(&target, part, founding, install)?;
     target.finish()?;
-    let snapshot = file.display().to_string();
-    let restored = Restored { snapshot, snapshot_bytes: bytes, changes, leases, users, roles, new_cluster };
-    restored.print(&args.dir, output)
+    Ok(Made { changes, leases, users, roles, replayed, new_cluster })
 }
 
-impl Restored {
-    fn print(&self, dir: &Path, output: &mut Output) -> Outcome {
-        if output.json {
-            output.json(self)?;
-            return Ok(Verdict::Sound);
-        }
-        let mut facts = Facts::default();
-        facts.add("snapshot", format!("{}, {}, of etcd", self.snapshot, size(self.snapshot_bytes)));
-        facts.add("changes", grouped(self.changes));
-        facts.add("leases", grouped(self.leases));
-        facts.add("users", format!("{}, and {} roles", grouped(self.users), grouped(self.roles)));
+impl Made {
+    pub(super) fn print(&self, mut facts: Facts, dir: &Path, output: &mut Output) -> Outcome {
+        facts.add("  changes", grouped(self.changes));
+        facts.add("  leases", grouped(self.leases));
+        facts.add("  users", format!("{}, and {} roles", grouped(self.users), grouped(self.roles)));
         self.new_cluster.facts(&mut facts);
         facts.print(output)?;
         output.line("")?;
@@ -94,7 +119,7 @@ impl Restored {
     }
 }
 
-fn refused(file: &Path, error: LoadError) -> Failure {
+pub(super) fn refused(file: &Path, error: LoadError) -> Failure {
     match error {
         LoadError::Store(error) => Failure::Unable(format!("{}: {error}", file.display())),
         error => Failure::Damage(format!("{}: {error}", file.display())),
@@ -102,7 +127,7 @@ fn refused(file: &Path, error: LoadError) -> Failure {
 }
 
 /// Compares a snapshot with its checksum. A copy of a database has none, and is taken if the caller says so.
-fn check(file: &Path, bytes: u64, skip: bool) -> Outcome<()> {
+pub fn check(file: &Path, bytes: u64, skip: bool) -> Outcome<()> {
     if skip {
         return Ok(());
     }

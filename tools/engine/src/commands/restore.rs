@@ -56,7 +56,7 @@ struct Restored {
 /// The new cluster, and the member that was made.
 #[derive(Serialize)]
 pub(super) struct NewCluster {
-    cluster_id: String,
+    pub(super) cluster_id: String,
     name: String,
     member_id: String,
     revision: i64,
@@ -99,6 +99,10 @@ impl Founding {
     }
 
     pub(super) fn of(args: &cli::Restore) -> Outcome<Founding> {
+        Founding::with_default_token(args, CLUSTER_TOKEN)
+    }
+
+    pub(super) fn with_default_token(args: &cli::Restore, token: &str) -> Outcome<Founding> {
         let name = args.name.as_deref().unwrap_or(NAME);
         let own = args.initial_advertise_peer_urls.as_deref();
         let named = match &args.initial_cluster {
@@ -110,7 +114,7 @@ impl Founding {
             }
         };
         check_own(&named, name, own)?;
-        let token = args.initial_cluster_token.as_deref().unwrap_or(CLUSTER_TOKEN);
+        let token = args.initial_cluster_token.as_deref().unwrap_or(token);
         let founders = Founders::new(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
         Ok(Founding { name: name.to_owned(), founders })
     }
@@ -159,7 +163,7 @@ pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
         let file = file.display();
         return Err(Failure::Unable(format!("{file} has no log with it: it was not made by engine backup")));
     };
-    let target = Target::begin(&args.dir)?;
+    let target = Target::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
     let (dir, options) = (target.store().to_path_buf(), Options::default());
     let to = RestoreTo { dir, schema: SCHEMA, options, install, log: None };
