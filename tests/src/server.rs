@@ -447,7 +447,9 @@ impl Server {
             }
             if let Ok(mut client) = Client::connect(&self.url()).await {
                 let read = RangeRequest { key: "ready".into(), serializable, ..Default::default() };
-                if client.kv.range(read).await.is_ok() {
+                // With authentication on, this refusal is the answer.
+                let refusal = client.kv.range(read).await.err();
+                if refusal.is_none_or(|refusal| refusal.message() == cairn_proto::errors::USER_EMPTY.text) {
                     return Ok(());
                 }
             }

@@ -86,7 +86,7 @@ async fn every_line_of_the_tour_answers_as_the_page_says() {
     let server = Server::start(Program::cairn()).await;
     let lines = tour();
     assert!(lines.len() >= 53, "the tour has shrunk to {} lines", lines.len());
-    let programs = [etcd.etcdctl, tools::engine(), tools::cairn()];
+    let programs = [etcd.etcdctl, tools::engine(), tools::cairn(), tools::cairnctl()];
     let dirs = programs.iter().map(|program| program.parent().expect("a directory").display().to_string());
     let path = dirs.chain(std::env::var("PATH")).collect::<Vec<_>>().join(":");
     let here = tempfile::tempdir().expect("a temporary directory");

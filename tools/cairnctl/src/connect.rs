@@ -3,7 +3,8 @@
 //!
 //! Owns      the connection of a command.
 //! Holds     1. endpoints are tried in the order in which they are named, each for `--dial-timeout`;
-//!           2. a password or a token is sent only to the endpoints that the user names.
+//!           2. a password or a token is sent only to the endpoints that the user names, and to their cluster's
+//!              members.
 //! Never     asks a request again: a write could happen twice.
 
 mod tls;
@@ -15,8 +16,9 @@ use crate::{
 };
 use cairn_proto::{
     etcdserverpb::{
-        AuthenticateRequest, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
-        lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
+        AuthenticateRequest, RangeRequest, ResponseHeader, auth_client::AuthClient,
+        cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
+        maintenance_client::MaintenanceClient, watch_client::WatchClient,
     },
     v3electionpb::election_client::ElectionClient,
     v3lockpb::lock_client::LockClient,
@@ -35,6 +37,8 @@ use tonic::{
 
 /// The version of the API that this client announces to members.
 const API_VERSION: &str = "3.7";
+/// How long a member may be silent while it reads its whole store.
+pub const PATIENCE: Duration = Duration::from_secs(600);
 
 /// An endpoint as it is written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,6 +131,33 @@ impl Client {
         election: ElectionClient,
     }
 
+    /// A client for methods that have no generated one.
+    pub fn grpc(&self) -> tonic::client::Grpc<Caller> {
+        tonic::client::Grpc::new(InterceptedService::new(self.channel.clone(), self.head.clone()))
+    }
+
+    /// The same, for requests that read a whole store.
+    pub fn patient(&self) -> Client {
+        Client { timeout: self.timeout.max(PATIENCE), ..self.clone() }
+    }
+
+    /// Returns the header of a linearizable read. The member has then applied everything that was acknowledged.
+    ///
+    /// # Errors
+    /// If the member has no quorum.
+    pub async fn now(&self) -> Outcome<ResponseHeader> {
+        self.read_at(0).await
+    }
+
+    /// Makes the cheapest linearizable read at a revision.
+    ///
+    /// # Errors
+    /// Also if the revision is compacted.
+    pub async fn read_at(&self, revision: i64) -> Outcome<ResponseHeader> {
+        let request = RangeRequest { key: vec![0].into(), revision, count_only: true, ..Default::default() };
+        Ok(self.soon(self.kv().range(request)).await?.header.unwrap_or_default())
+    }
+
     /// The same, whose streams end when the member has had no leader for long.
     pub fn requiring_leader(&self) -> Client {
         Client { head: Head { requires_leader: true, ..self.head.clone() }, ..self.clone() }
@@ -142,7 +173,7 @@ impl Client {
     ) -> Outcome<T> {
         match tokio::time::timeout(self.timeout, answer).await {
             Ok(answer) => Ok(answer?.into_inner()),
-            Err(_) => Err(Failure::new(Code::Error, "context deadline exceeded")),
+            Err(_) => Err(Failure::transient("context deadline exceeded")),
         }
     }
 }
@@ -158,6 +189,7 @@ pub struct Connector {
     login: Login,
 }
 
+#[derive(Clone)]
 enum Login {
     Nobody,
     Token(String),
@@ -187,6 +219,20 @@ impl Connector {
         })
     }
 
+    /// Logs in as `other` does, unless this one has its own user or token.
+    pub fn or_login_of(mut self, other: &Connector) -> Connector {
+        if matches!(self.login, Login::Nobody) {
+            self.login = other.login.clone();
+        }
+        self
+    }
+
+    /// Makes the next endpoint the first that is tried.
+    pub fn rotate(&mut self) {
+        let by = self.endpoints.len().min(1);
+        self.endpoints.rotate_left(by);
+    }
+
     /// A connection to the first endpoint that answers.
     ///
     /// # Errors
@@ -213,7 +259,7 @@ impl Connector {
         let dial = tower::service_fn(move |_: Uri| dial(to.clone(), tls.clone()));
         let unreachable = |why: String| {
             let name = &endpoint.name;
-            Failure::new(Code::Error, format!("connect to {name}: {why}: is the member running?"))
+            Failure::transient(format!("connect to {name}: {why}: is the member running?"))
         };
         let connected = tokio::time::timeout(self.dial_timeout, dialled.connect_with_connector(dial)).await;
         let channel = match connected {

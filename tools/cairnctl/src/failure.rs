@@ -3,6 +3,8 @@
 //!
 //! Owns      the exit statuses, which are etcdctl's (CV-1).
 
+use cairn_core::etcd::LoadError;
+use cairn_proto::errors::{self, WireError};
 use std::{fmt, io};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,6 +15,8 @@ pub enum Code {
     BadFeature = 4,
     Interrupted = 5,
     Io = 6,
+    /// A comparison found differences. etcdctl has no such status.
+    Different = 7,
     BadArguments = 128,
 }
 
@@ -22,13 +26,34 @@ pub struct Failure {
     pub text: String,
     /// Whether the usage of the command follows.
     pub usage: bool,
+    /// Whether the same request may succeed later, or on a new connection.
+    pub transient: bool,
 }
 
 pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
     pub fn new(code: Code, text: impl Into<String>) -> Failure {
-        Failure { code, text: text.into(), usage: false }
+        Failure { code, text: text.into(), usage: false, transient: false }
+    }
+
+    pub fn error(text: impl Into<String>) -> Failure {
+        Failure::new(Code::Error, text)
+    }
+
+    /// A failure that may pass.
+    pub fn transient(text: impl Into<String>) -> Failure {
+        Failure { transient: true, ..Failure::error(text) }
+    }
+
+    /// Says where the failure happened.
+    pub fn at(self, place: impl fmt::Display) -> Failure {
+        Failure { text: format!("{place}: {}", self.text), ..self }
+    }
+
+    /// Returns whether a server refused with this error.
+    pub fn is(&self, error: WireError) -> bool {
+        self.text.ends_with(error.text)
     }
 
     /// The arguments are wrong in a way that the command itself sees.
@@ -38,7 +63,7 @@ impl Failure {
 
     /// A flag or a command does not exist.
     pub fn usage(text: impl Into<String>) -> Failure {
-        Failure { code: Code::Error, text: text.into(), usage: true }
+        Failure { usage: true, ..Failure::error(text) }
     }
 }
 
@@ -54,15 +79,36 @@ impl From<tonic::Status> for Failure {
         use tonic::Code as Grpc;
         let text = match status.code() {
             Grpc::DeadlineExceeded => "context deadline exceeded".to_owned(),
-            _ if status.message().starts_with("etcdserver: ") => status.message().to_owned(),
+            _ if ["etcdserver: ", "cairn: "].iter().any(|head| status.message().starts_with(head)) => {
+                status.message().to_owned()
+            }
             code => format!("rpc error: code = {code:?} desc = {}", status.message()),
         };
-        Failure::new(Code::Error, text)
+        // Broken connections arrive as Unknown, Internal or Cancelled. An expired token is Unauthenticated.
+        let transient = matches!(
+            status.code(),
+            Grpc::Unavailable
+                | Grpc::DeadlineExceeded
+                | Grpc::Aborted
+                | Grpc::Unknown
+                | Grpc::Internal
+                | Grpc::Cancelled
+                | Grpc::Unauthenticated
+        ) || [errors::REQUEST_TOO_MANY_REQUESTS, errors::AUTH_OLD_REVISION]
+            .iter()
+            .any(|error| error.text == text);
+        Failure { transient, ..Failure::error(text) }
     }
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::new(Code::Io, error.to_string())
+    }
+}
+
+impl From<LoadError> for Failure {
+    fn from(error: LoadError) -> Failure {
+        Failure::error(format!("the snapshot: {error}"))
     }
 }

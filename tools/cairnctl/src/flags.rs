@@ -59,6 +59,19 @@ pub const fn number(name: &'static str, default: &'static str, help: &'static st
     Flag::new(name, Kind::Number, default, help)
 }
 
+pub const fn duration(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag::new(name, Kind::Duration, default, help)
+}
+
+/// Joins two tables that have `N` flags together.
+pub const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
+    let mut all = [first[0]; N];
+    let (head, tail) = all.split_at_mut(first.len());
+    head.copy_from_slice(first);
+    tail.copy_from_slice(second);
+    all
+}
+
 /// The flags that a command was given.
 #[derive(Clone, Default, Debug)]
 pub struct Values {
@@ -187,6 +200,19 @@ impl Values {
         Ok(())
     }
 
+    /// Gives the flag `name` the value of the flag `other`, or its default if `other` was not given.
+    pub fn replace(&mut self, name: &'static str, other: &str) {
+        match self.given.get(other).cloned() {
+            Some(value) => self.given.insert(name, value),
+            None => self.given.remove(name),
+        };
+    }
+
+    /// The value of a flag that was given and is not empty.
+    pub fn given(&self, name: &str) -> Option<String> {
+        self.given.get(name).filter(|value| !value.is_empty()).cloned()
+    }
+
     /// Whether the flag was given, and not left at its default.
     pub fn is_set(&self, name: &str) -> bool {
         self.given.contains_key(name)
@@ -246,7 +272,8 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         sum += number.parse::<f64>().ok()? * seconds;
         rest = after;
     }
-    (!text.is_empty()).then(|| Duration::from_secs_f64(sum))
+    // Go counts nanoseconds in 63 bits.
+    (!text.is_empty() && sum < i64::MAX as f64 / 1e9).then(|| Duration::from_secs_f64(sum))
 }
 
 #[cfg(test)]

@@ -45,6 +45,7 @@ pub const COMMANDS: &[Command] = &[
         flags: &[],
         run: Run::Leaf(|call| Box::pin(promote(call))),
     },
+    super::replace::COMMAND,
     Command {
         name: "list",
         arguments: "",

@@ -5,11 +5,15 @@
 //! Holds     a command is found by its whole name or by a beginning that no other has (CV-2).
 
 mod auth;
+mod backup;
 mod endpoint;
 mod hold;
 mod kv;
 mod lease;
 mod member;
+mod migrate;
+mod replace;
+mod restore;
 mod snapshot;
 mod txn;
 mod watch;
@@ -186,6 +190,9 @@ const COMMANDS: &[Command] = &[
     },
     Command::group("downgrade", "Downgrade related commands", DOWNGRADE),
     Command::group("snapshot", "Manages etcd node snapshots", snapshot::COMMANDS),
+    Command::group("migrate", "Moves the data of etcd to Cairn", migrate::COMMANDS),
+    backup::COMMAND,
+    restore::RECOVER,
     Command::group("auth", "Enable or disable authentication", auth::AUTH),
     Command::group("user", "User related commands", auth::USER),
     Command::group("role", "Role related commands", auth::ROLE),

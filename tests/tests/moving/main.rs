@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Moves data into Cairn and out again: snapshots, migrations, backups, and the repair of a cluster.
+//!
+//! Holds     real etcd makes the data, and the real `etcdctl` reads them on both sides.
+
+mod backup;
+mod beside;
+mod data_dir;
+mod live;
+mod members;
+mod snapshots;
+mod support;

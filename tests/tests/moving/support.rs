@@ -1,0 +1,215 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Runs the programs, fills a server, and reads everything from it.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
+use cairn_tests::client::Client;
+use cairn_tests::server::{Program, Server};
+use cairn_tests::tools::{self, Etcd};
+use cairn_tests::{cluster::RETRY, scale};
+
+/// A step that takes longer than this hangs.
+const HUNG: Duration = Duration::from_secs(300);
+
+/// Runs a command to its end. Returns its exit status, and its output, followed by its errors if it failed.
+pub fn run(program: &Path, line: &str) -> (i32, String) {
+    let mut command = Command::new("timeout");
+    command.arg(HUNG.as_secs().to_string()).arg(program).args(line.split(' '));
+    let output = command.stdin(Stdio::null()).output().expect("the program runs");
+    let errors = if output.status.success() { Vec::new() } else { output.stderr };
+    (
+        output.status.code().expect("no signal"),
+        String::from_utf8_lossy(&[output.stdout, errors].concat()).into_owned(),
+    )
+}
+
+#[track_caller]
+pub fn must(program: &Path, line: &str) -> String {
+    let (status, said) = run(program, line);
+    assert_eq!(status, 0, "{line}: {said}");
+    said
+}
+
+#[track_caller]
+pub fn cairnctl(line: &str) -> String {
+    let said = must(&tools::cairnctl(), line);
+    println!("$ cairnctl {line}\n{said}");
+    said
+}
+
+/// Runs `cairnctl`, which must fail with this status and these words.
+#[track_caller]
+pub fn refused(line: &str, status: i32, words: &str) {
+    let ended = run(&tools::cairnctl(), line);
+    println!("$ cairnctl {line}\n{}", ended.1);
+    assert!(ended.0 == status && ended.1.contains(words), "{line}: {ended:?}");
+}
+
+/// Runs the real `etcdctl` as root. It ignores the user while authentication is off.
+#[track_caller]
+pub fn etcdctl(server: &Server, line: &str) -> String {
+    let program = tools::etcd().expect("the test has checked it").etcdctl;
+    must(
+        &program,
+        &format!(
+            "--endpoints={} --user=root:secret --dial-timeout=60s --command-timeout=120s {line}",
+            server.url()
+        ),
+    )
+}
+
+/// A `cairnctl` that runs beside the test. Dropping it sends SIGKILL.
+pub struct Running {
+    child: Child,
+    lines: mpsc::Receiver<String>,
+}
+
+impl Running {
+    pub fn start(line: &str) -> Running {
+        println!("$ cairnctl {line} &");
+        let mut command = Command::new(tools::cairnctl());
+        let mut child =
+            command.args(line.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("runs");
+        let (out, (sender, lines)) = (BufReader::new(child.stdout.take().expect("piped")), mpsc::channel());
+        std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        Running { child, lines }
+    }
+
+    /// Waits for the next line with these words.
+    #[track_caller]
+    pub fn says(&self, words: &str) -> String {
+        let deadline = Instant::now() + HUNG;
+        while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            println!("{line}");
+            if line.contains(words) {
+                return line;
+            }
+        }
+        panic!("cairnctl did not say {words:?}");
+    }
+
+    pub fn succeeds(mut self) {
+        assert!(self.child.wait().expect("our child").success());
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.child.kill().and_then(|()| self.child.wait()).expect("our child");
+    }
+}
+
+pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let begin = Instant::now();
+    while !holds().await {
+        assert!(begin.elapsed() < HUNG, "waited for {HUNG:?} until {what}");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Returns the versions of etcd to try: 3.5.1, in full runs 3.7.4, and those in `ETCD_OTHER_BINS`.
+pub fn etcds(etcd: &Etcd) -> Vec<Program> {
+    let mut paths = vec![etcd.etcd.clone()];
+    paths.extend(scale::is_full().then(tools::etcd_3_7).flatten());
+    paths.extend(std::env::var_os("ETCD_OTHER_BINS").iter().flat_map(std::env::split_paths));
+    paths
+        .into_iter()
+        .map(|path| Program { path, args: vec!["--bcrypt-cost=4".into()], ..Program::etcd(etcd) })
+        .collect()
+}
+
+/// Returns the flags that make the data directory of an idle server.
+pub fn into(server: &Server) -> String {
+    let (dir, peer) = (server.data_dir().display().to_string(), server.peer_url());
+    format!("--data-dir={dir} --name=test --initial-cluster=test={peer} --initial-advertise-peer-urls={peer}")
+}
+
+pub async fn revision(client: &Client) -> i64 {
+    let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let answer = cairn_tests::cluster::accepted(async || client.kv.clone().range(read.clone()).await).await;
+    answer.into_inner().header.expect("a header").revision
+}
+
+pub fn put(key: String, bytes: usize, lease: i64) -> pb::PutRequest {
+    let value: Vec<u8> = key.bytes().rev().cycle().take(bytes).collect();
+    pb::PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() }
+}
+
+pub fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
+    let success = requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+/// Writes the keys with these numbers, a hundred in each revision.
+pub async fn write(client: &Client, keys: std::ops::Range<usize>, bytes: usize, lease: i64) {
+    for first in keys.clone().step_by(100) {
+        let puts = (first..keys.end.min(first + 100))
+            .map(|n| Request::RequestPut(put(format!("k{n:07}"), bytes, lease)));
+        client.kv.clone().txn(txn(puts)).await.expect("a write");
+    }
+}
+
+/// Makes `keys` keys, with history before and after a compaction, and leases.
+pub async fn fill(server: &Server, keys: usize) {
+    let mut client = server.client().await;
+    for (id, ttl) in [(1, 3_000), (2, 4_000), (3, 5_000), (4, 6_000)] {
+        client.lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await.expect("a lease");
+    }
+    write(&client, 0..keys + 30, 100, 0).await;
+    write(&client, 0..keys / 10, 300, 1).await;
+    etcdctl(server, "del k0000010 k0000020");
+    write(&client, 15..18, 9_000, 2).await;
+    etcdctl(server, &format!("compaction --physical {}", revision(&client).await));
+    write(&client, 50..keys / 5, 50, 0).await;
+    write(&client, 30..40, 0, 3).await;
+    etcdctl(server, "lease revoke 3");
+}
+
+/// Makes users and roles, and switches authentication on.
+pub fn protect(server: &Server) {
+    let lines = "user add root:secret; user grant-role root root; role add reader; role grant-permission reader read k l; \
+                 user add ann:first; user grant-role ann reader; user add robot --no-password; auth enable";
+    lines.split("; ").for_each(|line| drop(etcdctl(server, line)));
+}
+
+/// Everything that clients can read from a server.
+#[derive(PartialEq)]
+pub struct Content(Vec<String>);
+
+impl Content {
+    pub fn of(server: &Server) -> Content {
+        let ask = |line: &str| etcdctl(server, line).lines().map(str::to_owned).collect::<Vec<_>>();
+        let mut lines = ask("get ! --from-key -w fields");
+        lines.retain(|line| {
+            !["\"ClusterID", "\"MemberID", "\"RaftTerm"].iter().any(|own| line.starts_with(own))
+        });
+        lines.push(ask("endpoint hashkv")[0].replace(&server.url(), "HashKV"));
+        let mut leases = ask("lease list").split_off(1);
+        leases.sort();
+        for lease in leases {
+            lines.extend(ask(&format!("lease timetolive {lease}"))[0].split(',').next().map(str::to_owned));
+        }
+        for kind in ["user", "role"] {
+            lines.extend(
+                ask(&format!("{kind} list")).iter().flat_map(|name| ask(&format!("{kind} get {name}"))),
+            );
+        }
+        let (status, _) = run(&tools::cairnctl(), &format!("--endpoints={} get k", server.url()));
+        lines.push(format!("a stranger's read ends with {status}"));
+        Content(lines)
+    }
+
+    #[track_caller]
+    pub fn is_served_by(&self, server: &Server) {
+        let Content(found) = Content::of(server);
+        assert_eq!(self.0.iter().zip(&found).find(|(wanted, found)| wanted != found), None);
+        assert_eq!(found.len(), self.0.len());
+        let figures = found.iter().filter(|line| line.starts_with("HashKV") || line.starts_with("\"Count"));
+        println!("the same: {:?}", figures.collect::<Vec<_>>());
+    }
+}

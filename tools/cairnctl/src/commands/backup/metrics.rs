@@ -1,0 +1,100 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The metrics of `backup`, in the text format of Prometheus: over HTTP, or in a file for the node exporter.
+//!
+//! Owns      their names, and the listener.
+//! Holds     the age comes from the files, so it is right after a restart and while backups fail.
+//! Never     puts the age into the file, where it would stand still. The file has the time.
+
+use super::shelf::Backup;
+use crate::failure::{Failure, Outcome};
+use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use std::{
+    fs, io,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+use tokio::{
+    net::TcpListener,
+    sync::{Semaphore, watch},
+};
+
+const CONNECTIONS_MAX: usize = 16;
+/// How long a connection may take for its one request.
+const CONNECTION_LIFE: Duration = Duration::from_secs(10);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Default)]
+pub struct Metrics {
+    /// The newest comes first.
+    pub backups: Vec<Backup>,
+    pub failures: u64,
+    pub last_failed: bool,
+}
+
+fn family(name: &str, kind: &str, value: u64, help: &str) -> String {
+    let name = format!("cairn_backup_{name}");
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+}
+
+impl Metrics {
+    fn made(&self) -> SystemTime {
+        self.backups.first().map_or(UNIX_EPOCH, |newest| newest.made)
+    }
+
+    fn text(&self) -> String {
+        let made_s = self.made().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let bytes = self.backups.first().map_or(0, |newest| newest.bytes);
+        [
+            family("last_success_timestamp_seconds", "gauge", made_s, "When the newest backup was made."),
+            family("last_size_bytes", "gauge", bytes, "The size of the newest backup."),
+            family("files", "gauge", self.backups.len() as u64, "The backups in the directory."),
+            family("last_attempt_failed", "gauge", self.last_failed.into(), "1 if the last attempt failed."),
+            family("failures_total", "counter", self.failures, "The failed attempts of this process."),
+        ]
+        .concat()
+    }
+
+    /// Replaces the file in one step.
+    pub fn write(&self, file: &str) -> io::Result<()> {
+        let part = format!("{file}.part");
+        fs::write(&part, self.text())?;
+        fs::rename(part, file)
+    }
+
+    fn response(&self, path: &str) -> hyper::http::Result<Response<String>> {
+        if path != "/metrics" {
+            return Response::builder().status(StatusCode::NOT_FOUND).body("see /metrics\n".into());
+        }
+        let age_s = self.made().elapsed().unwrap_or_default().as_secs();
+        let text = self.text() + &family("age_seconds", "gauge", age_s, "The age of the newest backup.");
+        Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4").body(text)
+    }
+}
+
+/// Serves `/metrics` until the process ends.
+pub async fn serve(address: &str, metrics: watch::Receiver<Metrics>) -> Outcome {
+    let listener = TcpListener::bind(address).await;
+    let listener =
+        listener.map_err(|error| Failure::from(error).at(format_args!("--listen-metrics {address}")))?;
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    tokio::spawn(async move {
+        while let Ok(place) = places.clone().acquire_owned().await {
+            let Ok((socket, _)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let metrics = metrics.clone();
+            let answer = service_fn(move |request| {
+                std::future::ready(metrics.borrow().response(request.uri().path()))
+            });
+            let connection =
+                http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
+            // A scraper notices its own broken connection.
+            tokio::spawn(
+                async move { drop((tokio::time::timeout(CONNECTION_LIFE, connection).await, place)) },
+            );
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,127 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Brings the mirror up to a snapshot of the source. Only a snapshot has the compacted past and the password hashes.
+//!
+//! Owns      the snapshot's file, which has no name and so ends with the process, and its division into steps.
+//! Holds     any snapshot continues any mirror of its cluster, also one that has fallen behind a compaction.
+//! Never     has more than a few steps in memory. Behind a compaction it also holds the names of the keys.
+
+use super::{
+    sides::{at_source, at_target},
+    target::{STEP_BYTES, Target},
+};
+use crate::{
+    connect::Client,
+    failure::{Failure, Outcome},
+    image,
+    json::Object,
+    pairs::{Pairs, everything},
+    report::Report,
+};
+use bytes::Bytes;
+use cairn_core::{
+    etcd::Source,
+    mirror::{Change, Leap, Repeat, Step},
+};
+use cairn_proto::etcdserverpb::RangeRequest;
+use prost::Message as _;
+use std::{collections::BTreeSet, fs::File, mem::take, path::Path};
+use tokio::sync::mpsc;
+
+/// The most steps that are made and not sent yet.
+const STEPS_WAITING_MAX: usize = 2;
+
+pub type Snapshot = Source<File>;
+
+pub async fn fetch(source: &Client, dir: &Path) -> Outcome<Snapshot> {
+    let file = tempfile::tempfile_in(dir)
+        .map_err(|error| Failure::from(error).at(format_args!("--work-dir {}", dir.display())))?;
+    image::fetch(source, &file).await.map_err(at_source)?;
+    Ok(Source::open(file)?)
+}
+
+/// Sends the revisions of the snapshot that the target lacks. `goal` is the source's revision, for the status.
+pub async fn send(snapshot: Snapshot, target: &mut Target, goal: i64, report: &Report) -> Outcome {
+    let after = target.standing.revision;
+    let stale =
+        if after < snapshot.compact_revision() { stale_keys(&snapshot, target).await? } else { Vec::new() };
+    let (steps, mut made) = mpsc::channel(STEPS_WAITING_MAX);
+    let cutter = Cutter {
+        at: after,
+        compact: snapshot.compact_revision(),
+        stale,
+        changes: Vec::new(),
+        bytes: 0,
+        steps,
+    };
+    let cutting = tokio::task::spawn_blocking(move || cutter.cut(&snapshot));
+    while let Some(step) = made.recv().await {
+        target.step(step).await?;
+        let (revision, goal) = (target.standing.revision, goal.max(target.standing.revision));
+        let fields = Object::new().raw("revision", revision).raw("lag", goal - revision);
+        report.status("copying", fields, &format!("copying: revision {revision} of {goal}"))?;
+    }
+    cutting.await.map_err(|error| Failure::error(error.to_string()))?
+}
+
+/// Returns the target's keys whose present pairs the source has compacted away.
+async fn stale_keys(snapshot: &Snapshot, target: &Target) -> Outcome<Vec<Bytes>> {
+    let revision = target.standing.revision;
+    let mut pairs = Pairs::new(&target.client, RangeRequest { keys_only: true, ..everything(revision) });
+    let mut stale = BTreeSet::new();
+    while let Some(pair) = pairs.next().await.map_err(at_target)? {
+        stale.insert(pair.key);
+    }
+    if !stale.is_empty() {
+        snapshot.changes::<Failure>(|change| {
+            if change.revision.main <= revision {
+                stale.remove(change.kv.key);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(stale.into_iter().collect())
+}
+
+/// Cuts changes into steps of whole revisions: leaps up to the compact revision, and repeats after it.
+struct Cutter {
+    /// The target's revision after the steps so far.
+    at: i64,
+    compact: i64,
+    stale: Vec<Bytes>,
+    changes: Vec<Change>,
+    bytes: usize,
+    steps: mpsc::Sender<Step>,
+}
+
+impl Cutter {
+    fn cut(mut self, snapshot: &Snapshot) -> Outcome {
+        let last = snapshot.changes::<Failure>(|change| {
+            let revision = change.revision.main;
+            if revision <= self.at {
+                return Ok(());
+            }
+            let before = self.changes.last().map_or(revision, |before| before.kv.mod_revision);
+            if self.at < self.compact && revision > self.compact {
+                self.end_step(self.compact)?;
+            } else if self.bytes >= STEP_BYTES && before < revision {
+                self.end_step(before)?;
+            }
+            let change = Change::of(change);
+            self.bytes += change.encoded_len();
+            self.changes.push(change);
+            Ok(())
+        })?;
+        if self.at < last { self.end_step(last) } else { Ok(()) }
+    }
+
+    fn end_step(&mut self, to: i64) -> Outcome {
+        let changes = take(&mut self.changes);
+        let step = if to <= self.compact {
+            Step::Leap(Leap { to, stale: take(&mut self.stale), kept: changes, last: to == self.compact })
+        } else {
+            Step::Repeat(Repeat { changes })
+        };
+        (self.at, self.bytes) = (to, 0);
+        self.steps.blocking_send(step).map_err(|_| Failure::transient("the copy was given up"))
+    }
+}

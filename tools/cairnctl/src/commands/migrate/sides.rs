@@ -1,0 +1,83 @@
+// SPDX-License-Identifier: Apache-2.0
+//! How to reach the two clusters of a migration.
+//!
+//! Owns      the flags for the source. The global flags are for the target.
+//! Holds     the target gets the source's user if it has none of its own, because a migration copies the users.
+//! Never     sends the target's password or certificate to the source.
+
+use crate::{
+    commands::Call,
+    connect::{Client, Connector},
+    failure::{Failure, Outcome},
+    flags::{Flag, Kind, switch, text},
+    report::JSON,
+};
+
+pub const FLAGS: &[Flag] = &[
+    Flag::new("from", Kind::List, "", "Endpoints of the source"),
+    Flag::new("to", Kind::List, "", "Endpoints of the target (default: --endpoints)"),
+    text("from-user", "", "name[:password] of a user with the role root; also the default of --user"),
+    text("from-password", "", "Password of --from-user"),
+    text("from-cacert", "", "Like --cacert, for the source"),
+    text("from-cert", "", "Like --cert, for the source"),
+    text("from-key", "", "Like --key, for the source"),
+    switch("from-insecure-skip-tls-verify", "Like --insecure-skip-tls-verify, for the source"),
+    JSON,
+];
+
+/// The global flags that do not count for the source.
+const TARGET_ONLY: [&str; 8] = [
+    "user",
+    "password",
+    "auth-jwt-token",
+    "cacert",
+    "cert",
+    "key",
+    "insecure-transport",
+    "insecure-skip-tls-verify",
+];
+
+pub struct Sides {
+    pub source: Connector,
+    pub target: Connector,
+}
+
+impl Sides {
+    pub fn new(call: &Call) -> Outcome<Sides> {
+        if !call.arguments.is_empty() || call.values.list("from").is_empty() {
+            return Err(Failure::arguments(
+                "name the source with --from and the target with --to, and give no arguments",
+            ));
+        }
+        let (mut from, mut to) = (call.values.clone(), call.values.clone());
+        from.replace("endpoints", "from");
+        TARGET_ONLY.iter().for_each(|name| from.replace(name, &format!("from-{name}")));
+        if to.is_set("to") {
+            to.replace("endpoints", "to");
+        }
+        let source = Connector::new(&from).map_err(at_source)?;
+        let target = Connector::new(&to).map_err(at_target)?.or_login_of(&source);
+        Ok(Sides { source, target })
+    }
+
+    /// Connects to the source and the target.
+    pub async fn connect(&self) -> Outcome<(Client, Client)> {
+        Ok((self.source.connect().await.map_err(at_source)?, self.target.connect().await.map_err(at_target)?))
+    }
+}
+
+pub fn at_source(failure: Failure) -> Failure {
+    advised(failure, "--from-user").at("source")
+}
+
+pub fn at_target(failure: Failure) -> Failure {
+    advised(failure, "--user").at("target")
+}
+
+fn advised(failure: Failure, flag: &str) -> Failure {
+    use cairn_proto::errors::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
+    if ![AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY].into_iter().any(|error| failure.is(error)) {
+        return failure;
+    }
+    Failure::error(format!("{failure}: give {flag} with the role root"))
+}

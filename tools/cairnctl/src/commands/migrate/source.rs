@@ -1,0 +1,126 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The questions that a migration asks through etcd's API.
+//!
+//! Owns      the ways to learn what the API does not say directly, and the stream of all changes.
+//! Holds     every question works with etcd 3.4 to 3.7.
+//! Never     writes.
+
+use super::target::STEP_BYTES;
+use crate::{
+    connect::Client,
+    failure::{Failure, Outcome},
+};
+use cairn_core::mirror::Change;
+use cairn_proto::{errors, etcdserverpb as pb, mvccpb::event::EventType};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use prost::Message as _;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// How many leases are asked about at a time.
+const LEASES_AT_ONCE: usize = 64;
+/// How long the source may take to send a change that it has.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns whether `revision` is below the compact revision.
+pub async fn is_compacted(client: &Client, revision: i64) -> Outcome<bool> {
+    match client.read_at(revision).await {
+        Err(failure) if failure.is(errors::COMPACTED) => Ok(true),
+        read => read.map(|_| false),
+    }
+}
+
+/// Returns the compact revision if it is above `low` and not above `high`. Finds it by bisection, because only
+/// `HashKV` names it, and that reads the whole store.
+pub async fn compaction_between(client: &Client, mut low: i64, mut high: i64) -> Outcome<Option<i64>> {
+    if !is_compacted(client, low).await? || is_compacted(client, high).await? {
+        return Ok(None);
+    }
+    while high - low > 1 {
+        let middle = low.midpoint(high);
+        if is_compacted(client, middle).await? { low = middle } else { high = middle }
+    }
+    Ok(Some(high))
+}
+
+/// Returns whether authentication is on, and its revision. etcd 3.4 does not tell.
+pub async fn auth_state(client: &Client) -> Outcome<Option<(bool, u64)>> {
+    let answer = async {
+        match client.auth().auth_status(pb::AuthStatusRequest {}).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
+            answer => Ok(answer?.map(|state| Some((state.enabled, state.auth_revision.max(1))))),
+        }
+    };
+    client.soon(answer).await
+}
+
+pub async fn lease_ids(client: &Client) -> Outcome<BTreeSet<i64>> {
+    let answer = client.soon(client.lease().lease_leases(pb::LeaseLeasesRequest {})).await?;
+    Ok(answer.leases.iter().map(|lease| lease.id).collect())
+}
+
+/// Returns the granted TTLs of those leases that still exist.
+pub async fn lease_ttls(client: &Client, ids: impl IntoIterator<Item = i64>) -> Outcome<BTreeMap<i64, i64>> {
+    let ask = async |id| {
+        client.soon(client.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false })).await
+    };
+    let mut answers = stream::iter(ids).map(ask).buffer_unordered(LEASES_AT_ONCE);
+    let mut ttls = BTreeMap::new();
+    while let Some(answer) = answers.next().await.transpose()? {
+        if answer.granted_ttl > 0 {
+            ttls.insert(answer.id, answer.granted_ttl);
+        }
+    }
+    Ok(ttls)
+}
+
+pub async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse> {
+    client.patient().soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
+}
+
+/// A watcher of all keys.
+pub struct Changes(tonic::Streaming<pb::WatchResponse>);
+
+impl Changes {
+    pub async fn after(client: &Client, revision: i64) -> Outcome<Changes> {
+        let (key, range_end) = (vec![0].into(), vec![0].into());
+        let create =
+            pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
+        let create =
+            pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let requests = stream::iter([create]).chain(stream::pending());
+        client.soon(client.requiring_leader().watch().watch(requests)).await.map(Changes)
+    }
+
+    /// Waits for the next revision, and adds those that have arrived too. etcd never splits a revision unasked.
+    pub async fn next(&mut self) -> Outcome<Vec<Change>> {
+        let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
+        while bytes < STEP_BYTES {
+            let response = if changes.is_empty() {
+                let waited = tokio::time::timeout(CHANGE_PATIENCE, self.0.message()).await;
+                waited.map_err(|_| Failure::transient("the watch is silent"))?
+            } else {
+                let Some(response) = self.0.message().now_or_never() else { break };
+                response
+            };
+            let response = response?.ok_or_else(|| Failure::transient("the watch ended"))?;
+            if response.canceled {
+                let why = if response.compact_revision > 0 {
+                    "a compaction overtook it"
+                } else {
+                    &response.cancel_reason
+                };
+                return Err(Failure::transient(format!("the watch ended: {why}")));
+            }
+            bytes += response.encoded_len();
+            for event in response.events {
+                let (delete, kv) = (event.r#type() == EventType::Delete, event.kv.unwrap_or_default());
+                let before = changes.last().filter(|before| before.kv.mod_revision == kv.mod_revision);
+                changes.push(Change { sub: before.map_or(0, |before| before.sub + 1), kv, delete });
+            }
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Chooses the next step of `member replace` from what the cluster shows.
+//!
+//! Owns      the order of the steps, and the reasons to refuse one.
+//! Holds     1. an old member that answers leaves only after the new one votes and answers;
+//!           2. after each step, the voters that answer are a quorum.
+//! Never     asks a member.
+
+use cairn_proto::etcdserverpb::Member;
+
+/// A member, and what it said about itself.
+#[derive(Clone, Debug)]
+pub struct Seen {
+    pub member: Member,
+    pub answers: bool,
+    pub leads: bool,
+}
+
+impl Seen {
+    /// Returns the name, or the id of a member that has never started.
+    pub fn label(&self) -> String {
+        if self.member.name.is_empty() { format!("{:x}", self.member.id) } else { self.member.name.clone() }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    AddLearner,
+    /// The operator has to start the new member.
+    AwaitStart,
+    Promote(u64),
+    MoveLeader {
+        from: u64,
+        to: u64,
+    },
+    Remove(u64),
+    Done,
+}
+
+/// Returns the next step, or why there is no safe one. `old` and `new` are those of the `members` that exist.
+pub fn next(members: &[Seen], old: Option<&Seen>, new: Option<&Seen>) -> Result<Step, String> {
+    let is_old = |seen: &Seen| old.is_some_and(|old| old.member.id == seen.member.id);
+    let staying = members.iter().filter(|seen| !seen.member.is_learner && !is_old(seen));
+    let (answering, silent): (Vec<&Seen>, Vec<&Seen>) = staying.partition(|seen| seen.answers);
+    if let (Some(old), Some(first)) = (old, silent.first())
+        && (old.answers || answering.len() <= silent.len())
+    {
+        let (silent, old) = (first.label(), old.label());
+        return Err(format!(
+            "{silent} does not answer at its client URLs, so the quorum may need {old}: start or replace {silent} first"
+        ));
+    }
+    Ok(match (old, new) {
+        // A silent voter adds nothing to the quorum, and a cluster of three refuses a learner while it has one.
+        (Some(old), None) if !old.answers && !answering.is_empty() => Step::Remove(old.member.id),
+        (_, None) => Step::AddLearner,
+        (_, Some(new)) if new.member.is_learner && new.member.name.is_empty() => Step::AwaitStart,
+        (_, Some(new)) if new.member.is_learner => Step::Promote(new.member.id),
+        (Some(old), Some(new)) if old.leads => Step::MoveLeader { from: old.member.id, to: new.member.id },
+        (Some(old), Some(_)) => Step::Remove(old.member.id),
+        (None, Some(_)) => Step::Done,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is a member: `*` leads, `-` is silent, `?` is a learner. Ids count from 1.
+    fn step(cluster: &str) -> Result<Step, String> {
+        let seen = |(word, id): (&str, u64)| {
+            let name = word.trim_matches(['*', '-', '?']).to_owned();
+            let member = Member { id, name, is_learner: word.contains('?'), ..Member::default() };
+            Seen { member, answers: !word.contains('-'), leads: word.contains('*') }
+        };
+        let members: Vec<Seen> = cluster.split(' ').zip(1..).map(seen).collect();
+        let named = |name: &str| members.iter().find(|seen| seen.member.name == name);
+        next(&members, named("old"), named("new").or(named("")))
+    }
+
+    #[test]
+    fn a_member_that_answers_leaves_last_and_a_silent_one_first() {
+        for (cluster, wanted) in [
+            ("old* a b", Step::AddLearner),
+            ("old* a b ?-", Step::AwaitStart),
+            ("old* a b new?", Step::Promote(4)),
+            ("old* a b new", Step::MoveLeader { from: 1, to: 4 }),
+            ("old a b new*", Step::Remove(1)),
+            ("a b new*", Step::Done),
+            ("old- a* b", Step::Remove(1)),
+            ("old- a* b c d-", Step::Remove(1)),
+            ("a* b", Step::AddLearner),
+            ("old*", Step::AddLearner),
+        ] {
+            assert_eq!(step(cluster), Ok(wanted), "{cluster}");
+        }
+    }
+
+    #[test]
+    fn a_member_stays_while_the_quorum_may_need_it() {
+        for cluster in ["old* a b-", "old* a b- new?", "old* a b new-", "old- a* b-"] {
+            assert!(step(cluster).is_err_and(|why| why.contains("the quorum may need old")), "{cluster}");
+        }
+    }
+}

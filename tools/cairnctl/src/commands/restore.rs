@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The commands that make a data directory: `snapshot restore`, `migrate from-data-dir` and `recover`.
+//!
+//! Owns      their flags, which are those of `etcdutl snapshot restore`.
+//! Never     touches a file: the tasks of `engine` do.
+
+use super::{Call, Command, Run};
+use crate::{
+    failure::{Failure, Outcome},
+    flags::{Flag, Kind, Values, joined, number, switch, text},
+    report::{JSON, Report},
+};
+use cairn_engine_tool::{cli, tasks};
+use std::{num::NonZeroU64, path::PathBuf};
+
+const NEW_MEMBER: &[Flag] = &[
+    text("wal-dir", "", "Directory for the new log (default: in the data directory)"),
+    text("name", "default", "Human-readable name for this member"),
+    text("initial-cluster", "", "Members of the new cluster, NAME=URL,... (default: this member alone)"),
+    text("initial-advertise-peer-urls", "http://localhost:2380", "This member's peer URLs"),
+    number("bump-revision", "0", "How much to increase the latest revision after restore"),
+    switch(
+        "mark-compacted",
+        "Mark the latest revision after restore as compacted (required if --bump-revision > 0)",
+    ),
+];
+const DATA_DIR: Flag = text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
+const TOKEN: Flag = text("initial-cluster-token", "etcd-cluster", "Part of all ids of the new cluster");
+const SKIP_HASH_CHECK: Flag = switch(
+    "skip-hash-check",
+    "Ignore snapshot integrity hash value (required if copied from data directory)",
+);
+
+pub const SNAPSHOT: Command = Command {
+    name: "restore",
+    arguments: "<filename> --data-dir {output dir} [options]",
+    about: "Makes a data directory of Cairn from a snapshot of etcd or a backup of Cairn",
+    flags: &joined::<10>(&[DATA_DIR, SKIP_HASH_CHECK, JSON, TOKEN], NEW_MEMBER),
+    run: Run::Leaf(|call| Box::pin(async move { snapshot(&call) })),
+};
+
+pub const FROM_DATA_DIR: Command = Command {
+    name: "from-data-dir",
+    arguments: "<etcd's data dir> --data-dir {output dir} [options]",
+    about: "Makes a data directory of Cairn from that of a stopped etcd 3.4 to 3.7",
+    flags: &joined::<10>(
+        &[DATA_DIR, text("from-wal-dir", "", "etcd's --wal-dir, if it had one"), JSON, TOKEN],
+        NEW_MEMBER,
+    ),
+    run: Run::Leaf(|call| Box::pin(async move { from_data_dir(&call) })),
+};
+
+pub const RECOVER: Command = Command {
+    name: "recover",
+    arguments: "<data dir>... [--data-dir {output dir} [options]]",
+    about: "Compares the members that outlived their quorum, and makes a new cluster from the newest",
+    flags: &joined::<10>(
+        &[
+            text("data-dir", "", "Make a member of a new cluster here (default: only compare)"),
+            Flag::new(
+                "from-wal-dir",
+                Kind::List,
+                "",
+                "The --wal-dir of each old member in order, if they had one",
+            ),
+            JSON,
+            text(TOKEN.name, "", "Part of all ids of the new cluster (default: made from the newest log)"),
+        ],
+        NEW_MEMBER,
+    ),
+    run: Run::Leaf(|call| Box::pin(async move { recover(&call) })),
+};
+
+fn new_member(values: &Values, from: &str) -> Outcome<cli::Restore> {
+    let bump = u64::try_from(values.number("bump-revision"));
+    let bump_revision =
+        NonZeroU64::new(bump.map_err(|_| Failure::arguments("--bump-revision cannot be negative"))?);
+    if bump_revision.is_some() != values.switch("mark-compacted") {
+        return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
+    }
+    Ok(cli::Restore {
+        file: from.into(),
+        dir: values.given("data-dir").unwrap_or_else(|| format!("{}.etcd", values.text("name"))).into(),
+        wal_dir: values.given("wal-dir").map(PathBuf::from),
+        name: values.given("name"),
+        initial_cluster: values.given("initial-cluster"),
+        initial_cluster_token: values.given(TOKEN.name),
+        initial_advertise_peer_urls: values.given("initial-advertise-peer-urls"),
+        bump_revision,
+        mark_compacted: bump_revision.is_some(),
+        skip_hash_check: false,
+    })
+}
+
+fn snapshot(Call { values, arguments, .. }: &Call) -> Outcome {
+    let [file] = arguments.as_slice() else {
+        return Err(Failure::arguments("snapshot restore requires exactly one argument"));
+    };
+    let new = cli::Restore { skip_hash_check: values.switch("skip-hash-check"), ..new_member(values, file)? };
+    // etcdutl accepts every format here, and scripts set one for all their commands.
+    let json = Report::new(values).is_ok_and(|report| report.json);
+    tasks::restore(&new, json).map_err(Failure::error)
+}
+
+fn from_data_dir(Call { values, arguments, .. }: &Call) -> Outcome {
+    let [dir] = arguments.as_slice() else {
+        return Err(Failure::arguments("migrate from-data-dir needs one argument: etcd's data directory"));
+    };
+    let log = values.given("from-wal-dir").map(PathBuf::from);
+    tasks::from_etcd_dir(&new_member(values, dir)?, log.as_deref(), Report::new(values)?.json)
+        .map_err(Failure::error)
+}
+
+fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
+    let Some(first) = arguments.first() else {
+        return Err(Failure::arguments("recover needs the data directories of the members that are left"));
+    };
+    let logs = values.list("from-wal-dir");
+    if !logs.is_empty() && logs.len() != arguments.len() {
+        return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
+    }
+    let new = values.is_set("data-dir").then(|| new_member(values, first)).transpose()?;
+    if let Some(flag) =
+        NEW_MEMBER.iter().chain([&TOKEN]).find(|flag| new.is_none() && values.is_set(flag.name))
+    {
+        return Err(Failure::arguments(format!(
+            "--{} describes a new member: give its --data-dir",
+            flag.name
+        )));
+    }
+    let place =
+        |(n, dir): (usize, &String)| cli::Place { dir: dir.into(), wal_dir: logs.get(n).map(PathBuf::from) };
+    let survivors: Vec<_> = arguments.iter().enumerate().map(place).collect();
+    tasks::recover(&survivors, new.as_ref(), Report::new(values)?.json).map_err(Failure::error)
+}

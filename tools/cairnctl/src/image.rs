@@ -1,0 +1,151 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Snapshots in etcd's format, as files: fetches, converts and reads them.
+//!
+//! Owns      the file while it is written (`FILE.part`), and its checksum.
+//! Holds     a snapshot has its name once it is whole and durable, and not before.
+//! Never     makes a data directory.
+
+use crate::{
+    connect::{Client, PATIENCE},
+    failure::{Code, Failure, Outcome},
+};
+use cairn_bbolt::Database;
+use cairn_core::{
+    Version,
+    etcd::{self, Source},
+};
+use cairn_engine_tool::progress::{Progress, Unit};
+use cairn_mvcc::KvRef;
+use cairn_proto::etcdserverpb as pb;
+use sha2::{Digest as _, Sha256};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, OpenOptions},
+    io::{self, BufWriter, Seek as _, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
+
+/// A file under another name until it is whole. It is removed if the work fails.
+pub struct Part {
+    pub path: PathBuf,
+    pub file: File,
+    named: bool,
+}
+
+impl Part {
+    pub fn begin(to: &Path) -> Outcome<Part> {
+        let mut path = to.as_os_str().to_owned();
+        path.push(".part");
+        let path = PathBuf::from(path);
+        let opened =
+            OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let file = opened.map_err(|error| failed(&format!("could not open {}", path.display()), &error))?;
+        Ok(Part { path, file, named: false })
+    }
+
+    pub fn finish(mut self, to: &Path) -> Outcome {
+        self.file.sync_all().map_err(|error| failed("could not fsync snapshot", &error))?;
+        let renamed = fs::rename(&self.path, to);
+        renamed.map_err(|error| {
+            failed(&format!("could not rename {} to {}", self.path.display(), to.display()), &error)
+        })?;
+        self.named = true;
+        let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(dir)
+            .and_then(|dir| dir.sync_all())
+            .map_err(|error| failed("could not fsync the directory", &error))
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        if !self.named {
+            // The caller reports the failure that led here.
+            fs::remove_file(&self.path).ok();
+        }
+    }
+}
+
+fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
+    Failure::new(Code::Interrupted, format!("{what} ({error})"))
+}
+
+/// Writes a member's snapshot to a file, and compares it with its checksum. Returns the version that the member names.
+pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
+    let mut stream = client.patient().soon(client.maintenance().snapshot(pb::SnapshotRequest {})).await?;
+    let (mut hash, mut last, mut progress) = (Sha256::new(), pb::SnapshotResponse::default(), None);
+    let silent = |_| Failure::transient("the member stopped sending its snapshot");
+    while let Some(message) = tokio::time::timeout(PATIENCE, stream.message()).await.map_err(silent)?? {
+        // Only the next message tells that this one was not the checksum.
+        hash.update(&last.blob);
+        last = message;
+        file.write_all(&last.blob).map_err(|error| failed("could not write snapshot", &error))?;
+        let begin = || Progress::new("fetching", Unit::Bytes, last.remaining_bytes);
+        progress.get_or_insert_with(begin).tick(last.blob.len() as u64);
+    }
+    if last.blob != hash.finalize()[..] {
+        let why = "the checksum at its end does not fit: it came incomplete or damaged, save it again";
+        return Err(Failure::transient(why));
+    }
+    Ok(last.version)
+}
+
+/// Writes a snapshot again for an older etcd, with a new checksum.
+pub fn convert(from: &File, version: Version, mut to: &File) -> Outcome {
+    let mut out = BufWriter::new(to);
+    etcd::convert(from, version, &mut out).map_err(|error| Failure::error(error.to_string()))?;
+    out.flush()?;
+    let mut hash = Sha256::new();
+    to.rewind()?;
+    io::copy(&mut to, &mut hash)?;
+    Ok(to.write_all(&hash.finalize())?)
+}
+
+/// What `snapshot status` tells (EX-3).
+#[derive(Default)]
+pub struct Status {
+    pub hash: u32,
+    pub revision: i64,
+    pub keys: usize,
+    pub bytes: u64,
+    pub version: String,
+}
+
+pub fn look(path: &Path) -> Outcome<Status> {
+    let wrong =
+        |error: &dyn std::error::Error| Failure::new(Code::Error, format!("{}: {error}", path.display()));
+    let open = || File::open(path);
+    let file = open().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            Failure::new(Code::Error, format!("stat {}: no such file or directory", path.display()))
+        }
+        _ => wrong(&error),
+    })?;
+    let source = Source::open(open().map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+    let version = source.storage_version().map(|version| version.to_string()).unwrap_or_default();
+    let database = Database::open(file).map_err(|error| wrong(&error))?;
+    let mut status = Status { bytes: database.bytes(), version, ..Status::default() };
+    let mut live = BTreeSet::new();
+    for name in database.buckets().map_err(|error| wrong(&error))? {
+        status.hash = crc32c::crc32c_append(status.hash, &name);
+        let Some(bucket) = database.bucket(&name).map_err(|error| wrong(&error))? else { continue };
+        let mut cursor = bucket.cursor();
+        while let Some((key, value)) = cursor.next().map_err(|error| wrong(&error))? {
+            status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, key), value);
+            if name == b"key" {
+                let main = key.first_chunk().map_or(0, |main| i64::from_be_bytes(*main));
+                status.revision = main;
+                let Some(kv) = KvRef::decode(value) else { continue };
+                // The key of a deletion has one letter more.
+                if key.len() > 17 {
+                    live.remove(kv.key)
+                } else {
+                    live.insert(kv.key.to_vec())
+                };
+            }
+        }
+    }
+    status.keys = live.len();
+    Ok(status)
+}

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The output of commands that run for long: one line for each event, as a sentence or as JSON.
+//!
+//! Owns      the status line on a terminal.
+//! Holds     events go to standard output. A status replaces itself on a terminal, and is printed seldom elsewhere.
+//! Never     prints the failure that ends a command.
+
+use crate::{
+    failure::Outcome,
+    flags::{Flag, Values, switch},
+    json::Object,
+    print::{self, Format, Printer},
+};
+use std::{
+    cell::Cell,
+    io::{self, IsTerminal as _},
+    time::{Duration, Instant},
+};
+
+pub const JSON: Flag = switch("json", "Print JSON, like --write-out=json");
+
+/// How often a status is printed where it cannot replace the one before.
+const STATUS_EVERY: Duration = Duration::from_secs(5);
+
+pub struct Report {
+    pub json: bool,
+    /// When the last status was printed, if no event came after it.
+    status_at: Cell<Option<Instant>>,
+}
+
+impl Report {
+    /// # Errors
+    /// If the format is neither simple nor JSON.
+    pub fn new(values: &Values) -> Outcome<Report> {
+        let printer = Printer::new(values)?;
+        if !matches!(printer.format, Format::Simple | Format::Json) {
+            return Err(printer.unsupported());
+        }
+        Ok(Report {
+            json: printer.format == Format::Json || values.switch("json"),
+            status_at: Cell::new(None),
+        })
+    }
+
+    /// Prints an event. Its JSON has the `fields`, the `name` and the sentence.
+    pub fn event(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
+        self.erase()?;
+        if self.json {
+            print::line(fields.text("event", name).text("message", sentence).end())
+        } else {
+            print::line(sentence)
+        }
+    }
+
+    /// Prints a state that the next line outdates.
+    pub fn status(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
+        if self.redraws() {
+            print::write(format!("\r{sentence}\x1b[K").as_bytes())?;
+        } else if self.status_at.get().is_some_and(|at| at.elapsed() < STATUS_EVERY) {
+            return Ok(());
+        } else {
+            self.event(name, fields, sentence)?;
+        }
+        self.status_at.set(Some(Instant::now()));
+        Ok(())
+    }
+
+    fn redraws(&self) -> bool {
+        !self.json && io::stdout().is_terminal()
+    }
+
+    fn erase(&self) -> Outcome {
+        if self.status_at.take().is_some() && self.redraws() { print::write(b"\r\x1b[K") } else { Ok(()) }
+    }
+}
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        // The command has ended, and a closed terminal changes nothing about how.
+        self.erase().ok();
+    }
+}
