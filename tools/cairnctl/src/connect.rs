@@ -37,6 +37,8 @@ use tonic::{
 
 /// The version of the API that this client announces to members.
 const API_VERSION: &str = "3.7";
+/// The lowest key that can exist.
+pub const FIRST_KEY: &[u8] = &[0];
 /// How long a member may be silent while it reads its whole store.
 pub const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -146,15 +148,16 @@ impl Client {
     /// # Errors
     /// If the member has no quorum.
     pub async fn now(&self) -> Outcome<ResponseHeader> {
-        self.read_at(0).await
+        self.read_at(FIRST_KEY, 0).await
     }
 
     /// Makes the cheapest linearizable read at a revision.
     ///
     /// # Errors
     /// Also if the revision is compacted.
-    pub async fn read_at(&self, revision: i64) -> Outcome<ResponseHeader> {
-        let request = RangeRequest { key: vec![0].into(), revision, count_only: true, ..Default::default() };
+    pub async fn read_at(&self, key: &[u8], revision: i64) -> Outcome<ResponseHeader> {
+        let request =
+            RangeRequest { key: key.to_vec().into(), revision, count_only: true, ..Default::default() };
         Ok(self.soon(self.kv().range(request)).await?.header.unwrap_or_default())
     }
 
@@ -259,7 +262,7 @@ impl Connector {
         let dial = tower::service_fn(move |_: Uri| dial(to.clone(), tls.clone()));
         let unreachable = |why: String| {
             let name = &endpoint.name;
-            Failure::transient(format!("connect to {name}: {why}: is the member running?"))
+            Failure::transient(format!("connect to {name}: {why}: {}", next_step(&why)))
         };
         let connected = tokio::time::timeout(self.dial_timeout, dialled.connect_with_connector(dial)).await;
         let channel = match connected {
@@ -287,6 +290,18 @@ impl Connector {
         let token = token.parse().map_err(|_| Failure::new(Code::Error, "the token can be in no header"))?;
         Ok(Client { head: Head { token: Some(token), requires_leader: false }, ..client })
     }
+}
+
+/// Says what to do about a connection that failed for this reason.
+fn next_step(why: &str) -> &'static str {
+    let steps = [
+        ("UnknownIssuer", "name the server's authority with --cacert"),
+        ("not valid for name", "use a name or address that the server's certificate has"),
+        ("InvalidContentType", "the member does not speak TLS there: use http://"),
+        ("failed to lookup", "check the host's name in --endpoints"),
+        ("invalid socket address", "write the endpoint as HOST:PORT"),
+    ];
+    steps.iter().find(|(words, _)| why.contains(words)).map_or("is the member running?", |(_, step)| step)
 }
 
 /// The innermost cause of an error, which says what happened.

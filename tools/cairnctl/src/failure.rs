@@ -51,6 +51,26 @@ impl Failure {
         Failure { text: format!("{place}: {}", self.text), ..self }
     }
 
+    /// Says what to do about a refusal of the server.
+    pub fn next_step(&self) -> Option<&'static str> {
+        let steps = [
+            (errors::USER_EMPTY, "authentication is on: give --user"),
+            (errors::PERMISSION_DENIED, "`cairnctl user get NAME --detail` shows what a user may do"),
+            (errors::COMPACTED, "`cairnctl history KEY` shows the revisions that are left"),
+            (
+                errors::NO_SPACE,
+                "delete keys and compact, or raise --quota-backend-bytes; see `cairnctl alarm list`",
+            ),
+            (errors::CORRUPT, "`cairnctl alarm list` names the member"),
+            (
+                errors::NO_LEADER,
+                "start a majority of the members; if they are lost, see `cairnctl recover --help`",
+            ),
+            (errors::CONTEXT_DEADLINE_EXCEEDED, "see `cairnctl endpoint health`, or raise --command-timeout"),
+        ];
+        steps.into_iter().find(|(error, _)| self.is(*error)).map(|(_, step)| step)
+    }
+
     /// Returns whether a server refused with this error.
     pub fn is(&self, error: WireError) -> bool {
         self.text.ends_with(error.text)

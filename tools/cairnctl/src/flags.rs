@@ -208,6 +208,11 @@ impl Values {
         };
     }
 
+    /// Gives a flag a value, unless it has been given one.
+    pub fn fall_back(&mut self, name: &'static str, value: &str) {
+        self.given.entry(name).or_insert_with(|| value.to_owned());
+    }
+
     /// The value of a flag that was given and is not empty.
     pub fn given(&self, name: &str) -> Option<String> {
         self.given.get(name).filter(|value| !value.is_empty()).cloned()

@@ -7,6 +7,7 @@
 mod child;
 mod commands;
 mod connect;
+mod contexts;
 mod failure;
 mod flags;
 mod image;
@@ -16,11 +17,12 @@ mod print;
 mod prompt;
 mod report;
 mod session;
+mod source;
 mod table;
 mod text;
 mod words;
 
-use std::process::ExitCode;
+use std::{io::IsTerminal as _, process::ExitCode};
 
 /// Runs the command of the process's arguments.
 pub fn main() -> ExitCode {
@@ -40,6 +42,10 @@ pub fn main() -> ExitCode {
         Err(failure) => {
             if !failure.text.is_empty() {
                 eprintln!("Error: {failure}");
+            }
+            // Scripts compare the line above with etcdctl's, so only a person gets a second one.
+            if let Some(step) = failure.next_step().filter(|_| std::io::stderr().is_terminal()) {
+                eprintln!("Hint: {step}");
             }
             ExitCode::from(failure.code as u8)
         }

@@ -12,7 +12,46 @@ use crate::{
 };
 use cairn_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
 use prost::Message;
-use std::io::{self, Write as _};
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    sync::atomic::{AtomicBool, Ordering},
+};
+use yaml_rust2::{YamlEmitter, YamlLoader};
+
+/// Whether standard output shows each line of JSON as a document of YAML. Commands make only the JSON.
+static YAML: AtomicBool = AtomicBool::new(false);
+
+/// Returns the format that `--output` or `--write-out` names.
+pub fn format_name(values: &Values) -> &str {
+    values.text(if values.is_set("output") { "output" } else { "write-out" })
+}
+
+pub fn show_json_as_yaml() {
+    YAML.store(true, Ordering::Relaxed);
+}
+
+/// Returns `None` for a line that is not JSON: some commands print a sentence in every format.
+fn yaml(json: &str) -> Option<String> {
+    let documents = json.starts_with(['{', '[']).then(|| YamlLoader::load_from_str(json).ok())??;
+    let mut text = String::new();
+    YamlEmitter::new(&mut text).dump(documents.first()?).ok()?;
+    Some(text)
+}
+
+#[derive(Clone, Copy)]
+pub enum Colour {
+    Red = 31,
+    Green = 32,
+    Yellow = 33,
+    Blue = 34,
+}
+
+/// Colours a text on a terminal, unless NO_COLOR is set.
+pub fn paint(colour: Colour, text: &str) -> String {
+    let wanted =
+        io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    if wanted { format!("\x1b[{}m{text}\x1b[0m", colour as u8) } else { text.to_owned() }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
@@ -35,15 +74,26 @@ impl Printer {
     /// # Errors
     /// GF-3.
     pub fn new(values: &Values) -> Outcome<Printer> {
-        let format = match values.text("write-out") {
+        let format = match format_name(values) {
             "simple" => Format::Simple,
             "fields" => Format::Fields,
-            "json" => Format::Json,
+            "json" | "yaml" => Format::Json,
             "protobuf" => Format::Protobuf,
             "table" => Format::Table,
             _ => return Err(Failure::new(Code::BadFeature, "unsupported output format")),
         };
         Ok(Printer { format, hex: values.switch("hex") })
+    }
+
+    /// Chooses a table on a terminal, unless the user has named a format.
+    pub fn preferring_table(self, values: &Values) -> Printer {
+        let free = !values.is_set("write-out") && !values.is_set("output") && io::stdout().is_terminal();
+        if free { Printer { format: Format::Table, ..self } } else { self }
+    }
+
+    /// A key or a value in one line, without characters that a terminal obeys.
+    pub fn shown(&self, bytes: &[u8]) -> String {
+        if self.hex { String::from_utf8_lossy(&hex_escaped(bytes)).into_owned() } else { quoted(bytes) }
     }
 
     /// The refusal of a format that this answer does not have (OF-6).
@@ -92,7 +142,8 @@ pub fn write(bytes: &[u8]) -> Outcome {
 /// # Errors
 /// If it cannot be written.
 pub fn line(text: impl AsRef<str>) -> Outcome {
-    write(format!("{}\n", text.as_ref()).as_bytes())
+    let yaml = YAML.load(Ordering::Relaxed).then(|| yaml(text.as_ref())).flatten();
+    write(format!("{}\n", yaml.as_deref().unwrap_or(text.as_ref())).as_bytes())
 }
 
 /// # Errors

@@ -6,22 +6,27 @@
 
 mod auth;
 mod backup;
+mod complete;
+mod ctx;
 mod endpoint;
 mod hold;
 mod kv;
 mod lease;
 mod member;
 mod migrate;
+mod past;
 mod replace;
 mod restore;
 mod snapshot;
+mod tree;
 mod txn;
 mod watch;
 
 use crate::{
     connect::{Client, Connector},
+    contexts,
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, Values, number, switch, text},
+    flags::{Flag, Kind, Values, joined, number, switch, text},
     print::{self, Printer},
     text::quoted,
 };
@@ -67,7 +72,10 @@ impl Call {
 /// Flags of every command (GF-1).
 pub const GLOBAL: &[Flag] = &[
     Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "members to ask, with commas between them"),
-    text("write-out", "simple", "format of the output: fields, json, protobuf, simple or table").short('w'),
+    text("write-out", "simple", "format of the output: fields, json, protobuf, simple, table or yaml")
+        .short('w'),
+    text("output", "", "the same as --write-out").short('o'),
+    text("context", "", "take endpoints, certificates and user from this context (see ctx)"),
     switch("hex", "print keys and values as hexadecimal bytes"),
     Flag::new("dial-timeout", Kind::Duration, "2s", "how long to wait for a connection"),
     Flag::new("command-timeout", Kind::Duration, "5s", "how long to wait for an answer"),
@@ -118,8 +126,10 @@ const COMMANDS: &[Command] = &[
         name: "get",
         arguments: "[options] <key> [range_end]",
         about: "Gets the key or a range of keys",
-        flags: kv::GET,
-        run: Run::Leaf(|call| Box::pin(kv::get(call))),
+        flags: &joined::<{ kv::GET.len() + 1 }>(kv::GET, &[tree::FLAG]),
+        run: Run::Leaf(|call| {
+            if call.values.switch("tree") { Box::pin(tree::tree(call)) } else { Box::pin(kv::get(call)) }
+        }),
     },
     Command {
         name: "put",
@@ -156,6 +166,8 @@ const COMMANDS: &[Command] = &[
         flags: watch::FLAGS,
         run: Run::Leaf(|call| Box::pin(watch::watch(call))),
     },
+    past::HISTORY,
+    past::DIFF,
     Command::group("lease", "Lease related commands", lease::COMMANDS),
     Command::group("member", "Membership related commands", member::COMMANDS),
     Command::group("endpoint", "Endpoint related commands", endpoint::COMMANDS),
@@ -196,6 +208,8 @@ const COMMANDS: &[Command] = &[
     Command::group("auth", "Enable or disable authentication", auth::AUTH),
     Command::group("user", "User related commands", auth::USER),
     Command::group("role", "Role related commands", auth::ROLE),
+    Command::group("ctx", "Keeps endpoints, certificates and user under a name", ctx::COMMANDS),
+    complete::COMMAND,
     Command {
         name: "version",
         arguments: "",
@@ -214,6 +228,11 @@ fn version() -> Outcome {
 /// # Errors
 /// What is wrong with them, or what the command failed with.
 pub async fn run(arguments: &[String]) -> Outcome {
+    if let Some((first, words)) = arguments.split_first()
+        && first == complete::HIDDEN
+    {
+        return complete::candidates(words).await;
+    }
     let mut path = vec!["cairnctl"];
     let (mut commands, mut rest) = (COMMANDS, arguments.to_vec());
     loop {
@@ -232,11 +251,24 @@ pub async fn run(arguments: &[String]) -> Outcome {
                 let mut values = Values::new(&[GLOBAL, command.flags]);
                 let arguments = values.take(&rest).map_err(|failure| with_usage(failure, &path, command))?;
                 values.take_variables("ETCDCTL", std::env::vars())?;
-                let printer = Printer::new(&values)?;
+                if path[1] != "ctx" {
+                    contexts::apply(&mut values)?;
+                }
+                let printer = printer(&values, &path)?;
                 return run(Call { values, arguments, printer }).await;
             }
         }
     }
+}
+
+fn printer(values: &Values, path: &[&str]) -> Outcome<Printer> {
+    if print::format_name(values) == "yaml" {
+        print::show_json_as_yaml();
+    }
+    let printer = Printer::new(values)?;
+    let has_table =
+        matches!(path[1..], ["member" | "ctx", "list"] | ["endpoint" | "snapshot", "status" | "hashkv"]);
+    Ok(if has_table { printer.preferring_table(values) } else { printer })
 }
 
 /// The first word that is no flag and no value of a global one, and its place.

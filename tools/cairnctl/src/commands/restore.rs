@@ -6,8 +6,9 @@
 
 use super::{Call, Command, Run};
 use crate::{
-    failure::{Failure, Outcome},
+    failure::{Code, Failure, Outcome},
     flags::{Flag, Kind, Values, joined, number, switch, text},
+    print::format_name,
     report::{JSON, Report},
 };
 use cairn_engine_tool::{cli, tasks};
@@ -92,13 +93,21 @@ fn new_member(values: &Values, from: &str) -> Outcome<cli::Restore> {
     })
 }
 
+/// The tasks print for themselves, and know no YAML.
+fn json(values: &Values) -> Outcome<bool> {
+    match format_name(values) {
+        "yaml" => Err(Failure::new(Code::BadFeature, "yaml not supported as output format")),
+        _ => Ok(Report::new(values)?.json),
+    }
+}
+
 fn snapshot(Call { values, arguments, .. }: &Call) -> Outcome {
     let [file] = arguments.as_slice() else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
     let new = cli::Restore { skip_hash_check: values.switch("skip-hash-check"), ..new_member(values, file)? };
     // etcdutl accepts every format here, and scripts set one for all their commands.
-    let json = Report::new(values).is_ok_and(|report| report.json);
+    let json = json(values).unwrap_or_default();
     tasks::restore(&new, json).map_err(Failure::error)
 }
 
@@ -107,8 +116,7 @@ fn from_data_dir(Call { values, arguments, .. }: &Call) -> Outcome {
         return Err(Failure::arguments("migrate from-data-dir needs one argument: etcd's data directory"));
     };
     let log = values.given("from-wal-dir").map(PathBuf::from);
-    tasks::from_etcd_dir(&new_member(values, dir)?, log.as_deref(), Report::new(values)?.json)
-        .map_err(Failure::error)
+    tasks::from_etcd_dir(&new_member(values, dir)?, log.as_deref(), json(values)?).map_err(Failure::error)
 }
 
 fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
@@ -131,5 +139,5 @@ fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
     let place =
         |(n, dir): (usize, &String)| cli::Place { dir: dir.into(), wal_dir: logs.get(n).map(PathBuf::from) };
     let survivors: Vec<_> = arguments.iter().enumerate().map(place).collect();
-    tasks::recover(&survivors, new.as_ref(), Report::new(values)?.json).map_err(Failure::error)
+    tasks::recover(&survivors, new.as_ref(), json(values)?).map_err(Failure::error)
 }

@@ -11,13 +11,13 @@
 use super::{
     follow::Follower,
     sides::{at_source, at_target},
-    source,
 };
 use crate::{
     failure::{Code, Failure, Outcome},
     flags::Values,
     json::Object,
     pairs::{Pairs, everything},
+    source,
 };
 use cairn_core::mirror::Step;
 use cairn_proto::etcdserverpb::{AlarmRequest, AlarmType, MemberListRequest, alarm_request::AlarmAction};

@@ -8,14 +8,15 @@
 use super::{
     copy::{self, Snapshot},
     sides::{Sides, at_source, at_target},
-    source::{self, Changes},
-    target::Target,
+    target::{STEP_BYTES, Target},
 };
 use crate::{
-    connect::Client,
+    connect::{Client, FIRST_KEY},
     failure::{Failure, Outcome},
     json::Object,
+    pairs::everything,
     report::Report,
+    source::{self, Changes},
 };
 use cairn_core::mirror::{Leases, Repeat, Step};
 use std::{
@@ -102,7 +103,7 @@ impl<'a> Follower<'a> {
             None => self.watch(goal).await?,
         };
         while self.revision() < goal {
-            let changes = changes.next().await.map_err(at_source)?;
+            let changes = changes.next(STEP_BYTES).await.map_err(at_source)?;
             self.target.step(Step::Repeat(Repeat { changes })).await?;
         }
         self.changes = Some(changes);
@@ -112,7 +113,7 @@ impl<'a> Follower<'a> {
     /// Begins to watch the source. Copies a snapshot first if a watch cannot close the gap.
     async fn watch(&mut self, goal: i64) -> Outcome<Changes> {
         let revision = self.revision();
-        let compacted = source::is_compacted(&self.source, revision).await.map_err(at_source)?;
+        let compacted = source::is_compacted(&self.source, FIRST_KEY, revision).await.map_err(at_source)?;
         if revision == 1 || compacted || goal - revision > WATCHED_LAG_MAX {
             self.report.event(
                 "snapshot",
@@ -128,7 +129,7 @@ impl<'a> Follower<'a> {
                 &format!("copied up to revision {revision}"),
             )?;
         }
-        Changes::after(&self.source, self.revision()).await.map_err(at_source)
+        Changes::after(&self.source, everything(self.revision())).await.map_err(at_source)
     }
 
     /// Copies what has no revision: users, leases and the compact revision. etcd 3.4 does not tell whether its users
@@ -140,8 +141,12 @@ impl<'a> Follower<'a> {
             self.copy_users().await?;
         }
         self.copy_leases().await?;
-        let compaction =
-            source::compaction_between(&self.source, standing.compact_revision.max(1), standing.revision);
+        let compaction = source::compaction_between(
+            &self.source,
+            FIRST_KEY,
+            standing.compact_revision.max(1),
+            standing.revision,
+        );
         if let Some(revision) = compaction.await.map_err(at_source)? {
             self.target.step(Step::Compact(revision)).await?;
         }

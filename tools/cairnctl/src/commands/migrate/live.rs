@@ -9,7 +9,6 @@ use super::{
     cut_over::CutOver,
     follow::Follower,
     sides::{Sides, at_source},
-    source,
     target::Target,
 };
 use crate::{
@@ -18,6 +17,7 @@ use crate::{
     json::Object,
     pairs::{Pairs, everything},
     report::Report,
+    source,
 };
 use cairn_core::mirror::{Leases, Phase, Step};
 use cairn_proto::errors;

@@ -9,7 +9,6 @@ mod cut_over;
 mod follow;
 mod live;
 mod sides;
-mod source;
 mod target;
 mod verify;
 

@@ -5,17 +5,15 @@
 //! Holds     keys are read only if the hashes do not show that they are equal.
 //! Never     writes, or prints a value: it may be a secret.
 
-use super::{
-    sides::{Sides, at_source, at_target},
-    source,
-};
+use super::sides::{Sides, at_source, at_target};
 use crate::{
     commands::Call,
-    connect::Client,
+    connect::{Client, FIRST_KEY},
     failure::{Code, Failure, Outcome},
     json::Object,
     pairs::{Pairs, everything},
     report::Report,
+    source,
     text::quoted,
 };
 use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue};
@@ -71,7 +69,7 @@ pub async fn verify(call: Call) -> Outcome {
 
 impl Side {
     async fn of(client: &Client, asked: i64) -> Outcome<Side> {
-        let now = client.read_at(asked).await?.revision;
+        let now = client.read_at(FIRST_KEY, asked).await?.revision;
         let hash = match source::hash(client, asked).await {
             Ok(answer) => Some((answer.hash, answer.compact_revision.max(0))),
             Err(failure) if failure.is(errors::COMPACTED) => None,

@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The questions that a migration asks through etcd's API.
+//! The questions that migrations and histories ask through etcd's API.
 //!
 //! Owns      the ways to learn what the API does not say directly, and the stream of all changes.
 //! Holds     every question works with etcd 3.4 to 3.7.
 //! Never     writes.
 
-use super::target::STEP_BYTES;
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
@@ -24,9 +23,9 @@ const LEASES_AT_ONCE: usize = 64;
 /// How long the source may take to send a change that it has.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Returns whether `revision` is below the compact revision.
-pub async fn is_compacted(client: &Client, revision: i64) -> Outcome<bool> {
-    match client.read_at(revision).await {
+/// Returns whether `revision` is below the compact revision. The user must be allowed to read `key`.
+pub async fn is_compacted(client: &Client, key: &[u8], revision: i64) -> Outcome<bool> {
+    match client.read_at(key, revision).await {
         Err(failure) if failure.is(errors::COMPACTED) => Ok(true),
         read => read.map(|_| false),
     }
@@ -34,13 +33,18 @@ pub async fn is_compacted(client: &Client, revision: i64) -> Outcome<bool> {
 
 /// Returns the compact revision if it is above `low` and not above `high`. Finds it by bisection, because only
 /// `HashKV` names it, and that reads the whole store.
-pub async fn compaction_between(client: &Client, mut low: i64, mut high: i64) -> Outcome<Option<i64>> {
-    if !is_compacted(client, low).await? || is_compacted(client, high).await? {
+pub async fn compaction_between(
+    client: &Client,
+    key: &[u8],
+    mut low: i64,
+    mut high: i64,
+) -> Outcome<Option<i64>> {
+    if !is_compacted(client, key, low).await? || is_compacted(client, key, high).await? {
         return Ok(None);
     }
     while high - low > 1 {
         let middle = low.midpoint(high);
-        if is_compacted(client, middle).await? { low = middle } else { high = middle }
+        if is_compacted(client, key, middle).await? { low = middle } else { high = middle }
     }
     Ok(Some(high))
 }
@@ -80,12 +84,13 @@ pub async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse>
     client.patient().soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
 }
 
-/// A watcher of all keys.
+/// A watcher of an interval.
 pub struct Changes(tonic::Streaming<pb::WatchResponse>);
 
 impl Changes {
-    pub async fn after(client: &Client, revision: i64) -> Outcome<Changes> {
-        let (key, range_end) = (vec![0].into(), vec![0].into());
+    /// Watches the keys of `read` after its revision.
+    pub async fn after(client: &Client, read: pb::RangeRequest) -> Outcome<Changes> {
+        let pb::RangeRequest { key, range_end, revision, .. } = read;
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
         let create =
@@ -94,10 +99,11 @@ impl Changes {
         client.soon(client.requiring_leader().watch().watch(requests)).await.map(Changes)
     }
 
-    /// Waits for the next revision, and adds those that have arrived too. etcd never splits a revision unasked.
-    pub async fn next(&mut self) -> Outcome<Vec<Change>> {
+    /// Waits for the next revision, and adds those that have arrived too, until they pass `bytes_max`.
+    /// etcd never splits a revision unasked.
+    pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<Change>> {
         let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
-        while bytes < STEP_BYTES {
+        while bytes < bytes_max {
             let response = if changes.is_empty() {
                 let waited = tokio::time::timeout(CHANGE_PATIENCE, self.0.message()).await;
                 waited.map_err(|_| Failure::transient("the watch is silent"))?

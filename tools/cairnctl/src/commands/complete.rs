@@ -1,0 +1,124 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `completion`: lets a shell complete commands, flags, contexts, and the keys of the cluster.
+//!
+//! Owns      the scripts, and the hidden command that they call with the line up to the cursor.
+//! Holds     a completion ends within [`PATIENCE`], and offers only keys that need no quotes in a shell.
+//! Never     asks for a password, or prints an error.
+
+use super::{COMMANDS, Call, Command, GLOBAL, Run, end_of_prefix, find, next_name};
+use crate::{
+    connect::Connector,
+    contexts::{self, Contexts},
+    failure::{Failure, Outcome},
+    flags::Values,
+    print, words,
+};
+use cairn_proto::etcdserverpb::RangeRequest;
+use std::time::Duration;
+
+pub const HIDDEN: &str = "__complete";
+
+pub const COMMAND: Command = Command {
+    name: "completion",
+    arguments: "bash|zsh|fish",
+    about: "Prints a script that completes commands, flags and live keys",
+    flags: &[],
+    run: Run::Leaf(|call| Box::pin(async move { script(&call) })),
+};
+
+const PATIENCE: Duration = Duration::from_secs(3);
+const KEYS_MAX: usize = 200;
+
+const BASH: &str = r#"_cairnctl() {
+    local line=${COMP_LINE:0:COMP_POINT} word
+    word=${line##* }
+    mapfile -t COMPREPLY < <(cairnctl __complete "$line")
+    # bash replaces only the part of a word after its last colon or equals sign.
+    COMPREPLY=("${COMPREPLY[@]#"${word%"$2"}"}")
+    if [[ ${COMPREPLY[0]} == */ ]]; then compopt -o nospace 2>/dev/null; fi
+}
+complete -o default -F _cairnctl cairnctl"#;
+
+const ZSH: &str = r#"_cairnctl() {
+    local -a found=(${(f)"$(cairnctl __complete "${words[1,CURRENT]}")"})
+    (( $#found )) || { _files; return }
+    compadd -S '' -- ${(M)found:#*/}
+    compadd -- ${found:#*/}
+    return 0
+}
+compdef _cairnctl cairnctl"#;
+
+const FISH: &str = "complete -c cairnctl -a '(cairnctl __complete (commandline -cp))'";
+
+fn script(call: &Call) -> Outcome {
+    match call.arguments.join(" ").as_str() {
+        "bash" => print::line(BASH),
+        "zsh" => print::line(ZSH),
+        "fish" => print::line(FISH),
+        _ => Err(Failure::arguments("completion needs one argument: bash, zsh or fish")),
+    }
+}
+
+/// Prints what the last word of a line may become.
+pub async fn candidates(line: &[String]) -> Outcome {
+    let line = line.join(" ");
+    let Some((before, begun)) = line.rsplit_once(' ') else { return Ok(()) };
+    let before = words::split(before).unwrap_or_default().into_iter().skip(1).collect();
+    let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, offers(before, begun)).await else { return Ok(()) };
+    // Any writer of the cluster chooses keys, and a shell puts them into the command line as they are.
+    let is_plain = |word: &str| word.chars().all(|c| c.is_alphanumeric() || "/-_.:@=+,".contains(c));
+    found.iter().filter(|word| word.starts_with(begun) && is_plain(word)).try_for_each(print::line)
+}
+
+async fn offers(mut words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
+    let (mut commands, mut flags, mut path) = (COMMANDS, &[][..], Vec::new());
+    while let Some((at, name)) = next_name(&words)
+        && let Some(command) = find(commands, &name)
+    {
+        words.remove(at);
+        path.push(command.name);
+        flags = command.flags;
+        commands = if let Run::Group(inner) = command.run { inner } else { &[] };
+    }
+    if begun.starts_with('-') {
+        return Ok(flags.iter().chain(GLOBAL).map(|flag| format!("--{}", flag.name)).collect());
+    }
+    if matches!(path[..], ["ctx", _]) || words.last().is_some_and(|last| last == "--context") {
+        return Ok(Contexts::load()?.contexts.into_keys().collect());
+    }
+    let mut values = Values::new(&[GLOBAL, flags]);
+    match (&path[..], values.take(&words)?.len()) {
+        (["get" | "del" | "watch"], 0 | 1) | (["put" | "history"], 0) | (["diff"], 2) => {
+            keys(values, begun).await
+        }
+        _ => Ok(commands.iter().map(|command| command.name.to_owned()).collect()),
+    }
+}
+
+/// Returns the keys that begin so, each cut after its next slash. It jumps over the keys below such a slash.
+async fn keys(mut values: Values, begun: &str) -> Outcome<Vec<String>> {
+    values.take_variables("ETCDCTL", std::env::vars())?;
+    contexts::apply(&mut values)?;
+    if values.given("user").is_some_and(|user| !user.contains(':')) && !values.is_set("password") {
+        return Ok(Vec::new());
+    }
+    let client = Connector::new(&values)?.connect().await?;
+    let (mut from, mut found) = (if begun.is_empty() { vec![0] } else { begun.into() }, Vec::new());
+    while found.len() < KEYS_MAX {
+        let (key, range_end, limit) = (from.into(), end_of_prefix(begun.as_bytes()).into(), KEYS_MAX as i64);
+        let request =
+            RangeRequest { key, range_end, limit, keys_only: true, serializable: true, ..Default::default() };
+        let answer = client.soon(client.kv().range(request)).await?;
+        let cut = |key: &[u8]| {
+            key.iter()
+                .skip(begun.len())
+                .position(|byte| *byte == b'/')
+                .map(|at| key[..=begun.len() + at].to_vec())
+        };
+        found.extend(answer.kvs.iter().map(|pair| cut(&pair.key).unwrap_or_else(|| pair.key.to_vec())));
+        found.dedup();
+        let Some(last) = answer.kvs.last().filter(|_| answer.more) else { break };
+        from = cut(&last.key).map_or_else(|| [&last.key[..], &[0]].concat(), |prefix| end_of_prefix(&prefix));
+    }
+    Ok(found.into_iter().filter_map(|key| String::from_utf8(key).ok()).collect())
+}
