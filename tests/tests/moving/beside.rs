@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::support::{cairnctl, into, put, revision, write};
 
+const WRITERS: usize = 64;
 const VALUE_BYTES: usize = 4096;
 const SAMPLE_EVERY: Duration = Duration::from_millis(10);
 
@@ -42,6 +43,7 @@ async fn measure(server: &Server, latencies: &Latencies, ended: impl Fn(usize) -
     let (all, mut peak) = (|| latencies.lock().expect("no panic"), 0);
     all().clear();
     while !ended(all().len()) {
+        assert!(Arc::strong_count(latencies) > WRITERS, "a writer has failed");
         peak = peak.max(anonymous_memory(server.pid()));
         tokio::time::sleep(SAMPLE_EVERY).await;
     }
@@ -58,7 +60,10 @@ async fn a_snapshot_beside_64_writers_is_whole_and_costs_them_little() {
     let compacted = revision(&client).await;
     client.kv.compact(pb::CompactionRequest { revision: compacted, physical: true }).await.expect("compacts");
     let latencies = Latencies::default();
-    let mut writers: JoinSet<_> = (0..64).map(|n| writer(client.clone(), n, latencies.clone())).collect();
+    let mut writers = JoinSet::new();
+    for n in 0..WRITERS {
+        writers.spawn(writer(server.client().await, n, latencies.clone()));
+    }
     // The first round lets the server give back the memory of the filling.
     let writes = scale::count(2_500, 300_000);
     measure(&server, &latencies, |done| done >= writes).await;

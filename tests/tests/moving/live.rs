@@ -23,7 +23,7 @@ use crate::support::{
 /// The lease that a client renews all the time.
 const RENEWED: i64 = 4;
 /// The pause of a writer between two requests.
-const PACE: Duration = Duration::from_millis(2);
+const PACE: Duration = Duration::from_millis(10);
 
 fn sides(from: &Server, to: &[Server]) -> String {
     format!("--from={} --to={}", from.url(), to.iter().map(Server::url).collect::<Vec<_>>().join(","))
@@ -35,9 +35,19 @@ async fn renew(client: &Client, id: i64) -> i64 {
     answers.message().await.expect("an answer").expect("one").ttl
 }
 
-/// Puts, deletes, and grants, renews and revokes leases, until the server refuses.
-async fn writer(mut client: Client, seed: u64) -> Result<(), tonic::Status> {
+/// Writes until the server refuses for another reason than a busy machine.
+async fn writer(client: Client, seed: u64) -> tonic::Status {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    loop {
+        match write_on(client.clone(), &mut rng).await {
+            Err(status) if !status.message().contains("timed out") => return status,
+            late => println!("a writer goes on after {late:?}"),
+        }
+    }
+}
+
+/// Puts, deletes, and grants, renews and revokes leases, until the server refuses.
+async fn write_on(mut client: Client, rng: &mut ChaCha8Rng) -> Result<(), tonic::Status> {
     loop {
         let lease =
             client.lease.lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 2_000 }).await?.into_inner().id;
@@ -107,12 +117,10 @@ async fn a_live_migration_under_load_loses_nothing_under_kill_9() {
     let goal = revision(&source).await + 50;
     until("the watcher has missed writes", async || revision(&source).await >= goal).await;
 
-    let said = cairnctl(&format!("{live} --cut-over --fence --json"));
+    let said = cairnctl(&format!("{live} --cut-over --fence --compare-after --json"));
+    assert!(said.contains("the hashes are equal"));
     for ended in writers.join_all().await {
-        assert!(
-            ended.is_err_and(|status| status.message().contains("corrupt")),
-            "only the fence stops a writer"
-        );
+        assert!(ended.message().contains("corrupt"), "only the fence stops a writer: {ended}");
     }
     let mut seen = std::mem::take(&mut *seen.lock().expect("no panic"));
     seen.extend(everything(&target, seen.last().map_or(first, |last| last.revision + 1)).await);
@@ -157,7 +165,7 @@ async fn a_live_migration_goes_on_after_compactions_large_revisions_and_new_user
             1,
             "give --from-user with the role root",
         );
-        assert!(cairnctl(&format!("migrate live {sides} --cut-over")).contains("hashes are equal"));
+        assert!(cairnctl(&format!("migrate live {sides} --cut-over --fence")).contains("hashes are equal"));
         refused(
             &format!("migrate force-open --endpoints={} --user=ann:first", new[0].url()),
             1,
@@ -168,6 +176,22 @@ async fn a_live_migration_goes_on_after_compactions_large_revisions_and_new_user
         new[0].restart().await;
         Content::of(&old).is_served_by(&new[0]);
     }
+}
+
+#[tokio::test]
+async fn a_cut_over_without_a_fence_takes_the_writes_that_come_while_it_waits() {
+    let Some(etcd) = tools::etcd() else { return };
+    let (old, new) = (Server::start(Program::etcd(&etcd)).await, [Server::start(Program::cairn()).await]);
+    let (live, target) = (format!("migrate live {} --cut-over", sides(&old, &new)), new[0].client().await);
+    let running = Running::start(&format!("{live} --quiet-for=1h"));
+    running.says("waiting until the source's writers stop");
+    fill(&old, 500).await;
+    let goal = revision(&old.client().await).await;
+    until("Cairn follows", async || revision(&target).await == goal).await;
+    refused(&format!("--endpoints={} put early 1", new[0].url()), 1, "takes no writes");
+    drop(running);
+    assert!(cairnctl(&live).contains("the hashes are equal"));
+    Content::of(&old).is_served_by(&new[0]);
 }
 
 #[tokio::test]

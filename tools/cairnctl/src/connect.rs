@@ -37,6 +37,9 @@ use tonic::{
 
 /// The version of the API that this client announces to members.
 const API_VERSION: &str = "3.7";
+/// h2 ends a connection that has more unread small frames than its window allows for. With this window, a watch that
+/// is not read for a while fills its own window first, and the member waits.
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 /// The lowest key that can exist.
 pub const FIRST_KEY: &[u8] = &[0];
 /// How long a member may be silent while it reads its whole store.
@@ -257,7 +260,9 @@ impl Connector {
     /// If it does not answer in time, or refuses the user.
     pub async fn connect_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
         let tls = if endpoint.secure || self.always_secure { self.tls.clone() } else { None };
-        let dialled = Dialled::from_static("http://localhost").connect_timeout(self.dial_timeout);
+        let dialled = Dialled::from_static("http://localhost")
+            .connect_timeout(self.dial_timeout)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let to = endpoint.clone();
         let dial = tower::service_fn(move |_: Uri| dial(to.clone(), tls.clone()));
         let unreachable = |why: String| {

@@ -3,7 +3,7 @@
 //!
 //! Owns      the order of the last steps, and the fence at the source.
 //! Holds     1. Cairn opens only at a revision at which both sides were equal, and which the source still had after
-//!              the comparison;
+//!              the comparison. With `--compare-after`, that comparison follows the opening;
 //!           2. a first comparison runs beside the writers, so most differences show before anybody pauses;
 //!           3. the fence is lifted if the cut-over fails before Cairn is asked to open.
 //! Never     changes the source without `--fence`.
@@ -30,8 +30,11 @@ pub struct CutOver {
     quiet_for: Duration,
     fence: bool,
     by_keys: bool,
+    compares_after: bool,
     /// The last revision at which both sides were equal.
     equal_at: Option<i64>,
+    /// How long the last comparison took.
+    took: Duration,
     rehearsed: bool,
 }
 
@@ -39,7 +42,9 @@ impl CutOver {
     /// Returns `None` without `--cut-over`.
     pub fn new(values: &Values) -> Outcome<Option<CutOver>> {
         if !values.switch("cut-over") {
-            let idle = ["quiet-for", "fence", "compare-keys"].into_iter().find(|name| values.is_set(name));
+            let idle = ["quiet-for", "fence", "compare-keys", "compare-after"]
+                .into_iter()
+                .find(|name| values.is_set(name));
             return idle
                 .map_or(Ok(None), |name| Err(Failure::arguments(format!("--{name} needs --cut-over"))));
         }
@@ -48,7 +53,15 @@ impl CutOver {
             return Err(Failure::arguments("--fence does not wait: leave out --quiet-for"));
         }
         let quiet_for = if fence { Duration::ZERO } else { values.duration("quiet-for") };
-        Ok(Some(CutOver { quiet_for, fence, by_keys, equal_at: None, rehearsed: false }))
+        Ok(Some(CutOver {
+            quiet_for,
+            fence,
+            by_keys,
+            compares_after: values.switch("compare-after"),
+            equal_at: None,
+            took: Duration::ZERO,
+            rehearsed: false,
+        }))
     }
 
     /// Does what is due after a turn of the follower. Returns true once Cairn is open.
@@ -71,7 +84,12 @@ impl CutOver {
         }
         let revision = follower.revision();
         follower.target.step(Step::Open(())).await?;
-        self.say_open(follower, revision, paused_at.elapsed()).await.map(|()| true)
+        self.say_open(follower, revision, paused_at.elapsed())?;
+        // Another attempt would find Cairn open, and report success.
+        let confirmed = self.confirm(follower, revision).await;
+        confirmed.map(|()| true).map_err(|failure| {
+            Failure::new(failure.code, format!("after the opening: {failure}; Cairn stays open"))
+        })
     }
 
     async fn rehearse(&mut self, follower: &mut Follower<'_>) -> Outcome {
@@ -92,19 +110,21 @@ impl CutOver {
             follower.catch_up().await?;
         }
         let revision = follower.revision();
-        if self.equal_at != Some(revision) {
+        let postponed = self.compares_after && revision > follower.target.standing.compact_revision;
+        if !postponed && self.equal_at != Some(revision) {
             self.compare(follower, 0).await?;
         }
-        if self.equal_at != Some(revision) || follower.written_at.elapsed() < self.quiet_for {
+        if !postponed && self.equal_at != Some(revision) || follower.written_at.elapsed() < self.quiet_for {
             return Ok(false);
         }
         follower.copy_rest(true).await?;
         Ok(follower.source_revision().await? == revision)
     }
 
-    /// Compares both sides at the target's revision. `asked` is that revision, or 0 if the source should be there too.
+    /// Compares both sides at a revision. 0 means the target's, at which the source should be too.
     async fn compare(&mut self, follower: &mut Follower<'_>, asked: i64) -> Outcome {
-        let revision = follower.revision();
+        let revision = if asked == 0 { follower.revision() } else { asked };
+        let began = Instant::now();
         let equal = if self.by_keys {
             let [mut from, mut to] = [&follower.source, &follower.target.client]
                 .map(|side| Pairs::new(side, everything(revision)));
@@ -113,13 +133,15 @@ impl CutOver {
             same_hash(follower, asked).await?
         };
         if equal == Some(false) {
-            let text = format!(
-                "source and target differ at revision {revision}, so Cairn stays closed: `migrate verify \
-                 --rev={revision}` names the keys; if it names none, --compare-keys cuts over"
+            let mut text = format!(
+                "source and target differ at revision {revision}: see `migrate verify --rev={revision}`"
             );
+            if follower.target.standing.mirror.is_active() {
+                text += "; Cairn stays closed, and --compare-keys cuts over if only the history differs";
+            }
             return Err(Failure::new(Code::Different, text));
         }
-        self.equal_at = equal.map(|_| revision);
+        (self.equal_at, self.took) = (equal.map(|_| revision), began.elapsed());
         Ok(())
     }
 
@@ -138,14 +160,29 @@ impl CutOver {
         source.soon(source.maintenance().alarm(request)).await.map(drop).map_err(at_source)
     }
 
-    async fn say_open(&self, follower: &Follower<'_>, revision: i64, pause: Duration) -> Outcome {
-        let (pause_ms, by) = (pause.as_millis(), if self.by_keys { "keys" } else { "hashes" });
-        let next = if self.fence { "the source stays fenced" } else { "stop the source now" };
+    fn say_open(&self, follower: &Follower<'_>, revision: i64, pause: Duration) -> Outcome {
+        let pause_ms = pause.as_millis();
         let fields = Object::new().raw("revision", revision).raw("pause_ms", pause_ms);
-        let text = format!(
-            "Cairn is open at revision {revision}: {by} are equal, writers paused for {pause_ms} ms; {next}"
-        );
-        follower.report.event("open", fields, &text)?;
+        follower.report.event(
+            "open",
+            fields,
+            &format!("Cairn is open at revision {revision}: writers paused for {pause_ms} ms"),
+        )
+    }
+
+    /// Makes a postponed comparison, and checks that the source has stayed at the revision.
+    async fn confirm(&mut self, follower: &mut Follower<'_>, revision: i64) -> Outcome {
+        if self.equal_at != Some(revision) {
+            self.compare(follower, revision).await?;
+        }
+        let (by, compare_ms) = (if self.by_keys { "keys" } else { "hashes" }, self.took.as_millis());
+        let next = if self.fence { "the source stays fenced" } else { "stop the source now" };
+        let fields = Object::new().raw("revision", revision).raw("compare_ms", compare_ms);
+        follower.report.event(
+            "equal",
+            fields,
+            &format!("the {by} are equal, compared in {compare_ms} ms; {next}"),
+        )?;
         // The operator may have stopped the source already.
         match follower.source_revision().await {
             Ok(later) if later > revision => {

@@ -26,6 +26,10 @@ const LIVE: &[Flag] = &[
         "With --cut-over: do not wait, but stop the source's writes by raising its alarm CORRUPT",
     ),
     switch("compare-keys", "With --cut-over: compare key by key instead of by HashKV"),
+    switch(
+        "compare-after",
+        "With --cut-over: shorten the pause by making the last comparison after the opening",
+    ),
     duration("retry-for", "10m", "Give up after one side has failed for this long"),
     text("work-dir", ".", "Directory with room for one snapshot of the source"),
 ];
@@ -41,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
         name: "live",
         arguments: "--from {etcd} --to {Cairn} [--cut-over] [options]",
         about: "Copies a running etcd into an empty Cairn cluster, and follows it until the cut-over",
-        flags: &joined::<15>(sides::FLAGS, LIVE),
+        flags: &joined::<16>(sides::FLAGS, LIVE),
         run: Run::Leaf(|call| Box::pin(live::live(call))),
     },
     Command {
