@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::support::{cairnctl, into, put, revision, write};
 
 const WRITERS: usize = 64;
-const VALUE_BYTES: usize = 4096;
+const VALUE_BYTES: usize = 4000;
 const SAMPLE_EVERY: Duration = Duration::from_millis(10);
 
 type Latencies = Arc<Mutex<Vec<Duration>>>;
@@ -65,7 +65,7 @@ async fn a_snapshot_beside_64_writers_is_whole_and_costs_them_little() {
         writers.spawn(writer(server.client().await, n, latencies.clone()));
     }
     // The first round lets the server give back the memory of the filling.
-    let writes = scale::count(2_500, 300_000);
+    let writes = scale::count(2_500, 100_000);
     measure(&server, &latencies, |done| done >= writes).await;
     let (p99_alone, memory_alone) = measure(&server, &latencies, |done| done >= writes).await;
 

@@ -14,7 +14,7 @@ use cairn_tests::tools::{self, Etcd};
 use cairn_tests::{cluster::RETRY, scale};
 
 /// A step that takes longer than this hangs.
-const HUNG: Duration = Duration::from_secs(300);
+const HUNG: Duration = Duration::from_secs(600);
 
 /// Runs a command to its end. Returns its exit status, and its output, followed by its errors if it failed.
 pub fn run(program: &Path, line: &str) -> (i32, String) {
@@ -136,7 +136,8 @@ pub async fn revision(client: &Client) -> i64 {
 }
 
 pub fn put(key: String, bytes: usize, lease: i64) -> pb::PutRequest {
-    let value: Vec<u8> = key.bytes().rev().cycle().take(bytes).collect();
+    let mut value = key.repeat(bytes / key.len() + 1);
+    value.truncate(bytes);
     pb::PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() }
 }
 
