@@ -12,12 +12,15 @@ use crate::metrics::Metrics;
 use cairn_proto::errors;
 use http::HeaderMap;
 use prost::Message;
-use std::{marker::PhantomData, sync::Arc};
+use std::{marker::PhantomData, sync::Arc, time::Duration};
+use tokio::time::timeout;
 use tonic::{
     Code, Streaming,
     codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
+/// How long a unary call waits for the end of its request after the message.
+const END_PATIENCE: Duration = Duration::from_millis(250);
 /// The first size of a call's buffers. It is enough for most requests and responses.
 const BUFFER_BYTES: usize = 1024;
 /// Responses that are ready together are sent together, up to about this size.
@@ -134,9 +137,14 @@ impl<Q> Messages<Q> {
         self.stream.message().await.map_err(|status| refusal(&status, self.message_bytes_max))
     }
 
-    /// Returns the only message of a unary call.
+    /// Returns the only message of a unary call, once the request has ended. Some clients send the end in a frame of its
+    /// own. After the answer that frame would arrive for a closed stream, and too many such frames end a connection.
     pub async fn only(&mut self) -> Result<Q, Status> {
-        self.next().await?.ok_or_else(|| Status::new(INTERNAL, "grpc: the call carried no message"))
+        let message =
+            self.next().await?.ok_or_else(|| Status::new(INTERNAL, "grpc: the call carried no message"))?;
+        // The call is served even if its request does not end properly.
+        drop(timeout(END_PATIENCE, self.stream.message()).await);
+        Ok(message)
     }
 }
 
@@ -152,5 +160,27 @@ fn refusal(status: &tonic::Status, bytes_max: usize) -> Status {
             format!("grpc: received message after decompression larger than max {bytes_max}"),
         ),
         (code, _) => Status::new(code as u32, status.message().to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::{StreamExt as _, stream};
+    use tokio::time::{Instant, sleep};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_unary_call_begins_when_its_request_ends_or_the_patience_is_over() {
+        for end_after in [Duration::ZERO, END_PATIENCE / 2, END_PATIENCE * 100] {
+            let empty_message = http_body::Frame::data(bytes::Bytes::from_static(&[0; 5]));
+            let frames = stream::iter([Ok::<_, tonic::Status>(empty_message)])
+                .chain(stream::pending().take_until(sleep(end_after)));
+            let decoder = tonic_prost::ProstCodec::<(), ()>::default().decoder();
+            let request =
+                Streaming::new_request(decoder, http_body_util::StreamBody::new(frames), None, None);
+            let since = Instant::now();
+            assert_eq!(Messages::new(request, 100).only().await, Ok(()));
+            assert_eq!(since.elapsed(), end_after.min(END_PATIENCE));
+        }
     }
 }
