@@ -40,15 +40,15 @@ pub enum Command {
     /// Say what a store is: format, checkpoints, trees, space, log
     ///
     /// Reads the head of the file, the space map and the log. To walk the trees, use `check`.
-    #[command(verbatim_doc_comment)]
-    Info(Look),
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Info(Place),
 
     /// Check everything: every checksum, the trees, the space map, the log
     ///
     /// Walks all trees of the newest checkpoint. Checks the checksum of every page, and the order, births,
     /// weights and counts in the trees. Compares the space map with the pages that the trees use, and the
     /// log with the checkpoint. Reports all damage, not only the first.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Check(Check),
 
     /// List keys or changes, or draw the keys as a tree
@@ -57,34 +57,35 @@ pub enum Command {
     /// even while the member runs.
     /// With --changes it lists every stored change instead, in the order of revisions, except those that
     /// compaction has removed. With --tree it counts the keys under each prefix.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Dump(Dump),
 
     /// Show one key: its newest value, an older one, or all stored ones
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Get(Get),
 
     /// Show what uses the space: by tree, and by the prefixes of keys
     ///
     /// Walks all trees of the newest checkpoint. Reads every key and every stored change, also those that
     /// are only in the log.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Stats(Stats),
 
     /// List every extent that the trees use, in the order of the file
+    #[command(mut_args = or_backup)]
     Pages(Pages),
 
     /// Show one page: what it is for, what it holds, whether it is in use
     ///
     /// If N is any page of a node or blob, the whole extent is shown. A free page may still hold its old
     /// content.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Page(Page),
 
     /// Draw the file: live pages by tree, pages that will be free soon, free pages
     ///
     /// Pages that will be free soon are used only by the two previous checkpoints.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Map(Map),
 
     /// Show the log: its records, or whether it is whole
@@ -142,7 +143,7 @@ pub enum Command {
     /// Writes all keys, now or at an older revision with --at, each with its revisions, version and lease.
     /// With --history it writes all stored changes since the last compaction. The member may run: all lines
     /// show one revision. Members and users are not exported.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Export(Export),
 
     /// Make a data directory from an export
@@ -216,7 +217,10 @@ pub struct Defrag {
 #[derive(Args, Debug)]
 pub struct Export {
     #[command(flatten)]
-    pub contents: Contents,
+    pub store: StoreDir,
+
+    #[command(flatten)]
+    pub replay: Replay,
 
     /// The file to make; without it, or with `-`, standard output
     pub file: Option<PathBuf>,
@@ -301,14 +305,14 @@ pub enum Wal {
     ///
     /// Lists every record of every batch, oldest first, also records that a later one replaced. If the log
     /// is damaged, lists the records before the damage.
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
     Dump(WalDump),
 
     /// Check the log alone, and against the store it belongs to
     ///
     /// DIR may also be the directory of a log alone.
-    #[command(verbatim_doc_comment)]
-    Verify(Look),
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Verify(Place),
 }
 
 /// Where the files of a member are.
@@ -322,29 +326,21 @@ pub struct Place {
     pub wal_dir: Option<PathBuf>,
 }
 
-/// A member or backup that a command only reads.
-#[derive(Args, Debug)]
-pub struct Look {
-    /// The data directory, the directory that holds engine.db, or a backup
-    pub dir: PathBuf,
+/// Adds to the help of a command that only reads that it also takes a backup.
+fn or_backup(arg: clap::Arg) -> clap::Arg {
+    if arg.get_id() == "dir" {
+        arg.help("The data directory, the directory that holds engine.db, or a backup")
+    } else {
+        arg
+    }
+}
 
+/// The log that a command applies on top of the newest checkpoint.
+#[derive(Args, Debug)]
+pub struct Replay {
     /// Where the log is, if it is not in the `wal` directory next to engine.db
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
-}
-
-/// A member or backup that a command only reads, without its log.
-#[derive(Args, Debug)]
-pub struct LookAtStore {
-    /// The data directory, the directory that holds engine.db, or a backup
-    pub dir: PathBuf,
-}
-
-/// The keys and changes that a command reads.
-#[derive(Args, Debug)]
-pub struct Contents {
-    #[command(flatten)]
-    pub look: Look,
 
     /// Show the newest checkpoint alone, without the log that follows it
     #[arg(long, conflicts_with = "wal_dir")]
@@ -404,7 +400,7 @@ pub struct Restore {
 #[derive(Args, Debug)]
 pub struct Check {
     #[command(flatten)]
-    pub look: Look,
+    pub place: Place,
 
     /// Also compare the trees with each other, and check the two previous checkpoints
     #[arg(long)]
@@ -421,7 +417,10 @@ pub struct StoreDir {
 #[derive(Args, Debug)]
 pub struct Dump {
     #[command(flatten)]
-    pub contents: Contents,
+    pub store: StoreDir,
+
+    #[command(flatten)]
+    pub replay: Replay,
 
     /// List changes instead of keys
     #[arg(long, conflicts_with_all = ["tree", "at"])]
@@ -481,7 +480,10 @@ pub struct Typed {
 #[derive(Args, Debug)]
 pub struct Get {
     #[command(flatten)]
-    pub contents: Contents,
+    pub store: StoreDir,
+
+    #[command(flatten)]
+    pub replay: Replay,
 
     /// The key
     pub key: String,
@@ -505,7 +507,10 @@ pub struct Get {
 #[derive(Args, Debug)]
 pub struct Stats {
     #[command(flatten)]
-    pub contents: Contents,
+    pub store: StoreDir,
+
+    #[command(flatten)]
+    pub replay: Replay,
 
     /// Only keys that begin with this
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -525,7 +530,7 @@ pub struct Stats {
 #[derive(Args, Debug)]
 pub struct Pages {
     #[command(flatten)]
-    pub store: LookAtStore,
+    pub store: StoreDir,
 
     /// Only extents of this tree
     #[arg(long, value_name = "NAME")]
@@ -535,7 +540,7 @@ pub struct Pages {
 #[derive(Args, Debug)]
 pub struct Page {
     #[command(flatten)]
-    pub store: LookAtStore,
+    pub store: StoreDir,
 
     /// The number of the page
     #[arg(value_name = "N")]
@@ -549,7 +554,7 @@ pub struct Page {
 #[derive(Args, Debug)]
 pub struct Map {
     #[command(flatten)]
-    pub store: LookAtStore,
+    pub store: StoreDir,
 
     /// Write a picture to this file instead, `-` for standard output
     #[arg(long, value_name = "FILE", conflicts_with = "json")]
@@ -563,7 +568,7 @@ pub struct Map {
 #[derive(Args, Debug)]
 pub struct WalDump {
     #[command(flatten)]
-    pub look: Look,
+    pub place: Place,
 
     /// Leave out entries with a smaller index, and all other records
     #[arg(long, value_name = "INDEX")]

@@ -37,7 +37,7 @@ impl Place {
     }
 
     /// Finds a member's directories or a backup, for a command that only reads.
-    pub fn look(args: &cli::Look) -> Outcome<Place> {
+    pub fn look(args: &cli::Place) -> Outcome<Place> {
         if !args.dir.is_file() {
             return Place::find_dir(&args.dir, args.wal_dir.as_deref());
         }
@@ -65,8 +65,8 @@ impl Place {
     }
 
     /// Does the same for a command that needs no log.
-    pub fn look_at_store(args: &cli::LookAtStore) -> Outcome<Place> {
-        Place::look(&cli::Look { dir: args.dir.clone(), wal_dir: None })
+    pub fn look_at_store(args: &cli::StoreDir) -> Outcome<Place> {
+        Place::look(&cli::Place { dir: args.dir.clone(), wal_dir: None })
     }
 
     /// Finds the files in a backup.
@@ -99,7 +99,7 @@ impl Place {
     }
 
     /// Finds the log's directory, and the store that it belongs to. A log may also be alone, without a store.
-    pub fn find_log(args: &cli::Look) -> Outcome<(PathBuf, Option<Place>)> {
+    pub fn find_log(args: &cli::Place) -> Outcome<(PathBuf, Option<Place>)> {
         let alone = args.wal_dir.as_ref().unwrap_or(&args.dir);
         match Place::look(args) {
             Ok(place) => match place.log.clone() {

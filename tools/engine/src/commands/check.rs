@@ -76,7 +76,7 @@ const TREE_COLUMNS: &[Column] =
     &[left("TREE"), right("ENTRIES"), right("PAGES"), right("FILL"), left("STATE")];
 
 pub fn run(args: &cli::Check, output: &mut Output) -> Outcome {
-    let report = examine(&Place::look(&args.look)?, args.deep)?;
+    let report = examine(&Place::look(&args.place)?, args.deep)?;
     if output.json {
         output.json(&report)?;
     } else {

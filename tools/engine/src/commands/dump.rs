@@ -39,7 +39,7 @@ const CHANGE_VALUE_COLUMNS: &[Column] =
 const TREE_COLUMNS: &[Column] = &[right("KEYS"), right("BYTES"), left("PREFIX")];
 
 pub fn run(args: &cli::Dump, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.contents)?;
+    let mut contents = Contents::find(&args.store, &args.replay)?;
     let prefix = typed(&args.prefix, &args.typed)?;
     match (args.changes, args.tree) {
         (true, _) => changes(args, &mut contents, &prefix, output)?,

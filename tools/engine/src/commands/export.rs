@@ -74,7 +74,7 @@ struct Report {
 }
 
 pub fn run(args: &cli::Export, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.contents)?;
+    let mut contents = Contents::find(&args.store, &args.replay)?;
     let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
     let Some(path) = path else {
         lines(args, &mut contents, &mut |line| output.line(line))?;

@@ -98,8 +98,8 @@ struct Looked {
 
 impl Contents {
     /// Finds the store and the log that the command line names. Warns on standard error if there is no log.
-    pub fn find(args: &cli::Contents) -> Outcome<Contents> {
-        let place = Place::look(&args.look)?;
+    pub fn find(store: &cli::StoreDir, args: &cli::Replay) -> Outcome<Contents> {
+        let place = Place::look(&cli::Place { dir: store.dir.clone(), wal_dir: args.wal_dir.clone() })?;
         if place.log.is_none() && !args.without_log {
             eprintln!(
                 "engine: there is no log in {}: what came after the newest checkpoint is missing; say where the log is \

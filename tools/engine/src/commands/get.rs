@@ -20,7 +20,7 @@ const COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), left("LEASE"), right("BYTES"), left("VALUE")];
 
 pub fn run(args: &cli::Get, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.contents)?;
+    let mut contents = Contents::find(&args.store, &args.replay)?;
     let key = typed(&args.key, &args.typed)?;
     if args.history {
         return history(&mut contents, &key, output);

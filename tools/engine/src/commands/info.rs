@@ -92,7 +92,7 @@ struct Tree {
 const TREE_COLUMNS: &[Column] =
     &[right("ID"), left("TREE"), left("KIND"), right("HEIGHT"), right("ENTRIES"), right("BYTES")];
 
-pub fn run(args: &cli::Look, output: &mut Output) -> Outcome {
+pub fn run(args: &cli::Place, output: &mut Output) -> Outcome {
     let place = Place::look(args)?;
     let (mut report, mut damages) = look(&place.vfs, &place.store, SCHEMA, read)?;
     report.file = place.store_file().display().to_string();

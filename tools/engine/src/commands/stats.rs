@@ -95,7 +95,7 @@ impl Serialize for Prefix {
 }
 
 pub fn run(args: &cli::Stats, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.contents)?;
+    let mut contents = Contents::find(&args.store, &args.replay)?;
     let prefix = typed(&args.prefix, &args.typed)?;
     let mut report = look(&contents.place.vfs, &contents.place.store, SCHEMA, walk)?;
     report.file = contents.place.store_file().display().to_string();

@@ -42,7 +42,7 @@ struct Row<'r> {
 }
 
 pub fn dump(args: &cli::WalDump, output: &mut Output) -> Outcome {
-    let (dir, place) = Place::find_log(&args.look)?;
+    let (dir, place) = Place::find_log(&args.place)?;
     let mut shown = Shown { args, table: Table::new(COLUMNS), output };
     let damage = match log::look_at(&dir, place.as_ref()) {
         Ok((look, _)) => {
@@ -190,7 +190,7 @@ impl Serialize for Row<'_> {
     }
 }
 
-pub fn verify(args: &cli::Look, output: &mut Output) -> Outcome {
+pub fn verify(args: &cli::Place, output: &mut Output) -> Outcome {
     let (dir, place) = Place::find_log(args)?;
     let (report, damage) = match log::look(&dir, place.as_ref()) {
         Ok(report) => (Some(report), None),
