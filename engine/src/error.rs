@@ -29,7 +29,7 @@ pub enum Error {
     #[error(
         "writes stopped because an earlier write or sync of {} failed{}, then restart; acknowledged data is replayed",
         file.display(),
-        if *full { " for want of space: free some" } else { ": check the disk" }
+        if *full { " because the disk is full: free some space" } else { ": check the disk" }
     )]
     Poisoned { file: PathBuf, full: bool },
     /// Another process holds the data directory.
@@ -57,7 +57,7 @@ pub enum Error {
     )]
     OutOfOrder { tree: u8 },
     /// The process that writes `file` reused pages while this reader read them. This is not damage.
-    #[error("{} was written again while it was read: look again, or stop whoever writes it", file.display())]
+    #[error("{} was written again while it was read: try again, or stop the process that writes it", file.display())]
     Overtaken { file: PathBuf },
 }
 
@@ -298,7 +298,7 @@ mod tests {
         );
         assert_eq!(
             full.poison(file).to_string(),
-            "writes stopped because an earlier write or sync of d/x.wal failed for want of space: free some, \
+            "writes stopped because an earlier write or sync of d/x.wal failed because the disk is full: free some space, \
              then restart; acknowledged data is replayed"
         );
         assert_eq!(

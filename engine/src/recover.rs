@@ -447,7 +447,7 @@ fn check_roots(file: &TreeFile, uuid: u64, slot: &Slot) -> Result<Option<Corrupt
         let Some(ptr) = &root.ptr else { continue };
         let damage = |what: &str| Corruption::new(file.path(), what).page(ptr.page.get()).tree(id);
         if ptr.page.get() + u64::from(ptr.npages) > slot.high_water {
-            return Ok(Some(damage("root beyond the end of what is used")));
+            return Ok(Some(damage("root beyond the last used page")));
         }
         let page = read_page(file, ptr.page)?;
         let sum = crc::header_page(crc::salt(uuid, ptr.page, ptr.birth), &page);

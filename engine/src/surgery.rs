@@ -51,7 +51,7 @@ pub fn previous_slot(dir: &Path, options: &Options) -> Result<WentBack> {
     let from = ring.choose(&file, superblock.uuid, pages)?.0.clone();
     let none = |error: Error| match error {
         Error::Corrupt(_) => {
-            let what = format!("commit slots: there is no other one than that of checkpoint {}", from.seq);
+            let what = format!("commit slots: the only slot is of checkpoint {}", from.seq);
             Corruption::new(file.path(), what).into()
         }
         other => other,

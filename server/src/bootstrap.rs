@@ -126,7 +126,7 @@ fn founding(config: &Config) -> Beginning {
 pub fn has_run(config: &Config, own: MemberId, url: &str) -> String {
     format!(
         "member {own} has already been bootstrapped: {} has no store and {url} knows this member; bring its data back, \
-         or remove the member and add it anew",
+         or remove the member and add it again",
         config.data_dir.display()
     )
 }
@@ -261,7 +261,7 @@ async fn check_versions(reach: &Reach, own: u64, members: &[Member]) -> Result<(
     if answered {
         return Ok(());
     }
-    Err("incompatible with current running cluster: no member told its version".to_owned())
+    Err("incompatible with current running cluster: no member reported its version".to_owned())
 }
 
 /// Returns true if a member reports that the cluster is being downgraded.

@@ -52,7 +52,7 @@ impl ExitStatus {
             ExitStatus::DataUnreadable => "the data directory cannot be made, read or written",
             ExitStatus::DataForeign => "the data directory was made by etcd, or by a newer Cairn",
             ExitStatus::DataDamaged => {
-                "a file in the data directory is damaged, or its data are not those of its peers; the text says which"
+                "a file in the data directory is damaged, or its data differ from the peers' data; the text says which"
             }
             ExitStatus::DiskFull => "no space is left for the data directory",
             ExitStatus::Listen => "an address to listen on cannot be bound",

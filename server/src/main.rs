@@ -68,7 +68,7 @@ fn again() -> ! {
     // the running program.
     drop(std::env::current_exe().map(start));
     let error = start("/proc/self/exe".into());
-    eprintln!("cannot start anew: {error}: start the member again");
+    eprintln!("cannot restart: {error}: start the member again");
     std::process::exit(ExitStatus::Failed as i32)
 }
 

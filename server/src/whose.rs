@@ -59,7 +59,7 @@ pub async fn look(config: Config, reach: &Reach, log: &Log) -> Result<Config, St
         None => Ok(config),
         Some((url, cluster, _)) if found.is_used => Err(format!(
             "{} holds data of cluster {}, and {url} is a member of cluster {cluster}, to which this member was added: \
-             move the directory away to join that one, or start without --initial-cluster to go on with these data",
+             move the directory away to join that cluster, or start without --initial-cluster to keep these data",
             config.data_dir.display(),
             found.cluster_id.unwrap_or(ClusterId(0)),
         )),
@@ -93,7 +93,7 @@ fn of_another(config: &Config, own: &membershippb::Member, claimed: &membershipp
     };
     format!(
         "{} holds the data of {}, and this is {}: name the data directory of {} with --data-dir; if that is lost, remove \
-         the member and add it anew with an empty directory",
+         the member and add it again with an empty directory",
         config.data_dir.display(),
         told(own),
         told(claimed),

@@ -376,7 +376,7 @@ fn bad_configurations_are_refused_with_the_flag() {
             "--auto-compaction-mode must be periodic or revision, not \"hourly\"",
         ),
         ("--log-level=loud", "--log-level must be debug, info, warn, error, panic or fatal, not \"loud\""),
-        ("--log-outputs=default,stderr", "--log-outputs: default cannot stand beside other outputs"),
+        ("--log-outputs=default,stderr", "--log-outputs: default cannot be combined with other outputs"),
         ("--compact-hash-check-time=0", "--compact-hash-check-time must be >0 (set to 0s)"),
         ("--corrupt-check-time=-1s", "--corrupt-check-time=-1s must not be negative"),
         (
@@ -400,7 +400,7 @@ fn bad_configurations_are_refused_with_the_flag() {
         ("--cert-file=c", "--cert-file and --key-file must both be present, or both absent"),
         (
             "--listen-peer-urls=https://127.0.0.1:1 --peer-auto-tls --peer-client-cert-auth",
-            "--peer-client-cert-auth needs --peer-trusted-ca-file: the authorities whose certificates are let in",
+            "--peer-client-cert-auth needs --peer-trusted-ca-file: the authorities whose certificates are accepted",
         ),
         (
             "--listen-peer-urls=https://127.0.0.1:1 --peer-auto-tls --peer-trusted-ca-file=ca \
@@ -440,7 +440,7 @@ fn bad_configurations_are_refused_with_the_flag() {
         ),
         (
             "--peer-client-cert-file=c --peer-client-key-file=k",
-            "--peer-client-cert-file needs --peer-trusted-ca-file: the authorities of those that it is shown to",
+            "--peer-client-cert-file needs --peer-trusted-ca-file: the authorities of the other members",
         ),
         (
             "--initial-cluster=default=http://localhost:2380,b=https://b.example:2380 --peer-cert-file=c \
@@ -461,7 +461,7 @@ fn bad_configurations_are_refused_with_the_flag() {
         ),
         (
             "--auth-token=jwt,sign-method=HS256,ttl=5",
-            "--auth-token=jwt,sign-method=HS256,ttl=5: ttl is no duration that is not negative",
+            "--auth-token=jwt,sign-method=HS256,ttl=5: ttl must be a duration, and not negative",
         ),
         ("--max-request-bytes=4294967296", "--max-request-bytes=4294967296 is more than a message can hold"),
         (

@@ -44,7 +44,7 @@ pub fn run(settings: &Settings, rivals: &[Entrant]) -> Answer<()> {
     ));
     let journal = Journal::open(&path, &id, settings.fresh)?;
     if journal.results.rounds > 0 {
-        println!("goes on after {} rounds; --fresh begins anew", journal.results.rounds);
+        println!("continues after {} rounds; --fresh starts again", journal.results.rounds);
     }
     let dir = settings.dir.clone().unwrap_or_else(|| target.join("stores"));
     let begin = Instant::now();

@@ -76,7 +76,7 @@ fn a_small_contest_ends_with_every_table_and_is_not_run_twice() {
     assert!(page.contains("<svg") && page.contains(TITLES[0]));
 
     let (again, _) = run(out.path());
-    assert!(again.contains("goes on after 1 rounds"), "{again}");
+    assert!(again.contains("continues after 1 rounds"), "{again}");
     assert!(!again.contains("round 2"), "{again}");
     assert_eq!(again.split_once(TITLES[0]).map(|(_, tables)| tables), Some(tables), "the same results");
 }

@@ -176,7 +176,7 @@ impl LogPart {
                         }
                         part.entries.push(Entry { index, term, kind, data: Bytes::copy_from_slice(data) });
                     }
-                    _ => return Err(damaged("a record that is no entry in the log's part")),
+                    _ => return Err(damaged("a record in the log's part that is not an entry")),
                 }
             }
             offset += (batch::BATCH_HEADER_BYTES as u64 + payload.len() as u64).next_multiple_of(BLOCK);

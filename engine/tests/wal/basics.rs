@@ -273,8 +273,8 @@ fn a_seal_without_room_leaves_the_log_as_it_is_and_a_batch_without_room_ends_it(
             sync -> append 2 durable, last 2: 1 batches, 1 syncs
             full -> ok
             entries 3..4 t1 10 -> append 3
-            sync -> error: writes stopped because an earlier write or sync of /wal/0000000000000001-0000000000000001.wal failed for want of space: free some, then restart; acknowledged data is replayed
-            sync -> error: writes stopped because an earlier write or sync of /wal/0000000000000001-0000000000000001.wal failed for want of space: free some, then restart; acknowledged data is replayed
+            sync -> error: writes stopped because an earlier write or sync of /wal/0000000000000001-0000000000000001.wal failed because the disk is full: free some space, then restart; acknowledged data is replayed
+            sync -> error: writes stopped because an earlier write or sync of /wal/0000000000000001-0000000000000001.wal failed because the disk is full: free some space, then restart; acknowledged data is replayed
             crash -> 1..=2 t0 v0 c0 clean
             read 1 3 -> 1t1 2t1 (2 reads)
         "#]],

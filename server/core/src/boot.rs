@@ -97,15 +97,15 @@ pub enum BootError {
     StoreAside { dir: PathBuf, aside: PathBuf },
     /// The newest checkpoints are damaged, and the log no longer reaches back to the older, whole one.
     #[error(
-        "the store in {} is damaged: what is whole of it ends at index {applied}, and its log begins at {first}: bring it \
+        "the store in {} is damaged: its last whole checkpoint ends at index {applied}, and its log begins at {first}: bring it \
          back, or restore from a backup",
         dir.display()
     )]
     StoreBehind { dir: PathBuf, applied: u64, first: u64 },
     /// Durable batches are lost.
     #[error(
-        "{0}; what this member promised may be lost with it, so it does not go on under its id: remove the member and \
-         add it anew with an empty data directory; one that is alone is restored from a backup"
+        "{0}; this member may have lost its vote too, so it cannot continue under its id: remove the member and \
+         add it again with an empty data directory; if it is the only member, restore it from a backup"
     )]
     LogDamaged(EngineError),
     #[error(

@@ -156,7 +156,7 @@ impl CommandKind {
 /// peers.
 #[derive(Debug, thiserror::Error)]
 pub enum BadCommand {
-    #[error("an entry that is no request: {0}")]
+    #[error("an entry that is not a request: {0}")]
     Decode(#[from] prost::DecodeError),
     #[error("a request of a kind that this version does not know")]
     Unknown,

@@ -29,16 +29,16 @@ const LOOK_BYTES: usize = 4 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum ForceRefused {
     #[error(
-        "member {0} was removed from its cluster, and cannot go on as all of it: force another of its members, or \
+        "member {0} was removed from its cluster, so it cannot continue alone: force another of its members, or \
          restore from a backup"
     )]
     Removed(MemberId),
     #[error(
-        "member {0} has received nothing of its cluster yet, so there is nothing to go on with: force another of its \
+        "member {0} has no data from its cluster yet: force another of its \
          members, or restore from a backup"
     )]
     Nothing(MemberId),
-    #[error("member {own} cannot go on alone: {why}")]
+    #[error("member {own} cannot continue alone: {why}")]
     Change { own: MemberId, why: &'static str },
     #[error("entry {index} of the log: {why}")]
     Entry { index: u64, why: String },

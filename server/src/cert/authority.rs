@@ -284,7 +284,7 @@ fn store(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(), TlsErr
 fn refuse_open(dir: &Path, others: u32) -> Result<(), TlsError> {
     match fs::metadata(dir) {
         Ok(found) if found.permissions().mode() & others != 0 => Err(TlsError::Unusable(format!(
-            "{0} can be written by others: close it with `chmod go-w {0}`, and look at what is in it",
+            "{0} can be written by others: close it with `chmod go-w {0}`, and check its files",
             dir.display()
         ))),
         // If the directory is missing, the error for the missing file says so.
@@ -297,7 +297,7 @@ fn refuse_existing(dir: &Path, name: &str) -> Result<(), TlsError> {
     match [cert, key].into_iter().find(|file| file.exists()) {
         None => Ok(()),
         Some(file) => {
-            Err(TlsError::Unusable(format!("{} is there already and is left alone", file.display())))
+            Err(TlsError::Unusable(format!("{} already exists and was not changed", file.display())))
         }
     }
 }

@@ -26,16 +26,16 @@ Usage: cairn cert init   [--dir=certs] [--name=NAME] [--days=3650]
 init    makes an authority: ca.pem, which everyone trusts, and ca.key, which stays where it is
 issue   makes NAME.pem and NAME.key. server and peer need the hosts that they are called by, names and
         addresses; the NAME of a client is that of its user (--client-cert-auth)
-rotate  makes every certificate anew that ends within so many days, under its name and for its hosts;
+rotate  renews every certificate that ends within the given days, with the same name and hosts;
         members that run take it up by themselves
 revoke  adds the certificates of these names to the list ca.crl, with those that were rotated since. Start members with
         --client-crl-file=certs/ca.crl and --peer-crl-file=certs/ca.crl: they read it again when it changes. A name
-        whose certificate is revoked can be issued anew
+        whose certificate is revoked can be issued again
 --json  prints lines of JSON instead of a table
 
 Start a member with --cert-file=certs/NAME.pem --key-file=certs/NAME.key --trusted-ca-file=certs/ca.pem, and one of a
 cluster with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file too, of a certificate for peers. The peer port,
-where a caller may do everything, refuses certificates that are for clients alone. To name those that it takes, give all
+where a caller may do everything, refuses certificates that are for clients alone. To limit it to your members, give all
 members peer certificates of one NAME, and --peer-cert-allowed-cn=NAME.
 ";
 
@@ -118,7 +118,10 @@ impl Options {
                     .ok_or(format!("a certificate is for a server, a peer or a client, not {purpose:?}"))?;
                 let hosts = crate::value::parse_list(&take("hosts").unwrap_or_default());
                 if purpose != Purpose::Client && hosts.is_empty() {
-                    return Err(format!("a {} needs --hosts: what it is called by", purpose.name()));
+                    return Err(format!(
+                        "a {} needs --hosts: the names and addresses that callers use",
+                        purpose.name()
+                    ));
                 }
                 if !is_name(name) {
                     return Err(format!("{name:?} cannot be the name of a certificate and its files"));
@@ -142,7 +145,7 @@ impl Options {
             other => return Err(format!("{:?} is no command", other.join(" "))),
         };
         match given.first() {
-            Some((name, _)) => Err(format!("--{name} is no flag of this command")),
+            Some((name, _)) => Err(format!("--{name} is not a flag of this command")),
             None => Ok(Some(Options { command, dir, days, json })),
         }
     }
@@ -391,9 +394,9 @@ mod tests {
         };
         assert!(failed("issue client alice").contains("ca.pem: No such file"));
         assert!(matches!(cert(&format!("init --dir={dir}")), Outcome::Done(_)));
-        assert!(failed("init").contains("ca.pem is there already and is left alone"));
+        assert!(failed("init").contains("ca.pem already exists and was not changed"));
         assert!(matches!(cert(&format!("issue client alice --dir={dir}")), Outcome::Done(_)));
-        assert!(failed("issue server alice --hosts=a").contains("alice.pem is there already"));
+        assert!(failed("issue server alice --hosts=a").contains("alice.pem already exists"));
         assert!(failed("revoke alice bob").contains("bob.pem: No such file"));
         assert_eq!(revoked(home.path()), 0, "all or none");
         for (line, why) in [
@@ -404,7 +407,7 @@ mod tests {
             ("issue client ca", "\"ca\" cannot be the name"),
             ("issue client a/b", "\"a/b\" cannot be the name"),
             ("init --days=0", "--days must be days from 1 to 36500, not \"0\""),
-            ("init --hosts=a", "--hosts is no flag of this command"),
+            ("init --hosts=a", "--hosts is not a flag of this command"),
             ("init --days", "--days needs a value"),
             ("revoke", "revoke needs the names"),
             ("revoke ca", "\"ca\" cannot be the name"),

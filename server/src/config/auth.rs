@@ -61,7 +61,7 @@ fn jwt_config<'a>(
     let ttl_s = value::parse_duration_ns(ttl)
         .and_then(|ns| u64::try_from(ns).ok())
         .map(|ns| ns.div_ceil(1_000_000_000))
-        .ok_or_else(|| refused("ttl is no duration that is not negative"))?;
+        .ok_or_else(|| refused("ttl must be a duration, and not negative"))?;
     let config = JwtConfig {
         public: take("pub-key").map(PathBuf::from),
         private: take("priv-key").map(PathBuf::from),

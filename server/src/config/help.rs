@@ -19,7 +19,7 @@ pub fn help() -> String {
          Usage: cairn [flags]\n       cairn cert init|issue|rotate    certificates, see cairn cert --help\n       \
          cairn gateway start             one TCP address for a cluster, see cairn gateway --help\n       \
          cairn grpc-proxy start          a proxy that shares watches, see cairn grpc-proxy --help\n\n\
-         Alone it keeps its data in ./default.etcd and listens on localhost:2379 for clients. Flags are those\n\
+         By default it keeps its data in ./default.etcd and listens on localhost:2379 for clients. Flags are those\n\
          of etcd: -name value, --name=value, booleans as --flag or --flag=false, the last one wins. Each can\n\
          also be given as a variable, ETCD_ and its name in capitals: ETCD_DATA_DIR.\n",
     );

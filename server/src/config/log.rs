@@ -30,7 +30,7 @@ pub(super) fn log_config(read: &Reader<'_>) -> Result<LogConfig, ConfigError> {
     };
     let names = value::parse_list(read.text("log-outputs"));
     if names.len() > 1 && names.iter().any(|name| name == "default") {
-        return refuse("--log-outputs: default cannot stand beside other outputs");
+        return refuse("--log-outputs: default cannot be combined with other outputs");
     }
     let outputs = names
         .iter()

@@ -129,7 +129,7 @@ fn dialled(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<Option<Dialle
     }
     if of_client.is_some() && authorities.is_none() && !makes_its_own {
         return refuse(format!(
-            "--{CLIENT_CERT} needs --{}: the authorities of those that it is shown to",
+            "--{CLIENT_CERT} needs --{}: the authorities of the other members",
             PEER.authorities
         ));
     }
@@ -193,7 +193,7 @@ fn of_kind(
     let authorities = path(read, names.authorities);
     if asks_for_certificates && authorities.is_none() {
         return refuse(format!(
-            "--{} needs --{}: the authorities whose certificates are let in",
+            "--{} needs --{}: the authorities whose certificates are accepted",
             names.client_auth, names.authorities
         ));
     }

@@ -32,7 +32,7 @@ use tower::service_fn;
 pub enum ServiceError {
     #[error("discovery: size key not found: put the number of members at {0}")]
     SizeNotFound(String),
-    #[error("discovery: size key is bad: {value:?} at {key} is no number of members")]
+    #[error("discovery: size key is bad: {value:?} at {key} is not a number of members")]
     SizeBad { key: String, value: String },
     #[error(
         "discovery: cluster is full: {0} members are registered under this token; begin another with a new one"

@@ -35,7 +35,7 @@ fn term(text: &str) -> Result<(Term, &str), String> {
         if number.is_empty() {
             break;
         }
-        let wrong = || format!("{number:?} is no number before {after:?}");
+        let wrong = || format!("{number:?} is not a number before {after:?}");
         match after.chars().next() {
             Some('%') if percent.is_none() && times.is_none() => {
                 percent = Some(number.parse().map_err(|_| wrong())?)

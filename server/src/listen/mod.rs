@@ -169,7 +169,7 @@ fn bind(role: Role, url: &ListenUrl, reuse_port: bool) -> Result<Listener, Liste
                     _ => error.to_string(),
                 };
                 ListenError(format!(
-                    "listen tcp {address}: bind: {why}: stop what listens there or choose another URL than {url}"
+                    "listen tcp {address}: bind: {why}: stop the program that listens there, or change the URL {url}"
                 ))
             })?;
             let address = listener.local_addr().unwrap_or(address).to_string();
@@ -228,10 +228,7 @@ fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
 fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     if let Ok(found) = fs::symlink_metadata(path) {
         if !found.file_type().is_socket() {
-            return Err(io::Error::new(
-                io::ErrorKind::AlreadyExists,
-                "a file that is no socket is in its place",
-            ));
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path is a file and not a socket"));
         }
         if StdUnixStream::connect(path).is_ok() {
             return Err(io::Error::new(io::ErrorKind::AddrInUse, "address already in use"));

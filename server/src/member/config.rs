@@ -180,8 +180,8 @@ pub enum StartError {
     Boot(#[from] BootError),
     /// The store differs from the stores of peers (CO-1).
     #[error(
-        "checkInitialHashKV failed: {member_id} found data inconsistency with peers: at revision {revision} it holds \
-         other data than {differs_from}: remove the member and add it anew with an empty data directory"
+        "checkInitialHashKV failed: {member_id} found data inconsistency with peers: at revision {revision} its data \
+         differ from {differs_from}: remove the member and add it again with an empty data directory"
     )]
     Diverged { member_id: MemberId, differs_from: String, revision: i64 },
     /// The member failed while it was starting.
@@ -316,7 +316,7 @@ pub trait Observer: Send + Sync + 'static {
     fn compacted(&self, _seconds: f64) {}
     /// An exchange with a peer took this time.
     fn peer_timed(&self, _peer: u64, _what: PeerTime, _seconds: f64) {}
-    /// This leader sends the heartbeats for so many peers a whole interval late.
+    /// This leader sends the heartbeats for this many peers a whole interval late.
     fn heartbeats_late(&self, _peers: usize) {}
     /// The member begins to verify and install a snapshot that it has received, or gives that up.
     fn installing(&self, _is: bool) {}

@@ -388,7 +388,11 @@ fn render_member(text: &mut Text, config: &Config, status: &MemberStatus) {
     }
     for (name, help, value) in [
         ("etcd_debugging_mvcc_events_total", "Watch events delivered.", status.events_delivered),
-        ("etcd_mvcc_range_total", "Ranges, those of transactions and compares too.", status.counts.ranges),
+        (
+            "etcd_mvcc_range_total",
+            "Ranges, including ranges in transactions and compares.",
+            status.counts.ranges,
+        ),
         ("etcd_mvcc_put_total", "Puts.", status.counts.puts),
         ("etcd_mvcc_delete_total", "Deletes, whatever they find.", status.counts.deletes),
         ("etcd_mvcc_txn_total", "Requests that do several things.", status.counts.txns),

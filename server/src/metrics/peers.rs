@@ -24,7 +24,7 @@ const FAMILIES: &[Family] = &[
         "etcd_network_peer_received_failures_total",
         "counter",
         "From",
-        "Connections of a peer that broke, or brought what cannot be read.",
+        "Connections of a peer that broke or brought unreadable data.",
         |peer| peer.received_failures,
     ),
     ("etcd_network_snapshot_send_inflights_total", "gauge", "To", "Snapshots on their way.", |peer| {
@@ -72,7 +72,7 @@ pub(super) fn render(text: &mut Text, status: &MemberStatus) {
     );
     text.counter(
         "cairn_peer_messages_refused_total",
-        "What members sent and no member sends.",
+        "Messages of peers that broke the protocol.",
         status.peer_messages_refused,
     );
     if status.peers.is_empty() {

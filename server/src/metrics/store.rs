@@ -13,11 +13,19 @@ pub fn render(text: &mut Text, status: &MemberStatus) {
     let held = stats.used_bytes + stats.pinned_bytes + stats.overlay_bytes;
     for (name, help, bytes) in [
         ("cairn_store_file_bytes", "Length of the tree file.", stats.file_bytes),
-        ("cairn_store_used_bytes", "What the newest checkpoint needs of it.", stats.used_bytes),
-        ("cairn_store_pending_bytes", "What later checkpoints and readers hold back.", stats.pending_bytes),
+        ("cairn_store_used_bytes", "Bytes of the file that the newest checkpoint needs.", stats.used_bytes),
+        (
+            "cairn_store_pending_bytes",
+            "Bytes that become free after later checkpoints, or when readers end.",
+            stats.pending_bytes,
+        ),
         ("cairn_store_pinned_bytes", "What readers alone hold back.", stats.pinned_bytes),
-        ("cairn_store_held_bytes", "What is in use and cannot be used again: the quota counts it.", held),
-        ("cairn_store_hole_bytes", "What the file system has back of it.", stats.hole_bytes),
+        ("cairn_store_held_bytes", "Bytes that cannot be reused yet. The quota counts them.", held),
+        (
+            "cairn_store_hole_bytes",
+            "Bytes of the file that were returned to the file system.",
+            stats.hole_bytes,
+        ),
     ] {
         text.gauge(name, help, bytes);
     }
@@ -44,7 +52,7 @@ pub fn render(text: &mut Text, status: &MemberStatus) {
     text.family(name, "counter", "Holds of locks that readers or the writer wait for.");
     each().iter().for_each(|(lock, held)| text.sample(name, &[("lock", lock)], held.holds));
     let name = "cairn_store_long_lock_holds_total";
-    text.family(name, "counter", "Those of more than 5 ms.");
+    text.family(name, "counter", "Times that a lock was held for more than 5 ms.");
     each().iter().for_each(|(lock, held)| text.sample(name, &[("lock", lock)], held.long));
     let name = "cairn_store_longest_lock_hold_seconds";
     text.family(name, "gauge", "The longest of them since the start.");

@@ -24,7 +24,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let name = ServerName::try_from(host.to_owned())
-        .map_err(|_| Refused::new(format!("x509: {host:?} is no host that a certificate can name")))?;
+        .map_err(|_| Refused::new(format!("x509: {host:?} is not a host that a certificate can name")))?;
     let files = tls.clone();
     let loaded = spawn_blocking(move || files.now()).await.expect("loading does not panic");
     let connector = TlsConnector::from(loaded.config.clone());

@@ -103,7 +103,7 @@ pub fn why_not_public(key: &[u8], known: &[&dyn SignatureVerificationAlgorithm])
 pub fn why_not_private(pem: &[u8]) -> String {
     const ENCRYPTED: &[u8] = b"ENCRYPTED";
     if pem.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED) {
-        return "the key is encrypted, and nobody is asked for its password: write it without one, with \
+        return "the key is encrypted, and Cairn does not ask for a password: write it without one, with \
                 `openssl pkey -in FILE -out FILE`"
             .to_owned();
     }

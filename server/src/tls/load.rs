@@ -62,9 +62,9 @@ pub struct Loaded {
     pub own: Facts,
 }
 
-const OPEN_TO_CLIENTS: &str = "this member calls others with a certificate for clients alone, so it takes such from them, \
-                               too: any client with a certificate of an authority in --peer-trusted-ca-file can pose as a \
-                               member; give --peer-cert-allowed-cn, or members certificates for both ends";
+const OPEN_TO_CLIENTS: &str = "this member calls others with a certificate for clients alone, so it also accepts such \
+                               certificates: any client with a certificate of an authority in --peer-trusted-ca-file can pose as a \
+                               member; give --peer-cert-allowed-cn, or give members certificates for both ends";
 
 impl Source for Settings {
     type Loaded = Arc<Loaded>;

@@ -141,12 +141,12 @@ fn advice(why: Why, end: End) -> &'static str {
              better to none"
         }
         (Why::Ended, End::Clients) => {
-            "issue it anew by an authority that is in force, and add that to --trusted-ca-file"
+            "issue it again with a valid authority, and add that authority to --trusted-ca-file"
         }
         (Why::Ended, _) => {
-            "issue it anew by an authority that is in force, and add that to --peer-trusted-ca-file"
+            "issue it again with a valid authority, and add that authority to --peer-trusted-ca-file"
         }
-        (Why::NotInForce, _) => "look at the clocks, and issue it anew: cairn cert rotate",
+        (Why::NotInForce, _) => "check the clocks, and issue it again: cairn cert rotate",
         (Why::Purpose, End::Clients) => "issue it for a client: cairn cert issue client",
         (Why::Purpose, _) => {
             "issue it for both ends, cairn cert issue peer, or give --peer-client-cert-file too"
@@ -248,7 +248,8 @@ fn of_certificate(why: &CertificateError) -> String {
     match why {
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".into(),
         CertificateError::BadSignature => {
-            "certificate signed by unknown authority (one of its name is trusted, and has another key)".into()
+            "certificate signed by unknown authority (a trusted authority has its name, but another key)"
+                .into()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             of_host(&expected.to_str(), presented)

@@ -254,7 +254,7 @@ async fn write(told: Arc<Told>, client: usize) {
     }
 }
 
-// rule: R02, R16 of the test plan
+// rule: R02, R16 of cases.tsv
 #[test]
 fn nothing_acknowledged_is_lost_while_each_member_is_killed_in_turn() {
     run(async {
@@ -296,7 +296,7 @@ fn nothing_acknowledged_is_lost_while_each_member_is_killed_in_turn() {
     });
 }
 
-// rule: R27 of the test plan, BO-3
+// rule: R27 of cases.tsv, BO-3
 #[test]
 fn a_member_that_comes_back_with_an_empty_disk_is_refused() {
     run(async {

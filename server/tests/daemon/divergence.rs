@@ -213,7 +213,7 @@ fn wait_said(daemon: &mut Daemon, message: &str, field: &str, value: &str, wait:
     false
 }
 
-// rule: R31 of the test plan, CO-3, CO-4, HASH-17
+// rule: R31 of cases.tsv, CO-3, CO-4, HASH-17
 #[test]
 fn r31_compactions_lagging_and_restarted_members_raise_no_alarm() {
     const ROUNDS: usize = 4;

@@ -270,7 +270,7 @@ fn whether_a_change_endangers_the_quorum_is_for_the_member_to_say_that_is_asked(
     });
 }
 
-// rule: R27 of the test plan, CL-1
+// rule: R27 of cases.tsv, CL-1
 #[test]
 fn a_joined_member_that_lost_its_disk_is_refused_and_so_is_a_cluster_named_wrongly() {
     run(async {

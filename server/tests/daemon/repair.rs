@@ -93,7 +93,7 @@ async fn load(place: Place, stop: Arc<AtomicBool>, acknowledged: Arc<Mutex<Vec<S
     }
 }
 
-// R30 of the test plan.
+// R30 of cases.tsv.
 #[test]
 fn r30_a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operator() {
     run(async {
@@ -144,7 +144,7 @@ fn r30_a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operat
     });
 }
 
-// R30 of the test plan.
+// R30 of cases.tsv.
 #[test]
 fn r30_a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on() {
     run(async {
@@ -217,7 +217,7 @@ fn a_member_whose_log_lost_batches_stops_and_is_whole_again_under_a_new_id() {
         let mut daemon = trio.spawn(odd, dir);
         let status = tokio::task::block_in_place(|| daemon.wait());
         assert_eq!(status.code(), Some(6), "{:#?}", daemon.log);
-        let what = "remove the member and add it anew with an empty data directory";
+        let what = "remove the member and add it again with an empty data directory";
         assert!(daemon.has_said("was durable") && daemon.has_said(what), "{:#?}", daemon.log);
 
         // The advice in that line works.

@@ -180,7 +180,7 @@ fn r03_users_rights_and_the_auth_revision_are_the_same_on_all_members() {
     }
 }
 
-// R30 of the test plan.
+// R30 of cases.tsv.
 #[test]
 fn r30_a_minority_whose_stores_rot_is_whole_again_without_an_operator() {
     let mut all = Stats::default();
@@ -197,7 +197,7 @@ fn r30_a_minority_whose_stores_rot_is_whole_again_without_an_operator() {
     assert!(repaired >= REPAIRS, "only {repaired} of {rotted}");
 }
 
-// R30 of the test plan.
+// R30 of cases.tsv.
 #[test]
 fn r30_a_minority_whose_logs_rot_forgets_nothing_or_is_replaced() {
     let mut all = Stats::default();

@@ -75,7 +75,7 @@ impl Args {
     /// Parses `--name value`, `--name=value` and switches.
     ///
     /// # Errors
-    /// If a word is no flag of this command, a value is missing, or a flag is given twice.
+    /// If a word is not a flag of this command, a value is missing, or a flag is given twice.
     pub fn parse(command: &'static Command, words: &[String]) -> Result<Args, Usage> {
         let mut args = Args { command, given: Vec::new() };
         let mut words = words.iter();

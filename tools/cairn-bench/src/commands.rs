@@ -90,7 +90,7 @@ const LOAD_FLAGS: &[Flag] = &[
         name: "pid",
         value: "PID",
         default: "",
-        help: "the server's process [who listens on the endpoint's port]",
+        help: "the server's process [the process on the endpoint's port]",
     },
     JSON,
 ];

@@ -11,9 +11,9 @@ use clap::{Args, Parser, Subcommand};
 
 const EXIT_CODES: &str = "\
 Exit status:
-  0   what was looked at is sound
+  0   the files are sound
   1   damage was found; each is named with file, page and tree
-  2   it could not be looked at: not there, not readable, in use
+  2   the files are missing, unreadable or in use
   64  the command line is wrong";
 
 /// Looks at the files of a Cairn member, copies and repairs them.
@@ -280,9 +280,10 @@ fn bytes(text: &str) -> Result<u64, String> {
         None => (text, b' '),
     };
     let shift = [(b'K', 10), (b'M', 20), (b'G', 30)].iter().find(|(name, _)| *name == unit);
-    let number: u64 = digits.parse().map_err(|_| "a number is wanted, as 4096, 64K, 10M or 1G".to_owned())?;
+    let number: u64 =
+        digits.parse().map_err(|_| "expected a number such as 4096, 64K, 10M or 1G".to_owned())?;
     let bytes = number.checked_mul(1 << shift.map_or(0, |(_, shift)| *shift));
-    bytes.filter(|bytes| *bytes > 0).ok_or_else(|| "a number above zero is wanted, below 2^64".to_owned())
+    bytes.filter(|bytes| *bytes > 0).ok_or_else(|| "expected a number above zero and below 2^64".to_owned())
 }
 
 /// The store to repair, and the directory for the repaired copy.

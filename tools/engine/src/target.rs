@@ -52,7 +52,7 @@ impl Target {
             let shown = target.partial.display().to_string();
             let failure = match error.kind() {
                 ErrorKind::AlreadyExists => Failure::Unable(format!(
-                    "{shown} is there: another command is at work, or was cut short; remove it if none is"
+                    "{shown} exists: another command is running or was interrupted; remove it if none is running"
                 )),
                 _ => Failure::io("make", &target.partial, &error),
             };

@@ -2,7 +2,7 @@
 //! A store with its log, like in a member: a group of puts is one batch of the log and one of the store.
 //!
 //! Owns      the order of those calls, and the times of checkpoints.
-//! Holds     all keys have the same size, and so do all values, as in the figures of the design.
+//! Holds     all keys have the same size, and so do all values.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -165,7 +165,7 @@ fn where_no_key_is_live_nothing_is_filtered() {
     );
 }
 
-// R31 of the test plan: if only one of two members has compacted, their hashes must still be equal.
+// R31 of cases.tsv: if only one of two members has compacted, their hashes must still be equal.
 #[test]
 fn a_hash_made_anew_is_never_the_one_that_a_compaction_left() {
     check(

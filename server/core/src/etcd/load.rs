@@ -44,7 +44,7 @@ const NEVER_COMPACTED: i64 = -1;
 pub enum LoadError {
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("it is no database of etcd: the bucket {0:?} is missing")]
+    #[error("it is not a database of etcd: the bucket {0:?} is missing")]
     NoBucket(&'static str),
     #[error("bucket {bucket:?}, key {key}: {what}")]
     Record { bucket: String, key: String, what: &'static str },

@@ -127,7 +127,7 @@ pub enum Stopped {
     Log(#[from] LogError),
     #[error(
         "the leader knows of {commit} entries that this member had, and its log ends at {last}: its disk lost \
-         them; remove the member and add it anew with an empty data directory"
+         them; remove the member and add it again with an empty data directory"
     )]
     EntriesLost { commit: u64, last: u64 },
 }

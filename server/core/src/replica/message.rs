@@ -322,7 +322,7 @@ fn append(m: &PeerMessage) -> Result<(), &'static str> {
     let mut term = m.log_term;
     for (entry, index) in m.entries.iter().zip(m.index + 1..) {
         must(entry.index == index, "entries that do not follow each other")?;
-        must(entry.term >= term.max(1) && entry.term <= m.term, "an entry whose term cannot be")?;
+        must(entry.term >= term.max(1) && entry.term <= m.term, "an entry with an impossible term")?;
         term = entry.term;
     }
     Ok(())
@@ -337,12 +337,12 @@ fn propose(m: &PeerMessage) -> Result<(), &'static str> {
         must(entry.index == 0 && entry.term == 0, "a proposal that knows its place")?;
         match entry.log_kind() {
             Some(EntryKind::Normal) => {
-                must(Command::decode(entry.data.clone()).is_ok(), "a proposal that is no request")?;
+                must(Command::decode(entry.data.clone()).is_ok(), "a proposal that is not a request")?;
             }
             Some(EntryKind::ConfChangeV2) => {
                 let change = ConfChange::decode(&entry.data);
                 let ours = change.is_ok_and(|change| change.encode() == entry.data);
-                must(ours, "a proposal that is no change of the membership")?;
+                must(ours, "a proposal that is not a change of the membership")?;
             }
             _ => return Err("a proposal of a kind that is never proposed"),
         }

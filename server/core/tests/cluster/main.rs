@@ -524,7 +524,7 @@ fn changes_of_the_membership_follow_each_other() {
     assert_eq!(cluster.members[&1].replica.progress().count(), 5);
 }
 
-// rule: R27 of the test plan
+// rule: R27 of cases.tsv
 #[test]
 fn a_member_whose_disk_lost_entries_stops() {
     let mut cluster = Cluster::led(3);

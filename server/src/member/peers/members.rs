@@ -201,7 +201,10 @@ pub async fn ask_for_members(
     let cluster = cluster.and_then(|id| u64::from_str_radix(id, 16).ok());
     let members = parse(&answer.body).filter(|_| answer.status == StatusCode::OK);
     members.zip(cluster).ok_or_else(|| {
-        ReachError::Io(io::Error::other(format!("{} to {MEMBERS}: it is no member that runs", answer.status)))
+        ReachError::Io(io::Error::other(format!(
+            "{} to {MEMBERS}: it is not a running member",
+            answer.status
+        )))
     })
 }
 

@@ -408,7 +408,7 @@ impl Repair<'_> {
                 Ok(false)
             }
             Ok((index, Fit::Foreign)) => {
-                let why = format!("entry {index} is another one than this member knows to be committed");
+                let why = format!("entry {index} differs from this member's committed entry");
                 self.say(Level::Error, "the store of a peer is of another history", &fields(why));
                 Ok(false)
             }

@@ -172,7 +172,7 @@ pub async fn admit(shared: &Arc<Shared>, address: &str, hello: &Hello) -> Result
         Word::Member(urls) => {
             if !peers.told.vouch(from, urls.clone()) {
                 let text =
-                    format!("{} was told of too many members that it has not applied", shared.member_id);
+                    format!("{} has heard of too many members that it has not applied", shared.member_id);
                 return Err(Refusal(StatusCode::SERVICE_UNAVAILABLE, text));
             }
             let fields = [("remote-peer-id", format!("{from:x}")), ("urls", urls.join(","))];

@@ -232,11 +232,11 @@ pub enum FrameError {
     Broken,
     #[error("a frame of more than {MESSAGES_MAX} messages or {ENTRIES_MAX} entries")]
     TooMany,
-    #[error("a message from {from:x} to {to:x} over the connection of another")]
+    #[error("a message from {from:x} to {to:x} over the connection of another member")]
     OfAnother { from: u64, to: u64 },
     #[error("a frame that changed on its way: its checksum is {found:#010x}, and was {stated:#010x}")]
     Changed { stated: u32, found: u32 },
-    #[error("a frame that is not what was to come: {0}")]
+    #[error("an unexpected frame: {0}")]
     Decode(#[from] prost::DecodeError),
 }
 

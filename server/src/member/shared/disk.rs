@@ -108,8 +108,8 @@ impl Shared {
     pub fn files_gone(&self) -> Option<Failure> {
         let file = self.disk.dir.missing(&*self.config.options.vfs, &self.disk.wal.segment_path())?;
         let text = format!(
-            "{} was removed while the member ran: what it acknowledged since its last backup is lost; restore that, or \
-             remove the member from its cluster and add it anew",
+            "{} was removed while the member ran: its writes since the last backup are lost; restore the backup, or \
+             remove the member from its cluster and add it again",
             file.display()
         );
         Some(Failure { kind: FailureKind::FilesGone, text })

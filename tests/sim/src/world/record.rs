@@ -119,7 +119,7 @@ impl World {
         Ok(made)
     }
 
-    /// Checks that a lease had its full time before a member ended it (LEASE-6, R21 of the test plan).
+    /// Checks that a lease had its full time before a member ended it (LEASE-6, R21 of cases.tsv).
     fn follow_lease(&mut self, index: u64, command: &Command, outcome: &Outcome) -> Result<(), Ended> {
         match (command, outcome) {
             (Command::LeaseGrant(r), Outcome::Grant { .. }) => {
@@ -211,7 +211,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that users, roles, permissions and the auth revision follow from the log alone (R03 of the test plan).
+    /// Checks that users, roles, permissions and the auth revision follow from the log alone (R03 of cases.tsv).
     pub(super) fn check_users(&mut self, at: usize) -> Result<(), Ended> {
         let node = self.node(at);
         let applied = node.state.last_applied().index.0;

@@ -123,7 +123,7 @@ async fn health(call: Call) -> Outcome {
     Err(Failure::new(Code::Error, "unhealthy cluster"))
 }
 
-/// A linearizable read, and no alarm. A refusal for want of rights shows that the member answers.
+/// A linearizable read, and no alarm. A refusal for missing rights shows that the member answers.
 async fn commit(connector: &Connector, endpoint: &Endpoint) -> Outcome {
     let client = connector.connect_to(endpoint).await?;
     let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };

@@ -50,7 +50,7 @@ pub fn run(args: &cli::Backup, output: &mut Output) -> Outcome {
         return Err(place.without_log());
     }
     if args.file.exists() {
-        return Err(Failure::Unable(format!("{} is there already: name a new file", args.file.display())));
+        return Err(Failure::Unable(format!("{} already exists: name a new file", args.file.display())));
     }
     let mut copies = 1;
     loop {

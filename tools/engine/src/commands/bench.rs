@@ -154,7 +154,7 @@ pub fn run(args: &cli::Bench, output: &mut Output) -> Outcome {
         std::io::ErrorKind::AlreadyExists => {
             let dir = dir.display();
             Failure::Unable(format!(
-                "{dir} is there: another bench is at work, or was cut short; remove it if none is"
+                "{dir} exists: another bench is running or was interrupted; remove it if none is running"
             ))
         }
         _ => Failure::io("make", &dir, &e),

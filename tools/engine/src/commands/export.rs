@@ -81,7 +81,7 @@ pub fn run(args: &cli::Export, output: &mut Output) -> Outcome {
         return Ok(Verdict::Sound);
     };
     if path.exists() {
-        return Err(Failure::Unable(format!("{} is there already: name a new file", path.display())));
+        return Err(Failure::Unable(format!("{} already exists: name a new file", path.display())));
     }
     let mut temp = path.as_os_str().to_owned();
     temp.push(".tmp");

@@ -102,7 +102,7 @@ impl Contents {
         let place = Place::look(&cli::Place { dir: store.dir.clone(), wal_dir: args.wal_dir.clone() })?;
         if place.log.is_none() && !args.without_log {
             eprintln!(
-                "engine: there is no log in {}: what came after the newest checkpoint is missing; say where the log is \
+                "engine: there is no log in {}: the writes after the newest checkpoint are missing; say where the log is \
                  with --wal-dir",
                 place.store.join("wal").display()
             );

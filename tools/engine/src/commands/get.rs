@@ -37,7 +37,7 @@ pub fn run(args: &cli::Get, output: &mut Output) -> Outcome {
         eprintln!("engine: there is no key {} at revision {at}{newest}", escaped(&key));
         return Ok(Verdict::Sound);
     };
-    let damaged = || Failure::Damage(format!("the pair of key {} is no pair", escaped(&key)));
+    let damaged = || Failure::Damage(format!("the record of key {} cannot be decoded", escaped(&key)));
     let kv = KvRef::decode(&message).ok_or_else(damaged)?;
     if args.raw {
         output.raw(kv.value)?;

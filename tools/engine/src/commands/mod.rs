@@ -83,8 +83,8 @@ fn refuse_one_of_several(members: usize, what: &str) -> Outcome<()> {
         return Ok(());
     }
     Err(Failure::Unable(format!(
-        "it is one of {members} members of a cluster, and may have voted and acknowledged what it would not know any \
-         more: do not {what}, but remove it and add a new member"
+        "it is one of {members} members of a cluster, and could forget its votes and the entries that it \
+         acknowledged: do not {what}, but remove it and add a new member"
     )))
 }
 

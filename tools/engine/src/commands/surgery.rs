@@ -231,7 +231,7 @@ pub fn cut_wal(args: &cli::Operation, output: &mut Output) -> Outcome {
     };
     if part.member_id == 0 {
         part.member_id = members.first().copied().ok_or_else(|| {
-            let why = "nothing of the log says whose it was, and the store has no member: restore a backup";
+            let why = "the log does not name its member, and the store has no member: restore a backup";
             Failure::Unable(why.into())
         })?;
     }

@@ -139,7 +139,7 @@ fn nothing_that_is_there_is_written_over() {
     engine(dir, &["backup", "store", "b"]).with(0);
     let before = state_of(dir);
     for (args, why) in [
-        (&["backup", "store", "b"][..], "b is there already: name a new file"),
+        (&["backup", "store", "b"][..], "b already exists: name a new file"),
         (&["restore", "b", "store"], "store has a member already: name a directory that has none"),
         (&["restore", "c", "copy"], "c is no file"),
         (&["restore", "store/member/engine.db", "copy"], "magic of a snapshot"),
@@ -154,7 +154,7 @@ fn nothing_that_is_there_is_written_over() {
     fs::create_dir_all(dir.join("cut/member.partial")).expect("makes");
     let ran = engine(dir, &["restore", "b", "cut"]);
     assert_eq!(ran.code, 2);
-    assert!(ran.err.contains("another command is at work, or was cut short"), "{}", ran.err);
+    assert!(ran.err.contains("another command is running or was interrupted"), "{}", ran.err);
     assert!(dir.join("cut/member.partial").is_dir());
     fs::create_dir(dir.join("empty")).expect("makes");
     engine(dir, &["restore", "b", "empty"]).with(0);

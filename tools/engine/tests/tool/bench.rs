@@ -26,7 +26,7 @@ fn all_phases_run_and_the_scratch_directory_goes() {
     fs::create_dir(temp.path().join("engine-bench")).expect("makes");
     let ran = engine(temp.path(), &["bench", "."]);
     assert_eq!(ran.code, 2);
-    assert!(ran.err.contains("another bench is at work, or was cut short"), "{}", ran.err);
+    assert!(ran.err.contains("another bench is running or was interrupted"), "{}", ran.err);
     assert!(temp.path().join("engine-bench").is_dir());
     assert_eq!(engine(temp.path(), &["bench", ".", "--batch", "0"]).code, 64);
 }

@@ -83,7 +83,7 @@ fn what_the_log_has_is_left_out_only_when_that_is_said() {
     );
     fs::rename(dir.join("store/member/wal"), dir.join("log")).expect("moves");
     let ran = engine(dir, &["get", "--raw", "store", "late"]);
-    assert!(ran.err.contains("there is no log in store/member/wal: what came after"), "{}", ran.err);
+    assert!(ran.err.contains("there is no log in store/member/wal: the writes after"), "{}", ran.err);
     let given = engine(dir, &["get", "--raw", "store", "late", "--wal-dir", "log"]);
     assert_eq!((given.code, given.out.as_str(), given.err.as_str()), (0, "in the log alone", ""));
     // If the log cannot be read, that is damage, and the checkpoint can still be read alone.

@@ -221,7 +221,7 @@ fn surgery_needs_consent_a_member_at_rest_and_a_reason() {
     fs::remove_dir_all(temp.path().join("store/member/wal")).expect("removes");
     let ran = engine(temp.path(), &["surgery", "cut-wal", "store", "to", YES]);
     assert_eq!(ran.code, 2);
-    assert!(ran.err.contains("nothing of the log says whose it was"), "{}", ran.err);
+    assert!(ran.err.contains("the log does not name its member"), "{}", ran.err);
     assert!(!temp.path().join("to").exists());
 }
 
