@@ -110,6 +110,7 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
         "feature-gates" => ("StopGRPCServiceOnDefrag=true", &[]),
         "election-timeout" => ("7000", &[]),
         "enable-grpc-gateway" => ("false", &[]),
+        "v2-deprecation" => ("write-only", &[]),
         "cert-file" => ("other", &["--key-file=k", HTTPS, ADVERTISED]),
         "key-file" => ("other", &["--cert-file=c", HTTPS, ADVERTISED]),
         "trusted-ca-file" => ("other", SHOWN),
@@ -136,7 +137,6 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
             }
             Kind::Duration => ("7s", &[]),
             Kind::Text | Kind::Urls | Kind::List | Kind::Gates => ("other", &[]),
-            Kind::Words(words) => (words[0], &[]),
         },
     }
 }

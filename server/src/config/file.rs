@@ -126,7 +126,7 @@ fn written(kind: Kind, path: &str, node: &Node) -> Result<Option<String>, String
     let text = match (kind, node) {
         (_, Node::Null) => return Ok(None),
         (_, Node::Scalar(text)) => text,
-        (Kind::Urls | Kind::List | Kind::Gates | Kind::Words(_), Node::List(items)) => {
+        (Kind::Urls | Kind::List | Kind::Gates, Node::List(items)) => {
             let text = |item: &Rc<Node>| match &**item {
                 Node::Scalar(text) => Some(text.clone()),
                 _ => None,
@@ -149,7 +149,7 @@ fn written(kind: Kind, path: &str, node: &Node) -> Result<Option<String>, String
             let ns = number().and_then(|number| value::parse_int(&number));
             ns.map_or_else(|| text.clone(), |ns| format!("{ns}ns"))
         }
-        Kind::Text | Kind::Urls | Kind::List | Kind::Gates | Kind::Words(_) => text.clone(),
+        Kind::Text | Kind::Urls | Kind::List | Kind::Gates => text.clone(),
     }))
 }
 

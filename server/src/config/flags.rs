@@ -86,8 +86,6 @@ pub enum Kind {
     List,
     /// A comma-separated list of `NAME=BOOL`.
     Gates,
-    /// A comma-separated list of some of these words.
-    Words(&'static [&'static str]),
 }
 
 impl Kind {
@@ -99,7 +97,7 @@ impl Kind {
             Uint | Uint32 | Int => "n",
             Duration => "duration",
             Urls => "urls",
-            List | Words(_) => "list",
+            List => "list",
             Gates => "gates",
         }
     }
@@ -200,7 +198,7 @@ pub const FLAGS: &[Flag] = &[
         "log segments kept by purging; 0 = all"),
     flag("max-snapshots", Member, Uint, "5", "max-snapshots", NoEffect("there are no snapshot files; --max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
         "snapshot files kept by purging; 0 = all"),
-    flag("v2-deprecation", Member, Words(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "", "v2-deprecation", NoEffect("there is no store of version 2; --v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input."),
+    flag("v2-deprecation", Member, List, "", "v2-deprecation", NoEffect("there is no store of version 2; --v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input."),
         "stage of the removal of the store of version 2"),
     flag("memory-mlock", Member, Bool, "false", "memory-mlock", AsEtcd,
         "lock process memory (the mapped database above all) into RAM"),

@@ -15,6 +15,9 @@ use super::{
 use crate::{text, value};
 use std::collections::BTreeMap;
 
+/// The values of `--v2-deprecation`.
+const V2_STAGES: [&str; 4] = ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+
 /// The source of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
@@ -290,6 +293,11 @@ fn well_formed(flag: &Flag, text: &str) -> Result<(), String> {
     if let Some(why) = value::wrapping(text).filter(|_| flag.name != "discovery-password") {
         return Err(why.to_owned());
     }
+    if flag.name == "v2-deprecation"
+        && let Some(word) = value::parse_list(text).iter().find(|word| !V2_STAGES.contains(&word.as_str()))
+    {
+        return Err(format!("invalid value {word:?}"));
+    }
     let good = match flag.kind {
         Kind::Text | Kind::Urls | Kind::List | Kind::Gates => true,
         Kind::Bool => value::parse_bool(text).is_some(),
@@ -297,12 +305,6 @@ fn well_formed(flag: &Flag, text: &str) -> Result<(), String> {
         Kind::Uint32 => value::parse_uint(text).is_some_and(|n| u32::try_from(n).is_ok()),
         Kind::Int => value::parse_int(text).is_some(),
         Kind::Duration => value::parse_duration_ns(text).is_some(),
-        Kind::Words(words) => {
-            return match value::parse_list(text).iter().find(|word| !words.contains(&word.as_str())) {
-                Some(word) => Err(format!("invalid value {word:?}")),
-                None => Ok(()),
-            };
-        }
     };
     if good { Ok(()) } else { Err("parse error".to_owned()) }
 }

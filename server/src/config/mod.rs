@@ -289,7 +289,7 @@ fn same_value(kind: flags::Kind, a: &str, b: &str) -> bool {
         Kind::Uint | Kind::Uint32 => value::parse_uint(a) == value::parse_uint(b),
         Kind::Int => value::parse_int(a) == value::parse_int(b),
         Kind::Duration => value::parse_duration_ns(a) == value::parse_duration_ns(b),
-        Kind::Text | Kind::Urls | Kind::List | Kind::Gates | Kind::Words(_) => a == b,
+        Kind::Text | Kind::Urls | Kind::List | Kind::Gates => a == b,
     }
 }
 
