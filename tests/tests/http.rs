@@ -58,6 +58,14 @@ fn addresses(cluster: &[(String, Server)]) -> Vec<String> {
     cluster.iter().map(|(_, server)| address(server)).collect()
 }
 
+/// Returns whether this is a full run. Otherwise it counts the calling test as skipped.
+fn runs_in_full() -> bool {
+    if !scale::is_full() {
+        tools::not_here("only `cargo xtask full` runs it");
+    }
+    scale::is_full()
+}
+
 /// Returns etcd 3.7.4 in a full run.
 fn newest_etcd() -> Option<Program> {
     let path = scale::is_full().then(tools::etcd_3_7)??;
@@ -79,7 +87,7 @@ async fn etcd3gw_tooz_curl_and_websocket_client_work_unchanged() {
 
 #[tokio::test]
 async fn the_json_gateway_answers_as_that_of_etcd() {
-    let Some(etcd) = newest_etcd() else { return };
+    let Some(etcd) = runs_in_full().then(newest_etcd).flatten() else { return };
     let start =
         |program: Program| Server::start(program.arg("--bcrypt-cost=4").arg("--strict-reconfig-check=false"));
     let (etcd, cairn) = (start(etcd).await, start(Program::cairn()).await);
@@ -88,7 +96,7 @@ async fn the_json_gateway_answers_as_that_of_etcd() {
 
 #[tokio::test]
 async fn patroni_replaces_a_killed_primary() {
-    if !scale::is_full() {
+    if !runs_in_full() {
         return;
     }
     if !Path::new("/usr/lib/postgresql").is_dir() {
@@ -105,7 +113,7 @@ async fn patroni_replaces_a_killed_primary() {
 
 #[tokio::test]
 async fn the_expressions_of_etcds_mixin_have_values() {
-    let Some(etcd) = newest_etcd() else { return };
+    let Some(etcd) = runs_in_full().then(newest_etcd).flatten() else { return };
     let Ok(etcd_source) = std::env::var("ETCD_SRC") else {
         return tools::skip("ETCD_SRC must name a work tree of etcd 3.7, which has the mixin");
     };
@@ -123,7 +131,7 @@ async fn the_expressions_of_etcds_mixin_have_values() {
 
 #[tokio::test]
 async fn a_collector_gets_the_spans_of_sampled_calls() {
-    if !scale::is_full() {
+    if !runs_in_full() {
         return;
     }
     let collector = format!("127.0.0.1:{}", free_ports().0);
