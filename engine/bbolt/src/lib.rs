@@ -2,7 +2,7 @@
 //! The file format of bbolt, the database in which etcd keeps its data: a reader and a writer.
 //!
 //! Owns      the layout of pages, buckets and pairs, and every check that bytes from outside must pass.
-//! Holds     1. the reader loads one path of pages at a time, whatever the size of the file;
+//! Holds     1. the reader loads one path of pages at a time, even from a large file;
 //!           2. the writer puts the pages out in order, so the file can be a stream;
 //!           3. a damaged file gives an error that names the page, never a panic or a walk without end.
 //! Never     knows what etcd stores in its buckets, or changes a file in place.

@@ -15,7 +15,7 @@ use std::{cmp::Ordering, fs::File, io, os::unix::fs::FileExt as _};
 
 /// The levels of a tree. With two children a branch this is more than a file can have.
 const DEPTH_MAX: usize = 64;
-/// The largest leaf. bbolt keeps up to four pairs in one leaf whatever their size, and etcd advises 10 MiB a request.
+/// The largest leaf. bbolt keeps up to four pairs of any size in one leaf, and etcd advises 10 MiB a request.
 const LEAF_BYTES_MAX: u64 = 256 << 20;
 /// The largest branch. A key has at most 32 KiB.
 const BRANCH_BYTES_MAX: u64 = 1 << 20;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Messages as bytes, so that one piece of code passes on every call.
+//! Messages as bytes, so that the same code passes on every call.
 //!
 //! Owns      the codec for both sides of the proxy.
 //! Holds     a message that nothing decodes keeps the fields that this version does not know.

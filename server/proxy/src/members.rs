@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The list of members: the one that the proxy follows, and the one that it shows.
+//! The members that the proxy calls, and the members that it shows to clients.
 //!
 //! Owns      the sync of endpoints, and the keys under which proxies find each other.
 //! Holds     a sync never leaves the proxy without endpoints, and never takes it from TLS to plain text.

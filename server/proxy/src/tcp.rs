@@ -2,7 +2,7 @@
 //! The TCP gateway: joins each connection of a client to one member.
 //!
 //! Owns      the choice of the member, and which members have failed lately.
-//! Holds     a client is only turned away after every member was tried, also those that failed before.
+//! Holds     a client is only turned away after every member was tried, also members that failed before.
 //! Never     looks at the bytes, so TLS goes from the client to the member.
 
 use crate::{Host, lock, upstream::PATIENCE};
@@ -50,7 +50,7 @@ impl Gateway {
             let failed = member.is_err().then(Instant::now);
             let had_failed = std::mem::replace(&mut lock(&self.turns)[place].failed, failed).is_some();
             match member {
-                // After an error both connections close, which is all that either end can be told.
+                // After an error both connections close. TCP cannot pass on the reason.
                 Ok((mut member, _)) => return drop(copy_bidirectional(&mut client, &mut member).await),
                 Err(_) if had_failed => {}
                 Err(why) => self

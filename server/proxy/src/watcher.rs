@@ -40,7 +40,7 @@ impl Watcher {
         Ok((created, Some(watcher)))
     }
 
-    /// Returns the next response for the client. Meanwhile it asks the member for progress when told to.
+    /// Returns the next response for the client. Meanwhile it asks the member for progress if the client does.
     pub async fn next(&mut self, progress_wanted: &Notify) -> Result<WatchResponse, Status> {
         loop {
             let response = tokio::select! {

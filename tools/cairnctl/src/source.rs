@@ -99,7 +99,7 @@ impl Changes {
         client.soon(client.requiring_leader().watch().watch(requests)).await.map(Changes)
     }
 
-    /// Waits for the next revision, and adds those that have arrived too, until they pass `bytes_max`.
+    /// Waits for the next revision, and adds the others that have arrived, until they pass `bytes_max`.
     /// etcd never splits a revision unasked.
     pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<Change>> {
         let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);

@@ -45,7 +45,7 @@ pub async fn txn(call: Call) -> Outcome {
     }
 }
 
-/// Reads three blocks, each of which an empty line ends.
+/// Reads three blocks. Each ends with an empty line.
 fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
     let mut block = |title: &str| -> Outcome<Vec<String>> {
         if interactive {

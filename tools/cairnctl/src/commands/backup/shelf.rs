@@ -2,7 +2,7 @@
 //! A directory of backups.
 //!
 //! Owns      the names of the backups, the lock on the directory, and which backups are too old or too many.
-//! Holds     the backup that was just made is never removed, whatever the clock says.
+//! Holds     the backup that was just made is never removed, even if the clock is wrong.
 //! Never     removes a file that does not have the name of a backup of the same cluster.
 
 use crate::failure::{Failure, Outcome};

@@ -4,7 +4,7 @@
 //! Owns      the order of the last steps, and the fence at the source.
 //! Holds     1. Cairn opens only at a revision at which both sides were equal, and which the source still had after
 //!              the comparison. With `--compare-after`, that comparison follows the opening;
-//!           2. a first comparison runs beside the writers, so most differences show before anybody pauses;
+//!           2. a first comparison runs while clients write, so most differences show before anybody pauses;
 //!           3. the fence is lifted if the cut-over fails before Cairn is asked to open.
 //! Never     changes the source without `--fence`.
 

@@ -3,7 +3,7 @@
 //!
 //! Owns      the choice between snapshot and watch, and the copies of leases, users and compactions.
 //! Holds     the users arrive before the keys, so the target never shows protected data without a login.
-//! Never     outlives a failure: `live` makes a new one, which goes on from the target's standing.
+//! Never     outlives a failure: `live` makes a new one, which continues from the target's standing.
 
 use super::{
     copy::{self, Snapshot},

@@ -2,7 +2,7 @@
 //! `migrate live` and `migrate force-open`.
 //!
 //! Owns      the attempts of a migration, and when it gives up.
-//! Holds     all progress is in the target, so the same command goes on after any interruption, on any machine.
+//! Holds     all progress is in the target, so the same command continues after any interruption, on any machine.
 //! Never     writes to a cluster that has data of its own.
 
 use super::{
@@ -54,7 +54,7 @@ pub async fn live(call: Call) -> Outcome {
         }
         if migration.failing_since.get_or_insert_with(Instant::now).elapsed() >= values.duration("retry-for")
         {
-            return Err(Failure::error(format!("{failure}; the same command goes on from here")));
+            return Err(Failure::error(format!("{failure}; the same command continues from here")));
         }
         migration.report.status("retry", Object::new(), &format!("trying again: {failure}"))?;
         migration.sides.source.rotate();

@@ -2,7 +2,7 @@
 //! The Cairn cluster that a live migration feeds.
 //!
 //! Owns      the calls of `cairnpb.Mirror/Step`, and the last standing that the cluster reported.
-//! Never     repeats a step: after a failure the migration asks for the standing, and goes on from there.
+//! Never     repeats a step: after a failure the migration asks for the standing, and continues from there.
 
 use super::sides::at_target;
 use crate::{

@@ -2,7 +2,7 @@
 //! `member replace`: puts a new member in the place of an old one.
 //!
 //! Owns      the loop that looks at the cluster and takes one step.
-//! Holds     each step follows from the membership alone, so the same command goes on after an interruption.
+//! Holds     each step follows from the membership alone, so the same command continues after an interruption.
 //! Never     starts or stops a process: it says how to start the new member, and waits.
 
 mod plan;
@@ -29,7 +29,7 @@ pub const COMMAND: Command = Command {
     about: "Adds a learner, promotes it once it has caught up, and removes the old member",
     flags: &[
         Flag::new("peer-urls", Kind::List, "", "Peer URLs of the new member"),
-        duration("wait-for", "30m", "Give up after this time; the same command goes on later"),
+        duration("wait-for", "30m", "Give up after this time; the same command continues later"),
         switch("old-is-gone", "Go on although neither member is in the cluster"),
         JSON,
     ],
@@ -80,7 +80,7 @@ async fn replace(call: Call) -> Outcome {
         }
         if began.elapsed() >= values.duration("wait-for") {
             return Err(Failure::error(format!(
-                "gave up waiting: {failure}; the same command goes on from here"
+                "gave up waiting: {failure}; the same command continues from here"
             )));
         }
         replacing.report.status("waiting", Object::new(), &format!("waiting: {failure}"))?;
