@@ -10,7 +10,7 @@
 use crate::member::{
     Member,
     auth::cancel_reason,
-    shared::{Shared, wake_all},
+    shared::{Shared, StateMessage, wake_all},
 };
 use cairn_core::{
     auth::needs,
@@ -38,6 +38,8 @@ impl Member {
         let catchup = self.shared.queues.catchup.clone();
         let room = Arc::new(move || catchup.extend([()]));
         let (id, outbox) = self.shared.hub().open_stream(self.shared.now_ms(), room);
+        // The state's thread may be asleep until after the stream's first progress notification is due.
+        self.shared.queues.state.extend([StateMessage::Wake]);
         if self.shared.is_ended() {
             outbox.close();
         }

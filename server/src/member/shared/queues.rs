@@ -89,7 +89,7 @@ pub(in crate::member) enum StateMessage {
     /// Reads that are answered once this index is applied.
     Reads(u64, Vec<ReadWaiter>),
     Leadership(Leadership),
-    /// A checkpoint was made, so a purge may continue.
+    /// A checkpoint was made, so a purge may continue; or a new watch stream has a timer.
     Wake,
 }
 
