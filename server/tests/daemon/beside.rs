@@ -4,7 +4,7 @@
 //!
 //! Owns      the client, the sink, the time windows for each case, and their figures.
 //! Holds     1. client, attacker and sink have a thread each, so none waits for another on its thread;
-//!           2. the attacker has the lowest priority. If no CPU is free, it sends less and does not take time from
+//!           2. in a full run the attacker has the lowest priority. If no CPU is free, it does not take time from
 //!              the server, just as an attacker on another machine could not;
 //!           3. each round runs all three windows in turn, so that other load on the machine affects all alike;
 //!           4. the figure of a window is the p99 of the client's calls, and the result is the median over all rounds,
@@ -203,7 +203,11 @@ const LOWEST: i32 = 19;
 /// Runs attacks in a thread of their own. Returns their result, their time, and their CPU time.
 fn in_thread<T: Send>(doing: impl AsyncFn() -> (T, Duration) + Send) -> (T, Duration, Duration) {
     let thread = move || {
-        rustix::process::nice(LOWEST).expect("a thread may always ask for less");
+        // A low priority keeps the attacker's own work out of the figures of a full run. In other runs the processors
+        // are busy with other tests, and such a thread would starve.
+        if is_full() {
+            rustix::process::nice(LOWEST).expect("a thread may always ask for less");
+        }
         let (done, length) = run(doing());
         (done, length, cpu_of("/proc/thread-self/schedstat"))
     };
