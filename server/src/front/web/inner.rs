@@ -37,7 +37,7 @@ const METADATA: [(&str, &str); 8] = [
     ("traceparent", "traceparent"),
 ];
 
-/// Who makes calls.
+/// The client that makes calls.
 pub struct Caller {
     pub front: Arc<Front>,
     remote: Remote,
