@@ -198,3 +198,18 @@ fn a_large_answer_is_translated_while_its_client_reads() {
         );
     });
 }
+
+#[test]
+fn messages_that_are_ready_together_come_in_chunks_of_their_own() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let creates = r#"{"create_request":{"key":"YQ=="}}"#.repeat(20);
+        let mut watch = crate::web::send(&daemon, "POST /v3/watch", &[], creates).await;
+        let mut lines = 0;
+        while lines < 20 {
+            let chunk = watch.chunk().await;
+            assert!(!chunk[..chunk.len() - 1].contains(&b'\n'), "{chunk:?}");
+            lines += usize::from(chunk.ends_with(b"\n"));
+        }
+    });
+}

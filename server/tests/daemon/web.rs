@@ -68,6 +68,11 @@ impl Reply {
         String::from_utf8(self.unread.drain(..len).collect()).expect("text")
     }
 
+    /// Returns the next chunk, or what has arrived of it.
+    pub async fn chunk(&mut self) -> Bytes {
+        self.body.frame().await.expect("no end").expect("a whole body").into_data().expect("data")
+    }
+
     /// Returns the next line as JSON.
     pub async fn json(&mut self) -> Value {
         let line = self.through("\n").await;

@@ -4,7 +4,8 @@
 //! Owns      the status, the headers and the framing of its answers.
 //! Holds     1. the status goes out after the first message, so an early failure has its own status;
 //!           2. a large answer is translated while the client reads it. If it fails in the middle of a message, the
-//!              response breaks off, so the client never takes a part for the whole.
+//!              response breaks off, so the client never takes a part for the whole;
+//!           3. each message of a stream is a chunk of its own, because etcd3gw parses each chunk as one value.
 //! Never     knows a field of a message: `cairn-json` does.
 
 use super::{
@@ -145,6 +146,8 @@ struct Printing {
     reply: Reply,
     printer: Printer,
     is_stream: bool,
+    /// The rest of the lines that were printed together.
+    printed: Bytes,
 }
 
 impl Printing {
@@ -152,17 +155,19 @@ impl Printing {
         let is_stream = route.method.kind != Kind::Unary;
         let printer =
             if is_stream { Printer::stream(route.response) } else { Printer::unary(route.response) };
-        Printing { reply, printer, is_stream }
+        Printing { reply, printer, is_stream, printed: Bytes::new() }
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        while let Some(frames) = self.reply.bytes().await? {
+        while self.printed.is_empty() {
+            let Some(frames) = self.reply.bytes().await? else { return Ok(None) };
             let text = self.printer.push(&frames).map_err(internal)?;
             if !text.is_empty() {
-                return Ok(Some(made_from(frames, text)));
+                self.printed = made_from(frames, text);
             }
         }
-        Ok(None)
+        let line_end = self.is_stream.then(|| self.printed.iter().position(|&byte| byte == b'\n')).flatten();
+        Ok(Some(self.printed.split_to(line_end.map_or(self.printed.len(), |at| at + 1))))
     }
 
     async fn into_body(mut self) -> Result<Body, Status> {
