@@ -1,0 +1,244 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One connection of a server.
+//!
+//! Owns      the open streams, and how a stream closes. `receive` handles frames, `requests` opens streams, `send`
+//!           takes answers, and `life` has the timers.
+//! Holds     1. a closed stream keeps nothing: its data is dropped, and its part of the window is free again;
+//!           2. a call for a stream that has closed does nothing, so the owner need not ask first.
+//! Never     keeps the body of a request: the owner does, and says when it has used it.
+
+mod life;
+mod receive;
+mod requests;
+mod send;
+
+use crate::{
+    budget::{Budget, Debts},
+    error::Code,
+    frame::{self, PREFACE, StreamId},
+    guard::Guard,
+    head::Head,
+    hpack::{Block, Decoder},
+    limits::{
+        CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, RESETS_KEPT, STREAM_WINDOW_BYTES, Settings,
+    },
+    output::Output,
+    window::Window,
+};
+use bytes::Bytes;
+use life::Life;
+use requests::Fragments;
+use std::{
+    collections::{BTreeSet, HashMap, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
+
+/// The size of every window until settings or updates change it.
+const FIRST_WINDOW_BYTES: usize = 65_535;
+/// A connection without streams keeps room for this many.
+const STREAMS_KEPT: usize = 256;
+
+/// A map by stream. Its hash has a random seed, because the client chooses the numbers.
+pub type StreamMap<T> = HashMap<StreamId, T, foldhash::fast::RandomState>;
+
+/// What happened on a stream.
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// A request begins.
+    Head(Head),
+    /// A part of its body. The owner calls [`Connection::release`] once it has used the bytes.
+    Data(&'a [u8]),
+    /// The request is complete.
+    End,
+    /// The data that [`Connection::send`] had to keep is sent, and the stream takes more.
+    Drained,
+    /// The stream has closed before its answer was complete.
+    Reset,
+}
+
+/// The owner's function that takes events.
+type Events<'o> = &'o mut dyn FnMut(StreamId, Event<'_>);
+
+/// What the owner does next about input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// Reads the socket.
+    Read,
+    /// Lets other connections work, and then calls [`Connection::receive`] without new bytes.
+    Yield,
+    /// Waits until this time, or until it has sent an answer.
+    WaitUntil(Instant),
+    /// Writes the output first.
+    Write,
+}
+
+/// What follows data of an answer.
+#[derive(Default, Debug)]
+pub enum Then {
+    #[default]
+    More,
+    End,
+    Trailers(Block),
+}
+
+/// Whether [`Connection::abandon`] may end a stream whose client takes no data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Patience {
+    Limited,
+    Endless,
+}
+
+struct Stream {
+    /// `None` once the request is complete.
+    receiving: Option<Window>,
+    /// Bytes of the request that the owner has not released.
+    held: usize,
+    /// How much of its `content-length` is still to come.
+    promised: Option<u64>,
+    /// Its share of [`Connection::head_bytes`].
+    head_bytes: usize,
+    /// Negative if the client has made its windows smaller.
+    send_window: i64,
+    unsent: Bytes,
+    then: Then,
+    is_queued: bool,
+    patience: Patience,
+    sent_bytes: u64,
+    /// Since when `unsent` has not moved, or when the stream opened.
+    waits_since: Instant,
+}
+
+/// The state of one connection.
+///
+/// Its owner repeats these steps: [`tick`](Self::tick) with the time, [`receive`](Self::receive) with bytes from the
+/// socket, [`respond`](Self::respond) and [`send`](Self::send) with answers, then [`fill`](Self::fill), and a write of
+/// the [`output`](Self::output). At the [`deadline`](Self::deadline) it calls [`expire`](Self::expire).
+/// After an error it only writes the output and closes the socket.
+pub struct Connection {
+    settings: Settings,
+    now: Instant,
+    life: Life,
+    guard: Guard,
+    budget: Option<Budget>,
+
+    /// The part of the preface that has not arrived.
+    preface: &'static [u8],
+    /// Bytes that are not handled yet, and whether a whole frame may be among them.
+    input: Vec<u8>,
+    is_behind: bool,
+    /// The cost of the frames of this turn, in units of the budget.
+    spent: f64,
+    fragments: Option<Fragments>,
+    decoder: Decoder,
+    receive_window: Window,
+
+    streams: StreamMap<Stream>,
+    last_stream: StreamId,
+    /// The newest streams that the server has reset.
+    were_reset: BTreeSet<StreamId>,
+    stream_errors: u32,
+    /// The headers of open streams beyond what is free for each.
+    head_bytes: usize,
+
+    output: Output,
+    /// The output up to here has parts of answers.
+    answer_bytes: usize,
+    has_answered: bool,
+    /// The streams that have data and room in their own window, in the order of their turns.
+    queue: VecDeque<StreamId>,
+    unsent_bytes: usize,
+    send_window: i64,
+    /// The client's settings.
+    first_send_window: i64,
+    send_frame_bytes: usize,
+}
+
+impl Connection {
+    /// With `debts`, the connection has a budget. Connections between members have none, because most of their
+    /// messages get no answer.
+    pub fn new(settings: Settings, debts: Option<Arc<Debts>>, now: Instant) -> Connection {
+        Connection {
+            settings,
+            now,
+            life: Life::new(now),
+            guard: Guard::new(settings.pings, now),
+            budget: debts.map(|debts| Budget::new(debts, now)),
+            preface: PREFACE,
+            input: Vec::new(),
+            is_behind: false,
+            spent: 0.0,
+            fragments: None,
+            decoder: Decoder::default(),
+            receive_window: Window::new(CONNECTION_WINDOW_BYTES),
+            streams: StreamMap::default(),
+            last_stream: 0,
+            were_reset: BTreeSet::new(),
+            stream_errors: 0,
+            head_bytes: 0,
+            output: greeting(settings),
+            answer_bytes: 0,
+            has_answered: false,
+            queue: VecDeque::new(),
+            unsent_bytes: 0,
+            send_window: FIRST_WINDOW_BYTES as i64,
+            first_send_window: FIRST_WINDOW_BYTES as i64,
+            send_frame_bytes: FRAME_BYTES_MAX,
+        }
+    }
+
+    /// Lets the client send as many bytes again as the owner has used of a request.
+    pub fn release(&mut self, id: StreamId, bytes: usize) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.held = stream.held.checked_sub(bytes).expect("the owner releases only bytes that it got");
+        self.output.window_update(id, stream.receiving.as_mut().and_then(|window| window.free(bytes)));
+        self.output.window_update(0, self.receive_window.free(bytes));
+    }
+
+    /// Ends a stream at once.
+    pub fn reset(&mut self, id: StreamId, code: Code) {
+        if self.close(id).is_some() {
+            self.write_reset(id, code);
+        }
+    }
+
+    fn write_reset(&mut self, id: StreamId, code: Code) {
+        self.output.reset(id, code);
+        if self.were_reset.len() == RESETS_KEPT {
+            self.were_reset.pop_first();
+        }
+        self.were_reset.insert(id);
+    }
+
+    fn close(&mut self, id: StreamId) -> Option<Stream> {
+        let stream = self.streams.remove(&id)?;
+        self.head_bytes -= stream.head_bytes;
+        self.unsent_bytes -= stream.unsent.len();
+        self.output.window_update(0, self.receive_window.free(stream.held));
+        // The queue skips closed streams when it moves. It does not move while the client's window is shut.
+        if self.queue.len() > 2 * self.streams.len() {
+            self.queue.retain(|id| self.streams.contains_key(id));
+        }
+        if self.streams.is_empty() {
+            self.streams.shrink_to(STREAMS_KEPT);
+            self.queue.shrink_to(STREAMS_KEPT);
+        }
+        Some(stream)
+    }
+}
+
+fn greeting(settings: Settings) -> Output {
+    let mut payload = Vec::new();
+    for (name, value) in [
+        (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
+        (frame::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES as u32),
+        (frame::MAX_FRAME_SIZE, FRAME_BYTES_MAX as u32),
+        (frame::MAX_HEADER_LIST_SIZE, HEAD_BYTES_MAX as u32),
+    ] {
+        payload.extend(name.to_be_bytes().into_iter().chain(value.to_be_bytes()));
+    }
+    let mut output = Output::default();
+    output.frame(frame::SETTINGS, 0, 0, &payload);
+    output.window_update(0, Some(CONNECTION_WINDOW_BYTES - FIRST_WINDOW_BYTES));
+    output
+}

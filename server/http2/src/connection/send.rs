@@ -1,0 +1,189 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns answers into frames.
+//!
+//! Owns      the client's windows, and the turns of the streams.
+//! Holds     1. a stream keeps at most one piece of data, so its owner makes an answer no faster than it is read;
+//!           2. streams send one frame each in turn. A new answer waits for one frame of each other one at most;
+//!           3. a stream whose own window is shut holds up no other.
+//! Never     follows the client's priorities. RFC 9113 has withdrawn them.
+
+use super::{Connection, Event, Events, Patience, Stream, Then};
+use crate::{
+    error::Code,
+    frame::{DATA, END_STREAM, StreamId},
+    hpack::Block,
+    limits::{OUTPUT_BYTES, OUTPUT_BYTES_MAX, PROGRESS_BYTES},
+};
+use bytes::{Buf as _, Bytes};
+use std::{collections::VecDeque, time::Duration};
+
+impl Connection {
+    /// Sends the headers of an answer. With `ends` they are the whole answer.
+    pub fn respond(&mut self, id: StreamId, head: &Block, ends: bool) {
+        if self.streams.contains_key(&id) {
+            self.output.headers(id, head, if ends { END_STREAM } else { 0 });
+            self.answer_bytes = self.output().len();
+            if ends {
+                self.finish(id);
+            }
+        }
+    }
+
+    /// Sends data of an answer, which may be empty, and what follows it. Returns true if the stream takes more data
+    /// at once. Otherwise the owner waits for [`Event::Drained`].
+    ///
+    /// # Panics
+    /// If the owner has not waited.
+    pub fn send(&mut self, id: StreamId, data: Bytes, then: Then, patience: Patience) -> bool {
+        let Some(stream) = self.streams.get_mut(&id) else { return false };
+        assert!(stream.unsent.is_empty(), "a stream takes data only after it has sent the last");
+        if data.is_empty() {
+            if let Then::End = then {
+                self.output.frame(DATA, END_STREAM, id, &[]);
+            }
+            return self.follow(id, then);
+        }
+        self.unsent_bytes += data.len();
+        (stream.unsent, stream.then, stream.patience, stream.waits_since) = (data, then, patience, self.now);
+        stream.join(id, &mut self.queue);
+        let mut takes_more = false;
+        if self.queue == [id] {
+            self.fill(&mut |_, _| takes_more = true);
+        }
+        takes_more
+    }
+
+    /// Returns true if [`Connection::fill`] has work.
+    pub fn can_fill(&self) -> bool {
+        !self.queue.is_empty() && self.send_window > 0 && self.output().len() < OUTPUT_BYTES
+    }
+
+    /// Moves waiting data to the output, as far as the windows and the size of the output allow.
+    pub fn fill(&mut self, events: Events<'_>) {
+        while self.can_fill()
+            && let Some(id) = self.queue.pop_front()
+        {
+            if self.send_frame(id).is_some_and(|then| self.follow(id, then)) {
+                events(id, Event::Drained);
+            }
+        }
+    }
+
+    /// Gives a stream its turn. Returns what follows if that was the last of its data.
+    fn send_frame(&mut self, id: StreamId) -> Option<Then> {
+        let stream = self.streams.get_mut(&id)?;
+        stream.is_queued = false;
+        // New settings may have shut the window while the stream waited.
+        let window =
+            usize::try_from(stream.send_window.min(self.send_window)).ok().filter(|&bytes| bytes > 0)?;
+        let len = stream.unsent.len().min(window).min(self.send_frame_bytes);
+        let then = (len == stream.unsent.len()).then(|| std::mem::take(&mut stream.then));
+        let flags = if let Some(Then::End) = then { END_STREAM } else { 0 };
+        self.output.frame(DATA, flags, id, &stream.unsent[..len]);
+        match then {
+            // Even an empty view would keep the memory.
+            Some(_) => stream.unsent = Bytes::new(),
+            None => stream.unsent.advance(len),
+        }
+        stream.send_window -= len as i64;
+        stream.sent_bytes += len as u64;
+        if stream.sent_bytes % PROGRESS_BYTES < len as u64 {
+            stream.waits_since = self.now;
+        }
+        stream.join(id, &mut self.queue);
+        self.send_window -= len as i64;
+        self.unsent_bytes -= len;
+        (self.answer_bytes, self.has_answered) = (self.output().len(), true);
+        self.guard.allow_reset();
+        if let Some(budget) = &mut self.budget {
+            budget.pay(len);
+        }
+        then
+    }
+
+    /// Returns true if the stream stays open.
+    fn follow(&mut self, id: StreamId, then: Then) -> bool {
+        match then {
+            Then::More => return true,
+            Then::End => self.finish(id),
+            Then::Trailers(trailers) => self.respond(id, &trailers, true),
+        }
+        false
+    }
+
+    /// Closes a stream whose answer is complete. A client that is still sending is asked to stop.
+    fn finish(&mut self, id: StreamId) {
+        if self.close(id).is_some_and(|stream| stream.receiving.is_some()) {
+            self.write_reset(id, Code::NoError);
+        }
+    }
+
+    /// Resets the streams of limited patience whose data has not moved for `limit`. It looks at every stream.
+    pub fn abandon(&mut self, limit: Duration, events: Events<'_>) {
+        for id in self.stalled(limit, |stream| stream.patience == Patience::Limited) {
+            self.reset(id, Code::Cancel);
+            events(id, Event::Reset);
+        }
+    }
+
+    /// Resets streams whose own window has been shut for `limit`, until those that are left have less than `bytes`
+    /// unsent. It looks at every stream.
+    pub fn shed(&mut self, limit: Duration, bytes: usize, events: Events<'_>) {
+        for id in self.stalled(limit, |stream| stream.send_window <= 0) {
+            if self.unsent_bytes >= bytes {
+                self.reset(id, Code::EnhanceYourCalm);
+                events(id, Event::Reset);
+            }
+        }
+    }
+
+    /// Returns chosen streams whose data has not moved for `limit`, those with the most data first.
+    fn stalled(&self, limit: Duration, is_chosen: fn(&Stream) -> bool) -> Vec<StreamId> {
+        let is_late = |stream: &Stream| !stream.unsent.is_empty() && self.now - stream.waits_since >= limit;
+        let late = self.streams.iter().filter(|(_, stream)| is_late(stream) && is_chosen(stream));
+        let mut late: Vec<_> = late.map(|(&id, stream)| (stream.unsent.len(), id)).collect();
+        late.sort_unstable();
+        late.into_iter().rev().map(|(_, id)| id).collect()
+    }
+
+    /// The bytes that wait for the socket.
+    pub fn output(&self) -> &[u8] {
+        self.output.unwritten()
+    }
+
+    /// Records that the socket has taken the first `len` bytes of the output.
+    pub fn wrote(&mut self, len: usize) {
+        if self.output().len() >= OUTPUT_BYTES_MAX {
+            // The connection is not read now, so this is the only sign of life.
+            self.life.heard(self.now);
+        }
+        if self.answer_bytes > 0 {
+            self.guard.forgive_pings();
+        }
+        self.answer_bytes = self.answer_bytes.saturating_sub(len);
+        self.output.advance(len);
+        if !self.can_fill() {
+            self.output.shrink();
+        }
+    }
+
+    /// The data that all streams keep, because it does not fit into a window or into the output yet.
+    pub fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
+    }
+
+    /// Returns true if any answer has had data.
+    pub fn has_answered(&self) -> bool {
+        self.has_answered
+    }
+}
+
+impl Stream {
+    /// Joins the queue if the stream has data and its window is open.
+    pub(super) fn join(&mut self, id: StreamId, queue: &mut VecDeque<StreamId>) {
+        if !self.is_queued && !self.unsent.is_empty() && self.send_window > 0 {
+            self.is_queued = true;
+            queue.push_back(id);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Ends a connection that sends too many pings, settings, resets or empty frames.
+//!
+//! Owns      the policy for pings, which is grpc-go's for clients (LIMIT-15), and the counts of frames that cost the
+//!           server more than the client (S23).
+//! Holds     a client that is receiving an answer may ping as often as pieces of it arrive.
+//! Never     slows a connection down: `budget` does.
+
+use crate::{
+    error::{Code, Error},
+    frame::{ACK, DATA, END_STREAM, Header, PING, RST_STREAM, SETTINGS},
+    limits::{COUNT_PERIOD, EMPTY_DATA_MAX, IDLE_PING_MIN, Pings, RESETS_MAX, SETTINGS_MAX, STRIKES_MAX},
+};
+use std::time::{Duration, Instant};
+
+/// gRPC clients look for this text, and then ping half as often.
+const TOO_MANY_PINGS: &str = "too_many_pings";
+
+pub struct Guard {
+    pings: Pings,
+    last_ping: Option<Instant>,
+    strikes: u32,
+    /// True if a part of an answer was written since the client's last ping.
+    forgiven: bool,
+    period_began: Instant,
+    counts: Counts,
+}
+
+#[derive(Default)]
+struct Counts {
+    pings: u32,
+    settings: u32,
+    resets: u32,
+    empty_data: u32,
+}
+
+impl Guard {
+    pub fn new(pings: Pings, now: Instant) -> Guard {
+        Guard {
+            pings,
+            last_ping: None,
+            strikes: 0,
+            forgiven: false,
+            period_began: now,
+            counts: Counts::default(),
+        }
+    }
+
+    /// Counts a frame of the client. `is_idle` says that no stream is open.
+    ///
+    /// # Errors
+    /// If it is one too many.
+    pub fn count(&mut self, header: Header, is_idle: bool, now: Instant) -> Result<(), Error> {
+        let (count, max, reason) = match (header.kind, self.pings) {
+            (PING | SETTINGS, _) if header.has(ACK) => return Ok(()),
+            (PING, Pings::Apart(min)) => return self.ping(if is_idle { IDLE_PING_MIN } else { min }, now),
+            (PING, Pings::Counted(max)) => (&mut self.counts(now).pings, max, TOO_MANY_PINGS),
+            (SETTINGS, _) => (&mut self.counts(now).settings, SETTINGS_MAX, "too_many_settings"),
+            (RST_STREAM, _) => (&mut self.counts(now).resets, RESETS_MAX, "too_many_resets"),
+            (DATA, _) if header.len == 0 && !header.has(END_STREAM) => {
+                (&mut self.counts(now).empty_data, EMPTY_DATA_MAX, "too_much_empty_data")
+            }
+            _ => return Ok(()),
+        };
+        one_more(count, max, reason)
+    }
+
+    /// Records that a part of an answer was written. Clients measure their bandwidth with a ping for each part.
+    pub fn forgive_pings(&mut self) {
+        self.forgiven = true;
+    }
+
+    /// Records a DATA frame of an answer. A client that cancels a watch is not attacking.
+    pub fn allow_reset(&mut self) {
+        self.counts.resets = self.counts.resets.saturating_sub(1);
+    }
+
+    fn counts(&mut self, now: Instant) -> &mut Counts {
+        if now.duration_since(self.period_began) >= COUNT_PERIOD {
+            (self.period_began, self.counts) = (now, Counts::default());
+        }
+        &mut self.counts
+    }
+
+    fn ping(&mut self, min: Duration, now: Instant) -> Result<(), Error> {
+        let last = self.last_ping.replace(now);
+        if std::mem::take(&mut self.forgiven) {
+            self.strikes = 0;
+        } else if last.is_some_and(|last| now.duration_since(last) < min) {
+            return one_more(&mut self.strikes, STRIKES_MAX, TOO_MANY_PINGS);
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn one_more(count: &mut u32, max: u32, reason: &'static str) -> Result<(), Error> {
+    *count += 1;
+    if *count > max { Err(Code::EnhanceYourCalm.because(reason)) } else { Ok(()) }
+}

@@ -1,0 +1,93 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Decodes the Huffman code of HPACK.
+//!
+//! Owns      the code. It is canonical: codes count up by length and then by byte, so the lengths define it.
+//! Holds     the output is at most 8/5 of the input.
+//! Never     encodes.
+
+/// The length of each byte's code in bits (RFC 7541, appendix B). The code of 30 ones is left over, and is an error.
+const LENGTHS: [u8; 256] = [
+    13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28,
+    28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5, 6, 6, 6, 6, 6,
+    6, 6, 7, 8, 15, 6, 12, 10, 13, 6, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 8, 7,
+    8, 13, 19, 13, 14, 6, 15, 5, 6, 5, 6, 5, 6, 6, 6, 5, 7, 7, 6, 6, 6, 5, 6, 7, 6, 5, 5, 6, 7, 7, 7, 7, 7,
+    15, 11, 14, 13, 28, 20, 22, 20, 20, 22, 22, 22, 23, 22, 23, 23, 23, 23, 23, 24, 23, 24, 24, 22, 23, 24,
+    23, 23, 23, 23, 21, 22, 23, 22, 23, 23, 24, 22, 21, 20, 22, 22, 23, 23, 21, 23, 22, 22, 24, 21, 22, 23,
+    23, 21, 21, 22, 21, 23, 22, 23, 23, 20, 22, 22, 22, 23, 22, 22, 23, 26, 26, 20, 19, 22, 23, 22, 25, 26,
+    26, 26, 27, 27, 26, 24, 25, 19, 21, 26, 27, 27, 26, 27, 24, 21, 21, 26, 26, 28, 27, 27, 27, 20, 24, 20,
+    21, 22, 21, 21, 23, 22, 22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27,
+    27, 27, 26,
+];
+const SHORTEST: usize = 5;
+const LONGEST: usize = 30;
+
+struct Codes {
+    /// The bytes in the order of their codes.
+    bytes: [u8; 256],
+    /// For each length, the first value after its codes, and the first place in `bytes` after theirs.
+    ends: [(u64, usize); LONGEST + 1],
+}
+
+static CODES: Codes = {
+    let mut codes = Codes { bytes: [0; 256], ends: [(0, 0); LONGEST + 1] };
+    let (mut len, mut code, mut place) = (SHORTEST, 0, 0);
+    while len <= LONGEST {
+        let mut byte = 0;
+        while byte < LENGTHS.len() {
+            if LENGTHS[byte] as usize == len {
+                codes.bytes[place] = byte as u8;
+                (code, place) = (code + 1, place + 1);
+            }
+            byte += 1;
+        }
+        codes.ends[len] = (code, place);
+        (len, code) = (len + 1, code << 1);
+    }
+    codes
+};
+
+/// Appends the decoded bytes to `out`. Returns false if `coded` is not valid.
+pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
+    // The unread bits are the highest `count` of `bits`.
+    let (mut coded, mut bits, mut count) = (coded.iter(), 0u64, 0);
+    loop {
+        while count < LONGEST
+            && let Some(&byte) = coded.next()
+        {
+            count += 8;
+            bits |= u64::from(byte) << (64 - count);
+        }
+        let first = |len: usize| bits >> (64 - len);
+        let Some(len) = (SHORTEST..count.min(LONGEST) + 1).find(|&len| first(len) < CODES.ends[len].0) else {
+            // Only ones may fill the last byte.
+            return count < 8 && bits.leading_ones() as usize == count;
+        };
+        let (end, place) = CODES.ends[len];
+        out.push(CODES.bytes[place - (end - first(len)) as usize]);
+        (bits, count) = (bits << len, count - len);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_pair_of_bytes_from_another_encoder_is_decoded() {
+        for pair in (0..=u16::MAX).map(u16::to_be_bytes) {
+            let (mut coded, mut out) = (Vec::new(), Vec::new());
+            httlib_huffman::encode(&pair, &mut coded).expect("every byte has a code");
+            assert!(decode(&coded, &mut out));
+            assert_eq!(out, pair);
+        }
+    }
+
+    #[test]
+    fn wrong_padding_and_the_spare_code_are_refused() {
+        // The code of `a` is 00011.
+        assert!(decode(&[0b0001_1111], &mut Vec::new()));
+        for coded in [&[0b0001_1110][..], &[0b0001_1111, 0xff], &[0xff; 4], &[0xff, 0xff, 0xff, 0xfc, 0x7f]] {
+            assert!(!decode(coded, &mut Vec::new()), "{coded:x?}");
+        }
+    }
+}

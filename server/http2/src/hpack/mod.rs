@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Header compression (HPACK, RFC 7541).
+//!
+//! Owns      both directions, and the list of fields that comes out of a block.
+//! Holds     names and values are any bytes.
+//! Never     judges a field: `head` does.
+
+mod decode;
+mod encode;
+mod huffman;
+
+pub use decode::{Decoder, Fields};
+pub(crate) use encode::Encoder;
+pub use encode::{Block, literal};
+
+/// The size of a dynamic table unless settings say otherwise.
+const TABLE_BYTES: usize = 4096;

@@ -1,0 +1,25 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The server side of HTTP/2 (RFC 9113) as a pure machine: bytes and time go in, requests come out, answers go in,
+//! bytes come out. Begin with [`Connection`].
+//!
+//! Owns      frames, header compression, streams, flow control, settings, shutdown, and the limits on a client.
+//! Holds     no input makes it panic, or keep more memory than [`limits`] allows.
+//! Never     touches a socket, a thread or a clock.
+
+pub mod budget;
+mod connection;
+mod error;
+pub mod frame;
+pub mod guard;
+mod head;
+pub mod hpack;
+pub mod limits;
+mod output;
+mod window;
+
+pub use connection::{Connection, Event, Next, Patience, StreamMap, Then};
+pub use error::{Code, Error};
+pub use frame::{PREFACE, StreamId};
+pub use head::Head;
+pub use hpack::Block;
+pub use limits::{KeepAlive, Pings, Settings};

@@ -1,0 +1,299 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a connection promises beyond RFC 9113. h2spec tests the RFC itself, against the daemon.
+
+mod client;
+
+use cairn_http2::{
+    Code, Connection, KeepAlive, PREFACE, Patience, Pings, Settings, frame::*, hpack::Decoder, limits::*,
+};
+use client::{Client, Seen, USUAL, frame, note, request, setting, window};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn ping() -> Vec<u8> {
+    frame(PING, 0, 0, &[0; 8])
+}
+
+fn reset(id: StreamId) -> Vec<u8> {
+    frame(RST_STREAM, 0, id, &[0, 0, 0, 8])
+}
+
+/// Repeats a step with new stream numbers. Returns how many steps were allowed, and why the connection ended.
+fn flood(client: &mut Client, step: impl Fn(StreamId) -> Vec<u8>) -> (u32, &'static str) {
+    let end = (0..10_000).find_map(|n| Some((n, client.try_say(&step(2 * n + 101)).err()?)));
+    let (allowed, error) = end.expect("the connection ends");
+    let (header, payload) = client.read().pop().expect("a last frame");
+    assert_eq!(
+        (header.kind, &payload[4..8], &payload[8..]),
+        (GOAWAY, &[0, 0, 0, 11][..], error.reason.as_bytes())
+    );
+    (allowed, error.reason)
+}
+
+#[test]
+fn an_authority_is_any_text_without_control_characters() {
+    for authority in ["", "/run/etcd.sock", "tmp%2Fetcd.sock", "a:1,b:2", "#initially=[a:1;b:2]", "münchen 1"]
+    {
+        let mut client = Client::usual();
+        client.say(&request(1, 0, &[(":authority", authority)]));
+        assert_eq!(client.seen, [(1, Seen::Head)], "{authority}");
+    }
+    for authority in ["a\nb", "a\rb", "\0", "\x1b[2J", "\x7f"] {
+        let mut client = Client::usual();
+        client.say(&request(1, 0, &[(":authority", authority)]));
+        assert_eq!(client.numbers(RST_STREAM), [(1, Code::Protocol as u32)], "{authority:?}");
+        assert_eq!(client.seen, []);
+    }
+}
+
+#[test]
+fn good_answers_have_three_bytes_of_headers_unless_the_client_wants_no_table() {
+    let (mut client, mut decoder) = (Client::usual(), Decoder::default());
+    let sizes = [1, 3, 5, 7].map(|id| {
+        if id == 5 {
+            client.say(&setting(HEADER_TABLE_SIZE, 0));
+        }
+        client.say(&request(id, END_STREAM, &[]));
+        client.answer(id, 5, Patience::Endless);
+        let (mut text, mut size) = (Vec::new(), 0);
+        for (_, block) in client.read().iter().filter(|(header, _)| header.kind == HEADERS) {
+            text.extend(
+                decoder
+                    .decode(block)
+                    .expect("valid")
+                    .iter()
+                    .flat_map(|(name, value)| [name, b"=", value, b" "].concat()),
+            );
+            size += block.len();
+        }
+        assert_eq!(text, b":status=200 content-type=application/grpc grpc-status=0 ");
+        size
+    });
+    assert_eq!(sizes, [34, 3, 36, 35]);
+}
+
+#[test]
+fn a_new_answer_waits_for_one_frame_of_each_large_one() {
+    let mut client = Client::usual();
+    client.say(&[setting(INITIAL_WINDOW_SIZE, 1 << 30), window(0, 1 << 30)].concat());
+    for id in (1..=21).step_by(2) {
+        client.say(&request(id, END_STREAM, &[]));
+        client.answer(id, if id == 21 { 10 } else { 1 << 20 }, Patience::Endless);
+    }
+    let before = client.numbers(DATA).iter().position(|(id, _)| *id == 21);
+    assert_eq!(before, Some(OUTPUT_BYTES / FRAME_BYTES_MAX + 10));
+}
+
+#[test]
+fn only_streams_of_limited_patience_whose_data_stands_still_are_abandoned() {
+    let mut client = Client::usual();
+    client.say(&setting(INITIAL_WINDOW_SIZE, 0));
+    for (id, patience) in [(1, Patience::Limited), (3, Patience::Limited), (5, Patience::Endless)] {
+        client.say(&request(id, END_STREAM, &[]));
+        client.answer(id, 20_000, patience);
+    }
+    client.wait(SECOND).expect("it stays");
+    client.say(&[window(1, 1), window(3, 17_000)].concat());
+    client.read();
+    client.server.abandon(SECOND, &mut note(&mut client.seen));
+    assert_eq!(client.numbers(RST_STREAM), [(1, Code::Cancel as u32)]);
+    assert_eq!(client.server.unsent_bytes(), 23_000);
+}
+
+// rule: LIMIT-15
+#[test]
+fn the_third_early_ping_ends_a_connection() {
+    let mut client = Client::usual();
+    client.say(&request(1, 0, &[]));
+    for _ in 0..10 {
+        client.now += 5 * SECOND;
+        client.say(&ping());
+    }
+    client.say(&reset(1));
+    client.now += 5 * SECOND;
+    assert_eq!(
+        flood(&mut client, |_| ping()),
+        (2, "too_many_pings"),
+        "without a stream, five seconds are early"
+    );
+}
+
+// rule: LIMIT-15
+#[test]
+fn pings_are_forgiven_by_each_piece_of_an_answer_that_is_written() {
+    let mut client = Client::usual();
+    client.say(&request(1, END_STREAM, &[]));
+    client.answer(1, 50_000, Patience::Endless);
+    for _ in 0..50 {
+        client.server.wrote(1_000);
+        client.say(&ping());
+    }
+    // The end of the answer forgives one more. The answers to pings forgive none.
+    let allowed = (0..10).take_while(|_| {
+        client.server.wrote(client.server.output().len());
+        client.try_say(&ping()).is_ok()
+    });
+    assert_eq!(allowed.count(), 3);
+}
+
+#[test]
+fn pings_of_a_peer_may_come_in_heaps_and_are_bounded_all_the_same() {
+    let mut client = Client::with(Settings { pings: Pings::Counted(10), ..USUAL }, None, Instant::now());
+    for _ in 0..10 {
+        client.say(&ping().repeat(10));
+        client.now += COUNT_PERIOD;
+    }
+    assert_eq!(flood(&mut client, |_| ping()), (10, "too_many_pings"));
+}
+
+#[test]
+fn s23_each_flood_ends_at_its_bound() {
+    let after = |first: &[u8], step: fn(StreamId) -> Vec<u8>| {
+        let mut client = Client::usual();
+        client.now += COUNT_PERIOD;
+        client.say(first);
+        flood(&mut client, step)
+    };
+    assert_eq!(after(&[], |_| setting(ENABLE_PUSH, 0)), (100, "too_many_settings"));
+    assert_eq!(after(&[], |id| [request(id, 0, &[]), reset(id)].concat()), (2_000, "too_many_resets"));
+    assert_eq!(
+        after(&[], |id| [request(id, 0, &[]), window(id, 0)].concat()),
+        (1_024, "too_many_internal_resets")
+    );
+    assert_eq!(after(&request(1, 0, &[]), |_| frame(DATA, 0, 1, &[])), (1_000, "too_much_empty_data"));
+    let begun = frame(HEADERS, 0, 1, &[]);
+    assert_eq!(after(&begun, |_| frame(CONTINUATION, 0, 1, &[])), (63, "too_many_continuations"));
+    assert_eq!(after(&begun, |_| frame(CONTINUATION, 0, 1, &[0; 16 << 10])), (16, "too_many_continuations"));
+    assert_eq!(
+        after(&[], |id| frame(HEADERS, END_HEADERS, id, &[0x90; 5_000])),
+        (0, "header_list_too_large")
+    );
+}
+
+#[test]
+fn a_list_of_headers_above_the_limit_gets_status_431() {
+    let mut client = Client::usual();
+    client.say(&request(1, END_STREAM, &[("x", &"v".repeat(HEAD_BYTES_MAX))]));
+    assert!(client.read()[0].1.ends_with(b"431"));
+    client.say(&request(3, 0, &[("x", &"v".repeat(HEAD_BYTES_MAX - 200))]));
+    assert_eq!(client.seen, [(3, Seen::Head)]);
+}
+
+#[test]
+fn s23_a_client_that_gets_answers_is_neither_slowed_down_nor_ended() {
+    let begin = Instant::now();
+    let mut client = Client::with(USUAL, Some(Arc::default()), begin);
+    let token = "t".repeat(8 << 10);
+    for id in (1..6 * RESETS_MAX).step_by(2) {
+        client.say(&request(id, 0, &[("token", &token)]));
+        client.answer(id, 20, Patience::Endless);
+        client.read();
+        // These frames cross the answer on their way.
+        client.say(&[frame(DATA, END_STREAM, id, &[]), ping(), window(0, 20), reset(id)].concat());
+        assert_eq!(client.numbers(RST_STREAM), []);
+    }
+    assert_eq!(client.now, begin);
+}
+
+#[test]
+fn s23_frames_without_answers_are_handled_at_a_rate_and_those_of_a_member_are_not() {
+    let seconds = [Some(Arc::default()), None].map(|debts| {
+        let begin = Instant::now();
+        let mut client = Client::with(USUAL, debts, begin);
+        client.say(&window(0, 1).repeat(41_000));
+        (client.now - begin).as_secs()
+    });
+    assert_eq!(seconds, [10, 0]);
+}
+
+#[test]
+fn s23_connections_with_debts_share_a_rate_and_a_new_one_does_not_wait_for_them() {
+    let (debts, begin) = (Some(Arc::default()), Instant::now());
+    let mut now = begin;
+    for _ in 0..100 {
+        let mut client = Client::with(USUAL, debts.clone(), now);
+        client.say(&request(1, 0, &[]));
+        assert_eq!(client.now, now);
+        client.say(&window(0, 1).repeat(440));
+        now = client.now;
+    }
+    assert_eq!((now - begin).as_secs(), 5);
+}
+
+#[test]
+fn an_answer_ends_a_pause() {
+    use cairn_http2::budget::{Allowance, Budget, Came};
+    let now = Instant::now();
+    let mut budget = Budget::new(Arc::default(), now);
+    (0..2_000).for_each(|_| budget.charge(Came::Data(10, false)));
+    assert!(matches!(budget.allowance(now), Allowance::NothingUntil(_)));
+    // One frame that holds as many small answers.
+    budget.pay(32 << 10);
+    assert_eq!(budget.allowance(now), Allowance::Plenty);
+}
+
+#[test]
+fn s19_the_first_settings_must_arrive_in_ten_seconds() {
+    let now = Instant::now();
+    let mut client = Client { server: Connection::new(USUAL, None, now), now, seen: Vec::new() };
+    client.say(PREFACE);
+    assert_eq!(client.server.deadline(), Some(now + 10 * SECOND));
+    assert!(client.wait(10 * SECOND).is_err());
+    assert_eq!(Client::usual().server.deadline(), None, "afterwards a connection may be idle");
+}
+
+#[test]
+fn a_silent_client_is_pinged_and_must_answer() {
+    let keep_alive = Some(KeepAlive { after: 60 * SECOND, timeout: SECOND });
+    let mut client = Client::with(Settings { keep_alive, ..USUAL }, None, Instant::now());
+    for answers in [true, true, false] {
+        client.wait(60 * SECOND).expect("it stays");
+        let (header, payload) = client.read().remove(0);
+        assert_eq!((header.kind, header.flags), (PING, 0));
+        if answers {
+            client.say(&frame(PING, ACK, 0, &payload));
+        }
+        assert_eq!(client.wait(SECOND).is_ok(), answers);
+    }
+}
+
+#[test]
+fn a_shutdown_serves_the_requests_that_were_on_their_way() {
+    for answers_ping in [true, false] {
+        let mut client = Client::usual();
+        client.server.shut_down();
+        client.say(&request(1, END_STREAM, &[]));
+        let (_, payload) = client.read().remove(1);
+        if answers_ping {
+            client.say(&frame(PING, ACK, 0, &payload));
+        } else {
+            client.wait(NOTICE_LIMIT).expect("it stays");
+        }
+        assert_eq!(client.numbers(GOAWAY), [(0, 1)]);
+        client.say(&request(3, END_STREAM, &[]));
+        assert_eq!(client.numbers(RST_STREAM), [(3, Code::RefusedStream as u32)]);
+        client.answer(1, 5, Patience::Endless);
+        assert!(!client.server.is_finished());
+        client.read();
+        assert!(client.server.is_finished());
+    }
+}
+
+#[test]
+fn a_client_may_cancel_any_number_of_watches_or_late_calls_at_once() {
+    for are_watches in [true, false] {
+        let (mut client, ids) = (Client::usual(), (1..6 * RESETS_MAX).step_by(2));
+        for id in ids.clone() {
+            client.say(&request(id, 0, &[]));
+            if are_watches {
+                client.server.send(id, "created".into(), cairn_http2::Then::More, Patience::Endless);
+            }
+        }
+        client.now += if are_watches { Duration::ZERO } else { RAPID_RESET };
+        client.say(&ids.flat_map(reset).collect::<Vec<_>>());
+    }
+}
