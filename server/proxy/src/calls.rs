@@ -23,7 +23,6 @@ use cairn_proto::{
 };
 use futures_util::{StreamExt as _, stream};
 use http::{Request, Response, header};
-use hyper::body::Incoming;
 use std::{
     sync::{
         Arc,
@@ -81,7 +80,7 @@ impl Proxy {
     }
 
     /// Serves a gRPC call or a page.
-    pub async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
+    pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
         let content_type = request.headers().get(header::CONTENT_TYPE);
         if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
             return self.page(request.uri().path()).await;

@@ -1,35 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The front door: the state that all listeners share, and the choice of the protocol for a request.
+//! The front door: the state that all listeners share.
 //!
-//! Owns      [`Front`], the state for serving requests, and the split between gRPC and plain HTTP.
+//! Owns      [`Front`], the state for serving requests.
 //! Holds     no request reaches the member before it is ready. Liveness checks and metrics already work before.
 //! Never     binds a socket.
 
 pub mod body;
+mod door;
 pub mod grpc;
 pub mod web;
 
+use crate::config::Config;
+use crate::log::Log;
+use crate::member::Member;
+use crate::member::peers::repair::Taker;
+use crate::metrics::Metrics;
+use crate::tls::Tls;
+use crate::transport::buckets::Buckets;
+use crate::transport::room::Room;
 pub use crate::transport::{buckets, connection};
-use crate::{
-    config::Config,
-    log::Log,
-    member::{
-        Member,
-        peers::{self, repair::Taker},
-    },
-    metrics::Metrics,
-    tls::Tls,
-    transport::{body::Body, buckets::Buckets, connection::Connection, room::Room},
-};
-use futures_util::future::BoxFuture;
+pub use door::{Door, serve};
 use grpc::logins::Logins;
-use http::{Request, Response, header};
-use hyper::body::Incoming;
-use std::{
-    future::{Future, ready},
-    sync::{Arc, Mutex, OnceLock},
-    time::Duration,
-};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 /// How many abusive connections of one address have no consequence, and how many are forgotten in a second.
@@ -223,74 +216,6 @@ impl Front {
 pub async fn until_true(switch: &mut watch::Receiver<bool>) {
     // The result borrows the switch, so it must be dropped before the caller's next await.
     drop(switch.wait_for(|on| *on).await);
-}
-
-/// The largest future for a request. Everything that it waits for is on the heap.
-const SERVED_BYTES_MAX: usize = 64;
-
-/// Serves one request of a connection. The future is small, because hyper moves it several times before it runs, and
-/// again when it has ended.
-pub fn serve(
-    front: Arc<Front>,
-    role: Role,
-    remote: Remote,
-    connection: &Arc<Connection>,
-    request: Request<Incoming>,
-) -> impl Future<Output = Response<Body>> + Send + use<> {
-    let active = connection.begin();
-    let answer = answer(front, role, remote, connection, request);
-    let served = async move {
-        let response = answer.await;
-        response.map(|body| body.counted(active))
-    };
-    assert!(size_of_val(&served) <= SERVED_BYTES_MAX);
-    served
-}
-
-fn answer(
-    front: Arc<Front>,
-    role: Role,
-    remote: Remote,
-    connection: &Arc<Connection>,
-    request: Request<Incoming>,
-) -> BoxFuture<'static, Response<Body>> {
-    let path = request.uri().path();
-    if role == Role::Peer && peers::is_ours(path) {
-        let is_certified = connection.is_certified();
-        Box::pin(async move { answer_peer(&front, &remote.address, is_certified, request).await })
-    } else if role.serves_grpc() && is_grpc(&request) {
-        grpc::serve(front, remote, request)
-    } else if role == Role::ClientGrpc {
-        Box::pin(ready(grpc::not_grpc(&request)))
-    } else if role.serves_client_http()
-        && let Some(api) = web::api::Api::of(&front, &request)
-    {
-        Box::pin(api.serve(front, remote, connection.clone(), request))
-    } else {
-        Box::pin(async move { web::serve_connection(&front, role, remote.secure, request).await })
-    }
-}
-
-async fn answer_peer(
-    front: &Front,
-    address: &str,
-    is_certified: bool,
-    request: Request<Incoming>,
-) -> Response<Body> {
-    match (front.running(), front.taker.get()) {
-        (Some(member), _) => peers::serve_from(member, address, is_certified, request).await,
-        (None, Some(taker)) => taker.serve(request).await,
-        (None, None) => web::starting(),
-    }
-}
-
-fn is_grpc(request: &Request<Incoming>) -> bool {
-    let content_type = request.headers().get(header::CONTENT_TYPE).map(|value| value.as_bytes());
-    content_type.is_some_and(|value| match value.strip_prefix(b"application/grpc") {
-        Some([]) => true,
-        Some([next, ..]) => matches!(next, b'+' | b';'),
-        None => false,
-    })
 }
 
 /// After this many checks in a row without a leader, streams that require one end (LIMIT-12).

@@ -1,37 +1,41 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Listeners: bound before the member starts, and served after.
 //!
-//! Owns      the sockets, the limit on connections, the choice between plain and TLS, and the HTTP/2 settings that
-//!           tonic and hyper leave open.
+//! Owns      the sockets, the limit on connections, the choice between plain and TLS, and the settings of HTTP/2.
 //! Holds     1. an address in use is found before the data directory is touched;
 //!           2. a socket file is never removed while a process still answers on it.
 //! Never     reads a request.
 
-pub mod budget;
-pub mod meter;
+#[expect(deprecated, reason = "it implements deprecated items")]
+mod released;
+#[expect(deprecated, reason = "released")]
+pub use released::builder;
+/// The budget under the names of release 0.1.0.
+#[expect(deprecated, reason = "released")]
+pub mod budget {
+    pub use super::released::{Budget, Turn};
+    pub use cairn_http2::budget::{Came, Debts as Shared};
+}
+/// The limits on frames under the names of release 0.1.0.
+#[expect(deprecated, reason = "released")]
+pub mod meter {
+    pub use super::released::Meter;
+    pub use cairn_http2::Pings;
+}
 
-use crate::{
-    config::Config,
-    front::{self, Front, Remote, Role, until_true},
-    log::Every,
-    stream::{Socket as Wire, Stream},
-    tls::{
-        accept::{self, HANDSHAKE_LIMIT},
-        gather::Gather,
-    },
-    transport::{
-        connection::Connection as Traffic,
-        taking::{Streams, until_abandoned},
-    },
-    urls::{Host, ListenUrl, Place},
-};
-use budget::Shared;
-use hyper::service::service_fn;
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
-    server::conn::auto,
-};
-use meter::{Meter, Pings};
+use crate::front::{Front, Remote, Role, until_true};
+use crate::log::Every;
+use crate::stream::{Socket as Wire, Stream};
+use crate::tls::accept;
+use crate::tls::accept::HANDSHAKE_LIMIT;
+use crate::tls::gather::Gather;
+use crate::transport::connection::Connection as Traffic;
+use crate::transport::taking::until_abandoned;
+use crate::transport::{http1, http2, protocol};
+use crate::urls::{Host, ListenUrl, Place};
+use crate::{config::Config, front::Door};
+use cairn_http2::budget::Debts;
+use cairn_http2::{Head, KeepAlive, PREFACE, Pings, Settings};
 use rustix::{io::Errno, net::sockopt};
 use std::{
     fs, io,
@@ -52,15 +56,9 @@ use tokio::{
 /// The same as Go's listeners have.
 const BACKLOG: u32 = 4096;
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// Large enough for a whole request of the default size, so that it does not wait for a window update.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-const HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
-const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
-/// The connection ends after the peer has made us reset more streams than this (CVE-2025-8671).
-const LOCAL_ERROR_RESETS_MAX: usize = 1024;
-/// A client may reset this many streams before they are served (CVE-2023-44487).
-const PENDING_RESETS_MAX: usize = 64;
+/// The kernel keeps about this much that it has not sent yet. With its own limit, megabytes of a list could lie before
+/// the next event of a watch.
+const KERNEL_UNSENT_BYTES: u32 = 256 << 10;
 /// A member may send this many pings in ten seconds. It normally sends one every two seconds, and more on the
 /// separate connection for a snapshot.
 const PEER_PINGS_MAX: u32 = 100;
@@ -81,7 +79,7 @@ pub struct Listener {
     socket: Socket,
     protection: Protection,
     /// The summed debt of its connections.
-    shared: Arc<Shared>,
+    debts: Arc<Debts>,
 }
 
 /// Whether connections of a listener use TLS.
@@ -173,7 +171,7 @@ fn bind(role: Role, url: &ListenUrl, reuse_port: bool) -> Result<Listener, Liste
                 ))
             })?;
             let address = listener.local_addr().unwrap_or(address).to_string();
-            Ok(Listener { role, address, socket: Socket::Tcp(listener), protection, shared: Arc::default() })
+            Ok(Listener { role, address, socket: Socket::Tcp(listener), protection, debts: Arc::default() })
         }
         Place::Unix(path) => {
             let listener = bind_unix(path)
@@ -184,7 +182,7 @@ fn bind(role: Role, url: &ListenUrl, reuse_port: bool) -> Result<Listener, Liste
                 address: path.display().to_string(),
                 socket: Socket::Unix { listener, _file: file },
                 protection,
-                shared: Arc::default(),
+                debts: Arc::default(),
             })
         }
     }
@@ -285,9 +283,9 @@ impl Listener {
             let worker = &workers[turn % workers.len()];
             turn += 1;
             let (front, closing, begins) = (front.clone(), closing.clone(), (self.role, self.protection));
-            let shared = (self.role != Role::Peer).then(|| self.shared.clone());
+            let debts = (self.role != Role::Peer).then(|| self.debts.clone());
             connections
-                .spawn_on(async move { connection.serve(front, begins, shared, closing).await }, worker);
+                .spawn_on(async move { connection.serve(front, begins, debts, closing).await }, worker);
         }
         drop(self.socket);
         while connections.join_next().await.is_some() {}
@@ -320,7 +318,7 @@ impl Connection {
         self,
         front: Arc<Front>,
         (role, protection): (Role, Protection),
-        shared: Option<Arc<Shared>>,
+        debts: Option<Arc<Debts>>,
         mut closing: watch::Receiver<bool>,
     ) {
         let prepared = match self {
@@ -348,7 +346,7 @@ impl Connection {
             () = until_true(&mut closing) => return,
         };
         if let Some((stream, remote)) = begun {
-            serve_stream(stream, remote, front, role, shared, closing).await;
+            serve_stream(stream, remote, front, role, debts, closing).await;
         }
     }
 }
@@ -398,6 +396,8 @@ pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
+    // Some sandboxes lack this option. The connection works without it.
+    drop(socket2::SockRef::from(stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES));
     Ok(())
 }
 
@@ -406,37 +406,15 @@ async fn serve_stream(
     remote: Remote,
     front: Arc<Front>,
     role: Role,
-    shared: Option<Arc<Shared>>,
-    mut closing: watch::Receiver<bool>,
+    debts: Option<Arc<Debts>>,
+    closing: watch::Receiver<bool>,
 ) {
-    let builder = builder_on(Streams(front.room.clone()), &front.config, role);
     let traffic = Arc::new(Traffic::default());
     if stream.shows_certificate() {
         traffic.certify();
     }
-    let pings = match role {
-        Role::Peer => Pings::Counted(PEER_PINGS_MAX),
-        _ => Pings::Apart(front.config.ping_min),
-    };
-    let metered = Meter::new(stream, traffic.clone(), pings, shared);
-    let service = service_fn(|request| {
-        let answer = front::serve(front.clone(), role, remote.clone(), &traffic, request);
-        async move { Ok::<_, std::convert::Infallible>(answer.await) }
-    });
-    let io = TokioIo::new(metered);
-    // With upgrades, hyper would also accept HTTP/1 on a listener that is only for gRPC.
-    let result = if role.serves_client_http() {
-        let connection = builder.serve_connection_with_upgrades(io, service);
-        let served = until_closed(connection, |connection| connection.graceful_shutdown(), &mut closing);
-        until_abandoned(served, front.room.clone()).await.unwrap_or(Ok(()))
-    } else {
-        until_closed(
-            builder.serve_connection(io, service),
-            |connection| connection.graceful_shutdown(),
-            &mut closing,
-        )
-        .await
-    };
+    let door = Door { front: front.clone(), role, remote: remote.clone(), connection: traffic.clone() };
+    let result = serve_http(stream, door, debts, closing).await;
     traffic.run_sequel().await;
     if role != Role::Peer && traffic.was_abused(result.is_err()) {
         let now = Instant::now();
@@ -453,57 +431,38 @@ async fn serve_stream(
     }
 }
 
-/// Runs a connection to its end, and calls `close` on it when the listener closes.
-async fn until_closed<C: Future>(
-    connection: C,
-    close: impl FnOnce(std::pin::Pin<&mut C>),
-    closing: &mut watch::Receiver<bool>,
-) -> C::Output {
-    let mut connection = std::pin::pin!(connection);
-    tokio::select! {
-        result = connection.as_mut() => result,
-        () = until_true(closing) => {
-            close(connection.as_mut());
-            connection.await
-        }
+async fn serve_http(
+    mut stream: Stream,
+    door: Door,
+    debts: Option<Arc<Debts>>,
+    mut closing: watch::Receiver<bool>,
+) -> io::Result<()> {
+    let first = tokio::select! {
+        first = protocol::first_bytes(&mut stream) => first?,
+        () = until_true(&mut closing) => return Ok(()),
+    };
+    let closing = Box::pin(async move { until_true(&mut closing).await });
+    let (room, traffic) = (door.front.room.clone(), door.connection.clone());
+    if first == PREFACE || door.role == Role::ClientGrpc {
+        let server = http2::Server { settings: settings(&door.front.config, door.role), debts, room };
+        let handler = |head: &Head, upload| door.answer_http2(head, upload);
+        return server.serve(stream, &first, &traffic, handler, closing).await;
     }
+    let handler = Box::new(move |request| door.clone().answer(request));
+    let served = Box::pin(http1::serve(stream, first, traffic, handler, closing));
+    until_abandoned(served, room).await.unwrap_or(Ok(()))
 }
 
-/// Returns the HTTP settings for the connections of a listener.
-pub fn builder(config: &Config, role: Role) -> auto::Builder<TokioExecutor> {
-    builder_on(TokioExecutor::new(), config, role)
-}
-
-/// Does the same with a given executor for the streams.
-fn builder_on<E>(executor: E, config: &Config, role: Role) -> auto::Builder<E> {
-    let builder = bounded(executor, config.max_concurrent_streams, config.ping_interval, config.ping_timeout);
-    if role == Role::ClientGrpc { builder.http2_only() } else { builder }
-}
-
-/// Returns the HTTP settings that members and proxies share.
-pub(crate) fn bounded<E>(
-    executor: E,
-    streams_max: u32,
-    ping_interval: Option<Duration>,
-    ping_timeout: Duration,
-) -> auto::Builder<E> {
-    let mut builder = auto::Builder::new(executor);
-    // hyper's limit begins at the end of the previous request, so it would end idle connections. The meter has its
-    // own limit.
-    builder.http1().header_read_timeout(None);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(streams_max)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(HEADER_LIST_BYTES_MAX)
-        .max_send_buf_size(SEND_BUFFER_BYTES_MAX)
-        .max_local_error_reset_streams(LOCAL_ERROR_RESETS_MAX)
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-        .keep_alive_interval(ping_interval)
-        .keep_alive_timeout(ping_timeout);
-    builder
+fn settings(config: &Config, role: Role) -> Settings {
+    Settings {
+        streams_max: config.max_concurrent_streams,
+        pings: if role == Role::Peer {
+            Pings::Counted(PEER_PINGS_MAX)
+        } else {
+            Pings::Apart(config.ping_min)
+        },
+        keep_alive: config.ping_interval.map(|after| KeepAlive { after, timeout: config.ping_timeout }),
+    }
 }
 
 #[cfg(test)]

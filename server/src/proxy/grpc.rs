@@ -11,33 +11,29 @@ use super::{
     flags::{GrpcProxy, OfClients, ToMembers},
     refused,
 };
-use crate::{
-    config,
-    listen::{
-        self,
-        budget::Shared,
-        meter::{Meter, Pings},
-    },
-    log::{Level, Log},
-    member::peers::reach::{Reach, ReachError},
-    stream::{Socket, Stream},
-    tls::{
-        self, Dial, Source as _, Tls,
-        gather::Gather,
-        made,
-        settings::{self, Allowed, Dialled, Trust},
-    },
-    transport::{body::Body, connection::Connection},
-    urls::parse_peer,
-};
+use crate::log::{Level, Log};
+use crate::member::peers::reach::{Reach, ReachError};
+use crate::stream::{Socket, Stream};
+use crate::tls::gather::Gather;
+use crate::tls::settings::{Allowed, Dialled, Trust};
+use crate::tls::{Dial, Source as _, Tls, made, settings};
+use crate::transport::body::Body;
+use crate::transport::connection::Connection;
+use crate::transport::upload::Upload;
+use crate::transport::{http1, http2, protocol};
+use crate::urls::parse_peer;
+use crate::{config, tls};
+use cairn_http2::{Head, KeepAlive, PREFACE, Pings};
 use cairn_proxy::{Dialling, Proxy, Registration, Settings};
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo},
-    server::conn::auto,
-};
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use futures_util::FutureExt as _;
+use http::{Request, Response};
+use std::future::pending;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tower::service_fn;
 
 /// What the connections of one listener share.
 #[derive(Clone)]
@@ -45,9 +41,7 @@ struct Port {
     proxy: Arc<Proxy>,
     tls: Option<Arc<Tls>>,
     serves_calls: bool,
-    http: auto::Builder<TokioExecutor>,
-    pings: Pings,
-    debt: Arc<Shared>,
+    http2: http2::Server,
     log: Log,
 }
 
@@ -66,9 +60,7 @@ pub async fn start(flags: &GrpcProxy, log: &Log) -> Result<(), Refused> {
         proxy: Proxy::start(settings(flags, address, urls.clone()), host),
         tls,
         serves_calls: true,
-        http: http_settings(&flags.clients),
-        pings: Pings::Apart(flags.clients.grpc_keepalive_min_time),
-        debt: Arc::default(),
+        http2: http2_server(&flags.clients),
         log: log.clone(),
     };
     if let Some(url) = &flags.metrics_addr {
@@ -127,15 +119,15 @@ fn unless_zero(time: Duration) -> Option<Duration> {
     Some(time).filter(|time| !time.is_zero())
 }
 
-fn http_settings(flags: &OfClients) -> auto::Builder<TokioExecutor> {
-    let ping_every =
-        unless_zero(flags.grpc_keepalive_timeout).and(unless_zero(flags.grpc_keepalive_interval));
-    listen::bounded(
-        TokioExecutor::new(),
-        flags.max_concurrent_streams,
-        ping_every,
-        flags.grpc_keepalive_timeout,
-    )
+fn http2_server(flags: &OfClients) -> http2::Server {
+    let keep_alive =
+        unless_zero(flags.grpc_keepalive_interval).zip(unless_zero(flags.grpc_keepalive_timeout));
+    let settings = cairn_http2::Settings {
+        streams_max: flags.max_concurrent_streams,
+        pings: Pings::Apart(flags.grpc_keepalive_min_time),
+        keep_alive: keep_alive.map(|(after, timeout)| KeepAlive { after, timeout }),
+    };
+    http2::Server { settings, debts: Some(Arc::default()), room: Arc::default() }
 }
 
 fn to_members(flags: &ToMembers, log: &Log) -> Result<Option<Arc<Dial>>, Refused> {
@@ -219,24 +211,32 @@ impl Port {
                 Err(refused) => return refused.log(&self.log, false, &remote.to_string()),
             },
         };
-        let traffic = Arc::new(Connection::default());
-        let metered = Meter::new(stream, traffic.clone(), self.pings, Some(self.debt.clone()));
-        let service = service_fn(|request: http::Request<Incoming>| {
-            let (port, active) = (self.clone(), traffic.begin());
-            async move {
-                let response = if port.serves_calls {
-                    port.proxy.serve(request).await
-                } else {
-                    port.proxy.page(request.uri().path()).await
-                };
-                Ok::<_, Infallible>(response.map(|body| Body::from(body).counted(active)))
-            }
-        });
-        if let Err(error) = self.http.serve_connection(TokioIo::new(metered), service).await {
+        if let Err(error) = self.clone().serve_http(stream).await {
             self.log.debug(
                 "a connection ended early",
                 &[("remote", remote.to_string().into()), ("error", error.to_string().into())],
             );
         }
+    }
+
+    async fn serve_http(self: Arc<Self>, mut stream: Stream) -> io::Result<()> {
+        let first = protocol::first_bytes(&mut stream).await?;
+        let (port, never) = (self.clone(), Box::pin(pending()));
+        if first != PREFACE {
+            let handler = Box::new(move |request| port.clone().answer(request).boxed());
+            return http1::serve(stream, first, Arc::default(), handler, never).await;
+        }
+        let service = service_fn(move |request| port.clone().answer(request).map(Ok));
+        let handler = |head: &Head, upload| http2::adapt(service.clone(), head, upload);
+        self.http2.serve(stream, &first, &Connection::default(), handler, never).await
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Upload>) -> Response<Body> {
+        let response = if self.serves_calls {
+            self.proxy.serve(request.map(tonic::body::Body::new)).await
+        } else {
+            self.proxy.page(request.uri().path()).await
+        };
+        response.map(Body::from)
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     stages::Spent,
 };
 use cairn_proto::methods::Method;
-use http::{HeaderMap, uri::PathAndQuery};
+use http::uri::PathAndQuery;
 use otlp::{Attribute, Value};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::{
@@ -54,9 +54,9 @@ impl Tracer {
     }
 
     /// Begins a span if the call is sampled. A caller that sends `traceparent` decides that itself.
-    pub fn begin(&self, method: &Method, headers: &HeaderMap, remote: &str) -> Option<Box<Span>> {
+    pub fn begin(&self, method: &Method, traceparent: Option<&[u8]>, remote: &str) -> Option<Box<Span>> {
         let random = || getrandom::u64().ok();
-        let (trace_id, parent_span_id) = match parent_in(headers) {
+        let (trace_id, parent_span_id) = match parent_in(traceparent) {
             Some((trace, parent, true)) => (trace.to_be_bytes().to_vec(), parent.to_be_bytes().to_vec()),
             None if self.rate > 0 && random()? % RATE_MAX < self.rate => {
                 ([random()?.to_be_bytes(), random()?.to_be_bytes()].concat(), Vec::new())
@@ -107,8 +107,8 @@ impl Span {
 }
 
 /// Reads W3C's `traceparent`: the trace, the caller's span, and whether it is sampled.
-fn parent_in(headers: &HeaderMap) -> Option<(u128, u64, bool)> {
-    let mut parts = headers.get("traceparent")?.to_str().ok()?.split('-');
+fn parent_in(traceparent: Option<&[u8]>) -> Option<(u128, u64, bool)> {
+    let mut parts = str::from_utf8(traceparent?).ok()?.split('-');
     let mut hex = |digits| u128::from_str_radix(parts.next().filter(|part| part.len() == digits)?, 16).ok();
     let (version, trace, parent, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
     (version != 0xff && trace != 0 && parent != 0).then_some((trace, parent as u64, flags & 1 == 1))

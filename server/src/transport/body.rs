@@ -26,6 +26,7 @@ pub struct Body {
     _active: Option<Active>,
     /// True if the stream must end when its client reads nothing for a long time.
     impatient: bool,
+    pub(super) is_pausable: bool,
     /// The response's share of the room for responses, and the bytes that were handed out last.
     share: Option<Arc<Share>>,
     given_out: GivenOut,
@@ -46,6 +47,13 @@ impl Body {
         self
     }
 
+    /// Lets HTTP/2 stop polling the body while its connection has much unsent data. Such a body must never wait while
+    /// it holds something that other clients need.
+    pub fn pausable(mut self) -> Body {
+        self.is_pausable = true;
+        self
+    }
+
     /// Keeps a share of the room for responses until the client has read the body.
     pub fn sharing(mut self, share: Option<Share>) -> Body {
         self.share = share.map(Arc::new);
@@ -61,7 +69,14 @@ impl Body {
 
 impl From<tonic::body::Body> for Body {
     fn from(inner: tonic::body::Body) -> Body {
-        Body { inner, _active: None, impatient: false, share: None, given_out: GivenOut::default() }
+        Body {
+            inner,
+            _active: None,
+            impatient: false,
+            is_pausable: false,
+            share: None,
+            given_out: GivenOut::default(),
+        }
     }
 }
 

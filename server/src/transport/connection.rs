@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! State that the requests of a connection share with its handshake and its frame meter: whether requests are active,
+//! State that the requests of a connection share with its handshake and its task: whether requests are active,
 //! whether the other end has shown a certificate, and whether the connection was abused.
 //!
 //! Owns      a counter, three flags, and the work that continues the connection after an upgrade.
-//! Never     judges a ping or a flood: the frame meter does.
+//! Never     judges a ping or a flood: `cairn-http2` does.
 
 use futures_util::future::BoxFuture;
 use std::sync::{
@@ -21,7 +21,7 @@ pub struct Connection {
     requests: AtomicU64,
     /// True once a request got an answer that is not a refusal.
     served: AtomicBool,
-    /// True if the meter ended the connection.
+    /// True if the connection was ended for a flood.
     condemned: AtomicBool,
     /// True if the other end has shown an accepted certificate.
     certified: AtomicBool,
@@ -32,7 +32,7 @@ pub struct Connection {
 
 impl Connection {
     /// Returns whether [`Active::answering`] was called since the last call.
-    #[deprecated(note = "the meter of a connection sees the frames of answers itself")]
+    #[deprecated(note = "a connection sees the frames of answers itself")]
     pub fn take_answered(&self) -> bool {
         self.answered.swap(false, Relaxed)
     }
@@ -84,7 +84,7 @@ impl Connection {
         self.condemned.store(true, Relaxed);
     }
 
-    /// Returns true if the connection should count against its address: the meter ended it, or it failed before any
+    /// Returns true if the connection should count against its address: it was a flood, or it failed before any
     /// request was served.
     pub fn was_abused(&self, early: bool) -> bool {
         self.condemned.load(Relaxed) || early && !self.served.load(Relaxed)
@@ -97,7 +97,7 @@ pub struct Active {
 }
 
 impl Active {
-    #[deprecated(note = "the meter of a connection sees the frames of answers itself")]
+    #[deprecated(note = "a connection sees the frames of answers itself")]
     pub fn answering(&self) {
         self.connection.answered.store(true, Relaxed);
     }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Ends streams whose clients do not read their responses.
 //!
-//! Owns      the task of each stream on a client's connection, and how long it may wait for its client.
+//! Owns      how long a stream may wait for its client, and the timer for that on HTTP/1.
 //! Holds     1. a stream ends if its client has read nothing of a ready response for [`PATIENCE`], or for
 //!              [`PATIENCE_SHORT`] if other responses wait for room;
 //!           2. a stream without a ready response is left alone, and so are other streams of the connection.
@@ -23,7 +23,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The same if other responses wait for room.
 pub const PATIENCE_SHORT: Duration = Duration::from_secs(1);
 /// The time between two checks.
-const LOOK: Duration = Duration::from_secs(1);
+pub(super) const LOOK: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// What the last polled body on this thread has reported.
@@ -36,31 +36,27 @@ pub fn waits_for_client(waits: bool) {
     TOLD.set(Some(waits));
 }
 
-/// Runs the streams of connections.
-#[derive(Clone)]
-pub struct Streams(pub Arc<Room>);
-
-impl<F> hyper::rt::Executor<F> for Streams
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
-    fn execute(&self, stream: F) {
-        tokio::spawn(until_abandoned(stream, self.0.clone()));
-    }
+/// Polls a body, or a future that polls one. Also returns what the body has reported.
+pub(super) fn with_report<T>(poll: impl FnOnce() -> T) -> (T, Option<bool>) {
+    TOLD.set(None);
+    (poll(), TOLD.take())
 }
 
-/// Runs a stream until it ends, or until its client has read nothing for too long. Dropping an unfinished stream
-/// resets it.
+/// Returns how long a client may now read nothing.
+pub(super) fn patience(room: &Room) -> Duration {
+    if room.is_wanted() { PATIENCE_SHORT } else { PATIENCE }
+}
+
+/// Runs a connection of HTTP/1 until it ends, or until its client has read nothing for too long.
 pub(crate) async fn until_abandoned<F: Future>(stream: F, room: Arc<Room>) -> Option<F::Output> {
     let mut stream = pin!(stream);
     let mut wait = Wait::default();
     poll_fn(|context| {
-        TOLD.set(None);
-        if let Poll::Ready(ended) = stream.as_mut().poll(context) {
+        let (polled, report) = with_report(|| stream.as_mut().poll(context));
+        if let Poll::Ready(ended) = polled {
             return Poll::Ready(Some(ended));
         }
-        if let Some(waits) = TOLD.take() {
+        if let Some(waits) = report {
             wait.since = waits.then(Instant::now);
         }
         wait.poll_over(context, &room).map(|()| None)
@@ -88,8 +84,7 @@ impl Wait {
                 return Poll::Pending;
             }
             self.next_look = None;
-            let patience = if room.is_wanted() { PATIENCE_SHORT } else { PATIENCE };
-            if since.elapsed() >= patience {
+            if since.elapsed() >= patience(room) {
                 return Poll::Ready(());
             }
         }

@@ -1,64 +1,62 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Fuzzes a whole connection from its first bytes: HTTP/2 frames, HTTP/1.1, or neither.
 //!
-//! Owns      a connection in memory, served as a listener does: the frame meter, then hyper with the daemon's
-//!           settings.
+//! Owns      a connection in memory, served as a listener does.
 //! Holds     a connection always ends after the client has sent its last byte.
 //! Never     reaches a method: the answer to each request is the length of its path.
 
-use bytes::Bytes;
-use cairn::{
-    config::{Config, given::Given},
-    front::Role,
-    listen::{
-        builder,
-        meter::{Meter, Pings},
-    },
-};
+use cairn::transport::{body::Body, connection::Connection, http1, http2, protocol, upload::Upload};
 use cairn_engine::fuzz::Target;
+use cairn_http2::{Head, PREFACE, Pings, Settings};
+use futures_util::FutureExt as _;
 use http::{Request, Response};
-use http_body_util::{BodyExt as _, Full};
-use hyper::{body::Incoming, service::service_fn};
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt as _;
 use std::{
-    convert::Infallible,
+    future::pending,
+    io,
     sync::{
-        Arc, LazyLock,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 pub const CONNECTION: Target = Target { name: "http2-preface", run, fix: |_| {}, samples, anchors: starts };
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
 /// Longer than any time limit of a connection. The test's clock jumps ahead whenever all tasks wait.
 const END: Duration = Duration::from_secs(300);
 
-static CONFIG: LazyLock<Config> =
-    LazyLock::new(|| Config::new(&Given::default()).expect("flags by default are good").0);
+async fn serve(mut stream: DuplexStream, answered: Arc<AtomicUsize>) -> io::Result<()> {
+    let answer = move |request: Request<Upload>| {
+        let (answered, len) = (answered.clone(), request.uri().path().len());
+        async move {
+            // The client may cut off the body.
+            request.into_body().collect().await.ok();
+            answered.fetch_add(1, Relaxed);
+            Response::new(Body::plain(len.to_string()))
+        }
+        .boxed()
+    };
+    let (first, never) = (protocol::first_bytes(&mut stream).await?, Box::pin(pending()));
+    if first != PREFACE {
+        return http1::serve(stream, first, Arc::default(), Box::new(answer), never).await;
+    }
+    let settings =
+        Settings { streams_max: 100, pings: Pings::Apart(Duration::from_secs(5)), keep_alive: None };
+    let server = http2::Server { settings, debts: Some(Arc::default()), room: Arc::default() };
+    let service = tower::service_fn(move |request| answer(request).map(Ok));
+    let handler = |head: &Head, upload| http2::adapt(service.clone(), head, upload);
+    server.serve(stream, &first, &Connection::default(), handler, never).await
+}
 
 fn run(input: &[u8]) -> bool {
     let answered = Arc::new(AtomicUsize::new(0));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {
         let (client, server) = tokio::io::duplex(1 << 16);
-        let metered =
-            Meter::new(server, Arc::default(), Pings::Apart(Duration::from_secs(5)), Some(Arc::default()));
-        let service = service_fn(|request: Request<Incoming>| {
-            let answered = answered.clone();
-            async move {
-                let len = request.uri().path().len();
-                // The client may cut off the body.
-                request.into_body().collect().await.ok();
-                answered.fetch_add(1, Relaxed);
-                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(len.to_string()))))
-            }
-        });
-        let builder = builder(&CONFIG, Role::Client);
-        let connection = builder.serve_connection(TokioIo::new(metered), service);
+        let connection = serve(server, answered.clone());
         let (mut answers, mut out) = tokio::io::split(client);
         let talk = async {
             let read = async {

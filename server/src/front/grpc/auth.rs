@@ -6,7 +6,8 @@
 //! Holds     no password and no token is logged.
 //! Never     compares a password: the member does.
 
-use super::{Call, status::Status};
+use super::status::Status;
+use super::{Call, Metadata};
 use crate::member::Caller;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http::HeaderMap;
@@ -19,11 +20,15 @@ pub const FAILURES_BURST: u32 = 50;
 /// Returns the caller. The token is in `token`, or in `authorization` as gateways send it, and may follow `Bearer `.
 /// Without a token, the caller is the user that the connection's certificate names.
 pub fn caller(headers: &HeaderMap, by_certificate: Option<&Arc<str>>) -> Caller {
-    let Some(value) = headers.get("token").or_else(|| headers.get("authorization")) else {
+    caller_in(&Metadata::of(headers), by_certificate)
+}
+
+pub(super) fn caller_in(metadata: &Metadata<'_>, by_certificate: Option<&Arc<str>>) -> Caller {
+    let Some(value) = metadata.token.or(metadata.authorization) else {
         return by_certificate.map_or(Caller::Nobody, |user| Caller::Certificate(user.clone()));
     };
     // Every token is text, so other bytes become an empty token, which is not valid.
-    let text = std::str::from_utf8(value.as_bytes()).unwrap_or_default();
+    let text = std::str::from_utf8(value).unwrap_or_default();
     Caller::with_token(text.strip_prefix("Bearer ").unwrap_or(text))
 }
 

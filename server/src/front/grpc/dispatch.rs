@@ -2,186 +2,167 @@
 //! Chooses the function that answers each method.
 //!
 //! Owns      the handler of each route.
+//! Holds     every unary handler begins with `Asked::decode`, which refuses a caller without the permission.
 //! Never     does the work itself.
 
 use super::{
-    Call, Input, auth, election, health, kv, lease, lock, maintenance,
+    Call, auth, election, health, kv, lease, lock, maintenance,
     routes::{AuthRpc, Rpc},
     sending,
     status::Status,
-    watch, whole,
+    unary::{Asked, Framed, whole},
+    watch,
 };
-use crate::{metrics::StreamApi, transport::body::Body};
-use cairn_proto::{errors, etcdserverpb as pb};
-use futures_util::future::BoxFuture;
-use http::{Request, Response};
+use crate::{
+    front::until_true,
+    metrics::StreamApi,
+    transport::{body::Body, upload::Upload},
+};
+use cairn_proto::{errors, etcdserverpb as pb, health::HealthListRequest};
 
 impl Call {
-    /// Answers the call. The futures differ a lot in size, so each method has its own on the heap.
-    pub(super) fn answer(&self, request: Request<Input>) -> BoxFuture<'_, Response<Body>> {
-        let member = &self.member;
+    /// Answers a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
+    pub(super) async fn answer(&self, asked: &mut Asked) -> Result<Framed, Status> {
+        let (member, room) = (&self.member, &self.front.room);
         match self.route.rpc {
-            Rpc::Put => self.unary(request, move |r| async move { whole(member.put(r).await) }),
-            Rpc::Range => self.unary(request, move |r: pb::RangeRequest| async move {
+            Rpc::Range => {
+                let r: pb::RangeRequest = asked.decode()?;
                 if member.is_learner() && !r.serializable {
                     return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
                 }
-                kv::range(member, &self.front.room, self.encoding, r).await
-            }),
-            Rpc::Txn => self.unary(request, move |r| kv::txn(member, &self.front.room, self.encoding, r)),
-            Rpc::DeleteRange => {
-                self.unary(request, move |r| async move { whole(member.delete_range(r).await) })
+                kv::range(member, room, self.encoding, r).await?.framed()
             }
-            Rpc::Compact => self.unary(request, move |r: pb::CompactionRequest| async move {
+            Rpc::Txn => kv::txn(member, room, self.encoding, asked.decode()?).await?.framed(),
+            Rpc::Compact => {
+                let r: pb::CompactionRequest = asked.decode()?;
                 let _asked = member.note_asker(r.revision, &self.remote.address);
-                whole(member.compact(r).await)
-            }),
-            Rpc::LeaseGrant => {
-                self.unary(request, move |r| async move { whole(member.lease_grant(r).await) })
+                whole(member.compact(r).await?)
             }
-            Rpc::LeaseRevoke => {
-                self.unary(request, move |r| async move { whole(member.lease_revoke(r).await) })
+            Rpc::Put => whole(member.put(asked.decode()?).await?),
+            Rpc::DeleteRange => whole(member.delete_range(asked.decode()?).await?),
+            Rpc::LeaseGrant => whole(member.lease_grant(asked.decode()?).await?),
+            Rpc::LeaseRevoke => whole(member.lease_revoke(asked.decode()?).await?),
+            Rpc::LeaseTimeToLive => whole(member.lease_time_to_live(asked.decode()?).await?),
+            Rpc::LeaseLeases => {
+                asked.decode::<pb::LeaseLeasesRequest>()?;
+                whole(member.leases().await?)
             }
-            Rpc::LeaseTimeToLive => {
-                self.unary(request, move |r| async move { whole(member.lease_time_to_live(r).await) })
-            }
-            Rpc::LeaseLeases => self
-                .unary(request, move |_: pb::LeaseLeasesRequest| async move { whole(member.leases().await) }),
-            Rpc::MemberList => {
-                self.unary(request, move |r| async move { whole(member.member_list(r).await) })
-            }
-            Rpc::MemberAdd => self.unary(request, move |r| async move { whole(member.member_add(r).await) }),
-            Rpc::MemberRemove => {
-                self.unary(request, move |r| async move { whole(member.member_remove(r).await) })
-            }
-            Rpc::MemberUpdate => {
-                self.unary(request, move |r| async move { whole(member.member_update(r).await) })
-            }
-            Rpc::MemberPromote => {
-                self.unary(request, move |r| async move { whole(member.member_promote(r).await) })
-            }
-            Rpc::Alarm => self.unary(request, move |r| async move { whole(member.alarm(r).await) }),
-            Rpc::HashKv => {
-                let seconds = &self.front.metrics.hash_rev_seconds;
-                self.unary(request, move |r| async move { whole(seconds.time(member.hash_kv(r)).await) })
-            }
-            Rpc::Hash => {
-                let seconds = &self.front.metrics.hash_seconds;
-                self.unary(request, move |_: pb::HashRequest| async move {
-                    whole(seconds.time(member.hash()).await)
-                })
-            }
-            Rpc::Status => self.unary(request, move |_: pb::StatusRequest| async move {
-                whole(Ok::<_, Status>(maintenance::status(
-                    &self.front.config,
-                    &member.status(),
-                    member.header(),
-                )))
-            }),
-            Rpc::Defragment => self.unary(request, move |_: pb::DefragmentRequest| async move {
-                whole(maintenance::defragment(&self.front, member).await)
-            }),
-            Rpc::Auth(rpc) => self.auth(rpc, request),
-            Rpc::MoveLeader => self.unary(request, move |r: pb::MoveLeaderRequest| async move {
-                let moved = member.move_leader(r.target_id).await;
-                whole(moved.map(|()| pb::MoveLeaderResponse::default()))
-            }),
-            Rpc::Downgrade => self.unary(request, move |r| async move { whole(member.downgrade(r).await) }),
-            Rpc::Mirror => self.unary(request, move |r| async move { whole(member.mirror(r).await) }),
-            Rpc::Lock => self.waiting(request, move |r| async move { whole(lock::lock(member, r).await) }),
-            Rpc::Unlock => self.unary(request, move |r| async move { whole(lock::unlock(member, r).await) }),
-            Rpc::Campaign => {
-                self.waiting(request, move |r| async move { whole(election::campaign(member, r).await) })
-            }
-            Rpc::Proclaim => {
-                self.unary(request, move |r| async move { whole(election::proclaim(member, r).await) })
-            }
-            Rpc::Leader => {
-                self.unary(request, move |r| async move { whole(election::leader(member, r).await) })
-            }
-            Rpc::Resign => {
-                self.unary(request, move |r| async move { whole(election::resign(member, r).await) })
-            }
-            Rpc::HealthCheck => {
-                self.unary(request, move |r| async move { whole(health::check(&self.front, r)) })
-            }
-            Rpc::HealthList => {
-                self.unary(request, move |_: cairn_proto::health::HealthListRequest| async move {
-                    whole(Ok::<_, Status>(health::list(&self.front)))
-                })
-            }
-            Rpc::Watch => self.stream(request, async move |m| {
-                let responses = watch::stream(member.watch_stream(), m);
-                Ok(sending::measured(
-                    self.front.metrics.clone(),
-                    StreamApi::Watch,
-                    sending::of_watch,
-                    responses,
-                ))
-            }),
-            Rpc::LeaseKeepAlive => self.stream(request, async move |m| {
-                let responses = lease::keep_alive(member.clone(), m);
-                Ok(sending::measured(self.front.metrics.clone(), StreamApi::KeepAlive, |_| None, responses))
-            }),
-            Rpc::Snapshot => self.stream(request, async move |m| {
-                Ok(sending::of_snapshot(self.front.metrics.clone(), maintenance::snapshot(member, m).await?))
-            }),
-            Rpc::RangeStream => {
-                let stream =
-                    self.stream(request, move |m| kv::range_stream(member, self.front.room.clone(), m));
-                Box::pin(async { stream.await.map(Body::impatient) })
-            }
-            Rpc::Observe => self.stream(request, move |m| election::observe(member, m)),
-            Rpc::HealthWatch => self.stream(request, move |m| health::watch(&self.front, m)),
+            Rpc::Auth(rpc) => Box::pin(self.answer_auth(rpc, asked)).await,
+            _ => Box::pin(self.answer_rare(asked)).await,
         }
     }
 
-    fn auth(&self, rpc: AuthRpc, request: Request<Input>) -> BoxFuture<'_, Response<Body>> {
+    async fn answer_rare(&self, asked: &mut Asked) -> Result<Framed, Status> {
+        let (member, front, metrics) = (&self.member, &self.front, &self.front.metrics);
+        match self.route.rpc {
+            Rpc::MemberList => whole(member.member_list(asked.decode()?).await?),
+            Rpc::MemberAdd => whole(member.member_add(asked.decode()?).await?),
+            Rpc::MemberRemove => whole(member.member_remove(asked.decode()?).await?),
+            Rpc::MemberUpdate => whole(member.member_update(asked.decode()?).await?),
+            Rpc::MemberPromote => whole(member.member_promote(asked.decode()?).await?),
+            Rpc::Alarm => whole(member.alarm(asked.decode()?).await?),
+            Rpc::Downgrade => whole(member.downgrade(asked.decode()?).await?),
+            Rpc::Mirror => whole(member.mirror(asked.decode()?).await?),
+            Rpc::HashKv => whole(metrics.hash_rev_seconds.time(member.hash_kv(asked.decode()?)).await?),
+            Rpc::Hash => {
+                asked.decode::<pb::HashRequest>()?;
+                whole(metrics.hash_seconds.time(member.hash()).await?)
+            }
+            Rpc::Status => {
+                asked.decode::<pb::StatusRequest>()?;
+                whole(maintenance::status(&front.config, &member.status(), member.header()))
+            }
+            Rpc::Defragment => {
+                asked.decode::<pb::DefragmentRequest>()?;
+                whole(maintenance::defragment(front, member).await?)
+            }
+            Rpc::MoveLeader => {
+                member.move_leader(asked.decode::<pb::MoveLeaderRequest>()?.target_id).await?;
+                whole(pb::MoveLeaderResponse::default())
+            }
+            Rpc::Lock => whole(self.until_stopped(lock::lock(member, asked.decode()?)).await?),
+            Rpc::Campaign => whole(self.until_stopped(election::campaign(member, asked.decode()?)).await?),
+            Rpc::Unlock => whole(lock::unlock(member, asked.decode()?).await?),
+            Rpc::Proclaim => whole(election::proclaim(member, asked.decode()?).await?),
+            Rpc::Leader => whole(election::leader(member, asked.decode()?).await?),
+            Rpc::Resign => whole(election::resign(member, asked.decode()?).await?),
+            Rpc::HealthCheck => whole(health::check(front, asked.decode()?)?),
+            Rpc::HealthList => {
+                asked.decode::<HealthListRequest>()?;
+                whole(health::list(front))
+            }
+            other => unreachable!("{other:?} is a frequent call or a stream"),
+        }
+    }
+
+    async fn answer_auth(&self, rpc: AuthRpc, asked: &mut Asked) -> Result<Framed, Status> {
         let member = &self.member;
         match rpc {
-            AuthRpc::Enable => {
-                self.unary(request, move |r| async move { whole(member.auth_enable(r).await) })
+            AuthRpc::Authenticate => whole(auth::authenticate(self, asked.decode()?).await?),
+            AuthRpc::Enable => whole(member.auth_enable(asked.decode()?).await?),
+            AuthRpc::Disable => whole(member.auth_disable(asked.decode()?).await?),
+            AuthRpc::UserAdd => whole(member.user_add(asked.decode()?).await?),
+            AuthRpc::UserGet => whole(member.user_get(asked.decode()?).await?),
+            AuthRpc::UserDelete => whole(member.user_delete(asked.decode()?).await?),
+            AuthRpc::UserChangePassword => whole(member.user_change_password(asked.decode()?).await?),
+            AuthRpc::UserGrantRole => whole(member.user_grant_role(asked.decode()?).await?),
+            AuthRpc::UserRevokeRole => whole(member.user_revoke_role(asked.decode()?).await?),
+            AuthRpc::RoleAdd => whole(member.role_add(asked.decode()?).await?),
+            AuthRpc::RoleGet => whole(member.role_get(asked.decode()?).await?),
+            AuthRpc::RoleDelete => whole(member.role_delete(asked.decode()?).await?),
+            AuthRpc::RoleGrantPermission => whole(member.role_grant_permission(asked.decode()?).await?),
+            AuthRpc::RoleRevokePermission => whole(member.role_revoke_permission(asked.decode()?).await?),
+            AuthRpc::Status => {
+                asked.decode::<pb::AuthStatusRequest>()?;
+                whole(member.auth_status().await?)
             }
-            AuthRpc::Disable => {
-                self.unary(request, move |r| async move { whole(member.auth_disable(r).await) })
+            AuthRpc::UserList => {
+                asked.decode::<pb::AuthUserListRequest>()?;
+                whole(member.user_list().await?)
             }
-            AuthRpc::Status => self.unary(request, move |_: pb::AuthStatusRequest| async move {
-                whole(member.auth_status().await)
-            }),
-            AuthRpc::Authenticate => {
-                self.unary(request, move |r| async move { whole(auth::authenticate(self, r).await) })
-            }
-            AuthRpc::UserAdd => self.unary(request, move |r| async move { whole(member.user_add(r).await) }),
-            AuthRpc::UserGet => self.unary(request, move |r| async move { whole(member.user_get(r).await) }),
-            AuthRpc::UserList => self.unary(request, move |_: pb::AuthUserListRequest| async move {
-                whole(member.user_list().await)
-            }),
-            AuthRpc::UserDelete => {
-                self.unary(request, move |r| async move { whole(member.user_delete(r).await) })
-            }
-            AuthRpc::UserChangePassword => {
-                self.unary(request, move |r| async move { whole(member.user_change_password(r).await) })
-            }
-            AuthRpc::UserGrantRole => {
-                self.unary(request, move |r| async move { whole(member.user_grant_role(r).await) })
-            }
-            AuthRpc::UserRevokeRole => {
-                self.unary(request, move |r| async move { whole(member.user_revoke_role(r).await) })
-            }
-            AuthRpc::RoleAdd => self.unary(request, move |r| async move { whole(member.role_add(r).await) }),
-            AuthRpc::RoleGet => self.unary(request, move |r| async move { whole(member.role_get(r).await) }),
-            AuthRpc::RoleList => self.unary(request, move |_: pb::AuthRoleListRequest| async move {
-                whole(member.role_list().await)
-            }),
-            AuthRpc::RoleDelete => {
-                self.unary(request, move |r| async move { whole(member.role_delete(r).await) })
-            }
-            AuthRpc::RoleGrantPermission => {
-                self.unary(request, move |r| async move { whole(member.role_grant_permission(r).await) })
-            }
-            AuthRpc::RoleRevokePermission => {
-                self.unary(request, move |r| async move { whole(member.role_revoke_permission(r).await) })
+            AuthRpc::RoleList => {
+                asked.decode::<pb::AuthRoleListRequest>()?;
+                whole(member.role_list().await?)
             }
         }
+    }
+
+    /// Does work that may wait without a limit. Gives up when the process stops.
+    async fn until_stopped<M>(&self, work: impl Future<Output = Result<M, Status>>) -> Result<M, Status> {
+        let mut stopping = self.front.stopping();
+        tokio::select! {
+            answer = work => answer,
+            () = until_true(&mut stopping) => Err(errors::STOPPED.into()),
+        }
+    }
+
+    pub(super) async fn answer_stream(&self, upload: Upload) -> Result<Body, Status> {
+        let (member, front, metrics) = (&self.member, &self.front, self.front.metrics.clone());
+        let opened = match self.route.rpc {
+            Rpc::Watch => self.stream(upload, async move |m| {
+                let responses = watch::stream(member.watch_stream(), m);
+                Ok(sending::measured(metrics, StreamApi::Watch, sending::of_watch, responses))
+            }),
+            Rpc::LeaseKeepAlive => self.stream(upload, async move |m| {
+                Ok(sending::measured(
+                    metrics,
+                    StreamApi::KeepAlive,
+                    |_| None,
+                    lease::keep_alive(member.clone(), m),
+                ))
+            }),
+            Rpc::Snapshot => self.stream(upload, async move |m| {
+                Ok(sending::of_snapshot(metrics, maintenance::snapshot(member, m).await?))
+            }),
+            Rpc::RangeStream => self.stream(upload, move |m| kv::range_stream(member, front.room.clone(), m)),
+            Rpc::Observe => self.stream(upload, move |m| election::observe(member, m)),
+            Rpc::HealthWatch => self.stream(upload, move |m| health::watch(front, m)),
+            other => unreachable!("{other:?} is a unary call"),
+        };
+        opened.await.map(|body| match self.route.rpc {
+            Rpc::Watch => body.pausable(),
+            Rpc::RangeStream => body.impatient(),
+            _ => body,
+        })
     }
 }

@@ -13,7 +13,7 @@ pub struct Ended {
     metrics: Arc<Metrics>,
     /// The method, as an index into `cairn_proto::methods::ALL`.
     method: usize,
-    since: Instant,
+    pub(super) since: Instant,
     counted: bool,
     #[cfg(feature = "traces")]
     span: Option<Box<crate::traces::Span>>,

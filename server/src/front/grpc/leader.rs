@@ -6,7 +6,11 @@
 //! Never     opens a socket: a call begins from its headers, and the test limits a stream with the same function as a
 //!           real call.
 
-use super::{Call, Ended, StreamEnd, bounded, routes, status::Status};
+use super::{
+    Call, Ended, Metadata, routes,
+    status::Status,
+    streams::{StreamEnd, bounded},
+};
 use crate::{
     config::{
         Config,
@@ -50,7 +54,7 @@ fn headers(hasleader: Option<&'static str>) -> HeaderMap {
 fn begin(front: &Arc<Front>, path: &str, hasleader: Option<&'static str>) -> Result<(), Status> {
     let route = routes::find(path).expect("a method");
     let remote = Remote { address: "a client".into(), user: None, secure: false };
-    Call::begin(front.clone(), remote, route, &headers(hasleader)).map(drop)
+    Call::begin(front.clone(), remote, route, &Metadata::of(&headers(hasleader))).map(drop)
 }
 
 // rule: LIMIT-11, LIMIT-12

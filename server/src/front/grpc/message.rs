@@ -7,18 +7,25 @@
 //!           3. [`Messages::next`] may be dropped at any await and called again.
 //! Never     knows a service.
 
+use super::metadata::Metadata;
 use super::status::{INTERNAL, RESOURCE_EXHAUSTED, Status, UNIMPLEMENTED};
 use crate::metrics::Metrics;
+use bytes::{Buf as _, BufMut as _, Bytes};
 use cairn_proto::errors;
 use http::HeaderMap;
 use prost::Message;
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 use tokio::time::timeout;
+use tonic::codec::CompressionEncoding;
 use tonic::{
     Code, Streaming,
     codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
+/// The header of a message: whether it is compressed, and its length.
+pub(super) const HEAD_BYTES: usize = 5;
+/// The longest message that gRPC implementations accept (LIMIT-2).
+const MESSAGE_BYTES_MAX: u64 = i32::MAX as u64;
 /// How long a unary call waits for the end of its request after the message.
 const END_PATIENCE: Duration = Duration::from_millis(250);
 /// The first size of a call's buffers. It is enough for most requests and responses.
@@ -36,7 +43,15 @@ pub enum Encoding {
 impl Encoding {
     /// Reads the client's `grpc-encoding`. Responses use the same compression, as in grpc-go.
     pub fn of_request(headers: &HeaderMap) -> Result<Encoding, Status> {
-        match headers.get("grpc-encoding").map(|value| value.as_bytes()) {
+        Encoding::named(Metadata::of(headers).encoding)
+    }
+
+    pub(super) fn compression(self) -> Option<CompressionEncoding> {
+        (self == Encoding::Gzip).then_some(CompressionEncoding::Gzip)
+    }
+
+    pub(super) fn named(name: Option<&[u8]>) -> Result<Encoding, Status> {
+        match name {
             None | Some(b"identity") => Ok(Encoding::Identity),
             Some(b"gzip") => Ok(Encoding::Gzip),
             Some(other) => Err(Status::new(
@@ -109,16 +124,57 @@ impl<Q: Message + Default, M> Decoder for Wire<Q, M> {
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Q>, tonic::Status> {
         self.metrics.grpc.received(self.method);
-        self.metrics.client_received_bytes.add(bytes::Buf::remaining(from) as u64);
-        match Q::decode(from) {
-            Ok(message) => Ok(Some(message)),
-            Err(error) => Err(tonic::Status::internal(format!("grpc: error unmarshalling request: {error}"))),
-        }
+        self.metrics.client_received_bytes.add(from.remaining() as u64);
+        Ok(Some(Q::decode(from).map_err(|error| undecodable(&error))?))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
         BufferSettings::new(BUFFER_BYTES, BATCH_BYTES)
     }
+}
+
+/// Passes messages through tonic as bytes.
+pub(super) struct Raw;
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = tonic::Status;
+
+    fn encode(&mut self, message: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), tonic::Status> {
+        to.put_slice(&message);
+        Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BATCH_BYTES)
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = tonic::Status;
+
+    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, tonic::Status> {
+        Ok(Some(from.copy_to_bytes(from.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BATCH_BYTES)
+    }
+}
+
+/// Returns the header of an uncompressed message, or the error of grpc-go if the message is too long.
+pub(super) fn head(len: u64) -> Result<[u8; HEAD_BYTES], Status> {
+    if len > MESSAGE_BYTES_MAX {
+        let text = format!("grpc: trying to send message larger than max ({len} vs. {MESSAGE_BYTES_MAX})");
+        return Err(Status::new(RESOURCE_EXHAUSTED, text));
+    }
+    let [.., a, b, c, d] = len.to_be_bytes();
+    Ok([0, a, b, c, d])
+}
+
+pub(super) fn undecodable(error: &prost::DecodeError) -> Status {
+    Status::new(INTERNAL, format!("grpc: error unmarshalling request: {error}"))
 }
 
 /// The messages in the body of a request.
@@ -138,7 +194,7 @@ impl<Q> Messages<Q> {
     }
 
     /// Returns the only message of a unary call, once the request has ended. Some clients send the end in a frame of its
-    /// own. After the answer that frame would arrive for a closed stream, and too many such frames end a connection.
+    /// own. An earlier answer would have to reset the stream, and some clients then lose it.
     pub async fn only(&mut self) -> Result<Q, Status> {
         let message =
             self.next().await?.ok_or_else(|| Status::new(INTERNAL, "grpc: the call carried no message"))?;

@@ -7,10 +7,9 @@
 //!              it.
 //! Never     knows the structure of a message: its caller writes it from its end to its beginning.
 
-use super::{
-    pieces::Piece,
-    status::{INTERNAL, RESOURCE_EXHAUSTED, Status},
-};
+use super::message::{HEAD_BYTES, head};
+use super::pieces::Piece;
+use super::status::{INTERNAL, Status};
 use crate::{
     member::Member,
     transport::room::{Room, Share},
@@ -21,16 +20,12 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use prost::encoding;
 use std::{collections::VecDeque, sync::Arc, vec};
 
-/// The header of a message: whether it is compressed, and its length.
-const HEAD_BYTES: usize = 5;
 /// The size of a piece, which becomes one or more DATA frames.
 const PIECE_BYTES: usize = 64 << 10;
 /// This much of a range is read at a time.
 const READ_BYTES: usize = 256 << 10;
 /// Larger values become pieces of their own, without a copy.
 const SHARED_BYTES_MIN: usize = 16 << 10;
-/// The longest message that gRPC implementations accept (LIMIT-2).
-const MESSAGE_BYTES_MAX: u64 = i32::MAX as u64;
 /// The tag of the field `kvs`, which is length-delimited.
 const KVS_KEY: u8 = 2 << 3 | 2;
 
@@ -85,18 +80,8 @@ impl Backwards {
         room: &Arc<Room>,
         share: Option<Share>,
     ) -> Result<Outgoing, Status> {
-        if self.len > MESSAGE_BYTES_MAX {
-            let text = format!(
-                "grpc: trying to send message larger than max ({} vs. {MESSAGE_BYTES_MAX})",
-                self.len
-            );
-            return Err(Status::new(RESOURCE_EXHAUSTED, text));
-        }
+        self.parts.push(Part::Bytes(head(self.len)?.to_vec().into()));
         let len = self.len as u32;
-        let mut head = Vec::with_capacity(HEAD_BYTES);
-        head.push(0);
-        head.extend_from_slice(&len.to_be_bytes());
-        self.parts.push(Part::Bytes(head.into()));
         self.parts.reverse();
         Ok(Outgoing {
             len: len as usize,

@@ -8,10 +8,10 @@
 //! Never     interprets the content.
 
 use super::ended::Ended;
+use crate::transport::reply;
 use crate::transport::room::{GivenOut, Share};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use http::HeaderMap;
 use http_body::Frame;
 use std::{
     pin::Pin,
@@ -71,7 +71,5 @@ impl http_body::Body for Pieces {
 /// Counts a call as a success, and returns its trailers.
 pub fn success(ended: Ended) -> Frame<Bytes> {
     ended.with(0);
-    let mut trailers = HeaderMap::with_capacity(1);
-    tonic::Status::ok("").add_header(&mut trailers).expect("a status without a text is a header");
-    Frame::trailers(trailers)
+    reply::success()
 }

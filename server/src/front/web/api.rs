@@ -6,12 +6,12 @@
 //! Never     checks a right: the call behind the path does.
 
 use super::{add_cors, check_host, error, gateway, host_of, inner::Caller, level, plain, socket, upload};
+use crate::transport::upload::Upload;
 use crate::{
     front::{Front, Remote},
     transport::{body::Body, connection::Connection, taking::waits_for_client},
 };
 use http::{Method, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
 use std::sync::Arc;
 
 const NAMED: &str =
@@ -44,7 +44,7 @@ impl Api {
         front: Arc<Front>,
         remote: Remote,
         connection: Arc<Connection>,
-        request: Request<Incoming>,
+        request: Request<Upload>,
     ) -> Response<Body> {
         // On HTTP/1 an earlier answer may have been dropped half read, as after a HEAD. Its wait is over.
         waits_for_client(false);

@@ -13,6 +13,7 @@ use super::{
     inner::{Caller, Reply, body_after, internal, made_from},
     upload,
 };
+use crate::transport::upload::Upload;
 use crate::{
     config::{Config, MESSAGE_OVERHEAD_BYTES},
     transport::{body::Body, room::FREE_BYTES},
@@ -30,7 +31,6 @@ use futures_util::{
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
 use tonic::{Code, Status};
 
 /// Returns the largest request in JSON. Base64 and names make it larger than its message.
@@ -38,7 +38,7 @@ pub fn request_bytes_max(config: &Config) -> usize {
     config.max_request_bytes.saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2)
 }
 
-pub async fn serve(caller: &Caller, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(caller: &Caller, request: Request<Upload>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let refusal = match routes::find(head.uri.path()) {
         Some(route) if head.method == Method::POST => return call(caller, route, body).await,
@@ -49,7 +49,7 @@ pub async fn serve(caller: &Caller, request: Request<Incoming>) -> Response<Body
     failure(&refusal)
 }
 
-async fn call(caller: &Caller, route: &'static Route, body: Incoming) -> Response<Body> {
+async fn call(caller: &Caller, route: &'static Route, body: Upload) -> Response<Body> {
     let frames = frames(route, body, request_bytes_max(&caller.front.config)).await;
     let frames = match caller.check_timeout().and(frames) {
         Ok(frames) => frames,
@@ -96,7 +96,7 @@ pub fn frame(route: &Route, json: &[u8]) -> Result<Bytes, Status> {
 }
 
 /// Turns the body into the frames of the call, after its first request has arrived.
-async fn frames(route: &'static Route, body: Incoming, bytes_max: usize) -> Result<Body, Status> {
+async fn frames(route: &'static Route, body: Upload, bytes_max: usize) -> Result<Body, Status> {
     if route.method.kind != Kind::BidiStream {
         return Ok(Body::plain(frame(route, &upload::read(body, bytes_max).await?)?));
     }
@@ -118,7 +118,7 @@ struct Requests {
     route: &'static Route,
     values: Values,
     arrived: Bytes,
-    later: BoxStream<'static, hyper::Result<Bytes>>,
+    later: BoxStream<'static, Result<Bytes, Status>>,
 }
 
 impl Requests {

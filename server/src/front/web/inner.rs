@@ -8,10 +8,7 @@
 //! Never     opens a connection.
 
 use crate::{
-    front::{
-        Front, Remote,
-        grpc::{self, Input},
-    },
+    front::{Front, Remote, grpc},
     transport::body::Body,
 };
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -64,7 +61,7 @@ impl Caller {
     }
 
     pub fn check_timeout(&self) -> Result<(), Status> {
-        grpc::timeout_of(&self.metadata).map(drop).map_err(|_| {
+        grpc::Metadata::of(&self.metadata).timeout().map(drop).map_err(|_| {
             let given = String::from_utf8_lossy(self.metadata["grpc-timeout"].as_bytes());
             Status::invalid_argument(format!("invalid grpc-timeout: {given}"))
         })
@@ -72,12 +69,11 @@ impl Caller {
 
     pub async fn call(&self, method: &'static str, frames: Body) -> Result<Reply, Status> {
         let place = self.front.http_calls.clone().acquire_owned().await.expect("it is never closed");
-        let mut request = Request::new(Input::Right(tonic::body::Body::new(frames)));
+        let mut request = Request::new(tonic::body::Body::new(frames));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(method);
         *request.headers_mut() = self.metadata.clone();
-        let (head, body) =
-            grpc::serve_input(self.front.clone(), self.remote.clone(), request).await.into_parts();
+        let (head, body) = grpc::serve(self.front.clone(), self.remote.clone(), request).await.into_parts();
         status_in(&head.headers)?;
         Ok(Reply { body, unread: BytesMut::new(), _place: place })
     }

@@ -6,6 +6,7 @@
 //! Never     stores the level: the next start takes `--log-level` again.
 
 use super::{error, gateway::http_status, upload, wrong_method};
+use crate::transport::upload::Upload;
 use crate::{
     front::{
         Front, Remote,
@@ -16,14 +17,13 @@ use crate::{
 };
 use cairn_proto::{errors, methods::Permission};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use tonic::Status;
 
 pub const PATH: &str = "/config/local/log";
 const BODY_BYTES_MAX: usize = 1 << 10;
 const USAGE: &str = r#"the body must be {"Level":"NAME"}, with debug, info, warn, error, panic or fatal"#;
 
-pub async fn serve(front: &Front, remote: &Remote, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(front: &Front, remote: &Remote, request: Request<Upload>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let body = upload::read(body, BODY_BYTES_MAX).await;
     if head.method != Method::PUT {

@@ -10,6 +10,7 @@ use super::{
     gateway::{error_line, failure, frame, request_bytes_max},
     inner::{Caller, body_of, internal},
 };
+use crate::transport::upload::Upload;
 use crate::transport::{body::Body, connection::Connection};
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -20,7 +21,7 @@ use cairn_json::{
 use cairn_proto::methods::Kind;
 use futures_util::{TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
-use hyper::{body::Incoming, upgrade::Upgraded};
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use std::{collections::VecDeque, io, pin::pin, time::Duration};
 use tokio::{
@@ -45,7 +46,7 @@ pub fn is_asked<B>(request: &Request<B>) -> bool {
         && text_of(request.headers(), header::UPGRADE).eq_ignore_ascii_case("websocket")
 }
 
-pub fn accept(mut caller: Caller, connection: &Connection, request: Request<Incoming>) -> Response<Body> {
+pub fn accept(mut caller: Caller, connection: &Connection, request: Request<Upload>) -> Response<Body> {
     let Some(route) = routes::find(request.uri().path()) else {
         return failure(&Status::not_found("Not Found"));
     };

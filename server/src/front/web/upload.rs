@@ -6,9 +6,9 @@
 //!           while the client sends, and curl loses the answer.
 //! Never     interprets a body.
 
+use crate::transport::upload::Upload;
 use bytes::{Buf, Bytes};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use hyper::body::Incoming;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
@@ -21,7 +21,7 @@ const EXCESS_BYTES_MAX: usize = 64 << 20;
 /// The time for a body that is used.
 const BODY_LIMIT: Duration = Duration::from_secs(60);
 
-pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
+pub async fn read(mut body: Upload, bytes_max: usize) -> Result<Bytes, Status> {
     let whole = async {
         // One buffer, because a list of tiny frames would take many times their bytes.
         let (mut limited, mut whole) = (Limited::new(&mut body, bytes_max), Vec::new());

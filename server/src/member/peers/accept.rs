@@ -15,6 +15,7 @@ use super::{
     repair, snapshot, vouch,
     wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame},
 };
+use crate::transport::upload::Upload;
 use crate::{
     member::{
         Member,
@@ -27,7 +28,6 @@ use crate::{
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};
-use hyper::body::Incoming;
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -65,7 +65,7 @@ pub fn is_ours(path: &str) -> bool {
 }
 
 /// Serves a request of a peer.
-pub async fn serve(member: &Member, address: &str, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(member: &Member, address: &str, request: Request<Upload>) -> Response<Body> {
     if request.method() != Method::POST {
         return Refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed".to_owned()).into();
     }
@@ -102,7 +102,7 @@ pub(super) fn frame_bytes_max(config: &MemberConfig) -> usize {
 }
 
 /// Waits for the handshake.
-pub(super) async fn hear(frames: &mut Frames<Incoming>) -> Result<Hello, Refusal> {
+pub(super) async fn hear(frames: &mut Frames<Upload>) -> Result<Hello, Refusal> {
     let hello = timeout(HANDSHAKE, frames.expect::<Hello>()).await;
     Ok(hello.map_err(|_| Refusal(StatusCode::REQUEST_TIMEOUT, "no handshake".to_owned()))??)
 }
@@ -150,7 +150,7 @@ pub(super) fn answer(frames: mpsc::Receiver<Bytes>) -> Response<Body> {
     response
 }
 
-fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Incoming>) -> Response<Body> {
+fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Upload>) -> Response<Body> {
     let (answers, out) = mpsc::channel(1);
     let shared = shared.clone();
     tokio::spawn(async move {
@@ -170,7 +170,7 @@ fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Incoming>) -> Res
 }
 
 /// Reads until the connection ends, or until the peer sends something that no member sends.
-async fn read(shared: &Shared, hello: &Hello, frames: &mut Frames<Incoming>) {
+async fn read(shared: &Shared, hello: &Hello, frames: &mut Frames<Upload>) {
     let figures = shared.peers.figures_of(hello.from);
     if let Err(error) = take_in(shared, hello, frames, &figures).await {
         figures.received_failures.fetch_add(1, Relaxed);
@@ -184,7 +184,7 @@ async fn read(shared: &Shared, hello: &Hello, frames: &mut Frames<Incoming>) {
 async fn take_in(
     shared: &Shared,
     hello: &Hello,
-    frames: &mut Frames<Incoming>,
+    frames: &mut Frames<Upload>,
     figures: &Figures,
 ) -> Result<(), FrameError> {
     while let Some(bytes) = frames.next().await? {

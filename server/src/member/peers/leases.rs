@@ -6,6 +6,7 @@
 //! Never     measures the time of a lease.
 
 use super::http::reply;
+use crate::transport::upload::Upload;
 use crate::{
     failpoints::pass,
     member::{Caller, Member, Refusal},
@@ -14,7 +15,6 @@ use crate::{
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use cairn_proto::{errors, etcdserverpb as pb, leasepb};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use hyper::body::Incoming;
 use prost::Message;
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -32,7 +32,8 @@ pub fn is_ours(path: &str) -> bool {
 }
 
 /// Serves a request of a peer.
-pub async fn serve(member: &Member, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Response<Body> {
+    let request: Request<Upload> = request.map(Into::into);
     if request.method() != Method::POST {
         return reply(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     }

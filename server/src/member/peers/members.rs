@@ -11,6 +11,7 @@ use super::{
     http::{self, Answer, reply},
     reach::{Reach, ReachError},
 };
+use crate::transport::upload::Upload;
 use crate::{
     member::{Caller, Member},
     transport::body::Body,
@@ -20,7 +21,6 @@ use bytes::Bytes;
 use cairn_mvcc::HashDone;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http_body_util::{BodyExt as _, Limited};
-use hyper::body::Incoming;
 use serde_json::{Value, json};
 use std::{io, time::Duration};
 
@@ -41,12 +41,13 @@ pub fn is_ours(path: &str) -> bool {
 
 /// Serves a request without a check that a member has sent it.
 #[deprecated(note = "use `peers::serve_from`")]
-pub async fn serve(member: &Member, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Response<Body> {
+    let request: Request<Upload> = request.map(Into::into);
     serve_to(member, Asker::Unnamed, request).await
 }
 
 /// Serves a request of a peer.
-pub(super) async fn serve_to(member: &Member, asker: Asker, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn serve_to(member: &Member, asker: Asker, request: Request<Upload>) -> Response<Body> {
     let path = request.uri().path();
     let mut response = match path.strip_prefix(PROMOTE) {
         Some("") => {
@@ -106,7 +107,7 @@ async fn promote(member: &Member, asker: Asker, id: &str, headers: &HeaderMap) -
 }
 
 /// Answers with the hash of this member's store (CO-2).
-async fn hash_kv(member: &Member, request: Request<Incoming>) -> Response<Body> {
+async fn hash_kv(member: &Member, request: Request<Upload>) -> Response<Body> {
     let given = request.headers().get(CLUSTER_ID).map(|id| id.as_bytes().to_vec());
     if given.is_some_and(|id| !id.is_empty() && id != member.cluster_id().to_string().as_bytes()) {
         return reply(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");

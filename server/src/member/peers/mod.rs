@@ -35,6 +35,7 @@ use super::{
     shared::{ReplicaMessage, Shared},
 };
 use crate::transport::body::Body;
+use crate::transport::upload::Upload;
 use ::http::{Request, Response};
 use cairn_core::replica::{
     Input,
@@ -44,7 +45,6 @@ use callers::Callers;
 pub use callers::Names;
 pub use figures::PeerFigures;
 use figures::{Figures, Refusals};
-use hyper::body::Incoming;
 use inbound::InboundLines;
 use prost::Message as _;
 use std::{
@@ -67,7 +67,8 @@ pub fn is_ours(path: &str) -> bool {
 
 /// Serves a request of a caller whose address and certificate are not known.
 #[deprecated(note = "use `serve_from`")]
-pub async fn serve(member: &Member, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Response<Body> {
+    let request: Request<Upload> = request.map(Into::into);
     serve_from(member, "", false, request).await
 }
 
@@ -76,7 +77,7 @@ pub async fn serve_from(
     member: &Member,
     address: &str,
     is_certified: bool,
-    request: Request<Incoming>,
+    request: Request<Upload>,
 ) -> Response<Body> {
     let (shared, path) = (&member.shared, request.uri().path());
     if accept::is_ours(path) {

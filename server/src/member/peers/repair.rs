@@ -16,6 +16,7 @@ use super::{
     snapshot::{self, Incoming},
     wire::{Frames, Hello, RESEND, SNAPSHOT, Welcome, frame},
 };
+use crate::transport::upload::Upload;
 use crate::{
     member::{
         Level, Member,
@@ -33,7 +34,6 @@ use cairn_core::{
 };
 use cairn_engine::{InstallId, Options, snapshot::Receiver};
 use cairn_proto::etcdserverpb as pb;
-use hyper::body::Incoming as RequestBody;
 use std::{
     collections::BTreeSet,
     panic::Location,
@@ -147,7 +147,8 @@ impl Taker {
     }
 
     /// Serves a request of a peer.
-    pub async fn serve(self: &Arc<Taker>, request: Request<RequestBody>) -> Response<Body> {
+    pub async fn serve(self: &Arc<Taker>, request: Request<impl Into<Upload>>) -> Response<Body> {
+        let request: Request<Upload> = request.map(Into::into);
         if request.uri().path() != SNAPSHOT {
             let text = "this member has no store yet".to_owned();
             return Refusal(StatusCode::SERVICE_UNAVAILABLE, text).into();
@@ -161,7 +162,7 @@ impl Taker {
 
     async fn take(
         &self,
-        frames: &mut Frames<RequestBody>,
+        frames: &mut Frames<Upload>,
     ) -> Result<(tokio::sync::OwnedMutexGuard<Option<Incoming>>, Incoming, u32), Refusal> {
         let hello = hear(frames).await?;
         check_addressed(&hello, self.cluster_id, self.member_id)?;
@@ -181,7 +182,7 @@ impl Taker {
         self: &Arc<Taker>,
         mut slot: tokio::sync::OwnedMutexGuard<Option<Incoming>>,
         incoming: Incoming,
-        mut frames: Frames<RequestBody>,
+        mut frames: Frames<Upload>,
         protocol: u32,
     ) -> Response<Body> {
         let (answers, body) = mpsc::channel(2);

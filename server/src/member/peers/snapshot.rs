@@ -16,6 +16,7 @@ use super::{
     reach::ReachError,
     wire::{At, FrameError, Frames, Hello, SNAPSHOT, Welcome, frame, raw_frame},
 };
+use crate::transport::upload::Upload;
 use crate::{
     member::{
         Level,
@@ -31,7 +32,6 @@ use cairn_engine::{
     failpoints::failpoint,
     snapshot::{Receiver, Snapshot},
 };
-use hyper::body::Incoming as RequestBody;
 use std::{
     path::Path,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -89,7 +89,7 @@ impl Incoming {
     pub async fn fill(
         mut self,
         slot: &mut Option<Incoming>,
-        frames: &mut Frames<RequestBody>,
+        frames: &mut Frames<Upload>,
     ) -> Result<Receiver, String> {
         self.receiver.broken_off();
         while !self.receiver.is_complete() {
@@ -219,11 +219,7 @@ async fn pour(
 }
 
 /// Receives a snapshot.
-pub(super) async fn receive(
-    shared: &Arc<Shared>,
-    hello: &Hello,
-    frames: Frames<RequestBody>,
-) -> Response<Body> {
+pub(super) async fn receive(shared: &Arc<Shared>, hello: &Hello, frames: Frames<Upload>) -> Response<Body> {
     // One snapshot at a time.
     let Ok(mut slot) = shared.peers.incoming.clone().try_lock_owned() else {
         return Refusal(StatusCode::CONFLICT, "another snapshot is coming in".to_owned()).into();
@@ -273,7 +269,7 @@ async fn take(
     shared: &Arc<Shared>,
     slot: &mut Option<Incoming>,
     incoming: Incoming,
-    mut frames: Frames<RequestBody>,
+    mut frames: Frames<Upload>,
 ) -> Result<Option<Receiver>, String> {
     let mut receiver = incoming.fill(slot, &mut frames).await?;
     shared.observer.installing(true);

@@ -15,6 +15,7 @@ use super::{
     inner::{Caller, body_after},
     upload, wrong_method,
 };
+use crate::transport::upload::Upload;
 use crate::{
     front::Front,
     transport::{body::Body, room::FREE_BYTES},
@@ -31,7 +32,6 @@ use cairn_proto::{
 };
 use futures_util::stream;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
 use tonic::{Code, Status};
 
 /// The header with the revision of the store.
@@ -42,7 +42,7 @@ pub fn key_in<'a>(front: &Front, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(front.config.rest_prefix.as_deref()?)
 }
 
-pub async fn serve(caller: &Caller, request: Request<Incoming>) -> Response<Body> {
+pub async fn serve(caller: &Caller, request: Request<Upload>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let served = async {
         let value =

@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The headers that a call reads.
+//!
+//! Owns      their names, and the form of `grpc-timeout`.
+//! Holds     of two fields with one name, the first counts.
+//! Never     copies a value.
+
+use super::status::{INTERNAL, Status};
+use http::HeaderMap;
+use std::time::Duration;
+
+#[derive(Default)]
+pub struct Metadata<'h> {
+    pub token: Option<&'h [u8]>,
+    pub authorization: Option<&'h [u8]>,
+    pub client_version: Option<&'h [u8]>,
+    pub has_leader: Option<&'h [u8]>,
+    pub traceparent: Option<&'h [u8]>,
+    pub encoding: Option<&'h [u8]>,
+    accepted_encodings: Option<&'h [u8]>,
+    timeout: Option<&'h [u8]>,
+}
+
+impl<'h> FromIterator<(&'h [u8], &'h [u8])> for Metadata<'h> {
+    fn from_iter<I: IntoIterator<Item = (&'h [u8], &'h [u8])>>(fields: I) -> Metadata<'h> {
+        let mut metadata = Metadata::default();
+        for (name, value) in fields {
+            let place = match name {
+                b"token" => &mut metadata.token,
+                b"authorization" => &mut metadata.authorization,
+                b"client-api-version" => &mut metadata.client_version,
+                b"hasleader" => &mut metadata.has_leader,
+                b"traceparent" => &mut metadata.traceparent,
+                b"grpc-encoding" => &mut metadata.encoding,
+                b"grpc-accept-encoding" => &mut metadata.accepted_encodings,
+                b"grpc-timeout" => &mut metadata.timeout,
+                _ => continue,
+            };
+            place.get_or_insert(value);
+        }
+        metadata
+    }
+}
+
+impl Metadata<'_> {
+    pub fn of(headers: &HeaderMap) -> Metadata<'_> {
+        headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())).collect()
+    }
+
+    pub fn accepts_gzip(&self) -> bool {
+        self.accepted_encodings
+            .is_some_and(|list| list.split(|&byte| byte == b',').any(|name| name.trim_ascii() == b"gzip"))
+    }
+
+    /// Parses `grpc-timeout`: at most eight digits and a unit.
+    pub fn timeout(&self) -> Result<Option<Duration>, Status> {
+        let Some(value) = self.timeout else {
+            return Ok(None);
+        };
+        let malformed = || Status::new(INTERNAL, "malformed grpc-timeout");
+        let (unit, digits) = value.split_last().ok_or_else(malformed)?;
+        if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
+            return Err(malformed());
+        }
+        let number = digits.iter().fold(0u64, |number, digit| number * 10 + u64::from(digit - b'0'));
+        Ok(Some(match unit {
+            b'H' => Duration::from_secs(number * 3600),
+            b'M' => Duration::from_secs(number * 60),
+            b'S' => Duration::from_secs(number),
+            b'm' => Duration::from_millis(number),
+            b'u' => Duration::from_micros(number),
+            b'n' => Duration::from_nanos(number),
+            _ => return Err(malformed()),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_as_grpc_writes_them() {
+        let timeout = |text: &str| Metadata::from_iter([(&b"grpc-timeout"[..], text.as_bytes())]).timeout();
+        assert_eq!(Metadata::default().timeout(), Ok(None));
+        assert_eq!(timeout("7S"), Ok(Some(Duration::from_secs(7))));
+        assert_eq!(timeout("99999999m"), Ok(Some(Duration::from_millis(99_999_999))));
+        for text in ["", "S", "1", "1x", "-1S", "123456789n"] {
+            assert!(timeout(text).is_err(), "{text}");
+        }
+    }
+}

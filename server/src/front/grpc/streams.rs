@@ -1,0 +1,133 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Calls whose response has many messages.
+//!
+//! Owns      the events that end a stream from outside.
+//! Holds     a stream ends when the process stops or its deadline passes. If it requires a leader, it also ends after
+//!           three election timeouts without one.
+//! Never     knows a service.
+
+use super::{
+    Call,
+    ended::Ended,
+    message::{Messages, Wire},
+    status::Status,
+};
+use crate::{
+    front::until_true,
+    transport::{body::Body, upload::Upload},
+};
+use cairn_proto::errors;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
+use prost::Message;
+use std::task::{Poll, ready};
+use tokio::{
+    sync::watch as channel,
+    time::{Instant, sleep_until},
+};
+
+/// A stream that always has a message ready looks for its end after this many.
+const MESSAGES_PER_LOOK: u32 = 16;
+
+impl Call {
+    /// Serves a stream. `open` gets the messages of the request and returns those of the response.
+    pub(super) fn stream<'a, Q, M, S, F>(
+        &'a self,
+        upload: Upload,
+        open: impl FnOnce(Messages<Q>) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<Body, Status>>
+    where
+        Q: Message + Default + 'static,
+        M: Message + 'static,
+        S: Stream<Item = Result<M, Status>> + Send + 'static,
+        F: Future<Output = Result<S, Status>> + Send + 'a,
+    {
+        Box::pin(async move {
+            let (ended, wire) =
+                (self.count(), Wire::<Q, M>::new(self.front.metrics.clone(), self.route.index));
+            let mut end = StreamEnd {
+                stopping: self.front.stopping(),
+                leaderless: self.requires_leader.then(|| self.front.leaderless()),
+                deadline: self.deadline,
+            };
+            let opened = async {
+                self.admit().await?;
+                open(self.messages(wire.clone(), upload)).await
+            };
+            // The request may never be complete.
+            let opened = tokio::select! {
+                opened = opened => opened,
+                status = end.reached() => Err(status),
+            };
+            match opened {
+                Ok(inner) => Ok(self.body(wire, bounded(inner, end, ended))),
+                Err(status) => {
+                    ended.with(status.code);
+                    Err(status)
+                }
+            }
+        })
+    }
+}
+
+/// Passes on the stream until it or `end` ends it, and then counts the call.
+pub fn bounded<M>(
+    inner: impl Stream<Item = Result<M, Status>>,
+    mut end: StreamEnd,
+    ended: Ended,
+) -> impl Stream<Item = Result<M, tonic::Status>> {
+    // One wait for the whole stream. A new one for each message would take locks that all streams share.
+    let mut open = Some((Box::pin(inner), Box::pin(async move { end.reached().await }), ended));
+    let mut in_a_row = 0;
+    stream::poll_fn(move |context| {
+        let Some((inner, end, _)) = &mut open else { return Poll::Ready(None) };
+        let before = std::mem::take(&mut in_a_row);
+        let item = match if before == 0 { end.poll_unpin(context) } else { Poll::Pending } {
+            Poll::Ready(status) => Some(Err(status)),
+            Poll::Pending => match inner.poll_next_unpin(context) {
+                Poll::Ready(item) => item,
+                Poll::Pending if before == 0 => return Poll::Pending,
+                Poll::Pending => Some(Err(ready!(end.poll_unpin(context)))),
+            },
+        };
+        let failure = match item {
+            Some(Ok(message)) => {
+                in_a_row = (before + 1) % MESSAGES_PER_LOOK;
+                return Poll::Ready(Some(Ok(message)));
+            }
+            last => last.and_then(Result::err),
+        };
+        if let Some((.., ended)) = open.take() {
+            ended.with(failure.as_ref().map_or(0, |status| status.code));
+        }
+        Poll::Ready(failure.map(|status| Err(status.into())))
+    })
+}
+
+/// The events that end a stream from outside.
+pub struct StreamEnd {
+    pub stopping: channel::Receiver<bool>,
+    pub leaderless: Option<channel::Receiver<bool>>,
+    pub deadline: Option<Instant>,
+}
+
+impl StreamEnd {
+    async fn reached(&mut self) -> Status {
+        let leaderless = async {
+            match &mut self.leaderless {
+                Some(leaderless) => until_true(leaderless).await,
+                None => std::future::pending().await,
+            }
+        };
+        let deadline = async {
+            match self.deadline {
+                Some(deadline) => sleep_until(deadline).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = until_true(&mut self.stopping) => errors::STOPPED.into(),
+            () = leaderless => errors::NO_LEADER.into(),
+            () = deadline => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Calls with one request and one response.
+//!
+//! Owns      the way of such a call: its message, its deadline, its stopwatch, and the form of its reply.
+//! Holds     1. a request that arrived whole and uncompressed is decoded in place. Tonic collects any other;
+//!           2. this code exists once, and not once for each method.
+//! Never     knows a service.
+
+use super::{
+    Call,
+    ended::Ended,
+    message::{Encoding, HEAD_BYTES, Raw, undecodable},
+    outgoing::Outgoing,
+    pieces::Pieces,
+    slow::{self, Describe, Subject},
+    status::Status,
+};
+use crate::{
+    stages::{self, Stage, Stopwatch},
+    transport::{
+        body::Body,
+        reply::{Reply, one_message},
+        room::{FREE_BYTES, Share},
+        upload::Upload,
+    },
+};
+use bytes::{Buf as _, BufMut as _, Bytes};
+use cairn_proto::{errors, methods::Route as AnswerRoute};
+use futures_util::stream;
+use prost::Message;
+use std::pin::{Pin, pin};
+use tokio::time::{Instant, timeout_at};
+
+/// The message that answers a call.
+pub enum Answer<M> {
+    Whole(M),
+    /// A whole message with its share of the room for responses.
+    Sharing(M, Share),
+    /// A large message, made in pieces as the client reads it.
+    Pieces(Outgoing),
+}
+
+/// An answer whose message is encoded, with its header.
+pub(super) type Framed = Answer<Bytes>;
+
+impl<M: Message> Answer<M> {
+    pub(super) fn with(message: M, share: Option<Share>) -> Answer<M> {
+        match share {
+            Some(share) => Answer::Sharing(message, share),
+            None => Answer::Whole(message),
+        }
+    }
+
+    pub(super) fn framed(self) -> Result<Framed, Status> {
+        Ok(match self {
+            Answer::Whole(message) => Answer::Whole(frame(&message)?),
+            Answer::Sharing(message, share) => Answer::Sharing(frame(&message)?, share),
+            Answer::Pieces(outgoing) => Answer::Pieces(outgoing),
+        })
+    }
+}
+
+impl Framed {
+    fn message_bytes(&self) -> usize {
+        match self {
+            Answer::Whole(framed) | Answer::Sharing(framed, _) => framed.len() - HEAD_BYTES,
+            Answer::Pieces(outgoing) => outgoing.len(),
+        }
+    }
+}
+
+fn frame(message: &impl Message) -> Result<Bytes, Status> {
+    let len = message.encoded_len();
+    let head = super::message::head(len as u64)?;
+    let mut framed = Vec::with_capacity(HEAD_BYTES + len);
+    framed.put_slice(&head);
+    message.encode_raw(&mut framed);
+    Ok(framed.into())
+}
+
+/// Encodes a response that is one whole message.
+pub(super) fn whole(message: impl Message) -> Result<Framed, Status> {
+    frame(&message).map(Answer::Whole)
+}
+
+/// The request of a call. A handler gets it only if the caller may make the call.
+pub(super) struct Asked {
+    message: Bytes,
+    admitted: Result<(), Status>,
+    /// What the log may say about it, once it is decoded.
+    subject: Option<Subject>,
+}
+
+impl Asked {
+    /// As in etcd, a message that cannot be decoded is reported before a missing permission.
+    pub fn decode<Q: Describe + Default>(&mut self) -> Result<Q, Status> {
+        let request_bytes = self.message.len();
+        let request =
+            Q::decode(&mut std::mem::take(&mut self.message)).map_err(|error| undecodable(&error))?;
+        self.subject = Some(Subject { request_bytes, ..request.subject() });
+        self.admitted.clone().map(|()| request)
+    }
+}
+
+impl Call {
+    pub(super) async fn unary(&self, upload: Upload) -> Result<Reply, Status> {
+        let mut ended = self.count();
+        match self.timed(upload, &mut ended).await {
+            Ok(answer) => Ok(self.reply_with(answer, ended)),
+            Err(status) => {
+                ended.with(status.code);
+                Err(status)
+            }
+        }
+    }
+
+    /// Returns the answer, or an error once the deadline has passed. Reports where the time went.
+    async fn timed(&self, mut upload: Upload, ended: &mut Ended) -> Result<Framed, Status> {
+        let since = Instant::from_std(ended.since);
+        let (message, arrived) = match upload.whole().and_then(|body| self.only_message(body)) {
+            Some(message) => (message, since),
+            // The time begins afterwards, because the server is not responsible for a client that sends slowly.
+            None => (self.in_time(since, pin!(self.messages(Raw, upload).only())).await?, Instant::now()),
+        };
+        self.front.metrics.grpc.received(self.route.index);
+        self.front.metrics.client_received_bytes.add(message.len() as u64);
+        let stopwatch = Stopwatch::start(arrived.into_std());
+        let mut asked = Asked { message, admitted: Ok(()), subject: None };
+        let result = self.in_time(since, pin!(self.work(&mut asked, &stopwatch))).await;
+        if let Some(subject) = &asked.subject {
+            let spent = stopwatch.stop(Instant::now().into_std());
+            ended.spent(spent, self.route.rpc);
+            let bytes = || result.as_ref().map_or(0, Framed::message_bytes);
+            slow::record(self, spent, subject, result.as_ref().err(), bytes);
+        }
+        result
+    }
+
+    /// Takes the message from a body that is exactly one message, uncompressed and not too large.
+    fn only_message(&self, body: &mut Bytes) -> Option<Bytes> {
+        let (&[0, a, b, c, d], message) = body.split_first_chunk::<HEAD_BYTES>()? else { return None };
+        let len = u32::from_be_bytes([a, b, c, d]) as usize;
+        (len == message.len() && len <= self.message_bytes_max()).then(|| {
+            body.advance(HEAD_BYTES);
+            std::mem::take(body)
+        })
+    }
+
+    async fn work(&self, asked: &mut Asked, stopwatch: &Stopwatch) -> Result<Framed, Status> {
+        asked.admitted = self.admit().await;
+        let answer = stages::CURRENT.scope(stopwatch.clone(), pin!(self.answer(asked))).await?;
+        stopwatch.enter(Stage::Send, Instant::now().into_std());
+        Ok(match answer {
+            Answer::Whole(framed) if framed.len() > FREE_BYTES => {
+                let share = self.front.room.take(framed.len()).await;
+                Answer::Sharing(framed, share)
+            }
+            answer => answer,
+        })
+    }
+
+    async fn in_time<T>(
+        &self,
+        since: Instant,
+        work: Pin<&mut impl Future<Output = Result<T, Status>>>,
+    ) -> Result<T, Status> {
+        match self.deadline {
+            None => work.await,
+            Some(deadline) => timeout_at(deadline, work).await.unwrap_or_else(|_| Err(self.late(since))),
+        }
+    }
+
+    /// Returns the error for a missed deadline. A proposal may still take effect later, so its error has other words
+    /// (RT-9).
+    fn late(&self, since: Instant) -> Status {
+        match self.route.method.route {
+            AnswerRoute::Raft | AnswerRoute::ConfChange => self.member.why_late(since.into_std()).into(),
+            _ => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
+        }
+    }
+
+    fn reply_with(&self, answer: Framed, ended: Ended) -> Reply {
+        self.front.metrics.grpc.sent(self.route.index);
+        self.front.metrics.client_sent_bytes.add(answer.message_bytes() as u64);
+        let (framed, share) = match answer {
+            Answer::Whole(framed) => (framed, None),
+            Answer::Sharing(framed, share) => (framed, Some(share)),
+            Answer::Pieces(outgoing) => {
+                let pieces = tonic::body::Body::new(Pieces::new(outgoing.into_pieces(), ended));
+                return self.reply(Body::from(pieces).impatient());
+            }
+        };
+        ended.with(0);
+        let body = match self.encoding {
+            Encoding::Identity if share.is_none() => return Reply::Message(framed),
+            Encoding::Identity => one_message(framed),
+            Encoding::Gzip => self.body(Raw, stream::iter([Ok(framed.slice(HEAD_BYTES..))])).impatient(),
+        };
+        self.reply(body.sharing(share))
+    }
+}

@@ -1,0 +1,156 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Serves a connection of HTTP/1.1 with hyper.
+//!
+//! Owns      the time for the head of a request, and the end of the connection when its listener closes.
+//! Holds     a connection ends if a head takes too long (S19). Between requests it may be idle.
+//! Never     parses a request.
+
+use super::{body::Body, connection::Connection, upload::Upload};
+use futures_util::{FutureExt as _, future::BoxFuture};
+use http::{Request, Response};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use std::{
+    convert::Infallible,
+    io,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Duration, Sleep, sleep},
+};
+
+/// The time for the whole head of a request, from its first byte.
+const HEAD_LIMIT: Duration = Duration::from_secs(10);
+
+pub type Handler = Box<dyn Fn(Request<Upload>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// Serves requests until the client leaves, or until `closing` and the end of the request that is then active.
+/// `first` has the bytes that were already read.
+pub async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    first: Vec<u8>,
+    connection: Arc<Connection>,
+    handler: Handler,
+    closing: BoxFuture<'static, ()>,
+) -> io::Result<()> {
+    let io = TokioIo::new(Timed::new(stream, first, connection.clone()));
+    let service = service_fn(move |request: Request<Incoming>| {
+        let active = connection.begin();
+        handler(request.map(Upload::from))
+            .map(|response| Ok::<_, Infallible>(response.map(|body| body.counted(active))))
+    });
+    // hyper's own limit for a head begins at the end of the previous request, so it would end idle connections.
+    let mut served =
+        pin!(http1::Builder::new().header_read_timeout(None).serve_connection(io, service).with_upgrades());
+    tokio::select! {
+        result = served.as_mut() => return result.map_err(io::Error::other),
+        () = closing => served.as_mut().graceful_shutdown(),
+    }
+    served.await.map_err(io::Error::other)
+}
+
+/// A stream whose reads fail once a head has taken too long.
+struct Timed<S> {
+    stream: S,
+    first: io::Cursor<Vec<u8>>,
+    connection: Arc<Connection>,
+    head: Option<PendingHead>,
+}
+
+/// The head of an HTTP/1 request that may be incomplete.
+struct PendingHead {
+    due: Pin<Box<Sleep>>,
+    /// The number of requests before this one. Once the head is complete, the connection's count is higher.
+    begun: u64,
+}
+
+impl<S> Timed<S> {
+    fn new(stream: S, first: Vec<u8>, connection: Arc<Connection>) -> Timed<S> {
+        Timed { stream, first: io::Cursor::new(first), connection, head: None }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Timed<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let polled = if bytes::Buf::has_remaining(&self.first) {
+            Pin::new(&mut self.first).poll_read(context, buffer)
+        } else {
+            Pin::new(&mut self.stream).poll_read(context, buffer)
+        };
+        let begun = self.connection.begun();
+        self.head.take_if(|head| head.begun != begun);
+        if polled.is_ready() && self.connection.is_idle() {
+            // No request is active, so these bytes belong to the head of the next one.
+            self.head.get_or_insert_with(|| PendingHead { due: Box::pin(sleep(HEAD_LIMIT)), begun });
+        }
+        if polled.is_pending()
+            && self.head.as_mut().is_some_and(|head| head.due.as_mut().poll(context).is_ready())
+        {
+            let why = "the head of a request did not come to its end in time";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
+        }
+        polled
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Timed<S> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.connection.answered_with_message();
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn s19_http1_may_be_idle_between_requests_and_not_within_a_head() {
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let (mut client, server) = tokio::io::duplex(4096);
+        let connection = Arc::<Connection>::default();
+        let mut timed = Timed::new(server, Vec::new(), connection.clone());
+        let request = b"GET / HTTP/1.1\r\n\r\n";
+        for _ in 0..3 {
+            client.write_all(request).await.expect("room");
+            assert_eq!(timed.read(&mut [0; 64]).await.expect("a request"), request.len());
+            // The request is answered.
+            drop(connection.begin());
+            let idle = tokio::time::timeout(100 * HEAD_LIMIT, timed.read(&mut [0; 64])).await;
+            assert!(idle.is_err(), "the next one may come whenever it likes");
+        }
+        let begin = Instant::now();
+        client.write_all(&request[..7]).await.expect("room");
+        assert_eq!(timed.read(&mut [0; 64]).await.expect("seven bytes"), 7);
+        let error = timed.read(&mut [0; 64]).await.expect_err("the rest never comes");
+        assert_eq!((error.kind(), begin.elapsed()), (io::ErrorKind::TimedOut, HEAD_LIMIT));
+    }
+}

@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells a connection's task which of its streams can make progress.
+//!
+//! Owns      a waker for each stream, and the list of those that were woken.
+//! Holds     a stream is in the list at most once, and any number of wake-ups wake the task once.
+//! Never     polls a stream.
+
+use cairn_http2::StreamId;
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering::AcqRel},
+    },
+    task::{Wake, Waker},
+};
+
+#[derive(Clone, Default)]
+pub struct Ready(Arc<Mutex<Woken>>);
+
+#[derive(Default)]
+struct Woken {
+    streams: Vec<StreamId>,
+    /// Set while the task sleeps.
+    task: Option<Waker>,
+}
+
+/// The waker of one stream.
+pub struct Bell {
+    stream: StreamId,
+    has_rung: AtomicBool,
+    ready: Ready,
+}
+
+impl Ready {
+    pub fn bell(&self, stream: StreamId) -> Arc<Bell> {
+        Arc::new(Bell { stream, has_rung: AtomicBool::new(false), ready: self.clone() })
+    }
+
+    /// Moves the woken streams to `due`. From now on the task counts as awake.
+    pub fn take(&self, due: &mut VecDeque<StreamId>) {
+        let mut woken = self.lock();
+        woken.task = None;
+        due.extend(woken.streams.drain(..));
+    }
+
+    /// Returns false if a stream was woken. Otherwise the next one wakes `task`.
+    pub fn sleep(&self, task: &Waker) -> bool {
+        let mut woken = self.lock();
+        woken.task = woken.streams.is_empty().then(|| task.clone());
+        woken.task.is_some()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Woken> {
+        self.0.lock().expect("nothing fails under this lock")
+    }
+}
+
+impl Bell {
+    /// Returns the waker for a poll of the stream, which may now be woken again.
+    pub fn listen(self: &Arc<Bell>) -> Waker {
+        // A swap, so that the poll sees what happened before a wake-up that found the flag set.
+        self.has_rung.swap(false, AcqRel);
+        self.clone().into()
+    }
+}
+
+impl Wake for Bell {
+    fn wake(self: Arc<Bell>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Bell>) {
+        if self.has_rung.swap(true, AcqRel) {
+            return;
+        }
+        let mut woken = self.ready.lock();
+        woken.streams.push(self.stream);
+        let task = woken.task.take();
+        drop(woken);
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+}

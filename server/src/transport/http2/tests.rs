@@ -1,0 +1,167 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tests the task of a connection, with a socket in memory and a clock that moves only when all tasks wait.
+
+use super::{
+    streams::{PAUSE_PATIENCE, UNSENT_BYTES_MAX},
+    *,
+};
+use crate::transport::{body::Body, reply::one_message, taking::PATIENCE};
+use bytes::Bytes;
+use cairn_http2::{
+    PREFACE, Pings, StreamId,
+    frame::{self, DATA, END_HEADERS, END_STREAM, HEADERS, Header, RST_STREAM, SETTINGS},
+};
+use futures_util::{FutureExt as _, stream};
+use http_body_util::{BodyExt as _, StreamBody};
+use std::{
+    future::{pending, ready},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
+use tokio::{io::DuplexStream, sync::mpsc};
+
+/// Passes on each write by itself.
+struct Writes(mpsc::UnboundedSender<Vec<u8>>);
+
+impl AsyncWrite for Writes {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(self.0.send(bytes.to_vec()).map(|()| bytes.len()).map_err(io::Error::other))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+struct Client {
+    socket: DuplexStream,
+    writes: mpsc::UnboundedReceiver<Vec<u8>>,
+    unsent: Vec<u8>,
+}
+
+impl Client {
+    async fn of(handler: fn(&Head, Upload) -> BoxFuture<'static, Reply>) -> Client {
+        let ((socket, reader), (writer, writes)) = (tokio::io::duplex(1 << 20), mpsc::unbounded_channel());
+        tokio::spawn(async move {
+            let settings = Settings { streams_max: 1_000, pings: Pings::Counted(1), keep_alive: None };
+            let (server, socket) = (
+                Server { settings, debts: None, room: Arc::default() },
+                tokio::io::join(reader, Writes(writer)),
+            );
+            server.serve(socket, PREFACE, &Traffic::default(), handler, Box::pin(pending())).await
+        });
+        let mut client = Client { socket, writes, unsent: Vec::new() };
+        client.frame(SETTINGS, 0, 0, &[]);
+        client.exchange(SETTINGS).await;
+        client
+    }
+
+    fn frame(&mut self, kind: u8, flags: u8, id: StreamId, payload: &[u8]) {
+        frame::write(&mut self.unsent, kind, flags, id, payload);
+    }
+
+    fn requests(&mut self, count: u32, flags: u8) {
+        (0..count).for_each(|n| self.frame(HEADERS, END_HEADERS | flags, 2 * n + 1, &[0x83, 0x84, 0x86]));
+    }
+
+    /// Sends the frames, and waits until the server is idle. Returns the number of frames of one type in each write.
+    async fn exchange(&mut self, kind: u8) -> Vec<usize> {
+        self.socket.write_all(&std::mem::take(&mut self.unsent)).await.expect("it reads");
+        let mut counts = Vec::new();
+        while let Ok(Some(write)) = timeout(Duration::from_millis(1), self.writes.recv()).await {
+            let (mut rest, mut count) = (&write[..], 0);
+            while let Some((header, after)) = rest.split_first_chunk() {
+                let header = Header::decode(*header);
+                (rest, count) = (&after[header.len..], count + usize::from(header.kind == kind));
+            }
+            counts.push(count);
+        }
+        counts
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_arrive_together_are_answered_with_one_write_and_those_that_were_reset_never_begin() {
+    static BEGUN: AtomicUsize = AtomicUsize::new(0);
+    let mut client = Client::of(|_, mut upload| {
+        BEGUN.fetch_add(1, Relaxed);
+        ready(Reply::Message(upload.whole().expect("it has arrived").clone())).boxed()
+    })
+    .await;
+    client.requests(200, 0);
+    for id in (1..400).step_by(4) {
+        client.frame(DATA, END_STREAM, id, b"hello");
+        client.frame(RST_STREAM, 0, id + 2, &[0; 4]);
+    }
+    assert_eq!((client.exchange(DATA).await, BEGUN.load(Relaxed)), (vec![100], 100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_panics_loses_only_its_stream() {
+    let mut client = Client::of(|_, upload| {
+        Box::pin(async { Reply::Message(upload.collect().await.expect("whole").to_bytes().slice(..5)) })
+    })
+    .await;
+    client.requests(2, 0);
+    client.frame(DATA, END_STREAM, 1, b"hi");
+    assert_eq!(client.exchange(RST_STREAM).await, [1]);
+    client.frame(DATA, END_STREAM, 3, b"hello");
+    assert_eq!(client.exchange(DATA).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hundred_thousand_tiny_unread_frames_are_one_buffer() {
+    let mut client = Client::of(|_, mut upload| {
+        Box::pin(async move {
+            sleep(LOOK).await;
+            let first = upload.frame().await.expect("a frame").expect("no error").into_data().expect("data");
+            assert_eq!(first.len(), 100_000);
+            Reply::Message("ok".into())
+        })
+    })
+    .await;
+    client.requests(1, 0);
+    (0..100_000).for_each(|_| client.frame(DATA, 0, 1, b"x"));
+    assert_eq!(client.exchange(DATA).await, [0; 0]);
+    sleep(LOOK).await;
+    assert_eq!(client.exchange(DATA).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_of_a_connection_pause_while_it_has_much_unsent_data() {
+    static MADE_MIB: AtomicUsize = AtomicUsize::new(0);
+    let mut client = Client::of(|_, _| {
+        let responses = stream::repeat_with(|| {
+            MADE_MIB.fetch_add(1, Relaxed);
+            Ok::<_, tonic::Status>(http_body::Frame::data(Bytes::from(vec![0; 1 << 20])))
+        });
+        ready(Reply::Messages(Body::from(tonic::body::Body::new(StreamBody::new(responses))).pausable()))
+            .boxed()
+    })
+    .await;
+    client.requests(500, END_STREAM);
+    client.exchange(DATA).await;
+    assert_eq!(MADE_MIB.swap(0, Relaxed), (UNSENT_BYTES_MAX >> 20) + 1);
+    (3..23).step_by(2).for_each(|id| client.frame(RST_STREAM, 0, id, &[0; 4]));
+    client.exchange(DATA).await;
+    assert_eq!(MADE_MIB.load(Relaxed), 10, "others take the room that has become free");
+    sleep(PAUSE_PATIENCE + LOOK).await;
+    assert_eq!(client.exchange(RST_STREAM).await, [1], "only the first has used up its own window");
+    sleep(2 * PATIENCE).await;
+    assert_eq!(client.exchange(RST_STREAM).await, [0; 0], "the others only wait for a slow connection");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_answer_that_nobody_reads_is_reset_after_a_minute() {
+    let mut client =
+        Client::of(|_, _| ready(Reply::Messages(one_message(vec![0; 1 << 20].into()))).boxed()).await;
+    client.requests(1, END_STREAM);
+    assert_eq!(client.exchange(DATA).await, [4]);
+    sleep(PATIENCE - LOOK).await;
+    assert_eq!(client.exchange(RST_STREAM).await, [0; 0]);
+    sleep(2 * LOOK).await;
+    assert_eq!(client.exchange(RST_STREAM).await, [1]);
+}

@@ -1,0 +1,50 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a service answers.
+//!
+//! Owns      the short forms for gRPC, whose headers HTTP/2 has ready, and their long form as a `Response`.
+//! Holds     both forms give a client the same fields and bytes.
+//! Never     interprets a message.
+
+use super::body::Body;
+use bytes::Bytes;
+use futures_util::stream;
+use http::{HeaderMap, HeaderValue, Response, header::CONTENT_TYPE};
+use http_body::Frame;
+use http_body_util::StreamBody;
+
+pub enum Reply {
+    /// A gRPC call has succeeded with one small message. The bytes begin with the message's header.
+    Message(Bytes),
+    /// The messages and the trailers of a gRPC call.
+    Messages(Body),
+    Http(Box<Response<Body>>),
+}
+
+impl From<Response<Body>> for Reply {
+    fn from(response: Response<Body>) -> Reply {
+        Reply::Http(Box::new(response))
+    }
+}
+
+impl Reply {
+    pub fn into_response(self) -> Response<Body> {
+        let mut response = match self {
+            Reply::Message(message) => Response::new(one_message(message)),
+            Reply::Messages(body) => Response::new(body),
+            Reply::Http(response) => return *response,
+        };
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
+    }
+}
+
+/// Returns the body of a gRPC call that has succeeded with this message.
+pub fn one_message(message: Bytes) -> Body {
+    let frames = [Frame::data(message), success()].map(Ok::<_, tonic::Status>);
+    Body::from(tonic::body::Body::new(StreamBody::new(stream::iter(frames)))).impatient()
+}
+
+/// Returns the trailers of a gRPC call that has succeeded.
+pub fn success() -> Frame<Bytes> {
+    Frame::trailers(HeaderMap::from_iter([(tonic::Status::GRPC_STATUS, HeaderValue::from_static("0"))]))
+}
