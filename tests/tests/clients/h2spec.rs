@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The daemon passes h2spec, the conformance suite for HTTP/2 and HPACK, with its strict cases.
+//!
+//! Owns      the list of excepted cases.
+//! Holds     every case runs once, and h2spec skips none.
+//! Never     depends on whether a frame arrives before the daemon's answer: see [`PATH`].
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::sync::LazyLock;
+
+use cairn_tests::server::Program;
+use cairn_tests::tools;
+
+use crate::build::{self, Built};
+use crate::listening::{Listening, Transport};
+
+const CASES: usize = 146;
+/// The cases that may fail, each with its reason.
+const EXCEPTED: &[(&str, &str)] = &[(
+    "Sends invalid connection preface",
+    "the port also serves HTTP/1.1, so the daemon answers with status 400 before it closes the connection",
+)];
+/// The daemon answers this path only after the request has ended, whatever the method. So a stream is still open when
+/// a case sends its wrong frame. The answer has a body, which the cases for flow control need.
+const PATH: &str = "/v3/kv/range";
+/// Only a failing case waits this long. After many errors the daemon delays each new connection by up to a second.
+const LIMIT_S: &str = "30";
+
+static H2SPEC: LazyLock<Built> = LazyLock::new(build::h2spec);
+
+async fn check(transport: Transport, flags: &[&str]) {
+    let program = match &*H2SPEC {
+        Ok((program, _)) => program,
+        Err(reason) => return tools::skip(&format!("h2spec: {reason}")),
+    };
+    // One case opens more streams than the limit, and reads nothing meanwhile.
+    let daemon = Listening::start(transport, Program::cairn().arg("--max-concurrent-streams=100")).await;
+    let (_, port) = daemon.urls.rsplit_once(':').expect("the URL has a port");
+    let args = ["--strict", "--host", "127.0.0.1", "--port", port, "--path", PATH, "--timeout", LIMIT_S];
+    let output = Command::new(program).args(args).args(flags).output().expect("h2spec starts");
+    let report = String::from_utf8_lossy(&output.stdout);
+    let failed: BTreeSet<&str> =
+        report.lines().filter_map(|line| Some(line.split_once('×')?.1.split_once(": ")?.1)).collect();
+    let mut excepted = 0;
+    for (case, reason) in EXCEPTED.iter().filter(|(case, _)| failed.contains(case)) {
+        println!("h2spec on {transport:?}: {case:?} is excepted: {reason}");
+        excepted += 1;
+    }
+    let summary = format!("{CASES} tests, {} passed, 0 skipped, {excepted} failed", CASES - excepted);
+    assert_eq!(report.lines().last(), Some(summary.as_str()), "{failed:?}\n{report}");
+    println!("h2spec on {transport:?}: {summary}");
+}
+
+#[tokio::test]
+async fn h2spec_passes_over_plain_tcp() {
+    check(Transport::Tcp, &[]).await;
+}
+
+#[tokio::test]
+async fn h2spec_passes_over_tls() {
+    check(Transport::Tls, &["--tls", "--insecure"]).await;
+}

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Clients by other authors get the same answers from Cairn as from etcd.
+//!
+//! Owns      the runs of the four programs that use the whole API. `transports` and `h2spec` test HTTP/2.
+//! Holds     1. each program also runs against etcd 3.5.1, as a control;
+//!           2. each must print every part: puts, transactions, watches, leases, locks.
+//! Never     installs anything outside `target`. A client that cannot be built counts as a skip, and as a failure
+//!           under `CI=true`.
+
+mod build;
+mod h2spec;
+mod listening;
+mod tonic_client;
+mod transports;
+
+use std::process::Command;
+
+use cairn_tests::server::{Program, Server};
+use cairn_tests::tools;
+
+use build::{Built, go, node, python, rust};
+
+const PARTS: &[&str] = &["puts", "transactions", "watches", "leases", "locks"];
+/// The Go client, which Kubernetes uses, has one more part: many watches that resume at the same time.
+const PARTS_OF_GO: &[&str] = &["puts", "transactions", "watches", "resumes", "leases", "locks"];
+
+/// Runs one client against both servers, and expects each of `parts` from it.
+async fn tell(name: &str, build: fn() -> Built, parts: &[&str]) {
+    let Some(etcd) = tools::etcd() else { return };
+    let (program, args) = match build() {
+        Ok(built) => built,
+        Err(reason) => return tools::skip(&format!("the client {name}: {reason}")),
+    };
+    for (side, server) in [("etcd", Program::etcd(&etcd)), ("cairn", Program::cairn())] {
+        let server = Server::start(server).await;
+        let url = server.url();
+        let endpoint = url.strip_prefix("http://").expect("an URL");
+        let output = Command::new("timeout").arg("120").arg(&program).args(&args).arg(endpoint).output();
+        let output = output.expect("the client starts");
+        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let told: Vec<&str> = out.lines().filter_map(|line| line.strip_prefix("ok ")).collect();
+        assert!(output.status.success(), "{name} against {side}: {}\n{out}{err}", output.status);
+        assert_eq!(told, parts, "{name} against {side}: a part is missing");
+        println!("client {name} against {side}: {}", told.join(", "));
+    }
+}
+
+#[tokio::test]
+async fn the_python_client_aetcd_works_unchanged() {
+    tell("python", python, PARTS).await;
+}
+
+#[tokio::test]
+async fn the_node_client_etcd3_works_unchanged() {
+    tell("node", node, PARTS).await;
+}
+
+#[tokio::test]
+async fn the_go_client_clientv3_works_unchanged() {
+    tell("go", go, PARTS_OF_GO).await;
+}
+
+#[tokio::test]
+async fn the_rust_client_etcd_client_works_unchanged() {
+    tell("rust", rust, PARTS).await;
+}

@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Each client puts, lists, watches and renews on each transport that it has.
+//!
+//! Owns      the table of clients and transports. `tests/clients/README.md` has the steps, and a reason for each gap.
+//! Holds     the default run builds no library that another test does not build. The other clients need a full run.
+//! Never     compares with etcd: each program knows every key, value and revision that it must get.
+
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_tests::scale::is_full;
+use cairn_tests::server::Program;
+use cairn_tests::tools;
+
+use crate::build::{self, Built};
+use crate::listening::Listening;
+use crate::listening::Transport::{self, Members, Tcp, Tls, Unix};
+use crate::tonic_client;
+
+const ALL: &[Transport] = &[Tcp, Tls, Unix, Members];
+/// A client that takes longer on one transport hangs.
+const LIMIT_S: u64 = 180;
+
+/// Counts the test as skipped in a default run.
+fn is_full_run() -> bool {
+    if !is_full() {
+        tools::not_here("only `cargo xtask full` runs it");
+    }
+    is_full()
+}
+
+async fn check(name: &str, built: Built, transports: &[Transport]) {
+    let (program, args) = match built {
+        Ok(built) => built,
+        Err(reason) => return tools::skip(&format!("the client {name}: {reason}")),
+    };
+    for &transport in transports {
+        let daemon = Listening::start(transport, Program::cairn()).await;
+        let mut command = Command::new("timeout");
+        command.arg(LIMIT_S.to_string()).arg(&program).args(&args).args([&daemon.urls, &daemon.authority]);
+        let output = command.output().expect("the client starts");
+        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{name} on {transport:?}: {}\n{out}{err}", output.status);
+        assert_eq!(out, "ok puts\nok lists\nok watches\nok leases\n", "{name} on {transport:?}");
+        println!("client {name} on {transport:?}: ok");
+    }
+}
+
+#[tokio::test]
+async fn tonic_works_on_each_transport() {
+    for &transport in ALL {
+        let daemon = Listening::start(transport, Program::cairn()).await;
+        let outcome = tokio::time::timeout(Duration::from_secs(LIMIT_S), tonic_client::run(&daemon)).await;
+        assert!(matches!(outcome, Ok(Ok(()))), "tonic on {transport:?}: {outcome:?}");
+        println!("client tonic on {transport:?}: ok");
+    }
+}
+
+#[tokio::test]
+async fn the_go_client_works_on_each_transport() {
+    check("Go 3.6", build::go_transports("3.6", "go"), ALL).await;
+}
+
+#[tokio::test]
+async fn the_go_client_of_other_versions_works_on_each_transport() {
+    if is_full_run() {
+        check("Go 3.4", build::go_transports("3.4", "transports/go-3.4"), ALL).await;
+        check("Go 3.5.0", build::go_transports("3.5.0", "transports/go-3.5.0"), ALL).await;
+        check("Go 3.7", build::go_transports("3.7", "../etcd-3.7"), ALL).await;
+    }
+}
+
+#[tokio::test]
+async fn grpc_for_python_works_on_each_transport() {
+    check("gRPC for Python", build::python_transports("grpc"), ALL).await;
+}
+
+#[tokio::test]
+async fn grpc_js_works_on_each_transport() {
+    check("grpc-js", build::node_script("transports"), ALL).await;
+}
+
+#[tokio::test]
+async fn curl_works_on_each_transport() {
+    check("curl with gRPC", build::driver_of("curl", "curl"), &[Tcp, Tls, Unix]).await;
+    check("curl with JSON", build::driver_of("curl", "curl-json"), &[Tcp, Tls, Unix]).await;
+}
+
+#[tokio::test]
+async fn nghttp_works_on_each_transport() {
+    if is_full_run() {
+        check("nghttp", build::driver_of("nghttp", "nghttp"), &[Tcp, Tls]).await;
+    }
+}
+
+#[tokio::test]
+async fn grpc_for_cpp_works_on_each_transport() {
+    if is_full_run() {
+        check("gRPC for C++", build::cpp(), ALL).await;
+    }
+}
+
+#[tokio::test]
+async fn jetcd_works_on_each_transport() {
+    if is_full_run() {
+        check("jetcd", build::java(), &[Tcp, Tls, Members]).await;
+    }
+}
