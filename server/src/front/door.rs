@@ -31,19 +31,30 @@ pub struct Door {
 
 impl Door {
     /// Answers a request of HTTP/2. A gRPC call begins straight from its headers.
+    #[inline]
     pub fn answer_http2(&self, head: &Head, upload: Upload) -> impl Future<Output = Reply> + Send + use<> {
-        if self.role.serves_grpc() && head.method() == b"POST" && is_grpc(head.get(b"content-type")) {
+        let way = if self.role.serves_grpc() && head.method() == b"POST" && is_grpc(head.get(b"content-type"))
+        {
             let metadata = head.fields().collect();
-            return Either::Left(grpc::call(
-                self.front.clone(),
-                self.remote.clone(),
-                head.path(),
-                &metadata,
+            Either::Left((
+                grpc::begin(self.front.clone(), self.remote.clone(), head.path(), &metadata),
                 upload,
-            ));
+            ))
+        } else {
+            let door = self.clone();
+            Either::Right(adapt(
+                service_fn(move |request| door.clone().answer(request).map(Ok)),
+                head,
+                upload,
+            ))
+        };
+        // The future of a call is large. Made in here, it is made in its place and never copied.
+        async move {
+            match way {
+                Either::Left((call, upload)) => grpc::answer(&call, upload).await,
+                Either::Right(adapted) => adapted.await,
+            }
         }
-        let door = self.clone();
-        Either::Right(adapt(service_fn(move |request| door.clone().answer(request).map(Ok)), head, upload))
     }
 
     /// Answers any request.
@@ -99,4 +110,20 @@ fn is_grpc(content_type: Option<&[u8]>) -> bool {
         content_type.and_then(|value| value.strip_prefix(b"application/grpc")),
         Some([] | [b'+' | b';', ..])
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each request that waits takes this much, and a connection may have 32,768.
+    #[test]
+    fn the_future_of_a_request_is_small() {
+        fn size_of_result<F>(_: fn(&Door, &Head, Upload) -> F) -> usize {
+            size_of::<F>()
+        }
+        let bytes = size_of_result(Door::answer_http2);
+        println!("{bytes} bytes");
+        assert!(bytes <= 5 << 10);
+    }
 }

@@ -45,7 +45,7 @@ use crate::{
 };
 use cairn_proto::{errors, methods::Kind};
 use ended::Ended;
-use futures_util::{FutureExt as _, Stream, future::BoxFuture};
+use futures_util::{Stream, future::BoxFuture};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use message::{Encoding, Messages};
@@ -86,32 +86,36 @@ pub fn serve(
     if head.method != Method::POST {
         return Box::pin(ready(not_post(&head.method)));
     }
-    let reply = call(front, remote, head.uri.path().as_bytes(), &Metadata::of(&head.headers), body.into());
-    Box::pin(reply.map(Reply::into_response))
+    let call = begin(front, remote, head.uri.path().as_bytes(), &Metadata::of(&head.headers));
+    respond(call, body.into())
 }
 
-/// Serves one call.
-pub(super) fn call(
+fn respond(call: Result<Call, Status>, upload: Upload) -> BoxFuture<'static, Response<Body>> {
+    Box::pin(async move { answer(&call, upload).await.into_response() })
+}
+
+/// Begins the call that the headers ask for.
+pub(super) fn begin(
     front: Arc<Front>,
     remote: Remote,
     path: &[u8],
     metadata: &Metadata<'_>,
-    upload: Upload,
-) -> impl Future<Output = Reply> + Send + use<> {
+) -> Result<Call, Status> {
     let route = str::from_utf8(path).ok().and_then(routes::find);
-    let route = route.ok_or_else(|| unknown(&String::from_utf8_lossy(path)));
-    let call = route.and_then(|route| Call::begin(front, remote, route, metadata));
-    async move {
-        let answered = match &call {
-            Ok(call) if call.route.method.kind == Kind::Unary => call.unary(upload).await,
-            Ok(call) => call.answer_stream(upload).await.map(|body| call.reply(body)),
-            Err(status) => {
-                wait_for_first_frame(upload).await;
-                Err(status.clone())
-            }
-        };
-        answered.unwrap_or_else(|status| status.response().into())
-    }
+    Call::begin(front, remote, route.ok_or_else(|| unknown(&String::from_utf8_lossy(path)))?, metadata)
+}
+
+/// Serves a call, or refuses one that could not begin.
+pub(super) async fn answer(call: &Result<Call, Status>, upload: Upload) -> Reply {
+    let answered = match call {
+        Ok(call) if call.route.method.kind == Kind::Unary => call.unary(upload).await,
+        Ok(call) => call.answer_stream(upload).await.map(|body| call.reply(body)),
+        Err(status) => {
+            wait_for_first_frame(upload).await;
+            Err(status.clone())
+        }
+    };
+    answered.unwrap_or_else(|status| status.response().into())
 }
 
 /// Lets a refused call send the frame that follows its headers. Some clients lose an answer that comes before that.
