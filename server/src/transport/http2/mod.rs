@@ -99,6 +99,8 @@ impl Server {
         drop(timeout(LINGER, close(socket, machine.output())).await);
         match ended {
             End::Closed => Ok(()),
+            // Many clients leave without closing TLS properly. Frames have lengths, so nothing was cut off unseen.
+            End::Socket(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
             End::Socket(error) => Err(error),
             End::Refused(error) => {
                 if error.code == Code::EnhanceYourCalm {
