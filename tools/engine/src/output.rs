@@ -42,6 +42,8 @@ pub struct Output {
     to: BufWriter<Stdout>,
     pub json: bool,
     colour: bool,
+    /// While this is set, it takes the last JSON in place of standard output.
+    pub kept: Option<serde_json::Value>,
 }
 
 impl Output {
@@ -49,7 +51,7 @@ impl Output {
         let stdout = io::stdout();
         let colour =
             stdout.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour }
+        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour, kept: None }
     }
 
     /// Returns the text in a colour, or plain if colour is off.
@@ -68,6 +70,10 @@ impl Output {
 
     /// Prints one JSON value on a line of its own.
     pub fn json(&mut self, value: &impl Serialize) -> Outcome<()> {
+        if let Some(kept) = &mut self.kept {
+            *kept = serde_json::to_value(value).map_err(|error| Failure::Unable(error.to_string()))?;
+            return Ok(());
+        }
         let text = serde_json::to_string(value).expect("keys are strings and numbers are finite");
         self.line(&visible(text))
     }

@@ -2,13 +2,16 @@
 //! The work on files that `cairnctl` offers under its own commands.
 //!
 //! Owns      the entry points for other programs.
-//! Holds     each task prints its result like a command of `engine`, and returns the text of its failure.
+//! Holds     a task that takes `json` prints its result like a command of `engine`. Each returns the text of its
+//!           failure.
 //! Never     prints a failure, or chooses an exit status.
 
 use std::path::Path;
 
+use cairn_mvcc::HashDone;
+
 use crate::cli;
-use crate::commands::{etcd_dir, from_etcd, recover, restore};
+use crate::commands::{etcd_dir, from_etcd, recover, restore, stopped};
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
 
@@ -44,6 +47,41 @@ pub fn recover(survivors: &[cli::Place], new: Option<&cli::Restore>, json: bool)
 pub fn check_snapshot(file: &Path) -> Result<(), String> {
     let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e));
     bytes.and_then(|metadata| from_etcd::check(file, metadata.len(), false)).map_err(Failure::into_text)
+}
+
+/// Like [`restore`], but returns the JSON report and prints nothing.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_quietly(args: &cli::Restore) -> Result<serde_json::Value, String> {
+    let mut output = Output::new(true);
+    output.kept = Some(serde_json::Value::Null);
+    restore::run(args, &mut output).map_err(Failure::into_text)?;
+    Ok(output.kept.take().unwrap_or_default())
+}
+
+/// Cuts the free pages from the store in the directory `store`, in place.
+///
+/// # Errors
+/// If the store is in use or damaged.
+pub fn shrink(store: &Path) -> Result<(), String> {
+    stopped::shrink(store).map_err(Failure::into_text)
+}
+
+/// Hashes the history of a stopped member up to `revision`. Zero means the newest.
+///
+/// # Errors
+/// If its files are damaged, or lack the revision.
+pub fn hash_of_member(dir: &Path, revision: i64) -> Result<HashDone, String> {
+    stopped::hash_of_member(dir, revision).map_err(Failure::into_text)
+}
+
+/// Does the same for a database of etcd, which it loads into the empty directory `scratch`.
+///
+/// # Errors
+/// As [`hash_of_member`].
+pub fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Result<HashDone, String> {
+    stopped::hash_of_database(file, scratch, revision).map_err(Failure::into_text)
 }
 
 fn printing(json: bool, task: impl FnOnce(&mut Output) -> Outcome) -> Result<(), String> {

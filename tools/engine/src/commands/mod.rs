@@ -27,6 +27,7 @@ pub mod recover;
 pub mod restore;
 pub mod scrub;
 pub mod stats;
+pub mod stopped;
 pub mod surgery;
 pub mod wal;
 

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Hashes and shrinks the store of a stopped member.
+//!
+//! Owns      the store in which a hash is computed.
+//! Holds     a hash is the one that the member would report after applying its log.
+//! Never     checks that the member is stopped: the caller holds its lock.
+
+use std::path::Path;
+
+use cairn_core::replay::replay;
+use cairn_engine::inspect::Store;
+use cairn_engine::{Db, Options};
+use cairn_mvcc::{HashDone, OpError, SCHEMA};
+
+use super::follow::log_behind;
+use super::from_etcd::{open, refused};
+use crate::outcome::{Failure, Outcome};
+use crate::place::Place;
+use crate::{cli, load, target};
+
+pub fn shrink(store: &Path) -> Outcome<()> {
+    let (db, _) = Db::open(store, SCHEMA, Options::default())?;
+    Ok(load::finish(&db)?)
+}
+
+pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
+    let place = Place::find(&cli::Place { dir: dir.to_owned(), wal_dir: None })?;
+    let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
+    let db = store.in_memory()?;
+    // With a log in another directory, the hash ends at the checkpoint. The result names that revision.
+    if place.log.is_some() {
+        replay(&db, log_behind(&place, &store)?.entries, |_| Ok(()))?;
+    }
+    hash(db, revision)
+}
+
+pub fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Outcome<HashDone> {
+    let db = Db::create(scratch, SCHEMA, target::install()?, Options::default())?;
+    open(file)?.load(&db, &mut |db, _| load::fold(db)).map_err(|error| refused(file, error))?;
+    hash(db, revision)
+}
+
+fn hash(db: Db, revision: i64) -> Outcome<HashDone> {
+    cairn_mvcc::Store::open(db)?.reader().hash_kv(revision).map_err(|error| {
+        Failure::Unable(match error {
+            OpError::Compacted => "mvcc: required revision has been compacted".to_owned(),
+            OpError::FutureRevision => "mvcc: required revision is a future revision".to_owned(),
+            other => other.to_string(),
+        })
+    })
+}
