@@ -5,16 +5,19 @@
 //! Holds     1. endpoints are tried in the order in which they are named, each for `--dial-timeout`;
 //!           2. a password or a token is sent only to the endpoints that the user names, and to their cluster's
 //!              members.
-//! Never     asks a request again: a write could happen twice.
+//! Never     decides to repeat a write that a member may have executed.
 
+pub mod srv;
 mod tls;
 
 use crate::{
-    failure::{Code, Failure, Outcome},
+    failure::{Code, Failure, Outcome, root_cause},
     flags::Values,
+    program::stands_in,
     prompt,
 };
 use cairn_proto::{
+    errors,
     etcdserverpb::{
         AuthenticateRequest, RangeRequest, ResponseHeader, auth_client::AuthClient,
         cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
@@ -23,10 +26,14 @@ use cairn_proto::{
     v3electionpb::election_client::ElectionClient,
     v3lockpb::lock_client::LockClient,
 };
+use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
 use std::{future::Future, io, path::PathBuf, sync::Arc, time::Duration};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::{
+    net::{TcpStream, UnixStream},
+    time::{Instant, sleep, timeout, timeout_at},
+};
 use tokio_rustls::TlsConnector;
 use tonic::{
     Request, Status,
@@ -44,6 +51,25 @@ const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 pub const FIRST_KEY: &[u8] = &[0];
 /// How long a member may be silent while it reads its whole store.
 pub const PATIENCE: Duration = Duration::from_secs(600);
+/// The pause before a member is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Servers close a connection that pings more often. etcd's client has the same floor.
+const PING_PAUSE_MIN: Duration = Duration::from_secs(10);
+const REQUEST_BYTES_DEFAULT: usize = 2 << 20;
+const METRICS_BYTES_MAX: usize = 64 << 20;
+
+/// The global flags that count for one cluster only, where a command talks to two.
+pub const ACCESS_FLAGS: [&str; 9] = [
+    "discovery-srv",
+    "user",
+    "password",
+    "auth-jwt-token",
+    "cacert",
+    "cert",
+    "key",
+    "insecure-transport",
+    "insecure-skip-tls-verify",
+];
 
 /// An endpoint as it is written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,13 +88,21 @@ enum Address {
 
 impl Endpoint {
     pub fn parse(name: &str) -> Endpoint {
-        let (scheme, rest) = name.split_once("://").unwrap_or(("", name));
+        let socket = name.split_once(':').filter(|(scheme, _)| matches!(*scheme, "unix" | "unixs"));
+        let (scheme, rest) = name.split_once("://").or(socket).unwrap_or(("", name));
         let secure = matches!(scheme, "https" | "unixs");
         let address = match scheme {
             "unix" | "unixs" => Address::Unix(PathBuf::from(rest)),
             _ => Address::Tcp(rest.trim_end_matches('/').to_owned()),
         };
         Endpoint { name: name.to_owned(), address, secure }
+    }
+
+    fn authority(&self) -> &str {
+        match &self.address {
+            Address::Tcp(address) => address,
+            Address::Unix(_) => "localhost",
+        }
     }
 
     /// The host that its certificate has to name.
@@ -104,6 +138,7 @@ impl Interceptor for Head {
     }
 }
 
+type Answer<T> = Result<tonic::Response<T>, Status>;
 pub type Caller = InterceptedService<Channel, Head>;
 
 /// A connection to one member.
@@ -112,14 +147,17 @@ pub struct Client {
     channel: Channel,
     head: Head,
     timeout: Duration,
+    /// Makes the next connection, and tries this member last.
+    connector: Arc<Connector>,
 }
 
-/// A client of a service, without etcd's limit on the size of answers.
+/// A client of a service.
 macro_rules! service {
     ($($name:ident: $client:ident,)*) => {
         $(pub fn $name(&self) -> $client<Caller> {
             $client::with_interceptor(self.channel.clone(), self.head.clone())
-                .max_decoding_message_size(usize::MAX)
+                .max_encoding_message_size(self.connector.request_bytes_max)
+                .max_decoding_message_size(self.connector.answer_bytes_max)
         })*
     };
 }
@@ -177,14 +215,67 @@ impl Client {
         &self,
         answer: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Outcome<T> {
-        match tokio::time::timeout(self.timeout, answer).await {
+        match timeout(self.timeout, answer).await {
             Ok(answer) => Ok(answer?.into_inner()),
-            Err(_) => Err(Failure::transient("context deadline exceeded")),
+            Err(_) => Err(Failure::deadline()),
         }
+    }
+
+    /// Connects and logs in again after a failure that may pass. It waits up to [`PATIENCE`] for any endpoint.
+    pub async fn renew(&mut self) -> Outcome {
+        sleep(RETRY_PAUSE).await;
+        let fresh = self.connector.wait_for(PATIENCE).await?;
+        (self.channel, self.head.token, self.connector) = (fresh.channel, fresh.head.token, fresh.connector);
+        Ok(())
+    }
+
+    /// Sends a request that may be repeated. If a member cannot serve it, the next gets it, until `--command-timeout`.
+    pub async fn read<T>(&self, ask: impl AsyncFn(&Client) -> Answer<T>) -> Outcome<T> {
+        self.insist(|status| status.code() == tonic::Code::Unavailable, ask).await
+    }
+
+    /// Like [`Client::change`], for a request whose size the user chooses.
+    pub async fn write<T>(&self, bytes: usize, ask: impl AsyncFn(&Client) -> Answer<T>) -> Outcome<T> {
+        let most = self.connector.request_bytes_max;
+        if bytes > most {
+            let why = format!("trying to send message larger than max ({bytes} vs. {most})");
+            return Err(Status::resource_exhausted(why).into());
+        }
+        self.change(ask).await
+    }
+
+    /// Sends a write. It repeats only one that was refused: by a learner, or because the users changed meanwhile.
+    pub async fn change<T>(&self, ask: impl AsyncFn(&Client) -> Answer<T>) -> Outcome<T> {
+        self.insist(|_| false, ask).await
+    }
+
+    async fn insist<T>(
+        &self,
+        may_pass: fn(&Status) -> bool,
+        ask: impl AsyncFn(&Client) -> Answer<T>,
+    ) -> Outcome<T> {
+        let again = |status: &Status| match status.message() {
+            text if text == errors::NOT_SUPPORTED_FOR_LEARNER.text => self.connector.endpoints.len() > 1,
+            text if text == errors::AUTH_OLD_REVISION.text => {
+                !matches!(self.connector.login, Login::Token(_))
+            }
+            _ => may_pass(status),
+        };
+        let mut client = self.clone();
+        let tries = async {
+            loop {
+                match ask(&client).await {
+                    Err(status) if again(&status) => client.renew().await?,
+                    answer => return Ok(answer?.into_inner()),
+                }
+            }
+        };
+        timeout(self.timeout, tries).await.unwrap_or_else(|_| Err(Failure::deadline()))
     }
 }
 
 /// How to reach members: what the global flags say.
+#[derive(Clone)]
 pub struct Connector {
     pub endpoints: Vec<Endpoint>,
     dial_timeout: Duration,
@@ -192,6 +283,14 @@ pub struct Connector {
     tls: Option<Arc<ClientConfig>>,
     /// TLS also where the endpoint does not say so.
     always_secure: bool,
+    /// The name that every certificate must have, in place of its endpoint's host.
+    server_name: Option<String>,
+    /// Zero for no pings.
+    ping_pause: Duration,
+    ping_timeout: Duration,
+    request_bytes_max: usize,
+    answer_bytes_max: usize,
+    debug: bool,
     login: Login,
 }
 
@@ -208,7 +307,18 @@ impl Connector {
     pub fn new(values: &Values) -> Outcome<Connector> {
         let endpoints: Vec<Endpoint> =
             values.list("endpoints").iter().map(|name| Endpoint::parse(name)).collect();
+        let limit = |name: &str| usize::try_from(values.number(name)).ok().filter(|bytes| *bytes > 0);
+        let (send, receive) = (limit("max-request-bytes"), limit("max-recv-bytes"));
+        if let Some((send, receive)) = send.zip(receive).filter(|(send, receive)| send > receive) {
+            let why = format!(
+                "gRPC message recv limit ({receive} bytes) must be greater than send limit ({send} bytes)"
+            );
+            return Err(Failure::new(Code::BadConnection, why));
+        }
+        let server_name = values.given("discovery-srv").filter(|_| !values.switch("insecure-discovery"));
         let always_secure = !values.switch("insecure-transport")
+            || values.switch("insecure-skip-tls-verify")
+            || server_name.is_some()
             || ["cert", "key", "cacert"].iter().any(|name| values.is_set(name));
         let tls = if always_secure || endpoints.iter().any(|endpoint| endpoint.secure) {
             Some(Arc::new(tls::config(values)?))
@@ -217,10 +327,18 @@ impl Connector {
         };
         Ok(Connector {
             endpoints,
-            dial_timeout: values.duration("dial-timeout"),
+            dial_timeout: Some(values.duration("dial-timeout"))
+                .filter(|time| !time.is_zero())
+                .unwrap_or(PATIENCE),
             timeout: values.duration("command-timeout"),
             tls,
             always_secure,
+            server_name,
+            ping_pause: values.duration("keepalive-time"),
+            ping_timeout: values.duration("keepalive-timeout"),
+            request_bytes_max: send.unwrap_or(REQUEST_BYTES_DEFAULT),
+            answer_bytes_max: receive.unwrap_or(usize::MAX),
+            debug: values.switch("debug"),
             login: login(values)?,
         })
     }
@@ -244,14 +362,14 @@ impl Connector {
     /// # Errors
     /// If none does.
     pub async fn connect(&self) -> Outcome<Client> {
-        let mut last = Failure::new(Code::BadConnection, "no endpoint is named: give --endpoints");
-        for endpoint in &self.endpoints {
-            match self.connect_to(endpoint).await {
-                Ok(client) => return Ok(client),
-                Err(failure) => last = failure,
+        // A person learns at once that nobody listens. Scripts for `etcdctl` need a wait for a member that starts.
+        match self.login {
+            _ if !stands_in() => self.log_in(self.first_that_answers().await?).await,
+            Login::User { .. } => {
+                self.wait_for(self.dial_timeout).await.map_err(|why| why.with_code(Code::BadConnection))
             }
+            _ => self.wait_for(self.timeout).await,
         }
-        Err(last)
     }
 
     /// A connection to one endpoint.
@@ -259,24 +377,97 @@ impl Connector {
     /// # Errors
     /// If it does not answer in time, or refuses the user.
     pub async fn connect_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
-        let tls = if endpoint.secure || self.always_secure { self.tls.clone() } else { None };
-        let dialled = Dialled::from_static("http://localhost")
+        let alone = Connector { endpoints: vec![endpoint.clone()], ..self.clone() };
+        alone.connect().await
+    }
+
+    /// Fetches `/metrics` from the first endpoint.
+    pub async fn metrics(&self) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
+        let endpoint = self.endpoints.first().ok_or("no endpoint is named")?;
+        let mut tls = self.tls_for(endpoint);
+        tls.iter_mut().for_each(|(config, _)| Arc::make_mut(config).alpn_protocols.clear());
+        let fetch = async {
+            let (mut sender, connection) =
+                hyper::client::conn::http1::handshake(dial(endpoint.clone(), tls).await?).await?;
+            tokio::spawn(connection);
+            let request =
+                hyper::Request::get("/metrics").header("host", endpoint.authority()).body(String::new())?;
+            Limited::new(sender.send_request(request).await?, METRICS_BYTES_MAX).collect().await
+        };
+        Ok(String::from_utf8(timeout(self.timeout, fetch).await??.to_bytes().into())?)
+    }
+
+    async fn wait_for(&self, patience: Duration) -> Outcome<Client> {
+        let (end, mut last) = (Instant::now() + patience, Failure::deadline());
+        let attempt = async || self.log_in(self.first_that_answers().await?).await;
+        while Instant::now() < end
+            && let Ok(tried) = timeout_at(end, attempt()).await
+        {
+            match tried {
+                Err(failure) if failure.transient => last = failure,
+                other => return other,
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Err(last.unreachable())
+    }
+
+    async fn first_that_answers(&self) -> Outcome<Client> {
+        let mut last = Failure::new(Code::BadConnection, "no endpoint is named: give --endpoints");
+        let mut next = self.clone();
+        for endpoint in &self.endpoints {
+            next.rotate();
+            let channel = self.channel(endpoint).await;
+            if self.debug {
+                eprintln!(
+                    "{}",
+                    channel
+                        .as_ref()
+                        .map_or_else(Failure::to_string, |_| format!("connected to {}", endpoint.name))
+                );
+            }
+            let head = Head { token: None, requires_leader: false };
+            match channel {
+                Ok(channel) => {
+                    return Ok(Client { channel, head, timeout: self.timeout, connector: Arc::new(next) });
+                }
+                Err(failure) => last = failure,
+            }
+        }
+        Err(last)
+    }
+
+    fn tls_for(&self, endpoint: &Endpoint) -> Option<Tls> {
+        let secure = endpoint.secure || self.always_secure && !endpoint.name.starts_with("http://");
+        let name = self.server_name.as_deref().unwrap_or(endpoint.host());
+        self.tls.clone().filter(|_| secure).map(|config| (config, name.to_owned()))
+    }
+
+    async fn channel(&self, endpoint: &Endpoint) -> Outcome<Channel> {
+        let (to, tls) = (endpoint.clone(), self.tls_for(endpoint));
+        let mut dialled = Dialled::from_static("http://localhost")
             .connect_timeout(self.dial_timeout)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let to = endpoint.clone();
+        if let Ok(origin) =
+            format!("{}://{}", if tls.is_some() { "https" } else { "http" }, to.authority()).parse()
+        {
+            dialled = dialled.origin(origin);
+        }
+        if !self.ping_pause.is_zero() {
+            dialled = dialled
+                .http2_keep_alive_interval(self.ping_pause.max(PING_PAUSE_MIN))
+                .keep_alive_timeout(self.ping_timeout);
+        }
         let dial = tower::service_fn(move |_: Uri| dial(to.clone(), tls.clone()));
-        let unreachable = |why: String| {
-            let name = &endpoint.name;
-            Failure::transient(format!("connect to {name}: {why}: {}", next_step(&why)))
+        let why = match timeout(self.dial_timeout, dialled.connect_with_connector(dial)).await {
+            Ok(Ok(channel)) => return Ok(channel),
+            Ok(Err(error)) => root_cause(&error),
+            Err(_) => "no answer in time".to_owned(),
         };
-        let connected = tokio::time::timeout(self.dial_timeout, dialled.connect_with_connector(dial)).await;
-        let channel = match connected {
-            Ok(Ok(channel)) => channel,
-            Ok(Err(error)) => return Err(unreachable(root_cause(&error))),
-            Err(_) => return Err(unreachable("no answer in time".to_owned())),
-        };
-        let head = Head { token: None, requires_leader: false };
-        let client = Client { channel, head, timeout: self.timeout };
+        Err(Failure::transient(format!("connect to {}: {why}: {}", endpoint.name, next_step(&why))))
+    }
+
+    async fn log_in(&self, client: Client) -> Outcome<Client> {
         let token = match &self.login {
             Login::Nobody => return Ok(client),
             Login::Token(token) => token.clone(),
@@ -288,7 +479,7 @@ impl Connector {
                     Err(failure) if failure.text.contains("authentication is not enabled") => {
                         return Ok(client);
                     }
-                    Err(failure) => return Err(failure),
+                    Err(failure) => return Err(failure.with_code(Code::BadConnection)),
                 }
             }
         };
@@ -309,25 +500,16 @@ fn next_step(why: &str) -> &'static str {
     steps.iter().find(|(words, _)| why.contains(words)).map_or("is the member running?", |(_, step)| step)
 }
 
-/// The innermost cause of an error, which says what happened.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
-}
-
 /// GF-4.
 fn login(values: &Values) -> Outcome<Login> {
-    if values.is_set("auth-jwt-token") {
+    if values.given("auth-jwt-token").is_some() {
         return Ok(Login::Token(values.text("auth-jwt-token").to_owned()));
     }
     let user = values.text("user");
     if user.is_empty() {
         return Ok(Login::Nobody);
     }
-    let (name, password) = if values.is_set("password") {
+    let (name, password) = if values.given("password").is_some() {
         (user, values.text("password").to_owned())
     } else if let Some((name, password)) = user.split_once(':') {
         (name, password.to_owned())
@@ -340,7 +522,10 @@ fn login(values: &Values) -> Outcome<Login> {
 trait Socket: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Socket for S {}
 
-async fn dial(to: Endpoint, tls: Option<Arc<ClientConfig>>) -> io::Result<TokioIo<Box<dyn Socket>>> {
+/// What to trust, and the name that the certificate must have.
+type Tls = (Arc<ClientConfig>, String);
+
+async fn dial(to: Endpoint, tls: Option<Tls>) -> io::Result<TokioIo<Box<dyn Socket>>> {
     let socket: Box<dyn Socket> = match &to.address {
         Address::Tcp(address) => {
             let stream = TcpStream::connect(address.as_str()).await?;
@@ -349,8 +534,8 @@ async fn dial(to: Endpoint, tls: Option<Arc<ClientConfig>>) -> io::Result<TokioI
         }
         Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
     };
-    let Some(tls) = tls else { return Ok(TokioIo::new(socket)) };
-    let name = ServerName::try_from(to.host().to_owned()).map_err(io::Error::other)?;
+    let Some((tls, name)) = tls else { return Ok(TokioIo::new(socket)) };
+    let name = ServerName::try_from(name).map_err(io::Error::other)?;
     Ok(TokioIo::new(Box::new(TlsConnector::from(tls).connect(name, socket).await?)))
 }
 

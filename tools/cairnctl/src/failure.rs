@@ -3,6 +3,7 @@
 //!
 //! Owns      the exit statuses, which are etcdctl's (CV-1).
 
+use crate::{log, program::stands_in};
 use cairn_core::etcd::LoadError;
 use cairn_proto::errors::{self, WireError};
 use std::{fmt, io};
@@ -44,6 +45,23 @@ impl Failure {
     /// A failure that may pass.
     pub fn transient(text: impl Into<String>) -> Failure {
         Failure { transient: true, ..Failure::error(text) }
+    }
+
+    pub fn deadline() -> Failure {
+        Failure::transient(errors::CONTEXT_DEADLINE_EXCEEDED.text)
+    }
+
+    /// The failure of a connection. `etcdctl` logs the cause, and reports only that its time ran out (GF-10).
+    pub fn unreachable(self) -> Failure {
+        if !stands_in() {
+            return self;
+        }
+        log::line("warn", "retrying of unary invoker failed", &[("error", &self.text)]);
+        Failure::deadline()
+    }
+
+    pub fn with_code(self, code: Code) -> Failure {
+        Failure { code, ..self }
     }
 
     /// Says where the failure happened.
@@ -97,6 +115,15 @@ impl fmt::Display for Failure {
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Failure {
         use tonic::Code as Grpc;
+        if std::error::Error::source(&status).is_some() {
+            return Failure::transient(format!("the connection broke: {}", root_cause(&status)))
+                .unreachable();
+        }
+        if let Some(sizes) = status.message().strip_prefix("Error, decoded message length too large") {
+            let sizes: Vec<&str> = sizes.split(' ').filter(|word| word.parse::<u64>().is_ok()).collect();
+            let why = format!("grpc: received message larger than max ({})", sizes.join(" vs. "));
+            return tonic::Status::resource_exhausted(why).into();
+        }
         let text = match status.code() {
             Grpc::DeadlineExceeded => "context deadline exceeded".to_owned(),
             _ if ["etcdserver: ", "cairn: "].iter().any(|head| status.message().starts_with(head)) => {
@@ -131,4 +158,13 @@ impl From<LoadError> for Failure {
     fn from(error: LoadError) -> Failure {
         Failure::error(format!("the snapshot: {error}"))
     }
+}
+
+/// The innermost cause of an error, which says what happened.
+pub fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
 }

@@ -10,6 +10,7 @@
 
 use crate::{
     failure::{Code, Failure, Outcome},
+    program::stands_in,
     text::quoted,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -34,11 +35,26 @@ pub struct Flag {
     pub kind: Kind,
     pub default: &'static str,
     pub help: &'static str,
+    own: bool,
 }
 
 impl Flag {
     pub const fn new(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-        Flag { name, short: None, kind, default, help }
+        Flag { name, short: None, kind, default, help, own: false }
+    }
+
+    /// Marks a flag that etcd's tools lack.
+    pub const fn own(self) -> Flag {
+        Flag { own: true, ..self }
+    }
+
+    /// Returns whether the program has this flag under its present name.
+    pub fn is_offered(&self) -> bool {
+        !(self.own && stands_in())
+    }
+
+    pub fn variable(&self, prefix: &str) -> String {
+        format!("{prefix}_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
     pub const fn short(self, short: char) -> Flag {
@@ -77,11 +93,13 @@ pub const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N
 pub struct Values {
     known: Vec<Flag>,
     given: BTreeMap<&'static str, String>,
+    /// How many arguments stood before `--`, if it was there.
+    pub dashes_at: Option<usize>,
 }
 
 impl Values {
     pub fn new(tables: &[&[Flag]]) -> Values {
-        Values { known: tables.concat(), given: BTreeMap::new() }
+        Values { known: tables.concat(), given: BTreeMap::new(), dashes_at: None }
     }
 
     /// Takes the flags out of the arguments, and gives back what is left.
@@ -93,12 +111,13 @@ impl Values {
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
             if argument == "--" {
+                self.dashes_at = Some(rest.len());
                 rest.extend(arguments.cloned());
                 break;
             }
             if let Some(long) = argument.strip_prefix("--") {
                 let (name, value) = long.split_once('=').map_or((long, None), |(n, v)| (n, Some(v)));
-                let flag = self.known.iter().find(|flag| flag.name == name).copied();
+                let flag = self.known.iter().find(|flag| flag.name == name && flag.is_offered()).copied();
                 let flag = flag.ok_or_else(|| Failure::usage(format!("unknown flag: --{name}")))?;
                 let value = match value {
                     Some(value) => value.to_owned(),
@@ -126,7 +145,8 @@ impl Values {
     ) -> Outcome<()> {
         let mut rest = letters.chars();
         while let Some(letter) = rest.next() {
-            let flag = self.known.iter().find(|flag| flag.short == Some(letter)).copied();
+            let flag =
+                self.known.iter().find(|flag| flag.short == Some(letter) && flag.is_offered()).copied();
             let flag = flag
                 .ok_or_else(|| Failure::usage(format!("unknown shorthand flag: {letter:?} in -{letters}")))?;
             let value = rest.as_str();
@@ -183,9 +203,10 @@ impl Values {
         prefix: &str,
         variables: impl Iterator<Item = (String, String)>,
     ) -> Outcome<()> {
-        let named = |flag: &Flag| format!("{prefix}_{}", flag.name.to_uppercase().replace('-', "_"));
         for (name, value) in variables.filter(|(_, value)| !value.is_empty()) {
-            let Some(flag) = self.known.iter().find(|flag| named(flag) == name).copied() else { continue };
+            let Some(flag) = self.known.iter().find(|flag| flag.variable(prefix) == name).copied() else {
+                continue;
+            };
             if self.given.contains_key(flag.name) {
                 return Err(Failure::new(
                     Code::Error,
@@ -206,6 +227,10 @@ impl Values {
             Some(value) => self.given.insert(name, value),
             None => self.given.remove(name),
         };
+    }
+
+    pub fn overrule(&mut self, name: &'static str, value: String) {
+        self.given.insert(name, value);
     }
 
     /// Gives a flag a value, unless it has been given one.

@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeSet,
     fs::{self, File, OpenOptions},
-    io::{self, BufWriter, Seek as _, Write as _},
+    io::{self, BufWriter, Read as _, Seek as _, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
@@ -100,6 +100,24 @@ pub fn convert(from: &File, version: Version, mut to: &File) -> Outcome {
     to.rewind()?;
     io::copy(&mut to, &mut hash)?;
     Ok(to.write_all(&hash.finalize())?)
+}
+
+/// Compares a snapshot with the checksum at its end, and refuses it in the words of `etcdutl`.
+pub fn check_sum(path: &Path) -> Outcome {
+    const SECTOR_BYTES: u64 = 512;
+    let (mut file, mut hash, mut expected) = (File::open(path)?, Sha256::new(), [0; 32]);
+    let bytes = file.metadata()?.len();
+    if bytes % SECTOR_BYTES != expected.len() as u64 {
+        return Err(Failure::error("snapshot missing hash but --skip-hash-check=false"));
+    }
+    io::copy(&mut (&file).take(bytes - expected.len() as u64), &mut hash)?;
+    file.read_exact(&mut expected)?;
+    let [expected, got] = [expected, hash.finalize().into()].map(|sum| format!("{sum:?}").replace(',', ""));
+    if expected == got {
+        Ok(())
+    } else {
+        Err(Failure::error(format!("expected sha256 {expected}, got {got}")))
+    }
 }
 
 /// What `snapshot status` tells (EX-3).

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairnctl`: the command line of Cairn, and of every other server that speaks etcd's API.
 //!
-//! Owns      the commands with the outputs, exit statuses and variables of `etcdctl` (`tests/rules/cli.md`).
+//! Owns      the commands with the outputs, exit statuses and variables of `etcdctl` and `etcdutl`
+//!           (`tests/rules/cli.md`).
 //! Never     decides what a server may do.
 
 mod child;
@@ -10,11 +11,15 @@ mod connect;
 mod contexts;
 mod failure;
 mod flags;
+mod follow;
 mod image;
 mod json;
+mod log;
 mod pairs;
 mod print;
+mod program;
 mod prompt;
+mod raw;
 mod report;
 mod session;
 mod source;
@@ -26,7 +31,7 @@ use std::{io::IsTerminal as _, process::ExitCode};
 
 /// Runs the command of the process's arguments.
 pub fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments = raw::arguments();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -44,7 +49,9 @@ pub fn main() -> ExitCode {
                 eprintln!("Error: {failure}");
             }
             // Scripts compare the line above with etcdctl's, so only a person gets a second one.
-            if let Some(step) = failure.next_step().filter(|_| std::io::stderr().is_terminal()) {
+            if let Some(step) =
+                failure.next_step().filter(|_| !program::stands_in() && std::io::stderr().is_terminal())
+            {
                 eprintln!("Hint: {step}");
             }
             ExitCode::from(failure.code as u8)

@@ -8,6 +8,7 @@ use crate::{
     failure::{Code, Failure, Outcome},
     flags::Values,
     json::Object,
+    program::stands_in,
     text::{hex_escaped, quoted},
 };
 use cairn_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
@@ -77,17 +78,21 @@ impl Printer {
         let format = match format_name(values) {
             "simple" => Format::Simple,
             "fields" => Format::Fields,
-            "json" | "yaml" => Format::Json,
+            "json" => Format::Json,
+            "yaml" if !stands_in() => Format::Json,
             "protobuf" => Format::Protobuf,
             "table" => Format::Table,
             _ => return Err(Failure::new(Code::BadFeature, "unsupported output format")),
         };
-        Ok(Printer { format, hex: values.switch("hex") })
+        Ok(Printer { format, hex: values.is_set("hex") && values.switch("hex") })
     }
 
     /// Chooses a table on a terminal, unless the user has named a format.
     pub fn preferring_table(self, values: &Values) -> Printer {
-        let free = !values.is_set("write-out") && !values.is_set("output") && io::stdout().is_terminal();
+        let free = !stands_in()
+            && !values.is_set("write-out")
+            && !values.is_set("output")
+            && io::stdout().is_terminal();
         if free { Printer { format: Format::Table, ..self } } else { self }
     }
 
@@ -119,6 +124,11 @@ impl Printer {
             out.extend_from_slice(&self.bytes(part));
             out.push(b'\n');
         }
+    }
+
+    /// The id of a lease in fields.
+    pub fn lease(&self, id: i64) -> String {
+        if self.hex { format!("{id:016x}") } else { id.to_string() }
     }
 
     /// An id of a member or a cluster in fields.
@@ -169,7 +179,7 @@ pub fn flat_header(object: Object, header: Option<&ResponseHeader>) -> Object {
 
 /// An object that begins with its header.
 pub fn with_header(head: Option<&ResponseHeader>) -> Object {
-    Object::new().raw("header", header(head))
+    Object::new().object("header", head.map(|_| header(head)))
 }
 
 pub fn pair(kv: &KeyValue) -> String {
@@ -208,8 +218,7 @@ impl Fields {
         self.add(&format!("{prefix}ModRevision"), kv.mod_revision);
         self.add(&format!("{prefix}Version"), kv.version);
         self.add(&format!("{prefix}Value"), quoted(&kv.value));
-        let lease = if printer.hex { format!("{:016x}", kv.lease) } else { kv.lease.to_string() };
-        self.add(&format!("{prefix}Lease"), lease);
+        self.add(&format!("{prefix}Lease"), printer.lease(kv.lease));
     }
 
     /// # Errors

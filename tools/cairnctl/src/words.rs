@@ -3,7 +3,7 @@
 //!
 //! Owns      the quotes: `'…'` as it stands, `"…"` with Go's escapes.
 
-use crate::text::unquoted;
+use crate::{raw, text::unquoted};
 
 /// The words of a line; `None` if a quote is not closed.
 pub fn split(line: &str) -> Option<Vec<String>> {
@@ -18,7 +18,7 @@ pub fn split(line: &str) -> Option<Vec<String>> {
         let (word, after) = rest.split_at(end);
         words.push(match first {
             '\'' => word[1..end - 1].to_owned(),
-            '"' => String::from_utf8(unquoted(word)?).ok()?,
+            '"' => raw::text(&unquoted(word)?),
             _ => word.to_owned(),
         });
         rest = after.trim_start();

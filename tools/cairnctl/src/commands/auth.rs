@@ -11,7 +11,7 @@ use crate::{
     flags::{Flag, switch, text},
     json::{Object, bytes, string},
     print::{self, Fields, Format, with_header},
-    prompt,
+    prompt, raw,
     text::quoted,
 };
 use cairn_proto::{
@@ -116,6 +116,10 @@ fn done(
     }
 }
 
+fn none(call: &Call, needs: &str) -> Outcome {
+    if call.arguments.is_empty() { Ok(()) } else { Err(Failure::arguments(needs)) }
+}
+
 fn one<'a>(call: &'a Call, needs: &str) -> Outcome<&'a str> {
     match call.arguments.as_slice() {
         [name] => Ok(name),
@@ -131,9 +135,10 @@ fn two<'a>(call: &'a Call, needs: &str) -> Outcome<(&'a str, &'a str)> {
 }
 
 async fn enable(call: Call) -> Outcome {
+    none(&call, "auth enable command does not accept any arguments")?;
     let client = call.client().await?;
     let enabled = client.soon(client.auth().auth_enable(pb::AuthEnableRequest {})).await;
-    let answer = match enabled {
+    match enabled {
         // The user root may lack the role: it is made and granted, as etcdctl does it.
         Err(why) if why.text == "etcdserver: root user does not have root role" => {
             let role = pb::AuthRoleAddRequest { name: "root".into() };
@@ -147,16 +152,18 @@ async fn enable(call: Call) -> Outcome {
         }
         other => other?,
     };
-    done(&call, "Authentication Enabled".into(), answer.header.as_ref(), &answer)
+    print::line("Authentication Enabled")
 }
 
 async fn disable(call: Call) -> Outcome {
+    none(&call, "auth disable command does not accept any arguments")?;
     let client = call.client().await?;
-    let answer = client.soon(client.auth().auth_disable(pb::AuthDisableRequest {})).await?;
-    done(&call, "Authentication Disabled".into(), answer.header.as_ref(), &answer)
+    client.soon(client.auth().auth_disable(pb::AuthDisableRequest {})).await?;
+    print::line("Authentication Disabled")
 }
 
 async fn status(call: Call) -> Outcome {
+    none(&call, "auth status command does not accept any arguments")?;
     let client = call.client().await?;
     let answer = client.soon(client.auth().auth_status(pb::AuthStatusRequest {})).await?;
     match call.printer.format {
@@ -214,27 +221,31 @@ async fn user_add(call: Call) -> Outcome {
         options: Some(UserAddOptions { no_password }),
         ..pb::AuthUserAddRequest::default()
     };
-    let answer = client.auth().user_add(request).await?.into_inner();
+    let answer =
+        client.patient().change(async |client| client.auth().user_add(request.clone()).await).await?;
     done(&call, format!("User {name} created"), answer.header.as_ref(), &answer)
 }
 
 async fn user_delete(call: Call) -> Outcome {
     let name = one(&call, "user delete command requires user name as its argument")?.to_owned();
     let client = call.client().await?;
+    let request = pb::AuthUserDeleteRequest { name: name.clone() };
     let answer =
-        client.auth().user_delete(pb::AuthUserDeleteRequest { name: name.clone() }).await?.into_inner();
+        client.patient().change(async |client| client.auth().user_delete(request.clone()).await).await?;
     done(&call, format!("User {name} deleted"), answer.header.as_ref(), &answer)
 }
 
 async fn user_get(call: Call) -> Outcome {
     let name = one(&call, "user get command requires user name as its argument")?.to_owned();
     let client = call.client().await?;
-    let answer = client.auth().user_get(pb::AuthUserGetRequest { name: name.clone() }).await?.into_inner();
+    let request = pb::AuthUserGetRequest { name: name.clone() };
+    let answer =
+        client.patient().change(async |client| client.auth().user_get(request.clone()).await).await?;
     if call.values.switch("detail") {
         print::line(format!("User: {name}"))?;
         for role in &answer.roles {
-            let permissions = role_of(&client, role).await?;
-            print::line(format!("\n{}", shown_role(role, &permissions.perm).trim_end()))?;
+            print::line("")?;
+            print_role(&call, &client, role).await?;
         }
         return Ok(());
     }
@@ -254,8 +265,12 @@ async fn user_get(call: Call) -> Outcome {
 }
 
 async fn user_list(call: Call) -> Outcome {
+    none(&call, "user list command requires no arguments")?;
     let client = call.client().await?;
-    let answer = client.auth().user_list(pb::AuthUserListRequest {}).await?.into_inner();
+    let answer = client
+        .patient()
+        .change(async |client| client.auth().user_list(pb::AuthUserListRequest {}).await)
+        .await?;
     names(&call, "users", answer.header.as_ref(), &answer.users, &answer)
 }
 
@@ -273,6 +288,12 @@ fn names(
         Format::Json => {
             print::line(with_header(header).list(what, names.iter().map(|name| string(name))).end())
         }
+        Format::Fields if what == "roles" => {
+            let mut fields = Fields::default();
+            fields.header(&call.printer, header);
+            let roles: String = names.iter().map(|name| format!(" {}", quoted(name.as_bytes()))).collect();
+            print::line(format!("{}\"Roles\" :{roles}", fields.0))
+        }
         Format::Protobuf => print::protobuf(message),
         _ => Err(call.printer.unsupported()),
     }
@@ -283,7 +304,10 @@ async fn user_password(call: Call) -> Outcome {
     let password = new_password(&call, &name)?;
     let client = call.client().await?;
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-    let answer = client.auth().user_change_password(request).await?.into_inner();
+    let answer = client
+        .patient()
+        .change(async |client| client.auth().user_change_password(request.clone()).await)
+        .await?;
     done(&call, "Password updated".into(), answer.header.as_ref(), &answer)
 }
 
@@ -291,7 +315,8 @@ async fn user_grant(call: Call) -> Outcome {
     let (user, role) = two(&call, "user grant command requires user name and role name as its argument")?;
     let client = call.client().await?;
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
-    let answer = client.auth().user_grant_role(request).await?.into_inner();
+    let answer =
+        client.patient().change(async |client| client.auth().user_grant_role(request.clone()).await).await?;
     done(&call, format!("Role {role} is granted to user {user}"), answer.header.as_ref(), &answer)
 }
 
@@ -299,39 +324,48 @@ async fn user_revoke(call: Call) -> Outcome {
     let (user, role) = two(&call, "user revoke-role requires user name and role name as its argument")?;
     let client = call.client().await?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
-    let answer = client.auth().user_revoke_role(request).await?.into_inner();
+    let answer =
+        client.patient().change(async |client| client.auth().user_revoke_role(request.clone()).await).await?;
     done(&call, format!("Role {role} is revoked from user {user}"), answer.header.as_ref(), &answer)
 }
 
 async fn role_add(call: Call) -> Outcome {
     let name = one(&call, "role add command requires role name as its argument")?.to_owned();
     let client = call.client().await?;
-    let answer = client.auth().role_add(pb::AuthRoleAddRequest { name: name.clone() }).await?.into_inner();
+    let request = pb::AuthRoleAddRequest { name: name.clone() };
+    let answer =
+        client.patient().change(async |client| client.auth().role_add(request.clone()).await).await?;
     done(&call, format!("Role {name} created"), answer.header.as_ref(), &answer)
 }
 
 async fn role_delete(call: Call) -> Outcome {
     let role = one(&call, "role delete command requires role name as its argument")?.to_owned();
     let client = call.client().await?;
+    let request = pb::AuthRoleDeleteRequest { role: role.clone() };
     let answer =
-        client.auth().role_delete(pb::AuthRoleDeleteRequest { role: role.clone() }).await?.into_inner();
+        client.patient().change(async |client| client.auth().role_delete(request.clone()).await).await?;
     done(&call, format!("Role {role} deleted"), answer.header.as_ref(), &answer)
 }
 
 async fn role_list(call: Call) -> Outcome {
+    none(&call, "role list command requires no arguments")?;
     let client = call.client().await?;
-    let answer = client.auth().role_list(pb::AuthRoleListRequest {}).await?.into_inner();
+    let answer = client
+        .patient()
+        .change(async |client| client.auth().role_list(pb::AuthRoleListRequest {}).await)
+        .await?;
     names(&call, "roles", answer.header.as_ref(), &answer.roles, &answer)
-}
-
-async fn role_of(client: &Client, role: &str) -> Outcome<pb::AuthRoleGetResponse> {
-    Ok(client.auth().role_get(pb::AuthRoleGetRequest { role: role.to_owned() }).await?.into_inner())
 }
 
 async fn role_get(call: Call) -> Outcome {
     let name = one(&call, "role get command requires role name as its argument")?;
-    let client = call.client().await?;
-    let answer = role_of(&client, name).await?;
+    print_role(&call, &call.client().await?, name).await
+}
+
+async fn print_role(call: &Call, client: &Client, name: &str) -> Outcome {
+    let request = pb::AuthRoleGetRequest { role: name.to_owned() };
+    let answer =
+        client.patient().change(async |client| client.auth().role_get(request.clone()).await).await?;
     match call.printer.format {
         Format::Simple => print::write(shown_role(name, &answer.perm).as_bytes()),
         Format::Json => {
@@ -365,7 +399,7 @@ async fn role_get(call: Call) -> Outcome {
 fn shown_role(name: &str, permissions: &[Permission]) -> String {
     let section = |title: &str, allowed: [Type; 2]| {
         let mut out = format!("{title}:\n");
-        if name == "root" {
+        if name == "root" && permissions.is_empty() {
             out.push_str("\t[, <open ended>\n");
         }
         for permission in permissions.iter().filter(|permission| allowed.contains(&permission.perm_type())) {
@@ -397,12 +431,12 @@ fn permitted(call: &Call, key: &str, end: Option<&str>) -> Outcome<(Vec<u8>, Vec
         let flag = if prefix { "--prefix" } else { "--from-key" };
         return Err(Failure::arguments(format!("unexpected endkey argument with {flag} flag")));
     }
-    let key = if key.is_empty() { b"\0" } else { key.as_bytes() };
+    let key = &raw::bytes(if key.is_empty() { "\0" } else { key })[..];
     Ok(match (prefix, from) {
         (true, _) | (_, true) if key == b"\0" => (key.to_vec(), vec![0]),
         (true, _) => (key.to_vec(), end_of_prefix(key)),
         (_, true) => (key.to_vec(), vec![0]),
-        _ => (key.to_vec(), end.unwrap_or_default().as_bytes().to_vec()),
+        _ => (key.to_vec(), raw::bytes(end.unwrap_or_default())),
     })
 }
 
@@ -426,7 +460,10 @@ async fn role_grant(call: Call) -> Outcome {
     let permission = Permission { perm_type: perm_type as i32, key: key.into(), range_end: range_end.into() };
     let client = call.client().await?;
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
-    let answer = client.auth().role_grant_permission(request).await?.into_inner();
+    let answer = client
+        .patient()
+        .change(async |client| client.auth().role_grant_permission(request.clone()).await)
+        .await?;
     done(&call, format!("Role {role} updated"), answer.header.as_ref(), &answer)
 }
 
@@ -440,10 +477,13 @@ async fn role_revoke(call: Call) -> Outcome {
             ));
         }
     };
-    let (key, range_end) = permitted(&call, key, end)?;
+    let (typed, (key, range_end)) = (key, permitted(&call, key, end)?);
     let what = match range_end.as_slice() {
-        b"" => format!("key {}", String::from_utf8_lossy(&key)),
-        end => format!("range {}", shown_range(&key, end).split(" (prefix").next().unwrap_or_default()),
+        b"" => format!("key {typed}"),
+        end => format!(
+            "range {}",
+            shown_range(typed.as_bytes(), end).split(" (prefix").next().unwrap_or_default()
+        ),
     };
     let client = call.client().await?;
     let request = pb::AuthRoleRevokePermissionRequest {
@@ -451,7 +491,10 @@ async fn role_revoke(call: Call) -> Outcome {
         key: key.into(),
         range_end: range_end.into(),
     };
-    let answer = client.auth().role_revoke_permission(request).await?.into_inner();
+    let answer = client
+        .patient()
+        .change(async |client| client.auth().role_revoke_permission(request.clone()).await)
+        .await?;
     let sentence = format!("Permission of {what} is revoked from role {role}");
     done(&call, sentence, answer.header.as_ref(), &answer)
 }

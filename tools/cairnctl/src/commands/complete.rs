@@ -5,13 +5,15 @@
 //! Holds     a completion ends within [`PATIENCE`], and offers only keys that need no quotes in a shell.
 //! Never     asks for a password, or prints an error.
 
-use super::{COMMANDS, Call, Command, GLOBAL, Run, end_of_prefix, find, next_name};
+use super::{Call, Command, Found, Run, end_of_prefix, global, settings};
 use crate::{
     connect::Connector,
-    contexts::{self, Contexts},
+    contexts::Contexts,
     failure::{Failure, Outcome},
     flags::Values,
-    print, words,
+    print,
+    program::Program,
+    words,
 };
 use cairn_proto::etcdserverpb::RangeRequest;
 use std::time::Duration;
@@ -20,7 +22,7 @@ pub const HIDDEN: &str = "__complete";
 
 pub const COMMAND: Command = Command {
     name: "completion",
-    arguments: "bash|zsh|fish",
+    arguments: "bash|zsh|fish|powershell",
     about: "Prints a script that completes commands, flags and live keys",
     flags: &[],
     run: Run::Leaf(|call| Box::pin(async move { script(&call) })),
@@ -39,24 +41,33 @@ const BASH: &str = r#"_cairnctl() {
 }
 complete -o default -F _cairnctl cairnctl"#;
 
-const ZSH: &str = r#"_cairnctl() {
+const ZSH: &str = r#"#compdef cairnctl
+_cairnctl() {
     local -a found=(${(f)"$(cairnctl __complete "${words[1,CURRENT]}")"})
     (( $#found )) || { _files; return }
     compadd -S '' -- ${(M)found:#*/}
     compadd -- ${found:#*/}
     return 0
 }
-compdef _cairnctl cairnctl"#;
+if [[ $funcstack[1] == _cairnctl ]]; then _cairnctl; else compdef _cairnctl cairnctl; fi"#;
 
 const FISH: &str = "complete -c cairnctl -a '(cairnctl __complete (commandline -cp))'";
 
+const POWERSHELL: &str = r#"Register-ArgumentCompleter -Native -CommandName cairnctl -ScriptBlock {
+    param($word, $command, $cursor)
+    $length = $cursor - $command.Extent.StartOffset
+    cairnctl __complete "$command".PadRight($length).Substring(0, $length)
+}"#;
+
 fn script(call: &Call) -> Outcome {
-    match call.arguments.join(" ").as_str() {
-        "bash" => print::line(BASH),
-        "zsh" => print::line(ZSH),
-        "fish" => print::line(FISH),
-        _ => Err(Failure::arguments("completion needs one argument: bash, zsh or fish")),
-    }
+    let script = match call.arguments.join(" ").as_str() {
+        "bash" => BASH,
+        "zsh" => ZSH,
+        "fish" => FISH,
+        "powershell" => POWERSHELL,
+        _ => return Err(Failure::usage("completion needs one argument: bash, zsh, fish or powershell")),
+    };
+    print::line(script.replace("cairnctl", Program::called().name()))
 }
 
 /// Prints what the last word of a line may become.
@@ -70,35 +81,32 @@ pub async fn candidates(line: &[String]) -> Outcome {
     found.iter().filter(|word| word.starts_with(begun) && is_plain(word)).try_for_each(print::line)
 }
 
-async fn offers(mut words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
-    let (mut commands, mut flags, mut path) = (COMMANDS, &[][..], Vec::new());
-    while let Some((at, name)) = next_name(&words)
-        && let Some(command) = find(commands, &name)
-    {
-        words.remove(at);
-        path.push(command.name);
-        flags = command.flags;
-        commands = if let Run::Group(inner) = command.run { inner } else { &[] };
-    }
+async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
+    let found = Found::of(&words);
+    let (flags, path, words) = (found.flags(), &found.path[1..], &found.rest);
     if begun.starts_with('-') {
-        return Ok(flags.iter().chain(GLOBAL).map(|flag| format!("--{}", flag.name)).collect());
+        return Ok(flags
+            .iter()
+            .chain(global())
+            .filter(|flag| flag.is_offered())
+            .map(|flag| format!("--{}", flag.name))
+            .collect());
     }
     if matches!(path[..], ["ctx", _]) || words.last().is_some_and(|last| last == "--context") {
         return Ok(Contexts::load()?.contexts.into_keys().collect());
     }
-    let mut values = Values::new(&[GLOBAL, flags]);
-    match (&path[..], values.take(&words)?.len()) {
+    let mut values = Values::new(&[global(), flags]);
+    match (path, values.take(words)?.len()) {
         (["get" | "del" | "watch"], 0 | 1) | (["put" | "history"], 0) | (["diff"], 2) => {
             keys(values, begun).await
         }
-        _ => Ok(commands.iter().map(|command| command.name.to_owned()).collect()),
+        _ => Ok(found.below().iter().map(|command| command.name.to_owned()).collect()),
     }
 }
 
 /// Returns the keys that begin so, each cut after its next slash. It jumps over the keys below such a slash.
 async fn keys(mut values: Values, begun: &str) -> Outcome<Vec<String>> {
-    values.take_variables("ETCDCTL", std::env::vars())?;
-    contexts::apply(&mut values)?;
+    settings::complete(&mut values, "").await?;
     if values.given("user").is_some_and(|user| !user.contains(':')) && !values.is_set("password") {
         return Ok(Vec::new());
     }

@@ -4,7 +4,7 @@
 //! Owns      the questions that are put to each endpoint for itself.
 //! Holds     one endpoint that fails does not keep the others from being asked.
 
-use super::{Call, Command, Run, hex_id, member};
+use super::{Call, Command, Run, member};
 use crate::{
     connect::{Client, Connector, Endpoint},
     failure::{Code, Failure, Outcome},
@@ -65,7 +65,7 @@ pub const ALARM: &[Command] = &[
 async fn asked(call: &Call) -> Outcome<(Connector, Vec<Endpoint>)> {
     let connector = Connector::new(&call.values)?;
     let endpoints = if call.values.switch("cluster") {
-        member::all_endpoints(call).await?.iter().map(|name| Endpoint::parse(name)).collect()
+        member::all_endpoints(&connector).await?.iter().map(|name| Endpoint::parse(name)).collect()
     } else {
         connector.endpoints.clone()
     };
@@ -74,12 +74,12 @@ async fn asked(call: &Call) -> Outcome<(Connector, Vec<Endpoint>)> {
 
 async fn health(call: Call) -> Outcome {
     let (connector, endpoints) = asked(&call).await?;
-    let mut rows = Vec::new();
-    for endpoint in &endpoints {
+    let rows = futures_util::future::join_all(endpoints.iter().map(async |endpoint| {
         let since = Instant::now();
         let error = commit(&connector, endpoint).await.err().map(|why| why.text).unwrap_or_default();
-        rows.push((endpoint.name.clone(), error.is_empty(), duration(since.elapsed()), error));
-    }
+        (endpoint.name.clone(), error.is_empty(), duration(since.elapsed()), error)
+    }))
+    .await;
     match call.printer.format {
         Format::Simple => {
             for (name, healthy, took, error) in &rows {
@@ -102,8 +102,8 @@ async fn health(call: Call) -> Outcome {
             for (name, healthy, took, error) in &rows {
                 fields.add("Endpoint", quoted(name.as_bytes()));
                 fields.add("Health", healthy);
-                fields.add("Took", quoted(took.as_bytes()));
-                fields.add("Error", quoted(error.as_bytes()));
+                fields.add("Took", took);
+                fields.add("Error", error);
                 fields.0.push('\n');
             }
             fields.print()?;
@@ -127,8 +127,8 @@ async fn health(call: Call) -> Outcome {
 async fn commit(connector: &Connector, endpoint: &Endpoint) -> Outcome {
     let client = connector.connect_to(endpoint).await?;
     let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };
-    match client.soon(client.kv().range(request)).await {
-        Err(why) if why.text == "etcdserver: permission denied" => return Ok(()),
+    match client.read(async |client| client.kv().range(request.clone()).await).await {
+        Err(why) if why.text == "etcdserver: permission denied" => {}
         answer => drop(answer?),
     }
     let alarms = client
@@ -148,9 +148,9 @@ async fn ask_each<T>(
     call: &Call,
     what: &str,
     ask: impl AsyncFn(&Client) -> Outcome<T>,
-) -> Outcome<(Vec<(String, T)>, bool)> {
+) -> Outcome<(Vec<(String, T)>, Option<Failure>)> {
     let (connector, endpoints) = asked(call).await?;
-    let (mut answers, mut failed) = (Vec::new(), false);
+    let (mut answers, mut failed) = (Vec::new(), None);
     for endpoint in &endpoints {
         let answer = match connector.connect_to(endpoint).await {
             Ok(client) => ask(&client).await,
@@ -159,8 +159,8 @@ async fn ask_each<T>(
         match answer {
             Ok(answer) => answers.push((endpoint.name.clone(), answer)),
             Err(why) => {
-                failed = true;
                 eprintln!("Failed to get the {what} of endpoint {} ({why})", endpoint.name);
+                failed = Some(why);
             }
         }
     }
@@ -170,6 +170,11 @@ async fn ask_each<T>(
 /// An endpoint that failed was named on standard error.
 fn ended(failed: bool) -> Outcome {
     if failed { Err(Failure::new(Code::Error, "")) } else { Ok(()) }
+}
+
+/// Go writes a list to which nothing was added as `null`.
+fn json_answers(answers: impl ExactSizeIterator<Item = String>) -> String {
+    if answers.len() == 0 { "null".to_owned() } else { json::list(answers) }
 }
 
 const STATUS_HEAD: [&str; 16] = [
@@ -245,7 +250,7 @@ async fn status(call: Call) -> Outcome {
             print::write(lines.as_bytes())?;
         }
         Format::Table => print::write(table::draw(&STATUS_HEAD, &rows).as_bytes())?,
-        Format::Json => print::line(json::list(answers.iter().map(|(name, status)| {
+        Format::Json => print::line(json_answers(answers.iter().map(|(name, status)| {
             Object::new().raw("Endpoint", string(name)).raw("Status", json_status(status)).end()
         })))?,
         Format::Fields => {
@@ -257,7 +262,7 @@ async fn status(call: Call) -> Outcome {
                 fields.add("DBSize", status.db_size);
                 fields.add("DBSizeInUse", status.db_size_in_use);
                 fields.add("DBSizeQuota", status.db_size_quota);
-                fields.add("Leader", call.printer.id(status.leader));
+                fields.add("Leader", status.leader);
                 fields.add("IsLearner", status.is_learner);
                 fields.add("RaftIndex", status.raft_index);
                 fields.add("RaftTerm", status.raft_term);
@@ -273,7 +278,7 @@ async fn status(call: Call) -> Outcome {
         }
         Format::Protobuf => return Err(call.printer.unsupported()),
     }
-    ended(failed)
+    ended(failed.is_some())
 }
 
 async fn hash_kv(call: Call) -> Outcome {
@@ -294,7 +299,7 @@ async fn hash_kv(call: Call) -> Outcome {
         Format::Table => {
             print::write(table::draw(&["endpoint", "hash", "hash_revision"], &rows).as_bytes())?;
         }
-        Format::Json => print::line(json::list(answers.iter().map(|(name, hash)| {
+        Format::Json => print::line(json_answers(answers.iter().map(|(name, hash)| {
             let answer = Object::new()
                 .raw("header", header(hash.header.as_ref()))
                 .number("hash", hash.hash)
@@ -315,7 +320,7 @@ async fn hash_kv(call: Call) -> Outcome {
         }
         Format::Protobuf => return Err(call.printer.unsupported()),
     }
-    ended(failed)
+    failed.map_or(Ok(()), Err)
 }
 
 async fn alarm(call: Call, action: AlarmAction) -> Outcome {
@@ -330,9 +335,8 @@ async fn alarm(call: Call, action: AlarmAction) -> Outcome {
     };
     let mut answer = ask(AlarmAction::Get, 0, 0).await?;
     if action == AlarmAction::Deactivate {
-        for alarm in &answer.alarms {
-            let cleared = ask(action, alarm.member_id, alarm.alarm).await?;
-            answer.header = cleared.header;
+        for alarm in std::mem::take(&mut answer).alarms {
+            answer.alarms.extend(ask(action, alarm.member_id, alarm.alarm).await?.alarms);
         }
     }
     match call.printer.format {
@@ -392,7 +396,8 @@ pub async fn move_leader(call: Call) -> Outcome {
     let [id] = call.arguments.as_slice() else {
         return Err(Failure::arguments("move-leader command needs 1 argument"));
     };
-    let target_id = hex_id(id, "member ID arg")?;
+    let target_id = u64::from_str_radix(id, 16)
+        .map_err(|_| Failure::arguments(format!("strconv.ParseUint: parsing {id:?}: invalid syntax")))?;
     let connector = Connector::new(&call.values)?;
     for endpoint in &connector.endpoints {
         let Ok(client) = connector.connect_to(endpoint).await else { continue };

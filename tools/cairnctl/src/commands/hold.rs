@@ -10,6 +10,7 @@ use crate::{
     connect::Client,
     failure::{Code, Failure, Outcome},
     flags::{Flag, number, switch},
+    raw,
     session::Session,
 };
 use bytes::Bytes;
@@ -21,14 +22,15 @@ pub const ELECT: &[Flag] = &[switch("listen", "observation mode").short('l')];
 /// The time to live of a candidate's session.
 const ELECT_TTL_S: i64 = 60;
 
-/// Waits until somebody wants the command to end.
-async fn interrupted() -> Outcome {
+/// Catches signals from now on. The result waits until somebody wants the command to end.
+pub fn interrupted() -> Outcome<impl Future<Output = ()> + Unpin> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
-    Ok(())
+    Ok(Box::pin(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    }))
 }
 
 /// Prints the pair of a key as `get` does.
@@ -46,13 +48,13 @@ pub async fn lock(call: Call) -> Outcome {
         return Err(Failure::arguments("lock takes a lock name argument and an optional command to execute"));
     };
     let client = call.client().await?;
+    let mut stop = interrupted()?;
     let mut session = Session::begin(&client, call.values.number("ttl")).await?;
-    let request = lock::LockRequest { name: name.clone().into(), lease: session.lease };
+    let request = lock::LockRequest { name: raw::bytes(name).into(), lease: session.lease };
     let mut locks = client.lock();
     let held = tokio::select! {
         held = locks.lock(request) => held?.into_inner(),
-        stopped = interrupted() => {
-            stopped?;
+        () = &mut stop => {
             session.end().await?;
             return Err(Failure::new(Code::Error, "context canceled"));
         }
@@ -75,7 +77,7 @@ pub async fn lock(call: Call) -> Outcome {
     }
     show(&call, &client, held.key).await?;
     tokio::select! {
-        stopped = interrupted() => stopped?,
+        () = stop => {}
         () = session.lost() => return Err(Failure::new(Code::Error, "session expired")),
     }
     session.end().await
@@ -85,8 +87,14 @@ pub async fn elect(call: Call) -> Outcome {
     let listen = call.values.switch("listen");
     let client = call.client().await?;
     let (name, proposal) = match call.arguments.as_slice() {
-        [name] if listen => return observe(&call, &client, name).await,
-        [name, proposal] if !listen => (name.clone(), proposal.clone()),
+        [name] if listen => {
+            let stop = interrupted()?;
+            return tokio::select! {
+                lost = observe(&call, &client, name) => lost,
+                () = stop => Ok(()),
+            };
+        }
+        [name, proposal] if !listen => (raw::bytes(name), raw::bytes(proposal)),
         [_] => return Err(Failure::arguments("no proposal argument but -l not set")),
         [_, _] => return Err(Failure::arguments("proposal given but -l is set")),
         _ => {
@@ -95,27 +103,28 @@ pub async fn elect(call: Call) -> Outcome {
             ));
         }
     };
+    let mut stop = interrupted()?;
     let mut session = Session::begin(&client, ELECT_TTL_S).await?;
     let request =
         election::CampaignRequest { name: name.into(), lease: session.lease, value: proposal.into() };
     let mut elections = client.election();
     let leader = tokio::select! {
         won = elections.campaign(request) => won?.into_inner().leader.unwrap_or_default(),
-        stopped = interrupted() => {
-            stopped?;
-            return session.end().await;
+        () = &mut stop => {
+            session.end().await?;
+            return Err(Failure::error("context canceled"));
         }
     };
     show(&call, &client, leader.key).await?;
     tokio::select! {
-        stopped = interrupted() => stopped?,
+        () = stop => {}
         () = session.lost() => return Err(Failure::new(Code::Error, "elect: session expired")),
     }
     session.end().await
 }
 
 async fn observe(call: &Call, client: &Client, name: &str) -> Outcome {
-    let request = election::LeaderRequest { name: name.to_owned().into() };
+    let request = election::LeaderRequest { name: raw::bytes(name).into() };
     let mut leaders = client.election().observe(request).await?.into_inner();
     while let Some(answer) = leaders.message().await? {
         let kvs: Vec<KeyValue> = answer.kv.into_iter().collect();

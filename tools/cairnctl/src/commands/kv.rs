@@ -5,13 +5,17 @@
 
 use super::{Call, range_of, revision_flag};
 use crate::{
+    connect::Client,
     failure::{Code, Failure, Outcome},
     flags::{Flag, Values, number, switch, text},
     json::Object,
     print::{self, Fields, Format, Printer, flat_header, with_header},
+    program::stands_in,
+    raw,
     text::quoted,
 };
 use cairn_proto::etcdserverpb as pb;
+use prost::Message as _;
 use std::{io::Read as _, time::Duration};
 
 pub const GET: &[Flag] = &[
@@ -29,6 +33,7 @@ pub const GET: &[Flag] = &[
     revision_flag("max-create-rev", "Maximum create revision"),
     revision_flag("min-mod-rev", "Minimum modification revision"),
     revision_flag("max-mod-rev", "Maximum modification revision"),
+    switch("stream", "Fetch the answer in parts"),
 ];
 
 pub const PUT: &[Flag] = &[
@@ -64,23 +69,19 @@ pub fn range_request(values: &Values, arguments: &[String]) -> Outcome<pb::Range
     }
     let (key, end) = match arguments {
         [key] => (key, None),
-        [_, _] if one => {
+        [_, _, ..] if one => {
             return Err(Failure::arguments(
                 "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
             ));
         }
-        [key, end] => (key, Some(end)),
+        [key, end, more @ ..] if more.is_empty() || stands_in() => (key, Some(end)),
         _ => {
             return Err(Failure::arguments(
                 "get command needs one argument as key and an optional argument as range_end",
             ));
         }
     };
-    let serializable = match values.text("consistency") {
-        "l" => false,
-        "s" => true,
-        other => return Err(bad(format!("unknown consistency flag {}", quoted(other.as_bytes())))),
-    };
+    let serializable = is_serializable(values)?;
     let (sort_order, sort_target) = sorting(values)?;
     for (least, most, name) in
         [("min-create-rev", "max-create-rev", "CreateRev"), ("min-mod-rev", "max-mod-rev", "ModRev")]
@@ -108,6 +109,14 @@ pub fn range_request(values: &Values, arguments: &[String]) -> Outcome<pb::Range
     })
 }
 
+pub fn is_serializable(values: &Values) -> Outcome<bool> {
+    match values.text("consistency") {
+        "l" => Ok(false),
+        "s" => Ok(true),
+        other => Err(bad(format!("unknown consistency flag {}", quoted(other.as_bytes())))),
+    }
+}
+
 fn sorting(values: &Values) -> Outcome<(pb::range_request::SortOrder, pb::range_request::SortTarget)> {
     use pb::range_request::{SortOrder, SortTarget};
     let (order, target) = (values.text("order"), values.text("sort-by"));
@@ -125,18 +134,43 @@ fn sorting(values: &Values) -> Outcome<(pb::range_request::SortOrder, pb::range_
         "VERSION" => SortTarget::Version,
         _ => return Err(bad(format!("bad sort target {target}"))),
     };
-    Ok((sort_order, sort_target))
+    // The order in which keys are stored needs no sort, and only such a request can be streamed.
+    let stored = (sort_order, sort_target) == (SortOrder::Ascend, SortTarget::Key);
+    Ok((if stored { SortOrder::None } else { sort_order }, sort_target))
 }
 
 fn bad(text: String) -> Failure {
     Failure::new(Code::BadFeature, text)
 }
 
+async fn range(
+    client: &Client,
+    request: pb::RangeRequest,
+    in_parts: bool,
+) -> tonic::Result<tonic::Response<pb::RangeResponse>> {
+    if !in_parts {
+        return client.kv().range(request).await;
+    }
+    let (mut parts, mut whole) =
+        (client.kv().range_stream(request).await?.into_inner(), pb::RangeResponse::default());
+    while let Some(part) = parts.message().await? {
+        let mut part = part.range_response.unwrap_or_default();
+        whole.kvs.append(&mut part.kvs);
+        whole = pb::RangeResponse { kvs: whole.kvs, ..part };
+    }
+    Ok(whole.into())
+}
+
 pub async fn get(call: Call) -> Outcome {
     let request = range_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
-    let answer = client.soon(client.kv().range(request.clone())).await?;
-    if request.count_only && call.printer.format != Format::Fields && call.printer.format != Format::Json {
+    let answer = client
+        .read(async |client| range(client, request.clone(), call.values.switch("stream")).await)
+        .await?;
+    if request.count_only
+        && call.printer.format != Format::Fields
+        && (stands_in() || call.printer.format != Format::Json)
+    {
         return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
     }
     if call.values.switch("print-value-only") {
@@ -203,26 +237,26 @@ pub fn put_request(values: &Values, arguments: &[String]) -> Outcome<pb::PutRequ
             "bad lease ID (strconv.ParseInt: parsing {shown}: invalid syntax), expecting ID in Hex"
         ))
     })?;
+    let lacking = || Failure::arguments("put command needs 1 argument and input from stdin or 2 arguments");
     let ignore_value = values.switch("ignore-value");
     let value = match arguments {
         [_, _, ..] if ignore_value => {
             return Err(Failure::arguments("put command needs only 1 argument when 'ignore-value' is set"));
         }
         [_] if ignore_value => Vec::new(),
-        [_, value] => value.as_bytes().to_vec(),
+        [_, value, more @ ..] if more.is_empty() || stands_in() => raw::bytes(value),
         [_] => {
             let mut value = Vec::new();
             std::io::stdin().lock().read_to_end(&mut value)?;
+            if value.is_empty() {
+                return Err(lacking());
+            }
             value
         }
-        _ => {
-            return Err(Failure::arguments(
-                "put command needs 1 argument and input from stdin or 2 arguments",
-            ));
-        }
+        _ => return Err(lacking()),
     };
     Ok(pb::PutRequest {
-        key: arguments[0].clone().into(),
+        key: raw::bytes(&arguments[0]).into(),
         value: value.into(),
         lease,
         prev_kv: values.switch("prev-kv"),
@@ -234,7 +268,8 @@ pub fn put_request(values: &Values, arguments: &[String]) -> Outcome<pb::PutRequ
 pub async fn put(call: Call) -> Outcome {
     let request = put_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
-    let answer = client.soon(client.kv().put(request)).await?;
+    let answer =
+        client.write(request.encoded_len(), async |client| client.kv().put(request.clone()).await).await?;
     match call.printer.format {
         Format::Simple => {
             let mut out = Vec::new();
@@ -310,7 +345,9 @@ pub async fn delete(call: Call) -> Outcome {
         tokio::time::sleep(REGRET).await;
     }
     let client = call.client().await?;
-    let answer = client.soon(client.kv().delete_range(request)).await?;
+    let answer = client
+        .write(request.encoded_len(), async |client| client.kv().delete_range(request.clone()).await)
+        .await?;
     match call.printer.format {
         Format::Simple => {
             let mut out = Vec::new();
@@ -357,7 +394,7 @@ pub async fn compact(call: Call) -> Outcome {
     let physical = call.values.switch("physical");
     let client = call.client().await?;
     let request = pb::CompactionRequest { revision, physical };
-    if physical {
+    if physical && !stands_in() {
         client.kv().compact(request).await?;
     } else {
         client.soon(client.kv().compact(request)).await?;

@@ -3,18 +3,17 @@
 //!
 //! Owns      what is printed of leases. Their ids have 16 hexadecimal digits.
 
-use super::{Call, Command, Run, hex_id, kv::beside_header};
+use super::{Call, Command, Run, kv::beside_header};
 use crate::{
+    connect::PATIENCE,
     failure::{Code, Failure, Outcome},
     flags::switch,
     json::{Object, bytes, list},
     print::{self, Fields, Format},
+    session,
     text::quoted,
 };
-use cairn_proto::etcdserverpb as pb;
-use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use cairn_proto::{errors, etcdserverpb as pb};
 
 pub const COMMANDS: &[Command] = &[
     Command {
@@ -56,7 +55,11 @@ pub const COMMANDS: &[Command] = &[
 
 fn lease_id(call: &Call, command: &str) -> Outcome<i64> {
     match call.arguments.as_slice() {
-        [id] => Ok(hex_id(id, "lease ID arg")? as i64),
+        [id] => u64::from_str_radix(id, 16).map(|id| id as i64).map_err(|_| {
+            let why = format!("strconv.ParseInt: parsing {id:?}: invalid syntax");
+            Failure::arguments(format!("bad lease ID arg ({why}), expecting ID in Hex"))
+        }),
+        _ if command == "revoke" => Err(Failure::arguments("lease revoke command needs 1 argument")),
         _ => Err(Failure::arguments(format!("lease {command} command needs lease ID as argument"))),
     }
 }
@@ -70,7 +73,9 @@ async fn grant(call: Call) -> Outcome {
         Failure::arguments(format!("bad TTL (strconv.ParseInt: parsing {shown}: invalid syntax)"))
     })?;
     let client = call.client().await?;
-    let granted = client.soon(client.lease().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 })).await;
+    let granted = client
+        .change(async |client| client.lease().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await)
+        .await;
     let answer = granted.map_err(|why| Failure::new(why.code, format!("failed to grant lease ({why})")))?;
     match call.printer.format {
         Format::Simple => print::line(format!("lease {:016x} granted with TTL({}s)", answer.id, answer.ttl)),
@@ -84,18 +89,19 @@ async fn grant(call: Call) -> Outcome {
         Format::Fields => {
             let mut fields = Fields::default();
             fields.header(&call.printer, answer.header.as_ref());
-            fields.add("ID", call.printer.id(answer.id as u64));
+            fields.add("ID", call.printer.lease(answer.id));
             fields.add("TTL", answer.ttl);
             fields.print()
         }
-        _ => Err(call.printer.unsupported()),
+        _ => header_alone(&call, answer.header),
     }
 }
 
 async fn revoke(call: Call) -> Outcome {
     let id = lease_id(&call, "revoke")?;
     let client = call.client().await?;
-    let revoked = client.soon(client.lease().lease_revoke(pb::LeaseRevokeRequest { id })).await;
+    let revoked =
+        client.change(async |client| client.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await).await;
     let answer = revoked.map_err(|why| Failure::new(why.code, format!("failed to revoke lease ({why})")))?;
     match call.printer.format {
         Format::Simple => print::line(format!("lease {id:016x} revoked")),
@@ -113,9 +119,10 @@ async fn revoke(call: Call) -> Outcome {
 async fn time_to_live(call: Call) -> Outcome {
     let id = lease_id(&call, "timetolive")?;
     let keys = call.values.switch("keys");
-    let client = call.client().await.map_err(|why| Failure { code: Code::BadConnection, ..why })?;
+    let client = call.client().await.map_err(bad_connection)?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
-    let answer = client.lease().lease_time_to_live(request).await?.into_inner();
+    let answer =
+        client.patient().soon(client.lease().lease_time_to_live(request)).await.map_err(bad_connection)?;
     match call.printer.format {
         Format::Simple if answer.granted_ttl == 0 && answer.ttl == -1 => {
             print::line(format!("lease {id:016x} already expired"))
@@ -149,19 +156,23 @@ async fn time_to_live(call: Call) -> Outcome {
         Format::Fields => {
             let mut fields = Fields::default();
             fields.header(&call.printer, answer.header.as_ref());
-            fields.add("ID", call.printer.id(answer.id as u64));
+            fields.add("ID", call.printer.lease(answer.id));
             fields.add("TTL", answer.ttl);
             fields.add("GrantedTTL", answer.granted_ttl);
             answer.keys.iter().for_each(|key| fields.add("Key", quoted(key)));
             fields.print()
         }
-        _ => Err(call.printer.unsupported()),
+        _ => header_alone(&call, answer.header),
     }
 }
 
 async fn leases(call: Call) -> Outcome {
     let client = call.client().await?;
-    let answer = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
+    let answer = client
+        .patient()
+        .soon(client.lease().lease_leases(pb::LeaseLeasesRequest {}))
+        .await
+        .map_err(bad_connection)?;
     match call.printer.format {
         Format::Simple => {
             let mut text = format!("found {} leases\n", answer.leases.len());
@@ -179,23 +190,26 @@ async fn leases(call: Call) -> Outcome {
         Format::Fields => {
             let mut fields = Fields::default();
             fields.header(&call.printer, answer.header.as_ref());
-            answer.leases.iter().for_each(|lease| fields.add("ID", call.printer.id(lease.id as u64)));
+            answer.leases.iter().for_each(|lease| fields.add("ID", call.printer.lease(lease.id)));
             fields.print()
         }
-        _ => Err(call.printer.unsupported()),
+        _ => header_alone(&call, answer.header),
     }
 }
 
 async fn keep_alive(call: Call) -> Outcome {
     let id = lease_id(&call, "keep-alive")?;
-    let client = call.client().await?;
-    let (requests, waiting) = mpsc::channel(1);
-    let mut answers = client.lease().lease_keep_alive(ReceiverStream::new(waiting)).await?.into_inner();
+    let mut client = call.client().await.map_err(bad_connection)?;
+    let (once, mut left) = (call.values.switch("once"), PATIENCE);
     loop {
-        requests.send(pb::LeaseKeepAliveRequest { id }).await.ok();
-        let Some(answer) = answers.message().await? else {
-            return Err(Failure::new(Code::Error, "the member ended the stream"));
+        let answer = match session::renew(&mut client, id, left).await {
+            // Nobody answered while the lease lived.
+            Err(failure) if failure.transient && !once => pb::LeaseKeepAliveResponse::default(),
+            answer => answer.map_err(bad_connection)?,
         };
+        if answer.ttl <= 0 && once {
+            return Err(Failure::new(Code::BadConnection, errors::LEASE_NOT_FOUND.text));
+        }
         if answer.ttl <= 0 {
             return match call.printer.format {
                 Format::Simple => print::line(format!("lease {id:016x} expired or revoked.")),
@@ -210,15 +224,28 @@ async fn keep_alive(call: Call) -> Outcome {
             Format::Fields => {
                 let mut fields = Fields::default();
                 fields.header(&call.printer, answer.header.as_ref());
-                fields.add("ID", call.printer.id(answer.id as u64));
+                fields.add("ID", call.printer.lease(answer.id));
                 fields.add("TTL", answer.ttl);
                 fields.print()?;
             }
-            _ => return Err(call.printer.unsupported()),
+            _ => header_alone(&call, answer.header)?,
         }
-        if call.values.switch("once") {
+        if once {
             return Ok(());
         }
-        tokio::time::sleep(Duration::from_millis((answer.ttl as u64 * 1000 / 3).max(1))).await;
+        left = session::rest(answer.ttl).await;
+    }
+}
+
+fn bad_connection(failure: Failure) -> Failure {
+    failure.with_code(Code::BadConnection)
+}
+
+/// Prints the formats that have no form for a lease. In protobuf, `etcdctl` prints only the header (OF-5).
+fn header_alone(call: &Call, header: Option<pb::ResponseHeader>) -> Outcome {
+    if call.printer.format == Format::Protobuf {
+        print::protobuf(&header.unwrap_or_default())
+    } else {
+        Err(call.printer.unsupported())
     }
 }

@@ -5,6 +5,7 @@
 
 use super::{Call, Command, Run, hex_id};
 use crate::{
+    connect::Connector,
     failure::{Failure, Outcome},
     flags::{Flag, Kind, switch, text},
     json::{Object, string},
@@ -184,9 +185,11 @@ async fn promote(call: Call) -> Outcome {
 }
 
 async fn members(call: Call) -> Outcome {
-    let linearizable = call.values.text("consistency") != "s";
+    let linearizable = !super::kv::is_serializable(&call.values)?;
     let client = call.client().await?;
-    let answer = client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable })).await?;
+    let answer = client
+        .read(async |client| client.cluster().member_list(pb::MemberListRequest { linearizable }).await)
+        .await?;
     let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
     match call.printer.format {
         Format::Simple => {
@@ -231,11 +234,11 @@ fn row(member: &pb::Member) -> Vec<String> {
 ///
 /// # Errors
 /// If no endpoint tells them.
-pub async fn all_endpoints(call: &Call) -> Outcome<Vec<String>> {
+pub async fn all_endpoints(connector: &Connector) -> Outcome<Vec<String>> {
     let failed = |why: Failure| {
-        Failure::new(why.code, format!("failed to fetch endpoints from etcd cluster member list: {why}"))
+        Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {why}"))
     };
-    let client = call.client().await.map_err(failed)?;
+    let client = connector.connect().await.map_err(failed)?;
     let request = pb::MemberListRequest { linearizable: true };
     let answer = client.soon(client.cluster().member_list(request)).await.map_err(failed)?;
     Ok(answer.members.iter().flat_map(|member| member.client_urls.clone()).collect())

@@ -6,17 +6,22 @@
 
 mod auth;
 mod backup;
+mod check;
 mod complete;
 mod ctx;
 mod endpoint;
+mod help;
 mod hold;
 mod kv;
 mod lease;
 mod member;
 mod migrate;
+mod mirror;
+mod offline;
 mod past;
 mod replace;
 mod restore;
+mod settings;
 mod snapshot;
 mod tree;
 mod txn;
@@ -24,10 +29,11 @@ mod watch;
 
 use crate::{
     connect::{Client, Connector},
-    contexts,
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, Values, joined, number, switch, text},
+    flags::{Flag, Kind, Values, duration, joined, number, switch, text},
     print::{self, Printer},
+    program::{Program, stands_in},
+    raw,
     text::quoted,
 };
 use cairn_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -72,10 +78,14 @@ impl Call {
 /// Flags of every command (GF-1).
 pub const GLOBAL: &[Flag] = &[
     Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "members to ask, with commas between them"),
-    text("write-out", "simple", "format of the output: fields, json, protobuf, simple, table or yaml")
-        .short('w'),
-    text("output", "", "the same as --write-out").short('o'),
-    text("context", "", "take endpoints, certificates and user from this context (see ctx)"),
+    text(
+        "write-out",
+        "simple",
+        "format of the output: fields, json, protobuf, simple, table; cairnctl also has yaml",
+    )
+    .short('w'),
+    text("output", "", "the same as --write-out").short('o').own(),
+    text("context", "", "take endpoints, certificates and user from this context (see ctx)").own(),
     switch("hex", "print keys and values as hexadecimal bytes"),
     Flag::new("dial-timeout", Kind::Duration, "2s", "how long to wait for a connection"),
     Flag::new("command-timeout", Kind::Duration, "5s", "how long to wait for an answer"),
@@ -92,7 +102,45 @@ pub const GLOBAL: &[Flag] = &[
     text("user", "", "name[:password]; the password is asked for if it is missing"),
     text("password", "", "password of --user"),
     text("auth-jwt-token", "", "token to send instead of logging in"),
+    duration(
+        "keepalive-time",
+        "2s",
+        "silence after which a connection is pinged; less than 10s counts as 10s",
+    ),
+    duration("keepalive-timeout", "6s", "how long to wait for the answer to a ping"),
+    number("max-request-bytes", "0", "largest request to send; 0 means 2 MiB"),
+    number("max-recv-bytes", "0", "largest answer to accept; 0 means any"),
+    text("discovery-srv", "", "take the endpoints from the SRV records of this domain").short('d'),
+    text("discovery-srv-name", "", "suffix of the service in these records"),
+    Flag::new("insecure-discovery", Kind::Switch, "true", "also take records of endpoints without TLS"),
+    switch("debug", "print the global flags and each attempt to connect"),
 ];
+
+/// The commands that etcd's tools lack, each after its group.
+const OWN: &[&str] = &[
+    "history",
+    "diff",
+    "migrate",
+    "backup",
+    "recover",
+    "ctx",
+    "hashkv",
+    "member replace",
+    "snapshot status",
+    "snapshot restore",
+    "snapshot convert",
+];
+
+const ETCDUTL: &[Command] = &[
+    offline::DEFRAG,
+    offline::HASH_KV,
+    Command { name: "migrate", ..offline::STORAGE },
+    Command::group("snapshot", "Reads and restores snapshots", &[snapshot::STATUS, restore::SNAPSHOT]),
+    complete::COMMAND,
+    VERSION,
+    help::HELP,
+];
+const ETCDUTL_GLOBAL: &[Flag] = &[GLOBAL[1], offline::TIMEOUT];
 
 const RANGE: &[Flag] =
     &[switch("prefix", "all keys that begin with <key>"), switch("from-key", "all keys from <key> on")];
@@ -126,7 +174,7 @@ const COMMANDS: &[Command] = &[
         name: "get",
         arguments: "[options] <key> [range_end]",
         about: "Gets the key or a range of keys",
-        flags: &joined::<{ kv::GET.len() + 1 }>(kv::GET, &[tree::FLAG]),
+        flags: &joined::<{ kv::GET.len() + 1 }>(kv::GET, &[tree::FLAG.own()]),
         run: Run::Leaf(|call| {
             if call.values.switch("tree") { Box::pin(tree::tree(call)) } else { Box::pin(kv::get(call)) }
         }),
@@ -176,8 +224,14 @@ const COMMANDS: &[Command] = &[
         name: "defrag",
         arguments: "",
         about: "Defragments the storage of the etcd members with given endpoints",
-        flags: endpoint::CLUSTER,
-        run: Run::Leaf(|call| Box::pin(endpoint::defrag(call))),
+        flags: &[endpoint::CLUSTER[0], offline::DATA_DIR.own(), offline::TIMEOUT.own()],
+        run: Run::Leaf(|call| {
+            if call.values.is_set("data-dir") {
+                Box::pin(offline::defrag(call))
+            } else {
+                Box::pin(endpoint::defrag(call))
+            }
+        }),
     },
     Command {
         name: "move-leader",
@@ -210,17 +264,71 @@ const COMMANDS: &[Command] = &[
     Command::group("role", "Role related commands", auth::ROLE),
     Command::group("ctx", "Keeps endpoints, certificates and user under a name", ctx::COMMANDS),
     complete::COMMAND,
-    Command {
-        name: "version",
-        arguments: "",
-        about: "Prints the version of cairnctl",
-        flags: &[],
-        run: Run::Leaf(|_| Box::pin(async { version() })),
-    },
+    offline::HASH_KV,
+    mirror::COMMAND,
+    Command::group("check", "Measures the speed or the memory of a cluster", check::COMMANDS),
+    VERSION,
+    help::OPTIONS,
+    help::HELP,
 ];
 
+const VERSION: Command = Command {
+    name: "version",
+    arguments: "",
+    about: "Prints the version of this program",
+    flags: &[],
+    run: Run::Leaf(|_| Box::pin(async { version() })),
+};
+
+/// The release of etcd whose tools this program stands in for.
+const ETCD_VERSION: &str = "3.7.1";
+
 fn version() -> Outcome {
-    print::line(concat!("cairnctl version: ", env!("CARGO_PKG_VERSION"), "\nAPI version: 3.7"))
+    let version = if stands_in() { ETCD_VERSION } else { env!("CARGO_PKG_VERSION") };
+    print::line(format!("{} version: {version}\nAPI version: 3.7", Program::called().name()))
+}
+
+fn global() -> &'static [Flag] {
+    if Program::called() == Program::Etcdutl { ETCDUTL_GLOBAL } else { GLOBAL }
+}
+
+/// How far the words of a line lead into the table of commands.
+struct Found {
+    /// The names of the program, the group and the command.
+    path: Vec<&'static str>,
+    command: Option<&'static Command>,
+    /// The words without these names.
+    rest: Vec<String>,
+}
+
+impl Found {
+    fn of(words: &[String]) -> Found {
+        let mut found = Found { path: vec![Program::called().name()], command: None, rest: words.to_vec() };
+        while let Some((at, name)) = next_name(&found.rest)
+            && let Some(command) = find(&found.below(), &name)
+        {
+            found.rest.remove(at);
+            found.path.push(command.name);
+            found.command = Some(command);
+        }
+        found
+    }
+
+    /// Returns the commands that may follow.
+    fn below(&self) -> Vec<&'static Command> {
+        let all = match self.command.map(|command| &command.run) {
+            None if Program::called() == Program::Etcdutl => ETCDUTL,
+            None => COMMANDS,
+            Some(Run::Group(inner)) => inner,
+            Some(Run::Leaf(_)) => &[],
+        };
+        let is_own = |name| OWN.contains(&[&self.path[1..], &[name]].concat().join(" ").as_str());
+        all.iter().filter(|command| Program::called() != Program::Etcdctl || !is_own(command.name)).collect()
+    }
+
+    fn flags(&self) -> &'static [Flag] {
+        self.command.map_or(&[], |command| command.flags)
+    }
 }
 
 /// Runs the command that the arguments name.
@@ -233,32 +341,26 @@ pub async fn run(arguments: &[String]) -> Outcome {
     {
         return complete::candidates(words).await;
     }
-    let mut path = vec!["cairnctl"];
-    let (mut commands, mut rest) = (COMMANDS, arguments.to_vec());
-    loop {
-        let Some((at, name)) = next_name(&rest) else {
-            return print::write(help(&path, commands).as_bytes());
-        };
-        let command = find(commands, &name).ok_or_else(|| unknown(&name, &path))?;
-        rest.remove(at);
-        path.push(command.name);
-        match command.run {
-            Run::Group(inner) => commands = inner,
-            Run::Leaf(run) => {
-                if rest.iter().take_while(|word| *word != "--").any(|word| word == "--help" || word == "-h") {
-                    return print::write(usage(&path, command).as_bytes());
-                }
-                let mut values = Values::new(&[GLOBAL, command.flags]);
-                let arguments = values.take(&rest).map_err(|failure| with_usage(failure, &path, command))?;
-                values.take_variables("ETCDCTL", std::env::vars())?;
-                if path[1] != "ctx" {
-                    contexts::apply(&mut values)?;
-                }
-                let printer = printer(&values, &path)?;
-                return run(Call { values, arguments, printer }).await;
-            }
-        }
+    let found = Found::of(arguments);
+    execute(&found).await.map_err(|failure| {
+        if failure.usage { Failure::error(format!("{failure}\n{}", help::page(&found))) } else { failure }
+    })
+}
+
+async fn execute(found: &Found) -> Outcome {
+    // etcd's tools answer an unknown name within a group with the group's help.
+    let needs_name = found.command.is_none() || !stands_in() && !found.below().is_empty();
+    if let Some((_, name)) = next_name(&found.rest).filter(|_| needs_name) {
+        return Err(unknown(&name, &found.path));
     }
+    let mut values = Values::new(&[global(), found.flags(), &[help::FLAG]]);
+    let arguments = values.take(&found.rest)?;
+    let Some(Command { run: Run::Leaf(run), .. }) = found.command.filter(|_| !values.switch("help")) else {
+        return print::write(help::page(found).as_bytes());
+    };
+    settings::complete(&mut values, found.path[1]).await?;
+    let printer = printer(&values, &found.path)?;
+    run(Call { values, arguments, printer }).await
 }
 
 fn printer(values: &Values, path: &[&str]) -> Outcome<Printer> {
@@ -271,26 +373,30 @@ fn printer(values: &Values, path: &[&str]) -> Outcome<Printer> {
     Ok(if has_table { printer.preferring_table(values) } else { printer })
 }
 
-/// The first word that is no flag and no value of a global one, and its place.
+/// The first word that is no flag and no flag's value, and its place. A flag of a command takes a value here.
 fn next_name(words: &[String]) -> Option<(usize, String)> {
     let mut at = 0;
     while let Some(word) = words.get(at) {
         let Some(flag) = word.strip_prefix('-') else { return Some((at, word.clone())) };
         let name = flag.trim_start_matches('-');
-        let takes_value = !name.contains('=')
-            && GLOBAL.iter().any(|known| {
-                known.kind != Kind::Switch
-                    && (known.name == name || known.short.is_some_and(|c| name == c.to_string()))
-            });
+        let mut switches = global()
+            .iter()
+            .chain(endpoint::CLUSTER)
+            .chain([&help::FLAG])
+            .filter(|known| known.kind == Kind::Switch);
+        let is_bare = !name.contains('=') && (flag.starts_with('-') || name.len() == 1);
+        let takes_value = is_bare
+            && !switches
+                .any(|known| known.name == name || known.short.is_some_and(|c| name == c.to_string()));
         at += if takes_value { 2 } else { 1 };
     }
     None
 }
 
-fn find(commands: &'static [Command], name: &str) -> Option<&'static Command> {
-    let exact = commands.iter().find(|command| command.name == name);
+fn find(commands: &[&'static Command], name: &str) -> Option<&'static Command> {
+    let exact = commands.iter().copied().find(|command| command.name == name);
     exact.or_else(|| {
-        let mut close = commands.iter().filter(|command| command.name.starts_with(name));
+        let mut close = commands.iter().copied().filter(|command| command.name.starts_with(name));
         close.next().filter(|_| close.next().is_none())
     })
 }
@@ -305,54 +411,6 @@ fn unknown(name: &str, path: &[&str]) -> Failure {
             quoted(path.as_bytes())
         ),
     )
-}
-
-fn with_usage(failure: Failure, path: &[&str], command: &Command) -> Failure {
-    if !failure.usage {
-        return failure;
-    }
-    Failure { text: format!("{}\n{}", failure.text, usage(path, command)), ..failure }
-}
-
-fn help(path: &[&str], commands: &[Command]) -> String {
-    let mut out = format!("Usage: {} <command>\n\n", path.join(" "));
-    let width = commands.iter().map(|command| command.name.len()).max().unwrap_or_default();
-    for command in commands {
-        out.push_str(&format!("  {:width$}  {}\n", command.name, command.about));
-    }
-    out.push_str(&format!("\nGlobal flags, each also as a variable ETCDCTL_NAME:\n{}", flags(GLOBAL)));
-    out
-}
-
-fn usage(path: &[&str], command: &Command) -> String {
-    let mut out = format!("Usage: {} {}\n\n{}\n", path.join(" "), command.arguments, command.about);
-    if !command.flags.is_empty() {
-        out.push_str(&format!("\n{}", flags(command.flags)));
-    }
-    out
-}
-
-fn flags(flags: &[Flag]) -> String {
-    let named = |flag: &Flag| {
-        let short = flag.short.map_or("    ".to_owned(), |short| format!("-{short}, "));
-        let value = match flag.kind {
-            Kind::Switch => "",
-            Kind::Text => "=TEXT",
-            Kind::List => "=LIST",
-            Kind::Number => "=N",
-            Kind::Duration => "=TIME",
-        };
-        format!("  {short}--{}{value}", flag.name)
-    };
-    let width = flags.iter().map(|flag| named(flag).len()).max().unwrap_or_default();
-    let line = |flag: &Flag| {
-        let default = match flag.default {
-            "" | "false" | "0" => String::new(),
-            default => format!(" (default {default})"),
-        };
-        format!("{:width$}  {}{default}\n", named(flag), flag.help)
-    };
-    flags.iter().map(line).collect()
 }
 
 /// Reads an id in hexadecimal.
@@ -379,8 +437,8 @@ pub fn end_of_prefix(prefix: &[u8]) -> Vec<u8> {
 /// Key and end of a range as `--prefix` and `--from-key` make them: an empty key is the first one.
 fn range_of(values: &Values, key: &str, end: Option<&String>) -> (Vec<u8>, Vec<u8>) {
     let (prefix, from) = (values.switch("prefix"), values.switch("from-key"));
-    match (key.as_bytes(), end) {
-        (key, Some(end)) => (key.to_vec(), end.as_bytes().to_vec()),
+    match (&raw::bytes(key)[..], end) {
+        (key, Some(end)) => (key.to_vec(), raw::bytes(end)),
         (b"", None) if prefix || from => (vec![0], vec![0]),
         (key, None) if prefix => (key.to_vec(), end_of_prefix(key)),
         (key, None) if from => (key.to_vec(), vec![0]),
@@ -400,7 +458,7 @@ mod tests {
     // rule: CV-2
     #[test]
     fn a_command_is_found_by_a_beginning_that_no_other_has() {
-        let found = |name: &str| find(COMMANDS, name).map(|command| command.name);
+        let found = |name: &str| Found::of(&[name.to_owned()]).command.map(|command| command.name);
         assert_eq!(found("compact"), Some("compaction"));
         assert_eq!(found("ep"), None);
         assert_eq!((found("end"), found("mem")), (Some("endpoint"), Some("member")));

@@ -87,6 +87,7 @@ impl<'a> Changed<'a> {
 async fn history(call: Call) -> Outcome {
     let [key] = call.arguments.as_slice() else { return Err(Failure::arguments("history needs one key")) };
     let (json, client) = (Report::new(&call.values)?.json, call.client().await?);
+    let key = crate::raw::bytes(key);
     let at = |revision| RangeRequest { key: key.clone().into(), revision, ..Default::default() };
     let newest = client.soon(client.kv().range(at(0))).await?;
     let now = newest.header.unwrap_or_default().revision;
@@ -99,7 +100,7 @@ async fn history(call: Call) -> Outcome {
             width = now.to_string().len()
         )),
     };
-    let mut revision = compaction_between(&client, key.as_bytes(), 1, now).await?.unwrap_or(1);
+    let mut revision = compaction_between(&client, &key, 1, now).await?.unwrap_or(1);
     let mut before = client.soon(client.kv().range(at(revision))).await?.kvs.pop();
     if let Some(oldest) = &before {
         show(oldest.mod_revision, Changed { word: "oldest", before: None, after: Some(oldest) })?;
@@ -111,7 +112,7 @@ async fn history(call: Call) -> Outcome {
     while revision < last {
         for change in changes.next(CHANGES_BYTES).await? {
             revision = change.kv.mod_revision;
-            if change.kv.key == key.as_bytes() {
+            if change.kv.key == key {
                 let after = (!change.delete).then_some(change.kv);
                 show(revision, Changed::of(before.as_ref(), after.as_ref()))?;
                 before = after;
@@ -129,8 +130,8 @@ async fn diff(call: Call) -> Outcome {
     let (json, client) = (Report::new(&call.values)?.json, call.client().await?);
     let request = |revision| match call.arguments.get(2).filter(|prefix| !prefix.is_empty()) {
         Some(prefix) => RangeRequest {
-            key: prefix.clone().into(),
-            range_end: end_of_prefix(prefix.as_bytes()).into(),
+            key: crate::raw::bytes(prefix).into(),
+            range_end: end_of_prefix(&crate::raw::bytes(prefix)).into(),
             revision,
             ..Default::default()
         },

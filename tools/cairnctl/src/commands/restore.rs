@@ -8,7 +8,9 @@ use super::{Call, Command, Run};
 use crate::{
     failure::{Code, Failure, Outcome},
     flags::{Flag, Kind, Values, joined, number, switch, text},
+    image, log,
     print::format_name,
+    program::stands_in,
     report::{JSON, Report},
 };
 use cairn_engine_tool::{cli, tasks};
@@ -31,12 +33,14 @@ const SKIP_HASH_CHECK: Flag = switch(
     "skip-hash-check",
     "Ignore snapshot integrity hash value (required if copied from data directory)",
 );
+const MAP_SIZE: Flag =
+    number("initial-memory-map-size", "0", "No effect here, and a warning: a store sizes its own mapping");
 
 pub const SNAPSHOT: Command = Command {
     name: "restore",
     arguments: "<filename> --data-dir {output dir} [options]",
     about: "Makes a data directory of Cairn from a snapshot of etcd or a backup of Cairn",
-    flags: &joined::<10>(&[DATA_DIR, SKIP_HASH_CHECK, JSON, TOKEN], NEW_MEMBER),
+    flags: &joined::<11>(&[DATA_DIR, SKIP_HASH_CHECK, JSON.own(), TOKEN, MAP_SIZE], NEW_MEMBER),
     run: Run::Leaf(|call| Box::pin(async move { snapshot(&call) })),
 };
 
@@ -106,9 +110,43 @@ fn snapshot(Call { values, arguments, .. }: &Call) -> Outcome {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
     let new = cli::Restore { skip_hash_check: values.switch("skip-hash-check"), ..new_member(values, file)? };
+    if values.is_set(MAP_SIZE.name) {
+        log::line("warn", "--initial-memory-map-size has no effect: a store sizes its own mapping", &[]);
+    }
+    if stands_in() {
+        return as_etcdutl(new);
+    }
     // etcdutl accepts every format here, and scripts set one for all their commands.
     let json = json(values).unwrap_or_default();
     tasks::restore(&new, json).map_err(Failure::error)
+}
+
+/// Restores with the refusals and the log of `etcdutl` (UT-3).
+fn as_etcdutl(new: cli::Restore) -> Outcome {
+    if new.dir.exists() && !new.dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+        return Err(Failure::error(format!("data-dir {:?} not empty or could not be read", new.dir)));
+    }
+    if let Some(log) = new.wal_dir.as_ref().filter(|log| log.exists()) {
+        return Err(Failure::error(format!("wal-dir {log:?} exists")));
+    }
+    let (file, dir) = (new.file.display().to_string(), new.dir.display().to_string());
+    let places = [("path", file.as_str()), ("data-dir", &dir)];
+    log::line("info", "restoring snapshot", &places);
+    if !new.file.exists() {
+        return Err(Failure::error(format!("open {file}: no such file or directory")));
+    }
+    if !new.skip_hash_check {
+        image::check_sum(&new.file)?;
+    }
+    let report =
+        tasks::restore_quietly(&cli::Restore { skip_hash_check: true, ..new }).map_err(Failure::error)?;
+    let cluster = &report["new_cluster"];
+    for member in cluster["members"].as_array().into_iter().flatten() {
+        let ids = [("cluster-id", &cluster["cluster_id"]), ("added-peer-id", &member["member_id"])];
+        log::line("info", "added member", &ids.map(|(name, id)| (name, id.as_str().unwrap_or_default())));
+    }
+    log::line("info", "restored snapshot", &places);
+    Ok(())
 }
 
 fn from_data_dir(Call { values, arguments, .. }: &Call) -> Outcome {

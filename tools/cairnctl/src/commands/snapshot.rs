@@ -11,16 +11,26 @@ use crate::{
     flags::{Flag, text},
     image::{self, Part, Status, look},
     json::{Object, string},
+    log,
     print::{self, Fields, Format},
+    program::stands_in,
     table,
-    text::{quoted, size as si_size},
+    text::size as si_size,
 };
 use cairn_core::{Version, etcd::OLDEST};
 use cairn_engine_tool::tasks;
 use std::{fs::File, path::Path};
 
 const STORAGE_VERSION: &[Flag] =
-    &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6")];
+    &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6").own()];
+
+pub const STATUS: Command = Command {
+    name: "status",
+    arguments: "<filename>",
+    about: "Gets backend snapshot status of a given file",
+    flags: &[],
+    run: Run::Leaf(|call| Box::pin(async move { status(&call) })),
+};
 
 pub const COMMANDS: &[Command] = &[
     Command {
@@ -30,13 +40,7 @@ pub const COMMANDS: &[Command] = &[
         flags: STORAGE_VERSION,
         run: Run::Leaf(|call| Box::pin(save(call))),
     },
-    Command {
-        name: "status",
-        arguments: "<filename>",
-        about: "Gets backend snapshot status of a given file",
-        flags: &[],
-        run: Run::Leaf(|call| Box::pin(async move { status(&call) })),
-    },
+    STATUS,
     restore::SNAPSHOT,
     Command {
         name: "convert",
@@ -95,6 +99,9 @@ async fn save(call: Call) -> Outcome {
     } else {
         fetch.await?
     };
+    if stands_in() {
+        log::line("info", "saved", &[("path", to)]);
+    }
     print::line(format!("Snapshot saved at {to}"))?;
     if version.is_empty() { Ok(()) } else { print::line(format!("Server version {version}")) }
 }
@@ -122,7 +129,7 @@ fn status(call: &Call) -> Outcome {
     match call.printer.format {
         Format::Simple => print::line(cells().join(", ")),
         Format::Table => {
-            let head = ["hash", "revision", "total keys", "total size", "storage version"];
+            let head = ["hash", "revision", "total keys", "total size", "version"];
             print::write(table::draw(&head, &[cells()]).as_bytes())
         }
         Format::Json => print::line(
@@ -140,7 +147,7 @@ fn status(call: &Call) -> Outcome {
             fields.add("Revision", revision);
             fields.add("Keys", keys);
             fields.add("Size", bytes);
-            fields.add("Version", quoted(version.as_bytes()));
+            fields.add("Version", &version);
             fields.print()
         }
         Format::Protobuf => Err(call.printer.unsupported()),

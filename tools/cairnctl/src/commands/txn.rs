@@ -18,6 +18,7 @@ use pb::{
     request_op::Request,
     response_op::Response,
 };
+use prost::Message as _;
 use std::io::{self, BufRead};
 
 pub async fn txn(call: Call) -> Outcome {
@@ -27,7 +28,10 @@ pub async fn txn(call: Call) -> Outcome {
     let interactive = call.values.switch("interactive");
     let client = call.client().await?;
     let request = read(&mut io::stdin().lock(), interactive)?;
-    let answer = client.kv().txn(request).await?.into_inner();
+    let answer = client
+        .patient()
+        .write(request.encoded_len(), async |client| client.kv().txn(request.clone()).await)
+        .await?;
     match call.printer.format {
         Format::Simple => {
             let mut out = Vec::new();

@@ -6,19 +6,20 @@
 use super::{Call, end_of_prefix, revision_flag, txn};
 use crate::{
     child,
-    connect::Client,
     failure::{Code, Failure, Outcome},
     flags::{Flag, Values, switch},
+    follow::Follower,
     json::{Object, string},
     print::{self, Fields, Format, Printer, header},
+    program::stands_in,
+    raw,
     text::quoted,
     words,
 };
 use cairn_proto::{etcdserverpb as pb, mvccpb::event::EventType};
-use pb::watch_request::RequestUnion;
-use std::io::BufRead as _;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use std::{io::BufRead as _, sync::Arc};
+use tokio::sync::{Notify, mpsc};
 
 pub const FLAGS: &[Flag] = &[
     switch("interactive", "Interactive mode").short('i'),
@@ -28,8 +29,9 @@ pub const FLAGS: &[Flag] = &[
     switch("progress-notify", "get periodic watch progress notification from server"),
 ];
 
-/// Requests that wait for their stream.
-const REQUESTS_WAITING_MAX: usize = 16;
+const END_AND_PREFIX: &str = "`range_end` and `--prefix` are mutually exclusive";
+/// Typed lines that wait for their turn.
+const LINES_WAITING_MAX: usize = 16;
 
 /// What to watch, and the command that is run for each event.
 #[derive(Debug)]
@@ -39,23 +41,18 @@ struct Wanted {
 }
 
 pub async fn watch(call: Call) -> Outcome {
-    let client = call.client().await?.requiring_leader();
+    let [key, end] =
+        ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"].map(|name| std::env::var(name).unwrap_or_default());
     if call.values.switch("interactive") {
-        return interactive(&call, client).await;
+        return interactive(&call, (&key, &end)).await;
     }
-    let key = std::env::var("ETCDCTL_WATCH_KEY").unwrap_or_default();
-    let end = std::env::var("ETCDCTL_WATCH_RANGE_END").unwrap_or_default();
-    let line: Vec<String> = std::env::args().collect();
-    let wanted = wanted(&call.values, &call.arguments, line.iter().any(|word| word == "--"), (&key, &end))?;
-    run(call.printer, client, wanted, None).await
+    let Wanted { create, command } = wanted(&call.values, &call.arguments, (&key, &end))?;
+    let client = call.client().await?.requiring_leader();
+    run(call.printer, Follower::new(&client, create), command).await?;
+    Err(Failure::new(Code::Interrupted, "watch is canceled by the server"))
 }
 
-fn wanted(
-    values: &Values,
-    arguments: &[String],
-    separated: bool,
-    variables: (&str, &str),
-) -> Outcome<Wanted> {
+fn wanted(values: &Values, arguments: &[String], variables: (&str, &str)) -> Outcome<Wanted> {
     let (key, end) = variables;
     if key.is_empty() && !end.is_empty() {
         return Err(Failure::arguments(format!(
@@ -63,16 +60,8 @@ fn wanted(
             quoted(end.as_bytes())
         )));
     }
-    // What follows two dashes is the command. The flags were taken out with the dashes, so its words are the last ones.
-    let (places, command) = match (separated, arguments) {
-        (false, places) => (places, &[][..]),
-        (true, words) => {
-            let line: Vec<String> = std::env::args().collect();
-            let behind = line.iter().rposition(|word| word == "--").map_or(0, |at| line.len() - at - 1);
-            words.split_at(words.len().saturating_sub(behind))
-        }
-    };
-    if separated && command.is_empty() {
+    let (places, command) = arguments.split_at(values.dashes_at.unwrap_or(arguments.len()));
+    if values.dashes_at.is_some() && command.is_empty() {
         return Err(Failure::arguments("bad number of arguments (found separator --, but no commands)"));
     }
     let (key, end) = match (key.is_empty(), places) {
@@ -85,12 +74,12 @@ fn wanted(
         _ => return Err(Failure::arguments("bad number of arguments")),
     };
     if !end.is_empty() && values.switch("prefix") {
-        return Err(Failure::arguments("`range_end` and `--prefix` are mutually exclusive"));
+        return Err(Failure::arguments(END_AND_PREFIX));
     }
-    let (key, end) = match (key.as_bytes(), values.switch("prefix")) {
+    let (key, end) = match (&raw::bytes(key)[..], values.switch("prefix")) {
         (b"", true) => (vec![0], vec![0]),
         (key, true) => (key.to_vec(), end_of_prefix(key)),
-        (key, false) => (key.to_vec(), end.as_bytes().to_vec()),
+        (key, false) => (key.to_vec(), raw::bytes(end)),
     };
     let create = pb::WatchCreateRequest {
         key: key.into(),
@@ -104,33 +93,15 @@ fn wanted(
 }
 
 /// One watch on a stream of its own, until the member ends it.
-async fn run(
-    printer: Printer,
-    client: Client,
-    wanted: Wanted,
-    progress: Option<mpsc::Receiver<()>>,
-) -> Outcome {
-    let (requests, waiting) = mpsc::channel(REQUESTS_WAITING_MAX);
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(wanted.create)) };
-    requests.send(create).await.expect("the other end is here");
-    let mut answers = client.watch().watch(ReceiverStream::new(waiting)).await?.into_inner();
-    let mut progress = progress;
+async fn run(printer: Printer, mut follower: Follower, command: Vec<String>) -> Outcome {
     loop {
-        let asked = async {
-            match &mut progress {
-                Some(progress) => progress.recv().await,
-                None => std::future::pending().await,
-            }
-        };
-        let answer = tokio::select! {
-            answer = answers.message() => answer?,
-            Some(()) = asked => {
-                let ask = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                requests.send(pb::WatchRequest { request_union: Some(ask) }).await.ok();
-                continue;
-            }
-        };
-        let Some(answer) = answer else { return Err(ended()) };
+        let refusal =
+            pb::WatchResponse { header: Some(Default::default()), canceled: true, ..Default::default() };
+        let mut answer = follower.next().await.unwrap_or_else(|failure| pb::WatchResponse {
+            created: true,
+            cancel_reason: failure.text,
+            ..refusal.clone()
+        });
         if answer.created && !answer.canceled {
             continue;
         }
@@ -141,23 +112,22 @@ async fn run(
                 answer.cancel_reason.clone()
             };
             eprintln!("watch was canceled ({why})");
+            if answer.created {
+                answer = refusal;
+            }
         }
         if answer.events.is_empty() && !answer.canceled {
             print::line(format!("progress notify: {}", answer.header.map_or(0, |header| header.revision)))?;
         }
         show(&printer, &answer)?;
-        for event in answer.events.iter().filter(|_| !wanted.command.is_empty()) {
+        for event in answer.events.iter().filter(|_| !command.is_empty()) {
             let revision = answer.header.map_or(0, |header| header.revision);
-            execute(&wanted.command, revision, event).await?;
+            execute(&command, revision, event).await?;
         }
         if answer.canceled {
-            return Err(ended());
+            return Ok(());
         }
     }
-}
-
-fn ended() -> Failure {
-    Failure::new(Code::Interrupted, "watch is canceled by the server")
 }
 
 fn show(printer: &Printer, answer: &pb::WatchResponse) -> Outcome {
@@ -194,7 +164,11 @@ fn show(printer: &Printer, answer: &pb::WatchResponse) -> Outcome {
             }
             fields.print()
         }
-        Format::Protobuf => print::protobuf(answer),
+        Format::Protobuf => print::protobuf(&pb::WatchResponse {
+            watch_id: 0,
+            cancel_reason: String::new(),
+            ..answer.clone()
+        }),
         Format::Table => Err(printer.unsupported()),
     }
 }
@@ -219,57 +193,54 @@ async fn execute(command: &[String], revision: i64, event: &cairn_proto::mvccpb:
         Err(error) => error.to_string(),
     };
     let words: Vec<String> = command.iter().map(|word| quoted(word.as_bytes())).collect();
-    Err(Failure::new(Code::Error, format!("command [{}] error ({why})", words.join(" "))))
+    eprintln!("command [{}] error ({why})", words.join(" "));
+    Err(Failure::error(""))
 }
 
 /// WT-6.
-async fn interactive(call: &Call, client: Client) -> Outcome {
-    let (typed, mut lines) = mpsc::channel(REQUESTS_WAITING_MAX);
+async fn interactive(call: &Call, variables: (&str, &str)) -> Outcome {
+    let (typed, mut lines) = mpsc::channel(LINES_WAITING_MAX);
     std::thread::spawn(move || {
         let read = std::io::stdin().lock().lines().map_while(Result::ok);
         // Ends with the command, which then takes no more lines.
         read.map_while(|line| typed.blocking_send(line).ok()).for_each(drop);
     });
-    let mut asked: Vec<mpsc::Sender<()>> = Vec::new();
-    while let Some(line) = lines.recv().await {
-        let words = words::split(&line).unwrap_or_default();
-        match words.split_first() {
-            Some((first, [])) if first == "progress" => {
-                // A stream that has as many requests already answers them all at once.
-                asked.retain(|stream| {
-                    !matches!(stream.try_send(()), Err(mpsc::error::TrySendError::Closed(())))
-                });
+    let client = call.client().await?.requiring_leader();
+    let (mut watches, mut progress) = (FuturesUnordered::new(), Vec::<Arc<Notify>>::new());
+    loop {
+        let line = tokio::select! {
+            line = lines.recv() => line,
+            Some(ended) = watches.next() => {
+                ended?;
+                continue;
             }
-            Some((first, rest)) if first == "watch" && !rest.is_empty() => {
+        };
+        let line =
+            line.ok_or_else(|| Failure::new(Code::InvalidInput, "error reading watch request line: EOF"))?;
+        let words = words::split(&line).unwrap_or_default();
+        match words.split_first().map(|(first, rest)| (first.as_str(), rest)) {
+            Some(("progress", _)) => progress.iter().for_each(|asked| asked.notify_one()),
+            Some(("watch", [])) if variables.0.is_empty() => {
+                eprintln!("Invalid command {line} (command type or key is not provided)")
+            }
+            Some(("watch", rest)) => {
                 let mut values = Values::new(&[FLAGS]);
-                let cut = rest.iter().position(|word| word == "--");
-                let (places, command) = rest.split_at(cut.unwrap_or(rest.len()));
-                let wanted = values
-                    .take(places)
-                    .and_then(|places| wanted(&values, &places, false, ("", "")))
-                    .map(|wanted| Wanted { command: command.iter().skip(1).cloned().collect(), ..wanted });
-                match wanted {
-                    Ok(wanted) => {
-                        let (sender, progress) = mpsc::channel(REQUESTS_WAITING_MAX);
-                        asked.push(sender);
-                        let (printer, client) = (call.printer, client.clone());
-                        tokio::spawn(async move {
-                            if let Err(failure) = run(printer, client, wanted, Some(progress)).await {
-                                eprintln!("Error: {failure}");
-                            }
-                        });
+                match values.take(rest).and_then(|places| wanted(&values, &places, variables)) {
+                    Ok(Wanted { create, command }) => {
+                        let follower = Follower::new(&client, create);
+                        progress.push(follower.progress.clone());
+                        watches.push(run(call.printer, follower, command));
+                    }
+                    Err(failure) if stands_in() && failure.text != END_AND_PREFIX => {
+                        return Err(Failure::arguments(failure.text));
                     }
                     Err(failure) => eprintln!("Invalid command {line} ({failure})"),
                 }
-            }
-            Some((first, _)) if first == "watch" => {
-                eprintln!("Invalid command {line} (command type or key is not provided)");
             }
             Some(_) => eprintln!("Invalid command {line} (only support watch)"),
             None => eprintln!("Invalid command: {line} (watch and progress supported)"),
         }
     }
-    Err(Failure::new(Code::InvalidInput, "error reading watch request line: EOF"))
 }
 
 #[cfg(test)]
@@ -284,8 +255,7 @@ mod tests {
         let strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
         let mut values = Values::new(&[FLAGS]);
         values.take(&strings(flags)).map_err(|failure| failure.text)?;
-        let wanted =
-            wanted(&values, &strings(arguments), false, variables).map_err(|failure| failure.text)?;
+        let wanted = wanted(&values, &strings(arguments), variables).map_err(|failure| failure.text)?;
         Ok((wanted.create.key.to_vec(), wanted.create.range_end.to_vec()))
     }
 

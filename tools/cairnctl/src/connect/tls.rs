@@ -7,12 +7,15 @@
 use crate::{
     failure::{Failure, Outcome},
     flags::Values,
+    program::stands_in,
 };
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
     crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
+    server::ParsedCertificate,
 };
 use std::{path::Path, sync::Arc};
 
@@ -24,15 +27,21 @@ pub fn config(values: &Values) -> Outcome<ClientConfig> {
             return Err(Failure::arguments(format!("empty string is passed to --{name} option")));
         }
     }
+    if let Some(file) = ["cert", "key", "cacert"]
+        .iter()
+        .filter_map(|name| values.given(name))
+        .find(|file| stands_in() && !Path::new(file).exists())
+    {
+        return Err(Failure::arguments(format!("open {file}: no such file or directory")));
+    }
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| Failure::arguments(error.to_string()))?;
-    let builder = if values.switch("insecure-skip-tls-verify") {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(Anybody(provider)))
-    } else {
-        builder.with_root_certificates(roots(values.text("cacert"))?)
-    };
+    let trust =
+        (!values.switch("insecure-skip-tls-verify")).then(|| trust(values.text("cacert"))).transpose()?;
+    let builder =
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { provider, trust }));
     let (cert, key) = (values.text("cert"), values.text("key"));
     let mut config = match (cert.is_empty(), key.is_empty()) {
         (true, true) => builder.with_no_client_auth(),
@@ -65,32 +74,53 @@ fn certificates(file: &str) -> Outcome<Vec<CertificateDer<'static>>> {
     }
 }
 
+#[derive(Debug)]
+struct Trust {
+    roots: RootCertStore,
+    /// The certificates of `--cacert`.
+    listed: Vec<CertificateDer<'static>>,
+}
+
 /// The authorities of a file, or those of the system.
-fn roots(file: &str) -> Outcome<RootCertStore> {
+fn trust(file: &str) -> Outcome<Trust> {
     let mut roots = RootCertStore::empty();
     if file.is_empty() {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return Ok(roots);
+        return Ok(Trust { roots, listed: Vec::new() });
     }
-    for certificate in certificates(file)? {
-        roots.add(certificate).map_err(|error| unusable(file, &error))?;
+    let listed = certificates(file)?;
+    for certificate in &listed {
+        roots.add(certificate.clone()).map_err(|error| unusable(file, &error))?;
     }
-    Ok(roots)
+    Ok(Trust { roots, listed })
 }
 
-/// Takes any certificate, and verifies no more than that its holder has the key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct Verifier {
+    provider: Arc<CryptoProvider>,
+    /// Without it, any certificate is good whose holder has the key.
+    trust: Option<Trust>,
+}
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
+        shown: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
         _: &[u8],
-        _: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some(Trust { roots, listed }) = &self.trust {
+            let (parsed, algorithms) =
+                (ParsedCertificate::try_from(shown)?, self.provider.signature_verification_algorithms.all);
+            match verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms) {
+                // As in Go, a server may show the trusted certificate itself. Its dates are checked before this error.
+                Err(error) if listed.contains(shown) && error.to_string().contains("CaUsedAsEndEntity") => {}
+                verdict => verdict?,
+            }
+            verify_server_name(&parsed, name)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -100,7 +130,12 @@ impl ServerCertVerifier for Anybody {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -109,10 +144,15 @@ impl ServerCertVerifier for Anybody {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }

@@ -41,6 +41,7 @@ const VERIFY: &[Flag] = &[
 
 pub const COMMANDS: &[Command] = &[
     restore::FROM_DATA_DIR,
+    super::offline::STORAGE,
     Command {
         name: "live",
         arguments: "--from {etcd} --to {Cairn} [--cut-over] [options]",

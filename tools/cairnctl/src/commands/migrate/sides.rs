@@ -7,7 +7,7 @@
 
 use crate::{
     commands::Call,
-    connect::{Client, Connector},
+    connect::{ACCESS_FLAGS, Client, Connector},
     failure::{Failure, Outcome},
     flags::{Flag, Kind, switch, text},
     report::JSON,
@@ -25,18 +25,6 @@ pub const FLAGS: &[Flag] = &[
     JSON,
 ];
 
-/// The global flags that do not count for the source.
-const TARGET_ONLY: [&str; 8] = [
-    "user",
-    "password",
-    "auth-jwt-token",
-    "cacert",
-    "cert",
-    "key",
-    "insecure-transport",
-    "insecure-skip-tls-verify",
-];
-
 pub struct Sides {
     pub source: Connector,
     pub target: Connector,
@@ -51,7 +39,7 @@ impl Sides {
         }
         let (mut from, mut to) = (call.values.clone(), call.values.clone());
         from.replace("endpoints", "from");
-        TARGET_ONLY.iter().for_each(|name| from.replace(name, &format!("from-{name}")));
+        ACCESS_FLAGS.iter().for_each(|name| from.replace(name, &format!("from-{name}")));
         if to.is_set("to") {
             to.replace("endpoints", "to");
         }

@@ -1,0 +1,276 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `check perf` and `check datascale`: puts a fixed load on a cluster, and judges it.
+//!
+//! Owns      the four sizes of the load, and the limits for a pass.
+//! Holds     the keys are deleted at the end, also after a signal.
+//! Never     writes below a prefix that has keys.
+
+use super::{Call, Command, Run, end_of_prefix, hold::interrupted};
+use crate::{
+    connect::{Client, Connector},
+    failure::{Code, Failure, Outcome},
+    flags::{Flag, switch, text},
+    print,
+    program::Program,
+    raw,
+};
+use bytes::Bytes;
+use cairn_engine_tool::progress::{Progress, Unit};
+use cairn_proto::etcdserverpb as pb;
+use futures_util::future::{Either, join_all, select};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
+
+const fn flags(prefix: &'static str) -> [Flag; 4] {
+    [
+        text("load", "s", "Size of the load: s, m, l or xl"),
+        text("prefix", prefix, "Where the keys are written"),
+        switch("auto-compact", "Compact the whole history afterwards"),
+        switch("auto-defrag", "Defragment each endpoint afterwards"),
+    ]
+}
+
+pub const COMMANDS: &[Command] = &[
+    Command {
+        name: "perf",
+        arguments: "[options]",
+        about: "Writes at a fixed rate for a minute, and judges throughput and latency",
+        flags: &flags("/etcdctl-check-perf/"),
+        run: Run::Leaf(|call| Box::pin(perf(call))),
+    },
+    Command {
+        name: "datascale",
+        arguments: "[options]",
+        about: "Writes many keys, and prints how much memory the first endpoint takes for them",
+        flags: &flags("/etcdctl-check-datascale/"),
+        run: Run::Leaf(|call| Box::pin(data_scale(call))),
+    },
+];
+
+const PERF_S: u32 = 60;
+const SHARE_OF_RATE_MIN: f64 = 0.9;
+const SLOWEST_S_MAX: f64 = 0.5;
+const DEVIATION_S_MAX: f64 = 0.1;
+const MEMORY: &str = "process_resident_memory_bytes";
+
+struct Size {
+    names: [&'static str; 2],
+    clients: usize,
+    puts_a_second: u32,
+    pairs: u32,
+}
+
+const SIZES: &[Size] = &[
+    Size { names: ["s", "small"], clients: 50, puts_a_second: 150, pairs: 10_000 },
+    Size { names: ["m", "medium"], clients: 200, puts_a_second: 1_000, pairs: 100_000 },
+    Size { names: ["l", "large"], clients: 500, puts_a_second: 8_000, pairs: 1_000_000 },
+    Size { names: ["xl", "xLarge"], clients: 1_000, puts_a_second: 15_000, pairs: 3_000_000 },
+];
+
+struct Check {
+    size: &'static Size,
+    connector: Connector,
+    clients: Vec<Client>,
+    prefix: Bytes,
+}
+
+struct Load {
+    puts: u32,
+    /// The puts are spread over this time, and end with it.
+    time: Option<Duration>,
+    key_bytes: usize,
+    value_bytes: usize,
+}
+
+#[derive(Default)]
+struct Results {
+    latencies_s: Vec<f64>,
+    errors: BTreeMap<String, u64>,
+}
+
+async fn perf(call: Call) -> Outcome {
+    let check = Check::begin(&call, "'").await?;
+    let (rate, since) = (check.size.puts_a_second, Instant::now());
+    let time = Some(Duration::from_secs(PERF_S.into()));
+    let results = check.put(Load { puts: rate * PERF_S, time, key_bytes: 256, value_bytes: 1024 }).await?;
+    let verdicts = verdicts(&results.latencies_s, since.elapsed(), rate);
+    check.tidy(&call).await?;
+    let passed = results.judge().is_ok() && verdicts.iter().all(|line| line.starts_with("PASS"));
+    verdicts.iter().try_for_each(print::line)?;
+    if passed { print::line("PASS") } else { fail("FAIL") }
+}
+
+fn verdicts(latencies_s: &[f64], took: Duration, rate: u32) -> [String; 3] {
+    let count = latencies_s.len() as f64;
+    let (reached, mean) = (count / took.as_secs_f64(), latencies_s.iter().sum::<f64>() / count);
+    let deviation = (latencies_s.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count).sqrt();
+    let slowest = latencies_s.iter().copied().fold(0.0, f64::max);
+    let heads = [
+        if reached > f64::from(rate) * SHARE_OF_RATE_MIN {
+            "PASS: Throughput is"
+        } else {
+            "FAIL: Throughput too low:"
+        },
+        if slowest > SLOWEST_S_MAX { "Slowest request took too long:" } else { "PASS: Slowest request took" },
+        if deviation > DEVIATION_S_MAX { "Stddev too high:" } else { "PASS: Stddev is" },
+    ];
+    [
+        format!("{} {} writes/s", heads[0], reached.ceil()),
+        format!("{} {slowest:.6}s", heads[1]),
+        format!("{} {deviation:.6}s", heads[2]),
+    ]
+}
+
+async fn data_scale(call: Call) -> Outcome {
+    let check = Check::begin(&call, "").await?;
+    let (Size { pairs, clients, .. }, before) = (check.size, check.memory("before").await?);
+    print::line(format!(
+        "Start data scale check for work load [{pairs} key-value pairs, 1024 bytes per key-value, {clients} \
+         concurrent clients]."
+    ))?;
+    let results = check.put(Load { puts: *pairs, time: None, key_bytes: 512, value_bytes: 512 }).await?;
+    let after = check.memory("after").await;
+    check.tidy(&call).await?;
+    results.judge()?;
+    print::line(format!(
+        "PASS: Approximate system memory used : {:.2} MB.",
+        (after? - before) / f64::from(1 << 20)
+    ))
+}
+
+fn fail<T>(verdict: &str) -> Outcome<T> {
+    print::line(verdict).and(Err(Failure::error("")))
+}
+
+impl Results {
+    fn judge(&self) -> Outcome {
+        let lines: String =
+            self.errors.iter().map(|(why, count)| format!("\nFAIL: ERROR({why}) -> {count}")).collect();
+        if lines.is_empty() { Ok(()) } else { fail(&format!("FAIL: too many errors{lines}")) }
+    }
+}
+
+impl Check {
+    /// The refusals of the two commands differ by the `quote` around their advice.
+    async fn begin(call: &Call, quote: &str) -> Outcome<Check> {
+        let (load, typed) = (call.values.text("load"), call.values.text("prefix"));
+        let size = SIZES.iter().find(|size| size.names.contains(&load));
+        let size =
+            size.ok_or_else(|| Failure::new(Code::BadFeature, format!("unknown load option {load}")))?;
+        let (mut connector, prefix) = (Connector::new(&call.values)?, Bytes::from(raw::bytes(typed)));
+        let client = connector.connect().await?.patient();
+        let request = pb::RangeRequest {
+            key: prefix.clone(),
+            range_end: end_of_prefix(&prefix).into(),
+            count_only: true,
+            ..Default::default()
+        };
+        if client.soon(client.kv().range(request)).await?.count > 0 {
+            let advice = format!("{quote}{} del --prefix {typed}{quote}", Program::called().name());
+            return Err(Failure::new(
+                Code::InvalidInput,
+                format!("prefix {typed:?} has keys. Delete with {advice} first"),
+            ));
+        }
+        let mut check = Check { size, connector: connector.clone(), clients: vec![client], prefix };
+        while check.clients.len() < size.clients {
+            connector.rotate();
+            check.clients.push(connector.connect().await?.patient());
+        }
+        Ok(check)
+    }
+
+    async fn put(&self, load: Load) -> Outcome<Results> {
+        let (since, next, results) = (Instant::now(), Cell::new(0), RefCell::new(Results::default()));
+        let progress = RefCell::new(Progress::new("writing", Unit::Things("keys"), load.puts.into()));
+        let writers = join_all(self.clients.iter().map(async |client| {
+            while next.get() < load.puts && load.time.is_none_or(|time| since.elapsed() < time) {
+                let number = next.replace(next.get() + 1);
+                if let Some(time) = load.time {
+                    sleep_until(since + time * number / load.puts).await;
+                }
+                // Reversed bits scatter the keys.
+                let mut key = [&self.prefix[..], &number.reverse_bits().to_be_bytes()].concat();
+                key.resize(self.prefix.len() + load.key_bytes, 0);
+                let request = pb::PutRequest {
+                    key: key.into(),
+                    value: vec![0; load.value_bytes].into(),
+                    ..Default::default()
+                };
+                let sent = Instant::now();
+                match client.soon(client.kv().put(request)).await {
+                    Ok(_) => results.borrow_mut().latencies_s.push(sent.elapsed().as_secs_f64()),
+                    Err(failure) => *results.borrow_mut().errors.entry(failure.text).or_default() += 1,
+                }
+                progress.borrow_mut().tick(1);
+            }
+        }));
+        if let Either::Right(((), writers)) = select(writers, interrupted()?).await {
+            // A put that is under way could otherwise arrive after the deletion.
+            next.set(load.puts);
+            select(writers, interrupted()?).await;
+            results.borrow_mut().errors.insert("interrupted".to_owned(), 1);
+        }
+        Ok(results.take())
+    }
+
+    async fn memory(&self, when: &str) -> Outcome<f64> {
+        let metrics = self
+            .connector
+            .metrics()
+            .await
+            .inspect_err(|error| eprintln!("fetch error: {error}"))
+            .unwrap_or_default();
+        let bytes = metrics.lines().find_map(|line| line.strip_prefix(MEMORY)?.trim().parse().ok());
+        bytes.map_or_else(|| fail(&format!("FAIL: Could not read {MEMORY} {when} the put operations.")), Ok)
+    }
+
+    async fn tidy(&self, call: &Call) -> Outcome {
+        let client = self.connector.connect().await?.patient();
+        let request = pb::DeleteRangeRequest {
+            key: self.prefix.clone(),
+            range_end: end_of_prefix(&self.prefix).into(),
+            prev_kv: false,
+        };
+        let revision =
+            client.soon(client.kv().delete_range(request)).await?.header.unwrap_or_default().revision;
+        if call.values.switch("auto-compact") {
+            print::line(format!("Compacting with revision {revision}"))?;
+            client.soon(client.kv().compact(pb::CompactionRequest { revision, physical: true })).await?;
+            print::line(format!("Compacted with revision {revision}"))?;
+        }
+        for endpoint in self.connector.endpoints.iter().filter(|_| call.values.switch("auto-defrag")) {
+            print::line(format!("Defragmenting {:?}", endpoint.name))?;
+            let member = self.connector.connect_to(endpoint).await?.patient();
+            member.soon(member.maintenance().defragment(pb::DefragmentRequest {})).await?;
+            print::line(format!("Defragmented {:?}", endpoint.name))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_the_three_limits_has_its_verdict() {
+        let second = Duration::from_secs(1);
+        let good = [
+            "PASS: Throughput is 2 writes/s",
+            "PASS: Slowest request took 0.200000s",
+            "PASS: Stddev is 0.050000s",
+        ];
+        assert_eq!(verdicts(&[0.1, 0.2], second, 2), good);
+        let bad = [
+            "FAIL: Throughput too low: 2 writes/s",
+            "Slowest request took too long: 0.600000s",
+            "Stddev too high: 0.250000s",
+        ];
+        assert_eq!(verdicts(&[0.1, 0.6], second, 3), bad);
+    }
+}

@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `make-mirror`: copies keys to another cluster, and then each change.
+//!
+//! Owns      the flags of the destination, and the new names of the keys.
+//! Holds     one revision becomes one transaction, unless it has more than `--max-txn-ops` changes.
+//! Never     keeps revisions or leases (`migrate live` does), or shows the source's login to the destination.
+
+use super::{Call, Command, Run, end_of_prefix};
+use crate::{
+    connect::{Client, Connector, FIRST_KEY},
+    failure::{Failure, Outcome},
+    flags::{Flag, Kind, Values, number, switch, text},
+    follow::Follower,
+    pairs::Pairs,
+    print,
+    program::stands_in,
+    prompt, raw,
+};
+use cairn_proto::{
+    errors, etcdserverpb as pb,
+    mvccpb::{Event, event::EventType},
+};
+use pb::request_op::Request;
+use std::{cell::Cell, time::Duration};
+
+pub const COMMAND: Command = Command {
+    name: "make-mirror",
+    arguments: "[options] <destination>",
+    about: "Copies keys to another cluster, and follows their changes",
+    flags: &[
+        text("prefix", "", "Copy only the keys that begin so"),
+        number("rev", "0", "Copy only the changes from this revision on"),
+        number("max-txn-ops", "128", "Most changes in one transaction"),
+        text("dest-prefix", "", "Replaces --prefix in the copies"),
+        switch("no-dest-prefix", "Remove --prefix from the copies"),
+        text("dest-cert", "", "Like --cert, for the destination"),
+        text("dest-key", "", "Like --key, for the destination"),
+        text("dest-cacert", "", "Like --cacert, for the destination"),
+        Flag::new(
+            "dest-insecure-transport",
+            Kind::Switch,
+            "true",
+            "Like --insecure-transport, for the destination",
+        ),
+        text("dest-user", "", "Like --user, for the destination"),
+        text("dest-password", "", "Like --password, for the destination"),
+    ],
+    run: Run::Leaf(|call| Box::pin(run(call))),
+};
+
+const COUNT_EVERY: Duration = Duration::from_secs(30);
+/// How often a write is repeated. The mirror is the only writer of its keys, so a repeat changes no value.
+const REPEATS_MAX: usize = 10;
+
+struct Mirror<'a> {
+    to: Client,
+    prefix: Vec<u8>,
+    new_prefix: Vec<u8>,
+    operations_max: usize,
+    copied: &'a Cell<usize>,
+}
+
+async fn run(call: Call) -> Outcome {
+    let ([endpoint], values) = (call.arguments.as_slice(), &call.values) else {
+        return Err(Failure::arguments("make-mirror takes one destination argument"));
+    };
+    let start = Some(values.number("rev")).filter(|revision| *revision > 1);
+    let new_prefix = match (values.text("dest-prefix"), values.switch("no-dest-prefix")) {
+        // With --rev, etcdctl removes the prefix although nobody asked it to.
+        ("", false) if !(stands_in() && start.is_some()) => values.text("prefix"),
+        (prefix, false) | (prefix @ "", true) => prefix,
+        _ => {
+            return Err(Failure::arguments(
+                "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
+            ));
+        }
+    };
+    let copied = Cell::new(0);
+    let mut mirror = Mirror {
+        to: destination(values.clone(), endpoint)?.connect().await?.patient(),
+        prefix: raw::bytes(values.text("prefix")),
+        new_prefix: raw::bytes(new_prefix),
+        operations_max: usize::try_from(values.number("max-txn-ops"))
+            .ok()
+            .filter(|most| *most > 0)
+            .unwrap_or(usize::MAX),
+        copied: &copied,
+    };
+    let mut work = std::pin::pin!(mirror.follow(call.client().await?, start));
+    loop {
+        match tokio::time::timeout(COUNT_EVERY, &mut work).await {
+            Ok(ended) => return ended,
+            Err(_) => print::line(copied.get().to_string())?,
+        }
+    }
+}
+
+fn destination(mut values: Values, endpoint: &str) -> Outcome<Connector> {
+    values.overrule("endpoints", endpoint.to_owned());
+    crate::connect::ACCESS_FLAGS.iter().for_each(|name| values.replace(name, &format!("dest-{name}")));
+    if values.given("user").is_some_and(|user| !user.contains(':')) && values.given("password").is_none() {
+        values.overrule("password", prompt::password("Destination Password: ")?);
+    }
+    Connector::new(&values)
+}
+
+impl Mirror<'_> {
+    async fn follow(&mut self, from: Client, start: Option<i64>) -> Outcome {
+        let key = if self.prefix.is_empty() { FIRST_KEY } else { &self.prefix }.to_vec().into();
+        let range =
+            pb::RangeRequest { key, range_end: end_of_prefix(&self.prefix).into(), ..Default::default() };
+        let start_revision = match start {
+            Some(revision) => revision,
+            None => self.copy(&from, range.clone()).await? + 1,
+        };
+        let create = pb::WatchCreateRequest {
+            key: range.key,
+            range_end: range.range_end,
+            start_revision,
+            ..Default::default()
+        };
+        let (mut changes, most) = (Follower::new(&from, create), self.operations_max);
+        let revision = |event: &Event| event.kv.as_ref().map(|pair| pair.mod_revision);
+        loop {
+            let answer = changes.next().await?;
+            if answer.canceled {
+                return Err(Failure::error(if answer.compact_revision > 0 {
+                    errors::COMPACTED.text
+                } else {
+                    &answer.cancel_reason
+                }));
+            }
+            for events in
+                answer.events.chunk_by(|a, b| revision(a) == revision(b)).flat_map(|all| all.chunks(most))
+            {
+                self.write(events).await?;
+            }
+        }
+    }
+
+    /// Copies the present pairs. Returns their revision.
+    async fn copy(&mut self, from: &Client, range: pb::RangeRequest) -> Outcome<i64> {
+        let revision = from.read_at(&range.key, 0).await?.revision;
+        let mut pairs = Pairs::new(from, pb::RangeRequest { revision, ..range });
+        while let Some(pair) = pairs.next().await? {
+            self.write(&[Event { kv: Some(pair), ..Default::default() }]).await?;
+        }
+        Ok(revision)
+    }
+
+    async fn write(&mut self, events: &[Event]) -> Outcome {
+        let request = pb::TxnRequest {
+            success: events.iter().map(|event| self.operation(event)).collect(),
+            ..Default::default()
+        };
+        let mut repeats = 0;
+        while let Err(failure) = self.to.soon(self.to.kv().txn(request.clone())).await {
+            if !failure.transient || repeats == REPEATS_MAX {
+                return Err(failure);
+            }
+            repeats += 1;
+            self.to.renew().await?;
+        }
+        self.copied.set(self.copied.get() + events.len());
+        Ok(())
+    }
+
+    fn operation(&self, event: &Event) -> pb::RequestOp {
+        let pair = event.kv.clone().unwrap_or_default();
+        let key =
+            [&self.new_prefix, pair.key.strip_prefix(&self.prefix[..]).unwrap_or(&pair.key)].concat().into();
+        let request = match event.r#type() {
+            EventType::Put => {
+                Request::RequestPut(pb::PutRequest { key, value: pair.value, ..Default::default() })
+            }
+            EventType::Delete => {
+                Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
+            }
+        };
+        pb::RequestOp { request: Some(request) }
+    }
+}

@@ -1,0 +1,234 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The commands of `etcdutl` for a stopped member: `defrag`, `hashkv` and `migrate`.
+//!
+//! Owns      their flags and outputs, and the lock on the member's files.
+//! Holds     each takes the files of Cairn and those of etcd.
+//! Never     works on the files of a member that runs.
+
+mod database;
+
+use super::{Call, Command, Run};
+use crate::{
+    failure::{Code, Failure, Outcome},
+    flags::{Flag, duration, number, switch, text},
+    json::Object,
+    log,
+    print::{self, Fields, Format},
+    program::stands_in,
+    table,
+    text::size,
+};
+use cairn_core::Version;
+use cairn_engine_tool::tasks;
+use std::{
+    fs::{File, TryLockError},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+pub const DATA_DIR: Flag = text("data-dir", "", "Work on this directory of a stopped member");
+pub const TIMEOUT: Flag =
+    duration("timeout", "10s", "How long to wait for a member to release its files; 0 means for ever");
+
+pub const DEFRAG: Command = Command {
+    name: "defrag",
+    arguments: "--data-dir {dir}",
+    about: "Makes the file of a stopped member smaller",
+    flags: &[DATA_DIR],
+    run: Run::Leaf(|call| Box::pin(defrag(call))),
+};
+
+pub const HASH_KV: Command = Command {
+    name: "hashkv",
+    arguments: "<snapshot, database or data dir>",
+    about: "Prints the hash of the history in a snapshot, or of a stopped member",
+    flags: &[number("rev", "0", "Last revision to hash (default: the newest)"), TIMEOUT],
+    run: Run::Leaf(|call| Box::pin(hash_kv(call))),
+};
+
+pub const STORAGE: Command = Command {
+    name: "storage",
+    arguments: "--data-dir {dir} --target-version {X.Y}",
+    about: "Prepares the directory of a stopped etcd for another version of etcd",
+    flags: &[
+        DATA_DIR,
+        text("target-version", "", "3.5 or later"),
+        switch("force", "Set the version even if this program does not know it"),
+        TIMEOUT,
+    ],
+    run: Run::Leaf(|call| Box::pin(migrate(call))),
+};
+
+const DATABASE: &str = "member/snap/db";
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
+
+/// The locked files of a member.
+struct Stopped {
+    /// Cairn's store, or etcd's database.
+    path: PathBuf,
+    /// The directory of the store, if it is Cairn's.
+    cairn: Option<PathBuf>,
+    _lock: File,
+}
+
+impl Stopped {
+    /// Takes a data directory or a database. Scripts name `member/snap/db`, which also stands for Cairn's store.
+    async fn at(call: &Call, path: &Path) -> Outcome<Stopped> {
+        let path = if path.is_dir() { path.join(DATABASE) } else { path.to_owned() };
+        let store =
+            path.ancestors().nth(2).filter(|_| path.ends_with(DATABASE)).map(|dir| dir.join("engine.db"));
+        let path = store.filter(|store| store.exists()).unwrap_or(path);
+        if matches!(path.try_exists(), Ok(false)) {
+            return Err(Failure::error(format!("stat {}: no such file or directory", path.display())));
+        }
+        let cairn = path.parent().filter(|_| path.ends_with("engine.db")).map(Path::to_owned);
+        let at = |error| Failure::from(error).at(path.display());
+        let lock = File::open(cairn.as_ref().map_or(path.clone(), |dir| dir.join("CAIRN"))).map_err(at)?;
+        let (since, patience) = (Instant::now(), call.values.duration(TIMEOUT.name));
+        loop {
+            match lock.try_lock() {
+                Ok(()) => return Ok(Stopped { path, cairn, _lock: lock }),
+                Err(TryLockError::Error(error)) => return Err(at(error)),
+                Err(_) if patience.is_zero() || since.elapsed() < patience => {
+                    tokio::time::sleep(LOCK_PAUSE).await
+                }
+                Err(_) => {
+                    let why =
+                        format!("failed to open database {}: timeout: stop its member first", path.display());
+                    return Err(Failure::new(Code::BadConnection, why));
+                }
+            }
+        }
+    }
+}
+
+fn require(call: &Call, flags: &[&str]) -> Outcome {
+    let missing: Vec<String> =
+        flags.iter().filter(|name| !call.values.is_set(name)).map(|name| format!("{name:?}")).collect();
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::usage(format!("required flag(s) {} not set", missing.join(", "))))
+    }
+}
+
+/// Reports a step: in the log as `etcdutl`, and as a result otherwise.
+fn tell(call: &Call, level: &str, message: &str, fields: &[(&str, &str)]) -> Outcome {
+    if stands_in() {
+        log::line(level, message, fields);
+        return Ok(());
+    }
+    print::line(if call.printer.format == Format::Json {
+        fields
+            .iter()
+            .fold(Object::new().text("message", message), |all, (name, value)| all.text(name, value))
+            .end()
+    } else {
+        fields.iter().fold(message.to_owned(), |all, (name, value)| format!("{all}\n  {name:20} {value}"))
+    })
+}
+
+pub async fn defrag(call: Call) -> Outcome {
+    require(&call, &[DATA_DIR.name])?;
+    let dir = call.values.text(DATA_DIR.name);
+    let failed =
+        |why: Failure| Failure::new(why.code, format!("Failed to defragment etcd data[{dir}] ({why})"));
+    let member = Stopped::at(&call, &Path::new(dir).join(DATABASE)).await.map_err(failed)?;
+    match &member.cairn {
+        Some(store) => tasks::shrink(store).map_err(Failure::error),
+        None => database::rewrite(&member.path, None),
+    }
+    .map_err(failed)?;
+    let (path, bytes) = (member.path.display().to_string(), member.path.metadata()?.len());
+    tell(
+        &call,
+        "info",
+        "finished defragmenting directory",
+        &[("path", &path), ("current-db-size", &size(bytes))],
+    )
+}
+
+async fn hash_kv(call: Call) -> Outcome {
+    let [path] = call.arguments.as_slice() else {
+        return Err(Failure::usage(format!("accepts 1 arg(s), received {}", call.arguments.len())));
+    };
+    let (member, revision) = (Stopped::at(&call, Path::new(path)).await?, call.values.number("rev"));
+    let done = match &member.cairn {
+        Some(store) => tasks::hash_of_member(store, revision),
+        None => tasks::hash_of_database(&member.path, tempfile::tempdir()?.path(), revision),
+    }
+    .map_err(Failure::error)?;
+    let cells =
+        [done.hash.into(), done.hash_revision, done.compact_revision].map(|number: i64| number.to_string());
+    let head = ["Hash", "Hash revision", "Compact revision"];
+    match call.printer.format {
+        Format::Simple => print::line(cells.join(", ")),
+        Format::Table => print::write(table::draw(&head, &[cells.to_vec()]).as_bytes()),
+        Format::Json => print::line(
+            Object::new()
+                .raw("hash", &cells[0])
+                .raw("hashRevision", &cells[1])
+                .raw("compactRevision", &cells[2])
+                .end(),
+        ),
+        Format::Fields => {
+            let mut fields = Fields::default();
+            head.iter().zip(cells).for_each(|(name, cell)| fields.add(name, cell));
+            fields.print()
+        }
+        Format::Protobuf => Err(call.printer.unsupported()),
+    }
+}
+
+fn target_version(text: &str) -> Result<Version, String> {
+    let [major, minor] = text.split('.').collect::<Vec<_>>()[..] else {
+        return Err(format!("wrong target version format, expected \"X.Y\", got {text:?}"));
+    };
+    let number = |part: &str| {
+        part.parse().map_err(|_| {
+            format!("failed to parse target version: strconv.ParseInt: parsing {part:?}: invalid syntax")
+        })
+    };
+    let version = Version::new(number(major)?, number(minor)?);
+    if version < database::UNNAMED {
+        Err(format!("target version {text:?} not supported. Minimal \"3.5\""))
+    } else {
+        Ok(version)
+    }
+}
+
+async fn migrate(call: Call) -> Outcome {
+    require(&call, &[DATA_DIR.name, "target-version"])?;
+    let target = target_version(call.values.text("target-version")).map_err(Failure::arguments)?;
+    let (dir, short) = (Path::new(call.values.text(DATA_DIR.name)), target.short());
+    let member = Stopped::at(&call, &dir.join(DATABASE)).await?;
+    let present = if member.cairn.is_some() { Version::OWN } else { database::version(&member.path)? };
+    if present == target {
+        return tell(&call, "info", "storage version up-to-date", &[("storage-version", &short)]);
+    }
+    if member.cairn.is_some() {
+        let advice = "`cairnctl snapshot save --storage-version` writes a snapshot for an older etcd";
+        return Err(Failure::error(format!("{} is Cairn's, and no etcd reads it: {advice}", dir.display())));
+    }
+    let newest = present.max(target);
+    if newest <= Version::OWN {
+        database::rewrite(&member.path, Some(target))?;
+        return tell(
+            &call,
+            "info",
+            "updated storage version",
+            &[("new-storage-version", &target.to_string())],
+        );
+    }
+    let obstacle = format!("cannot create migration plan: version \"{newest}\" is not supported");
+    if !call.values.switch("force") {
+        return Err(Failure::error(obstacle));
+    }
+    tell(&call, "info", "normal migrate failed, trying with force", &[("error", &obstacle)])?;
+    database::rewrite(&member.path, Some(target))?;
+    if target == database::UNNAMED {
+        tell(&call, "warn", "forcefully cleared storage version", &[])
+    } else {
+        tell(&call, "warn", "forcefully set storage version", &[("storage-version", &short)])
+    }
+}

@@ -1,0 +1,28 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The log lines of etcd's tools, which scripts search for (CV-4, UT-1).
+//!
+//! Owns      their two forms on standard error: columns as `etcdutl`, and JSON otherwise.
+//! Never     prints a result.
+
+use crate::{
+    json::{Object, string},
+    program::Program,
+};
+
+#[track_caller]
+pub fn line(level: &str, message: &str, fields: &[(&str, &str)]) {
+    let (now, place) = (time::OffsetDateTime::now_utc(), std::panic::Location::caller());
+    let time = format!("{}T{:02}:{:02}:{:02}Z", now.date(), now.hour(), now.minute(), now.second());
+    let caller = format!("{}:{}", place.file().rsplit("src/").next().unwrap_or_default(), place.line());
+    if Program::called() == Program::Etcdutl {
+        let fields: Vec<String> =
+            fields.iter().map(|(name, value)| format!("\"{name}\": {}", string(value))).collect();
+        let fields = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };
+        return eprintln!("{time}\t{level}\t{caller}\t{message}{fields}");
+    }
+    let head = [("level", level), ("ts", &time), ("caller", &caller), ("msg", message)];
+    eprintln!(
+        "{}",
+        head.iter().chain(fields).fold(Object::new(), |line, (name, value)| line.text(name, value)).end()
+    );
+}
