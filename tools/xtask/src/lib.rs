@@ -4,6 +4,7 @@
 //! Owns      the order of the checks and the sum of their results, and the scan for cited rules.
 //! Never     depends on a crate of Cairn: a fresh checkout builds this first, so it should be small.
 
+pub mod dist;
 pub mod full;
 pub mod parts;
 mod programs;

@@ -1,19 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The tasks of this repository: `cargo xtask test | full | rules | sabotage`.
+//! The tasks of this repository: `cargo xtask test | full | rules | sabotage | dist`.
 //!
 //! Owns      the command line.
 //! Never     does the work of a task: the library does.
 
 use std::process::ExitCode;
 
-use xtask::{Outcome, full, parts, root, rules, sabotage};
+use xtask::{Outcome, dist, full, parts, root, rules, sabotage};
 
 const USAGE: &str = "\
 cargo xtask test [PART]      every check, or one of: licence supply fmt unit daemon process lint sim fuzz loom doc
 cargo xtask test quick       licence, fmt, unit and lint: for between changes
 cargo xtask full [ROW]       the large numbers of tests/full.tsv, resumable; keeps tests/SCORECARD.md
 cargo xtask rules            each rule of tests/rules on keys, clusters, users and TLS with the tests that prove it
-cargo xtask sabotage [NAME]  each planted mistake in the tests that must catch it; fails if one is not caught";
+cargo xtask sabotage [NAME]  each planted mistake in the tests that must catch it; fails if one is not caught
+cargo xtask dist             builds the programs; makes archive, Debian package and image in target/packages
+cargo xtask dist --from DIR  makes them from the programs in DIR, such as target/release";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -23,6 +25,8 @@ fn main() -> ExitCode {
         ["test", part] => parts::run(Some(part)),
         ["full"] => full::run(None),
         ["full", row] => full::run(Some(row)),
+        ["dist"] => dist::run(None),
+        ["dist", "--from", dir] => dist::run(Some(dir.as_ref())),
         ["rules"] => print_rules(),
         ["sabotage"] => sabotage::run(None),
         ["sabotage", name] => sabotage::run(Some(name)),

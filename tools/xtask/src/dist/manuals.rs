@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The manual pages and completions of a release.
+//!
+//! Owns      their places under `share`, and the way from `--help` to roff.
+//! Holds     a page says what the packaged program says.
+//! Never     names a flag.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+
+use super::{Release, VERSION, copy, output, write};
+use crate::Outcome;
+
+/// The programs without pages of their own: name, purpose, and the commands that their help has in no list.
+const DESCRIBED: [(&str, &str, &[&str]); 3] = [
+    ("cairn", "key-value store that speaks the etcd v3 API", &["cert", "gateway", "grpc-proxy"]),
+    ("cairnctl", "command line for Cairn and etcd", &[]),
+    ("cairn-bench", "load generator for Cairn and etcd", &[]),
+];
+
+/// Each shell, where it looks for the script of a program, and the script that the build of `engine` leaves.
+const SHELLS: [(&str, &str, &str); 3] = [
+    ("bash", "bash-completion/completions/NAME", "engine.bash"),
+    ("zsh", "zsh/vendor-completions/_NAME", "_engine"),
+    ("fish", "fish/vendor_completions.d/NAME.fish", "engine.fish"),
+];
+
+pub fn make(release: &Release, engine_docs: &Path) -> Outcome<()> {
+    let share = release.tree.join("share");
+    copy(&engine_docs.join("man1"), &share.join("man/man1"))?;
+    for (shell, place, of_engine) in SHELLS {
+        copy(&engine_docs.join("completions").join(of_engine), &share.join(place.replace("NAME", "engine")))?;
+        let script = output(Command::new(release.program("cairnctl")).args(["completion", shell]))?;
+        write(&share.join(place.replace("NAME", "cairnctl")), &script)?;
+    }
+    for (name, purpose, commands) in DESCRIBED {
+        let mut helps = Vec::new();
+        for command in [""].iter().chain(commands) {
+            collect(&release.program(name), command, &mut helps)?;
+        }
+        write(&share.join(format!("man/man1/{name}.1")), &page(name, purpose, &helps))?;
+        let script = share.join(SHELLS[0].1.replace("NAME", name));
+        if !script.exists() {
+            write(&script, &format!("complete -o default -W '{}' {name}\n", words(&helps)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds a command with its help, and then each that this help lists.
+fn collect(program: &Path, command: &str, helps: &mut Vec<(String, String)>) -> Outcome<()> {
+    let help = output(Command::new(program).args(command.split_whitespace()).arg("--help"))?;
+    helps.push((command.trim().to_owned(), help.clone()));
+    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    for name in listed.map_while(|line| line.split_whitespace().next()).filter(|name| *name != "help") {
+        collect(program, &format!("{command} {name}"), helps)?;
+    }
+    Ok(())
+}
+
+fn page(name: &str, purpose: &str, helps: &[(String, String)]) -> String {
+    let mut page =
+        format!(".TH {} 1 \"\" \"Cairn {VERSION}\"\n.SH NAME\n{name} \\- {purpose}\n", name.to_uppercase());
+    for (command, help) in helps {
+        page +=
+            &if command.is_empty() { ".SH DESCRIPTION".to_owned() } else { format!(".SS {name} {command}") };
+        page += &format!(
+            "\n.nf\n{}\n.fi\n",
+            help.trim_end().replace('\\', "\\e").replace('-', "\\-").replace('\n', "\n\\&")
+        );
+    }
+    page
+}
+
+/// Returns all commands and flags, with blanks between them.
+fn words(helps: &[(String, String)]) -> String {
+    let all = helps.iter().flat_map(|(_, help)| help.split(|c: char| !c.is_ascii_alphanumeric() && c != '-'));
+    let words: BTreeSet<&str> = all
+        .filter(|word| word.starts_with("--"))
+        .chain(helps.iter().map(|(command, _)| command.as_str()))
+        .collect();
+    Vec::from_iter(words).join(" ")
+}
