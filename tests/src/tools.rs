@@ -96,6 +96,15 @@ pub fn cairnctl() -> PathBuf {
     CAIRNCTL.get_or_init(|| build("CAIRNCTL_BIN", "cairnctl", "cairnctl")).clone()
 }
 
+/// Stages a release of the programs under test in `out`.
+///
+/// # Panics
+/// If that fails.
+pub fn release(out: &Path) -> xtask::dist::Release {
+    let programs = [cairn(), cairnctl(), engine(), build("CAIRN_BENCH_BIN", "cairn-bench", "cairn-bench")];
+    xtask::dist::Release::stage(&programs, out).expect("the release is staged")
+}
+
 /// Counts the calling test as skipped, with its reason.
 ///
 /// # Panics

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Types every command line of the pages under `docs/`; its output must match the page.
+//! Types every command line of the README and the pages under `docs/` with the programs of the release archive. Its
+//! output must match the page.
 //!
 //! Holds     1. all lines of the page run in their order, against one server;
 //!           2. they run in the directory where the server was started: its data is in `default.etcd`;
@@ -31,9 +32,9 @@ struct Line {
     answer: String,
 }
 
-fn tour() -> Vec<Line> {
+fn tour(pages: &[&str]) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
-    for block in PAGES.iter().flat_map(|page| page.split("```console\n").skip(1)) {
+    for block in pages.iter().flat_map(|page| page.split("```console\n").skip(1)) {
         let block = block.split("```").next().expect("a first part");
         for text in block.lines() {
             match text.strip_prefix("$ ") {
@@ -83,24 +84,44 @@ impl Drop for Members<'_> {
 #[tokio::test]
 async fn every_line_of_the_tour_answers_as_the_page_says() {
     let Some(etcd) = tools::etcd() else { return };
-    let server = Server::start(Program::cairn()).await;
-    let lines = tour();
-    assert!(lines.len() >= 53, "the tour has shrunk to {} lines", lines.len());
-    let programs = [etcd.etcdctl, tools::engine(), tools::cairn(), tools::cairnctl()];
-    let dirs = programs.iter().map(|program| program.parent().expect("a directory").display().to_string());
-    let path = dirs.chain(std::env::var("PATH")).collect::<Vec<_>>().join(":");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let archive = tools::release(dir.path()).archive().expect("the archive is made");
+    let unpacked =
+        Command::new("tar").current_dir(&dir).args(["--strip-components=1", "-xf"]).arg(archive).status();
+    assert!(unpacked.expect("tar runs").success());
+    let bin = dir.path().join("bin");
+    type_pages(&[include_str!("../../README.md")], 2, &bin).await;
+    type_pages(&[include_str!("../../docs/cairnctl.md")], 9, &bin).await;
+    type_pages(&PAGES, 53, &bin).await;
+
+    // The pages also hold for etcd's own client.
+    std::fs::remove_file(bin.join("etcdctl")).expect("the archive has this link");
+    std::os::unix::fs::symlink(etcd.etcdctl, bin.join("etcdctl")).expect("a link");
+    type_pages(&PAGES, 53, &bin).await;
+}
+
+async fn type_pages(pages: &[&str], lines_min: usize, bin: &Path) {
+    let server = Server::start(Program { path: bin.join("cairn"), ..Program::cairn() }).await;
+    let lines = tour(pages);
+    assert!(lines.len() >= lines_min, "the tour has shrunk to {} lines", lines.len());
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("a path"));
     let here = tempfile::tempdir().expect("a temporary directory");
     std::os::unix::fs::symlink(server.data_dir(), here.path().join("default.etcd")).expect("a link");
     let _members = Members(here.path());
-    let ports = others();
+    let others = others();
+    // A page that names its endpoint gets no variable for it.
+    let names_endpoint = lines[0].typed.contains("localhost:2379");
+    let ports = |text: &str| {
+        if names_endpoint { text.replace("localhost:2379", &server.url()) } else { others(text) }
+    };
     for line in &lines {
         let line = Line { typed: ports(&line.typed), answer: ports(&line.answer) };
         let output = Command::new("timeout")
             .args([LINE_S, "bash", "-c", &line.typed])
             .env("PATH", &path)
             .current_dir(&here)
-            .env("ETCDCTL_API", "3")
-            .env("ETCDCTL_ENDPOINTS", server.url())
+            .env("XDG_CONFIG_HOME", here.path())
+            .envs((!names_endpoint).then(|| ("ETCDCTL_ENDPOINTS", server.url())))
             .stdin(Stdio::null())
             .stderr(Stdio::piped())
             .output()

@@ -1,0 +1,129 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tries what a release ships as its users do: the command line under etcd's names, the package, the image, the
+//! manifests and the alerts.
+//!
+//! Owns      the files and tools that the programs of `tests/shipped` get.
+//! Holds     each program runs in namespaces of its own. So it uses the default ports, and leaves no process or mount.
+//! Never     builds in the profile `dist`: it packs the programs under test.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use cairn_tests::{scale, tools};
+use tempfile::tempdir;
+
+const APART: [&str; 6] = ["--net", "--pid", "--mount", "--fork", "--kill-child", "--mount-proc"];
+const LIMIT_S: &str = "1200";
+
+fn must(command: &mut Command) {
+    let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}; .ci/run names the packages"));
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{command:?}:\n{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Counts the calling test as skipped unless a shell in new namespaces may run `line`.
+fn allowed(line: &str, what: &str) -> bool {
+    let allowed = Command::new("unshare")
+        .args(APART)
+        .args(["sh", "-ec", line])
+        .output()
+        .is_ok_and(|done| done.status.success());
+    if !allowed {
+        tools::not_here(&format!("this machine does not allow {what}"));
+    }
+    allowed
+}
+
+fn runs() -> bool {
+    allowed("ip link set lo up", "namespaces")
+}
+
+fn runs_in_full() -> bool {
+    if !scale::is_full() {
+        tools::not_here("only `cargo xtask full` runs it");
+    }
+    scale::is_full() && runs()
+}
+
+fn check(program: &str, arguments: &[&Path]) {
+    let (dir, program) = (tempdir().expect("a directory"), xtask::root().join("tests/shipped").join(program));
+    let mut command = Command::new("timeout");
+    command.args(["--signal=KILL", LIMIT_S, "unshare"]).args(APART).args(["/usr/bin/python3", "-uB"]);
+    must(command.arg(program).args(arguments).current_dir(&dir));
+}
+
+/// Returns the directory of programs that `variable` names, or else `bin` in a directory that `install` fills.
+fn installed(variable: &str, name: &str, install: impl Fn(&Path)) -> PathBuf {
+    let home = tools::target().join(name);
+    std::env::var_os(variable).map(PathBuf::from).unwrap_or_else(|| {
+        install(&home);
+        home.join("bin")
+    })
+}
+
+// rule: GF-6, GF-8, UT-4, UT-5, UT-9
+#[test]
+fn under_etcds_names_cairnctl_waits_resumes_mirrors_and_works_on_files() {
+    if runs() {
+        check("commands.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
+#[test]
+fn every_command_in_every_format_equals_that_of_etcds_tools() {
+    let Some(etcd) = runs_in_full().then(tools::etcd_3_7).flatten() else { return };
+    let theirs = installed("ETCD_TOOLS_DIR", "etcd-tools", |home| {
+        let module = xtask::root().join("tests/etcd-3.7/tools");
+        must(
+            Command::new("go")
+                .args(["install", "-trimpath", "tool"])
+                .env("GOBIN", home.join("bin"))
+                .current_dir(module),
+        );
+    });
+    check("compare.py", &[&tools::cairn(), &tools::cairnctl(), &etcd, &theirs]);
+}
+
+#[test]
+fn a_fresh_debian_installs_runs_upgrades_and_removes_the_package() {
+    let probe = "mount -t cgroup2 none /mnt; rmdir $(mktemp -dp /mnt$(sed -n s/^0:://p /proc/self/cgroup))";
+    if !allowed(probe, "the namespaces and the control group that systemd needs") {
+        return;
+    }
+    let (dir, debian) = (tempdir().expect("a directory"), tools::target().join("debian.tar"));
+    if !debian.exists() {
+        // The package needs the C library of the machine that built it, so this is the same release.
+        let line = r#". /etc/os-release; mmdebstrap --variant=apt --include=systemd,passwd --format=tar \
+                      $VERSION_CODENAME "$0.part" && mv "$0.part" "$0""#;
+        must(Command::new("unshare").args(["--mount", "sh", "-c", line]).arg(&debian));
+    }
+    let release = tools::release(dir.path());
+    let [older, newer] = [1, 2].map(|revision| release.debian(revision).expect("the package is made"));
+    check("debian.py", &[&debian, &older, &newer]);
+}
+
+#[test]
+fn the_image_runs_the_pods_as_an_ordinary_user_on_a_read_only_root() {
+    if runs() {
+        let dir = tempdir().expect("a directory");
+        check("image.py", &[&tools::release(dir.path()).image().expect("the image is made")]);
+    }
+}
+
+#[test]
+fn kubernetes_and_prometheus_accept_the_manifests() {
+    if !runs_in_full() {
+        return;
+    }
+    let kubernetes = installed("KUBERNETES_DIR", "kubernetes", |home| {
+        must(
+            Command::new("micromamba")
+                .args(["create", "-qy", "-c", "conda-forge", "kubernetes-server=1.34", "-p"])
+                .arg(home),
+        );
+    });
+    let dir = tempdir().expect("a directory");
+    let image = tools::release(dir.path()).image().expect("the image is made");
+    check("kubernetes.py", &[&image, &kubernetes]);
+    check("monitoring.py", &[&image]);
+}
