@@ -117,6 +117,9 @@ impl<'a> Snapshot<'a> {
     /// so this waits for the publication, which follows without further work.
     fn view_of(&self, main: i64) -> View {
         let mut view = self.view();
+        if signed(view.stamp()) < main {
+            view = self.db.view();
+        }
         while signed(view.stamp()) < main {
             std::thread::yield_now();
             view = self.db.view();
