@@ -356,15 +356,16 @@ impl Checkpointer {
 
     /// Returns true if empty checkpoints are worthwhile. Normally that needs a certain amount of space that waits for
     /// later checkpoints. On a nearly full disk any amount is enough, and so are log entries that a later checkpoint
-    /// would release.
+    /// would release. These also count while a large log rests.
     pub(crate) fn is_untidy(&self, inner: &Inner) -> bool {
         let (stats, options) = (self.space.stats(), inner.options());
         let bytes = (stats.pending - stats.pinned) * PAGE_BYTES as u64;
         let file = stats.file * PAGE_BYTES as u64;
+        let holds_log = inner.log_floor.load(Ordering::Acquire) < self.newest().applied;
         let untidy = if inner.tight.load(Ordering::Relaxed) {
-            bytes > 0 || inner.log_floor.load(Ordering::Acquire) < self.newest().applied
+            bytes > 0 || holds_log
         } else {
-            bytes > options.tidy_bytes.max(file / 10)
+            bytes > options.tidy_bytes.max(file / 10) || holds_log && inner.log_rests.load(Ordering::Relaxed)
         };
         self.empty_in_a_row < EMPTY_CHECKPOINTS_MAX && untidy
     }

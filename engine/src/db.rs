@@ -70,6 +70,8 @@ pub(crate) struct Inner {
     pub(crate) size: SizeMark,
     /// True while the disk is nearly full.
     pub(crate) tight: AtomicBool,
+    /// The log is large and takes few writes.
+    pub(crate) log_rests: AtomicBool,
     holds: Arc<LockTimes>,
     pub(crate) pins: Pins,
     _lock: Box<dyn FileLock>,
@@ -157,6 +159,7 @@ impl Db {
             oldest_reader_ms: AtomicU64::new(0),
             size: SizeMark::new(size_mark),
             tight: AtomicBool::new(false),
+            log_rests: AtomicBool::new(false),
             pins: Pins::default(),
             holds,
             _lock: lock,

@@ -20,6 +20,7 @@ pub mod fuzz;
 pub mod inspect;
 pub mod io;
 mod locktimes;
+mod logsize;
 mod maintain;
 #[cfg(not(feature = "sim"))]
 mod marks;
@@ -59,6 +60,7 @@ pub use db::{Db, Why};
 pub use error::{BrokenTransfer, Corruption, Error, FormatMismatch, IoFailure, Result};
 pub use fold::PurgeRequest;
 pub use locktimes::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, Lock, LockStats, Stopwatch};
+pub use logsize::LogSize;
 pub use maintain::Verified;
 pub use options::{Growth, Options, PageSourceKind};
 pub use recover::Recovered;

@@ -94,7 +94,7 @@ impl Default for Options {
             overlay_bytes: 64 << 20,
             overlay_entries: 200_000,
             checkpoint_every_ms: 60_000,
-            growth: Growth { first_bytes: 1 << 20, step_bytes: 64 << 20, step_bytes_max: 1 << 30 },
+            growth: Growth { first_bytes: 1 << 20, step_bytes: 4 << 20, step_bytes_max: 1 << 30 },
             tidy_bytes: 16 << 20,
             purge_bytes: 16 << 20,
             shrink_after_ms: 30_000,
@@ -114,7 +114,7 @@ mod tests {
     fn a_file_doubles_and_then_grows_by_an_eighth() {
         let growth = Options::default().growth;
         let mib = |mib: u64| mib << 20 >> 12;
-        let steps = [0, 1, 32, 64, 1024, 100 << 10].map(|size| growth.step_pages(mib(size)));
-        assert_eq!(steps, [mib(1), mib(1), mib(32), mib(64), mib(128), mib(1024)]);
+        let steps = [0, 1, 2, 16, 1024, 100 << 10].map(|size| growth.step_pages(mib(size)));
+        assert_eq!(steps, [mib(1), mib(1), mib(2), mib(4), mib(128), mib(1024)]);
     }
 }

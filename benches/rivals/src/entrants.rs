@@ -37,7 +37,7 @@ impl Entrant {
 pub(crate) fn all(rivals: &[Entrant]) -> Vec<Entrant> {
     let cairn = Entrant::new::<Cairn>(
         CAIRN,
-        "this engine: log, apply and checkpoints, options as the daemon has them",
+        "this engine: RevisionStore with its defaults: log, apply and checkpoints",
     );
     std::iter::once(cairn).chain(rivals.iter().cloned()).collect()
 }

@@ -33,6 +33,9 @@ const COMPACT: u8 = 1;
 const TERM: u64 = 1;
 /// The most bytes of the log that a replay reads at a time.
 const REPLAY_BYTES: usize = 8 << 20;
+/// A checkpoint only appends to the tree, so small ones write no more than large ones. With them the log soon uses
+/// its segments again, and an open replays little.
+const OVERLAY_BYTES: u64 = 16 << 20;
 
 /// Durable values, numbered from 1 in the order of their writes. One thread writes; any number read.
 pub struct RevisionStore {
@@ -47,7 +50,7 @@ impl RevisionStore {
     /// # Errors
     /// [`Error::Locked`] if the store is open elsewhere; [`Error::Corrupt`], with file and place, if it is damaged.
     pub fn open(dir: impl AsRef<Path>) -> Result<RevisionStore> {
-        RevisionStore::open_with(dir, Options::default())
+        RevisionStore::open_with(dir, Options { overlay_bytes: OVERLAY_BYTES, ..Options::default() })
     }
 
     /// As [`RevisionStore::open`], with other options than the defaults.

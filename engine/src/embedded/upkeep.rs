@@ -17,6 +17,7 @@ use super::files::Files;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::io::{Budget, Progress};
+use crate::logsize::LogSize;
 use crate::shrink::{Aim, Shrinking};
 
 /// How long the idle thread waits before it looks for work.
@@ -99,13 +100,14 @@ impl Work {
 
     fn run(&self, orders: &Receiver<Order>) {
         let (mut last_checkpoint, mut pause) = (Instant::now(), LOOK_EVERY);
+        let mut log_size = LogSize::default();
         loop {
             let reply = match orders.recv_timeout(pause) {
                 Ok(Order::Look) | Err(RecvTimeoutError::Timeout) => None,
                 Ok(Order::Checkpoint(reply)) => Some(reply),
                 Ok(Order::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             };
-            pause = match self.round(reply.is_some(), &mut last_checkpoint) {
+            pause = match self.round(reply.is_some(), &mut last_checkpoint, &mut log_size) {
                 Ok(Progress::More) => Duration::ZERO,
                 Ok(Progress::Done) => LOOK_EVERY,
                 Err(error) => {
@@ -120,7 +122,7 @@ impl Work {
     }
 
     /// Does a step of each job, and a whole checkpoint if one is `wanted` or due.
-    fn round(&self, wanted: bool, last_checkpoint: &mut Instant) -> Result<Progress> {
+    fn round(&self, wanted: bool, last_checkpoint: &mut Instant, log_size: &mut LogSize) -> Result<Progress> {
         let Files { db, wal, .. } = &*self.files;
         let spare = match wal.prepare_spare(STEP) {
             // The log works without a spare, and a checkpoint may make room.
@@ -129,9 +131,12 @@ impl Work {
         };
         let shrinks = db.shrink(self.now_ms(), Aim::Background)? == Shrinking::Checkpoint;
         let tidies = if shrinks { last_checkpoint.elapsed() >= SHRINK_EVERY } else { db.tidy_due() };
-        if wanted || tidies || db.checkpoint_due(self.now_ms()).is_some() {
+        let for_log = log_size.look(db, wal, self.now_ms())?;
+        if wanted || for_log || tidies || db.checkpoint_due(self.now_ms()).is_some() {
             db.freeze()?;
             while let Progress::More = db.checkpoint_step(STEP)? {}
+            // The log may release what the previous checkpoint has only when this one is durable.
+            db.confirm()?;
             wal.release(db.log_floor())?;
             *last_checkpoint = Instant::now();
         }

@@ -162,15 +162,19 @@ impl LogFiles {
         Ok(Progress::More)
     }
 
-    /// Removes the oldest segments of the log, in ascending order. Keeps up to `wanted` of them as spares, if they
-    /// have at least `bytes` and no reader uses them.
-    pub(super) fn retire(&self, segments: Vec<Arc<Segment>>, bytes: u64, wanted: usize) -> Result<()> {
-        let mut recycled = Vec::new();
+    /// Removes the oldest segments of the log, in ascending order. A segment that no reader uses becomes a spare if
+    /// `keeps` says so, which gets its size and the sizes of the spares.
+    pub(super) fn retire(
+        &self,
+        segments: Vec<Arc<Segment>>,
+        keeps: impl Fn(u64, &[u64]) -> bool,
+    ) -> Result<()> {
+        let mut recycled: Vec<Spare> = Vec::new();
         for segment in segments {
             let mut spares = self.lock();
-            let wants_more = spares.ready.len() + recycled.len() < wanted;
+            let sizes: Vec<u64> = spares.ready.iter().chain(&recycled).map(|spare| spare.bytes).collect();
             match Arc::try_unwrap(segment) {
-                Ok(segment) if wants_more && segment.bytes >= bytes => {
+                Ok(segment) if keeps(segment.bytes, &sizes) => {
                     let path = self.dir.join(spare_name(spares.next_name));
                     spares.next_name += 1;
                     drop(spares);

@@ -50,6 +50,11 @@ pub type RecordBatch = Vec<Record>;
 /// The number of spares that are kept ready once segments have their full size.
 const SPARES_MAX: usize = 2;
 
+/// Up to this size each segment is twice as large as the one before.
+const DOUBLING_BYTES: u64 = 8 << 20;
+/// A larger segment is at most this part of the log, so that little of the log's space is empty.
+const SEGMENT_PART: u64 = 4;
+
 /// The options of a log.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -61,7 +66,8 @@ pub struct WalOptions {
     /// A fresh random number for each process. Every checksum includes it, so bytes from an earlier use of a file
     /// never look valid.
     pub salt_seed: u64,
-    /// Size of the first segment. Each following one is twice as large, up to `segment_bytes`.
+    /// Size of the first segment. Each following one is twice as large, up to `segment_bytes`. Above 8 MiB a
+    /// segment is at most a quarter of the log.
     pub first_segment_bytes: u64,
     /// The full size of a segment.
     pub segment_bytes: u64,
@@ -130,6 +136,8 @@ pub struct WalStats {
     pub syncs: u64,
     /// The present number of segments.
     pub segments: u64,
+    /// Bytes of those present segments that this process made.
+    pub segments_bytes: u64,
     /// Bytes of the files that are ready to become segments.
     pub spare_bytes: u64,
     /// Bytes of entries held in memory.
@@ -274,7 +282,7 @@ impl Wal {
             shared.segments.push_back(LiveSegment { segment, max_index: run.max_index });
         }
         let newest = found.run.last().expect("a recovered log has a segment");
-        let sized = (2 * newest.end).next_power_of_two();
+        let sized = (2 * newest.end).next_power_of_two().min(DOUBLING_BYTES);
         shared.next_segment_bytes = sized.max(options.first_segment_bytes).min(options.segment_bytes);
         let start = writer::Start {
             seq: newest.seq + 1,
@@ -350,6 +358,7 @@ impl Wal {
         let shared = self.shared();
         WalStats {
             segments: shared.segments.len() as u64,
+            segments_bytes: shared.segments_bytes(),
             cache_bytes: shared.cache.bytes() as u64,
             spare_bytes,
             room_bytes: shared.stats.segment_room_bytes + ready_bytes,
@@ -375,6 +384,19 @@ impl Wal {
     /// A failed removal is final.
     pub fn give_back_spares(&self) -> Result<u64> {
         self.files.give_back().map_err(|e| self.poison_unless_full(e))
+    }
+
+    /// Makes the next segment small again, and removes large spares. The owner calls this when the load has ended.
+    ///
+    /// # Errors
+    /// A failed removal is final.
+    pub fn rest(&self) -> Result<()> {
+        let small = (2 * self.options.first_segment_bytes).min(self.options.segment_bytes);
+        self.shared().next_segment_bytes = small;
+        if self.files.spare_bytes() > small * SPARES_MAX as u64 {
+            self.give_back_spares()?;
+        }
+        Ok(())
     }
 
     /// Returns the damage in old segments that are no longer needed. Such segments are later removed like all others.
@@ -404,7 +426,16 @@ impl Wal {
         if retired.is_empty() {
             return Ok(());
         }
-        self.files.retire(retired, bytes, wanted).map_err(|e| self.poison_unless_full(e))
+        // A busy log keeps large segments beyond the wanted spares: each one saves the zeros of a new file.
+        let room = self.options.segment_bytes * SPARES_MAX as u64;
+        let keeps = |size: u64, spares: &[u64]| {
+            if size >= DOUBLING_BYTES {
+                size >= bytes / 2 && spares.iter().sum::<u64>() + size <= room
+            } else {
+                size >= bytes && spares.len() < wanted
+            }
+        };
+        self.files.retire(retired, keeps).map_err(|e| self.poison_unless_full(e))
     }
 
     fn spares_wanted(&self, shared: &Shared) -> usize {
@@ -439,6 +470,19 @@ impl Shared {
             next_segment_bytes: options.first_segment_bytes,
             stats: WalStats::default(),
         }
+    }
+
+    fn segments_bytes(&self) -> u64 {
+        self.segments.iter().map(|live| live.segment.bytes).sum()
+    }
+
+    /// Adds the newest segment, and chooses the size of the next one.
+    fn grow_segments(&mut self, options: &WalOptions, live: LiveSegment) {
+        let doubled = 2 * live.segment.bytes;
+        self.segments.push_back(live);
+        let part = 1 << (self.segments_bytes() / SEGMENT_PART).max(DOUBLING_BYTES).ilog2();
+        self.next_segment_bytes =
+            doubled.min(options.first_segment_bytes.max(part)).min(options.segment_bytes);
     }
 
     fn healthy(&self) -> Result<()> {

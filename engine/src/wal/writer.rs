@@ -429,13 +429,6 @@ impl Writer {
     }
 }
 
-impl Shared {
-    fn grow_segments(&mut self, options: &WalOptions, live: LiveSegment) {
-        self.next_segment_bytes = (2 * live.segment.bytes).min(options.segment_bytes);
-        self.segments.push_back(live);
-    }
-}
-
 /// Writes a header and the carried state as the first batch into `spare`, makes both durable, and then gives the file
 /// its name. Returns the number and the checksum of that batch.
 fn name_segment(

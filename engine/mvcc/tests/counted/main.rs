@@ -3,6 +3,7 @@
 //! Also counts the cost of a log with absurd numbers.
 
 mod alloc;
+mod disk;
 mod huge;
 mod log;
 mod member;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::wal::{Base, Entry, Record, Wal, WalOptions};
-use cairn_engine::{Db, InstallId, Options};
+use cairn_engine::{Db, InstallId, LogSize, Options};
 use cairn_mvcc::{KeyRange, PurgeBudget, PurgeProgress, PutOp, RangeEnd, RangeOp, SCHEMA, Store};
 
 pub const KEY_BYTES: usize = 32;
@@ -28,6 +28,7 @@ pub struct Member {
     wal: Wal,
     applied: u64,
     now_ms: u64,
+    log_size: LogSize,
 }
 
 pub fn key(n: u64) -> Bytes {
@@ -54,11 +55,15 @@ impl Member {
     pub fn new(vfs: &Arc<dyn Vfs>, dir: &Path) -> Member {
         let mut log = WalOptions::new(Arc::clone(vfs), 1, 7);
         (log.first_segment_bytes, log.segment_bytes) = (1 << 20, 1 << 20);
+        Member::with(dir, options(vfs), log)
+    }
+
+    pub fn with(dir: &Path, options: Options, log: WalOptions) -> Member {
         let base = Base { index: 0, term: 0, install: INSTALL };
         let wal = Wal::create(&dir.join("wal"), log, base).expect("a new log");
-        let db = Db::create(dir, SCHEMA, INSTALL, options(vfs)).expect("a new store");
+        let db = Db::create(dir, SCHEMA, INSTALL, options).expect("a new store");
         let store = Store::open(db.clone()).expect("opens");
-        Member { db, store, wal, applied: 0, now_ms: 0 }
+        Member { db, store, wal, applied: 0, now_ms: 0, log_size: LogSize::default() }
     }
 
     /// Puts these keys as one group: first makes them durable in the log, then applies them.
@@ -95,6 +100,18 @@ impl Member {
     pub fn upkeep(&mut self) {
         if self.db.checkpoint_due(self.now_ms).is_some() {
             self.checkpoint();
+        }
+    }
+
+    /// Lets `ms` pass, and then looks after the files as the daemon's checkpointer does.
+    pub fn tend(&mut self, ms: u64) {
+        self.now_ms += ms;
+        while self.wal.prepare_spare(Budget::UNBOUNDED).expect("prepares") == Progress::More {}
+        let for_log = self.log_size.look(&self.db, &self.wal, self.now_ms).expect("looks");
+        if for_log || self.db.tidy_due() || self.db.checkpoint_due(self.now_ms).is_some() {
+            self.db.checkpoint().expect("makes a checkpoint");
+            self.db.confirm().expect("syncs");
+            self.wal.release(self.db.log_floor()).expect("lets segments go");
         }
     }
 

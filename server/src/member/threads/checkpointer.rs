@@ -17,7 +17,7 @@ use crate::member::{
     shared::{CheckpointMessage, Shared, StateMessage},
 };
 use cairn_engine::{
-    Aim, Error, Shrinking,
+    Aim, Error, LogSize, Shrinking,
     failpoints::{failpoint, returned},
     io::{Budget, Progress},
     snapshot::SnapshotLimits,
@@ -108,6 +108,7 @@ fn judge(shared: &Shared, result: Result<(), Error>) {
 /// Work that comes again and again, and when it was done last.
 struct Upkeep {
     quota: Keeper,
+    log_size: LogSize,
     /// A caller waits for a checkpoint.
     wanted: bool,
     checkpointed: Instant,
@@ -120,7 +121,14 @@ struct Upkeep {
 impl Upkeep {
     fn new() -> Upkeep {
         let now = Instant::now();
-        Upkeep { quota: Keeper::default(), wanted: false, checkpointed: now, retry: now, seen: now }
+        Upkeep {
+            quota: Keeper::default(),
+            log_size: LogSize::default(),
+            wanted: false,
+            checkpointed: now,
+            retry: now,
+            seen: now,
+        }
     }
 
     /// Does the work that is due. If some is left, returns how long to rest before the next call.
@@ -161,7 +169,7 @@ impl Upkeep {
 
     /// Returns whether a checkpoint is due, and at which pace. During a defragmentation this does not ask the store
     /// whether the file can shrink: the defragmentation asks, and the store gives each answer only once.
-    fn due(&self, shared: &Shared, tight: bool, defragments: bool) -> Result<Option<Pace>, Error> {
+    fn due(&mut self, shared: &Shared, tight: bool, defragments: bool) -> Result<Option<Pace>, Error> {
         let (db, since) = (&shared.disk.db, self.checkpointed.elapsed());
         let shrinks = !defragments && db.shrink(shared.now_ms(), Aim::Background)? == Shrinking::Checkpoint;
         if Instant::now() < self.retry {
@@ -173,10 +181,11 @@ impl Upkeep {
             || shared.disk.space.is_short()
             || overlay > shared.disk.overlay_bytes / TIGHT_PART;
         let makes_room = tight && overlay > 0 && soon;
+        let for_log = self.log_size.look(db, &shared.disk.wal, shared.now_ms())?;
         if self.wanted || makes_room {
             Ok(Some(Pace::Hurried))
         } else {
-            Ok((tidies || db.checkpoint_due(shared.now_ms()).is_some()).then_some(Pace::Rested))
+            Ok((tidies || for_log || db.checkpoint_due(shared.now_ms()).is_some()).then_some(Pace::Rested))
         }
     }
 
@@ -244,10 +253,8 @@ fn checkpoint(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
     shared.disk.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
     say_failed(shared, folded.as_ref().err());
     folded?;
-    if tight {
-        // The log may release what the previous checkpoint has only when this one is durable.
-        shared.disk.db.confirm()?;
-    }
+    // The log may release what the previous checkpoint has only when this one is durable.
+    shared.disk.db.confirm()?;
     release(shared, tight)?;
     shared.disk.db.raise_size();
     // The state's thread may wait for a smaller overlay, or its purge for this checkpoint.
@@ -320,7 +327,6 @@ fn checkpoint_for_good(shared: &Shared, waiters: Vec<oneshot::Sender<()>>) -> Re
         return Ok(());
     }
     checkpoint(shared, Pace::Hurried, false)?;
-    shared.disk.db.confirm()?;
     for to in waiters {
         // The receiver is gone if the member ends.
         to.send(()).ok();
@@ -404,7 +410,6 @@ impl Defragmentation {
         failpoint("defragBeforeRename");
         shared.disk.db.lower_size();
         checkpoint(shared, Pace::Hurried, false)?;
-        shared.disk.db.confirm()?;
         Ok(Progress::Done)
     }
 }

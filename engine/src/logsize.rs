@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps a log as small as its load allows.
+//!
+//! Owns      two rules: a log that is mostly padding asks for a checkpoint, and a log without load gives space back.
+//! Holds     under a load that fills the log's blocks, neither rule adds a checkpoint.
+//! Never     makes a checkpoint or releases a segment: the owner does both.
+
+use std::sync::atomic::Ordering;
+
+use crate::db::Db;
+use crate::error::Result;
+use crate::wal::Wal;
+
+/// Each sync takes a whole block, so a single client fills the log thirty times as fast as the overlay. A checkpoint
+/// is due once the log has taken this much more than the overlay.
+const PADDING_BYTES_MAX: u64 = 16 << 20;
+/// A log rests if it takes less than [`QUIET_BYTES`] in this time.
+const QUIET_MS: u64 = 30_000;
+const QUIET_BYTES: u64 = 4 << 20;
+/// A smaller log is not worth a checkpoint.
+const LARGE_BYTES: u64 = 16 << 20;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct LogSize {
+    /// The newest checkpoint, and the bytes that the log had written when it was first seen.
+    checkpoint: (u64, u64),
+    /// When the present period began, and the bytes that the log had written by then.
+    period: (u64, u64),
+}
+
+impl LogSize {
+    /// Looks at the log of `db`, and returns true if it needs a checkpoint. The thread that makes checkpoints calls
+    /// this between them, and passes its own time.
+    ///
+    /// # Errors
+    /// As [`Wal::rest`].
+    pub fn look(&mut self, db: &Db, wal: &Wal, now_ms: u64) -> Result<bool> {
+        let (log, inner) = (wal.stats(), db.inner());
+        let seq = inner.published().checkpoint.seq.0;
+        if seq != self.checkpoint.0 {
+            self.checkpoint = (seq, log.written_bytes);
+        }
+        let quiet = log.written_bytes - self.period.1 < QUIET_BYTES;
+        if !quiet || now_ms >= self.period.0 + QUIET_MS {
+            self.period = (now_ms, log.written_bytes);
+            let rests = quiet && log.segments_bytes > LARGE_BYTES;
+            if inner.log_rests.swap(rests, Ordering::Relaxed) != rests {
+                inner.set_figures(&inner.checkpointer());
+            }
+            if quiet {
+                wal.rest()?;
+            }
+        }
+        Ok(inner.has_work() && log.written_bytes - self.checkpoint.1 > db.overlay_bytes() + PADDING_BYTES_MAX)
+    }
+}
