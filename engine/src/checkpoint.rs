@@ -53,16 +53,33 @@ pub(crate) struct Checkpoint {
     pub(crate) roots: Vec<TreeRoot>,
     ctxs: Vec<Ctx>,
     source: Source,
+    /// By place. Only those of append trees are used.
+    branches: Vec<tree::Branches>,
 }
 
 impl Checkpoint {
     /// Returns the checkpoint that `slot` records.
     pub(crate) fn new(slot: Slot, roots: Vec<TreeRoot>, ctxs: Vec<Ctx>, source: Source) -> Self {
-        Self { seq: CheckpointSeq(slot.seq), meta: slot.meta, stamp: slot.stamp, roots, ctxs, source }
+        let branches = roots.iter().map(|_| tree::Branches::default()).collect();
+        Self {
+            seq: CheckpointSeq(slot.seq),
+            meta: slot.meta,
+            stamp: slot.stamp,
+            roots,
+            ctxs,
+            source,
+            branches,
+        }
     }
 
-    pub(crate) fn get(&self, place: usize, key: &[u8]) -> Result<Option<ValueRef>> {
-        tree::get(&self.source.tallied(), &self.ctxs[place], &self.roots[place], key)
+    pub(crate) fn get(&self, kind: TreeKind, place: usize, key: &[u8]) -> Result<Option<ValueRef>> {
+        let (source, ctx, root) = (&self.source.tallied(), &self.ctxs[place], &self.roots[place]);
+        // A store without a map remembers nothing about its pages.
+        let remembers = kind == TreeKind::Append && self.source.mapped().is_some();
+        match key.try_into() {
+            Ok(key) if remembers => self.branches[place].get(source, ctx, root, key),
+            _ => tree::get(source, ctx, root, key),
+        }
     }
 
     pub(crate) fn weight(&self, place: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<u64> {

@@ -6,6 +6,7 @@
 //! Never     knows Raft or requests. Only [`embedded`], the owner for programs that embed the engine, starts a
 //!           thread or reads a clock.
 
+mod ahead;
 mod checkpoint;
 mod commit;
 mod cursor;
@@ -35,6 +36,7 @@ mod overlay;
 pub mod page;
 pub mod random;
 mod recover;
+mod scan;
 mod schema;
 mod scrub;
 mod shrink;
@@ -54,6 +56,7 @@ mod view;
 pub mod wal;
 mod writequeue;
 
+pub use ahead::READS_TOGETHER;
 pub use commit::{CheckpointSeq, CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
 pub use cursor::Cursor;
 pub use db::{Db, Why};

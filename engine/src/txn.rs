@@ -17,7 +17,9 @@ use crate::db::{Inner, Writer};
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
 use crate::overlay::Batch;
+use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
+use crate::tree::Bounds;
 use crate::view::{Published, Value};
 
 /// The one writer of a store, from [`Db::begin`](crate::Db::begin) to its commit or its drop.
@@ -60,6 +62,18 @@ impl<'db> WriteTxn<'db> {
     fn set(&mut self, tree: &TreeDef, key: &[u8], value: Option<Bytes>, delta: i64) {
         let place = self.view.trees.place_of_kind(tree, TreeKind::Ordered);
         self.batch.ordered[place].set(Bytes::copy_from_slice(key), value, delta);
+    }
+
+    /// Does the same as [`View::scan`](crate::View::scan). Sees this transaction's own writes.
+    pub fn scan(
+        &self,
+        tree: &TreeDef,
+        bounds: Bounds<'_>,
+        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
+        let place = self.view.trees.place_of_kind(tree, TreeKind::Ordered);
+        let overlays = self.view.overlays().map(|layer| &*layer.overlay);
+        scan(Some(&self.batch), overlays, &self.view.checkpoint, place, bounds, see)
     }
 
     /// Returns the value of `key`. Sees this transaction's own writes.

@@ -15,13 +15,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::ahead::{self, READS_TOGETHER};
 use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::cursor::Cursor;
 use crate::error::Result;
 use crate::overlay::Overlay;
-use crate::schema::{TreeDef, TreeKind, Trees};
-use crate::tree::ValueRef;
+use crate::scan::scan;
+use crate::schema::{AppendKey, TreeDef, TreeKind, Trees};
+use crate::tree::{Bounds, ValueRef};
 
 /// One state of the store. A commit, a freeze or a checkpoint replaces it as a whole.
 #[derive(Clone)]
@@ -81,7 +83,7 @@ impl Published {
                 return Ok(found.map(Value::from));
             }
         }
-        Ok(self.checkpoint.get(place, key)?.map(|value| Value::from_tree(value, &self.checkpoint)))
+        Ok(self.checkpoint.get(kind, place, key)?.map(|value| Value::from_tree(value, &self.checkpoint)))
     }
 
     fn weight(&self, kind: TreeKind, place: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<(u64, u64)> {
@@ -135,9 +137,60 @@ impl View {
         self.0.get(tree.kind, self.0.trees.place(tree), key)
     }
 
+    /// Calls `see` with each of some keys of an append tree and its value, in the given order. Groups of
+    /// [`READS_TOGETHER`] values are loaded from memory together, which is faster than one after the other.
+    ///
+    /// # Panics
+    /// If the tree is an ordered tree.
+    pub fn get_each(
+        &self,
+        tree: &TreeDef,
+        keys: &[AppendKey],
+        mut see: impl FnMut(&AppendKey, Option<&[u8]>) -> Result<()>,
+    ) -> Result<()> {
+        let place = self.0.trees.place_of_kind(tree, TreeKind::Append);
+        for keys in keys.chunks(READS_TOGETHER) {
+            let (mut held, mut values) = ([const { None }; READS_TOGETHER], [None; READS_TOGETHER]);
+            for layer in self.0.overlays() {
+                layer.overlay.append_log(place).get_group(layer.append_lens[place], keys, &mut values);
+            }
+            for ((key, value), held) in keys.iter().zip(&mut values).zip(&mut held) {
+                if value.is_none() {
+                    *held = self.0.checkpoint.get(TreeKind::Append, place, key)?;
+                    *value = held.as_deref();
+                }
+            }
+            ahead::load(&values.map(Option::unwrap_or_default));
+            keys.iter().zip(values).try_for_each(|(key, value)| see(key, value))?;
+        }
+        Ok(())
+    }
+
     /// Returns a cursor before the first entry of `tree`.
     pub fn cursor(&self, tree: &TreeDef) -> Cursor<'static> {
         Cursor::over(Arc::clone(&self.0), tree, None)
+    }
+
+    /// Calls `see` with each key and value of an ordered tree within `bounds`, in order, until it returns false. This
+    /// is several times as fast as a cursor. No lock is held during a call.
+    ///
+    /// # Panics
+    /// If the tree is an append tree.
+    pub fn scan(
+        &self,
+        tree: &TreeDef,
+        bounds: Bounds<'_>,
+        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
+        let overlays = self.0.overlays().map(|layer| &*layer.overlay);
+        scan(
+            None,
+            overlays,
+            &self.0.checkpoint,
+            self.0.trees.place_of_kind(tree, TreeKind::Ordered),
+            bounds,
+            see,
+        )
     }
 
     /// Returns the total weight of the entries in range, and the stamp at which that total is exact: for an append
@@ -217,6 +270,7 @@ impl From<Bytes> for Value {
 impl Deref for Value {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match &self.0 {
             Held::Memory(bytes) => bytes,

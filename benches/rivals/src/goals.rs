@@ -51,7 +51,7 @@ pub const GOALS: &[Goal] = &[
         id: "read-bbolt",
         what: "point read, time against bbolt",
         at_least: false,
-        bound: 0.5,
+        bound: 0.4,
         unit: "x",
         value: |results, _| Some(1.0 / pair(results, Measure::Read, BBOLT)?),
     },

@@ -9,6 +9,7 @@
 //! Never     answers a range: it fixes what the range sees, and a reader answers it later.
 
 use std::cell::Cell as StdCell;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -467,14 +468,15 @@ fn attachment(lease: i64, key: &[u8]) -> Vec<u8> {
 
 pub(crate) fn keys_of_lease<T: Trees>(trees: &T, lease: i64) -> Result<Vec<Bytes>, Error> {
     let prefix = lease.to_be_bytes();
-    let mut cursor = trees.cursor(&ATTACH);
-    cursor.seek(&prefix);
+    // With an end, the walk does not pass the tombstones of the leases that ended before this one.
+    let next = lease.cast_unsigned().checked_add(1).map(u64::to_be_bytes);
+    let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next[..]));
     let mut keys = Vec::new();
-    while let Some((attachment, _)) = cursor.next()? {
-        let Some(key) = attachment.strip_prefix(&prefix) else { break };
+    trees.scan(&ATTACH, (Bound::Included(&prefix), end), |attachment, _| {
         trees.look()?;
-        keys.push(Bytes::copy_from_slice(key));
-    }
+        keys.extend(attachment.strip_prefix(&prefix).map(Bytes::copy_from_slice));
+        Ok(true)
+    })?;
     Ok(keys)
 }
 

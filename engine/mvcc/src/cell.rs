@@ -66,14 +66,19 @@ pub(crate) fn weight(_: &[u8], cell: &[u8]) -> u64 {
 
 impl<'a> Cell<'a> {
     /// Decodes a cell. Returns `None` if the bytes are not a cell. Older revisions are checked when they are read.
+    #[inline(always)]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Cell<'a>> {
         let (&flags, mut rest) = bytes.split_first()?;
-        let mut number = || varint::take(&mut rest);
-        let newest = revision(number()?, number()?)?;
+        let newest = revision(varint::take(&mut rest)?, varint::take(&mut rest)?)?;
         let life = if flags & LIVE != 0 {
-            let create = newest.main.checked_sub_unsigned(number()?).filter(|&c| c > 0)?;
-            let version = i64::try_from(number()?).ok()?;
-            Some(Life { create, version, size: number()?, lease: varint::unzigzag(number()?) })
+            let create = newest.main.checked_sub_unsigned(varint::take(&mut rest)?).filter(|&c| c > 0)?;
+            let version = i64::try_from(varint::take(&mut rest)?).ok()?;
+            Some(Life {
+                create,
+                version,
+                size: varint::take(&mut rest)?,
+                lease: varint::unzigzag(varint::take(&mut rest)?),
+            })
         } else {
             None
         };
@@ -86,10 +91,15 @@ impl<'a> Cell<'a> {
     }
 
     /// Returns what a reader at `at` sees, or `None` if the cell is damaged.
+    #[inline]
     pub(crate) fn seen(&self, at: Revision) -> Option<Seen> {
         if self.newest <= at {
             return Some(self.life.map_or(Seen::Absent, Seen::Newest));
         }
+        self.seen_in_the_past(at)
+    }
+
+    fn seen_in_the_past(self, at: Revision) -> Option<Seen> {
         let mut pasts = self.pasts()?;
         let mut oldest = self.newest;
         while pasts.left > 0 {

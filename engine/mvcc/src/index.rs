@@ -12,7 +12,8 @@ use std::cell::{Cell as StdCell, RefCell};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use cairn_engine::{Cursor, Db, Error, Result, TreeDef, Value, View, WriteTxn};
+use cairn_engine::tree::Bounds;
+use cairn_engine::{AppendKey, Cursor, Db, Error, Result, TreeDef, Value, View, WriteTxn};
 
 use crate::cell::{Cell, Life, Seen};
 use crate::counts::{Counters, Counts};
@@ -39,6 +40,12 @@ pub(crate) trait Trees {
     }
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>>;
     fn cursor(&self, tree: &TreeDef) -> Cursor<'_>;
+    fn scan(
+        &self,
+        tree: &TreeDef,
+        bounds: Bounds<'_>,
+        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()>;
 }
 
 /// The view of the only writer, which includes its own uncommitted writes.
@@ -60,6 +67,15 @@ impl Trees for Writing<'_, '_> {
 
     fn cursor(&self, tree: &TreeDef) -> Cursor<'_> {
         self.txn.cursor(tree)
+    }
+
+    fn scan(
+        &self,
+        tree: &TreeDef,
+        bounds: Bounds<'_>,
+        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
+        self.txn.scan(tree, bounds, see)
     }
 }
 
@@ -113,6 +129,31 @@ impl<'a> Snapshot<'a> {
         self.view.borrow().clone()
     }
 
+    /// Calls `see` with the message in the record of each of these revisions.
+    pub(crate) fn messages(&self, revisions: &[AppendKey], mut see: impl FnMut(&[u8])) -> Result<()> {
+        for _ in revisions {
+            self.look()?;
+            self.step();
+        }
+        self.view.borrow().get_each(&REV, revisions, |key, record| {
+            match record.and_then(Record::message_in) {
+                Some(message) => {
+                    see(message);
+                    Ok(())
+                }
+                None => record_of(revision_of("rev", key)?, None).map(drop),
+            }
+        })
+    }
+
+    /// Counts a lookup, and takes a newer view after many.
+    fn step(&self) {
+        self.steps.update(|steps| steps + 1);
+        if self.steps.get() == STEPS_A_VIEW {
+            self.renew();
+        }
+    }
+
     /// Returns a view that contains all of `main`. The ordered trees show a commit a moment before its publication,
     /// so this waits for the publication, which follows without further work.
     fn view_of(&self, main: i64) -> View {
@@ -136,6 +177,7 @@ impl Trees for Snapshot<'_> {
         true
     }
 
+    #[inline]
     fn look(&self) -> Result<()> {
         let looked = self.looked.get() + 1;
         self.looked.set(looked);
@@ -150,15 +192,21 @@ impl Trees for Snapshot<'_> {
             let revision = revision_of("hist", key)?;
             return self.view_of(revision.main).get(tree, key);
         }
-        self.steps.set(self.steps.get() + 1);
-        if self.steps.get() == STEPS_A_VIEW {
-            self.renew();
-        }
+        self.step();
         self.view.borrow().get(tree, key)
     }
 
     fn cursor(&self, tree: &TreeDef) -> Cursor<'_> {
         self.view.borrow().cursor(tree)
+    }
+
+    fn scan(
+        &self,
+        tree: &TreeDef,
+        bounds: Bounds<'_>,
+        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
+        self.view().scan(tree, bounds, see)
     }
 }
 
@@ -170,6 +218,7 @@ pub(crate) struct Found {
     pub(crate) life: Option<Life>,
 }
 
+#[inline(always)]
 pub(crate) fn cell_of(bytes: &[u8]) -> Result<Cell<'_>> {
     Cell::decode(bytes).ok_or_else(|| damaged("idx", "cell of a key").into())
 }
@@ -232,6 +281,7 @@ pub(crate) fn revision_of(tree: &'static str, key: &[u8]) -> Result<Revision> {
 }
 
 /// Returns the revision of a cell's key that a reader at `at` sees.
+#[inline(always)]
 pub(crate) fn resolve<T: Trees>(trees: &T, cell: &Cell<'_>, at: Revision) -> Result<Option<Found>> {
     let seen = cell.seen(at).ok_or_else(|| Error::from(damaged("idx", "older revisions of a key")))?;
     match seen {
@@ -263,6 +313,36 @@ pub(crate) fn find<T: Trees>(trees: &T, key: &[u8], at: Revision) -> Result<Opti
     match trees.get(&IDX, key)? {
         None => Ok(None),
         Some(bytes) => resolve(trees, &cell_of(&bytes)?, at),
+    }
+}
+
+/// Calls `see` with each key within `bounds` that exists at `at`, in order, until it returns false.
+pub(crate) fn each_key(
+    snapshot: &Snapshot<'_>,
+    (low, high): Bounds<'_>,
+    at: Revision,
+    mut see: impl FnMut(&[u8], Found) -> Result<bool>,
+) -> Result<()> {
+    // The key at which the walk continues in a newer view.
+    let mut next: Option<Vec<u8>> = None;
+    loop {
+        let (from, mut steps) = (next.take(), 0);
+        snapshot.scan(&IDX, (from.as_deref().map_or(low, Bound::Included), high), |key, cell| {
+            if steps == STEPS_A_VIEW {
+                next = Some(key.to_vec());
+                return Ok(false);
+            }
+            steps += 1;
+            snapshot.look()?;
+            match resolve(snapshot, &cell_of(cell)?, at)? {
+                Some(found) => see(key, found),
+                None => Ok(true),
+            }
+        })?;
+        if next.is_none() {
+            return Ok(());
+        }
+        snapshot.renew();
     }
 }
 
@@ -429,16 +509,11 @@ fn is_beyond(lo: Bound<&[u8]>, key: &[u8]) -> bool {
 }
 
 fn walk_count(snapshot: &Snapshot<'_>, keys: &KeyRange, lo: Bound<&[u8]>, at: Revision) -> Result<i64> {
-    let mut walk = Walk::forward(snapshot, keys, at);
-    match lo {
-        Bound::Unbounded => walk.cursor.seek_start(),
-        Bound::Included(from) => walk.cursor.seek(from),
-        Bound::Excluded(from) => walk.cursor.seek_after(from),
-    }
     let mut count = 0;
-    while walk.next()?.is_some() {
+    each_key(snapshot, (lo, keys.upper()), at, |_, _| {
         count += 1;
-    }
+        Ok(true)
+    })?;
     Ok(count)
 }
 

@@ -11,6 +11,7 @@ use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use cairn_engine::tree::Bounds;
 use cairn_engine::{Corruption, Cursor, Result, TreeDef, Value, View};
 
 use crate::cell::Life;
@@ -28,6 +29,15 @@ const SUPERSEDED_MAX: usize = 500_000;
 
 /// This view has no writer.
 impl Trees for View {
+    fn scan(
+        &self,
+        tree: &TreeDef,
+        bounds: Bounds<'_>,
+        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
+        View::scan(self, tree, bounds, see)
+    }
+
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>> {
         View::get(self, tree, key)
     }

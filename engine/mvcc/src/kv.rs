@@ -35,6 +35,7 @@ pub struct KvRef<'a> {
     pub lease: i64,
 }
 
+#[inline(always)]
 fn field(out: &mut Vec<u8>, tag: u8, n: i64) {
     if n != 0 {
         out.push(tag);
@@ -42,6 +43,7 @@ fn field(out: &mut Vec<u8>, tag: u8, n: i64) {
     }
 }
 
+#[inline(always)]
 fn bytes_field(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
         out.push(tag);
@@ -78,20 +80,19 @@ impl<'a> KvRef<'a> {
         rest.is_empty().then_some(KvRef { key, create, modified, version, value, lease })
     }
 
-    /// Returns the length of the message from [`without_value`](KvRef::without_value).
-    pub(crate) fn len_without_value(self, with_lease: bool) -> usize {
+    /// Returns the number of bytes that [`encode_into`](KvRef::encode_into) appends.
+    #[inline(always)]
+    pub(crate) fn encoded_len(self) -> usize {
         let number = |n: i64| if n == 0 { 0 } else { 1 + varint::len(n as u64) };
-        let key = if self.key.is_empty() { 0 } else { key_offset(self.key) + self.key.len() };
-        let lease = if with_lease { self.lease } else { 0 };
-        key + [self.create, self.modified, self.version, lease].into_iter().map(number).sum::<usize>()
+        let bytes = |bytes: &[u8]| if bytes.is_empty() { 0 } else { key_offset(bytes) + bytes.len() };
+        let numbers = number(self.create) + number(self.modified) + number(self.version) + number(self.lease);
+        bytes(self.key) + bytes(self.value) + numbers
     }
 
-    /// Returns the message without the value. Includes the lease only if `with_lease` is set.
-    pub(crate) fn without_value(self, with_lease: bool) -> Bytes {
-        let lease = if with_lease { self.lease } else { 0 };
-        let mut out = Vec::with_capacity(self.key.len() + 48);
-        KvRef { value: &[], lease, ..self }.encode_into(&mut out);
-        out.into()
+    /// Returns the pair without the value. Includes the lease only if `with_lease` is set.
+    #[inline]
+    pub(crate) fn without_value(self, with_lease: bool) -> KvRef<'a> {
+        KvRef { value: &[], lease: if with_lease { self.lease } else { 0 }, ..self }
     }
 }
 
@@ -156,7 +157,14 @@ pub(crate) struct Record(Value);
 
 impl Record {
     pub(crate) fn new(value: Value) -> Option<Record> {
-        matches!(value.first(), Some(&(PAIR | TOMBSTONE))).then_some(Record(value))
+        Record::message_in(&value).is_some().then_some(Record(value))
+    }
+
+    /// Returns the message in the bytes of a record, or `None` if they are no record.
+    #[inline]
+    pub(crate) fn message_in(record: &[u8]) -> Option<&[u8]> {
+        let [PAIR | TOMBSTONE, message @ ..] = record else { return None };
+        Some(message)
     }
 
     pub(crate) fn is_tombstone(&self) -> bool {
@@ -227,13 +235,11 @@ mod tests {
             let stored = Stored::pair(kv);
             assert_eq!(KvRef::decode(&stored.message), Some(kv));
             assert_eq!(&stored.key[..], &key[..]);
-            for with_lease in [false, true] {
-                assert_eq!(kv.len_without_value(with_lease), kv.without_value(with_lease).len());
+            for kv in [kv, kv.without_value(false), kv.without_value(true)] {
+                assert_eq!(kv.encoded_len(), Stored::pair(kv).message.len());
             }
-            let bare = kv.without_value(true);
-            assert_eq!(KvRef::decode(&bare), Some(KvRef { value: b"", ..kv }));
-            let bare = kv.without_value(false);
-            assert_eq!(KvRef::decode(&bare), Some(KvRef { value: b"", lease: 0, ..kv }));
+            assert_eq!(kv.without_value(true), KvRef { value: b"", ..kv });
+            assert_eq!(kv.without_value(false), KvRef { value: b"", lease: 0, ..kv });
         }
         assert_eq!(KvRef::decode(&[MOD, 1, CREATE, 1]), None, "fields out of order");
         assert_eq!(KvRef::decode(&[KEY, 5, b'k']), None, "a length beyond the end");

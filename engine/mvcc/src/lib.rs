@@ -31,6 +31,7 @@ pub mod mutants;
 mod mutants;
 mod ops;
 mod outcome;
+mod pairs;
 mod parts;
 mod purge;
 mod range;
@@ -61,6 +62,7 @@ pub use outcome::{
     Change, Deferred, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, Revision,
     RevisionEvents, TxnDone,
 };
+pub use pairs::Pairs;
 pub use parts::RangeParts;
 pub use purge::{PurgeBudget, PurgeProgress};
 pub use read::Reader;

@@ -131,6 +131,7 @@ impl RangeOp {
         }
     }
 
+    #[inline]
     pub(crate) fn has_filter(&self) -> bool {
         [self.min_mod, self.max_mod, self.min_create, self.max_create] != [0; 4]
     }

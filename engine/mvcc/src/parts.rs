@@ -14,14 +14,16 @@ use bytes::Bytes;
 use cairn_engine::Result;
 
 use crate::counts::Counts;
-use crate::index::{Snapshot, record_at};
-use crate::kv::pair_of;
+use crate::index::{Found, Snapshot};
 use crate::ops::{KeyRange, RangeEnd, RangeOp};
 use crate::outcome::{Deferred, OpError, RangeDone, Revision, end};
-use crate::range::{Order, Pair, Ranked, count_of, each_pair, ranked, shows_lease};
+use crate::pairs::{Collector, Pairs};
+use crate::range::{Order, Pair, Ranked, count_of, each_pair, ranked};
 use crate::read::Reader;
 use crate::trees::damaged;
-use crate::varint;
+
+/// The most memory that a part takes before its pairs are read. A damaged cell may state any size.
+const RESERVED_BYTES_MAX: usize = 16 << 20;
 
 /// See the module.
 pub struct RangeParts {
@@ -31,12 +33,16 @@ pub struct RangeParts {
 
 /// An answer with only the first pairs read so far.
 struct Measured {
+    /// The totals, without pairs.
     done: RangeDone,
+    first: Pairs,
     rest: Rest,
     /// The number of remaining pairs, and the most bytes in one of them.
     left: usize,
     largest: usize,
+    /// The length of the field with all pairs, and with the remaining ones.
     field_bytes: u64,
+    left_bytes: usize,
     /// How many keys and records this answer looked at.
     looked: u64,
 }
@@ -79,6 +85,11 @@ impl Reader {
     /// # Errors
     /// [`OpError::Compacted`] if a purge stopped waiting for the answer.
     pub fn next_pairs(&self, parts: &mut RangeParts, bytes_max: usize) -> Result<Vec<Bytes>, OpError> {
+        self.next_part(parts, bytes_max).map(Pairs::into_messages)
+    }
+
+    /// Does the same as [`Reader::next_pairs`], and leaves the pairs in one buffer.
+    pub fn next_part(&self, parts: &mut RangeParts, bytes_max: usize) -> Result<Pairs, OpError> {
         let RangeParts { range, measured } = parts;
         end(&range.hold, measured.next(&self.snapshot(), &range.op, range.at, bytes_max))
     }
@@ -101,7 +112,12 @@ impl RangeParts {
 
     /// Takes the first pairs, which were read at the beginning.
     pub fn take_first(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.measured.done.kvs)
+        self.take_first_part().into_messages()
+    }
+
+    /// Does the same as [`RangeParts::take_first`], and leaves the pairs in one buffer.
+    pub fn take_first_part(&mut self) -> Pairs {
+        std::mem::take(&mut self.measured.first)
     }
 
     /// Returns how many pairs remain for [`Reader::next_pairs`].
@@ -116,7 +132,7 @@ impl RangeParts {
 
     /// Returns the bytes of the first pairs.
     pub fn first_bytes(&self) -> usize {
-        self.measured.done.kvs.iter().map(Bytes::len).sum()
+        self.measured.first.bytes()
     }
 
     /// Returns how many keys, changes and records the beginning of the answer looked at.
@@ -137,7 +153,8 @@ pub(crate) fn answer(
     at: Revision,
     revision: i64,
 ) -> Result<RangeDone> {
-    measure(snapshot, op, at, revision, usize::MAX).map(|measured| measured.done)
+    let Measured { done, first, .. } = measure(snapshot, op, at, revision, usize::MAX)?;
+    Ok(RangeDone { kvs: first.into_messages(), ..done })
 }
 
 fn measure(
@@ -148,43 +165,54 @@ fn measure(
     first_bytes_max: usize,
 ) -> Result<Measured> {
     let done = RangeDone { revision, kvs: Vec::new(), count: 0, more: false };
-    let mut measured = Measured { done, rest: Rest::Nothing, left: 0, largest: 0, field_bytes: 0, looked: 0 };
+    let mut measured = Measured {
+        done,
+        first: Pairs::default(),
+        rest: Rest::Nothing,
+        left: 0,
+        largest: 0,
+        field_bytes: 0,
+        left_bytes: 0,
+        looked: 0,
+    };
     if op.count_only {
         measured.done.count = count_of(snapshot, op, at)?;
         measured.looked = snapshot.looked();
         return Ok(measured);
     }
     let mut first = First { bytes_max: first_bytes_max, bytes: 0, ended: false };
-    let order = Order::of(op);
+    let (order, mut kvs) = (Order::of(op), Collector::new(snapshot, 0));
     if order == Order::Ranked {
         let Ranked { pairs, count, more } = ranked(snapshot, op, at)?;
         (measured.done.count, measured.done.more) = (count, more);
         let mut rest = VecDeque::new();
         for (revision, bytes) in pairs {
             if first.has_room(bytes) {
-                measured.done.kvs.push(of_record(snapshot, op, revision)?);
+                pair_at(revision).answer(snapshot, op, &mut kvs)?;
             } else {
                 rest.push_back((revision, bytes));
             }
             measured.add(bytes, first.ended);
         }
+        measured.first = kvs.finish()?.trimmed();
         measured.rest = Rest::Ranked(rest);
         measured.looked = snapshot.looked();
         return Ok(measured);
     }
     let back = order == Order::Back;
     let limit = op.limit().unwrap_or(usize::MAX);
-    let (count, more) = each_pair(snapshot, op, at, back, limit, &mut |mut pair| {
+    let (count, more) = each_pair(snapshot, op, at, back, limit, |pair| {
         let bytes = pair.sent_bytes(snapshot, op)?;
         if !first.ended && !first.has_room(bytes) {
             measured.rest = Rest::Keys(from(op, pair.key, back));
         }
         measured.add(bytes, first.ended);
         if !first.ended {
-            measured.done.kvs.push(pair.answer(snapshot, op)?);
+            pair.answer(snapshot, op, &mut kvs)?;
         }
         Ok(true)
     })?;
+    measured.first = kvs.finish()?.trimmed();
     (measured.done.count, measured.done.more) = (count, more);
     measured.looked = snapshot.looked();
     Ok(measured)
@@ -199,8 +227,9 @@ struct First {
 
 impl First {
     /// Takes space for a pair. After the first pair that does not fit, no other pair gets space.
+    #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {
-        self.bytes = self.bytes.saturating_add(bytes);
+        self.bytes = self.bytes.saturating_add(Pairs::bytes_of(bytes));
         self.ended |= self.bytes > self.bytes_max;
         !self.ended
     }
@@ -217,21 +246,18 @@ fn from(op: &RangeOp, key: &[u8], back: bool) -> KeyRange {
     }
 }
 
-/// Returns the bytes of a pair for the client, from its record.
-fn of_record(snapshot: &Snapshot<'_>, op: &RangeOp, revision: Revision) -> Result<Bytes> {
-    let record = record_at(snapshot, revision)?;
-    if op.keys_only {
-        Ok(pair_of(&record)?.without_value(shows_lease(op)))
-    } else {
-        Ok(record.into_message())
-    }
+/// Returns a pair whose fields, even the key, come from its record.
+fn pair_at(revision: Revision) -> Pair<'static> {
+    Pair::new(&[], Found { revision, life: None })
 }
 
 impl Measured {
+    #[inline]
     fn add(&mut self, bytes: usize, later: bool) {
-        self.field_bytes += (1 + varint::len(bytes as u64) + bytes) as u64;
+        self.field_bytes += Pairs::bytes_of(bytes) as u64;
         if later {
             self.left += 1;
+            self.left_bytes = self.left_bytes.saturating_add(Pairs::bytes_of(bytes));
             self.largest = self.largest.max(bytes);
         }
     }
@@ -242,19 +268,19 @@ impl Measured {
         op: &RangeOp,
         at: Revision,
         bytes_max: usize,
-    ) -> Result<Vec<Bytes>> {
-        let mut kvs = Vec::new();
+    ) -> Result<Pairs> {
+        let mut kvs = Collector::new(snapshot, self.left_bytes.min(bytes_max).min(RESERVED_BYTES_MAX));
         if self.left == 0 {
-            return Ok(kvs);
+            return kvs.finish();
         }
         let mut room = First { bytes_max, bytes: 0, ended: false };
         match &mut self.rest {
             Rest::Nothing => {}
             Rest::Ranked(pairs) => {
                 while let Some((revision, bytes)) = pairs.front()
-                    && (room.has_room(*bytes) || kvs.is_empty())
+                    && (room.has_room(*bytes) || kvs.count() == 0)
                 {
-                    kvs.push(of_record(snapshot, op, *revision)?);
+                    pair_at(*revision).answer(snapshot, op, &mut kvs)?;
                     pairs.pop_front();
                 }
             }
@@ -262,21 +288,23 @@ impl Measured {
                 let back = Order::of(op) == Order::Back;
                 let rest = RangeOp { keys: keys.clone(), ..op.clone() };
                 let left = self.left;
-                let mut take = |mut pair: Pair<'_>| {
-                    if !room.has_room(pair.sent_bytes(snapshot, op)?) && !kvs.is_empty() {
+                let take = |pair: &mut Pair<'_>| {
+                    if !room.has_room(pair.sent_bytes(snapshot, op)?) && kvs.count() > 0 {
                         *keys = from(op, pair.key, back);
                         return Ok(false);
                     }
-                    kvs.push(pair.answer(snapshot, op)?);
-                    Ok(kvs.len() < left)
+                    pair.answer(snapshot, op, &mut kvs)?;
+                    Ok(kvs.count() < left)
                 };
-                each_pair(snapshot, &rest, at, back, left, &mut take)?;
+                each_pair(snapshot, &rest, at, back, left, take)?;
             }
         }
-        if kvs.is_empty() {
+        let kvs = kvs.finish()?;
+        if kvs.count() == 0 {
             return Err(damaged("idx", format!("{} pairs less than were counted", self.left)).into());
         }
-        self.left -= kvs.len();
+        self.left -= kvs.count();
+        self.left_bytes = self.left_bytes.saturating_sub(kvs.bytes());
         Ok(kvs)
     }
 }
@@ -290,7 +318,7 @@ mod tests {
     use cairn_engine::{Db, InstallId, Options};
 
     use super::*;
-    use crate::{DeleteOp, PutOp, SCHEMA, SortOrder, SortTarget, Store};
+    use crate::{DeleteOp, PutOp, SCHEMA, SortOrder, SortTarget, Store, varint};
 
     fn key(n: usize) -> Bytes {
         format!("{n:03}").into()

@@ -17,6 +17,7 @@ use crate::index::{self, Found, Snapshot, Walk, record_at};
 use crate::kv::{KvRef, Record, pair_of};
 use crate::ops::{RangeEnd, RangeOp, SortOrder, SortTarget};
 use crate::outcome::Revision;
+use crate::pairs::Collector;
 
 /// A found pair. Its record is read at most once, when it is needed.
 pub(crate) struct Pair<'k> {
@@ -39,6 +40,7 @@ impl<'k> Pair<'k> {
     }
 
     /// Returns the pair without its value. Reads the record if the index has only the revision.
+    #[inline(always)]
     fn bare(&mut self, snapshot: &Snapshot<'_>) -> Result<KvRef<'_>> {
         let Some(life) = self.found.life else {
             return Ok(KvRef { value: &[], ..pair_of(self.record(snapshot)?)? });
@@ -48,14 +50,16 @@ impl<'k> Pair<'k> {
     }
 
     /// Returns whether the pair passes the filters of a range.
+    #[inline(always)]
     fn passes(&mut self, snapshot: &Snapshot<'_>, op: &RangeOp) -> Result<bool> {
         Ok(!op.has_filter() || op.keeps(self.bare(snapshot)?.create, self.found.revision.main))
     }
 
     /// Returns the number of bytes that the client gets.
+    #[inline(always)]
     pub(crate) fn sent_bytes(&mut self, snapshot: &Snapshot<'_>, op: &RangeOp) -> Result<usize> {
         if op.keys_only {
-            return Ok(self.bare(snapshot)?.len_without_value(shows_lease(op)));
+            return Ok(self.bare(snapshot)?.without_value(shows_lease(op)).encoded_len());
         }
         match self.found.life {
             Some(life) => Ok(Record::message_bytes(life.size)),
@@ -63,18 +67,27 @@ impl<'k> Pair<'k> {
         }
     }
 
-    /// Returns the bytes for the client.
-    pub(crate) fn answer(mut self, snapshot: &Snapshot<'_>, op: &RangeOp) -> Result<Bytes> {
+    /// Adds the bytes for the client to `out`.
+    #[inline]
+    pub(crate) fn answer(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        op: &RangeOp,
+        out: &mut Collector<'_>,
+    ) -> Result<()> {
         if op.keys_only {
-            return Ok(self.bare(snapshot)?.without_value(shows_lease(op)));
+            out.pairs()?.push(self.bare(snapshot)?.without_value(shows_lease(op)));
+        } else if self.record.is_some() || matches!(op.keys.end, RangeEnd::Single) {
+            out.pairs()?.push_message(self.record(snapshot)?.message());
+        } else {
+            out.want(self.found.revision)?;
         }
-        let record = self.record.take().map_or_else(|| record_at(snapshot, self.found.revision), Ok)?;
-        Ok(record.into_message())
+        Ok(())
     }
 }
 
 /// Returns whether a pair without value includes its lease. It does only if the range is sorted by value (KV-17).
-pub(crate) fn shows_lease(op: &RangeOp) -> bool {
+fn shows_lease(op: &RangeOp) -> bool {
     op.sort_target == SortTarget::Value
 }
 
@@ -114,39 +127,44 @@ pub(crate) fn each_pair(
     at: Revision,
     back: bool,
     most: usize,
-    take: &mut dyn FnMut(Pair<'_>) -> Result<bool>,
+    mut take: impl FnMut(&mut Pair<'_>) -> Result<bool>,
 ) -> Result<(i64, bool)> {
     if op.keys.end == RangeEnd::Single {
         let Some(found) = index::find(snapshot, &op.keys.key, at)? else { return Ok((0, false)) };
         let mut pair = Pair::new(&op.keys.key, found);
         if pair.passes(snapshot, op)? {
-            take(pair)?;
+            take(&mut pair)?;
         }
         return Ok((1, false));
     }
-    let (mut walked, mut taken) = (0, 0);
-    let mut walk =
-        if back { Walk::back(snapshot, &op.keys, at) } else { Walk::forward(snapshot, &op.keys, at) };
-    while let Some((key, found)) = if back { walk.prev()? } else { walk.next()? } {
-        walked += 1;
+    let (mut count, mut taken, mut more) = (0, 0, false);
+    let mut see = |key: &[u8], found| {
+        count += 1;
         let mut pair = Pair::new(key, found);
         if !pair.passes(snapshot, op)? {
-            continue;
+            return Ok(true);
         }
-        if taken == most {
-            let count = if back {
-                count_of(snapshot, op, at)?
-            } else {
-                walked + index::count(snapshot, &op.keys, Bound::Excluded(key), at)?
-            };
-            return Ok((count, true));
+        if taken < most {
+            taken += 1;
+            return take(&mut pair);
         }
-        if !take(pair)? {
-            break;
-        }
-        taken += 1;
+        more = true;
+        count = if back {
+            count_of(snapshot, op, at)?
+        } else {
+            count + index::count(snapshot, &op.keys, Bound::Excluded(key), at)?
+        };
+        Ok(false)
+    };
+    if back {
+        let mut walk = Walk::back(snapshot, &op.keys, at);
+        while let Some((key, found)) = walk.prev()?
+            && see(key, found)?
+        {}
+    } else {
+        index::each_key(snapshot, (Bound::Included(&op.keys.key), op.keys.upper()), at, see)?;
     }
-    Ok((walked, false))
+    Ok((count, more))
 }
 
 /// The value by which a pair is sorted.
@@ -182,8 +200,8 @@ pub(crate) fn ranked(snapshot: &Snapshot<'_>, op: &RangeOp, at: Revision) -> Res
     let cut_first = op.sort_order == SortOrder::None && !op.has_filter();
     let most = op.limit().filter(|_| cut_first).map_or(usize::MAX, |limit| limit.saturating_add(1));
     let mut pairs = Vec::new();
-    let (count, _) = each_pair(snapshot, op, at, false, most, &mut |mut pair| {
-        let rank = rank(&mut pair, snapshot, op.sort_target)?;
+    let (count, _) = each_pair(snapshot, op, at, false, most, |pair| {
+        let rank = rank(pair, snapshot, op.sort_target)?;
         pairs.push((rank, pair.found.revision, pair.sent_bytes(snapshot, op)?));
         Ok(true)
     })?;

@@ -12,9 +12,10 @@ use bytes::Bytes;
 use cairn_engine::Error;
 
 use crate::counts::Counts;
-use crate::index::{self, Snapshot, Walk};
+use crate::index::{self, Snapshot};
 use crate::ops::{KeyRange, RangeEnd, RangeOp, SortOrder, SortTarget};
 use crate::outcome::{OpError, Revision};
+use crate::pairs::Collector;
 use crate::parts::answer;
 use crate::range::Pair;
 use crate::read::Reader;
@@ -30,6 +31,8 @@ pub struct RangeStream {
     /// The remaining keys.
     rest: KeyRange,
     sent: usize,
+    /// The size of the last chunk. The next one is most often about as large.
+    chunk_bytes: usize,
     ended: bool,
 }
 
@@ -63,7 +66,15 @@ impl Reader {
         self.shared.counters.add(&Counts { ranges: 1, ..Counts::default() });
         let reading = self.read_at(op.revision)?;
         let (main, revision) = (reading.hold.main(), reading.meta.revision);
-        Ok(RangeStream { op: op.clone(), main, revision, rest: op.keys.clone(), sent: 0, ended: false })
+        Ok(RangeStream {
+            op: op.clone(),
+            main,
+            revision,
+            rest: op.keys.clone(),
+            sent: 0,
+            chunk_bytes: 0,
+            ended: false,
+        })
     }
 
     /// Returns the next chunk of a stream with at most `keys_max` pairs, but at least one. Returns `None` after the
@@ -97,18 +108,19 @@ impl RangeStream {
 
         let left = op.limit().map_or(usize::MAX, |limit| limit - self.sent);
         let take = left.min(keys_max.max(1));
-        let mut kvs = Vec::new();
+        let mut pairs = Collector::new(snapshot, self.chunk_bytes + self.chunk_bytes / 8);
         // The first key after the chunk, if there is one.
         let mut beyond = None;
-        let mut walk = Walk::forward(snapshot, &self.rest, at);
-        while let Some((key, found)) = walk.next()? {
-            if kvs.len() == take {
+        index::each_key(snapshot, (Bound::Included(&self.rest.key), self.rest.upper()), at, |key, found| {
+            if pairs.count() == take {
                 beyond = Some(Bytes::copy_from_slice(key));
-                break;
+                return Ok(false);
             }
-            kvs.push(Pair::new(key, found).answer(snapshot, op)?);
-        }
-        drop(walk);
+            Pair::new(key, found).answer(snapshot, op, &mut pairs).map(|()| true)
+        })?;
+        let pairs = pairs.finish()?;
+        self.chunk_bytes = pairs.bytes();
+        let kvs = pairs.into_messages();
         let sent = self.sent + kvs.len();
         let totals = match beyond {
             Some(key) if take < left => {

@@ -5,6 +5,7 @@
 //! Never     reads past the end of its input, or accepts more than 64 bits.
 
 /// Appends `n`.
+#[inline]
 pub(crate) fn put(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
         out.push(n as u8 | 0x80);
@@ -14,12 +15,25 @@ pub(crate) fn put(out: &mut Vec<u8>, mut n: u64) {
 }
 
 /// Returns the number of bytes that [`put`] writes for `n`.
+#[inline]
 pub(crate) fn len(n: u64) -> usize {
-    (64 - (n | 1).leading_zeros() as usize).div_ceil(7)
+    // Nine sixty-fourths are close enough to a seventh, and need no division.
+    ((n | 1).ilog2() as usize * 9 + 73) / 64
 }
 
 /// Takes one number from the start of `input`. Returns `None` if it is incomplete or too large.
+#[inline(always)]
 pub(crate) fn take(input: &mut &[u8]) -> Option<u64> {
+    let (n, rest) = match *input {
+        [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
+        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        _ => split_long(input)?,
+    };
+    *input = rest;
+    Some(n)
+}
+
+fn split_long(input: &[u8]) -> Option<(u64, &[u8])> {
     let mut n = 0_u64;
     for (i, &byte) in input.iter().enumerate().take(10) {
         let bits = u64::from(byte & 0x7f);
@@ -28,8 +42,7 @@ pub(crate) fn take(input: &mut &[u8]) -> Option<u64> {
         }
         n |= bits << (7 * i);
         if byte & 0x80 == 0 {
-            *input = &input[i + 1..];
-            return Some(n);
+            return Some((n, &input[i + 1..]));
         }
     }
     None

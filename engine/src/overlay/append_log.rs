@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use crate::ahead::READS_TOGETHER;
 use crate::schema::AppendKey;
 use crate::sync::{AtomicUsize, OnceLock};
 
@@ -79,6 +80,7 @@ impl AppendLog {
     }
 
     /// Returns the entry at `i`, which must be below a published length.
+    #[inline]
     pub(crate) fn entry(&self, i: usize) -> &AppendEntry {
         self.shelves[i / CHUNK / SHELF]
             .get()
@@ -99,12 +101,48 @@ impl AppendLog {
 
     /// Returns the value of `key` among the first `len` entries.
     pub(crate) fn get(&self, len: usize, key: &[u8]) -> Option<&Bytes> {
-        let at = self.rank(len, key);
-        if at == len {
+        let key = u128::from_be_bytes(key.try_into().ok()?);
+        let key_at = |at: usize| u128::from_be_bytes(self.entry(at).key);
+        let (last, first) = (key_at(len.checked_sub(1)?), key_at(0));
+        if !(first..=last).contains(&key) {
             return None;
         }
-        let entry = self.entry(at);
-        (entry.key.as_slice() == key).then_some(&entry.value)
+        // Owners number their entries in the first half of the key, so the first look is most often the only one.
+        let mut at = (((key - first) >> 64) as usize).min(len - 1);
+        let (mut lo, mut hi) = (0, len);
+        while lo < hi {
+            match key_at(at) {
+                found if found == key => return Some(&self.entry(at).value),
+                found if found < key => lo = at + 1,
+                _ => hi = at,
+            }
+            at = lo + (hi - lo) / 2;
+        }
+        None
+    }
+
+    /// Sets `values` for those of a group of keys that are among the first `len` entries. All searches take each step
+    /// together, so they wait for memory together.
+    pub(crate) fn get_group<'a>(&'a self, len: usize, keys: &[AppendKey], values: &mut [Option<&'a [u8]>]) {
+        let key_at = |at: usize| u128::from_be_bytes(self.entry(at).key);
+        if len == 0 || keys.iter().all(|key| u128::from_be_bytes(*key) < key_at(0)) {
+            return;
+        }
+        let (mut places, mut left) = ([0; READS_TOGETHER], len);
+        while left > 1 {
+            let half = left / 2;
+            for (at, key) in places.iter_mut().zip(keys) {
+                let reached = key_at(*at + half) <= u128::from_be_bytes(*key);
+                *at = std::hint::select_unpredictable(reached, *at + half, *at);
+            }
+            left -= half;
+        }
+        for ((at, key), value) in places.into_iter().zip(keys).zip(values) {
+            let entry = self.entry(at);
+            if entry.key == *key {
+                *value = Some(&entry.value);
+            }
+        }
     }
 
     /// Returns the sum of the weights of the first `n` entries.

@@ -71,6 +71,16 @@ impl OrderedHalf {
         copy_forward(&self.maps[place], &self.incoming[place], from, n, out);
     }
 
+    /// Returns the cells within the bounds, in key order.
+    pub(crate) fn within(
+        &self,
+        place: usize,
+        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> impl Iterator<Item = (&Bytes, &Cell)> {
+        let (older, newer) = (self.maps[place].within(bounds), self.incoming[place].within(bounds));
+        ordered::as_one(older, newer, std::cmp::Ordering::Less)
+    }
+
     /// Copies up to `n` cells at and before `from`, in falling key order.
     pub(crate) fn copy_back(&self, place: usize, from: Bound<&[u8]>, n: usize, out: &mut Vec<KeyCell>) {
         copy_back(&self.maps[place], &self.incoming[place], from, n, out);

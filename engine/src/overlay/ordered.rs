@@ -9,7 +9,7 @@
 //! Never     locks: the overlay holds the maps of all its trees under one lock.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -184,6 +184,15 @@ impl OrderedMap {
         (walked.delta, walked.steps)
     }
 
+    /// Returns the cells within the bounds, in key order.
+    pub(crate) fn within(&self, (lo, hi): (Bound<&[u8]>, Bound<&[u8]>)) -> btree_map::Range<'_, Bytes, Cell> {
+        if is_empty_range(lo, hi) {
+            btree_map::Range::default()
+        } else {
+            self.cells.range::<[u8], _>((lo, hi))
+        }
+    }
+
     /// Returns the cells up to `from`, in falling key order.
     fn back_from(&self, from: Bound<&[u8]>) -> impl Iterator<Item = (&Bytes, &Cell)> {
         self.cells.range::<[u8], _>((Bound::Unbounded, from)).rev()
@@ -224,8 +233,17 @@ fn copy<'m>(
     n: usize,
     out: &mut Vec<KeyCell>,
 ) {
+    out.extend(as_one(older, newer, first).take(n).map(|(key, cell)| (key.clone(), cell.value.clone())));
+}
+
+/// Merges the cells of two maps. Of two keys, the one that compares as `first` comes first.
+pub(crate) fn as_one<'m>(
+    older: impl Iterator<Item = (&'m Bytes, &'m Cell)>,
+    newer: impl Iterator<Item = (&'m Bytes, &'m Cell)>,
+    first: Ordering,
+) -> impl Iterator<Item = (&'m Bytes, &'m Cell)> {
     let (mut older, mut newer) = (older.peekable(), newer.peekable());
-    for _ in 0..n {
+    std::iter::from_fn(move || {
         let order = match (older.peek(), newer.peek()) {
             (Some((old, _)), Some((new, _))) => old.cmp(new),
             (Some(_), None) => first,
@@ -235,9 +253,8 @@ fn copy<'m>(
         if order == Ordering::Equal {
             older.next();
         }
-        let Some((key, cell)) = next else { return };
-        out.push((key.clone(), cell.value.clone()));
-    }
+        next
+    })
 }
 
 /// The running sum of a walk.

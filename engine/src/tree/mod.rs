@@ -10,12 +10,14 @@
 //! Never     knows files, checkpoints, or what keys and values mean.
 
 mod append;
+mod branches;
 mod build;
 mod cursor;
 mod items;
 mod merge;
 mod read;
 mod relocate;
+mod scan;
 mod scrub;
 mod verify;
 
@@ -23,11 +25,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use append::append;
+pub(crate) use branches::Branches;
 pub use cursor::{Cursor, Entry};
 pub use merge::{delete_sorted, merge};
 pub(crate) use read::join_into;
 pub use read::{ValueRef, get, weight};
 pub use relocate::{Relocated, Tail, relocate};
+pub use scan::Bounds;
+pub(crate) use scan::scan;
 pub use scrub::{Part, Scrubbed, scrub};
 pub use verify::{Extent, ExtentKind, TreeStats, Visitor, survey, verify};
 

@@ -389,7 +389,7 @@ impl Node {
 
     /// Does the same as [`Node::value`], for a caller that no longer needs the node.
     #[inline]
-    fn into_value<S>(self, src: &S, ctx: &Ctx, index: usize) -> Result<ValueRef, Error>
+    pub fn into_value<S>(self, src: &S, ctx: &Ctx, index: usize) -> Result<ValueRef, Error>
     where
         S: PageSource + ?Sized,
     {

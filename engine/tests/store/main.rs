@@ -17,6 +17,7 @@ mod process;
 mod random;
 mod readers;
 mod rot;
+mod scans;
 mod scrub;
 mod shrink;
 mod size;

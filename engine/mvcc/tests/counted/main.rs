@@ -4,6 +4,7 @@
 
 mod alloc;
 mod disk;
+mod growth;
 mod huge;
 mod log;
 mod member;

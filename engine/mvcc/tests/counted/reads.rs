@@ -54,7 +54,7 @@ fn show(what: &str, cost: &Cost) {
 }
 
 #[test]
-fn a_get_opens_two_paths_sums_few_pages_once_and_allocates_little() {
+fn a_get_opens_a_path_and_a_leaf_sums_few_pages_once_and_allocates_little() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (db, reader) = opened(&dir);
     let read = |n: u64| {
@@ -65,7 +65,7 @@ fn a_get_opens_two_paths_sums_few_pages_once_and_allocates_little() {
     show("get, first touch", &cold);
     let warm = cost(&db, READS, read);
     show("get, again", &warm);
-    assert!(cold.extents <= 4.0 && warm.extents == cold.extents, "a path in each of two trees");
+    assert!(cold.extents <= 3.1 && warm.extents <= 3.0, "a path in the index, and the leaf of the record");
     assert!(cold.pages <= 2.5, "{} pages summed for one get", cold.pages);
     assert!(warm.pages == 0.0, "nothing is summed twice");
     assert!(warm.allocations <= 6.0, "{} allocations for one get", warm.allocations);
@@ -84,8 +84,8 @@ fn a_page_and_a_count_cost_what_they_give_and_a_descent() {
     cost(&db, READS, page);
     let pages = cost(&db, READS, page);
     show("page of 100", &pages);
-    assert!(pages.pages == 0.0 && pages.extents <= 210.0, "{} extents", pages.extents);
-    assert!(pages.allocations <= 225.0, "{} allocations", pages.allocations);
+    assert!(pages.pages == 0.0 && pages.extents <= 110.0, "{} extents", pages.extents);
+    assert!(pages.allocations <= 25.0, "{} allocations", pages.allocations);
     let count = |n: u64| {
         let from = scatter(n) % KEYS;
         let keys = KeyRange { key: key(from), end: RangeEnd::Until(key(KEYS)) };

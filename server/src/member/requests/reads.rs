@@ -15,7 +15,7 @@ use crate::{
 use bytes::Bytes;
 use cairn_core::auth::needs;
 use cairn_mvcc::{
-    Op, OpDone, OpError, RangeChunk, RangeEnd, RangeOp, RangeParts, RangeStream, RangeTotals, Reader,
+    Op, OpDone, OpError, Pairs, RangeChunk, RangeEnd, RangeOp, RangeParts, RangeStream, RangeTotals, Reader,
     SortTarget, TxnDone, TxnOp,
 };
 use cairn_proto::{etcdserverpb as pb, serve};
@@ -76,11 +76,21 @@ impl Member {
     /// Reads the next pairs of an answer: at least one, if there are any.
     pub async fn next_pairs(
         &self,
-        mut parts: RangeParts,
+        parts: RangeParts,
         bytes_max: usize,
     ) -> Result<(Vec<Bytes>, RangeParts), Refusal> {
+        let (pairs, parts) = self.next_part(parts, bytes_max).await?;
+        Ok((pairs.into_messages(), parts))
+    }
+
+    /// Does the same as [`Member::next_pairs`], and leaves the pairs in one buffer.
+    pub async fn next_part(
+        &self,
+        mut parts: RangeParts,
+        bytes_max: usize,
+    ) -> Result<(Pairs, RangeParts), Refusal> {
         let long = parts.left() > PAIRS_ON_THE_SPOT as usize;
-        self.read(long, move |reader| Ok((reader.next_pairs(&mut parts, bytes_max)?, parts))).await
+        self.read(long, move |reader| Ok((reader.next_part(&mut parts, bytes_max)?, parts))).await
     }
 
     pub(in crate::member) async fn read_range(

@@ -1,0 +1,129 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Pairs of an answer in one buffer, as they go to the client.
+//!
+//! Owns      the encoding of the repeated field `kvs` of a range's response, and the reading of records in groups.
+//! Holds     a pair costs one copy and no allocation.
+//! Never     keeps a page or an overlay alive.
+
+use bytes::Bytes;
+use cairn_engine::{AppendKey, READS_TOGETHER, Result};
+
+use crate::index::Snapshot;
+use crate::kv::KvRef;
+use crate::outcome::Revision;
+use crate::varint;
+
+/// The tag of the field: number 2, with a length.
+const KVS: u8 = 2 << 3 | 2;
+
+/// See the module.
+#[derive(Default)]
+pub struct Pairs {
+    field: Vec<u8>,
+    count: usize,
+}
+
+impl Pairs {
+    /// Returns the pairs as the encoded field `kvs`.
+    pub fn into_field(self) -> Bytes {
+        self.field.into()
+    }
+
+    /// Returns the message of each pair. They share one allocation.
+    pub fn into_messages(self) -> Vec<Bytes> {
+        let field = Bytes::from(self.field);
+        let mut rest = &field[..];
+        let message = |_| {
+            rest = &rest[1..];
+            let len = varint::take(&mut rest).expect("each pair has a length") as usize;
+            let message;
+            (message, rest) = rest.split_at(len);
+            field.slice_ref(message)
+        };
+        (0..self.count).map(message).collect()
+    }
+
+    /// Returns the bytes that a message of `bytes` takes in the field.
+    #[inline]
+    pub(crate) fn bytes_of(bytes: usize) -> usize {
+        bytes.saturating_add(1 + varint::len(bytes as u64))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.field.len()
+    }
+
+    /// Gives back the memory that the buffer took while it grew.
+    pub(crate) fn trimmed(mut self) -> Pairs {
+        self.field.shrink_to_fit();
+        self
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, kv: KvRef<'_>) {
+        self.begin(kv.encoded_len());
+        kv.encode_into(&mut self.field);
+    }
+
+    #[inline]
+    pub(crate) fn push_message(&mut self, message: &[u8]) {
+        self.begin(message.len());
+        self.field.extend_from_slice(message);
+    }
+
+    #[inline]
+    fn begin(&mut self, bytes: usize) {
+        self.count += 1;
+        self.field.reserve(Pairs::bytes_of(bytes));
+        self.field.push(KVS);
+        varint::put(&mut self.field, bytes as u64);
+    }
+}
+
+/// Pairs that are being collected. The last ones may be known only by their revisions.
+pub(crate) struct Collector<'a> {
+    snapshot: &'a Snapshot<'a>,
+    pairs: Pairs,
+    revisions: [AppendKey; READS_TOGETHER],
+    unread: usize,
+}
+
+impl<'a> Collector<'a> {
+    pub(crate) fn new(snapshot: &'a Snapshot<'a>, reserved_bytes: usize) -> Collector<'a> {
+        let pairs = Pairs { field: Vec::with_capacity(reserved_bytes), count: 0 };
+        Collector { snapshot, pairs, revisions: [AppendKey::default(); READS_TOGETHER], unread: 0 }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.pairs.count + self.unread
+    }
+
+    /// Adds the pair in the record of `revision`.
+    #[inline]
+    pub(crate) fn want(&mut self, revision: Revision) -> Result<()> {
+        if self.unread == READS_TOGETHER {
+            self.pairs()?;
+        }
+        self.revisions[self.unread] = revision.to_key();
+        self.unread += 1;
+        Ok(())
+    }
+
+    /// Reads the wanted records, and returns all pairs so far.
+    #[inline]
+    pub(crate) fn pairs(&mut self) -> Result<&mut Pairs> {
+        if self.unread > 0 {
+            let revisions = &self.revisions[..std::mem::take(&mut self.unread)];
+            self.snapshot.messages(revisions, |message| self.pairs.push_message(message))?;
+        }
+        Ok(&mut self.pairs)
+    }
+
+    pub(crate) fn finish(mut self) -> Result<Pairs> {
+        self.pairs().map(std::mem::take)
+    }
+}

@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The branches of an append tree in memory, so that a read opens and checks only its leaf.
+//!
+//! Owns      the separators, as numbers, and the pointers of each branch that a read has passed.
+//! Holds     1. a branch passes every check before it is remembered;
+//!           2. the branches belong to one root, whose pages do not change while it has readers;
+//!           3. at most [`BRANCHES_MAX`] are remembered. A read below any other branch takes the usual way.
+//! Never     remembers a leaf.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::Ctx;
+use super::read::{Node, ValueRef, get};
+use crate::error::Result;
+use crate::format::Fault;
+use crate::page::{NodePtr, PageSource, TreeRoot};
+use crate::schema::AppendKey;
+
+/// This many branches take about 6 MiB, and lead to about 4 GiB of leaves.
+const BRANCHES_MAX: usize = 256;
+
+/// The remembered branches under one root.
+#[derive(Default)]
+pub(crate) struct Branches {
+    root: OnceLock<Branch>,
+    count: AtomicUsize,
+}
+
+struct Branch {
+    /// The lowest key of each child but the first. A shorter separator is filled up with zeros.
+    separators: Vec<u128>,
+    children: Vec<NodePtr>,
+    /// Empty if the children are leaves.
+    below: Vec<OnceLock<Branch>>,
+}
+
+impl Branches {
+    /// Does the same as [`get`]. Every call must pass the same root.
+    pub fn get<S: PageSource>(
+        &self,
+        src: &S,
+        ctx: &Ctx,
+        root: &TreeRoot,
+        key: &AppendKey,
+    ) -> Result<Option<ValueRef>> {
+        let Some((ptr, parent_birth)) = self.leaf_of(src, ctx, root, u128::from_be_bytes(*key))? else {
+            return get(src, ctx, root, key);
+        };
+        let leaf = Node::open(src, ctx, ptr, 0, parent_birth)?;
+        match leaf.search(src, ctx, key, 0)? {
+            Ok(index) => leaf.into_value(src, ctx, index).map(Some),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Returns the pointer to the leaf that covers `key`, and the birth of the branch that holds it. Returns `None`
+    /// if no remembered branch can lead there.
+    fn leaf_of<'a, S: PageSource>(
+        &'a self,
+        src: &S,
+        ctx: &Ctx,
+        root: &'a TreeRoot,
+        key: u128,
+    ) -> Result<Option<(&'a NodePtr, u64)>> {
+        let Some(mut ptr) = root.ptr.as_ref() else { return Ok(None) };
+        let (mut place, mut parent_birth) = (&self.root, ctx.seq);
+        for level in (1..root.height).rev() {
+            let branch = match place.get() {
+                Some(branch) => branch,
+                None if self.count.load(Ordering::Relaxed) >= BRANCHES_MAX => break,
+                None => {
+                    let branch = Branch::of(src, ctx, &Node::open(src, ctx, ptr, level, parent_birth)?)?;
+                    self.count.fetch_add(1, Ordering::Relaxed);
+                    place.get_or_init(|| branch)
+                }
+            };
+            let index = branch.separators.partition_point(|separator| *separator <= key);
+            (parent_birth, ptr) = (ptr.birth, &branch.children[index]);
+            match branch.below.get(index) {
+                Some(below) => place = below,
+                None => return Ok(Some((ptr, parent_birth))),
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Branch {
+    #[cold]
+    fn of<S: PageSource>(src: &S, ctx: &Ctx, node: &Node) -> Result<Branch> {
+        let mut key = Vec::new();
+        let separator = |index| {
+            node.full_key(src, ctx, index, &mut key)?;
+            let mut filled = AppendKey::default();
+            let too_long = Fault::new("bytes of a separator", 0, filled.len() as u64, key.len() as u64);
+            let start = filled.get_mut(..key.len()).ok_or_else(|| node.extent().fault(ctx, too_long))?;
+            start.copy_from_slice(&key);
+            Ok(u128::from_be_bytes(filled))
+        };
+        let branches = if node.level() > 1 { node.count() } else { 0 };
+        Ok(Branch {
+            separators: (1..node.count()).map(separator).collect::<Result<_>>()?,
+            children: (0..node.count()).map(|index| node.child(ctx, index)).collect::<Result<_>>()?,
+            below: (0..branches).map(|_| OnceLock::new()).collect(),
+        })
+    }
+}

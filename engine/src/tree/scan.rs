@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Shows the entries between two keys to a function, a leaf at a time.
+//!
+//! Owns      the walk, and the buffer for the current key.
+//! Holds     a leaf is opened and compared with the bounds once, so an entry costs only the copy of its key.
+//! Never     reads a node outside the bounds, or keeps a position: a cursor does.
+
+use std::ops::Bound;
+
+use super::Ctx;
+use super::read::{Node, open_root};
+use crate::error::Result;
+use crate::page::{PageSource, TreeRoot};
+
+/// The lower and the upper bound of some keys.
+pub type Bounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
+
+/// Calls `see` with each key and value within `bounds`, in order, until it returns false. Returns false if it did.
+pub(crate) fn scan<S: PageSource>(
+    src: &S,
+    ctx: &Ctx,
+    root: &TreeRoot,
+    bounds: Bounds<'_>,
+    see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+) -> Result<bool> {
+    let Some((node, _)) = open_root(src, ctx, root)? else { return Ok(true) };
+    Scan { src, ctx, key: Vec::new(), see }.node(&node, bounds)
+}
+
+struct Scan<'a, S, F> {
+    src: &'a S,
+    ctx: &'a Ctx,
+    key: Vec<u8>,
+    see: F,
+}
+
+impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> Scan<'_, S, F> {
+    fn node(&mut self, node: &Node, (low, high): Bounds<'_>) -> Result<bool> {
+        let Some(below) = node.level().checked_sub(1) else { return self.leaf(node, (low, high)) };
+        let (src, ctx) = (self.src, self.ctx);
+        let child_at = |bound, edge| match bound {
+            Bound::Unbounded => Ok(edge),
+            Bound::Included(key) | Bound::Excluded(key) => node.child_index(src, ctx, key),
+        };
+        let (first, last) = (child_at(low, 0)?, child_at(high, node.count() - 1)?);
+        for index in first..=last {
+            let child = Node::open(src, ctx, &node.child(ctx, index)?, below, node.birth())?;
+            let only_in = |edge, bound| if index == edge { bound } else { Bound::Unbounded };
+            if !self.node(&child, (only_in(first, low), only_in(last, high)))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn leaf(&mut self, leaf: &Node, (low, high): Bounds<'_>) -> Result<bool> {
+        let (src, ctx) = (self.src, self.ctx);
+        let gap_at = |bound, past: bool, edge| match bound {
+            Bound::Unbounded => Ok(edge),
+            Bound::Included(key) | Bound::Excluded(key) => {
+                leaf.search(src, ctx, key, 0).map(|at| at.map_or_else(|gap| gap, |at| at + usize::from(past)))
+            }
+        };
+        let start = gap_at(low, matches!(low, Bound::Excluded(_)), 0)?;
+        let end = gap_at(high, matches!(high, Bound::Included(_)), leaf.count())?;
+
+        let (extent, layout) = (leaf.extent(), leaf.layout());
+        let (bytes, fault) = (extent.bytes(), |fault| extent.fault(ctx, fault));
+        let (prefix, keys) = (layout.prefix(bytes).map_err(fault)?, layout.keys(bytes).map_err(fault)?);
+        self.key.clear();
+        self.key.extend_from_slice(prefix);
+        for index in start..end {
+            let cell = keys.get(index).map_err(fault)?;
+            let blob;
+            let value = if cell.tail.is_some() || layout.has_blobs() {
+                leaf.full_key(src, ctx, index, &mut self.key)?;
+                blob = leaf.value(src, ctx, index)?;
+                &blob
+            } else {
+                self.key.truncate(prefix.len());
+                self.key.extend_from_slice(cell.suffix);
+                let span = layout.value_span(bytes, index).map_err(fault)?;
+                extent.touch(src, ctx, span.clone())?;
+                &bytes[span]
+            };
+            if !(self.see)(&self.key, value)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
