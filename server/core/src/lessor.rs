@@ -81,6 +81,8 @@ pub struct Lessor {
     primary: bool,
     /// No lease expires, because their holders renew them at another cluster.
     paused: bool,
+    /// The last scan stopped at its limit.
+    scan_was_full: bool,
     orders: u64,
     leases: BTreeMap<i64, Lease>,
     by_deadline: BTreeSet<(u64, u64, i64)>,
@@ -105,6 +107,7 @@ impl Lessor {
             checkpoints,
             primary: false,
             paused: false,
+            scan_was_full: false,
             orders: 0,
             leases: BTreeMap::new(),
             by_deadline: BTreeSet::new(),
@@ -291,7 +294,17 @@ impl Lessor {
                 ids.push((id, lease.granted_index));
             }
         }
+        self.scan_was_full = ids.len() == REVOKES_PER_SCAN;
         ids
+    }
+
+    /// Returns true if the next scan should not wait for its time: the last one left expired leases behind, and the
+    /// revokes before them are applied. So leases end as fast as the cluster deletes, one group at a time.
+    pub fn has_backlog(&self, now_ms: u64) -> bool {
+        let waits = |&(deadline_ms, _, id): &(u64, u64, i64)| {
+            deadline_ms <= now_ms && self.leases[&id].revoking_until_ms == 0
+        };
+        self.scan_was_full && self.by_deadline.first().is_some_and(waits)
     }
 
     /// Makes [`Lessor::expired`] return leases again at once. The caller uses this when the reason for which their
@@ -505,6 +518,27 @@ mod tests {
             left -= ended;
         }
         assert_eq!(left, 0);
+    }
+
+    // rule: LEASE-6
+    #[test]
+    fn the_next_group_of_expired_leases_is_due_once_the_one_before_is_revoked() {
+        let mut lessor = Lessor::new(1, false);
+        lessor.promote(0, 0);
+        for id in 1..=1200 {
+            lessor.grant(0, 1, id, 1);
+        }
+        lessor.grant(1, 1, 1201, 1);
+        for (leases, more) in [(500, true), (500, true), (200, false)] {
+            let group = lessor.expired(1000, 7000);
+            assert_eq!(group.len(), leases);
+            for (id, _) in group {
+                assert!(!lessor.has_backlog(1000), "lease {id} is on its way");
+                lessor.revoke(id);
+            }
+            assert_eq!(lessor.has_backlog(1000), more);
+        }
+        assert!(!lessor.has_backlog(1001), "a single lease waits for the next scan");
     }
 
     // rule: LEASE-6

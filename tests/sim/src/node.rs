@@ -390,7 +390,7 @@ impl Node {
 
     fn timers(&mut self, now_ms: u64) {
         self.hub.tick(now_ms);
-        if now_ms < self.next_scan_ms {
+        if now_ms < self.next_scan_ms && !self.lessor.lock().expect("one thread").has_backlog(now_ms) {
             return;
         }
         self.next_scan_ms = now_ms + cairn_core::lessor::SCAN_INTERVAL_MS;

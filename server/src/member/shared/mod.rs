@@ -162,13 +162,19 @@ impl Shared {
 
     /// Sends a request of the member itself through the log.
     pub fn propose_own(&self, command: Command, answer: ReplyTo) {
-        let id = self.writes.ids.draw();
-        let data = command.encode(id);
-        let leader_only = command.is_leaders();
-        let carried = Carried { command: Some(command), by: None, answer };
-        let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
+        self.propose_together([(command, answer)]);
+    }
+
+    /// Proposes commands of this member as one group: they share a write of the log and a message to each peer.
+    pub fn propose_together(&self, commands: impl IntoIterator<Item = (Command, ReplyTo)>) {
+        let proposals = commands.into_iter().map(|(command, answer)| {
+            let id = self.writes.ids.draw();
+            let (data, leader_only) = (command.encode(id), command.is_leaders());
+            let carried = Carried { command: Some(command), by: None, answer };
+            Proposal { id, kind: EntryKind::Normal, leader_only, data, carried }
+        });
         // A closed queue means that the member ends.
-        self.queues.replica.push(Input::Propose(vec![proposal]).into()).ok();
+        self.queues.replica.push(Input::Propose(proposals.collect()).into()).ok();
     }
 
     /// Returns whether the other voters that are connected are a majority without this member. Then it may leave them

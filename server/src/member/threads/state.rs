@@ -224,6 +224,9 @@ impl Running<'_> {
         self.lead_if_due();
         if outcome.leases.revoked > 0 {
             self.shared.leases.revoked.notify_waiters();
+            if self.shared.lessor().has_backlog(self.shared.now_ms()) {
+                self.next_scan_ms = 0;
+            }
         }
         self.shared.observer.leases_changed(&outcome.leases);
         for compacted in &outcome.compactions {
@@ -416,8 +419,9 @@ impl Running<'_> {
             };
             (expired, lessor.checkpoints_due(now_ms, CHECKPOINTS_PER_ENTRY))
         };
-        for (id, granted_index) in expired {
-            self.shared.propose_own(Command::LeaseEnd { id, granted_index }, ReplyTo::Nobody);
+        if !expired.is_empty() {
+            let end = |(id, granted_index)| (Command::LeaseEnd { id, granted_index }, ReplyTo::Nobody);
+            self.shared.propose_together(expired.into_iter().map(end));
         }
         if !checkpoints.is_empty() {
             let one = |(id, remaining_ttl)| pb::LeaseCheckpoint { id, remaining_ttl };
