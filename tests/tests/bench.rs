@@ -154,11 +154,54 @@ fn a_follower_that_missed_much_catches_up_under_load() {
     assert_eq!(names(&goals), ["catch-up.memory-mib"]);
 }
 
+/// Runs the quick matrix, and checks that each row has a figure of each server, and a plot. Returns the rows.
+fn quick_matrix(args: &[&str]) -> Vec<serde_json::Value> {
+    let (cairn, page) = (tools::cairn(), tempfile::NamedTempFile::new().expect("a temporary file"));
+    let [server, html] = [cairn.as_path(), page.path()].map(|path| path.to_str().expect("a plain path"));
+    let (output, text) =
+        run(&[&["matrix", "--quick", "--json", "--server", server, "--html", html], args].concat());
+    assert_eq!(output.status.code(), Some(0), "no workload fails");
+    let report: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+    let rows = report["rows"].as_array().expect("rows");
+    for row in rows {
+        assert!(row["medians"].as_array().expect("medians").iter().all(|median| median.is_number()), "{row}");
+    }
+    assert_eq!(std::fs::read_to_string(html).expect("a page").matches("<svg").count(), rows.len());
+    rows.clone()
+}
+
+#[test]
+fn the_matrix_has_every_figure_of_a_single_member_and_a_new_one_is_small() {
+    let rows = quick_matrix(&["--only", "writes,reads,lists,guards,watches,leases,large,disk"]);
+    let new = rows.iter().find(|row| row["workload"] == "disk-new").expect("a row");
+    assert_eq!(new["met"], true, "{new}");
+}
+
+#[test]
+fn the_matrix_compares_only_the_chosen_workloads_with_etcd() {
+    let Some(etcd) = tools::etcd() else { return };
+    let program = etcd.etcd.to_str().expect("a path in the build directory");
+    let rows = quick_matrix(&["--vs", program, "--only", "list-keys,disk-puts"]);
+    assert_eq!(rows.iter().map(|row| &row["workload"]).collect::<Vec<_>>(), ["list-keys", "disk-puts"]);
+    assert_eq!(rows[1]["met"], true, "the directory is smaller than etcd's: {}", rows[1]);
+}
+
+#[test]
+fn every_workload_of_the_matrix_runs_on_the_newest_etcd_too() {
+    if !scale::is_full() {
+        return tools::not_here("only `cargo xtask full` runs it");
+    }
+    let Some(etcd) = tools::etcd_3_7() else { return };
+    let rows = quick_matrix(&["--vs", etcd.to_str().expect("a plain path")]);
+    println!("score: {} figures of both servers", rows.len());
+}
+
 #[test]
 fn a_program_that_is_missing_or_ends_is_exit_code_2_and_a_wrong_flag_64() {
     let (output, _) = run(&["compare", "--left", "/nonexistent/etcd"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("/nonexistent/etcd"));
     assert_eq!(run(&["put", "--endpoint", "127.0.0.1:1"]).0.status.code(), Some(2), "nobody listens there");
+    assert_eq!(run(&["matrix", "--vs", "/nonexistent/etcd"]).0.status.code(), Some(2));
     assert_eq!(run(&["put", "--no-such-flag"]).0.status.code(), Some(64));
 }

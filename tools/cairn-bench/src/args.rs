@@ -147,6 +147,17 @@ impl Args {
         self.within(name, number, &bounds)
     }
 
+    /// Returns a number within bounds, or `otherwise` if the flag is not given.
+    ///
+    /// # Errors
+    /// As [`Args::number`].
+    pub fn number_or<T>(&self, name: &str, bounds: RangeInclusive<T>, otherwise: T) -> Result<T, Usage>
+    where
+        T: FromStr<Err: Display> + PartialOrd + Display,
+    {
+        self.within(name, self.parsed(name)?.unwrap_or(otherwise), &bounds)
+    }
+
     fn within<T: PartialOrd + Display>(
         &self,
         name: &str,

@@ -169,7 +169,7 @@ fn mib(bytes: u64) -> f64 {
 }
 
 /// Does `work`. Also returns the largest anonymous memory of the process meanwhile.
-async fn beside<T>(pid: u32, work: impl Future<Output = T>) -> Result<(T, u64), String> {
+pub async fn beside<T>(pid: u32, work: impl Future<Output = T>) -> Result<(T, u64), String> {
     tokio::pin!(work);
     let mut most = 0;
     loop {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A gRPC client with as little overhead as possible: unary calls over the `h2` crate, plain or under TLS.
+//! A gRPC client with as little overhead as possible: calls and streams over the `h2` crate, plain or under TLS.
 //!
 //! Owns      connections, their certificates and tokens, and the headers that all requests of a method share.
 //! Holds     a call returns the body of an answer whose grpc-status is 0, or says what went wrong.
@@ -16,7 +16,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -26,6 +27,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
+
+use crate::request::GRPC_HEAD_BYTES;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -198,8 +201,12 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Sends one frame and waits for the whole answer.
-    pub async fn call(&mut self, frame: Bytes) -> Result<Bytes, CallError> {
+    /// Begins a call with its first frames. `last` says that no other follows.
+    async fn begin(
+        &mut self,
+        frames: Bytes,
+        last: bool,
+    ) -> Result<(SendStream<Bytes>, ResponseFuture), CallError> {
         poll_fn(|cx| self.send.poll_ready(cx)).await.map_err(lost)?;
         let mut request = Request::new(());
         *request.method_mut() = Method::POST;
@@ -207,22 +214,86 @@ impl Caller {
         *request.uri_mut() = self.uri.clone();
         *request.headers_mut() = self.headers.clone();
         let (response, mut body) = self.send.send_request(request, false).map_err(lost)?;
-        body.send_data(frame, true).map_err(lost)?;
-        let (head, mut body) = response.await.map_err(lost)?.into_parts();
-        if head.headers.contains_key("grpc-status") || !head.status.is_success() {
-            return Err(status(&head.headers, head.status));
-        }
+        body.send_data(frames, last).map_err(lost)?;
+        Ok((body, response))
+    }
+
+    /// Opens a stream with its first frames. `last` says that no other follows.
+    pub async fn stream(&mut self, frames: Bytes, last: bool) -> Result<Stream, CallError> {
+        let (send, response) = self.begin(frames, last).await?;
+        Ok(Stream { send, body: accepted(response).await?, unread: BytesMut::new() })
+    }
+
+    /// Sends one frame and waits for the whole answer.
+    pub async fn call(&mut self, frame: Bytes) -> Result<Bytes, CallError> {
+        let (_, response) = self.begin(frame, true).await?;
+        let mut body = accepted(response).await?;
         let mut answer = Bytes::new();
-        while let Some(chunk) = body.data().await {
-            let chunk = chunk.map_err(lost)?;
-            body.flow_control().release_capacity(chunk.len()).map_err(lost)?;
+        while let Some(chunk) = next_chunk(&mut body).await? {
             answer = if answer.is_empty() { chunk } else { join(answer, &chunk) };
         }
-        let trailers = body.trailers().await.map_err(lost)?.unwrap_or_default();
-        match trailers.get("grpc-status") {
-            Some(code) if code == "0" => Ok(answer),
-            _ => Err(status(&trailers, head.status)),
+        Ok(answer)
+    }
+}
+
+/// A call with many answers. Dropping it cancels the call.
+pub struct Stream {
+    send: SendStream<Bytes>,
+    body: RecvStream,
+    unread: BytesMut,
+}
+
+impl Stream {
+    pub fn send(&mut self, frames: Bytes) -> Result<(), CallError> {
+        self.send.send_data(frames, false).map_err(lost)
+    }
+
+    /// Returns the next message without its gRPC head, or `None` after the last one.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
+        loop {
+            if let Some(([_, len @ ..], rest)) = self.unread.split_first_chunk::<GRPC_HEAD_BYTES>()
+                && let Some(message) = rest.get(..u32::from_be_bytes(*len) as usize)
+            {
+                let end = GRPC_HEAD_BYTES + message.len();
+                return Ok(Some(self.unread.split_to(end).freeze().slice(GRPC_HEAD_BYTES..)));
+            }
+            let Some(chunk) = next_chunk(&mut self.body).await? else { return Ok(None) };
+            self.unread.extend_from_slice(&chunk);
         }
+    }
+
+    /// Returns the next message of a stream that must have one.
+    pub async fn message(&mut self) -> Result<Bytes, CallError> {
+        self.next().await?.ok_or_else(|| CallError::Lost("the server ended a stream".to_owned()))
+    }
+}
+
+impl From<CallError> for String {
+    fn from(error: CallError) -> String {
+        error.to_string()
+    }
+}
+
+/// Returns the body of a response, unless its headers refuse the call.
+async fn accepted(response: ResponseFuture) -> Result<RecvStream, CallError> {
+    let (head, body) = response.await.map_err(lost)?.into_parts();
+    if head.headers.contains_key("grpc-status") || !head.status.is_success() {
+        return Err(status(&head.headers, head.status));
+    }
+    Ok(body)
+}
+
+/// Returns the next bytes of a body, or `None` once it has ended with grpc-status 0.
+async fn next_chunk(body: &mut RecvStream) -> Result<Option<Bytes>, CallError> {
+    if let Some(chunk) = body.data().await {
+        let chunk = chunk.map_err(lost)?;
+        body.flow_control().release_capacity(chunk.len()).map_err(lost)?;
+        return Ok(Some(chunk));
+    }
+    let trailers = body.trailers().await.map_err(lost)?.unwrap_or_default();
+    match trailers.get("grpc-status") {
+        Some(code) if code == "0" => Ok(None),
+        _ => Err(status(&trailers, http::StatusCode::OK)),
     }
 }
 

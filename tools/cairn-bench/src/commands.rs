@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::{Args, Command, Flag, Usage};
-use crate::{catch_up, cluster, compaction, compare, guards, plans, scale, single};
+use crate::{catch_up, cluster, compaction, compare, guards, matrix, plans, scale, single};
 
 /// All requests were answered, and every goal has a figure (met or missed).
 pub const EXIT_OK: u8 = 0;
@@ -294,6 +294,48 @@ the other two, starts it again, and measures the same puts until it answers a li
 it needs all that was written. Goal: the leader's anonymous memory (RssAnon) is at most 64 MiB above its
 highest before.";
 
+const MATRIX_FLAGS: &[Flag] = &[
+    Flag {
+        name: "vs",
+        value: "CMD",
+        default: "",
+        help: "the server to compare with, [NAME=]PROGRAM ARGUMENTS [none]",
+    },
+    SERVER,
+    Flag { name: "only", value: "NAME[,NAME…]", default: "", help: "these groups and workloads [all]" },
+    Flag {
+        name: "list",
+        value: "",
+        default: "",
+        help: "print the groups and workloads, and measure nothing",
+    },
+    Flag {
+        name: "quick",
+        value: "",
+        default: "",
+        help: "one round of small sizes: a minute, too short to judge",
+    },
+    Flag { name: "full", value: "", default: "", help: "large sizes and windows of 10 s: hours" },
+    Flag { name: "rounds", value: "N", default: "", help: "how often each server is measured, in turn [5]" },
+    Flag {
+        name: "seconds",
+        value: "S",
+        default: "",
+        help: "how long to measure a workload in a round [0.25]",
+    },
+    Flag { name: "keys", value: "N", default: "", help: "how many keys the group `large` loads [100000]" },
+    PINNED,
+    DIR,
+    JSON,
+    Flag { name: "markdown", value: "", default: "", help: "print the table as Markdown" },
+    Flag { name: "html", value: "FILE", default: "", help: "also write one page with plots" },
+];
+const MATRIX_NOTES: &str = "\
+Each group of workloads starts one server in an empty directory, and then the other. The two never run at
+once. Figures are medians over rounds, ± the farthest round. The ratio is --server to --vs, and goals are for
+the ratio, unless they have a unit. A workload that fails is reported, and the run goes on. With its defaults
+a run takes about 7 minutes.";
+
 macro_rules! load_command {
     ($name:literal, $about:literal $(, $more:expr)?) => {
         Command { name: $name, about: $about, flags: &[LOAD_FLAGS $(, $more)?], notes: LOAD_NOTES }
@@ -343,6 +385,12 @@ pub static COMMANDS: &[Command] = &[
         flags: &[CATCH_UP_FLAGS],
         notes: CATCH_UP_NOTES,
     },
+    Command {
+        name: "matrix",
+        about: "All workloads on two servers in turn: requests, lists, watches, leases, disk, clusters.",
+        flags: &[MATRIX_FLAGS],
+        notes: MATRIX_NOTES,
+    },
 ];
 
 fn overview() -> String {
@@ -370,6 +418,7 @@ enum Wanted {
     Guards(guards::Plan),
     Cluster(cluster::Plan),
     CatchUp(catch_up::Plan),
+    Matrix(matrix::Plan),
 }
 
 /// Runs the tool. `words` are the arguments after its name.
@@ -411,6 +460,7 @@ fn measure(wanted: Wanted) -> Result<bool, String> {
                 Wanted::Guards(plan) => guards::run(&plan).await,
                 Wanted::Cluster(plan) => cluster::run(&plan).await,
                 Wanted::CatchUp(plan) => catch_up::run(&plan).await,
+                Wanted::Matrix(plan) => matrix::run(&plan).await,
             }
         };
         // If a signal ends the measurement, its future is dropped, which also ends a server that it started.
@@ -445,6 +495,8 @@ fn wanted(words: &[String]) -> Result<Wanted, Usage> {
         "guards" => Ok(Wanted::Guards(plans::guards(&args)?)),
         "cluster" => Ok(Wanted::Cluster(plans::cluster(&args)?)),
         "catch-up" => Ok(Wanted::CatchUp(plans::catch_up(&args)?)),
+        "matrix" if args.is_given("list") => Ok(Wanted::Text(matrix::list(&plans::matrix(&args)?))),
+        "matrix" => Ok(Wanted::Matrix(plans::matrix(&args)?)),
         name => Ok(Wanted::Single(plans::single(name, &args)?)),
     }
 }
@@ -485,6 +537,8 @@ mod tests {
             "guards --in-flight 64,1000",
             "cluster --strikes 0",
             "catch-up --mib 0",
+            "matrix --only lists,putt",
+            "matrix --quick --full",
         ];
         let table: Vec<String> = lines.iter().map(|line| format!("{line:<27} {}", said(line))).collect();
         expect![[r#"
@@ -506,7 +560,9 @@ mod tests {
             compaction --rounds 0       --rounds is 0, and must be 1 to 1000; see cairn-bench compaction --help
             guards --in-flight 64,1000  --in-flight "64,1000": invalid digit found in string; see cairn-bench guards --help
             cluster --strikes 0         --strikes is 0, and must be 1 to 1000; see cairn-bench cluster --help
-            catch-up --mib 0            --mib is 0, and must be 1 to 1048576; see cairn-bench catch-up --help"#]].assert_eq(&table.join("\n"));
+            catch-up --mib 0            --mib is 0, and must be 1 to 1048576; see cairn-bench catch-up --help
+            matrix --only lists,putt    --only: no group or workload "putt"; see cairn-bench matrix --list
+            matrix --quick --full       give --quick or --full, not both"#]].assert_eq(&table.join("\n"));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! Owns      the command line `cairn-bench`, its client, and the figures that it prints.
 //! Holds     1. the client is cheap enough not to hide the server's speed; its own CPU time is printed too;
 //!           2. the same code measures both servers of a comparison, one after the other.
-//! Never     uses more of a server than its API, its process, and the size of its data file.
+//! Never     uses more of a server than its API, its process, and the size of its files.
 
 pub mod commands;
 
@@ -18,6 +18,7 @@ mod compare;
 mod guards;
 mod histogram;
 mod load;
+mod matrix;
 mod members;
 mod outage;
 mod pace;

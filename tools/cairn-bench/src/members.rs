@@ -169,7 +169,7 @@ impl Members {
     }
 }
 
-async fn status(endpoint: &Endpoint) -> Option<StatusResponse> {
+pub async fn status(endpoint: &Endpoint) -> Option<StatusResponse> {
     let connection = Connection::open(endpoint).await.ok()?;
     let answer = connection.caller(STATUS_PATH).call(frame_of(&StatusRequest {})).await.ok()?;
     StatusResponse::decode(reply::message(&answer).ok()?).ok()

@@ -6,12 +6,13 @@
 //! Never     knows a default: the flags hold them.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::args::{Args, Usage};
 use crate::client::Endpoint;
 use crate::request::{KEY_BYTES_MAX, KEY_BYTES_MIN, Operation, Shape};
 use crate::server::Spec;
-use crate::{catch_up, cluster, compaction, compare, guards, scale, single};
+use crate::{catch_up, cluster, compaction, compare, guards, matrix, scale, single};
 
 const CONNECTIONS_MAX: usize = 10_000;
 const IN_FLIGHT_MAX: usize = 100_000;
@@ -172,4 +173,35 @@ pub fn catch_up(args: &Args) -> Result<catch_up::Plan, Usage> {
         dir: dir(args),
         json: args.is_given("json"),
     })
+}
+
+pub fn matrix(args: &Args) -> Result<matrix::Plan, Usage> {
+    use matrix::{Form, Size};
+    let size = one_of(args, [("quick", Size::Quick), ("full", Size::Full)])?.unwrap_or(Size::Usual);
+    let server = spec(args, "server")?;
+    let mut other = args.is_given("vs").then(|| spec(args, "vs")).transpose()?;
+    if let Some(other) = other.as_mut().filter(|other| other.name == server.name) {
+        other.name += " (vs)";
+    }
+    let seconds = args.number_or("seconds", SECONDS_MIN..=SECONDS_MAX, size.pick(SECONDS_MIN, 0.25, 10.0))?;
+    Ok(matrix::Plan {
+        sides: other.into_iter().chain([server]).collect(),
+        workloads: matrix::select(args.text("only")).map_err(Usage)?,
+        size,
+        rounds: args.number_or("rounds", 1..=1000, size.pick(1, 5, 5))?,
+        length: Duration::from_secs_f64(seconds),
+        keys: args.number_or("keys", 1000..=1 << 32, size.pick(2000, 100_000, 1_000_000))?,
+        pinned: args.is_given("pinned"),
+        dir: dir(args),
+        form: one_of(args, [("json", Form::Json), ("markdown", Form::Markdown)])?.unwrap_or(Form::Text),
+        html: args.text("html").map(PathBuf::from),
+    })
+}
+
+/// Returns the meaning of the given one of two switches that exclude each other.
+fn one_of<T>(args: &Args, switches: [(&str, T); 2]) -> Result<Option<T>, Usage> {
+    if switches.iter().all(|(name, _)| args.is_given(name)) {
+        return Err(Usage(format!("give --{} or --{}, not both", switches[0].0, switches[1].0)));
+    }
+    Ok(switches.into_iter().find(|(name, _)| args.is_given(name)).map(|(_, meaning)| meaning))
 }

@@ -32,6 +32,31 @@ fn ticks(stat: &str) -> Option<u64> {
     Some(user + system)
 }
 
+/// Returns the CPU time of the threads that a process has now. It is exact, where [`cpu_time`] counts hundredths of a
+/// second.
+pub fn threads_cpu_time(pid: u32) -> Duration {
+    let of_thread = |thread: fs::DirEntry| {
+        let stat = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        stat.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+    };
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).sum()
+}
+
+/// Describes the processors, the memory and the kernel in one line.
+pub fn describe_machine() -> String {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let (cpus, kernel) = (read("/proc/cpuinfo"), read("/proc/sys/kernel/osrelease"));
+    let model =
+        cpus.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(':')?.1.trim()));
+    format!(
+        "{} x {}, {} GiB of memory, Linux {}",
+        cpus.lines().filter(|line| line.starts_with("processor")).count(),
+        model.unwrap_or(std::env::consts::ARCH),
+        kibibytes(&read("/proc/meminfo"), "MemTotal").unwrap_or_default().div_ceil(1 << 30),
+        kernel.trim().split(['-', '+']).next().unwrap_or_default(),
+    )
+}
+
 /// Returns the CPU time of this process so far.
 pub fn own_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);

@@ -78,6 +78,52 @@ fn read(operation: Operation, message: &[u8]) -> Result<Answer, Wrong> {
     Ok(answer)
 }
 
+/// What a response of a watch stream says.
+#[derive(Default)]
+pub struct Watched<'a> {
+    pub created: bool,
+    pub events: usize,
+    /// The value of the first event.
+    pub value: &'a [u8],
+}
+
+/// Reads a message of a watch stream.
+pub fn watched(message: &[u8]) -> Result<Watched<'_>, Wrong> {
+    let (mut watched, mut fields) = (Watched::default(), Fields(message));
+    while let Some(field) = fields.next()? {
+        match field {
+            (3, Value::Varint(1)) => watched.created = true,
+            (4, Value::Varint(1)) => return Err(Wrong("the server cancelled a watcher")),
+            (11, Value::Bytes(event)) => {
+                if watched.events == 0 {
+                    watched.value = last_field(last_field(event, 2)?.1, 5)?.1;
+                }
+                watched.events += 1;
+            }
+            _ => {}
+        }
+    }
+    Ok(watched)
+}
+
+/// Returns how often a field of bytes occurs in a message, and its last value.
+pub fn last_field(message: &[u8], number: u64) -> Result<(u64, &[u8]), Wrong> {
+    let (mut found, mut fields) = ((0, &[][..]), Fields(message));
+    while let Some(field) = fields.next()? {
+        match field {
+            (at, Value::Bytes(bytes)) if at == number => found = (found.0 + 1, bytes),
+            _ => {}
+        }
+    }
+    Ok(found)
+}
+
+impl From<Wrong> for String {
+    fn from(wrong: Wrong) -> String {
+        wrong.0.to_owned()
+    }
+}
+
 enum Value<'a> {
     Varint(u64),
     Bytes(&'a [u8]),

@@ -186,6 +186,13 @@ fn framed(message: &[u8]) -> Vec<u8> {
     frame
 }
 
+/// Returns the key of this index.
+pub fn key(index: u64, bytes: usize) -> Bytes {
+    let mut key = vec![0; bytes];
+    write_key(index, &mut key);
+    key.into()
+}
+
 /// Writes the key of this index into `key`.
 fn write_key(index: u64, key: &mut [u8]) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
@@ -209,7 +216,7 @@ pub fn scatter(index: u64) -> u64 {
 }
 
 /// Returns a value of printable bytes without a pattern that a disk or a tree could compress.
-fn value(bytes: usize) -> Bytes {
+pub fn value(bytes: usize) -> Bytes {
     let mut value = Vec::with_capacity(bytes + 8);
     let mut block = 0;
     while value.len() < bytes {

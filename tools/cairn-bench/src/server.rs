@@ -28,6 +28,8 @@ use crate::request::{Operation, Shape, Template, scatter};
 /// How long to wait for the first answer.
 const READY_MAX: Duration = Duration::from_secs(300);
 const STOP_MAX: Duration = Duration::from_secs(30);
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
 const POLL: Duration = Duration::from_millis(1);
 /// Number of bytes shown from the end of a server's log when it fails.
 const LOG_TAIL_BYTES: u64 = 2000;
@@ -165,12 +167,16 @@ impl Place {
         self.dir.path().join("server.log")
     }
 
+    /// Returns the size on disk of the whole data directory.
+    pub fn data_bytes(&self) -> u64 {
+        bytes_under(&self.data())
+    }
+
     /// Returns the size on disk of the data file: etcd's bbolt file or Cairn's tree file.
     ///
     /// # Errors
     /// If neither exists.
     pub fn data_file_bytes(&self) -> Result<u64, String> {
-        const BLOCK_BYTES: u64 = 512; // the unit of st_blocks
         let files = ["member/snap/db", "member/engine.db"];
         files
             .iter()
@@ -178,6 +184,12 @@ impl Place {
             .map(|metadata| metadata.blocks() * BLOCK_BYTES)
             .ok_or_else(|| format!("none of {} in {}", files.join(", "), self.data().display()))
     }
+}
+
+/// Files that the server removes meanwhile count as empty.
+fn bytes_under(path: &Path) -> u64 {
+    let inside = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| bytes_under(&entry.path()));
+    fs::metadata(path).map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES) + inside.sum::<u64>()
 }
 
 /// Returns free ports of loopback. They lie below the range for outgoing connections, so a restarted server finds its

@@ -22,6 +22,13 @@ impl Table {
         assert_eq!(cells.len(), self.rows[0].len(), "cells of a row: {cells:?}");
         self.rows.push(cells);
     }
+
+    pub fn markdown(&self) -> String {
+        let line = |cells: &Vec<String>| format!("| {} |\n", cells.join(" | "));
+        let rule: String =
+            (0..self.rows[0].len()).map(|at| if at < self.words { "|---" } else { "|--:" }).collect();
+        format!("{}{rule}|\n{}", line(&self.rows[0]), self.rows[1..].iter().map(line).collect::<String>())
+    }
 }
 
 impl fmt::Display for Table {

@@ -1,0 +1,298 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The workloads of the matrix, their figures and their goals.
+//!
+//! Owns      the names that `--only` and the reports use.
+//! Holds     the workloads of a group stand together.
+//! Never     measures.
+
+use Aim::{Limit, Ratio, Shown};
+use Metric::*;
+
+/// Workloads that share a server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Group {
+    Writes,
+    Reads,
+    Lists,
+    Guards,
+    Watches,
+    Leases,
+    Large,
+    Disk,
+    Cluster,
+}
+
+impl Group {
+    pub fn name(self) -> &'static str {
+        match self {
+            Group::Writes => "writes",
+            Group::Reads => "reads",
+            Group::Lists => "lists",
+            Group::Guards => "guards",
+            Group::Watches => "watches",
+            Group::Leases => "leases",
+            Group::Large => "large",
+            Group::Disk => "disk",
+            Group::Cluster => "cluster",
+        }
+    }
+}
+
+/// A kind of figure. Rates and CPU times count requests, or the events, leases or pairs that a workload is about.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Metric {
+    Rate,
+    Speed,
+    Batch,
+    Cpu,
+    P50,
+    P99,
+    PutP99,
+    PutMax,
+    Delivery,
+    Time,
+    Memory,
+    Resident,
+    Growth,
+    Bytes,
+    Disk,
+}
+
+impl Metric {
+    /// Returns the name in JSON, the name for people, and the unit.
+    pub fn names(self) -> [&'static str; 3] {
+        match self {
+            Rate => ["per_second", "a second", ""],
+            Speed => ["mb_per_second", "speed", "MB/s"],
+            Batch => ["events_per_message", "events a message", ""],
+            Cpu => ["server_cpu_us", "server CPU", "µs"],
+            P50 => ["p50_ms", "p50", "ms"],
+            P99 => ["p99_ms", "p99", "ms"],
+            PutP99 => ["put_p99_ms", "p99 of puts", "ms"],
+            PutMax => ["put_max_ms", "longest put", "ms"],
+            Delivery => ["delivery_p99_ms", "p99 of delivery", "ms"],
+            Time => ["time_ms", "time", "ms"],
+            Memory => ["anonymous_mib", "anonymous memory", "MiB"],
+            Resident => ["resident_mib", "resident memory", "MiB"],
+            Growth => ["memory_growth_mib", "more memory", "MiB"],
+            Bytes => ["bytes_each", "memory for each", "B"],
+            Disk => ["disk_mib", "on disk", "MiB"],
+        }
+    }
+
+    pub fn more_is_better(self) -> bool {
+        matches!(self, Rate | Speed | Batch)
+    }
+}
+
+/// The goal of a figure.
+#[derive(Clone, Copy)]
+pub enum Aim {
+    /// The figure has no goal.
+    Shown,
+    /// This ratio to the other server, or a better one.
+    Ratio(f64),
+    /// At most this much, in the figure's unit.
+    Limit(f64),
+}
+
+pub struct Workload {
+    pub group: Group,
+    pub name: &'static str,
+    pub what: &'static str,
+    pub figures: &'static [(Metric, Aim)],
+}
+
+const fn row(
+    group: Group,
+    name: &'static str,
+    what: &'static str,
+    figures: &'static [(Metric, Aim)],
+) -> Workload {
+    Workload { group, name, what, figures }
+}
+
+static WORKLOADS: &[Workload] = &[
+    row(Group::Writes, "put-1", "puts of 256 B, 1 client", &[(P50, Ratio(0.5)), (P99, Ratio(0.5))]),
+    row(Group::Writes, "put-64", "the same, 64 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.25))]),
+    row(Group::Writes, "put-1000", "the same, 1,000 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.25))]),
+    row(Group::Writes, "put-1-conn", "the same, 64 clients on one connection", &[(Cpu, Ratio(0.25))]),
+    row(
+        Group::Writes,
+        "put-256-conns",
+        "the same, 256 clients with a connection each",
+        &[(Cpu, Ratio(0.25))],
+    ),
+    row(Group::Writes, "delete-heavy", "half puts, half deletions, 64 clients", &[(Rate, Ratio(5.0))]),
+    row(
+        Group::Writes,
+        "txn-cas",
+        "updates of 1 KB as Kubernetes makes them, 64 clients",
+        &[(Rate, Ratio(3.0)), (P99, Shown)],
+    ),
+    row(Group::Writes, "put-1k", "puts of 1 KB, 64 clients", &[(Rate, Ratio(3.0))]),
+    row(Group::Writes, "put-10k", "puts of 10 KB, 64 clients", &[(Rate, Ratio(3.0))]),
+    row(Group::Reads, "get-1", "linearizable gets of 1 KB, 1 client", &[(Cpu, Ratio(0.5))]),
+    row(Group::Reads, "get-64", "the same, 64 clients", &[(Rate, Ratio(2.0)), (Cpu, Ratio(0.5))]),
+    row(Group::Reads, "get-1000", "the same, 1,000 clients", &[(Cpu, Ratio(0.5))]),
+    row(Group::Reads, "get-1-conn", "the same, 64 clients on one connection", &[(Cpu, Ratio(0.5))]),
+    row(Group::Reads, "get-256-conns", "the same, 256 clients with a connection each", &[(Cpu, Ratio(0.5))]),
+    row(Group::Reads, "get-ser-1", "serializable gets of 1 KB, 1 client", &[(Cpu, Ratio(0.5))]),
+    row(Group::Reads, "get-ser-64", "the same, 64 clients", &[(Rate, Ratio(2.0)), (Cpu, Ratio(0.5))]),
+    row(Group::Reads, "get-ser-1000", "the same, 1,000 clients", &[(Cpu, Ratio(0.5))]),
+    row(
+        Group::Reads,
+        "mixed",
+        "eight gets for each put, keys by Zipf's law, 64 clients",
+        &[(Rate, Ratio(2.5)), (P99, Ratio(0.33)), (PutP99, Ratio(0.33))],
+    ),
+    row(Group::Lists, "list", "lists of 10,000 pairs of 1 KB", &[(Cpu, Ratio(0.12)), (Speed, Shown)]),
+    row(Group::Lists, "list-keys", "the same, keys only", &[(Cpu, Ratio(0.15))]),
+    row(Group::Lists, "list-page", "pages of 500 of these pairs", &[(Cpu, Ratio(0.12))]),
+    row(Group::Lists, "list-8", "whole lists, 8 clients", &[(Cpu, Ratio(0.25)), (Growth, Limit(64.0))]),
+    row(
+        Group::Lists,
+        "watch-under-list",
+        "10 watchers beside 4 clients that list",
+        &[(Delivery, Ratio(0.1))],
+    ),
+    row(
+        Group::Lists,
+        "range-stream",
+        "RangeStream of all pairs, 5 clients",
+        &[(Speed, Ratio(3.0)), (Growth, Limit(64.0))],
+    ),
+    row(Group::Lists, "list-large", "lists of pairs of 10 KB", &[(Cpu, Ratio(0.25)), (Growth, Limit(64.0))]),
+    row(Group::Guards, "list-tls", "`list` under TLS", &[(Cpu, Shown)]),
+    row(Group::Guards, "put-tls", "`put-64` under TLS", &[(Cpu, Shown)]),
+    row(Group::Guards, "list-auth", "`list` with authentication", &[(Cpu, Shown)]),
+    row(Group::Guards, "put-auth", "`put-64` with authentication", &[(Cpu, Shown)]),
+    row(Group::Watches, "watch-idle", "idle watchers on 100 connections", &[(Bytes, Ratio(0.25))]),
+    row(
+        Group::Watches,
+        "watch-spread",
+        "puts to 10,000 keys with a watcher each",
+        &[(Rate, Ratio(3.0)), (Delivery, Shown)],
+    ),
+    row(
+        Group::Watches,
+        "watch-200",
+        "events of 512 B to each of 200 watchers on 10 streams",
+        &[(Cpu, Ratio(0.2)), (Rate, Ratio(4.0)), (Batch, Shown), (PutP99, Shown)],
+    ),
+    row(
+        Group::Watches,
+        "watch-200-prev",
+        "the same with the old value",
+        &[(Cpu, Ratio(0.1)), (Rate, Ratio(8.0))],
+    ),
+    row(Group::Watches, "watch-1000", "events to each of 1,000 watchers on 8 streams", &[(Cpu, Ratio(0.25))]),
+    row(Group::Watches, "watch-1000-prev", "the same with the old value", &[(Cpu, Ratio(0.125))]),
+    row(
+        Group::Watches,
+        "watch-100-conns",
+        "events to 100 watchers with a connection each",
+        &[(Cpu, Ratio(0.25))],
+    ),
+    row(
+        Group::Leases,
+        "lease-expire",
+        "the end of 10,000 leases with a key each",
+        &[(Rate, Ratio(20.0)), (PutP99, Ratio(0.2))],
+    ),
+    row(Group::Leases, "lease-grant", "grants, 64 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.2))]),
+    row(Group::Leases, "lease-grant-1000", "the same, 1,000 clients", &[(Cpu, Ratio(0.2))]),
+    row(Group::Leases, "keepalive", "renewals on 64 streams", &[(Rate, Ratio(2.0)), (Cpu, Ratio(0.5))]),
+    row(Group::Leases, "keepalive-1000", "the same on 1,000 streams", &[(Cpu, Ratio(0.5))]),
+    row(
+        Group::Large,
+        "memory",
+        "memory and data file after the load of many pairs of 64 + 64 B",
+        &[(Memory, Ratio(0.25)), (Resident, Ratio(0.5)), (Disk, Ratio(1.4))],
+    ),
+    row(Group::Large, "count", "counts of all keys, 8 clients", &[(P50, Ratio(0.001))]),
+    row(Group::Large, "page", "pages of 500 pairs from any key on, 8 clients", &[(P50, Ratio(0.05))]),
+    row(Group::Large, "keys-only", "the first 100,000 keys, 8 clients", &[(P50, Ratio(0.2))]),
+    row(
+        Group::Large,
+        "all-pages",
+        "all pairs in pages of 500, at one revision",
+        &[(Rate, Shown), (Growth, Limit(64.0))],
+    ),
+    row(
+        Group::Large,
+        "snapshot",
+        "a snapshot beside 64 writers",
+        &[(Speed, Shown), (PutP99, Ratio(0.2)), (Growth, Limit(64.0))],
+    ),
+    row(
+        Group::Large,
+        "watch-catchup",
+        "20 watchers from the past beside 64 writers",
+        &[(Rate, Ratio(5.0)), (PutP99, Ratio(0.1))],
+    ),
+    row(
+        Group::Large,
+        "compact",
+        "a compaction beside 64 writers",
+        &[(Time, Shown), (PutP99, Ratio(0.1)), (PutMax, Limit(5.0))],
+    ),
+    row(
+        Group::Large,
+        "defrag",
+        "a defragmentation beside 64 writers",
+        &[(Time, Shown), (PutMax, Limit(10.0))],
+    ),
+    row(
+        Group::Large,
+        "restart-kill",
+        "from a start after kill -9 under load to the first get",
+        &[(Time, Limit(1000.0))],
+    ),
+    row(Group::Large, "restart", "the same after a clean stop", &[(Time, Limit(1000.0))]),
+    row(Group::Disk, "disk-new", "data directory of a new member", &[(Disk, Limit(8.0))]),
+    row(Group::Disk, "disk-puts", "the same after 300,000 puts of 64 B", &[(Disk, Ratio(0.8))]),
+    row(
+        Group::Cluster,
+        "cluster-put-1",
+        "puts to three members, 1 client",
+        &[(P50, Shown), (P99, Ratio(0.33))],
+    ),
+    row(
+        Group::Cluster,
+        "cluster-put-64",
+        "the same, 64 clients",
+        &[(Rate, Ratio(4.0)), (P99, Ratio(0.33)), (Cpu, Shown)],
+    ),
+    row(
+        Group::Cluster,
+        "cluster-put-1000",
+        "the same, 1,000 clients",
+        &[(Rate, Ratio(4.0)), (P99, Ratio(0.33))],
+    ),
+    row(
+        Group::Cluster,
+        "follower-catchup",
+        "a killed follower comes back beside 64 writers",
+        &[(Time, Shown), (PutP99, Ratio(0.2)), (Growth, Limit(64.0))],
+    ),
+    row(
+        Group::Cluster,
+        "leader-kill",
+        "the gap in writes after kill -9 of the leader",
+        &[(Time, Ratio(1.0))],
+    ),
+];
+
+/// Returns the workloads that a list of names selects, or all of them.
+///
+/// # Errors
+/// If a name is neither a group nor a workload.
+pub fn select(only: Option<&str>) -> Result<Vec<&'static Workload>, String> {
+    let Some(only) = only else { return Ok(WORKLOADS.iter().collect()) };
+    let is = |workload: &Workload, name: &str| name == workload.name || name == workload.group.name();
+    if let Some(name) = only.split(',').find(|name| !WORKLOADS.iter().any(|workload| is(workload, name))) {
+        return Err(format!("--only: no group or workload {name:?}; see cairn-bench matrix --list"));
+    }
+    Ok(WORKLOADS.iter().filter(|workload| only.split(',').any(|name| is(workload, name))).collect())
+}

@@ -1,0 +1,238 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The result of the matrix, as text, Markdown and JSON.
+//!
+//! Owns      medians, ratios and verdicts.
+//! Holds     a figure in which the judged server is behind says so, whatever its goal is.
+//! Never     measures.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::catalog::{Aim, Metric, Workload};
+use super::plan::Plan;
+use super::turn::Results;
+use crate::compare::warning;
+use crate::process::describe_machine;
+use crate::server::Cpus;
+use crate::table::{Median, Table, or_dash, whole};
+
+pub struct Report<'a> {
+    pub servers: Vec<&'a str>,
+    /// Machine, date and method, as sentences.
+    pub setting: Vec<String>,
+    pub rows: Vec<Row<'a>>,
+    pub failures: Vec<String>,
+}
+
+/// One figure of one workload.
+pub struct Row<'a> {
+    pub workload: &'static Workload,
+    pub metric: Metric,
+    aim: Aim,
+    /// The rounds of each server.
+    pub rounds: Vec<&'a [f64]>,
+}
+
+impl Row<'_> {
+    pub fn figure(&self) -> String {
+        match self.metric.names() {
+            [_, name, ""] => name.to_owned(),
+            [_, name, unit] => format!("{name}, {unit}"),
+        }
+    }
+
+    fn medians(&self) -> Vec<Option<f64>> {
+        self.rounds.iter().map(|rounds| Some(Median::of(rounds)?.median)).collect()
+    }
+
+    pub fn ratio(&self) -> Option<f64> {
+        let [other, own] = self.medians()[..] else { return None };
+        Some(own? / other?).filter(|ratio| ratio.is_finite())
+    }
+
+    pub fn goal(&self) -> String {
+        match self.aim {
+            Aim::Shown => String::new(),
+            Aim::Ratio(ratio) => format!("{} {ratio}", if self.metric.more_is_better() { '≥' } else { '≤' }),
+            Aim::Limit(most) => format!("≤ {most} {}", self.metric.names()[2]),
+        }
+    }
+
+    fn reaches(&self, value: f64, bound: f64) -> bool {
+        if self.metric.more_is_better() { value >= bound } else { value <= bound }
+    }
+
+    /// Returns `None` without a goal, or without the figures to judge it.
+    fn met(&self) -> Option<bool> {
+        match self.aim {
+            Aim::Shown => None,
+            Aim::Ratio(bound) => Some(self.reaches(self.ratio()?, bound)),
+            Aim::Limit(most) => Some(self.medians().pop()?? <= most),
+        }
+    }
+
+    fn is_behind(&self) -> bool {
+        matches!(self.medians()[..], [Some(other), Some(own)] if !self.reaches(own, other))
+    }
+
+    pub fn verdict(&self) -> String {
+        let words =
+            [self.met().map(|met| if met { "ok" } else { "miss" }), self.is_behind().then_some("behind")];
+        words.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl<'a> Report<'a> {
+    pub fn new(plan: &'a Plan, cpus: Cpus, sides: &'a [Results], took: Duration) -> Report<'a> {
+        let servers: Vec<&str> = plan.sides.iter().map(|spec| spec.name.as_str()).collect();
+        let (mut rows, mut failures, mut versions) = (Vec::new(), Vec::new(), Vec::new());
+        for &workload in &plan.workloads {
+            for &(metric, aim) in workload.figures {
+                let rounds = sides
+                    .iter()
+                    .map(|side| side.rounds.get(&(workload.name, metric)).map_or(&[][..], Vec::as_slice));
+                rows.push(Row { workload, metric, aim, rounds: rounds.collect() });
+            }
+        }
+        for (name, side) in servers.iter().zip(sides) {
+            failures.extend(side.failures.iter().map(|failure| format!("{name} failed in {failure}")));
+            versions.push(format!("{name} reports version {}", side.version.as_deref().unwrap_or_default()));
+        }
+        let mut setting = vec![
+            format!(
+                "{}; {}; {} s in all.",
+                jiff::Timestamp::now().strftime("%F"),
+                describe_machine(),
+                took.as_secs()
+            ),
+            format!("{}; {cpus}.", versions.join("; ")),
+            format!(
+                "Rounds: {}. Windows of {} s, {} sizes, {} keys in the large store.",
+                plan.rounds,
+                plan.length.as_secs_f64(),
+                plan.size.pick("quick", "usual", "full"),
+                whole(plan.keys as f64)
+            ),
+        ];
+        setting.extend(warning(&plan.dir).strip_prefix('\n').map(str::to_owned));
+        Report { servers, setting, rows, failures }
+    }
+
+    pub fn summary(&self) -> String {
+        let judged: Vec<bool> = self.rows.iter().filter_map(Row::met).collect();
+        let met = format!("Goals met: {} of {}.", judged.iter().filter(|met| **met).count(), judged.len());
+        let mut behind: Vec<_> =
+            self.rows.iter().filter(|row| row.is_behind()).map(|row| row.workload.name).collect();
+        behind.dedup();
+        match self.servers[..] {
+            [other, own] if !behind.is_empty() => {
+                format!("{met} {own} is behind {other} in: {}.", behind.join(", "))
+            }
+            _ => met,
+        }
+    }
+
+    fn table(&self, title: fn(&Workload) -> String) -> Table {
+        let mut table = Table::new(
+            2,
+            &[&["workload", "figure"], &self.servers[..], &["ratio", "goal", "verdict"]].concat(),
+        );
+        for row in &self.rows {
+            let first = row.metric == row.workload.figures[0].0;
+            let mut cells = vec![if first { title(row.workload) } else { String::new() }, row.figure()];
+            cells.extend(
+                row.rounds
+                    .iter()
+                    .map(|rounds| Median::of(rounds).map_or("-".to_owned(), Median::with_spread)),
+            );
+            cells.extend([or_dash(row.ratio()), row.goal(), row.verdict()]);
+            table.row(cells);
+        }
+        table
+    }
+
+    pub fn text(&self) -> String {
+        let table = self.table(|workload| workload.name.to_owned());
+        format!("{}\n{table}\n{}{}\n", lines("", &self.setting), lines("", &self.failures), self.summary())
+    }
+
+    pub fn markdown(&self) -> String {
+        let table = self.table(|workload| format!("`{}`: {}", workload.name, workload.what)).markdown();
+        format!(
+            "{}{}- {}\n\n{table}",
+            lines("- ", &self.setting),
+            lines("- ", &self.failures),
+            self.summary()
+        )
+    }
+
+    pub fn json(&self) -> Value {
+        let row = |row: &Row<'_>| {
+            json!({
+                "group": row.workload.group.name(),
+                "workload": row.workload.name,
+                "figure": row.metric.names()[0],
+                "rounds": row.rounds,
+                "medians": row.medians(),
+                "ratio": row.ratio(),
+                "goal": row.goal(),
+                "met": row.met(),
+                "behind": row.is_behind(),
+            })
+        };
+        let rows: Vec<Value> = self.rows.iter().map(row).collect();
+        json!({ "servers": self.servers, "setting": self.setting, "rows": rows, "failures": self.failures })
+    }
+}
+
+fn lines(prefix: &str, lines: &[String]) -> String {
+    lines.iter().flat_map(|line| [prefix, line, "\n"]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::matrix::select;
+    use expect_test::expect;
+
+    #[test]
+    fn a_row_is_judged_by_its_medians_and_says_when_the_server_is_behind() {
+        let workloads = select(Some("put-64,list-8")).expect("both exist");
+        let figures =
+            workloads.iter().flat_map(|&workload| workload.figures.iter().map(move |f| (workload, *f)));
+        let rounds: [[&[f64]; 2]; 4] =
+            [[&[10.0], &[20.0, 30.0, 33.0]], [&[8.0], &[9.0]], [&[], &[5.0]], [&[0.0], &[2.0]]];
+        let row =
+            |((workload, (metric, aim)), rounds)| Row { workload, metric, aim, rounds: Vec::from(rounds) };
+        let rows = figures.zip(rounds).map(row).collect();
+        let failures = vec!["a failed in list-8: refused".to_owned()];
+        let report = Report { servers: vec!["a", "b"], setting: vec!["Today.".to_owned()], rows, failures };
+        expect![[r#"
+            Today.
+
+            workload  figure                a          b  ratio      goal       verdict
+            put-64    a second           10.0  30.0 ±33%   3.00       ≥ 3            ok
+                      server CPU, µs     8.00       9.00   1.12    ≤ 0.25  miss, behind
+            list-8    server CPU, µs        -       5.00      -    ≤ 0.25
+                      more memory, MiB  0.000       2.00      -  ≤ 64 MiB    ok, behind
+
+            a failed in list-8: refused
+            Goals met: 2 of 3. b is behind a in: put-64, list-8.
+        "#]]
+        .assert_eq(&report.text());
+        expect![[r#"
+            - Today.
+            - a failed in list-8: refused
+            - Goals met: 2 of 3. b is behind a in: put-64, list-8.
+
+            | workload | figure | a | b | ratio | goal | verdict |
+            |---|---|--:|--:|--:|--:|--:|
+            | `put-64`: the same, 64 clients | a second | 10.0 | 30.0 ±33% | 3.00 | ≥ 3 | ok |
+            |  | server CPU, µs | 8.00 | 9.00 | 1.12 | ≤ 0.25 | miss, behind |
+            | `list-8`: whole lists, 8 clients | server CPU, µs | - | 5.00 | - | ≤ 0.25 |  |
+            |  | more memory, MiB | 0.000 | 2.00 | - | ≤ 64 MiB | ok, behind |
+        "#]]
+        .assert_eq(&report.markdown());
+    }
+}
