@@ -229,7 +229,7 @@ impl First {
     /// Takes space for a pair. After the first pair that does not fit, no other pair gets space.
     #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {
-        self.bytes = self.bytes.saturating_add(Pairs::bytes_of(bytes));
+        self.bytes = self.bytes.saturating_add(bytes);
         self.ended |= self.bytes > self.bytes_max;
         !self.ended
     }
@@ -278,7 +278,7 @@ impl Measured {
             Rest::Nothing => {}
             Rest::Ranked(pairs) => {
                 while let Some((revision, bytes)) = pairs.front()
-                    && (room.has_room(*bytes) || kvs.count() == 0)
+                    && (room.has_room(Pairs::bytes_of(*bytes)) || kvs.count() == 0)
                 {
                     pair_at(*revision).answer(snapshot, op, &mut kvs)?;
                     pairs.pop_front();
@@ -289,7 +289,7 @@ impl Measured {
                 let rest = RangeOp { keys: keys.clone(), ..op.clone() };
                 let left = self.left;
                 let take = |pair: &mut Pair<'_>| {
-                    if !room.has_room(pair.sent_bytes(snapshot, op)?) && kvs.count() > 0 {
+                    if !room.has_room(Pairs::bytes_of(pair.sent_bytes(snapshot, op)?)) && kvs.count() > 0 {
                         *keys = from(op, pair.key, back);
                         return Ok(false);
                     }
