@@ -14,26 +14,23 @@ use crate::{
     member::Member,
     transport::room::{Room, Share},
 };
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use cairn_mvcc::RangeParts;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use prost::encoding;
-use std::{collections::VecDeque, sync::Arc, vec};
+use std::{collections::VecDeque, sync::Arc};
 
 /// The size of a piece, which becomes one or more DATA frames.
 const PIECE_BYTES: usize = 64 << 10;
 /// This much of a range is read at a time.
 const READ_BYTES: usize = 256 << 10;
-/// Larger values become pieces of their own, without a copy.
+/// Larger parts become pieces of their own, without a copy.
 const SHARED_BYTES_MIN: usize = 16 << 10;
-/// The tag of the field `kvs`, which is length-delimited.
-const KVS_KEY: u8 = 2 << 3 | 2;
 
-#[expect(clippy::large_enum_variant, reason = "an answer has few parts, and most of them are ranges")]
 enum Part {
     Bytes(Bytes),
-    /// Pairs that were read, and the rest of their range.
-    Pairs(vec::IntoIter<Bytes>, RangeParts),
+    /// The pairs of a range that are not read yet.
+    Unread(Box<RangeParts>),
 }
 
 /// A message that is written from its end to its beginning. So the length of each part is known before its header is
@@ -57,7 +54,8 @@ impl Backwards {
     /// Adds the pairs of a range before the rest, as the field `kvs`.
     pub fn pairs(&mut self, mut range: RangeParts) {
         self.len += range.field_bytes();
-        self.parts.push(Part::Pairs(range.take_first().into_iter(), range));
+        let first = range.take_first_part().into_field();
+        self.parts.extend([Part::Unread(Box::new(range)), Part::Bytes(first)]);
     }
 
     /// Adds a field before the rest that is itself a message.
@@ -144,19 +142,12 @@ impl Outgoing {
                     return Err(Status::new(INTERNAL, text));
                 }
                 Some(Part::Bytes(bytes)) => self.put(bytes),
-                Some(Part::Pairs(mut read, range)) => {
-                    if let Some(kv) = read.next() {
-                        self.parts.push_front(Part::Pairs(read, range));
-                        self.ready.put_u8(KVS_KEY);
-                        encoding::encode_varint(kv.len() as u64, &mut self.ready);
-                        self.put(kv);
-                    } else if range.left() > 0 && self.ready.is_empty() {
-                        self.read_on(range).await?;
-                    } else if range.left() > 0 {
-                        // The client reads these bytes while the next pairs are read.
-                        self.cut();
-                        self.parts.push_front(Part::Pairs(read, range));
-                    }
+                Some(Part::Unread(range)) if range.left() == 0 => {}
+                Some(Part::Unread(range)) if self.ready.is_empty() => self.read_on(*range).await?,
+                Some(unread) => {
+                    // The client reads these bytes while the next pairs are read.
+                    self.cut();
+                    self.parts.push_front(unread);
                 }
             }
         }
@@ -167,9 +158,10 @@ impl Outgoing {
         self.share = None;
         let bytes = range.largest().max(READ_BYTES);
         let share = self.room.take(bytes).await;
-        let (read, range) = self.member.next_pairs(range, READ_BYTES).await?;
+        let (read, range) = self.member.next_part(range, READ_BYTES).await?;
         self.share = Some(Arc::new(share));
-        self.parts.push_front(Part::Pairs(read.into_iter(), range));
+        self.parts.push_front(Part::Unread(Box::new(range)));
+        self.put(read.into_field());
         Ok(())
     }
 
@@ -188,8 +180,7 @@ impl Outgoing {
     /// Makes a piece of the encoded bytes.
     fn cut(&mut self) {
         if !self.ready.is_empty() {
-            let next = BytesMut::with_capacity(PIECE_BYTES.min(self.len) + SHARED_BYTES_MIN);
-            let piece = std::mem::replace(&mut self.ready, next).freeze();
+            let piece = std::mem::take(&mut self.ready).freeze();
             self.give(piece);
         }
     }
