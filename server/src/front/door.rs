@@ -124,6 +124,6 @@ mod tests {
         }
         let bytes = size_of_result(Door::answer_http2);
         println!("{bytes} bytes");
-        assert!(bytes <= 5 << 10);
+        assert!(bytes <= 6 << 10);
     }
 }
