@@ -40,6 +40,10 @@ pub const INITIAL_WINDOW_SIZE: u16 = 4;
 pub const MAX_FRAME_SIZE: u16 = 5;
 pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 
+/// A payload is copied in pieces of this size. glibc copies more with a single instruction, which is several times
+/// slower on AMD's Zen 3 and 4 if the target lies a few bytes later in its page than the source (bug 30994).
+const COPY_BYTES: usize = 2 << 10;
+
 const WRONG_SIZE: Error = Code::FrameSize.because("a frame has the wrong size for its type");
 
 /// The number of a stream. 0 stands for the connection.
@@ -156,7 +160,8 @@ fn check_priority(header: Header, [parent @ .., _weight]: [u8; 5]) -> Result<(),
 /// Appends a frame to `out`.
 pub fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
     out.extend_from_slice(&Header { len: payload.len(), kind, flags, stream }.encode());
-    out.extend_from_slice(payload);
+    out.reserve(payload.len());
+    payload.chunks(COPY_BYTES).for_each(|piece| out.extend_from_slice(piece));
 }
 
 /// Returns the payload of a GOAWAY frame. The server has served no stream after `last`.
