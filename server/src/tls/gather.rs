@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sends large answers over TLS with fewer system calls, by writing several frames at once.
 //!
-//! HTTP/2 flushes after each DATA frame. Over TLS that means a record and a system call for every 16 KiB. For a list
+//! hyper flushes after each DATA frame. Over TLS that means a record and a system call for every 16 KiB. For a list
 //! of some hundred kilobytes these calls cost more than the encryption.
 //!
 //! Owns      when finished records are written, and the size of the pieces that they are made of.

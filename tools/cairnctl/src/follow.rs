@@ -15,7 +15,7 @@ use pb::watch_request::RequestUnion;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// After so many broken streams without an answer between them, the watch ends.
+/// The watch ends after this many streams in a row have broken without an answer.
 const BREAKS_MAX: usize = 100;
 
 pub struct Follower {

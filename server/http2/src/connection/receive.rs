@@ -14,8 +14,9 @@ use crate::{
     limits::{FRAME_BYTES_MAX, OUTPUT_BYTES_MAX, RAPID_RESET, STREAM_ERRORS_MAX, TURN_BYTES},
 };
 
-/// The units of the budget that one turn may cost, without and with a debt. A call costs about two.
+/// A turn may cost this many units of the budget. A small call costs one or two.
 const PLENTY_UNITS: f64 = 1024.0;
+/// The same for a connection that has a debt, or has had no answer yet.
 const LITTLE_UNITS: f64 = 64.0;
 const OVERFLOW: Error = Code::FlowControl.because("a window is larger than 2 GiB");
 

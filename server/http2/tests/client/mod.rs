@@ -121,7 +121,7 @@ impl Client {
         self.server.expire()
     }
 
-    /// Lets the server answer a stream with so many bytes.
+    /// Lets the server answer a stream with `len` bytes.
     pub fn answer(&mut self, id: StreamId, len: usize, patience: Patience) {
         self.server.respond(id, &Block::GrpcHead, false);
         self.server.send(id, Bytes::from(vec![7; len]), Then::Trailers(Block::GrpcOk), patience);
