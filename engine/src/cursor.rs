@@ -17,9 +17,7 @@ use bytes::Bytes;
 
 use crate::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
-use crate::overlay::{
-    AppendLog, Batch, CELLS_A_LOCK_HOLD, KeyCell, OrderedMap, Overlay, copy_back, copy_forward,
-};
+use crate::overlay::{AppendLog, Batch, Copied, Direction, MapSource, Overlay};
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::{self, Entry, join_into};
 use crate::treefile;
@@ -36,12 +34,6 @@ pub struct Cursor<'t> {
     failed: Option<Error>,
     /// Keeps alive the overlays and the checkpoint that the layers read.
     view: Arc<Published>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Direction {
-    Forward,
-    Back,
 }
 
 /// The position of the cursor: at an end, or next to `Cursor::key`.
@@ -84,10 +76,14 @@ impl<'t> Cursor<'t> {
                 }));
             }
             TreeKind::Ordered => {
-                let own = own.map(|batch| Source::Own(&batch.ordered[place]));
-                let shared = view.overlays().map(|layer| Source::Shared(Arc::clone(&layer.overlay), place));
-                layers
-                    .extend(own.into_iter().chain(shared).map(|source| Layer::Ordered(Copied::new(source))));
+                let own = own.map(|batch| MapSource::Own(&batch.ordered[place]));
+                let shared =
+                    view.overlays().map(|layer| MapSource::Shared(Arc::clone(&layer.overlay), place));
+                layers.extend(
+                    own.into_iter()
+                        .chain(shared)
+                        .map(|source| Layer::Ordered(Copied::new(source, Bound::Unbounded))),
+                );
             }
         }
         layers.push(Layer::Tree(Box::new(TreeLayer::new(view.checkpoint.cursor(place)))));
@@ -254,7 +250,7 @@ impl Layer<'_> {
             Layer::Append { overlay, place, len, at } => {
                 (*at < *len).then(|| &overlay.append_log(*place).entry(*at).key[..])
             }
-            Layer::Ordered(copied) => copied.head().map(|(key, _)| &key[..]),
+            Layer::Ordered(copied) => copied.head().map(|cell| cell.key),
             Layer::Tree(tree) => tree.head()?.map(|entry| entry.key()),
         })
     }
@@ -276,8 +272,8 @@ impl Layer<'_> {
                 (&entry.key[..], Some(entry.value.clone()))
             }
             Layer::Ordered(copied) => {
-                let (key, held) = copied.head().expect("there is a head");
-                (&key[..], held.clone())
+                let cell = copied.head().expect("there is a head");
+                (cell.key, cell.value.map(Bytes::copy_from_slice))
             }
             Layer::Tree(tree) => {
                 let entry = tree.head()?.expect("there is a head");
@@ -302,7 +298,7 @@ impl Layer<'_> {
                     Direction::Back => at.wrapping_sub(1),
                 };
             }
-            Layer::Ordered(copied) => copied.at += 1,
+            Layer::Ordered(copied) => _ = copied.pass(),
             Layer::Tree(tree) => tree.passed = true,
         }
     }
@@ -347,57 +343,5 @@ impl TreeLayer {
             };
         }
         Ok(self.cursor.current())
-    }
-}
-
-enum Source<'t> {
-    Own(&'t OrderedMap),
-    Shared(Arc<Overlay>, usize),
-}
-
-/// Reads an ordered map through a copy of its next few cells.
-struct Copied<'t> {
-    source: Source<'t>,
-    direction: Direction,
-    cells: Vec<KeyCell>,
-    at: usize,
-    /// The copy reaches the end of the map.
-    ended: bool,
-}
-
-impl<'t> Copied<'t> {
-    fn new(source: Source<'t>) -> Self {
-        Self { source, direction: Direction::Forward, cells: Vec::new(), at: 0, ended: true }
-    }
-
-    fn seek(&mut self, bound: Bound<&[u8]>, direction: Direction) {
-        self.direction = direction;
-        self.cells.clear();
-        self.copy(bound);
-    }
-
-    fn copy(&mut self, from: Bound<&[u8]>) {
-        let (n, out) = (CELLS_A_LOCK_HOLD, &mut self.cells);
-        match (&self.source, self.direction) {
-            (Source::Own(map), Direction::Forward) => copy_forward(map, &OrderedMap::EMPTY, from, n, out),
-            (Source::Own(map), Direction::Back) => copy_back(map, &OrderedMap::EMPTY, from, n, out),
-            (Source::Shared(overlay, place), Direction::Forward) => {
-                overlay.ordered().copy_forward(*place, from, n, out);
-            }
-            (Source::Shared(overlay, place), Direction::Back) => {
-                overlay.ordered().copy_back(*place, from, n, out);
-            }
-        }
-        self.at = 0;
-        self.ended = self.cells.len() < CELLS_A_LOCK_HOLD;
-    }
-
-    fn head(&mut self) -> Option<&KeyCell> {
-        if self.at == self.cells.len() && !self.ended {
-            let last = self.cells.pop().expect("a copy that has not ended is full").0;
-            self.cells.clear();
-            self.copy(Bound::Excluded(&last));
-        }
-        self.cells.get(self.at)
     }
 }

@@ -245,8 +245,6 @@ impl Db {
         self.0.frozen_seq.store(state.seq.0, Ordering::Release);
         self.0.waiting_since_ms.store(NEVER, Ordering::Relaxed);
         drop((hold, writer));
-        // Done outside all locks. Until the sums exist, readers walk over the entries.
-        state.active.overlay.index_deltas();
         Ok(true)
     }
 

@@ -141,18 +141,18 @@ impl Building {
 
     fn fold_ordered(&mut self, tools: Tools<'_>, place: usize, after: Option<Bytes>) -> Result<()> {
         let output = Cell::new(0);
-        let last = RefCell::new(None);
+        let last = Cell::new(None);
         let ended = Cell::new(true);
         // The overlay is frozen, so no writer waits for this lock.
         let half = self.frozen.overlay.ordered();
         let from = after.as_ref().map_or(Bound::Unbounded, |key| Bound::Excluded(&key[..]));
-        let changes = half.map(place).from(from).map_while(|(key, cell)| {
+        let changes = half.map(place).from(from).map_while(|cell| {
             if output.get() >= SLICE_BYTES {
                 ended.set(false);
                 return None;
             }
-            last.replace(Some(key.clone()));
-            Some((key, cell.value.as_ref()))
+            last.set(Some(cell.key));
+            Some((cell.key, cell.value))
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
@@ -160,7 +160,7 @@ impl Building {
         self.at = if ended.get() {
             FoldAt::tree(tools.trees, place + 1)
         } else {
-            FoldAt::Ordered(place, last.into_inner())
+            FoldAt::Ordered(place, last.get().map(Bytes::copy_from_slice))
         };
         Ok(())
     }

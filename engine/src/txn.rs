@@ -16,7 +16,7 @@ use crate::cursor::Cursor;
 use crate::db::{Inner, Writer};
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
-use crate::overlay::Batch;
+use crate::overlay::{Batch, Cell};
 use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::Bounds;
@@ -51,7 +51,7 @@ impl<'db> WriteTxn<'db> {
     /// Sets `key` of an ordered tree. `weight_delta` is the weight of the new entry minus the weight of the entry
     /// that it replaces.
     pub fn put(&mut self, tree: &TreeDef, key: &[u8], value: Bytes, weight_delta: i64) {
-        self.set(tree, key, Some(value), weight_delta);
+        self.set(tree, key, Some(&value), weight_delta);
     }
 
     /// Deletes `key` of an ordered tree. The key may be missing.
@@ -59,9 +59,9 @@ impl<'db> WriteTxn<'db> {
         self.set(tree, key, None, weight_delta);
     }
 
-    fn set(&mut self, tree: &TreeDef, key: &[u8], value: Option<Bytes>, delta: i64) {
+    fn set(&mut self, tree: &TreeDef, key: &[u8], value: Option<&[u8]>, delta: i64) {
         let place = self.view.trees.place_of_kind(tree, TreeKind::Ordered);
-        self.batch.ordered[place].set(Bytes::copy_from_slice(key), value, delta);
+        self.batch.ordered[place].set(Cell { key, value, delta });
     }
 
     /// Does the same as [`View::scan`](crate::View::scan). Sees this transaction's own writes.
@@ -72,7 +72,7 @@ impl<'db> WriteTxn<'db> {
         see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
         let place = self.view.trees.place_of_kind(tree, TreeKind::Ordered);
-        let overlays = self.view.overlays().map(|layer| &*layer.overlay);
+        let overlays = self.view.overlays().map(|layer| &layer.overlay);
         scan(Some(&self.batch), overlays, &self.view.checkpoint, place, bounds, see)
     }
 
@@ -88,7 +88,7 @@ impl<'db> WriteTxn<'db> {
             }
             TreeKind::Ordered => {
                 if let Some(cell) = self.batch.ordered[place].get(key) {
-                    return Ok(cell.value.clone().map(Value::from));
+                    return Ok(cell.value.map(Bytes::copy_from_slice).map(Value::from));
                 }
             }
         }

@@ -66,7 +66,9 @@ impl Captured {
                 let found = self.overlay.append_log(place).get(self.append_lens[place], key);
                 found.map(|value| Some(value.clone()))
             }
-            TreeKind::Ordered => self.overlay.ordered().get(place, key).map(|cell| cell.value.clone()),
+            TreeKind::Ordered => {
+                self.overlay.ordered().get(place, key).map(|cell| cell.value.map(Bytes::copy_from_slice))
+            }
         }
     }
 }
@@ -182,7 +184,7 @@ impl View {
         bounds: Bounds<'_>,
         see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
-        let overlays = self.0.overlays().map(|layer| &*layer.overlay);
+        let overlays = self.0.overlays().map(|layer| &layer.overlay);
         scan(
             None,
             overlays,
@@ -196,7 +198,7 @@ impl View {
     /// Returns the total weight of the entries in range, and the stamp at which that total is exact: for an append
     /// tree the view's own stamp, for an ordered tree that of the newest commit in the view's overlays.
     ///
-    /// Costs O(log n). A partial range of an ordered tree also walks the runs of cells that the active overlay has in
+    /// Costs O(log n). A partial range of an ordered tree also walks the runs of cells that the overlays have in
     /// that range; each run knows its sum.
     pub fn weight(&self, tree: &TreeDef, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<(u64, u64)> {
         self.0.weight(tree.kind, self.0.trees.place(tree), lo, hi)

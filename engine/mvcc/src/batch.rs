@@ -18,7 +18,7 @@ use cairn_engine::{CommitMeta, Error, WriteTxn};
 use crate::cell::{self, Cell, Life};
 use crate::counts::Tally;
 use crate::hist;
-use crate::index::{Trees, Walk, Writing, cell_of, record_at, small_scan};
+use crate::index::{Trees, Writing, cell_of, record_at, small_scan};
 use crate::kv::{KvRef, Stored};
 use crate::meta::Meta;
 use crate::ops::{DeleteOp, KeyRange, PutOp, RangeOp};
@@ -390,13 +390,16 @@ impl<'s> Batch<'s> {
         let mut prev_kvs = Vec::new();
         let trees = self.trees();
         for part in parts {
-            let mut walk = Walk::forward(&trees, part, NEWEST);
-            while let Some((key, found)) = walk.next()? {
-                if op.prev_kv {
-                    prev_kvs.push(record_at(&trees, found.revision)?.into_message());
+            trees.scan(&IDX, (Bound::Included(&part.key), part.upper()), |key, cell| {
+                trees.look()?;
+                if let Cell { newest, life: Some(_), .. } = cell_of(cell)? {
+                    if op.prev_kv {
+                        prev_kvs.push(record_at(&trees, newest)?.into_message());
+                    }
+                    keys.push(Bytes::copy_from_slice(key));
                 }
-                keys.push(Bytes::copy_from_slice(key));
-            }
+                Ok(true)
+            })?;
         }
         let deleted = keys.len() as i64;
         for key in keys {

@@ -11,25 +11,26 @@
 //! Never     opens a file, reads a clock, or knows what a key means.
 
 mod append_log;
+mod copied;
 mod ordered;
+mod run;
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 
 pub(crate) use append_log::AppendLog;
-pub(crate) use ordered::{Cell, DeltaRun, KeyCell, OrderedMap, copy_back, copy_forward};
+pub(crate) use copied::{Copied, Direction, MapSource};
+pub(crate) use ordered::OrderedMap;
+pub(crate) use run::Cell;
 
 use crate::locktimes::{Lock, LockTimes};
 use crate::schema::{AppendKey, TreeKind, Trees};
 
-/// Cells that a cursor copies each time it takes the lock.
-pub(crate) const CELLS_A_LOCK_HOLD: usize = 64;
-
-/// Cells of a batch that move into the maps each time the writer takes the lock.
-const CELLS_A_MERGE: usize = 512;
+/// The writer releases the lock once it has moved this many runs of a batch into the maps.
+const RUNS_A_MERGE: usize = 4;
 
 /// Memory of an append entry without its value.
 const APPEND_OVERHEAD: usize = 64;
@@ -39,8 +40,6 @@ pub(crate) struct Overlay {
     /// By place in the schema. `None` for ordered trees.
     append: Vec<Option<AppendLog>>,
     ordered: RwLock<OrderedHalf>,
-    /// By place in the schema. Filled once the overlay is frozen.
-    runs: OnceLock<Vec<DeltaRun>>,
     bytes: AtomicU64,
     entries: AtomicU64,
     holds: Arc<LockTimes>,
@@ -62,37 +61,17 @@ impl OrderedHalf {
         &self.maps[place]
     }
 
-    pub(crate) fn get(&self, place: usize, key: &[u8]) -> Option<&Cell> {
+    pub(crate) fn get(&self, place: usize, key: &[u8]) -> Option<Cell<'_>> {
         self.incoming[place].get(key).or_else(|| self.maps[place].get(key))
     }
 
-    /// Copies up to `n` cells at and after `from`, in key order.
-    pub(crate) fn copy_forward(&self, place: usize, from: Bound<&[u8]>, n: usize, out: &mut Vec<KeyCell>) {
-        copy_forward(&self.maps[place], &self.incoming[place], from, n, out);
-    }
-
-    /// Returns the cells within the bounds, in key order.
-    pub(crate) fn within(
-        &self,
-        place: usize,
-        bounds: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> impl Iterator<Item = (&Bytes, &Cell)> {
-        let (older, newer) = (self.maps[place].within(bounds), self.incoming[place].within(bounds));
-        ordered::as_one(older, newer, std::cmp::Ordering::Less)
-    }
-
-    /// Copies up to `n` cells at and before `from`, in falling key order.
-    pub(crate) fn copy_back(&self, place: usize, from: Bound<&[u8]>, n: usize, out: &mut Vec<KeyCell>) {
-        copy_back(&self.maps[place], &self.incoming[place], from, n, out);
-    }
-
-    /// Moves up to `n` cells of the batch into the maps. Returns the number of moved cells.
-    fn settle(&mut self, n: usize) -> usize {
-        let mut moved = 0;
-        for (map, incoming) in self.maps.iter_mut().zip(&mut self.incoming) {
-            moved += map.merge(incoming, n - moved);
-        }
-        moved
+    /// Moves some runs of the batch into the maps. Returns the number of moved cells.
+    fn settle(&mut self) -> usize {
+        let maps = self.maps.iter_mut().zip(&mut self.incoming);
+        let runs = maps.flat_map(|(map, incoming)| {
+            std::iter::repeat_with(|| map.take_from(incoming)).take_while(|cells| *cells > 0)
+        });
+        runs.take(RUNS_A_MERGE).sum()
     }
 
     /// Returns bytes and entries of the maps, without the cells that still lie on top.
@@ -125,7 +104,6 @@ impl Overlay {
         Self {
             append: append.collect(),
             ordered: RwLock::new(OrderedHalf { maps: maps(), incoming: maps(), stamp }),
-            runs: OnceLock::new(),
             bytes: AtomicU64::new(0),
             entries: AtomicU64::new(0),
             holds,
@@ -175,7 +153,7 @@ impl Overlay {
                 half.stamp = stamp;
             }
             let before = half.size();
-            let now = half.settle(CELLS_A_MERGE);
+            let now = half.settle();
             let after = half.size();
             // A batch can shrink the overlay, for example with a tombstone over a large value. The difference then
             // wraps, and the final sum is still right.
@@ -188,24 +166,13 @@ impl Overlay {
         self.entries.fetch_add((entries + grown.1) as u64, Ordering::Relaxed);
     }
 
-    /// Turns the deltas of a frozen overlay into prefix sums. Call it only after the last write.
-    pub(crate) fn index_deltas(&self) {
-        self.runs.get_or_init(|| self.ordered().maps.iter().map(DeltaRun::new).collect());
-    }
-
     /// Returns the weight that this overlay adds to a range of the ordered tree at `place`, and the stamp at which it
     /// is exact.
     pub(crate) fn delta(&self, place: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> (i64, u64) {
         let half = self.ordered();
-        let delta = match self.runs.get() {
-            Some(runs) => runs[place].delta(lo, hi),
-            None => {
-                let (below, steps) = half.maps[place].delta(lo, hi);
-                let (above, more) = half.incoming[place].delta(lo, hi);
-                self.holds.entries(steps + more);
-                below + above
-            }
-        };
-        (delta, half.stamp)
+        let (below, steps) = half.maps[place].delta((lo, hi));
+        let (above, more) = half.incoming[place].delta((lo, hi));
+        self.holds.entries(steps + more);
+        (below + above, half.stamp)
     }
 }

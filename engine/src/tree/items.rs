@@ -218,7 +218,7 @@ impl Items {
 }
 
 /// Returns how many leading bytes two keys share.
-pub(super) fn shared_len(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn shared_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

@@ -27,6 +27,7 @@ use std::sync::Arc;
 pub use append::append;
 pub(crate) use branches::Branches;
 pub use cursor::{Cursor, Entry};
+pub(crate) use items::shared_len;
 pub use merge::{delete_sorted, merge};
 pub(crate) use read::join_into;
 pub use read::{ValueRef, get, weight};

@@ -17,8 +17,8 @@ type Job = (&'static str, fn(&mut Member, u64), [f64; 3]);
 
 /// Each job finds the store as the one before left it.
 const JOBS: &[Job] = &[
-    ("put", put, [1.0, 0.0, 19.0]),
-    ("list from memory", |member, keys| list(member, all(), keys), [3.1, 0.0, 0.25]),
+    ("put", put, [1.0, 0.0, 15.0]),
+    ("list from memory", |member, keys| list(member, all(), keys), [3.1, 0.0, 0.15]),
     ("checkpoint", |member, _| member.checkpoint(), [0.0, 0.0, 0.7]),
     ("list", |member, keys| list(member, all(), keys), [3.1, 1.1, 0.15]),
     (
@@ -28,10 +28,10 @@ const JOBS: &[Job] = &[
     ),
     ("list with a filter", |member, _| list(member, RangeOp { max_mod: 2, ..all() }, 1), [1.1, 0.03, 0.05]),
     ("hash", |member, _| assert!(member.store.reader().hash_kv(0).is_ok()), [1.1, 0.03, 0.05]),
-    ("end of leases", end_leases, [2.0, 5.1, 19.0]),
-    ("put again", put, [1.0, 0.0, 19.0]),
-    ("delete", delete, [2.1, 0.03, 13.5]),
-    ("compaction", |member, _| member.compact(), [0.0, 0.15, 4.0]),
+    ("end of leases", end_leases, [2.0, 5.1, 15.0]),
+    ("put again", put, [1.0, 0.0, 15.0]),
+    ("delete", delete, [2.1, 0.03, 10.0]),
+    ("compaction", |member, _| member.compact(), [0.0, 0.15, 4.5]),
 ];
 
 fn all() -> RangeOp {
