@@ -2,19 +2,37 @@
 //! Asks the processor for bytes that will be read soon.
 //!
 //! Owns      the size of a group of reads, and how much of each is loaded ahead.
-//! Holds     no load depends on another, so the processor waits for all of them at once.
-//! Never     changes a result.
+//! Holds     no load depends on another, so the processor waits for several at once.
+//! Never     changes a result, or reads from the disk.
+
+use crate::io::{MapView, prefetch};
+use crate::page::PAGE_BYTES;
+use crate::tree::LeafAt;
 
 /// This many values are found, and then read, together.
 pub const READS_TOGETHER: usize = 32;
-const LINE_BYTES: usize = 64;
+/// While one value is read, the one this many places later is loaded.
+const VALUES_AHEAD: usize = 3;
 /// The processor loads the rest of a longer value by itself.
-const LINES_MAX: usize = 20;
+const VALUE_BYTES_MAX: usize = 1536;
+/// The header, the arrays and the keys of a leaf with about sixty entries.
+const KEYS_BYTES: usize = 1024;
+/// This much is loaded from the place where a value probably is.
+const GUESS_BYTES: usize = 64;
 
-/// Reads the first cache line of each slice, then the second of each, and so on.
-pub(crate) fn load(slices: &[&[u8]]) {
-    let longest = slices.iter().map(|slice| slice.len()).max().unwrap_or(0);
-    for at in (0..longest).step_by(LINE_BYTES).take(LINES_MAX) {
-        std::hint::black_box(slices.iter().fold(0, |any, slice| any | slice.get(at).unwrap_or(&0)));
-    }
+/// Returns the values in order, and loads the next ones meanwhile.
+pub(crate) fn values<'v>(values: &[Option<&'v [u8]>]) -> impl Iterator<Item = Option<&'v [u8]>> {
+    values.iter().flatten().filter_map(|value| value.first()).for_each(prefetch);
+    let mut loads = values.iter().flatten().map(|value| prefetch(&value[..value.len().min(VALUE_BYTES_MAX)]));
+    loads.nth(VALUES_AHEAD - 1);
+    values.iter().copied().inspect(move |_| _ = loads.next())
+}
+
+/// Loads the keys of a leaf, and the place where the wanted value probably is.
+#[inline]
+pub(crate) fn leaf(map: &MapView, leaf: &LeafAt<'_>) {
+    let (start, bytes) = (leaf.ptr.page.byte_offset(), usize::from(leaf.ptr.npages) * PAGE_BYTES);
+    let guess = KEYS_BYTES + (leaf.share_before * bytes.saturating_sub(KEYS_BYTES) as f32) as usize;
+    map.prefetch(start + guess as u64, GUESS_BYTES);
+    map.prefetch(start, KEYS_BYTES);
 }

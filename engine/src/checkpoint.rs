@@ -36,13 +36,15 @@ use crate::mutants::planted;
 use crate::options::{Options, PageSourceKind};
 use crate::page::{PAGE_BYTES, TreeRoot};
 use crate::recover::UnreadMap;
-use crate::schema::{TreeKind, Trees};
+use crate::schema::{AppendKey, TreeKind, Trees};
 use crate::shrink::{Shrink, ShrinkWatch};
 use crate::space::Space;
-use crate::tree::{self, Ctx, Shape, ValueRef, Weight};
+use crate::tree::LeafAt;
+use crate::tree::{Ctx, Shape, ValueRef, Weight};
 use crate::treefile::{Source, TreeFile, count};
 use crate::view::Published;
 use crate::writequeue::WriteQueue;
+use crate::{ahead, tree};
 
 /// The trees of one checkpoint. Its pages are not written again while anyone holds this.
 pub(crate) struct Checkpoint {
@@ -73,12 +75,34 @@ impl Checkpoint {
     }
 
     pub(crate) fn get(&self, kind: TreeKind, place: usize, key: &[u8]) -> Result<Option<ValueRef>> {
-        let (source, ctx, root) = (&self.source.tallied(), &self.ctxs[place], &self.roots[place]);
+        let leaf = match (kind, key.try_into()) {
+            (TreeKind::Append, Ok(key)) => self.approach(place, key)?,
+            _ => None,
+        };
+        self.get_in(leaf, place, key)
+    }
+
+    /// Finds the leaf for a key of an append tree through the remembered branches, and begins to load it.
+    #[inline]
+    pub(crate) fn approach(&self, place: usize, key: &AppendKey) -> Result<Option<LeafAt<'_>>> {
         // A store without a map remembers nothing about its pages.
-        let remembers = kind == TreeKind::Append && self.source.mapped().is_some();
-        match key.try_into() {
-            Ok(key) if remembers => self.branches[place].get(source, ctx, root, key),
-            _ => tree::get(source, ctx, root, key),
+        let Some(map) = self.source.map() else { return Ok(None) };
+        let (ctx, root) = (&self.ctxs[place], &self.roots[place]);
+        let leaf = self.branches[place].leaf_of(&self.source, ctx, root, u128::from_be_bytes(*key))?;
+        Ok(leaf.inspect(|leaf| ahead::leaf(map, leaf)))
+    }
+
+    /// Looks for `key` in its leaf if that is known, and otherwise from the root.
+    #[inline]
+    pub(crate) fn get_in(
+        &self,
+        leaf: Option<LeafAt<'_>>,
+        place: usize,
+        key: &[u8],
+    ) -> Result<Option<ValueRef>> {
+        match leaf {
+            Some(leaf) => leaf.get(&self.source, &self.ctxs[place], key),
+            None => tree::get(&self.source.tallied(), &self.ctxs[place], &self.roots[place], key),
         }
     }
 

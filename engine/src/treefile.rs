@@ -243,6 +243,10 @@ impl Source {
         self.map.as_ref().map(MapView::reserved)
     }
 
+    pub(crate) fn map(&self) -> Option<&MapView> {
+        self.map.as_ref()
+    }
+
     fn map_of(&self, first: PageId, npages: u32) -> Option<&MapView> {
         let end = first.byte_offset() + u64::from(npages) * PAGE_BYTES as u64;
         self.map.as_ref().filter(|map| end <= map.reserved())

@@ -151,19 +151,24 @@ impl View {
         mut see: impl FnMut(&AppendKey, Option<&[u8]>) -> Result<()>,
     ) -> Result<()> {
         let place = self.0.trees.place_of_kind(tree, TreeKind::Append);
+        let logs =
+            || self.0.overlays().map(|layer| (layer.overlay.append_log(place), layer.append_lens[place]));
         for keys in keys.chunks(READS_TOGETHER) {
-            let (mut held, mut values) = ([const { None }; READS_TOGETHER], [None; READS_TOGETHER]);
-            for layer in self.0.overlays() {
-                layer.overlay.append_log(place).get_group(layer.append_lens[place], keys, &mut values);
+            let mut leaves = [const { None }; READS_TOGETHER];
+            for (key, leaf) in keys.iter().zip(&mut leaves) {
+                if !logs().any(|(log, len)| log.prefetch(len, key)) {
+                    *leaf = self.0.checkpoint.approach(place, key)?;
+                }
             }
-            for ((key, value), held) in keys.iter().zip(&mut values).zip(&mut held) {
+            let (mut held, mut values) = ([const { None }; READS_TOGETHER], [None; READS_TOGETHER]);
+            for (((key, leaf), value), held) in keys.iter().zip(leaves).zip(&mut values).zip(&mut held) {
+                *value = logs().find_map(|(log, len)| log.get(len, key)).map(|value| &value[..]);
                 if value.is_none() {
-                    *held = self.0.checkpoint.get(TreeKind::Append, place, key)?;
+                    *held = self.0.checkpoint.get_in(leaf, place, key)?;
                     *value = held.as_deref();
                 }
             }
-            ahead::load(&values.map(Option::unwrap_or_default));
-            keys.iter().zip(values).try_for_each(|(key, value)| see(key, value))?;
+            keys.iter().zip(ahead::values(&values)).try_for_each(|(key, value)| see(key, value))?;
         }
         Ok(())
     }

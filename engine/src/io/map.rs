@@ -112,6 +112,12 @@ impl MapView {
         self.0.map.advise_range(Advice::WillNeed, at, len)
     }
 
+    /// Asks the processor for the range, if it is in memory. The range needs no probe, and may lie anywhere.
+    #[inline]
+    pub(crate) fn prefetch(&self, offset: u64, len: usize) {
+        sys::prefetch_at(self.0.map.as_ptr().wrapping_add(offset as usize), len);
+    }
+
     /// Returns the bytes of the range. The caller has probed it, and invariant 2 must cover it.
     ///
     /// # Panics

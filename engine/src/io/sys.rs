@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! System calls that the other crates do not offer: the handler for `SIGBUS`, the kernel's page size, and the start
-//! of writeback.
+//! of writeback. Also the one instruction that safe Rust lacks: the prefetch.
 //!
 //! Owns      the table of mapped address ranges that the signal handler reads.
 //! Holds     1. a `SIGBUS` inside one of the engine's maps ends the process after one line that names file and page;
@@ -42,6 +42,29 @@ pub(super) fn begin_writeback(file: &File, offset: u64, bytes: u64) -> io::Resul
         return Err(io::Error::last_os_error());
     }
     Ok(())
+}
+
+/// Asks the processor to load all cache lines of `value`, and does not wait for them.
+#[inline]
+pub(crate) fn prefetch<T: ?Sized>(value: &T) {
+    prefetch_at(ptr::from_ref(value).cast(), size_of_val(value));
+}
+
+/// Does the same for `len` bytes at any address.
+#[inline]
+pub(super) fn prefetch_at(start: *const u8, len: usize) {
+    const LINE_BYTES: usize = 64;
+    for line in (start.addr() & !(LINE_BYTES - 1)..start.addr() + len).step_by(LINE_BYTES) {
+        let line = start.with_addr(line);
+        // SAFETY: a prefetch never faults, whatever the address, and changes nothing that a program can read. Every
+        // processor of both kinds has the instruction.
+        unsafe {
+            #[cfg(target_arch = "x86_64")]
+            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(line.cast());
+            #[cfg(target_arch = "aarch64")]
+            std::arch::asm!("prfm pldl1keep, [{}]", in(reg) line, options(nostack, readonly, preserves_flags));
+        }
+    }
 }
 
 struct Slot {

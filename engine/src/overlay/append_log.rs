@@ -7,11 +7,11 @@
 //!              everything below that length for as long as it holds the log.
 //! Never     decides what is visible: each view carries the published length.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 
-use crate::ahead::READS_TOGETHER;
+use crate::io::prefetch;
 use crate::schema::AppendKey;
 use crate::sync::{AtomicUsize, OnceLock};
 
@@ -32,7 +32,20 @@ pub(crate) struct AppendEntry {
     weight_before: u64,
 }
 
-type Chunk = Box<[OnceLock<AppendEntry>]>;
+#[derive(Debug)]
+struct Chunk {
+    entries: Box<[OnceLock<AppendEntry>]>,
+    /// Owners count revisions in the first half of a key, and the entries of one revision in the second. Number `n` of
+    /// all chunks is the place where the log's revision `n` begins. It is only a hint for the first look of a search.
+    begins: Box<[AtomicU32]>,
+}
+
+impl Chunk {
+    fn new() -> Chunk {
+        Chunk { entries: empty(CHUNK), begins: (0..CHUNK).map(|_| AtomicU32::new(0)).collect() }
+    }
+}
+
 type Shelf = Box<[OnceLock<Chunk>]>;
 
 fn empty<T>(n: usize) -> Box<[OnceLock<T>]> {
@@ -69,9 +82,12 @@ impl AppendLog {
             assert!(at < APPEND_ENTRIES_MAX, "an overlay of {at} entries was never folded");
             let weight = (self.weight)(&key, &value);
             let shelf = self.shelves[at / CHUNK / SHELF].get_or_init(|| empty(SHELF));
-            let chunk = shelf[at / CHUNK % SHELF].get_or_init(|| empty(CHUNK));
-            let fresh = chunk[at % CHUNK].set(AppendEntry { key, value, weight_before });
+            let chunk = shelf[at / CHUNK % SHELF].get_or_init(Chunk::new);
+            let fresh = chunk.entries[at % CHUNK].set(AppendEntry { key, value, weight_before });
             assert!(fresh.is_ok(), "two writers append to one overlay");
+            if let Some((begin, 0)) = self.hint(at + 1, u128::from_be_bytes(key)) {
+                begin.store(at as u32, Ordering::Relaxed);
+            }
             weight_before += weight;
             last = Some(key);
             at += 1;
@@ -82,11 +98,42 @@ impl AppendLog {
     /// Returns the entry at `i`, which must be below a published length.
     #[inline]
     pub(crate) fn entry(&self, i: usize) -> &AppendEntry {
-        self.shelves[i / CHUNK / SHELF]
-            .get()
-            .and_then(|shelf| shelf[i / CHUNK % SHELF].get())
-            .and_then(|chunk| chunk[i % CHUNK].get())
-            .expect("entries below a published length are set")
+        self.chunk(i).entries[i % CHUNK].get().expect("entries below a published length are set")
+    }
+
+    #[inline]
+    fn chunk(&self, i: usize) -> &Chunk {
+        let chunk = self.shelves[i / CHUNK / SHELF].get().and_then(|shelf| shelf[i / CHUNK % SHELF].get());
+        chunk.expect("chunks below a published length are set")
+    }
+
+    #[inline]
+    fn key_at(&self, i: usize) -> u128 {
+        u128::from_be_bytes(self.entry(i).key)
+    }
+
+    /// Returns the hint for the revision of `key`, and the second half of the key. `len` is not 0.
+    #[inline]
+    fn hint(&self, len: usize, key: u128) -> Option<(&AtomicU32, usize)> {
+        let n = (key >> 64).checked_sub(self.key_at(0) >> 64)? as usize;
+        (n < len).then(|| (&self.chunk(n).begins[n % CHUNK], key as usize))
+    }
+
+    /// Returns where `key` most likely is among the first `len` entries, or `None` if it lies outside them.
+    #[inline]
+    fn guess(&self, len: usize, key: u128) -> Option<usize> {
+        if len == 0 || key < self.key_at(0) || key > self.key_at(len - 1) {
+            return None;
+        }
+        let hinted =
+            self.hint(len, key).map(|(begin, n)| n.saturating_add(begin.load(Ordering::Relaxed) as usize));
+        Some(hinted.filter(|at| *at < len).unwrap_or(len / 2))
+    }
+
+    /// Begins to load what a [`get`](AppendLog::get) of `key` reads. Returns false if the key lies outside the log.
+    pub(crate) fn prefetch(&self, len: usize, key: &AppendKey) -> bool {
+        let at = self.guess(len, u128::from_be_bytes(*key));
+        at.inspect(|at| prefetch(&self.chunk(*at).entries[at % CHUNK])).is_some()
     }
 
     /// Returns how many of the first `len` entries have keys below `key`.
@@ -102,16 +149,10 @@ impl AppendLog {
     /// Returns the value of `key` among the first `len` entries.
     pub(crate) fn get(&self, len: usize, key: &[u8]) -> Option<&Bytes> {
         let key = u128::from_be_bytes(key.try_into().ok()?);
-        let key_at = |at: usize| u128::from_be_bytes(self.entry(at).key);
-        let (last, first) = (key_at(len.checked_sub(1)?), key_at(0));
-        if !(first..=last).contains(&key) {
-            return None;
-        }
-        // Owners number their entries in the first half of the key, so the first look is most often the only one.
-        let mut at = (((key - first) >> 64) as usize).min(len - 1);
+        let mut at = self.guess(len, key)?;
         let (mut lo, mut hi) = (0, len);
         while lo < hi {
-            match key_at(at) {
+            match self.key_at(at) {
                 found if found == key => return Some(&self.entry(at).value),
                 found if found < key => lo = at + 1,
                 _ => hi = at,
@@ -119,30 +160,6 @@ impl AppendLog {
             at = lo + (hi - lo) / 2;
         }
         None
-    }
-
-    /// Sets `values` for those of a group of keys that are among the first `len` entries. All searches take each step
-    /// together, so they wait for memory together.
-    pub(crate) fn get_group<'a>(&'a self, len: usize, keys: &[AppendKey], values: &mut [Option<&'a [u8]>]) {
-        let key_at = |at: usize| u128::from_be_bytes(self.entry(at).key);
-        if len == 0 || keys.iter().all(|key| u128::from_be_bytes(*key) < key_at(0)) {
-            return;
-        }
-        let (mut places, mut left) = ([0; READS_TOGETHER], len);
-        while left > 1 {
-            let half = left / 2;
-            for (at, key) in places.iter_mut().zip(keys) {
-                let reached = key_at(*at + half) <= u128::from_be_bytes(*key);
-                *at = std::hint::select_unpredictable(reached, *at + half, *at);
-            }
-            left -= half;
-        }
-        for ((at, key), value) in places.into_iter().zip(keys).zip(values) {
-            let entry = self.entry(at);
-            if entry.key == *key {
-                *value = Some(&entry.value);
-            }
-        }
     }
 
     /// Returns the sum of the weights of the first `n` entries.
@@ -179,6 +196,22 @@ mod tests {
         assert_eq!(log.get(1000, &key(999)), None, "a gap between keys");
         assert_eq!(log.rank(1000, &key(5000)), 1000);
         assert_eq!(log.rank(1000, b""), 0);
+    }
+
+    #[test]
+    fn the_first_look_finds_each_entry_of_revisions_of_any_size() {
+        let log = AppendLog::new(by_len);
+        let keys: Vec<u128> =
+            (70..900).flat_map(|main| (0..=main % 9).map(move |sub| main << 64 | sub)).collect();
+        log.extend(keys.iter().map(|key| (key.to_be_bytes(), Bytes::new())));
+        for (at, key) in keys.iter().enumerate() {
+            assert_eq!(log.guess(keys.len(), *key), Some(at));
+            assert_eq!(
+                log.get(keys.len(), &(key + 9).to_be_bytes()),
+                None,
+                "a hint that leads to another key"
+            );
+        }
     }
 
     #[test]

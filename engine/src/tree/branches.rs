@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Ctx;
-use super::read::{Node, ValueRef, get};
+use super::read::{Node, ValueRef};
 use crate::error::Result;
 use crate::format::Fault;
 use crate::page::{NodePtr, PageSource, TreeRoot};
@@ -35,34 +35,34 @@ struct Branch {
     below: Vec<OnceLock<Branch>>,
 }
 
-impl Branches {
-    /// Does the same as [`get`]. Every call must pass the same root.
-    pub fn get<S: PageSource>(
-        &self,
-        src: &S,
-        ctx: &Ctx,
-        root: &TreeRoot,
-        key: &AppendKey,
-    ) -> Result<Option<ValueRef>> {
-        let Some((ptr, parent_birth)) = self.leaf_of(src, ctx, root, u128::from_be_bytes(*key))? else {
-            return get(src, ctx, root, key);
-        };
-        let leaf = Node::open(src, ctx, ptr, 0, parent_birth)?;
+/// The leaf that covers a key.
+pub(crate) struct LeafAt<'a> {
+    pub ptr: &'a NodePtr,
+    parent_birth: u64,
+    /// A guess at the share of its entries that come before the key, from 0 to 1.
+    pub share_before: f32,
+}
+
+impl LeafAt<'_> {
+    #[inline]
+    pub fn get<S: PageSource>(&self, src: &S, ctx: &Ctx, key: &[u8]) -> Result<Option<ValueRef>> {
+        let leaf = Node::open(src, ctx, self.ptr, 0, self.parent_birth)?;
         match leaf.search(src, ctx, key, 0)? {
             Ok(index) => leaf.into_value(src, ctx, index).map(Some),
             Err(_) => Ok(None),
         }
     }
+}
 
-    /// Returns the pointer to the leaf that covers `key`, and the birth of the branch that holds it. Returns `None`
-    /// if no remembered branch can lead there.
-    fn leaf_of<'a, S: PageSource>(
+impl Branches {
+    /// Returns `None` if no remembered branch can lead to the leaf. Every call must pass the same root.
+    pub fn leaf_of<'a, S: PageSource>(
         &'a self,
         src: &S,
         ctx: &Ctx,
         root: &'a TreeRoot,
         key: u128,
-    ) -> Result<Option<(&'a NodePtr, u64)>> {
+    ) -> Result<Option<LeafAt<'a>>> {
         let Some(mut ptr) = root.ptr.as_ref() else { return Ok(None) };
         let (mut place, mut parent_birth) = (&self.root, ctx.seq);
         for level in (1..root.height).rev() {
@@ -79,7 +79,9 @@ impl Branches {
             (parent_birth, ptr) = (ptr.birth, &branch.children[index]);
             match branch.below.get(index) {
                 Some(below) => place = below,
-                None => return Ok(Some((ptr, parent_birth))),
+                None => {
+                    return Ok(Some(LeafAt { ptr, parent_birth, share_before: branch.share(index, key) }));
+                }
             }
         }
         Ok(None)
@@ -87,6 +89,13 @@ impl Branches {
 }
 
 impl Branch {
+    /// Returns how far `key` lies between the two separators around a child, by the first halves of the keys.
+    fn share(&self, child: usize, key: u128) -> f32 {
+        let Some([low, high]) = self.separators.get(child.saturating_sub(1)..=child) else { return 0.0 };
+        let above_low = |key: u128| (key.saturating_sub(*low) >> 64) as u32 as f32;
+        (above_low(key) / above_low(*high).max(1.0)).min(1.0)
+    }
+
     #[cold]
     fn of<S: PageSource>(src: &S, ctx: &Ctx, node: &Node) -> Result<Branch> {
         let mut key = Vec::new();

@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use append::append;
-pub(crate) use branches::Branches;
+pub(crate) use branches::{Branches, LeafAt};
 pub use cursor::{Cursor, Entry};
 pub(crate) use items::shared_len;
 pub use merge::{delete_sorted, merge};

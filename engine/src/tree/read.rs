@@ -19,6 +19,7 @@ use crate::format::blob::{BLOB_REF_BYTES, BlobRef, Segment};
 use crate::format::header::{EXTENT_PAGES_MAX, Header, Kind, NODE_PAGES_MAX, page_crc};
 use crate::format::node::{KEY_HEAD_BYTES, KeyCell, Layout, ValueCell, key_head};
 use crate::format::{Fault, crc};
+use crate::io::prefetch;
 use crate::mutants::planted;
 use crate::page::{NodePtr, PAGE_BYTES, PageBuf, PageId, PageSource, TreeRoot};
 
@@ -176,16 +177,8 @@ impl Expect {
     }
 }
 
-/// Reads one byte from each of the first cache lines of a node, which hold its arrays and keys. The processor then
-/// loads missing lines together, instead of one after the other as the search needs them.
-#[inline]
-fn look_ahead(header_page: &[u8]) {
-    const LINE_BYTES: usize = 64;
-    const LINES: usize = 10;
-    let Some(lines) = header_page.first_chunk::<{ LINE_BYTES * LINES }>() else { return };
-    let any = (1..LINES).fold(0, |any, line| any | lines[line * LINE_BYTES]);
-    std::hint::black_box(any);
-}
+/// The first bytes of a node hold its arrays and keys. They are loaded together, before the search needs them.
+const AHEAD_BYTES: usize = 640;
 
 /// The bytes of an extent. Its header is checked, and each page is verified when it is touched.
 pub(super) struct ExtentBuf {
@@ -230,7 +223,7 @@ impl ExtentBuf {
             }
         }
         if !want.blob {
-            look_ahead(&buf);
+            prefetch(&buf[..AHEAD_BYTES]);
         }
         let head = Header::decode(&buf).map_err(|fault| ctx.corrupt(want.page, fault))?;
         let blob = head.kind == Kind::Blob;
