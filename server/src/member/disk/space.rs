@@ -232,6 +232,13 @@ impl Needs {
         self.left_bytes() < signed(self.reserve_bytes * TIGHT_TIMES)
     }
 
+    /// Returns how many bytes the log may take before the room is measured again. That happens before the log needs
+    /// its next segment, which may find no room. A request that is too large for the rest of a segment begins a new one.
+    fn sure_bytes(&self, request_bytes_max: u64) -> u64 {
+        let margin = if self.told && !self.is_tight() { 0 } else { request_bytes_max };
+        self.segment_has.saturating_sub(margin)
+    }
+
     /// Returns whether the log may make another spare segment. On a disk that is nearly full it makes no more than it
     /// needs, and only with room that the next checkpoint does not need.
     pub fn admits_spare(&self) -> bool {
@@ -281,9 +288,7 @@ impl Shared {
         let calm = signed(space.reserve_bytes / CALM_PART);
         // One very large write does not stop the others.
         let short = left < if space.is_short() { calm } else { wanted.min(calm) };
-        // The room is measured again before the log needs its next segment, which may find none. A request that is
-        // too large for the rest of a segment begins a new one.
-        let sure = needs.segment_has.saturating_sub(self.config.max_request_bytes as u64);
+        let sure = needs.sure_bytes(self.config.max_request_bytes as u64);
         let until_look = left.min(signed(sure * COPIES));
         space.left.store(if short { -1 } else { until_look }, Ordering::Release);
         let shortage = short.then(|| self.shortage_of(&needs));
@@ -358,4 +363,19 @@ fn mount_of(dir: &Path) -> PathBuf {
     let own = device(&dir);
     let above = dir.ancestors().take_while(|above| device(above) == own);
     above.last().unwrap_or(&dir).to_path_buf()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_disk_that_may_be_nearly_full_is_measured_for_each_write_to_a_small_segment() {
+        for (free_bytes, told, sure) in [(1000, true, 10), (20, true, 0), (1000, false, 0)] {
+            let disk = Disk::new(free_bytes, 0, 0);
+            let needs =
+                Needs { log: disk, tree: disk, one_disk: true, told, segment_has: 10, reserve_bytes: 10 };
+            assert_eq!(needs.sure_bytes(15), sure, "{needs:?}");
+        }
+    }
 }
