@@ -323,7 +323,7 @@ impl<'s> Batch<'s> {
         let new_life = Life { create, version, size, lease };
         self.set_cell(key, before, at, Some(new_life))?;
         self.attach(key, life.map_or(0, |life| life.lease), lease);
-        self.events.push(Event {
+        self.add_event(Event {
             kind: EventKind::Put,
             key: stored_key,
             kv: message,
@@ -425,8 +425,16 @@ impl<'s> Batch<'s> {
         self.set_cell(key, Some(&before), at, None)?;
         self.attach(key, life.lease, 0);
         let kind = EventKind::Delete;
-        self.events.push(Event { kind, key: stored_key, kv: message, create, version, sub: at.sub, prev });
+        self.add_event(Event { kind, key: stored_key, kv: message, create, version, sub: at.sub, prev });
         Ok(true)
+    }
+
+    fn add_event(&mut self, event: Event) {
+        if self.events.is_empty() {
+            // Most revisions have one event, and the owner keeps thousands of them for its watchers.
+            self.events.reserve_exact(1);
+        }
+        self.events.push(event);
     }
 
     /// Writes the key's index cell, and updates the count of live bytes.

@@ -136,7 +136,7 @@ impl Stored {
 
     /// Makes the record of a pair.
     pub(crate) fn pair(kv: KvRef<'_>) -> Stored {
-        let mut record = Vec::with_capacity(kv.key.len() + kv.value.len() + 64);
+        let mut record = Vec::with_capacity(1 + kv.encoded_len());
         record.push(PAIR);
         kv.encode_into(&mut record);
         Stored::new(record, kv.key.len(), key_offset(kv.key))

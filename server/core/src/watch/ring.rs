@@ -118,7 +118,11 @@ fn encode(event: &Event, before: Option<&Bytes>) -> Bytes {
 pub(super) fn before_among(revisions: &VecDeque<Arc<Encoded>>, main: i64, event: &Event) -> Option<Bytes> {
     // The old value is from before the transaction, so changes in the same transaction do not count.
     let change = event.prev.filter(|change| change.main < main)?;
-    let found = revisions.binary_search_by_key(&change.main, |revision| revision.main()).ok()?;
+    // Unless the store has skipped revisions, the distance from the first one is the place.
+    let found = match usize::try_from(change.main - revisions.front()?.main()).ok()? {
+        place if revisions.get(place).is_some_and(|revision| revision.main() == change.main) => place,
+        _ => revisions.binary_search_by_key(&change.main, |revision| revision.main()).ok()?,
+    };
     let events = revisions[found].events();
     let before = &events[events.binary_search_by_key(&change.sub, |event| event.sub).ok()?];
     (before.kind == EventKind::Put && before.key == event.key).then(|| before.kv.clone())
