@@ -498,6 +498,29 @@ fn a_stream_of_chunks_is_the_range_in_pieces() {
     });
 }
 
+// rule: KV-30, KV-31
+#[test]
+fn chunks_stay_small_when_large_values_follow_small_ones() {
+    let dir = tempfile::tempdir().expect("a directory");
+    run(async {
+        let member = start(config(dir.path())).await;
+        for n in 0..40 {
+            member
+                .put(put(&format!("k{n:02}"), &"v".repeat(if n < 30 { 1 } else { 100_000 })))
+                .await
+                .expect("put");
+        }
+        let mut chunks = member.range_stream(pb::RangeRequest { limit: 38, ..all() }).await.expect("stream");
+        let mut seen = Vec::new();
+        while let Some(chunk) = chunks.next().await {
+            let response = chunk.expect("a chunk").range_response.expect("set");
+            seen.push((response.kvs.len(), response.count, response.more));
+        }
+        assert_eq!(seen, [(10, 0, false), (20, 0, false), (3, 0, false), (3, 0, false), (2, 40, true)]);
+        member.stop().await;
+    });
+}
+
 // rule: KV-29
 #[test]
 fn a_stream_with_any_sort_target_and_no_order_has_the_pairs_of_the_same_range() {

@@ -87,16 +87,31 @@ impl Reader {
         stream: &mut RangeStream,
         keys_max: usize,
     ) -> Result<Option<RangeChunk>, OpError> {
+        self.range_chunk_within(stream, keys_max, usize::MAX)
+    }
+
+    /// Does the same as [`Reader::range_chunk`], and also ends the chunk once its pairs have `bytes_max` bytes.
+    pub fn range_chunk_within(
+        &self,
+        stream: &mut RangeStream,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Result<Option<RangeChunk>, OpError> {
         if stream.ended {
             return Ok(None);
         }
         let reading = self.read_at(stream.main)?;
-        reading.end(stream.chunk(&reading.snapshot, keys_max)).map(Some)
+        reading.end(stream.chunk(&reading.snapshot, keys_max, bytes_max)).map(Some)
     }
 }
 
 impl RangeStream {
-    fn chunk(&mut self, snapshot: &Snapshot<'_>, keys_max: usize) -> Result<RangeChunk, Error> {
+    fn chunk(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Result<RangeChunk, Error> {
         let at = Revision::end_of(self.main);
         let op = &self.op;
         if op.count_only || op.keys.end == RangeEnd::Single {
@@ -111,19 +126,22 @@ impl RangeStream {
         let mut pairs = Collector::new(snapshot, self.chunk_bytes + self.chunk_bytes / 8);
         // The first key after the chunk, if there is one.
         let mut beyond = None;
+        let mut bytes = 0_usize;
         index::each_key(snapshot, (Bound::Included(&self.rest.key), self.rest.upper()), at, |key, found| {
-            if pairs.count() == take {
+            if pairs.count() == take || bytes >= bytes_max.max(1) {
                 beyond = Some(Bytes::copy_from_slice(key));
                 return Ok(false);
             }
-            Pair::new(key, found).answer(snapshot, op, &mut pairs).map(|()| true)
+            let mut pair = Pair::new(key, found);
+            bytes = bytes.saturating_add(pair.sent_bytes(snapshot, op)?);
+            pair.answer(snapshot, op, &mut pairs).map(|()| true)
         })?;
         let pairs = pairs.finish()?;
         self.chunk_bytes = pairs.bytes();
         let kvs = pairs.into_messages();
         let sent = self.sent + kvs.len();
         let totals = match beyond {
-            Some(key) if take < left => {
+            Some(key) if kvs.len() < left => {
                 self.rest.key = key;
                 None
             }

@@ -208,8 +208,8 @@ impl Reading<'_> {
 
 /// Pairs in the first chunk (KV-30).
 const FIRST_CHUNK_KEYS: usize = 10;
-/// The most bytes in a chunk of ranked pairs, unless it has only one pair.
-const RANKED_CHUNK_BYTES: usize = 64 << 10;
+/// A chunk ends at about this size. etcd makes chunks of up to 3 MiB, but their sizes are not part of its contract.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A range that is sent in chunks at one revision (KV-27 to KV-31).
 pub struct RangeChunks {
@@ -236,9 +236,9 @@ enum Source {
 impl Source {
     fn chunk(&mut self, reader: &Reader, keys_max: usize) -> Result<Option<RangeChunk>, OpError> {
         match self {
-            Source::InKeyOrder(stream) => reader.range_chunk(stream, keys_max),
+            Source::InKeyOrder(stream) => reader.range_chunk_within(stream, keys_max, CHUNK_BYTES),
             Source::Ranked(parts) => {
-                let kvs = reader.next_pairs(parts, RANKED_CHUNK_BYTES)?;
+                let kvs = reader.next_pairs(parts, CHUNK_BYTES)?;
                 let totals =
                     RangeTotals { revision: parts.revision(), count: parts.count(), more: parts.more() };
                 Ok(Some(RangeChunk { kvs, totals: (parts.left() == 0).then_some(totals) }))
