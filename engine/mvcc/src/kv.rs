@@ -59,6 +59,7 @@ fn key_offset(key: &[u8]) -> usize {
 
 impl<'a> KvRef<'a> {
     /// Appends the message with the same bytes that etcd stores.
+    #[inline(always)]
     pub fn encode_into(self, out: &mut Vec<u8>) {
         bytes_field(out, KEY, self.key);
         field(out, CREATE, self.create);

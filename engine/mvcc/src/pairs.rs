@@ -16,11 +16,18 @@ use crate::varint;
 /// The tag of the field: number 2, with a length.
 const KVS: u8 = 2 << 3 | 2;
 
+/// A buffer that outgrows the first size gets the size of its part at once, up to the second size. Growing in steps
+/// would copy a list several times.
+const LIST_BYTES_MIN: usize = 16 << 10;
+const LIST_BYTES: usize = 1 << 20;
+
 /// See the module.
 #[derive(Default)]
 pub struct Pairs {
     field: Vec<u8>,
     count: usize,
+    /// The size that a long list will reach, or 0 if that is not known.
+    part_bytes: usize,
 }
 
 impl Pairs {
@@ -44,7 +51,7 @@ impl Pairs {
     }
 
     /// Returns the bytes that a message of `bytes` takes in the field.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bytes_of(bytes: usize) -> usize {
         bytes.saturating_add(1 + varint::len(bytes as u64))
     }
@@ -63,22 +70,34 @@ impl Pairs {
         self
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, kv: KvRef<'_>) {
         self.begin(kv.encoded_len());
         kv.encode_into(&mut self.field);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_message(&mut self, message: &[u8]) {
         self.begin(message.len());
         self.field.extend_from_slice(message);
     }
 
-    #[inline]
+    #[inline(never)]
+    fn grow(&mut self, bytes: usize) {
+        let len = self.field.len();
+        self.field.reserve(bytes.max(if len < LIST_BYTES_MIN {
+            0
+        } else {
+            self.part_bytes.saturating_sub(len)
+        }));
+    }
+
+    #[inline(always)]
     fn begin(&mut self, bytes: usize) {
         self.count += 1;
-        self.field.reserve(Pairs::bytes_of(bytes));
+        if self.field.spare_capacity_mut().len() < Pairs::bytes_of(bytes) {
+            self.grow(Pairs::bytes_of(bytes));
+        }
         self.field.push(KVS);
         varint::put(&mut self.field, bytes as u64);
     }
@@ -94,8 +113,15 @@ pub(crate) struct Collector<'a> {
 
 impl<'a> Collector<'a> {
     pub(crate) fn new(snapshot: &'a Snapshot<'a>, reserved_bytes: usize) -> Collector<'a> {
-        let pairs = Pairs { field: Vec::with_capacity(reserved_bytes), count: 0 };
+        let pairs = Pairs { field: Vec::with_capacity(reserved_bytes), ..Pairs::default() };
         Collector { snapshot, pairs, revisions: [AppendKey::default(); READS_TOGETHER], unread: 0 }
+    }
+
+    /// For a part that ends at `bytes_max`, and may be much shorter.
+    pub(crate) fn for_part(snapshot: &'a Snapshot<'a>, bytes_max: usize) -> Collector<'a> {
+        let mut collector = Collector::new(snapshot, 0);
+        collector.pairs.part_bytes = bytes_max.min(LIST_BYTES);
+        collector
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -103,7 +129,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Adds the pair in the record of `revision`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn want(&mut self, revision: Revision) -> Result<()> {
         if self.unread == READS_TOGETHER {
             self.pairs()?;
@@ -114,13 +140,18 @@ impl<'a> Collector<'a> {
     }
 
     /// Reads the wanted records, and returns all pairs so far.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn pairs(&mut self) -> Result<&mut Pairs> {
         if self.unread > 0 {
-            let revisions = &self.revisions[..std::mem::take(&mut self.unread)];
-            self.snapshot.messages(revisions, |message| self.pairs.push_message(message))?;
+            self.read()?;
         }
         Ok(&mut self.pairs)
+    }
+
+    #[inline(never)]
+    fn read(&mut self) -> Result<()> {
+        let revisions = &self.revisions[..std::mem::take(&mut self.unread)];
+        self.snapshot.messages(revisions, |message| self.pairs.push_message(message))
     }
 
     pub(crate) fn finish(mut self) -> Result<Pairs> {

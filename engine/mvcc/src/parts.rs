@@ -181,13 +181,13 @@ fn measure(
         return Ok(measured);
     }
     let mut first = First { bytes_max: first_bytes_max, bytes: 0, ended: false };
-    let (order, mut kvs) = (Order::of(op), Collector::new(snapshot, 0));
+    let (order, mut kvs) = (Order::of(op), Collector::for_part(snapshot, first_bytes_max));
     if order == Order::Ranked {
         let Ranked { pairs, count, more } = ranked(snapshot, op, at)?;
         (measured.done.count, measured.done.more) = (count, more);
         let mut rest = VecDeque::new();
         for (revision, bytes) in pairs {
-            if first.has_room(bytes) {
+            if first.has_room(Pairs::bytes_of(bytes)) {
                 pair_at(revision).answer(snapshot, op, &mut kvs)?;
             } else {
                 rest.push_back((revision, bytes));
@@ -203,7 +203,7 @@ fn measure(
     let limit = op.limit().unwrap_or(usize::MAX);
     let (count, more) = each_pair(snapshot, op, at, back, limit, |pair| {
         let bytes = pair.sent_bytes(snapshot, op)?;
-        if !first.ended && !first.has_room(bytes) {
+        if !first.ended && !first.has_room(Pairs::bytes_of(bytes)) {
             measured.rest = Rest::Keys(from(op, pair.key, back));
         }
         measured.add(bytes, first.ended);

@@ -68,7 +68,7 @@ impl<'k> Pair<'k> {
     }
 
     /// Adds the bytes for the client to `out`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn answer(
         &mut self,
         snapshot: &Snapshot<'_>,

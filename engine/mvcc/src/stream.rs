@@ -136,7 +136,7 @@ impl RangeStream {
             bytes = bytes.saturating_add(pair.sent_bytes(snapshot, op)?);
             pair.answer(snapshot, op, &mut pairs).map(|()| true)
         })?;
-        let pairs = pairs.finish()?;
+        let pairs = pairs.finish()?.trimmed();
         self.chunk_bytes = pairs.bytes();
         let kvs = pairs.into_messages();
         let sent = self.sent + kvs.len();

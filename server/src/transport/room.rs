@@ -25,6 +25,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 pub const ROOM_BYTES: usize = 256 << 20;
 /// A response up to this size needs no room.
 pub const FREE_BYTES: usize = 4 << 10;
+/// The room is ample while less than this is taken.
+const AMPLE_BYTES: usize = 4 << 20;
 /// The room is counted in units of this size.
 const UNIT_BYTES: usize = 1 << 10;
 
@@ -83,6 +85,11 @@ impl Room {
     /// Returns true if a response waits for room.
     pub fn is_wanted(&self) -> bool {
         self.waiting.load(Relaxed) > 0
+    }
+
+    /// Returns true while so little is taken that a response may read far ahead of its client.
+    pub fn is_ample(&self) -> bool {
+        self.taken() < AMPLE_BYTES
     }
 
     /// The number of bytes that are taken.

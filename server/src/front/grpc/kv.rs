@@ -11,7 +11,7 @@
 use super::{
     Answer,
     message::{Encoding, Messages},
-    outgoing::Backwards,
+    outgoing::{AMPLE_READ_BYTES, Backwards},
     status::Status,
 };
 use crate::{
@@ -34,9 +34,9 @@ const FIRST_BYTES: usize = 64 << 10;
 const PACKED_BYTES_MAX: u64 = 16 << 20;
 
 /// Takes room for the first pairs. Returns the share, and how many bytes to read.
-fn first(room: &Room) -> (Option<Share>, usize) {
-    let share = room.try_take(FIRST_BYTES);
-    let bytes = if share.is_some() { FIRST_BYTES } else { FREE_BYTES };
+fn first(room: &Room, wanted: usize) -> (Option<Share>, usize) {
+    let share = room.try_take(wanted);
+    let bytes = if share.is_some() { wanted } else { FREE_BYTES };
     (share, bytes)
 }
 
@@ -47,7 +47,8 @@ pub async fn range(
     encoding: Encoding,
     request: RangeRequest,
 ) -> Result<Answer<RangeResponse>, Status> {
-    let (share, bytes_max) = first(room);
+    let reads_ahead = !request.range_end.is_empty() && room.is_ample();
+    let (share, bytes_max) = first(room, if reads_ahead { AMPLE_READ_BYTES } else { FIRST_BYTES });
     let (header, parts) = member.range_in_parts(request, bytes_max).await?;
     let bytes = parts.field_bytes();
     let packed = encoding == Encoding::Gzip && bytes <= PACKED_BYTES_MAX;
@@ -86,7 +87,7 @@ pub async fn txn(
     encoding: Encoding,
     request: TxnRequest,
 ) -> Result<Answer<TxnResponse>, Status> {
-    let (share, bytes_max) = first(room);
+    let (share, bytes_max) = first(room, FIRST_BYTES);
     let TxnAnswer { header, done, mut ranges } = member.txn_in_parts(request, bytes_max).await?;
     let bytes: u64 = ranges.iter().map(RangeParts::field_bytes).sum();
     let packed = encoding == Encoding::Gzip && bytes <= PACKED_BYTES_MAX;

@@ -24,6 +24,9 @@ use std::{collections::VecDeque, sync::Arc};
 const PIECE_BYTES: usize = 64 << 10;
 /// This much of a range is read at a time.
 const READ_BYTES: usize = 256 << 10;
+/// While the room is ample, this much is read at a time. Most pages of a list then need one walk, and one change of
+/// thread.
+pub(super) const AMPLE_READ_BYTES: usize = 1 << 20;
 /// Larger parts become pieces of their own, without a copy.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
@@ -156,9 +159,9 @@ impl Outgoing {
     /// Reads the next pairs, once the room for responses allows it.
     async fn read_on(&mut self, range: RangeParts) -> Result<(), Status> {
         self.share = None;
-        let bytes = range.largest().max(READ_BYTES);
-        let share = self.room.take(bytes).await;
-        let (read, range) = self.member.next_part(range, READ_BYTES).await?;
+        let bytes = if self.room.is_ample() { AMPLE_READ_BYTES } else { READ_BYTES };
+        let share = self.room.take(range.largest().max(bytes)).await;
+        let (read, range) = self.member.next_part(range, bytes).await?;
         self.share = Some(Arc::new(share));
         self.parts.push_front(Part::Unread(Box::new(range)));
         self.put(read.into_field());
