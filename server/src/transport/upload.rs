@@ -17,6 +17,9 @@ use std::{
 };
 use tonic::Status;
 
+/// A reader gets at most this much at a time. tonic keeps a buffer of that size for as long as its stream lives.
+const PIECE_BYTES: usize = 4 << 10;
+
 pub struct Upload(Source);
 
 enum Source {
@@ -126,10 +129,14 @@ impl Drop for Feed {
 impl Pipe {
     fn poll_take(&mut self, context: &Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         if !self.unread.is_empty() {
-            self.taken += self.unread.len();
-            self.promised = self.promised.map(|rest| rest.saturating_sub(self.unread.len() as u64));
+            let piece = match self.unread.len() {
+                ..=PIECE_BYTES => std::mem::take(&mut self.unread),
+                _ => self.unread.split_to(PIECE_BYTES),
+            };
+            self.taken += piece.len();
+            self.promised = self.promised.map(|rest| rest.saturating_sub(piece.len() as u64));
             self.connection.wake_by_ref();
-            return Poll::Ready(Some(Ok(std::mem::take(&mut self.unread).freeze())));
+            return Poll::Ready(Some(Ok(piece.freeze())));
         }
         match self.state {
             State::Complete => Poll::Ready(None),

@@ -113,12 +113,15 @@ async fn a_request_that_panics_loses_only_its_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hundred_thousand_tiny_unread_frames_are_one_buffer() {
+async fn a_hundred_thousand_tiny_unread_frames_are_joined_into_full_pieces() {
     let mut client = Client::of(|_, mut upload| {
         Box::pin(async move {
             sleep(LOOK).await;
-            let first = upload.frame().await.expect("a frame").expect("no error").into_data().expect("data");
-            assert_eq!(first.len(), 100_000);
+            for expected in vec![b'x'; 100_000].chunks(4 << 10) {
+                let piece =
+                    upload.frame().await.expect("a frame").expect("no error").into_data().expect("data");
+                assert_eq!(piece, expected);
+            }
             Reply::Message("ok".into())
         })
     })
