@@ -17,6 +17,8 @@
 //! | [`ring`] | the newest revisions, with their events encoded |
 //! | [`history`] | the past, as the store's reader gives it |
 //! | [`outbox`] | the queue of one stream, and the bounds of all |
+//! | [`out`] | a response in that queue, and the joining of several |
+//! | [`pace`] | when a busy stream pauses, so that its responses can be joined |
 //! | [`ranges`] | the watchers by key |
 //! | [`interest`] | a key or interval that is watched |
 //! | [`slab`] | the tables of streams and watchers |
@@ -26,7 +28,9 @@ pub mod catchup;
 pub mod history;
 pub mod hub;
 pub mod interest;
+mod out;
 pub mod outbox;
+mod pace;
 mod progress;
 pub mod publish;
 pub mod ranges;

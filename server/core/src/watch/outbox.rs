@@ -6,15 +6,19 @@
 //!           2. events that do not fit are refused, and their watcher falls behind instead (WATCH-42). They fit if
 //!              the stream stays within [`BYTES_MAX`], and within the rest of [`ALL_BYTES_MAX`], which all streams
 //!              share;
-//!           3. a client that has taken everything and asks for more always gets one response.
+//!           3. a client that has taken everything and asks for more always gets one response;
+//!           4. a pause holds back only events that fit. Anything else ends it.
 //! Never     takes the hub's lock: the stream's task drains the outbox while writers use the hub.
 
-use super::hub::StreamId;
-use bytes::Bytes;
+pub use super::out::{Events, Out};
+use super::{
+    hub::StreamId,
+    out::{OUT_BYTES, join},
+    pace::Pace,
+};
 use std::{
     collections::VecDeque,
     fmt,
-    ops::Deref,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering},
@@ -32,95 +36,11 @@ const RESPONSES_LOW: usize = RESPONSES_MAX / 8;
 pub const BYTES_MAX: usize = 8 << 20;
 /// The most bytes that wait in all streams together. An event that waits in several streams counts for each.
 pub const ALL_BYTES_MAX: usize = 128 << 20;
+/// The responses and the bytes that may gather in a pause.
+const PAUSED_RESPONSES_MAX: usize = 2048;
+const PAUSED_BYTES_MAX: usize = BYTES_MAX / 4;
 /// The most answers to client requests that wait. Above this, the stream reads no more requests.
 pub const ANSWERS_MAX: usize = 128;
-/// The memory of a response, and of each event handle in it, without the bytes of the events.
-const OUT_BYTES: usize = 128;
-const EVENT_BYTES: usize = size_of::<Bytes>();
-
-/// The encoded events of one response. Watchers with the same events share the list.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Events {
-    list: Arc<[Bytes]>,
-    bytes: usize,
-}
-
-impl From<Vec<Bytes>> for Events {
-    fn from(list: Vec<Bytes>) -> Events {
-        let bytes = list.iter().map(|event| event.len() + EVENT_BYTES).sum();
-        Events { list: list.into(), bytes }
-    }
-}
-
-impl Deref for Events {
-    type Target = [Bytes];
-
-    fn deref(&self) -> &[Bytes] {
-        &self.list
-    }
-}
-
-impl<'a> IntoIterator for &'a Events {
-    type Item = &'a Bytes;
-    type IntoIter = std::slice::Iter<'a, Bytes>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
-}
-
-/// One response before its header.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Out {
-    Created {
-        watch_id: i64,
-        revision: i64,
-    },
-    /// A create that failed (WATCH-8).
-    Refused {
-        reason: String,
-        revision: i64,
-    },
-    Canceled {
-        watch_id: i64,
-        revision: i64,
-    },
-    /// The user who created the watcher may no longer read its keys.
-    Revoked {
-        watch_id: i64,
-        reason: &'static str,
-        revision: i64,
-    },
-    /// The watcher needs history that was compacted (WATCH-20). The header's revision is 0.
-    Compacted {
-        watch_id: i64,
-        compact_revision: i64,
-    },
-    Events {
-        watch_id: i64,
-        revision: i64,
-        fragment: bool,
-        events: Events,
-    },
-    /// `watch_id` -1 answers a request of the client (WATCH-37).
-    Progress {
-        watch_id: i64,
-        revision: i64,
-    },
-}
-
-impl Out {
-    fn events(&self) -> Option<&Events> {
-        match self {
-            Out::Events { events, .. } => Some(events),
-            _ => None,
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        OUT_BYTES + self.events().map_or(0, |events| events.bytes)
-    }
-}
 
 /// The totals of all outboxes of a hub, and the streams that have room again.
 pub(super) struct Outboxes {
@@ -213,6 +133,9 @@ struct Inner {
     /// The outbox refused events, and the hub waits for room.
     refused: bool,
     closed: bool,
+    pace: Pace,
+    /// Set while the stream pauses.
+    pause_ends_ms: Option<u64>,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -256,12 +179,16 @@ impl Outbox {
     /// wakes `cx`.
     fn take(&self, cx: Option<&mut Context<'_>>) -> (Option<Out>, bool) {
         let mut inner = self.lock();
+        inner.pause_ends_ms = None;
         let out = inner.queue.pop_front();
         match &out {
             Some(out) => {
                 inner.bytes -= out.bytes();
                 let count = if out.events().is_some() { &mut inner.responses } else { &mut inner.answers };
                 *count -= 1;
+                if out.events().is_some() {
+                    inner.pace.count_response();
+                }
                 let [older, newer] = inner.taken;
                 inner.taken = [newer, out.bytes()];
                 self.all.taken_bytes.fetch_add(out.bytes(), Ordering::Relaxed);
@@ -286,6 +213,38 @@ impl Outbox {
             (self.room)();
         }
         (out, closed)
+    }
+
+    /// Begins a pause if a busy stream has sent everything, and returns the end of the stream's pause. The caller waits
+    /// for that time or for [`Outbox::poll_urgent`], and then calls [`Outbox::join`].
+    pub fn pause(&self, now_ms: u64) -> Option<u64> {
+        let mut inner = self.lock();
+        if inner.pause_ends_ms.is_none() && inner.queue.is_empty() && !inner.is_urgent() {
+            (inner.pause_ends_ms, inner.hungry) = (inner.pace.pause(now_ms), true);
+        }
+        inner.pause_ends_ms
+    }
+
+    /// Waits for something that must end a pause.
+    pub fn poll_urgent(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut inner = self.lock();
+        if inner.is_urgent() {
+            return Poll::Ready(());
+        }
+        inner.reader = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Ends a pause, and joins the waiting responses of each watcher.
+    pub fn join(&self) {
+        let inner = &mut *self.lock();
+        inner.queue = join(std::mem::take(&mut inner.queue));
+        let after = inner.queue.len() - inner.answers;
+        let before = std::mem::replace(&mut inner.responses, after);
+        inner.bytes -= (before - after) * OUT_BYTES;
+        self.all.bytes.fetch_sub((before - after) * OUT_BYTES, Ordering::Relaxed);
+        inner.pace.joined(before, after);
+        inner.pause_ends_ms = None;
     }
 
     /// Waits until the stream may answer another client request.
@@ -313,6 +272,7 @@ impl Outbox {
         let mut inner = self.lock();
         if !inner.closed && !inner.fits(out.bytes(), watchers, self.all.share()) {
             inner.refused = true;
+            wakers.extend(inner.reader.take());
             return false;
         }
         wakers.extend(self.put(inner, out));
@@ -334,7 +294,7 @@ impl Outbox {
         *count += 1;
         inner.hungry = false;
         inner.queue.push_back(out);
-        inner.reader.take()
+        if inner.pause_ends_ms.is_none() || inner.is_urgent() { inner.reader.take() } else { None }
     }
 
     /// Ends the stream. The client still gets the queued responses.
@@ -357,9 +317,14 @@ impl Outbox {
 }
 
 impl Inner {
+    fn is_urgent(&self) -> bool {
+        self.answers > 0 || self.refused || self.closed || self.bytes >= PAUSED_BYTES_MAX
+    }
+
     /// Returns whether a response of this size fits, for a stream with this many watchers.
     fn fits(&self, bytes: usize, watchers: usize, share: usize) -> bool {
-        let responses_max = RESPONSES_MAX.max(2 * watchers);
+        let least = if self.pause_ends_ms.is_some() { PAUSED_RESPONSES_MAX } else { RESPONSES_MAX };
+        let responses_max = least.max(2 * watchers);
         self.hungry || (self.responses < responses_max && self.bytes + bytes <= share)
     }
 
@@ -373,6 +338,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     fn outbox(all: &Arc<Outboxes>) -> Outbox {
         Outbox::of_stream(StreamId::FIRST, Arc::new(|| {}), all.clone())
@@ -400,6 +366,44 @@ mod tests {
         one.close();
         one.push(events(&[0]));
         assert_eq!(waiting(), (0, false));
+    }
+
+    /// Returns an outbox whose task waits in a pause, and that has taken 200 responses meanwhile.
+    fn paused(all: &Arc<Outboxes>) -> Outbox {
+        let (outbox, mut wakers) = (outbox(all), Vec::new());
+        for _ in 0..200 {
+            outbox.push(events(&[1]));
+            assert_eq!(outbox.pause(100), None, "a stream that has something to send does not pause");
+            outbox.pop();
+        }
+        assert_eq!([outbox.pause(100), outbox.pause(103)], [Some(105); 2]);
+        assert!(!is_urgent(&outbox));
+        assert!((0..200).all(|_| outbox.offer(events(&[1]), 1, &mut wakers)) && wakers.is_empty());
+        outbox
+    }
+
+    fn is_urgent(outbox: &Outbox) -> bool {
+        outbox.poll_urgent(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn the_events_of_a_pause_leave_as_one_response() {
+        let all = Arc::<Outboxes>::default();
+        let outbox = paused(&all);
+        outbox.join();
+        assert_eq!([outbox.pop(), outbox.pop()], [Some(events(&[1; 200])), None]);
+        assert_eq!([&all.bytes, &all.events].map(|total| total.load(Ordering::Relaxed)), [0, 0]);
+    }
+
+    #[test]
+    fn an_answer_and_many_bytes_end_a_pause() {
+        for out in
+            [Out::Created { watch_id: 2, revision: 2 }, events(&[PAUSED_BYTES_MAX]), events(&[BYTES_MAX])]
+        {
+            let (outbox, mut wakers) = (paused(&Arc::default()), Vec::new());
+            outbox.offer(out, 1, &mut wakers);
+            assert!(wakers.len() == 1 && is_urgent(&outbox));
+        }
     }
 
     #[test]

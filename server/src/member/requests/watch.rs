@@ -22,7 +22,9 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
+use tokio::time::timeout_at;
 
 /// The server's half of one Watch stream. One task may send requests while another takes the responses.
 pub struct WatchStream {
@@ -84,11 +86,15 @@ impl WatchStream {
     /// Waits for the next response. Returns `None` once the member has stopped. The caller may drop this future while
     /// it waits.
     pub async fn next(&self) -> Option<serve::WatchResponse> {
-        let fragment = self.fragments().pop_front();
-        match fragment {
-            None => poll_fn(|cx| self.outbox.poll_pop(cx)).await.and_then(|out| self.respond(out)),
-            fragment => fragment,
+        if let Some(fragment) = self.fragments().pop_front() {
+            return Some(fragment);
         }
+        if let Some(end_ms) = self.outbox.pause(self.shared().now_ms()) {
+            let end = self.shared().started + Duration::from_millis(end_ms);
+            timeout_at(end.into(), poll_fn(|cx| self.outbox.poll_urgent(cx))).await.ok();
+            self.outbox.join();
+        }
+        poll_fn(|cx| self.outbox.poll_pop(cx)).await.and_then(|out| self.respond(out))
     }
 
     /// Returns the next response, if there is one already.

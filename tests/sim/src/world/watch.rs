@@ -96,7 +96,11 @@ impl World {
         }
         let client = clients[self.rng.index(clients.len())];
         let outbox = self.watch_clients[client].stream.as_ref().expect("it is open").outbox.clone();
-        for _ in 0..[1, 5, 100][self.rng.index(3)] {
+        let (responses, paused) = [(1, false), (5, false), (100, true)][self.rng.index(3)];
+        if paused {
+            outbox.join();
+        }
+        for _ in 0..responses {
             let Some(out) = outbox.pop() else { break };
             self.take_response(client, &out)?;
         }

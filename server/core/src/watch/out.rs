@@ -1,0 +1,191 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A response that waits in an outbox.
+//!
+//! Owns      its kinds, its size, and the joining of several into one.
+//! Holds     1. joining keeps the order of each watcher's events, and moves no event past a response of another kind;
+//!           2. a joined response is no larger than one of a watcher that catches up (WATCH-24).
+//! Never     encodes a response.
+
+use bytes::Bytes;
+use std::{collections::VecDeque, ops::Deref, sync::Arc};
+
+/// The most events and bytes in a joined response.
+const JOINED_EVENTS_MAX: usize = 1000;
+const JOINED_BYTES_MAX: usize = 128 << 10;
+/// The memory of a response, and of each event handle in it, without the bytes of the events.
+pub(super) const OUT_BYTES: usize = 128;
+const EVENT_BYTES: usize = size_of::<Bytes>();
+
+/// The encoded events of one response. Watchers with the same events share the list.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Events {
+    list: Arc<[Bytes]>,
+    bytes: usize,
+}
+
+impl From<Vec<Bytes>> for Events {
+    fn from(list: Vec<Bytes>) -> Events {
+        let bytes = list.iter().map(|event| event.len() + EVENT_BYTES).sum();
+        Events { list: list.into(), bytes }
+    }
+}
+
+impl Deref for Events {
+    type Target = [Bytes];
+
+    fn deref(&self) -> &[Bytes] {
+        &self.list
+    }
+}
+
+impl<'a> IntoIterator for &'a Events {
+    type Item = &'a Bytes;
+    type IntoIter = std::slice::Iter<'a, Bytes>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+/// One response before its header.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Out {
+    Created {
+        watch_id: i64,
+        revision: i64,
+    },
+    /// A create that failed (WATCH-8).
+    Refused {
+        reason: String,
+        revision: i64,
+    },
+    Canceled {
+        watch_id: i64,
+        revision: i64,
+    },
+    /// The user who created the watcher may no longer read its keys.
+    Revoked {
+        watch_id: i64,
+        reason: &'static str,
+        revision: i64,
+    },
+    /// The watcher needs history that was compacted (WATCH-20). The header's revision is 0.
+    Compacted {
+        watch_id: i64,
+        compact_revision: i64,
+    },
+    Events {
+        watch_id: i64,
+        revision: i64,
+        fragment: bool,
+        events: Events,
+    },
+    /// `watch_id` -1 answers a request of the client (WATCH-37).
+    Progress {
+        watch_id: i64,
+        revision: i64,
+    },
+}
+
+impl Out {
+    pub(super) fn events(&self) -> Option<&Events> {
+        match self {
+            Out::Events { events, .. } => Some(events),
+            _ => None,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        OUT_BYTES + self.events().map_or(0, |events| events.bytes)
+    }
+}
+
+impl Out {
+    /// Returns the watcher of a response with events.
+    fn receiver(&self) -> Option<i64> {
+        if let Out::Events { watch_id, .. } = self { Some(*watch_id) } else { None }
+    }
+}
+
+/// Returns the same events in fewer responses.
+pub(super) fn join(mut queue: VecDeque<Out>) -> VecDeque<Out> {
+    let queue = queue.make_contiguous();
+    queue.split_mut(|out| out.events().is_none()).for_each(|events| events.sort_by_key(Out::receiver));
+    let (mut rest, mut joined) = (&*queue, VecDeque::new());
+    let mut before: &[Out] = &[];
+    while !rest.is_empty() {
+        let parts;
+        (parts, rest) = rest.split_at(joinable(rest));
+        // The last part has the newest revision for the header.
+        let mut out = parts[parts.len() - 1].clone();
+        if let (Out::Events { events, .. }, 2..) = (&mut out, parts.len()) {
+            // Watchers of the same keys go on sharing one list.
+            let shared = joined.back().and_then(Out::events).filter(|_| lists(parts).eq(lists(before)));
+            let all = parts.iter().filter_map(Out::events).flatten().cloned();
+            *events = shared.cloned().unwrap_or_else(|| all.collect::<Vec<_>>().into());
+        }
+        joined.push_back(out);
+        before = parts;
+    }
+    joined
+}
+
+/// Returns how many of the first responses become one.
+fn joinable(responses: &[Out]) -> usize {
+    let same = responses.iter().take_while(|out| out.receiver() == responses[0].receiver());
+    let (mut count, mut bytes) = (0, 0);
+    let fitting = same.map_while(Out::events).take_while(|events| {
+        (count, bytes) = (count + events.len(), bytes + events.bytes);
+        count <= JOINED_EVENTS_MAX && bytes <= JOINED_BYTES_MAX
+    });
+    fitting.count().max(1)
+}
+
+/// Returns the addresses of the responses' lists.
+fn lists(responses: &[Out]) -> impl Iterator<Item = *const Bytes> {
+    responses.iter().filter_map(Out::events).map(|events| events.as_ptr())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(revisions: &[u8]) -> Events {
+        revisions.iter().map(|revision| Bytes::from(vec![*revision])).collect::<Vec<_>>().into()
+    }
+
+    fn to(watch_id: i64, events: &Events) -> Out {
+        let revision = events[events.len() - 1][0].into();
+        Out::Events { watch_id, revision, fragment: false, events: events.clone() }
+    }
+
+    // rule: WATCH-23, WATCH-27
+    #[test]
+    fn each_watcher_gets_its_own_events_in_order_and_equal_lists_are_shared() {
+        let [a, b, c] = [&[1, 2][..], &[3], &[4]].map(list);
+        let joined = join([to(8, &a), to(7, &a), to(9, &a), to(7, &b), to(8, &b), to(9, &c)].into());
+        assert_eq!(joined, [to(7, &list(&[1, 2, 3])), to(8, &list(&[1, 2, 3])), to(9, &list(&[1, 2, 4]))]);
+        assert!(lists(&[joined[0].clone()]).eq(lists(&[joined[1].clone()])));
+    }
+
+    // rule: WATCH-31, WATCH-39
+    #[test]
+    fn no_event_passes_a_response_of_another_kind() {
+        for other in [Out::Progress { watch_id: -1, revision: 1 }, Out::Canceled { watch_id: 7, revision: 1 }]
+        {
+            let queue = [to(7, &list(&[1])), other.clone(), other, to(3, &list(&[2])), to(7, &list(&[2]))];
+            assert_eq!(join(queue.clone().into()), queue);
+        }
+    }
+
+    // rule: WATCH-24
+    #[test]
+    fn a_joined_response_has_bounded_events_and_bytes() {
+        for (bytes, count, wanted) in
+            [(1, 2300, [1000, 1000, 300]), (50_000, 5, [2, 2, 1]), (200_000, 3, [1; 3])]
+        {
+            let joined = join(vec![to(7, &vec![Bytes::from(vec![1; bytes])].into()); count].into());
+            assert!(joined.iter().filter_map(Out::events).map(|events| events.len()).eq(wanted), "{bytes}");
+        }
+    }
+}
