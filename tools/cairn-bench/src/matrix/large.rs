@@ -59,24 +59,29 @@ pub async fn large(turn: &mut Turn<'_>) -> Done {
 }
 
 pub async fn disk(turn: &mut Turn<'_>) -> Done {
-    let single = turn.start().await?;
-    let size = async || {
-        // A server may still prepare files.
-        tokio::time::sleep(single.target.length).await;
-        Ok(vec![(Metric::Disk, mib(single.place.data_bytes()))])
-    };
-    turn.measure("disk-new", size()).await;
-    let pairs = shape(turn.plan.size.pick(3000, 300_000, 300_000), 32, 64);
-    let put = Template::new(Operation::Put, &pairs);
-    let puts = single
-        .target
-        .drive(CLIENTS, Until::Steps(pairs.keys), async |client, n| client.send(&put, n).await.map(drop));
-    let filled = async {
-        puts.await?;
-        size().await
-    };
-    turn.measure("disk-puts", filled).await;
+    for (name, puts, value_bytes) in [
+        ("disk-new", 0, 0),
+        ("disk-puts", 300_000, 64),
+        ("disk-10k", 30_000, 10 << 10),
+        ("disk-1m", 300, 1 << 20),
+    ] {
+        if turn.wants(&[name]) {
+            let pairs = shape(turn.plan.size.pick(puts / 100, puts, puts), 32, value_bytes);
+            let single = turn.start().await?;
+            turn.measure(name, size_after(&single, pairs)).await;
+        }
+    }
     Ok(())
+}
+
+async fn size_after(single: &Single, pairs: Shape) -> Done<Figures> {
+    if pairs.keys > 0 {
+        let (put, until) = (Template::new(Operation::Put, &pairs), Until::Steps(pairs.keys));
+        single.target.drive(CLIENTS, until, async |client, n| client.send(&put, n).await.map(drop)).await?;
+    }
+    // A server may still prepare files.
+    tokio::time::sleep(single.target.length).await;
+    Ok(vec![(Metric::Disk, mib(single.place.data_bytes()))])
 }
 
 fn count_request() -> RangeRequest {

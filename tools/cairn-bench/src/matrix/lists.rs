@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 
 use super::drive::{Done, Figures, Target, Until};
 use super::requests::{CLIENTS, SMALL, load, repeat, shape, window};
-use super::turn::{Turn, with_growth};
+use super::turn::{Single, Turn, with_growth};
 use super::watches::{Watchers, prefix};
 use crate::access::{Certificate, log_in};
 use crate::reply;
@@ -32,14 +32,8 @@ pub async fn lists(turn: &mut Turn<'_>) -> Done {
     let single = turn.start().await?;
     let (target, pairs, size) = (&single.target, listed(turn), turn.plan.size);
     turn.prepare(load(target, pairs)).await?;
-    for (name, request, clients) in [
-        ("list", everything(), 1),
-        ("list-keys", RangeRequest { keys_only: true, ..everything() }, 1),
-        ("list-page", RangeRequest { limit: pairs.limit, ..everything() }, 1),
-        ("list-8", everything(), 8),
-    ] {
-        turn.measure(name, with_growth(target, ranges(target, request, pairs.keys, clients))).await;
-    }
+    three_lists(turn, target, ["list", "list-keys", "list-page"]).await;
+    turn.measure("list-8", with_growth(target, ranges(target, everything(), pairs.keys, 8))).await;
     turn.measure("watch-under-list", watch_under_list(target, pairs)).await;
     let streamed = Shape { keys: size.pick(pairs.keys, pairs.keys, 500_000), ..pairs };
     if turn.wants(&["range-stream"]) && streamed != pairs {
@@ -47,11 +41,35 @@ pub async fn lists(turn: &mut Turn<'_>) -> Done {
     }
     turn.measure("range-stream", with_growth(target, streams(target, streamed.keys))).await;
     drop(single);
+    from_the_file(turn).await?;
     if turn.wants(&["list-large"]) {
         let (single, pairs) = (turn.start().await?, shape(size.pick(100, 3000, 100_000), 64, 10 << 10));
         let target = &single.target;
         turn.prepare(load(target, pairs)).await?;
         turn.measure("list-large", with_growth(target, ranges(target, everything(), pairs.keys, 1))).await;
+    }
+    Ok(())
+}
+
+/// Measures a whole list, one of keys, and a page.
+async fn three_lists(turn: &mut Turn<'_>, target: &Target, names: [&'static str; 3]) {
+    let pairs = listed(turn);
+    for (name, (keys_only, limit)) in names.into_iter().zip([(false, 0), (true, 0), (false, pairs.limit)]) {
+        turn.measure(name, ranges(target, RangeRequest { keys_only, limit, ..everything() }, pairs.keys, 1))
+            .await;
+    }
+}
+
+/// A server may keep new pairs in memory, in another form than old ones.
+async fn from_the_file(turn: &mut Turn<'_>) -> Done {
+    let (names, pairs) = (["list-file", "list-keys-file", "list-page-file"], listed(turn));
+    if turn.wants(&names) {
+        let Single { server, place, target } = turn.start().await?;
+        turn.prepare(load(&target, pairs)).await?;
+        server.stop().await?;
+        let (single, _) = turn.start_in(place).await?;
+        turn.prepare(single.target.ask(Operation::List.path(), &everything())).await?;
+        three_lists(turn, &single.target, names).await;
     }
     Ok(())
 }

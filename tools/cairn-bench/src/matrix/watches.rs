@@ -40,7 +40,7 @@ fn one_key(index: u64) -> WatchCreateRequest {
 pub async fn watches(turn: &mut Turn<'_>) -> Done {
     if turn.wants(&["watch-idle", "watch-spread"]) {
         let (single, size) = (turn.start().await?, turn.plan.size);
-        turn.measure("watch-idle", idle(&single.target, size.pick(2000, 30_000, 100_000))).await;
+        turn.measure("watch-idle", idle(&single.target, size.pick(2000, 100_000, 100_000))).await;
         turn.measure("watch-spread", spread(&single.target, size.pick(1000, 10_000, 10_000))).await;
     }
     let single = turn.start().await?;
