@@ -325,11 +325,12 @@ where
                 if let Some(unused) = self.put_next(&mut pack.items, tail)? {
                     self.writer.release_blob(&unused, node.birth())?;
                 }
+                pack.write_full(&mut self.writer, out)?;
             } else {
                 self.keep_entry(node, index, &key, tail, &mut pack.items)?;
             }
-            pack.write_full(&mut self.writer, out)?;
         }
+        pack.write_full(&mut self.writer, out)?;
         while self.changes.falls_below(upper) {
             self.put_next(&mut pack.items, None)?;
             pack.write_full(&mut self.writer, out)?;
