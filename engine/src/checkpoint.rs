@@ -39,8 +39,7 @@ use crate::recover::UnreadMap;
 use crate::schema::{AppendKey, TreeKind, Trees};
 use crate::shrink::{Shrink, ShrinkWatch};
 use crate::space::Space;
-use crate::tree::LeafAt;
-use crate::tree::{Ctx, Shape, ValueRef, Weight};
+use crate::tree::{Ctx, LeafAt, Shape, ValueRef, Weight};
 use crate::treefile::{Source, TreeFile, count};
 use crate::view::Published;
 use crate::writequeue::WriteQueue;
@@ -237,6 +236,7 @@ impl Checkpointer {
             queue: RefCell::new(WriteQueue::default()),
             at: FoldAt::tree(&state.trees, 0),
             purge_bytes_left: self.purge_bytes(inner.options()),
+            purge_budget_rises: self.cut_short == 0 && !inner.tight.load(Ordering::Relaxed),
             relocation: self.relocation(inner.options()).filter(|_| self.cut_short == 0),
             frozen: frozen.captured,
         });

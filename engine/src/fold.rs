@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::options::Growth;
-use crate::page::TreeRoot;
+use crate::page::{PAGE_BYTES, TreeRoot};
 use crate::schema::{AppendKey, TreeKind, Trees};
 use crate::shrink::Relocation;
 use crate::space::Space;
@@ -66,6 +66,9 @@ pub(crate) struct Building {
     pub(crate) queue: RefCell<WriteQueue>,
     pub(crate) at: FoldAt,
     pub(crate) purge_bytes_left: u64,
+    /// When the purges begin, their budget rises to what the fold has written. With a fixed budget, a large purge would
+    /// need many checkpoints, and each of them would rewrite the leaves that the writers have touched.
+    pub(crate) purge_budget_rises: bool,
     /// The nodes to move out of the tail of the file, and the position of that walk.
     pub(crate) relocation: Option<Relocation>,
 }
@@ -167,6 +170,9 @@ impl Building {
 
     /// Does one slice of the last due purge in the list.
     fn purge(&mut self, tools: Tools<'_>) -> Result<()> {
+        if std::mem::take(&mut self.purge_budget_rises) {
+            self.purge_bytes_left = self.purge_bytes_left.max(tools.space.taken_pages() * PAGE_BYTES as u64);
+        }
         let due = self.purges.iter().rposition(|purge| purge.after <= self.seq);
         let (Some(due), true) = (due, self.purge_bytes_left > 0) else {
             self.at = FoldAt::Relocation;

@@ -43,7 +43,8 @@ pub struct Options {
     /// An idle store makes checkpoints without new entries to free space. It does so once the space that only later
     /// checkpoints can free exceeds this many bytes and a tenth of the file.
     pub tidy_bytes: u64,
-    /// Most bytes that purges rewrite in one checkpoint. The rest waits for the next one.
+    /// Bytes that purges may rewrite in one checkpoint. The rest waits for the next one. A checkpoint that writes more
+    /// for its commits may write as much for purges, unless the disk is nearly full.
     pub purge_bytes: u64,
     /// A file that stays larger than it should be for this long is made smaller in the background.
     pub shrink_after_ms: u64,

@@ -1,13 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counts the cost of each job of a store at 1, 10 and 100 times its size.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use cairn_engine::io::{StdVfs, Vfs};
+use cairn_engine::sim::SimVfs;
+use cairn_engine::wal::WalOptions;
 use cairn_mvcc::{DeleteOp, KeyRange, PutOp, RangeOp};
 
 use crate::alloc::{allocations, take_largest};
-use crate::member::{Member, key, scatter};
+use crate::member::{Member, key, options, scatter};
 
 const SIZES: [u64; 3] = [300, 3000, 30_000];
 const PART_BYTES: usize = 64 << 10;
@@ -99,4 +102,34 @@ fn each_job_has_one_bound_for_a_key_at_1_10_and_100_times_the_size() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Returns how many checkpoints remove a tenth of the records, while a writer changes that many keys before each.
+fn checkpoints_of_a_purge(keys: u64, tight: bool) -> u64 {
+    let vfs: Arc<dyn Vfs> = Arc::new(SimVfs::new());
+    let mut options = options(&vfs);
+    options.purge_bytes = 16 << 10;
+    let mut member = Member::with(Path::new("/member"), options, WalOptions::new(vfs, 1, 7));
+    member.db.set_tight(tight);
+    member.put(0..keys);
+    member.put((0..keys).step_by(10));
+    member.checkpoint();
+    let mut checkpoints = 0;
+    member.compact_beside(|member| {
+        member.put((0..keys).step_by(10));
+        checkpoints += 1;
+    });
+    checkpoints
+}
+
+#[test]
+fn a_purge_beside_writers_needs_no_more_checkpoints_in_a_larger_store() {
+    let checkpoints = SIZES.map(|keys| checkpoints_of_a_purge(keys, false));
+    assert!(checkpoints.iter().all(|count| *count <= 8), "{checkpoints:?}");
+}
+
+#[test]
+fn a_purge_on_a_nearly_full_disk_keeps_to_its_budget() {
+    let checkpoints = checkpoints_of_a_purge(3000, true);
+    assert!(checkpoints > 16, "{checkpoints}");
 }

@@ -123,6 +123,11 @@ impl Member {
 
     /// Compacts at the current revision, and purges everything that this makes unreadable.
     pub fn compact(&mut self) {
+        self.compact_beside(|_| {});
+    }
+
+    /// As [`Member::compact`], and calls `write` before each checkpoint.
+    pub fn compact_beside(&mut self, mut write: impl FnMut(&mut Member)) {
         let mut batch = self.store.batch().expect("begins");
         batch.compact(batch.revision()).expect("is new");
         batch.commit(self.applied, 1).expect("commits");
@@ -131,9 +136,11 @@ impl Member {
             match self.store.purge_step(budget).expect("purges") {
                 PurgeProgress::More | PurgeProgress::Done(_) => {}
                 PurgeProgress::Held(revision) => panic!("nobody reads at {revision}"),
-                PurgeProgress::AwaitsCheckpoint => self.checkpoint(),
-                PurgeProgress::Idle if self.db.purges_waiting() > 0 => self.checkpoint(),
-                PurgeProgress::Idle => return,
+                PurgeProgress::Idle if self.db.purges_waiting() == 0 => return,
+                PurgeProgress::Idle | PurgeProgress::AwaitsCheckpoint => {
+                    write(self);
+                    self.checkpoint();
+                }
             }
         }
     }
