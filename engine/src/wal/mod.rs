@@ -47,7 +47,7 @@ pub use self::salvage::{Salvage, salvage};
 /// The records of one [`Wal::append`]. They become durable together or not at all.
 pub type RecordBatch = Vec<Record>;
 
-/// The number of spares that are kept ready once segments have their full size.
+/// The most spares that are made ahead, once segments have their full size.
 const SPARES_MAX: usize = 2;
 
 /// Up to this size each segment is twice as large as the one before.
@@ -438,8 +438,11 @@ impl Wal {
         self.files.retire(retired, keeps).map_err(|e| self.poison_unless_full(e))
     }
 
+    /// Returns how many spares are made ahead. A second one must be small, or a small part of the log.
     fn spares_wanted(&self, shared: &Shared) -> usize {
-        if shared.next_segment_bytes < self.options.segment_bytes { 1 } else { SPARES_MAX }
+        let bytes = shared.next_segment_bytes;
+        let small = (shared.segments_bytes() / SEGMENT_PART / SPARES_MAX as u64).max(DOUBLING_BYTES);
+        if bytes < self.options.segment_bytes || bytes > small { 1 } else { SPARES_MAX }
     }
 
     fn poison_unless_full(&self, error: Error) -> Error {

@@ -59,6 +59,23 @@ fn a_pair_may_be_as_large_as_a_request_whatever_of_it_is_the_key() {
     });
 }
 
+#[test]
+fn the_only_member_keeps_no_large_log_for_followers() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let mut kv = daemon.kv().await;
+        let put = pb::PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
+        for _ in 0..80 {
+            kv.put(put.clone()).await.expect("put");
+        }
+        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("folded");
+        let files = std::fs::read_dir(daemon.data_dir().join("member/wal")).expect("a log").flatten();
+        let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "wal"));
+        let bytes: u64 = segments.map(|file| file.metadata().map_or(0, |file| file.len())).sum();
+        assert!((1..=64 << 20).contains(&bytes), "{bytes} bytes");
+    });
+}
+
 const PAIRS: usize = 400;
 
 /// Puts pairs of a few bytes, pairs of some thousand bytes, and a few that are larger than one piece of a response.

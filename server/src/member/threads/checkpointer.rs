@@ -54,6 +54,8 @@ const SNAPSHOTS: SnapshotLimits = SnapshotLimits { stall_ms: 60_000, pinned_byte
 /// A defragmentation begins with this many checkpoints. Only later checkpoints give space back: the third one frees
 /// what the first one replaced.
 const FOLDS: u32 = 3;
+/// Up to this size, the log of a cluster's only member keeps entries for members that may be added.
+const LONE_LOG_BYTES: u64 = 64 << 20;
 
 pub(in crate::member) fn run(shared: &Arc<Shared>) {
     let mut messages = Vec::new();
@@ -335,10 +337,12 @@ fn checkpoint_for_good(shared: &Shared, waiters: Vec<oneshot::Sender<()>>) -> Re
 }
 
 /// Releases log segments. On a disk that is nearly full it keeps none for followers that are a little behind: they
-/// get a snapshot.
+/// get a snapshot. Nor does a member with a large log and no followers.
 fn release(shared: &Shared, tight: bool) -> Result<(), Error> {
     let applied = shared.raft.applied_index.load(Ordering::Acquire);
-    let for_followers = if tight { 0 } else { shared.config.catch_up_entries };
+    let unused = shared.cluster().members.iter().count() == 1
+        && shared.disk.wal.stats().segments_bytes > LONE_LOG_BYTES;
+    let for_followers = if tight || unused { 0 } else { shared.config.catch_up_entries };
     let kept = applied.saturating_sub(for_followers).min(shared.peers.log_floor());
     shared.disk.wal.release(shared.disk.db.log_floor().min(kept))?;
     failpoint("raftAfterWALRelease");
