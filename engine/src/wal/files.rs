@@ -16,8 +16,8 @@ use crate::error::{Error, Result};
 use crate::io::{Budget, OpenHow, Progress, VFile, Vfs};
 use crate::mutants::planted;
 
-/// Zeros are written in pieces of this size.
-const FILL_BYTES: usize = 1 << 20;
+/// Zeros are written in pieces of this size. Linux caches each piece as a unit, and a later sync visits all its blocks.
+const FILL_BYTES: usize = 64 << 10;
 static ZEROS: [u8; FILL_BYTES] = [0; FILL_BYTES];
 
 /// A file with the name of a segment.
