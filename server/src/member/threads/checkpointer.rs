@@ -10,7 +10,7 @@
 //! Never     holds up a writer: it works in short steps, and rests between them while no thread waits for a
 //!           checkpoint.
 
-use super::scrubber::Scrubber;
+use super::{backlog::Backlog, scrubber::Scrubber};
 use crate::member::{
     config::{Ended, Level},
     disk::{quota::Keeper, space::Needs},
@@ -228,7 +228,7 @@ fn give_back(shared: &Shared, needs: &Needs) -> Result<(), Error> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pace {
     Hurried,
-    /// The thread rests after each step. A new message ends the rests.
+    /// The thread rests after each step. A new message ends the rests, and so does a large backlog.
     Rested,
 }
 
@@ -295,9 +295,11 @@ fn fold(shared: &Shared, pace: Pace) -> Result<(), Error> {
                 Ok(_) | Err(Error::NoSpace { .. }) => {}
                 Err(error) => return Err(error),
             }
-            let rest = Instant::now();
-            shared.queues.checkpointer.wait(step.rest());
-            rested += rest.elapsed();
+            if Backlog::of(shared).allows_rest() {
+                let rest = Instant::now();
+                shared.queues.checkpointer.wait(step.rest());
+                rested += rest.elapsed();
+            }
         }
     }
     // The rests do not count: alerts are made from the time that the checkpoint used the disk and the processors.

@@ -9,6 +9,7 @@
 //! | checkpointer | folds the overlay, prepares and releases log segments, scrubs | holds up other threads |
 //! | catchup | reads the history for watchers that lag | holds the hub's lock while it reads |
 
+mod backlog;
 pub(super) mod catchup;
 pub(super) mod checkpointer;
 pub(super) mod log;

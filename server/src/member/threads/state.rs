@@ -7,6 +7,7 @@
 //!           answers. So a client that has its answer finds its write wherever it looks.
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
+use super::backlog::{Backlog, wait_for_room};
 use crate::{
     member::{
         auth::cancel_reason,
@@ -35,11 +36,6 @@ use tokio::runtime::Handle;
 
 /// Most entries that are applied as one transaction. The rest waits for the next one.
 const ENTRIES_PER_BATCH: usize = 4096;
-/// The overlay may be this many times as large as when a checkpoint is due. Above that size the thread waits before
-/// it applies more.
-const OVERLAY_TIMES_MAX: u64 = 2;
-/// How long the thread waits for the checkpointer before it asks again.
-const OVERLAY_PATIENCE: Duration = Duration::from_millis(100);
 /// The time that one slice of a purge should take. New requests wait until it ends.
 const PURGE_SLICE: Duration = Duration::from_micros(200);
 /// The least and the most entries that one slice looks at.
@@ -178,8 +174,9 @@ impl Running<'_> {
             if batch.is_empty() {
                 break;
             }
+            let before = Backlog::of(self.shared);
             self.apply(batch)?;
-            self.wait_for_overlay();
+            wait_for_room(self.shared, before);
         }
         self.answer_reads();
         self.timers();
@@ -481,22 +478,6 @@ impl Running<'_> {
             let took = done.since.elapsed();
             self.shared.observer.compacted(took.as_secs_f64());
             self.shared.say_compacted(done.revision, entries, took, done.asked_by);
-        }
-    }
-
-    /// Waits while the overlay is too large: the checkpointer is behind, and memory is bounded. Does not wait on a
-    /// full disk, where the checkpointer may be behind for long. The only writes there are a few deletions, which
-    /// make room.
-    fn wait_for_overlay(&mut self) {
-        let max = self.shared.disk.overlay_bytes * OVERLAY_TIMES_MAX;
-        let mut wakes = Vec::new();
-        while self.shared.disk.db.overlay_bytes() > max
-            && !self.shared.failed()
-            && !self.shared.disk.space.is_short()
-        {
-            self.shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-            self.shared.queues.overlay_room.drain(&mut wakes, OVERLAY_PATIENCE);
-            wakes.clear();
         }
     }
 }

@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Bounds the overlay when writers are faster than checkpoints.
+//!
+//! Owns      three steps as the overlay fills: the checkpointer stops resting, writers slow down, writers wait.
+//! Holds     1. the overlay exceeds its bound by at most one batch, unless the disk is full;
+//!           2. a checkpoint of a few seconds delays many batches a little, and none for long.
+//! Never     waits on a full disk. The only writes there are a few deletions, which make room.
+
+use crate::member::shared::{CheckpointMessage, Shared};
+use std::time::Duration;
+
+/// The overlay's bound is this many times the size at which a checkpoint is due.
+const OVERLAY_TIMES_MAX: u64 = 2;
+/// The checkpointer does not rest once less than this part of the bound is free.
+const HURRY_PART: u64 = 4;
+/// Writers slow down once less than this part is free. Their pace is the one that would fill the room in `ROOM_LASTS`.
+const SLOW_PART: u64 = 8;
+const ROOM_LASTS: Duration = Duration::from_secs(1);
+/// The longest single wait for the checkpointer.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// What checkpoints have not written yet, at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct Backlog {
+    bytes: u64,
+    bytes_max: u64,
+}
+
+impl Backlog {
+    pub fn of(shared: &Shared) -> Backlog {
+        Backlog {
+            bytes: shared.disk.db.overlay_bytes(),
+            bytes_max: shared.disk.overlay_bytes * OVERLAY_TIMES_MAX,
+        }
+    }
+
+    pub fn allows_rest(self) -> bool {
+        self.free_bytes() >= self.bytes_max / HURRY_PART
+    }
+
+    fn free_bytes(self) -> u64 {
+        self.bytes_max.saturating_sub(self.bytes)
+    }
+
+    /// Returns the pause after a batch that found the backlog as `before`.
+    fn pause(self, before: Backlog) -> Option<Duration> {
+        let (added, free) = (self.bytes.saturating_sub(before.bytes), self.free_bytes());
+        if free == 0 {
+            return Some(PAUSE_MAX);
+        }
+        (added > 0 && free < self.bytes_max / SLOW_PART)
+            .then(|| ROOM_LASTS.mul_f64(added as f64 / free as f64).min(PAUSE_MAX))
+    }
+}
+
+/// Waits until the next batch may be applied. The end of a checkpoint ends a pause.
+pub(super) fn wait_for_room(shared: &Shared, mut before: Backlog) {
+    loop {
+        let now = Backlog::of(shared);
+        let Some(pause) = now.pause(before) else { return };
+        if shared.failed() || shared.disk.space.is_short() {
+            return;
+        }
+        shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+        shared.queues.overlay_room.drain(&mut Vec::new(), pause);
+        before = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(mib: u64) -> Backlog {
+        Backlog { bytes: mib << 20, bytes_max: 128 << 20 }
+    }
+
+    #[test]
+    fn the_checkpointer_hurries_before_a_writer_waits() {
+        let steps = [96, 97, 112, 113].map(|mib| (at(mib).allows_rest(), at(mib).pause(at(0)).is_some()));
+        assert_eq!(steps, [(true, false), (false, false), (false, false), (false, true)]);
+    }
+
+    #[test]
+    fn only_a_full_overlay_makes_a_batch_wait_again() {
+        assert_eq!([127, 129].map(|mib| at(mib).pause(at(mib))), [None, Some(PAUSE_MAX)]);
+    }
+
+    #[test]
+    fn the_fastest_writers_of_small_batches_do_not_fill_the_overlay_in_four_seconds() {
+        let (mut now, mut paused) = (at(0), Duration::ZERO);
+        while now.free_bytes() > 0 {
+            let before = now;
+            now.bytes += 32 << 10;
+            paused += now.pause(before).unwrap_or_default();
+        }
+        assert_eq!(paused.as_secs(), 4);
+    }
+}
