@@ -10,6 +10,7 @@
 //! Never     changes the result of a read at or above the compact revision.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use cairn_engine::failpoints::failpoint;
 use cairn_engine::{AppendKey, CommitSeq, PurgeRequest, Result, View};
@@ -182,7 +183,7 @@ impl Purger {
         let mut cursor = view.cursor(&HIST);
         cursor.seek(&self.from.to_key());
         let mut garbage: Vec<AppendKey> = Vec::new();
-        let mut dead: Vec<(Vec<u8>, Revision)> = Vec::new();
+        let mut dead = DeadKeys::default();
         let mut next = Revision::end_of(compact);
         let mut ended = true;
         for seen in 0.. {
@@ -206,7 +207,7 @@ impl Purger {
             if entry.delete && (revision.main < compact || early) {
                 garbage.push(revision.to_key());
                 let key = entry.key.expect("an entry of a delete is decoded with its key");
-                dead.push((key.to_vec(), revision));
+                dead.push(key, revision);
             }
         }
         // Entries at the compact revision itself stay for watchers. The next purge looks at them again.
@@ -225,14 +226,31 @@ impl Purger {
     }
 }
 
+/// The deleted keys that one step has found. They share one buffer.
+#[derive(Default)]
+struct DeadKeys {
+    keys: Vec<u8>,
+    /// The place of each key in `keys`, and the revision of its tombstone.
+    tombstones: Vec<(Range<usize>, Revision)>,
+}
+
+impl DeadKeys {
+    fn push(&mut self, key: &[u8], tombstone: Revision) {
+        let start = self.keys.len();
+        self.keys.extend_from_slice(key);
+        self.tombstones.push((start..self.keys.len(), tombstone));
+    }
+}
+
 /// Deletes the index cells of keys whose newest change is the given tombstone. The records can be removed after the
 /// returned commit.
-fn delete_cells(shared: &Shared, view: &View, dead: &[(Vec<u8>, Revision)]) -> Result<CommitSeq> {
-    if dead.is_empty() {
+fn delete_cells(shared: &Shared, view: &View, dead: &DeadKeys) -> Result<CommitSeq> {
+    if dead.tombstones.is_empty() {
         return Ok(view.seq());
     }
     let mut txn = shared.db.begin()?;
-    for (key, tombstone) in dead {
+    for (span, tombstone) in &dead.tombstones {
+        let key = &dead.keys[span.clone()];
         if let Some(cell) = txn.get(&IDX, key)?
             && cell_of(&cell)?.newest == *tombstone
         {

@@ -34,7 +34,7 @@ const JOBS: &[Job] = &[
     ("end of leases", end_leases, [2.0, 5.1, 15.0]),
     ("put again", put, [1.0, 0.0, 15.0]),
     ("delete", delete, [2.1, 0.03, 10.0]),
-    ("compaction", |member, _| member.compact(), [0.0, 0.15, 4.5]),
+    ("compaction", |member, _| member.compact(), [0.0, 0.15, 4.0]),
 ];
 
 fn all() -> RangeOp {
