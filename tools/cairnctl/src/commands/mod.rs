@@ -19,6 +19,7 @@ mod migrate;
 mod mirror;
 mod offline;
 mod past;
+mod recover;
 mod replace;
 mod restore;
 mod settings;
@@ -258,7 +259,7 @@ const COMMANDS: &[Command] = &[
     Command::group("snapshot", "Manages etcd node snapshots", snapshot::COMMANDS),
     Command::group("migrate", "Moves the data of etcd to Cairn", migrate::COMMANDS),
     backup::COMMAND,
-    restore::RECOVER,
+    recover::COMMAND,
     Command::group("auth", "Enable or disable authentication", auth::AUTH),
     Command::group("user", "User related commands", auth::USER),
     Command::group("role", "Role related commands", auth::ROLE),

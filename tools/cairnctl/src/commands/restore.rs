@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The commands that make a data directory: `snapshot restore`, `migrate from-data-dir` and `recover`.
+//! The commands that make a data directory: `snapshot restore` and `migrate from-data-dir`.
 //!
 //! Owns      their flags, which are those of `etcdutl snapshot restore`.
 //! Never     touches a file: the tasks of `engine` do.
@@ -7,7 +7,7 @@
 use super::{Call, Command, Run};
 use crate::{
     failure::{Code, Failure, Outcome},
-    flags::{Flag, Kind, Values, joined, number, switch, text},
+    flags::{Flag, Values, joined, number, switch, text},
     image, log,
     print::format_name,
     program::stands_in,
@@ -16,7 +16,7 @@ use crate::{
 use cairn_engine_tool::{cli, tasks};
 use std::{num::NonZeroU64, path::PathBuf};
 
-const NEW_MEMBER: &[Flag] = &[
+pub(super) const NEW_MEMBER: &[Flag] = &[
     text("wal-dir", "", "Directory for the new log (default: in the data directory)"),
     text("name", "default", "Human-readable name for this member"),
     text("initial-cluster", "", "Members of the new cluster, NAME=URL,... (default: this member alone)"),
@@ -28,7 +28,8 @@ const NEW_MEMBER: &[Flag] = &[
     ),
 ];
 const DATA_DIR: Flag = text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
-const TOKEN: Flag = text("initial-cluster-token", "etcd-cluster", "Part of all ids of the new cluster");
+pub(super) const TOKEN: Flag =
+    text("initial-cluster-token", "etcd-cluster", "Part of all ids of the new cluster");
 const SKIP_HASH_CHECK: Flag = switch(
     "skip-hash-check",
     "Ignore snapshot integrity hash value (required if copied from data directory)",
@@ -55,28 +56,7 @@ pub const FROM_DATA_DIR: Command = Command {
     run: Run::Leaf(|call| Box::pin(async move { from_data_dir(&call) })),
 };
 
-pub const RECOVER: Command = Command {
-    name: "recover",
-    arguments: "<data dir>... [--data-dir {output dir} [options]]",
-    about: "Compares the members that outlived their quorum, and makes a new cluster from the newest",
-    flags: &joined::<10>(
-        &[
-            text("data-dir", "", "Make a member of a new cluster here (default: only compare)"),
-            Flag::new(
-                "from-wal-dir",
-                Kind::List,
-                "",
-                "The --wal-dir of each old member in order, if they had one",
-            ),
-            JSON,
-            text(TOKEN.name, "", "Part of all ids of the new cluster (default: made from the newest log)"),
-        ],
-        NEW_MEMBER,
-    ),
-    run: Run::Leaf(|call| Box::pin(async move { recover(&call) })),
-};
-
-fn new_member(values: &Values, from: &str) -> Outcome<cli::Restore> {
+pub(super) fn new_member(values: &Values, from: &str) -> Outcome<cli::Restore> {
     let bump = u64::try_from(values.number("bump-revision"));
     let bump_revision =
         NonZeroU64::new(bump.map_err(|_| Failure::arguments("--bump-revision cannot be negative"))?);
@@ -98,7 +78,7 @@ fn new_member(values: &Values, from: &str) -> Outcome<cli::Restore> {
 }
 
 /// The tasks print for themselves, and know no YAML.
-fn json(values: &Values) -> Outcome<bool> {
+pub(super) fn json(values: &Values) -> Outcome<bool> {
     match format_name(values) {
         "yaml" => Err(Failure::new(Code::BadFeature, "yaml not supported as output format")),
         _ => Ok(Report::new(values)?.json),
@@ -155,27 +135,4 @@ fn from_data_dir(Call { values, arguments, .. }: &Call) -> Outcome {
     };
     let log = values.given("from-wal-dir").map(PathBuf::from);
     tasks::from_etcd_dir(&new_member(values, dir)?, log.as_deref(), json(values)?).map_err(Failure::error)
-}
-
-fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
-    let Some(first) = arguments.first() else {
-        return Err(Failure::arguments("recover needs the data directories of the members that are left"));
-    };
-    let logs = values.list("from-wal-dir");
-    if !logs.is_empty() && logs.len() != arguments.len() {
-        return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
-    }
-    let new = values.is_set("data-dir").then(|| new_member(values, first)).transpose()?;
-    if let Some(flag) =
-        NEW_MEMBER.iter().chain([&TOKEN]).find(|flag| new.is_none() && values.is_set(flag.name))
-    {
-        return Err(Failure::arguments(format!(
-            "--{} describes a new member: give its --data-dir",
-            flag.name
-        )));
-    }
-    let place =
-        |(n, dir): (usize, &String)| cli::Place { dir: dir.into(), wal_dir: logs.get(n).map(PathBuf::from) };
-    let survivors: Vec<_> = arguments.iter().enumerate().map(place).collect();
-    tasks::recover(&survivors, new.as_ref(), json(values)?).map_err(Failure::error)
 }

@@ -6,14 +6,18 @@
 //!           failure.
 //! Never     prints a failure, or chooses an exit status.
 
+mod etcd;
+
 use std::path::Path;
 
 use cairn_mvcc::HashDone;
 
 use crate::cli;
-use crate::commands::{etcd_dir, from_etcd, recover, restore, stopped};
+use crate::commands::{recover, restore, stopped};
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
+
+pub use etcd::*;
 
 /// Makes a data directory from the snapshot or backup `args.file`.
 ///
@@ -23,30 +27,12 @@ pub fn restore(args: &cli::Restore, json: bool) -> Result<(), String> {
     printing(json, |output| restore::run(args, output))
 }
 
-/// Makes a data directory from `args.file`, the directory of a stopped etcd member. `log` is that member's
-/// `--wal-dir`.
-///
-/// # Errors
-/// As [`restore`].
-pub fn from_etcd_dir(args: &cli::Restore, log: Option<&Path>, json: bool) -> Result<(), String> {
-    printing(json, |output| etcd_dir::run(args, log, output))
-}
-
 /// Compares the directories of stopped members. With `new`, makes a member of a new cluster from the newest.
 ///
 /// # Errors
 /// As [`restore`].
 pub fn recover(survivors: &[cli::Place], new: Option<&cli::Restore>, json: bool) -> Result<(), String> {
     printing(json, |output| recover::run(survivors, new, output))
-}
-
-/// Compares a snapshot of etcd with the checksum at its end.
-///
-/// # Errors
-/// If it cannot be read, or does not fit.
-pub fn check_snapshot(file: &Path) -> Result<(), String> {
-    let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e));
-    bytes.and_then(|metadata| from_etcd::check(file, metadata.len(), false)).map_err(Failure::into_text)
 }
 
 /// Like [`restore`], but returns the JSON report and prints nothing.
@@ -74,14 +60,6 @@ pub fn shrink(store: &Path) -> Result<(), String> {
 /// If its files are damaged, or lack the revision.
 pub fn hash_of_member(dir: &Path, revision: i64) -> Result<HashDone, String> {
     stopped::hash_of_member(dir, revision).map_err(Failure::into_text)
-}
-
-/// Does the same for a database of etcd, which it loads into the empty directory `scratch`.
-///
-/// # Errors
-/// As [`hash_of_member`].
-pub fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Result<HashDone, String> {
-    stopped::hash_of_database(file, scratch, revision).map_err(Failure::into_text)
 }
 
 fn printing(json: bool, task: impl FnOnce(&mut Output) -> Outcome) -> Result<(), String> {
