@@ -1,9 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests `Maintenance.Snapshot`, as etcd's tools use it.
 
-use crate::support::{Daemon, run};
+use crate::{
+    members::{self, Members},
+    support::{Daemon, run},
+};
 use cairn_core::etcd::Source;
 use cairn_proto::etcdserverpb as pb;
+use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
 
 const KEYS: usize = 300;
@@ -58,5 +62,38 @@ fn a_caller_that_leaves_ends_its_snapshot_and_others_get_theirs() {
             let mut stream = maintenance.snapshot(pb::SnapshotRequest {}).await.expect("begins").into_inner();
             stream.message().await.expect("goes on").expect("a first message");
         }
+    });
+}
+
+async fn image_of(daemon: &Daemon) -> Vec<u8> {
+    let mut stream =
+        daemon.maintenance().await.snapshot(pb::SnapshotRequest {}).await.expect("begins").into_inner();
+    let mut image = Vec::new();
+    while let Some(message) = stream.message().await.expect("goes on") {
+        image.extend(message.blob);
+    }
+    image
+}
+
+// rule: SN-6
+#[test]
+fn a_follower_catches_up_before_its_snapshot_and_still_sends_one_without_a_quorum() {
+    const LAST_KEY: &str = "the last acknowledged key";
+    let has_last_key = |image: Vec<u8>| String::from_utf8_lossy(&image).contains(LAST_KEY);
+    members::run(async {
+        let mut members = Members::start(3, &[]);
+        let leader = members.leader().await;
+        let (follower, mut kv) = ((leader + 1) % 3, members.place(leader).kv().await);
+        members.member(follower).signal(Signal::STOP);
+        for _ in 0..20 {
+            kv.put(put("filler", vec![7; 400_000])).await.expect("put");
+        }
+        kv.put(put(LAST_KEY, Vec::new())).await.expect("put");
+        members.member(follower).signal(Signal::CONT);
+        assert!(has_last_key(image_of(members.member(follower)).await));
+
+        members.kill(leader);
+        members.kill((leader + 2) % 3);
+        assert!(has_last_key(image_of(members.member(follower)).await));
     });
 }

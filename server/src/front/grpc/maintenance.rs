@@ -17,6 +17,9 @@ use crate::{
 use cairn_proto::{errors, etcdserverpb as pb};
 use futures_util::{Stream, stream};
 
+/// A snapshot waits through at most this many changes of the leader.
+const CATCH_UP_ATTEMPTS: u32 = 3;
+
 pub fn status(config: &Config, status: &MemberStatus, header: pb::ResponseHeader) -> pb::StatusResponse {
     let mut problems = Vec::new();
     if status.leader == 0 {
@@ -60,11 +63,24 @@ pub async fn snapshot(
     mut messages: Messages<pb::SnapshotRequest>,
 ) -> Result<impl Stream<Item = Result<pb::SnapshotResponse, Status>> + use<>, Status> {
     messages.only().await?;
+    catch_up(member).await?;
     let chunks = member.snapshot().await?;
     Ok(stream::unfold(chunks, |mut chunks| async move {
         let chunk = chunks.recv().await?;
         Some((chunk.map_err(Status::from), chunks))
     }))
+}
+
+/// Waits until the member has every acknowledged write. A member without a quorum sends what it has (SN-6).
+async fn catch_up(member: &Member) -> Result<(), Status> {
+    for _ in 0..CATCH_UP_ATTEMPTS {
+        match member.linearize().await {
+            Err(errors::LEADER_CHANGED) => {}
+            Err(errors::TIMEOUT) if !member.has_leader() => return Ok(()),
+            result => return Ok(result?),
+        }
+    }
+    Err(errors::LEADER_CHANGED.into())
 }
 
 pub async fn defragment(front: &Front, member: &Member) -> Result<pb::DefragmentResponse, Status> {
