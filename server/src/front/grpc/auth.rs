@@ -52,7 +52,16 @@ pub async fn authenticate(
     } else {
         login.give_back();
     }
-    Ok(result?)
+    result.map_err(login_error)
+}
+
+/// etcd's Go client strips the code from an error whose text it knows. A watcher that logs in again then ends for good.
+/// With another text the code Unavailable stays, and the watcher tries again.
+fn login_error(error: errors::WireError) -> Status {
+    match error {
+        errors::STOPPED => Status::new(error.code, format!("{}; log in again", error.text)),
+        _ => error.into(),
+    }
 }
 
 /// An audit line shows this many characters of a name.
@@ -88,6 +97,14 @@ mod tests {
             assert_eq!(token(caller_of(fields)).as_deref(), expected, "{fields:?}");
         }
         assert_eq!(format!("{:?}", caller_of(&[("token", "secret")])), "Token(a token)");
+    }
+
+    #[test]
+    fn a_login_to_a_member_that_stops_is_unavailable_in_words_that_no_client_knows() {
+        let status = login_error(errors::STOPPED);
+        assert_eq!(status.code, tonic::Code::Unavailable as u32);
+        assert!(errors::ALL.iter().all(|(_, known)| known.text != status.message), "{status:?}");
+        assert_eq!(login_error(errors::AUTH_FAILED), errors::AUTH_FAILED.into());
     }
 
     // rule: AU-31
