@@ -4,9 +4,11 @@
 //! Owns      the connection of a command.
 //! Holds     1. endpoints are tried in the order in which they are named, each for `--dial-timeout`;
 //!           2. a password or a token is sent only to the endpoints that the user names, and to their cluster's
-//!              members.
+//!              members;
+//!           3. each new connection uses the certificates that are in the files then.
 //! Never     decides to repeat a write that a member may have executed.
 
+mod greeting;
 pub mod srv;
 mod tls;
 
@@ -26,12 +28,14 @@ use cairn_proto::{
     v3electionpb::election_client::ElectionClient,
     v3lockpb::lock_client::LockClient,
 };
+use greeting::GreetedSocket;
 use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, pki_types::ServerName};
+use rustls::pki_types::ServerName;
 use std::{future::Future, io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpStream, UnixStream},
+    sync::mpsc,
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_rustls::TlsConnector;
@@ -53,6 +57,8 @@ pub const FIRST_KEY: &[u8] = &[0];
 pub const PATIENCE: Duration = Duration::from_secs(600);
 /// The pause before a member is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a new connection waits to hear whether the member refuses it.
+const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Servers close a connection that pings more often. etcd's client has the same floor.
 const PING_PAUSE_MIN: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_DEFAULT: usize = 2 << 20;
@@ -207,6 +213,14 @@ impl Client {
         Client { head: Head { requires_leader: true, ..self.head.clone() }, ..self.clone() }
     }
 
+    /// Connects to another member of the cluster with this client's token. A learner takes no login of its own.
+    ///
+    /// # Errors
+    /// If it does not answer in time.
+    pub async fn redirected_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
+        Ok(Client { channel: self.connector.channel(endpoint).await?, ..self.clone() })
+    }
+
     /// Waits for an answer for `--command-timeout` (GF-7).
     ///
     /// # Errors
@@ -280,7 +294,7 @@ pub struct Connector {
     pub endpoints: Vec<Endpoint>,
     dial_timeout: Duration,
     timeout: Duration,
-    tls: Option<Arc<ClientConfig>>,
+    tls: Option<Arc<tls::Credentials>>,
     /// TLS also where the endpoint does not say so.
     always_secure: bool,
     /// The name that every certificate must have, in place of its endpoint's host.
@@ -321,7 +335,7 @@ impl Connector {
             || server_name.is_some()
             || ["cert", "key", "cacert"].iter().any(|name| values.is_set(name));
         let tls = if always_secure || endpoints.iter().any(|endpoint| endpoint.secure) {
-            Some(Arc::new(tls::config(values)?))
+            Some(Arc::new(tls::Credentials::load(values)?))
         } else {
             None
         };
@@ -384,11 +398,11 @@ impl Connector {
     /// Fetches `/metrics` from the first endpoint.
     pub async fn metrics(&self) -> Result<String, Box<dyn std::error::Error + Send + Sync>> {
         let endpoint = self.endpoints.first().ok_or("no endpoint is named")?;
-        let mut tls = self.tls_for(endpoint);
-        tls.iter_mut().for_each(|(config, _)| Arc::make_mut(config).alpn_protocols.clear());
+        let tls = self.tls_for(endpoint).map(|tls| Tls { http2: false, ..tls });
         let fetch = async {
             let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(dial(endpoint.clone(), tls).await?).await?;
+                hyper::client::conn::http1::handshake(TokioIo::new(dial(endpoint.clone(), tls).await?))
+                    .await?;
             tokio::spawn(connection);
             let request =
                 hyper::Request::get("/metrics").header("host", endpoint.authority()).body(String::new())?;
@@ -440,7 +454,11 @@ impl Connector {
     fn tls_for(&self, endpoint: &Endpoint) -> Option<Tls> {
         let secure = endpoint.secure || self.always_secure && !endpoint.name.starts_with("http://");
         let name = self.server_name.as_deref().unwrap_or(endpoint.host());
-        self.tls.clone().filter(|_| secure).map(|config| (config, name.to_owned()))
+        self.tls.clone().filter(|_| secure).map(|credentials| Tls {
+            credentials,
+            name: name.to_owned(),
+            http2: true,
+        })
     }
 
     async fn channel(&self, endpoint: &Endpoint) -> Outcome<Channel> {
@@ -458,13 +476,22 @@ impl Connector {
                 .http2_keep_alive_interval(self.ping_pause.max(PING_PAUSE_MIN))
                 .keep_alive_timeout(self.ping_timeout);
         }
-        let dial = tower::service_fn(move |_: Uri| dial(to.clone(), tls.clone()));
+        let (listener, mut greeting) = mpsc::channel(1);
+        let dial = tower::service_fn(move |_: Uri| {
+            let (socket, listener) = (dial(to.clone(), tls.clone()), listener.clone());
+            async move { io::Result::Ok(TokioIo::new(GreetedSocket::new(socket.await?, listener))) }
+        });
         let why = match timeout(self.dial_timeout, dialled.connect_with_connector(dial)).await {
-            Ok(Ok(channel)) => return Ok(channel),
+            Ok(Ok(channel)) if stands_in() => return Ok(channel),
+            Ok(Ok(channel)) => match timeout(GREETING_TIMEOUT, greeting.recv()).await {
+                Ok(Some(Err(error))) => error.to_string(),
+                _ => return Ok(channel),
+            },
             Ok(Err(error)) => root_cause(&error),
             Err(_) => "no answer in time".to_owned(),
         };
-        Err(Failure::transient(format!("connect to {}: {why}: {}", endpoint.name, next_step(&why))))
+        let step = diagnosis(&why).unwrap_or("is the member running?");
+        Err(Failure::transient(format!("connect to {}: {why}: {step}", endpoint.name)))
     }
 
     async fn log_in(&self, client: Client) -> Outcome<Client> {
@@ -488,16 +515,30 @@ impl Connector {
     }
 }
 
-/// Says what to do about a connection that failed for this reason.
-fn next_step(why: &str) -> &'static str {
+/// Says what to do about a connection that failed for this reason. The first row that fits counts.
+pub fn diagnosis(why: &str) -> Option<&'static str> {
     let steps = [
+        ("alert: CertificateRequired", "the member wants a client certificate: give --cert and --key"),
+        ("alert: CertificateExpired", "the certificate of --cert has ended or not begun: renew it"),
+        ("alert: CertificateRevoked", "the certificate of --cert is revoked: issue a new one"),
+        ("alert: UnknownCA", "the member does not trust the authority of --cert"),
+        ("alert: DecryptError", "the member does not trust the authority of --cert"),
+        ("alert: ProtocolVersion", "the member speaks neither TLS 1.2 nor 1.3"),
+        ("received fatal alert", "the member refuses --cert, perhaps as revoked: see its log"),
         ("UnknownIssuer", "name the server's authority with --cacert"),
+        ("BadSignature", "another authority of the same name signed it: check --cacert"),
         ("not valid for name", "use a name or address that the server's certificate has"),
+        ("certificate expired", "renew the server's certificate, or check this machine's clock"),
+        ("certificate not valid yet", "check the clocks of this machine and of the issuer"),
+        ("invalid peer certificate", "check the server's certificate and --cacert"),
         ("InvalidContentType", "the member does not speak TLS there: use http://"),
+        ("tls handshake eof", "the member closed the handshake: if it has no TLS there, use http://"),
+        ("speaks TLS there", "use https://"),
+        ("closed without an answer", "if the member speaks TLS there, use https://"),
         ("failed to lookup", "check the host's name in --endpoints"),
         ("invalid socket address", "write the endpoint as HOST:PORT"),
     ];
-    steps.iter().find(|(words, _)| why.contains(words)).map_or("is the member running?", |(_, step)| step)
+    steps.into_iter().find(|(words, _)| why.contains(words)).map(|(_, step)| step)
 }
 
 /// GF-4.
@@ -522,10 +563,15 @@ fn login(values: &Values) -> Outcome<Login> {
 trait Socket: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Socket for S {}
 
-/// What to trust, and the name that the certificate must have.
-type Tls = (Arc<ClientConfig>, String);
+#[derive(Clone)]
+struct Tls {
+    credentials: Arc<tls::Credentials>,
+    /// The name that the server's certificate must have.
+    name: String,
+    http2: bool,
+}
 
-async fn dial(to: Endpoint, tls: Option<Tls>) -> io::Result<TokioIo<Box<dyn Socket>>> {
+async fn dial(to: Endpoint, tls: Option<Tls>) -> io::Result<Box<dyn Socket>> {
     let socket: Box<dyn Socket> = match &to.address {
         Address::Tcp(address) => {
             let stream = TcpStream::connect(address.as_str()).await?;
@@ -534,9 +580,13 @@ async fn dial(to: Endpoint, tls: Option<Tls>) -> io::Result<TokioIo<Box<dyn Sock
         }
         Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
     };
-    let Some((tls, name)) = tls else { return Ok(TokioIo::new(socket)) };
+    let Some(Tls { credentials, name, http2 }) = tls else { return Ok(socket) };
+    let mut tls = credentials.current();
+    if !http2 {
+        Arc::make_mut(&mut tls).alpn_protocols.clear();
+    }
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
-    Ok(TokioIo::new(Box::new(TlsConnector::from(tls).connect(name, socket).await?)))
+    Ok(Box::new(TlsConnector::from(tls).connect(name, socket).await?))
 }
 
 #[cfg(test)]

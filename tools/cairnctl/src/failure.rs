@@ -3,7 +3,7 @@
 //!
 //! Owns      the exit statuses, which are etcdctl's (CV-1).
 
-use crate::{log, program::stands_in};
+use crate::{connect::diagnosis, log, program::stands_in};
 use cairn_core::etcd::LoadError;
 use cairn_proto::errors::{self, WireError};
 use std::{fmt, io};
@@ -19,6 +19,8 @@ pub enum Code {
     /// A comparison found differences. etcdctl has no such status.
     Different = 7,
     BadArguments = 128,
+    Sigint = 130,
+    Sigterm = 143,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,6 +71,11 @@ impl Failure {
         Failure { text: format!("{place}: {}", self.text), ..self }
     }
 
+    /// Adds a last line.
+    pub fn and_line(self, line: impl fmt::Display) -> Failure {
+        Failure { text: format!("{}\n{line}", self.text), ..self }
+    }
+
     /// Says what to do about a refusal of the server.
     pub fn next_step(&self) -> Option<&'static str> {
         let steps = [
@@ -116,7 +123,9 @@ impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Failure {
         use tonic::Code as Grpc;
         if std::error::Error::source(&status).is_some() {
-            return Failure::transient(format!("the connection broke: {}", root_cause(&status)))
+            let why = root_cause(&status);
+            let step = diagnosis(&why).filter(|_| !stands_in()).map(|step| format!(": {step}"));
+            return Failure::transient(format!("the connection broke: {why}{}", step.unwrap_or_default()))
                 .unreachable();
         }
         if let Some(sizes) = status.message().strip_prefix("Error, decoded message length too large") {

@@ -2,7 +2,9 @@
 //! TLS as the global flags ask for it.
 //!
 //! Owns      which certificates are trusted, and which one is shown.
-//! Holds     every server's certificate is verified, except with `--insecure-skip-tls-verify`.
+//! Holds     1. every server's certificate is verified, except with `--insecure-skip-tls-verify`;
+//!           2. changed files are loaded again. While they cannot be used, the last good ones count.
+//! Never     ends a connection that is open.
 
 use crate::{
     failure::{Failure, Outcome},
@@ -17,17 +19,86 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
-use std::{path::Path, sync::Arc};
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
 
-/// # Errors
-/// If a file cannot be read or holds something else (GF-3).
-pub fn config(values: &Values) -> Outcome<ClientConfig> {
-    for name in ["cert", "key", "cacert"] {
+const FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
+/// The system's authorities lie in many files, so they are loaded again after this time.
+const SYSTEM_TRUST_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The certificates that the flags name, as their files hold them now.
+pub struct Credentials {
+    values: Values,
+    loaded: Mutex<Loaded>,
+}
+
+struct Loaded {
+    config: Arc<ClientConfig>,
+    at: Instant,
+    /// The files from which `config` came. `None` if they cannot be read twice.
+    versions: Option<Vec<FileVersion>>,
+    /// The last warning, which is not repeated.
+    warning: Option<Failure>,
+}
+
+/// The inode, the length, and the time of the last change in seconds and nanoseconds.
+type FileVersion = (u64, u64, i64, i64);
+
+impl Credentials {
+    /// # Errors
+    /// If a file cannot be read or holds something else (GF-3).
+    pub fn load(values: &Values) -> Outcome<Credentials> {
+        let versions = file_versions(values);
+        let loaded =
+            Loaded { config: Arc::new(config(values)?), at: Instant::now(), versions, warning: None };
+        Ok(Credentials { values: values.clone(), loaded: Mutex::new(loaded) })
+    }
+
+    /// Returns the settings for a new connection.
+    pub fn current(&self) -> Arc<ClientConfig> {
+        let mut loaded = self.loaded.lock().expect("nothing panics under this lock");
+        let versions = file_versions(&self.values);
+        let aged = !self.values.is_set("cacert") && loaded.at.elapsed() > SYSTEM_TRUST_AGE_MAX;
+        if loaded.versions.is_some() && (aged || versions != loaded.versions) {
+            match config(&self.values) {
+                Ok(config) => {
+                    let versions = versions.or(Some(Vec::new()));
+                    *loaded =
+                        Loaded { config: Arc::new(config), at: Instant::now(), versions, warning: None };
+                }
+                // A renewal replaces the key and the certificate one after the other.
+                Err(failure) if loaded.warning.as_ref() != Some(&failure) => {
+                    eprintln!("Warning: {failure}: the certificates from before stay in use");
+                    loaded.warning = Some(failure);
+                }
+                Err(_) => {}
+            }
+        }
+        loaded.config.clone()
+    }
+}
+
+/// Returns `None` if a file is missing, or is a pipe as with `--key <(…)`.
+fn file_versions(values: &Values) -> Option<Vec<FileVersion>> {
+    let version = |file: String| {
+        let file = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
+        Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+    };
+    FILE_FLAGS.iter().filter_map(|name| values.given(name)).map(version).collect()
+}
+
+fn config(values: &Values) -> Outcome<ClientConfig> {
+    for name in FILE_FLAGS {
         if values.is_set(name) && values.text(name).is_empty() {
             return Err(Failure::arguments(format!("empty string is passed to --{name} option")));
         }
     }
-    if let Some(file) = ["cert", "key", "cacert"]
+    if let Some(file) = FILE_FLAGS
         .iter()
         .filter_map(|name| values.given(name))
         .find(|file| stands_in() && !Path::new(file).exists())
