@@ -35,7 +35,6 @@ const QUESTIONS: &[&str] = &[
     "del a b --prefix",
     "member list",
     "member list -w json",
-    "member remove xyz",
     "lease list",
     "lease list -w json",
     "lease timetolive 77 --keys",
@@ -133,6 +132,10 @@ async fn cairnctl_prints_what_etcdctl_prints() {
             (run(&cairnctl, &server.url(), question), run(&etcdctl, &server.url(), question));
         assert_eq!(ours, theirs, "{question}");
     }
+    // Under its own name, the program takes this for the name of a member.
+    let (link, question) = (server.data_dir().with_file_name("etcdctl"), "member remove xyz");
+    std::os::unix::fs::symlink(&cairnctl, &link).expect("a link");
+    assert_eq!(run(&link, &server.url(), question), run(&etcdctl, &server.url(), question));
     println!("{} questions", QUESTIONS.len());
 }
 

@@ -11,6 +11,7 @@
 use crate::{
     failure::{Code, Failure, Outcome},
     program::stands_in,
+    suggest::did_you_mean,
     text::quoted,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -54,12 +55,17 @@ impl Flag {
     }
 
     pub fn variable(&self, prefix: &str) -> String {
-        format!("{prefix}_{}", self.name.to_uppercase().replace('-', "_"))
+        variable_name(prefix, self.name)
     }
 
     pub const fn short(self, short: char) -> Flag {
         Flag { short: Some(short), ..self }
     }
+}
+
+/// Returns the name of the variable that stands for a flag.
+pub fn variable_name(prefix: &str, flag: &str) -> String {
+    format!("{prefix}_{}", flag.to_uppercase().replace('-', "_"))
 }
 
 /// A switch that is off unless it is given.
@@ -118,7 +124,7 @@ impl Values {
             if let Some(long) = argument.strip_prefix("--") {
                 let (name, value) = long.split_once('=').map_or((long, None), |(n, v)| (n, Some(v)));
                 let flag = self.known.iter().find(|flag| flag.name == name && flag.is_offered()).copied();
-                let flag = flag.ok_or_else(|| Failure::usage(format!("unknown flag: --{name}")))?;
+                let flag = flag.ok_or_else(|| self.unknown(name))?;
                 let value = match value {
                     Some(value) => value.to_owned(),
                     None if flag.kind == Kind::Switch => "true".to_owned(),
@@ -135,6 +141,11 @@ impl Values {
             }
         }
         Ok(rest)
+    }
+
+    fn unknown(&self, name: &str) -> Failure {
+        let offered = self.known.iter().filter(|flag| flag.is_offered()).map(|flag| flag.name);
+        Failure::usage(format!("unknown flag: --{name}{}", did_you_mean(name, "--", offered)))
     }
 
     /// `-w json`, `-wjson`, `-w=json`; switches may stand together.
@@ -173,7 +184,11 @@ impl Values {
             Kind::Text | Kind::List => None,
         };
         if let Some(wrong) = wrong {
-            let syntax = if flag.kind == Kind::Duration { "" } else { ": invalid syntax" };
+            let syntax = match flag.kind {
+                Kind::Duration if stands_in() => "",
+                Kind::Duration => "\nWrite a number and a unit, such as 90s, 1h30m or 7d.",
+                _ => ": invalid syntax",
+            };
             let shown = quoted(value.as_bytes());
             let name = match flag.short {
                 Some(short) => format!("-{short}, --{}", flag.name),
@@ -279,7 +294,7 @@ fn parse_switch(text: &str) -> Option<bool> {
     }
 }
 
-/// A duration as Go writes it: numbers with units, `1m30s`, `1.5h`, `200ms`.
+/// A duration as Go writes it: numbers with units, `1m30s`, `1.5h`, `200ms`. `cairnctl` also takes days: `7d`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
@@ -297,6 +312,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
             "s" => 1.0,
             "m" => 60.0,
             "h" => 3600.0,
+            "d" if !stands_in() => 24.0 * 3600.0,
             _ => return None,
         };
         sum += number.parse::<f64>().ok()? * seconds;
@@ -355,7 +371,8 @@ mod tests {
             ),
             (
                 "--dial-timeout=5",
-                "invalid argument \"5\" for \"--dial-timeout\" flag: time: invalid duration \"5\"",
+                "invalid argument \"5\" for \"--dial-timeout\" flag: time: invalid duration \"5\"\n\
+                 Write a number and a unit, such as 90s, 1h30m or 7d.",
             ),
         ] {
             assert_eq!(read(line).err().as_deref(), Some(wanted));

@@ -7,12 +7,12 @@
 use crate::{
     json::{Object, string},
     program::Program,
+    text::timestamp,
 };
 
 #[track_caller]
 pub fn line(level: &str, message: &str, fields: &[(&str, &str)]) {
-    let (now, place) = (time::OffsetDateTime::now_utc(), std::panic::Location::caller());
-    let time = format!("{}T{:02}:{:02}:{:02}Z", now.date(), now.hour(), now.minute(), now.second());
+    let (time, place) = (timestamp(), std::panic::Location::caller());
     let caller = format!("{}:{}", place.file().rsplit("src/").next().unwrap_or_default(), place.line());
     if Program::called() == Program::Etcdutl {
         let fields: Vec<String> =

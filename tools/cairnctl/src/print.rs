@@ -19,12 +19,20 @@ use std::{
 };
 use yaml_rust2::{YamlEmitter, YamlLoader};
 
+/// The width that output for a terminal must fit.
+pub const COLUMNS: usize = 80;
+
 /// Whether standard output shows each line of JSON as a document of YAML. Commands make only the JSON.
 static YAML: AtomicBool = AtomicBool::new(false);
 
 /// Returns the format that `--output` or `--write-out` names.
 pub fn format_name(values: &Values) -> &str {
     values.text(if values.is_set("output") { "output" } else { "write-out" })
+}
+
+/// Returns whether `cairnctl` writes to a terminal, and the user has named no format.
+pub fn is_for_a_person(values: &Values) -> bool {
+    !stands_in() && !values.is_set("write-out") && !values.is_set("output") && io::stdout().is_terminal()
 }
 
 pub fn show_json_as_yaml() {
@@ -89,11 +97,7 @@ impl Printer {
 
     /// Chooses a table on a terminal, unless the user has named a format.
     pub fn preferring_table(self, values: &Values) -> Printer {
-        let free = !stands_in()
-            && !values.is_set("write-out")
-            && !values.is_set("output")
-            && io::stdout().is_terminal();
-        if free { Printer { format: Format::Table, ..self } } else { self }
+        if is_for_a_person(values) { Printer { format: Format::Table, ..self } } else { self }
     }
 
     /// A key or a value in one line, without characters that a terminal obeys.
@@ -149,11 +153,27 @@ pub fn write(bytes: &[u8]) -> Outcome {
     }
 }
 
+/// Like [`write`], for a command that must not end with status 0 before its work is done.
+///
+/// # Errors
+/// Also if the reader has gone.
+pub fn write_or_fail(bytes: &[u8]) -> Outcome {
+    let mut out = io::stdout().lock();
+    out.write_all(bytes)
+        .and_then(|()| out.flush())
+        .map_err(|error| Failure::from(error).at("standard output"))
+}
+
 /// # Errors
 /// If it cannot be written.
 pub fn line(text: impl AsRef<str>) -> Outcome {
-    let yaml = YAML.load(Ordering::Relaxed).then(|| yaml(text.as_ref())).flatten();
-    write(format!("{}\n", yaml.as_deref().unwrap_or(text.as_ref())).as_bytes())
+    write(formatted_line(text.as_ref()).as_bytes())
+}
+
+/// Returns a line with its end, as YAML if the user has asked for that.
+pub fn formatted_line(text: &str) -> String {
+    let yaml = YAML.load(Ordering::Relaxed).then(|| yaml(text)).flatten();
+    format!("{}\n", yaml.as_deref().unwrap_or(text))
 }
 
 /// # Errors

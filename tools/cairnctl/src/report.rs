@@ -3,13 +3,14 @@
 //!
 //! Owns      the status line on a terminal.
 //! Holds     events go to standard output. A status replaces itself on a terminal, and is printed seldom elsewhere.
-//! Never     prints the failure that ends a command.
+//! Never     prints the failure that ends a command, or lets a closed pipe end it with status 0.
 
 use crate::{
     failure::Outcome,
     flags::{Flag, Values, switch},
     json::Object,
-    print::{self, Format, Printer},
+    print::{self, COLUMNS, Format, Printer},
+    text::shortened,
 };
 use std::{
     cell::Cell,
@@ -45,17 +46,16 @@ impl Report {
     /// Prints an event. Its JSON has the `fields`, the `name` and the sentence.
     pub fn event(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
         self.erase()?;
-        if self.json {
-            print::line(fields.text("event", name).text("message", sentence).end())
-        } else {
-            print::line(sentence)
-        }
+        let json = self.json.then(|| fields.text("event", name).text("message", sentence).end());
+        print::write_or_fail(print::formatted_line(json.as_deref().unwrap_or(sentence)).as_bytes())
     }
 
     /// Prints a state that the next line outdates.
     pub fn status(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
         if self.redraws() {
-            print::write(format!("\r{sentence}\x1b[K").as_bytes())?;
+            // A line that wraps cannot be replaced.
+            let line = shortened(&sentence.replace('\n', " "), COLUMNS - 1);
+            print::write_or_fail(format!("\r{line}\x1b[K").as_bytes())?;
         } else if self.status_at.get().is_some_and(|at| at.elapsed() < STATUS_EVERY) {
             return Ok(());
         } else {

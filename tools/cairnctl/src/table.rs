@@ -1,7 +1,36 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tables with box-drawing characters (OF-7).
+//! Tables with box-drawing characters (OF-7), and plain ones that fit a terminal.
 //!
 //! Owns      the widths of columns.
+
+use crate::print::COLUMNS;
+
+/// Lays rows out for a terminal: in columns if those fit, and otherwise as one paragraph for each row. A cell may be a
+/// list with commas.
+pub fn fit(head: &[&str], rows: &[Vec<String>]) -> String {
+    const GAP: usize = 2;
+    let head: Vec<String> = head.iter().map(|cell| cell.to_uppercase()).collect();
+    let lines = || [&head].into_iter().chain(rows);
+    let width =
+        |column: usize| lines().map(|row| row[column].chars().count()).max().unwrap_or_default() + GAP;
+    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    if widths.iter().sum::<usize>() <= COLUMNS + GAP {
+        let line = |row: &Vec<String>| {
+            let cells: String =
+                row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+            format!("{}\n", cells.trim_end())
+        };
+        return lines().map(line).collect();
+    }
+    let indent = head.iter().map(String::len).max().unwrap_or_default() + GAP;
+    let next_item = format!("\n{:indent$}", "");
+    let line =
+        |(name, cell): (&String, &String)| format!("{name:indent$}{}\n", cell.replace(',', &next_item));
+    let paragraph = |row: &Vec<String>| {
+        head.iter().zip(row).filter(|(_, cell)| !cell.is_empty()).map(line).collect::<String>()
+    };
+    rows.iter().map(paragraph).collect::<Vec<_>>().join("\n")
+}
 
 /// Draws a table. The head is in capitals and centred; cells stand at the right.
 pub fn draw(head: &[&str], rows: &[Vec<String>]) -> String {

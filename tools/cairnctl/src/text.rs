@@ -95,6 +95,22 @@ pub fn hex_escaped(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect()
 }
 
+/// Cuts the middle out of a text with more than `chars_max` characters.
+pub fn shortened(text: &str, chars_max: usize) -> String {
+    let chars: Vec<char> = text.chars().collect();
+    if chars.len() <= chars_max {
+        return text.to_owned();
+    }
+    let tail = chars_max / 4;
+    chars[..chars_max - tail - 1].iter().chain(&['…']).chain(&chars[chars.len() - tail..]).collect()
+}
+
+/// The present time in UTC, to the second: `2026-01-31T12:00:00Z`.
+pub fn timestamp() -> String {
+    let now = time::OffsetDateTime::now_utc();
+    format!("{}T{:02}:{:02}:{:02}Z", now.date(), now.hour(), now.minute(), now.second())
+}
+
 /// A size in SI units: `20 kB`, `2.1 GB`.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];

@@ -11,12 +11,13 @@ use crate::{
     flags::{Flag, number, switch},
     json::{self, Object, string},
     print::{self, Fields, Format, header, with_header},
+    program::stands_in,
     table,
     text::{duration, quoted, size},
 };
 use cairn_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
-use std::time::Instant;
+use std::{cell::OnceCell, time::Instant};
 
 pub const CLUSTER: &[Flag] = &[switch("cluster", "use all endpoints from the cluster member list")];
 
@@ -240,14 +241,51 @@ fn json_status(status: &pb::StatusResponse) -> String {
         .end()
 }
 
+/// The columns that an operator reads first, and then the errors. `--write-out=table` has all columns.
+fn short_status(answers: &[(String, pb::StatusResponse)], members: &[pb::Member]) -> String {
+    let (mut rows, mut errors) = (Vec::new(), String::new());
+    for (endpoint, status) in answers {
+        let id = status.header.map_or(0, |header| header.member_id);
+        let member = members.iter().find(|member| member.id == id && !member.name.is_empty());
+        let name = member.map_or_else(|| format!("{id:x}"), |member| member.name.clone());
+        let role = match status.leader {
+            _ if status.is_learner => "learner",
+            0 => "no leader",
+            leader if leader == id => "leader",
+            _ => "follower",
+        };
+        status.errors.iter().for_each(|error| errors += &format!("{name}: {}\n", error.trim()));
+        let [bytes, in_use, quota] =
+            [status.db_size, status.db_size_in_use, status.db_size_quota].map(|bytes| size(bytes as u64));
+        let applied = status.raft_applied_index.to_string();
+        rows.push(vec![name, endpoint.clone(), role.to_owned(), bytes, in_use, quota, applied]);
+    }
+    table::fit(&["name", "endpoint", "role", "size", "in use", "quota", "applied"], &rows) + &errors
+}
+
 async fn status(call: Call) -> Outcome {
-    let ask = async |client: &Client| client.soon(client.maintenance().status(pb::StatusRequest {})).await;
+    let (short, members) = (print::is_for_a_person(&call.values), OnceCell::new());
+    let ask = async |client: &Client| {
+        let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await?;
+        // The names are a comfort: where no endpoint lists them, the ids stand in.
+        if short
+            && members.get().is_none()
+            && let Ok(listed) =
+                client.soon(client.cluster().member_list(pb::MemberListRequest::default())).await
+        {
+            members.get_or_init(|| listed.members);
+        }
+        Ok(status)
+    };
     let (answers, failed) = ask_each(&call, "status", ask).await?;
     let rows: Vec<Vec<String>> = answers.iter().map(|(name, status)| status_row(name, status)).collect();
     match call.printer.format {
         Format::Simple => {
             let lines: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
             print::write(lines.as_bytes())?;
+        }
+        Format::Table if short => {
+            print::write(short_status(&answers, members.get_or_init(Vec::new)).as_bytes())?
         }
         Format::Table => print::write(table::draw(&STATUS_HEAD, &rows).as_bytes())?,
         Format::Json => print::line(json_answers(answers.iter().map(|(name, status)| {
@@ -396,14 +434,20 @@ pub async fn move_leader(call: Call) -> Outcome {
     let [id] = call.arguments.as_slice() else {
         return Err(Failure::arguments("move-leader command needs 1 argument"));
     };
-    let target_id = u64::from_str_radix(id, 16)
-        .map_err(|_| Failure::arguments(format!("strconv.ParseUint: parsing {id:?}: invalid syntax")))?;
+    let parsed = u64::from_str_radix(id, 16).ok();
+    if stands_in() && parsed.is_none() {
+        return Err(Failure::arguments(format!("strconv.ParseUint: parsing {id:?}: invalid syntax")));
+    }
     let connector = Connector::new(&call.values)?;
     for endpoint in &connector.endpoints {
         let Ok(client) = connector.connect_to(endpoint).await else { continue };
         let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await?;
         let own = status.header.map_or(0, |header| header.member_id);
         if status.leader == own {
+            let target_id = match parsed {
+                Some(id) if stands_in() => id,
+                _ => member::resolve(&client, id).await?,
+            };
             let moved =
                 client.soon(client.maintenance().move_leader(pb::MoveLeaderRequest { target_id })).await?;
             return match call.printer.format {

@@ -9,7 +9,7 @@ use super::{Command, Found, Run, global};
 use crate::{
     flags::{Flag, Kind, switch},
     print,
-    program::Program,
+    program::{Program, stands_in},
 };
 
 pub const FLAG: Flag = switch("help", "describe the command").short('h');
@@ -40,7 +40,8 @@ pub(super) fn page(found: &Found) -> String {
     let mut parts = vec![
         match found.command {
             Some(command) => format!("Usage: {path} {}\n\n{}\n", command.arguments, command.about),
-            None => format!("Usage: {path} <command>\n"),
+            None if stands_in() => format!("Usage: {path} <command>\n"),
+            None => format!("Usage: {path} <command>\n       {path} --version\n"),
         },
         if below.is_empty() { flags(found.flags()) } else { format!("Commands:\n{commands}") },
         if found.command.is_none() { options() } else { String::new() },

@@ -5,11 +5,12 @@
 
 use super::{Call, Command, Run, hex_id};
 use crate::{
-    connect::Connector,
+    connect::{Client, Connector},
     failure::{Failure, Outcome},
     flags::{Flag, Kind, switch, text},
     json::{Object, string},
     print::{self, Fields, Format, Printer, header},
+    program::stands_in,
     table,
     text::quoted,
 };
@@ -56,10 +57,44 @@ pub const COMMANDS: &[Command] = &[
     },
 ];
 
-fn member_id(call: &Call) -> Outcome<u64> {
-    match call.arguments.as_slice() {
-        [id] => hex_id(id, "member ID arg"),
-        _ => Err(Failure::arguments("member ID is not provided")),
+/// The digits of an id that has no leading zero.
+const ID_DIGITS: usize = 16;
+
+/// Connects, and finds the member that the one argument names.
+async fn named_member(call: &Call) -> Outcome<(Client, u64)> {
+    let [name] = call.arguments.as_slice() else {
+        return Err(Failure::arguments("member ID is not provided"));
+    };
+    if stands_in() {
+        let id = hex_id(name, "member ID arg")?;
+        return Ok((call.client().await?, id));
+    }
+    let client = call.client().await?;
+    let id = resolve(&client, name).await?;
+    Ok((client, id))
+}
+
+/// Returns the id of the member with this id or name. An id comes first, because a name may look like one.
+///
+/// # Errors
+/// If it is no id, and not the name of exactly one member.
+pub async fn resolve(client: &Client, name: &str) -> Outcome<u64> {
+    let id = u64::from_str_radix(name, 16).ok();
+    if let Some(id) = id.filter(|_| name.len() >= ID_DIGITS) {
+        return Ok(id);
+    }
+    let request = pb::MemberListRequest { linearizable: true };
+    let members = client.read(async |client| client.cluster().member_list(request).await).await?.members;
+    let started = || members.iter().filter(|member| !member.name.is_empty());
+    let named: Vec<u64> = started().filter(|member| member.name == name).map(|member| member.id).collect();
+    match (id, &named[..]) {
+        (Some(id), _) if named.is_empty() || members.iter().any(|member| member.id == id) => Ok(id),
+        (_, [id]) => Ok(*id),
+        (_, []) => {
+            let names = started().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+            Err(Failure::arguments(format!("no member has the name or ID {name:?}: there are {names}")))
+        }
+        _ => Err(Failure::arguments(format!("several members are called {name}: give the ID"))),
     }
 }
 
@@ -159,27 +194,28 @@ fn changed(
 }
 
 async fn remove(call: Call) -> Outcome {
-    let id = member_id(&call)?;
-    let client = call.client().await?;
+    let (client, id) = named_member(&call).await?;
     let answer = client.soon(client.cluster().member_remove(pb::MemberRemoveRequest { id })).await?;
     changed(&call, id, "removed from", answer.header.as_ref(), &answer.members, &answer)
 }
 
 async fn update(call: Call) -> Outcome {
-    let id = member_id(&call)?;
     let peer_urls = call.values.list("peer-urls");
-    if peer_urls.is_empty() {
+    if let ([name], true) = (call.arguments.as_slice(), peer_urls.is_empty()) {
+        // etcdctl complains about the id first.
+        if stands_in() {
+            hex_id(name, "member ID arg")?;
+        }
         return Err(Failure::arguments("member peer urls not provided"));
     }
-    let client = call.client().await?;
+    let (client, id) = named_member(&call).await?;
     let answer =
         client.soon(client.cluster().member_update(pb::MemberUpdateRequest { id, peer_urls })).await?;
     changed(&call, id, "updated in", answer.header.as_ref(), &answer.members, &answer)
 }
 
 async fn promote(call: Call) -> Outcome {
-    let id = member_id(&call)?;
-    let client = call.client().await?;
+    let (client, id) = named_member(&call).await?;
     let answer = client.soon(client.cluster().member_promote(pb::MemberPromoteRequest { id })).await?;
     changed(&call, id, "promoted in", answer.header.as_ref(), &answer.members, &answer)
 }
@@ -195,6 +231,10 @@ async fn members(call: Call) -> Outcome {
         Format::Simple => {
             let lines: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
             print::write(lines.as_bytes())
+        }
+        Format::Table if print::is_for_a_person(&call.values) => {
+            let rows: Vec<_> = answer.members.iter().map(short_row).collect();
+            print::write(table::fit(&["name", "id", "role", "peer URLs", "client URLs"], &rows).as_bytes())
         }
         Format::Table => {
             let head = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
@@ -227,6 +267,17 @@ fn row(member: &pb::Member) -> Vec<String> {
         member.peer_urls.join(","),
         member.client_urls.join(","),
         member.is_learner.to_string(),
+    ]
+}
+
+fn short_row(member: &pb::Member) -> Vec<String> {
+    let started = !member.name.is_empty();
+    vec![
+        if started { &member.name } else { "-" }.to_owned(),
+        format!("{:x}", member.id),
+        if member.is_learner { "learner" } else { "voter" }.to_owned(),
+        member.peer_urls.join(","),
+        if started { member.client_urls.join(",") } else { "(not started)".to_owned() },
     ]
 }
 

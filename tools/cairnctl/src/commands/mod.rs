@@ -35,6 +35,7 @@ use crate::{
     print::{self, Printer},
     program::{Program, stands_in},
     raw,
+    suggest::did_you_mean,
     text::quoted,
 };
 use cairn_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -116,6 +117,9 @@ pub const GLOBAL: &[Flag] = &[
     Flag::new("insecure-discovery", Kind::Switch, "true", "also take records of endpoints without TLS"),
     switch("debug", "print the global flags and each attempt to connect"),
 ];
+
+/// Flags of the program without a command.
+const ROOT_FLAGS: &[Flag] = &[switch("version", "print the version of this program").own()];
 
 /// The commands that etcd's tools lack, each after its group.
 const OWN: &[&str] = &[
@@ -328,7 +332,7 @@ impl Found {
     }
 
     fn flags(&self) -> &'static [Flag] {
-        self.command.map_or(&[], |command| command.flags)
+        self.command.map_or(ROOT_FLAGS, |command| command.flags)
     }
 }
 
@@ -343,8 +347,10 @@ pub async fn run(arguments: &[String]) -> Outcome {
         return complete::candidates(words).await;
     }
     let found = Found::of(arguments);
-    execute(&found).await.map_err(|failure| {
-        if failure.usage { Failure::error(format!("{failure}\n{}", help::page(&found))) } else { failure }
+    execute(&found).await.map_err(|failure| match failure.usage {
+        true if stands_in() => Failure::error(format!("{failure}\n{}", help::page(&found))),
+        true => Failure::error(format!("{failure}\nFor the usage, run `{} --help`.", found.path.join(" "))),
+        false => failure,
     })
 }
 
@@ -352,10 +358,13 @@ async fn execute(found: &Found) -> Outcome {
     // etcd's tools answer an unknown name within a group with the group's help.
     let needs_name = found.command.is_none() || !stands_in() && !found.below().is_empty();
     if let Some((_, name)) = next_name(&found.rest).filter(|_| needs_name) {
-        return Err(unknown(&name, &found.path));
+        return Err(unknown(&name, found));
     }
     let mut values = Values::new(&[global(), found.flags(), &[help::FLAG]]);
     let arguments = values.take(&found.rest)?;
+    if found.command.is_none() && values.switch("version") {
+        return version();
+    }
     let Some(Command { run: Run::Leaf(run), .. }) = found.command.filter(|_| !values.switch("help")) else {
         return print::write(help::page(found).as_bytes());
     };
@@ -402,12 +411,13 @@ fn find(commands: &[&'static Command], name: &str) -> Option<&'static Command> {
     })
 }
 
-fn unknown(name: &str, path: &[&str]) -> Failure {
-    let path = path.join(" ");
+fn unknown(name: &str, found: &Found) -> Failure {
+    let path = found.path.join(" ");
+    let suggestion = did_you_mean(name, "", found.below().into_iter().map(|command| command.name));
     Failure::new(
         crate::failure::Code::Error,
         format!(
-            "unknown command {} for {}\nRun '{path} --help' for usage.",
+            "unknown command {} for {}{suggestion}\nRun '{path} --help' for usage.",
             quoted(name.as_bytes()),
             quoted(path.as_bytes())
         ),

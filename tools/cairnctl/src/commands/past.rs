@@ -2,25 +2,30 @@
 //! `history` and `diff`: what changed between revisions.
 //!
 //! Owns      the words for a change.
-//! Holds     both print as they read, and use only etcd's API.
+//! Holds     both use only etcd's API, and a pipe gets every change whole, as it is read.
 //! Never     waits for a change that has not happened yet.
 
 use super::{Call, Command, Run, end_of_prefix};
 use crate::{
     failure::{Failure, Outcome},
+    flags::{Flag, switch},
     json::Object,
     pairs::{Pairs, everything},
-    print::{self, Colour, Printer, paint},
+    print::{self, COLUMNS, Colour, Printer, paint},
     report::{JSON, Report},
     source::{Changes, compaction_between},
+    text::size,
 };
 use cairn_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
+use std::collections::VecDeque;
+
+const FULL: Flag = switch("full", "Show everything also on a terminal");
 
 pub const HISTORY: Command = Command {
     name: "history",
     arguments: "<key>",
     about: "Shows each revision of a key since the last compaction, and what changed",
-    flags: &[JSON],
+    flags: &[JSON, FULL],
     run: Run::Leaf(|call| Box::pin(history(call))),
 };
 
@@ -28,12 +33,21 @@ pub const DIFF: Command = Command {
     name: "diff",
     arguments: "<revision> <revision> [prefix]",
     about: "Shows the keys that differ between two revisions; 0 is the current one",
-    flags: &[JSON],
+    flags: &[JSON, FULL],
     run: Run::Leaf(|call| Box::pin(diff(call))),
 };
 
 /// How many bytes of changes are read at a time.
 const CHANGES_BYTES: usize = 1 << 20;
+
+/// How many changes of a history a terminal gets.
+const SHOWN_CHANGES_MAX: usize = 100;
+/// The columns that a shortened value gets at least.
+const VALUE_COLUMNS_MIN: usize = 20;
+/// The columns of the word for a change, with the gaps beside it.
+const WORD_COLUMNS: usize = 11;
+/// How many equal bytes an excerpt has before the first difference.
+const LEAD_BYTES: usize = 4;
 
 /// A key before and after a change.
 struct Changed<'a> {
@@ -68,20 +82,49 @@ impl<'a> Changed<'a> {
         paint(colour, &format!("{:7}", self.word))
     }
 
-    fn details(&self, printer: &Printer) -> String {
+    /// Shows the values and the leases. With `columns`, long values are shortened to fit.
+    fn details(&self, printer: &Printer, columns: Option<usize>) -> String {
         let both = |show: &dyn Fn(&KeyValue) -> String| {
             let mut shown: Vec<String> = self.before.into_iter().chain(self.after).map(show).collect();
             shown.dedup();
             shown.join(" -> ")
         };
+        let leases =
+            both(&|pair| if pair.lease == 0 { "none".into() } else { format!("{:016x}", pair.lease) });
+        let leases = if leases == "none" { String::new() } else { format!(", lease {leases}") };
         let values = both(&|pair| printer.shown(&pair.value));
-        match both(&|pair| if pair.lease == 0 { "none".into() } else { format!("{:016x}", pair.lease) })
-            .as_str()
-        {
-            "none" => values,
-            leases => format!("{values}, lease {leases}"),
-        }
+        let columns = columns.map(|columns| columns.saturating_sub(leases.len()));
+        let Some(columns) = columns.filter(|columns| values.chars().count() > *columns) else {
+            return values + &leases;
+        };
+        let (from, columns) = match self.before.zip(self.after).filter(|(old, new)| old.value != new.value) {
+            Some((old, new)) => {
+                let equal = old.value.iter().zip(&new.value).take_while(|(old, new)| old == new).count();
+                (equal.saturating_sub(LEAD_BYTES), columns.saturating_sub(" -> ".len()) / 2)
+            }
+            None => (0, columns),
+        };
+        both(&|pair| excerpt(printer, &pair.value, from, columns.max(VALUE_COLUMNS_MIN))) + &leases
     }
+}
+
+/// Shows a value that fits. Of a longer one it shows the size, and as much as fits from the byte `from` on.
+fn excerpt(printer: &Printer, value: &[u8], from: usize, columns: usize) -> String {
+    let fits = |text: &String| text.chars().count() <= columns;
+    let part = |end: usize| {
+        let dots = |cut: bool| if cut { "…" } else { "" };
+        let (shown, bytes) = (printer.shown(&value[from..end]), size(value.len() as u64));
+        format!("{}{shown}{} ({bytes})", dots(from > 0), dots(end < value.len()))
+    };
+    let whole = (value.len() <= columns).then(|| printer.shown(value));
+    let parts = (from..=value.len().min(from + columns)).rev().map(part);
+    whole.into_iter().chain(parts).find(fits).unwrap_or_else(|| part(from))
+}
+
+/// Returns the width that a line may have, if the output is shortened for a terminal.
+fn line_columns(call: &Call) -> Option<usize> {
+    let shortens = print::is_for_a_person(&call.values) && !call.values.switch("full");
+    shortens.then_some(COLUMNS)
 }
 
 async fn history(call: Call) -> Outcome {
@@ -91,14 +134,23 @@ async fn history(call: Call) -> Outcome {
     let at = |revision| RangeRequest { key: key.clone().into(), revision, ..Default::default() };
     let newest = client.soon(client.kv().range(at(0))).await?;
     let now = newest.header.unwrap_or_default().revision;
-    let show = |revision: i64, changed: Changed<'_>| match json {
-        true => print::line(changed.json(Object::new().raw("revision", revision))),
-        false => print::line(format!(
-            "{revision:>width$}  {}  {}",
-            changed.word(),
-            changed.details(&call.printer),
-            width = now.to_string().len()
-        )),
+    let (width, columns) = (now.to_string().len(), line_columns(&call));
+    let (mut newest_lines, mut left_out) = (VecDeque::new(), 0);
+    let mut show = |revision: i64, changed: Changed<'_>| {
+        if json {
+            return print::line(changed.json(Object::new().raw("revision", revision)));
+        }
+        let details = changed.details(&call.printer, columns.map(|all| all - width - WORD_COLUMNS));
+        let line = format!("{revision:>width$}  {}  {details}", changed.word());
+        if columns.is_none() {
+            return print::line(line);
+        }
+        if newest_lines.len() == SHOWN_CHANGES_MAX {
+            newest_lines.pop_front();
+            left_out += 1;
+        }
+        newest_lines.push_back(line);
+        Ok(())
     };
     let mut revision = compaction_between(&client, &key, 1, now).await?.unwrap_or(1);
     let mut before = client.soon(client.kv().range(at(revision))).await?.kvs.pop();
@@ -118,6 +170,10 @@ async fn history(call: Call) -> Outcome {
                 before = after;
             }
         }
+    }
+    newest_lines.iter().try_for_each(print::line)?;
+    if left_out > 0 {
+        print::line(format!("{left_out} earlier changes are left out: --full shows them"))?;
     }
     Ok(())
 }
@@ -144,7 +200,9 @@ async fn diff(call: Call) -> Outcome {
         print::line(if json {
             changed.json(Object::new())
         } else {
-            format!("{}  {key}  {}", changed.word(), changed.details(&call.printer))
+            let columns =
+                line_columns(&call).map(|all| all.saturating_sub(key.chars().count() + WORD_COLUMNS));
+            format!("{}  {key}  {}", changed.word(), changed.details(&call.printer, columns))
         })?;
     }
     Ok(())

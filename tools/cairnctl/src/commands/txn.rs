@@ -9,6 +9,7 @@ use crate::{
     flags::Values,
     json::{self, Object},
     print::{self, Fields, Format, Printer, with_header},
+    program::stands_in,
     text::unquoted,
     words,
 };
@@ -59,7 +60,7 @@ fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
         loop {
             let mut line = String::new();
             if input.read_line(&mut line)? == 0 {
-                return Err(Failure::new(Code::InvalidInput, "EOF"));
+                return Err(early_end(title));
             }
             match line.trim() {
                 "" => return Ok(lines),
@@ -72,6 +73,18 @@ fn read(input: &mut dyn BufRead, interactive: bool) -> Outcome<pb::TxnRequest> {
     let failure = block("failure requests (get, put, del):")?;
     let requests = |lines: Vec<String>| lines.iter().map(|line| request(line)).collect::<Outcome<_>>();
     Ok(pb::TxnRequest { compare, success: requests(success)?, failure: requests(failure)? })
+}
+
+/// A file that was cut short must not run as a shorter transaction.
+fn early_end(title: &str) -> Failure {
+    if stands_in() {
+        return invalid("EOF".into());
+    }
+    let block = title.split([' ', ':']).next().unwrap_or(title);
+    invalid(format!(
+        "EOF\nThe input ends within the {block} block, so nothing was sent.\n\
+         End each of the three blocks with an empty line: compares, success, failure."
+    ))
 }
 
 fn invalid(text: String) -> Failure {
@@ -211,7 +224,7 @@ mod tests {
             ("\nfoo bar\n\n\n", "invalid txn request: foo bar"),
             ("\nput\n\n\n", "invalid txn compare request: put"),
         ] {
-            assert_eq!(parse(text).err().as_deref(), Some(wanted));
+            assert_eq!(parse(text).expect_err("wrong").lines().next(), Some(wanted));
         }
     }
 }
