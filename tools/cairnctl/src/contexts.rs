@@ -2,11 +2,13 @@
 //! Contexts: named sets of endpoints, certificates and user, in one file.
 //!
 //! Owns      the file, and when a context counts.
-//! Holds     flags and variables come before a context. The current context does not count at all once they name
-//!           endpoints, so its user and certificate reach only its own cluster.
+//! Holds     1. flags come before a context, and a context that is chosen by name comes before variables;
+//!           2. the current context does not count at all once flags or variables name a cluster, so its user and
+//!              certificate reach only its own cluster.
 //! Never     stores a password or a token.
 
 use crate::{
+    connect::ACCESS_FLAGS,
     failure::{Failure, Outcome},
     flags::Values,
 };
@@ -64,21 +66,58 @@ impl Contexts {
         let unknown = || Failure::arguments(format!("there is no context {name:?}: see `cairnctl ctx list`"));
         self.contexts.get(name).ok_or_else(unknown)
     }
+
+    /// Says why commands cannot use a context, after somebody has edited the file.
+    pub fn fault_of(&self, name: &str) -> Option<String> {
+        let Some(context) = self.contexts.get(name) else {
+            return (self.current.as_deref() == Some(name))
+                .then(|| format!("there is no context {name:?}, but it is current: see `cairnctl ctx use`"));
+        };
+        let flag = context.keys().find(|flag| !FLAGS.contains(&flag.as_str()))?;
+        Some(format!("context {name:?} has {flag:?}, and may have {}", FLAGS.join(", ")))
+    }
+}
+
+/// Returns the context that `--context` names, if it names one.
+pub fn named(values: &Values) -> Outcome<Option<Context>> {
+    values.given("context").map(|name| Contexts::load()?.get(&name).cloned()).transpose()
+}
+
+/// Returns the flags whose variables must not count beside `context`. `variable` gives the value of a flag's variable.
+pub fn overruled(context: &Context, variable: impl Fn(&str) -> Option<String>) -> Vec<&'static str> {
+    let differs = |flag: &str| variable(flag).is_some_and(|value| context.get(flag) != Some(&value));
+    let mut flags = vec!["endpoints", "discovery-srv", "discovery-srv-name", "insecure-discovery"];
+    // These variables describe another cluster, so their password and certificate are not for this one.
+    if differs("endpoints") || differs("discovery-srv") {
+        flags.extend(ACCESS_FLAGS);
+    }
+    if let Some(user) = context.get("user") {
+        flags.push("auth-jwt-token");
+        if variable("user").is_some_and(|other| other.split(':').next() != Some(user)) {
+            flags.extend(["user", "password"]);
+        }
+    }
+    if context.contains_key("cacert") {
+        flags.push("insecure-skip-tls-verify");
+    }
+    flags.extend(FLAGS.into_iter().filter(|flag| *flag != "user" && context.contains_key(*flag)));
+    flags
 }
 
 /// Fills the flags that were not given from the context that counts.
 pub fn apply(values: &mut Values) -> Outcome {
     let named = values.given("context");
-    if named.is_none() && (values.is_set("endpoints") || values.is_set("to")) {
+    if named.is_none() && ["endpoints", "to", "discovery-srv"].iter().any(|flag| values.is_set(flag)) {
         return Ok(());
     }
     let all = Contexts::load()?;
     let Some(name) = named.as_ref().or(all.current.as_ref()) else { return Ok(()) };
-    for (flag, value) in all.get(name)? {
-        let unknown = || {
-            Failure::arguments(format!("context {name:?} has {flag:?}, and may have {}", FLAGS.join(", ")))
-        };
-        values.fall_back(FLAGS.iter().find(|known| *known == flag).ok_or_else(unknown)?, value);
+    if let Some(fault) = all.fault_of(name) {
+        return Err(Failure::arguments(fault));
+    }
+    let context = all.get(name)?;
+    for flag in FLAGS {
+        context.get(flag).into_iter().for_each(|value| values.fall_back(flag, value));
     }
     Ok(())
 }

@@ -4,20 +4,22 @@
 //! Owns      what these commands print.
 //! Never     connects to a member.
 
-use super::{Call, Command, Run};
+use super::{Call, Command, Run, settings};
 use crate::{
     contexts::{Context, Contexts, FLAGS},
     failure::{Failure, Outcome},
+    flags::switch,
     print::{self, Format},
     table,
 };
+use std::collections::BTreeSet;
 
 pub const COMMANDS: &[Command] = &[
     Command {
         name: "set",
         arguments: "<name> --endpoints {endpoints} [--cacert FILE] [--cert FILE --key FILE] [--user NAME]",
         about: "Makes or replaces a context",
-        flags: &[],
+        flags: &[switch("merge", "Keep the settings that this command does not name")],
         run: Run::Leaf(|call| {
             Box::pin(async move { change(&call, "saved", |all, name| set(&call, all, name)) })
         }),
@@ -56,7 +58,9 @@ fn change(call: &Call, done: &str, change: impl FnOnce(&mut Contexts, &str) -> O
 }
 
 fn set(Call { values, .. }: &Call, all: &mut Contexts, name: &str) -> Outcome {
-    if !values.is_set("endpoints") {
+    let before = all.contexts.get(name).cloned().unwrap_or_default();
+    let mut context = if values.switch("merge") { before.clone() } else { Context::new() };
+    if !values.is_set("endpoints") && !context.contains_key("endpoints") {
         return Err(Failure::arguments("a context needs --endpoints"));
     }
     if values.is_set("password") || values.is_set("auth-jwt-token") || values.text("user").contains(':') {
@@ -64,13 +68,20 @@ fn set(Call { values, .. }: &Call, all: &mut Contexts, name: &str) -> Outcome {
             "a context keeps no secret: commands ask for the password, or read ETCDCTL_PASSWORD",
         ));
     }
-    let mut context = Context::new();
     for flag in FLAGS {
         let Some(mut value) = values.given(flag) else { continue };
         if matches!(flag, "cacert" | "cert" | "key") {
             value = std::path::absolute(value)?.display().to_string();
         }
+        if settings::variable(flag).is_some() {
+            eprintln!("Note: context {name} takes --{flag} from {}", settings::variable_name(flag));
+        }
         context.insert(flag.to_owned(), value);
+    }
+    let dropped: Vec<_> = before.iter().filter(|(flag, _)| !context.contains_key(*flag)).collect();
+    if !dropped.is_empty() {
+        eprintln!("Warning: context {name} loses these settings, which --merge would have kept:");
+        dropped.iter().for_each(|(flag, value)| eprintln!("  --{flag}={value}"));
     }
     all.contexts.insert(name.to_owned(), context);
     Ok(())
@@ -91,6 +102,8 @@ fn remove(all: &mut Contexts, name: &str) -> Outcome {
 
 fn list(call: &Call) -> Outcome {
     let all = Contexts::load()?;
+    let names: BTreeSet<&String> = all.contexts.keys().chain(&all.current).collect();
+    names.iter().filter_map(|name| all.fault_of(name)).for_each(|fault| eprintln!("Warning: {fault}"));
     let row = |(name, context): (&String, &Context)| {
         let value = |flag| context.get(flag).cloned().unwrap_or_default();
         vec![
@@ -104,7 +117,8 @@ fn list(call: &Call) -> Outcome {
     match call.printer.format {
         Format::Simple => rows.iter().try_for_each(|row| print::line(row.join(", "))),
         Format::Table => {
-            print::write(table::draw(&["name", "endpoints", "user", "is current"], &rows).as_bytes())
+            let draw = if print::is_for_a_person(&call.values) { table::fit } else { table::draw };
+            print::write(draw(&["name", "endpoints", "user", "is current"], &rows).as_bytes())
         }
         Format::Json => print::line(serde_json::to_string(&all).expect("texts are JSON")),
         Format::Fields | Format::Protobuf => Err(call.printer.unsupported()),

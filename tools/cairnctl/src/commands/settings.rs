@@ -2,7 +2,8 @@
 //! The flags that are not on the command line: those from variables, DNS and a context.
 //!
 //! Owns      the order in which these count, and the output of `--debug`.
-//! Holds     a variable sets only a global flag, `--cluster` or a login, so none can widen a `del`.
+//! Holds     1. a variable sets only a global flag, `--cluster` or a login, so none can widen a `del`;
+//!           2. no variable of `cairnctl` leads to another cluster than a flag names.
 //! Never     prints a password or a token.
 
 use super::{GLOBAL, endpoint};
@@ -10,7 +11,7 @@ use crate::{
     connect::srv,
     contexts,
     failure::{Failure, Outcome},
-    flags::Values,
+    flags::{self, Values},
     log,
     program::{Program, stands_in},
     raw,
@@ -28,7 +29,11 @@ pub async fn complete(values: &mut Values, command: &str) -> Outcome {
     {
         return Ok(());
     }
-    variables(values, command)?;
+    let ignored = if stands_in() || command == "ctx" { Vec::new() } else { overruled_variables(values)? };
+    if let Some(context) = values.given("context").filter(|_| !ignored.is_empty() && !command.is_empty()) {
+        eprintln!("Note: --context {context} overrules {}", ignored.join(", "));
+    }
+    variables(values, command, &ignored)?;
     if command != "ctx" {
         srv::discover(values).await?;
         if !stands_in() {
@@ -41,9 +46,50 @@ pub async fn complete(values: &mut Values, command: &str) -> Outcome {
     Ok(())
 }
 
-fn variables(values: &mut Values, command: &str) -> Outcome {
+/// Returns the name of a flag's variable.
+pub fn variable_name(flag: &str) -> String {
+    flags::variable_name(PREFIX, flag)
+}
+
+/// Returns the value of a flag's variable, unless it is empty.
+pub fn variable(flag: &str) -> Option<String> {
+    let wanted = variable_name(flag);
+    raw::variables().find(|(name, value)| *name == wanted && !value.is_empty()).map(|(_, value)| value)
+}
+
+/// Returns the variables that are set, and that `--context` overrules.
+///
+/// # Errors
+/// If two clusters are named, and neither comes first.
+fn overruled_variables(values: &Values) -> Outcome<Vec<String>> {
+    let conflict = |first: &str, flag: &str| {
+        let second = variable_name(flag);
+        Err(Failure::error(format!("{first} and {second} both name a cluster: unset {second}")))
+    };
+    let cluster_flag = ["endpoints", "discovery-srv"].into_iter().find(|flag| variable(flag).is_some());
+    let Some(context) = contexts::named(values)? else {
+        return match cluster_flag {
+            Some(flag) if variable("context").is_some() => conflict("ETCDCTL_CONTEXT", flag),
+            Some(flag @ "discovery-srv") if values.is_set("endpoints") => conflict("--endpoints", flag),
+            _ => Ok(Vec::new()),
+        };
+    };
+    if let Some(flag) = cluster_flag
+        && !context.contains_key("endpoints")
+        && !values.is_set("endpoints")
+    {
+        return conflict("--context", flag);
+    }
+    let overruled = contexts::overruled(&context, variable);
+    let flags = GLOBAL.iter().filter(|flag| overruled.contains(&flag.name) && variable(flag.name).is_some());
+    Ok(flags.map(|flag| flag.variable(PREFIX)).collect())
+}
+
+fn variables(values: &mut Values, command: &str, ignored: &[String]) -> Outcome {
     let flags = [GLOBAL, if command == "endpoint" { endpoint::CLUSTER } else { &[] }].concat();
-    for (name, value) in raw::variables().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
+    for (name, value) in
+        raw::variables().filter(|(name, _)| name.starts_with("ETCDCTL_") && !ignored.contains(name))
+    {
         let flag = flags.iter().find(|flag| flag.is_offered() && flag.variable(PREFIX) == name);
         let field = [("environment-variable", name.as_str())];
         if stands_in() && flag.is_some_and(|flag| values.is_set(flag.name)) {
