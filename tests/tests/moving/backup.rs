@@ -5,12 +5,14 @@ use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::tools;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Content, Running, cairnctl, fill, into, must, refused};
+use crate::support::{Content, Running, cairnctl, fill, into, must, refused, until, write};
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut files: Vec<_> =
@@ -79,5 +81,123 @@ async fn a_schedule_outlives_its_member_and_counts_the_failures() {
     assert!(metric("cairn_backup_failures_total") >= 1 && metric("cairn_backup_age_seconds") < 3_600);
     assert_eq!(metric("cairn_backup_files"), 2);
     server.restart().await;
+    running.says("saved and checked");
+}
+
+/// Returns the backups in a directory, without the notes that hold some.
+fn backups(dir: &Path) -> Vec<PathBuf> {
+    files(dir).into_iter().filter(|file| file.extension().is_some_and(|ending| ending == "db")).collect()
+}
+
+#[tokio::test]
+async fn the_last_backup_before_the_revision_went_back_stays_until_the_operator_removes_it() {
+    let mut server = Server::start(Program::cairn()).await;
+    let dir = server.data_dir().with_file_name("backups");
+    let backup = format!("--endpoints={} backup {}", server.url(), dir.display());
+    write(&server.client().await, 0..300, 10, 0).await;
+    (0..2).for_each(|_| drop(cairnctl(&backup)));
+    let good = backups(&dir).pop().expect("saved");
+    server.kill();
+    fs::remove_dir_all(server.data_dir()).expect("ours");
+    server.restart().await;
+    cairnctl(&backup);
+
+    // By now the new store has passed the old one. Only the empty backup between them shows the loss.
+    write(&server.client().await, 0..600, 10, 0).await;
+    for limit in ["--keep=1", "--keep=1", "--keep-for=1ns"] {
+        let said = cairnctl(&format!("{backup} {limit}"));
+        assert!(said.contains("the revision went back from 4 to 1"));
+        assert_eq!((backups(&dir).len(), &backups(&dir)[0]), (2, &good));
+    }
+    fs::remove_file(good).expect("held");
+    assert!(!cairnctl(&format!("{backup} --keep=1 --keep-for=7d")).contains("kept"));
+    assert_eq!(files(&dir).len(), 1);
+}
+
+#[tokio::test]
+async fn a_store_that_shrinks_at_once_or_in_steps_leaves_one_large_backup() {
+    for (steps, keep, reason) in [(&[90][..], 1, "100 to 10 keys"), (&[30, 55, 70][..], 2, "100 to 45 keys")]
+    {
+        let server = Server::start(Program::cairn()).await;
+        let (dir, at) =
+            (server.data_dir().with_file_name("backups"), format!("--endpoints={}", server.url()));
+        let backup = format!("{at} backup {} --keep={keep}", dir.display());
+        write(&server.client().await, 0..100, 10, 0).await;
+        cairnctl(&backup);
+        let large = backups(&dir).remove(0);
+        for deleted in steps {
+            cairnctl(&format!("{at} del k k{deleted:07}"));
+            cairnctl(&backup);
+        }
+        assert!(cairnctl(&backup).contains(reason));
+        assert_eq!((backups(&dir).len(), &backups(&dir)[0]), (keep + 1, &large));
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_says_so_and_removes_what_a_killed_one_left() {
+    let server = Server::start(Program::cairn()).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    server.signal(Signal::STOP);
+    for (signal, status) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        let (left_over, metrics) = (dir.path().join("cairn-backup.part"), dir.path().join("metrics"));
+        fs::write(&left_over, "half").expect("ours");
+        let line = format!(
+            "--endpoints={} --command-timeout=50ms backup {} --every=1h --metrics-file={}",
+            server.url(),
+            dir.path().display(),
+            metrics.display()
+        );
+        let mut command = Command::new(tools::cairnctl());
+        let child = command
+            .args(line.split(' '))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("runs");
+        until("an attempt has failed", async || metrics.exists()).await;
+        kill_process(Pid::from_child(&child), signal).expect("our child");
+        let output = child.wait_with_output().expect("our child");
+        assert_eq!(output.status.code(), Some(status));
+        assert!(output.stdout.starts_with(b"failed: 2"), "the line has a time");
+        assert!(output.stderr.ends_with(b"no backup was made or removed: run the same command again\n"));
+        fs::remove_file(metrics).expect("written");
+        assert_eq!(files(dir.path()), [] as [PathBuf; 0]);
+    }
+}
+
+#[tokio::test]
+async fn a_schedule_loads_renewed_certificates_and_names_the_cause_until_then() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = |name: &str| dir.path().join(name).display().to_string();
+    for authority in ["old", "new"] {
+        fs::create_dir(file(authority)).expect("ours");
+        for line in ["cert init", "cert issue server m --hosts=127.0.0.1", "cert issue client root"] {
+            let made =
+                Command::new(tools::cairn()).args(line.split(' ')).current_dir(file(authority)).output();
+            assert!(made.expect("cairn runs").status.success());
+        }
+    }
+    let mut server = Server::idle(Program::cairn());
+    let url = format!("https://127.0.0.1:{}", free_ports().0);
+    let [cert, key, authority] = ["m.pem", "m.key", "ca.pem"].map(|name| file(&format!("new/certs/{name}")));
+    let flags = format!(
+        "--listen-client-urls={},{url} --cert-file={cert} --key-file={key} --trusted-ca-file={authority} --client-cert-auth",
+        server.url()
+    );
+    server.give(flags.split(' ').map(str::to_owned));
+    server.restart().await;
+    refused(&format!("--endpoints={url} --cacert={authority} get k"), 1, "give --cert and --key");
+
+    let [cert, key, authority] =
+        ["root.pem", "root.key", "ca.pem"].map(|name| file(&format!("old/certs/{name}")));
+    let tls = format!("--endpoints={url} --cert={cert} --key={key} --cacert={authority}");
+    let running = Running::start(&format!("{tls} backup {} --every=100ms", file("backups")));
+    let renew = |old: &str| fs::rename(old.replace("/old/", "/new/"), old).expect("ours");
+    assert!(running.says("failed").contains("--cacert"));
+    fs::copy(authority.replace("/old/", "/new/"), &authority).expect("ours");
+    running.says("does not trust the authority of --cert");
+    renew(&key);
+    renew(&cert);
     running.says("saved and checked");
 }

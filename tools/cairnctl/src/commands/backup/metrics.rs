@@ -45,10 +45,12 @@ impl Metrics {
     fn text(&self) -> String {
         let made_s = self.made().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let bytes = self.backups.first().map_or(0, |newest| newest.bytes);
+        let held = self.backups.iter().filter(|backup| backup.held).count() as u64;
         [
             family("last_success_timestamp_seconds", "gauge", made_s, "When the newest backup was made."),
             family("last_size_bytes", "gauge", bytes, "The size of the newest backup."),
             family("files", "gauge", self.backups.len() as u64, "The backups in the directory."),
+            family("held_files", "gauge", held, "The backups that are held because later ones lost data."),
             family("last_attempt_failed", "gauge", self.last_failed.into(), "1 if the last attempt failed."),
             family("failures_total", "counter", self.failures, "The failed attempts of this process."),
         ]

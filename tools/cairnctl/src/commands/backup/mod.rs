@@ -7,7 +7,9 @@
 //!           3. old backups are removed only after a new one has its name.
 //! Never     ends a schedule because one attempt failed.
 
+mod content;
 mod metrics;
+mod retention;
 mod shelf;
 
 use super::{Call, Command, Run};
@@ -16,15 +18,17 @@ use crate::{
     failure::{Failure, Outcome},
     flags::{Values, duration, number, text},
     image::{self, Part},
+    interrupt::until_signal,
     json::Object,
     report::{JSON, Report},
-    text::size,
+    text::{size, timestamp},
 };
-use cairn_core::etcd::Source;
 use cairn_engine_tool::tasks;
+use content::Content;
 use metrics::Metrics;
+use retention::Retention;
 use shelf::Shelf;
-use std::{path::Path, time::Duration};
+use std::{fs::File, path::Path, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 pub const COMMAND: Command = Command {
@@ -34,7 +38,7 @@ pub const COMMAND: Command = Command {
     flags: &[
         duration("every", "0", "Keep running, and make a backup this often"),
         number("keep", "0", "Keep at most this many backups (default: all)"),
-        duration("keep-for", "0", "Remove backups that are older than this (default: none)"),
+        duration("keep-for", "0", "Remove backups older than this, such as 7d (default: none)"),
         text("listen-metrics", "", "With --every: serve /metrics at this HOST:PORT"),
         text("metrics-file", "", "Write the metrics to this file after each attempt"),
         JSON,
@@ -51,78 +55,113 @@ struct Job<'a> {
     shelf: Shelf,
     report: Report,
     metrics: watch::Sender<Metrics>,
+    retention: Retention,
+    /// Whether this run has given a backup its name.
+    has_saved: bool,
 }
 
 async fn backup(call: Call) -> Outcome {
-    let (values, every) = (&call.values, call.values.duration("every"));
-    let [dir] = call.arguments.as_slice() else {
-        return Err(Failure::arguments("backup needs one argument: the directory for the backups"));
+    let (outcome, has_saved) = match Job::new(&call).await {
+        Ok(mut job) => (until_signal(job.run()).await, job.has_saved),
+        Err(failure) => (Err(failure), false),
     };
-    if values.number("keep") < 0 {
-        return Err(Failure::arguments("--keep cannot be negative"));
-    }
-    if every.is_zero() && values.is_set("listen-metrics") {
-        return Err(Failure::arguments(
-            "--listen-metrics needs --every; a single run can write --metrics-file",
-        ));
-    }
-    let (report, connector, shelf) =
-        (Report::new(values)?, Connector::new(values)?, Shelf::open(Path::new(dir))?);
-    let (metrics, shown) = watch::channel(Metrics { backups: shelf.list()?, ..Metrics::default() });
-    if let Some(address) = values.given("listen-metrics") {
-        metrics::serve(&address, shown).await?;
-    }
-    let job = Job { values, connector, shelf, report, metrics };
-    loop {
-        let began = Instant::now();
-        let done = job.attempt().await;
-        let counted = job.count(done.is_err());
-        let pause = if done.is_ok() { every } else { every.min(RETRY_AFTER) };
-        match done.and(counted) {
-            done if every.is_zero() => return done,
-            Ok(()) => {}
-            Err(failure) => job.report.event("failed", Object::new(), &format!("failed: {failure}"))?,
-        }
-        tokio::time::sleep_until(began + pause).await;
-    }
+    let state = if has_saved { "the saved backups are whole" } else { "no backup was made or removed" };
+    outcome
+        .map_err(|failure| failure.and_line(format!("{}: {state}: run the same command again", timestamp())))
 }
 
-impl Job<'_> {
-    /// Tries the endpoints in turn until one gives a backup.
-    async fn attempt(&self) -> Outcome {
+impl<'a> Job<'a> {
+    async fn new(call: &'a Call) -> Outcome<Job<'a>> {
+        let values = &call.values;
+        let [dir] = call.arguments.as_slice() else {
+            return Err(Failure::arguments("backup needs one argument: the directory for the backups"));
+        };
+        let keep = usize::try_from(values.number("keep"))
+            .map_err(|_| Failure::arguments("--keep cannot be negative"))?;
+        if values.duration("every").is_zero() && values.is_set("listen-metrics") {
+            return Err(Failure::arguments(
+                "--listen-metrics needs --every; a single run can write --metrics-file",
+            ));
+        }
+        let (report, connector, shelf) =
+            (Report::new(values)?, Connector::new(values)?, Shelf::open(Path::new(dir))?);
+        let (metrics, shown) = watch::channel(Metrics { backups: shelf.list()?, ..Metrics::default() });
+        if let Some(address) = values.given("listen-metrics") {
+            metrics::serve(&address, shown).await?;
+        }
+        let retention = Retention::new(keep, values.duration("keep-for"));
+        Ok(Job { values, connector, shelf, report, metrics, retention, has_saved: false })
+    }
+
+    async fn run(&mut self) -> Outcome {
+        let every = self.values.duration("every");
+        loop {
+            let began = Instant::now();
+            let done = self.attempt().await;
+            let counted = self.count(done.is_err());
+            let pause = if done.is_ok() { every } else { every.min(RETRY_AFTER) };
+            match done.and(counted) {
+                done if every.is_zero() => return done,
+                Ok(()) => {}
+                Err(failure) => {
+                    let time = timestamp();
+                    let sentence = format!("failed: {time}: {failure}");
+                    self.report.event("failed", Object::new().text("time", &time), &sentence)?;
+                }
+            }
+            tokio::time::sleep_until(began + pause).await;
+        }
+    }
+
+    /// Tries the endpoints in turn until one gives a backup, and then removes old backups.
+    async fn attempt(&mut self) -> Outcome {
         let mut saved = Err(Failure::arguments("no endpoint is named: give --endpoints"));
         for endpoint in &self.connector.endpoints {
             if saved.is_err() {
                 saved = self.save(endpoint).await;
             }
         }
-        let removed =
-            self.shelf.prune(&saved?, self.values.number("keep") as usize, self.values.duration("keep-for"));
-        for name in removed.map_err(|error| Failure::from(error).at("remove old backups"))? {
-            let file = self.shelf.dir.join(name).display().to_string();
+        let (name, content, bytes) = saved?;
+        self.has_saved = true;
+        let (file, Content { revision, keys, .. }) = (self.path_of(&name), content);
+        let fields =
+            Object::new().text("file", &file).raw("revision", revision).raw("keys", keys).raw("bytes", bytes);
+        let text = format!("saved and checked {file}: revision {revision}, {keys} keys, {}", size(bytes));
+        self.report.event("saved", fields, &text)?;
+        self.prune(&name, content).await.map_err(|failure| failure.at("remove old backups"))
+    }
+
+    /// Saves and checks one backup. Returns its name, its content and its size.
+    async fn save(&self, endpoint: &Endpoint) -> Outcome<(String, Content, u64)> {
+        let client = self.connector.connect_to(endpoint).await?;
+        let now = client.now().await?;
+        let part = Part::begin(&self.shelf.dir.join(shelf::UNCHECKED))?;
+        image::fetch(&client, &part.file).await?;
+        let (name, path) = (shelf::name(now.cluster_id), part.path.clone());
+        // The listener for metrics and the signals need this thread. It keeps `part`, so a signal removes the file.
+        let checked = tokio::task::spawn_blocking(move || check(&path, now.revision)).await;
+        let (content, bytes) = checked.map_err(|error| Failure::error(error.to_string()))??;
+        part.finish(&self.shelf.dir.join(&name))?;
+        Ok((name, content, bytes))
+    }
+
+    async fn prune(&mut self, newest: &str, content: Content) -> Outcome {
+        let decision = self.retention.decide(&self.shelf, newest, content).await?;
+        for name in &decision.expired {
+            self.shelf.remove(name)?;
+            let file = self.path_of(name);
             self.report.event("removed", Object::new().text("file", &file), &format!("removed {file}"))?;
+        }
+        for (name, reason) in &decision.held {
+            let file = self.path_of(name);
+            let text = format!("kept {file}:\n  {reason}\n  restore it, or remove it if that was intended");
+            self.report.event("kept", Object::new().text("file", &file).text("reason", reason), &text)?;
         }
         Ok(())
     }
 
-    /// Saves and checks one backup. Returns its name.
-    async fn save(&self, endpoint: &Endpoint) -> Outcome<String> {
-        let client = self.connector.connect_to(endpoint).await?;
-        let now = client.now().await?;
-        // Every attempt uses the same name, so a killed one leaves nothing behind for long.
-        let part = Part::begin(&self.shelf.dir.join("cairn-backup"))?;
-        image::fetch(&client, &part.file).await?;
-        let name = shelf::name(now.cluster_id);
-        let path = self.shelf.dir.join(&name);
-        let file = path.display().to_string();
-        // The listener for metrics needs this thread.
-        let checked = tokio::task::spawn_blocking(move || check_and_name(part, &path, now.revision)).await;
-        let (revision, image::Status { keys, bytes, .. }) =
-            checked.map_err(|error| Failure::error(error.to_string()))??;
-        let fields =
-            Object::new().text("file", &file).raw("revision", revision).raw("keys", keys).raw("bytes", bytes);
-        let text = format!("saved and checked {file}: revision {revision}, {keys} keys, {}", size(bytes));
-        self.report.event("saved", fields, &text).map(|()| name)
+    fn path_of(&self, name: &str) -> String {
+        self.shelf.dir.join(name).display().to_string()
     }
 
     fn count(&self, failed: bool) -> Outcome {
@@ -135,17 +174,17 @@ impl Job<'_> {
     }
 }
 
-/// Reads the file back: its checksum, every page, and every change, user and role. Returns its revision too.
-fn check_and_name(part: Part, path: &Path, revision_min: i64) -> Outcome<(i64, image::Status)> {
-    part.file.sync_all()?;
-    tasks::check_snapshot(&part.path).map_err(Failure::error)?;
-    let (status, source) = (image::look(&part.path)?, Source::open(&part.file)?);
-    source.users()?;
-    let revision = source.changes::<Failure>(|_| Ok(()))?;
+/// Syncs the file and reads it back: its checksum, every page, and every change, user and role. Returns its size too.
+fn check(path: &Path, revision_min: i64) -> Outcome<(Content, u64)> {
+    let file = File::open(path)?;
+    file.sync_all()?;
+    tasks::check_snapshot(path).map_err(Failure::error)?;
+    let (bytes, content) = (image::look(path)?.bytes, Content::read(&file)?);
+    let revision = content.revision;
     if revision < revision_min {
         return Err(Failure::error(format!(
             "the snapshot ends at revision {revision}, but the cluster had {revision_min}"
         )));
     }
-    part.finish(path).map(|()| (revision, status))
+    Ok((content, bytes))
 }

@@ -1,33 +1,40 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A directory of backups.
 //!
-//! Owns      the names of the backups, the lock on the directory, and which backups are too old or too many.
-//! Holds     the backup that was just made is never removed, even if the clock is wrong.
-//! Never     removes a file that does not have the name of a backup of the same cluster.
+//! Owns      the names of the backups, the notes that hold some of them, and the lock on the directory.
+//! Holds     only a checked backup has the name of one.
+//! Never     decides which backup goes.
 
 use crate::failure::{Failure, Outcome};
 use std::{
+    collections::BTreeMap,
     fs::{self, DirBuilder, File, TryLockError},
-    io,
+    io::{self, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 /// The form of a name: the cluster's id, and the time in UTC. `#` stands for a hexadecimal digit.
 const NAME: &str = "cairn-################-########T######.###Z.db";
 const CLUSTER_BYTES: usize = "cairn-################".len();
+/// The note that holds a backup has its name and this ending.
+const HOLD_ENDING: &str = ".held";
+/// A backup has this name and `.part` until it is checked. Every attempt uses the same.
+pub const UNCHECKED: &str = "cairn-backup";
 
 #[derive(Clone, Debug)]
 pub struct Backup {
     pub name: String,
     pub made: SystemTime,
     pub bytes: u64,
+    pub held: bool,
 }
 
 pub struct Shelf {
     pub dir: PathBuf,
-    _lock: File,
+    /// The directory itself.
+    lock: File,
 }
 
 /// Returns the name of a backup that is made now.
@@ -40,25 +47,32 @@ pub fn name(cluster_id: u64) -> String {
     )
 }
 
+/// Returns whether two names of backups have the same cluster id.
+pub fn same_cluster(first: &str, second: &str) -> bool {
+    first[..CLUSTER_BYTES] == second[..CLUSTER_BYTES]
+}
+
 fn is_name(name: &str) -> bool {
     let fits = |(byte, form): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { byte == form };
     name.len() == NAME.len() && name.bytes().zip(NAME.bytes()).all(fits)
 }
 
 impl Shelf {
-    /// Makes the directory if it is missing, and locks it.
+    /// Makes the directory if it is missing, locks it, and removes what a killed run has left.
     pub fn open(dir: &Path) -> Outcome<Shelf> {
         let failed = |error: io::Error| Failure::from(error).at(dir.display());
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         let lock = File::open(dir).map_err(failed)?;
-        match lock.try_lock() {
-            Ok(()) => Ok(Shelf { dir: dir.to_owned(), _lock: lock }),
-            Err(TryLockError::WouldBlock) => Err(Failure::error(format!(
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Failure::error(format!(
                 "another backup writes to {}: stop it, or name another directory",
                 dir.display()
-            ))),
-            Err(TryLockError::Error(error)) => Err(failed(error)),
-        }
+            )),
+            TryLockError::Error(error) => failed(error),
+        })?;
+        let shelf = Shelf { dir: dir.to_owned(), lock };
+        shelf.remove(&format!("{UNCHECKED}.part")).map_err(failed)?;
+        Ok(shelf)
     }
 
     /// Lists the backups, the newest first.
@@ -68,26 +82,48 @@ impl Shelf {
             let entry = entry?;
             if let Some(name) = entry.file_name().into_string().ok().filter(|name| is_name(name)) {
                 let metadata = entry.metadata()?;
-                backups.push(Backup { name, made: metadata.modified()?, bytes: metadata.len() });
+                let held = self.dir.join(format!("{name}{HOLD_ENDING}")).try_exists()?;
+                backups.push(Backup { name, made: metadata.modified()?, bytes: metadata.len(), held });
             }
         }
         backups.sort_by(|a, b| (b.made, &b.name).cmp(&(a.made, &a.name)));
         Ok(backups)
     }
 
-    /// Removes backups beyond the newest `count`, and those older than `age`. Zero means no limit. Returns their names.
-    pub fn prune(&self, newest: &str, count: usize, age: Duration) -> io::Result<Vec<String>> {
-        let is_earlier = |backup: &Backup| {
-            backup.name != newest && backup.name[..CLUSTER_BYTES] == newest[..CLUSTER_BYTES]
-        };
-        let mut removed = Vec::new();
-        for (backup, newer) in self.list()?.into_iter().filter(is_earlier).zip(1..) {
-            let too_old = !age.is_zero() && backup.made.elapsed().is_ok_and(|elapsed| elapsed > age);
-            if too_old || count > 0 && newer >= count {
-                fs::remove_file(self.dir.join(&backup.name))?;
-                removed.push(backup.name);
+    /// Returns the reasons of all holds by the names of their backups, also of those that are gone.
+    pub fn holds(&self) -> io::Result<BTreeMap<String, String>> {
+        let mut holds = BTreeMap::new();
+        for entry in fs::read_dir(&self.dir)? {
+            let entry = entry?;
+            let file = entry.file_name();
+            if let Some(name) = file.to_str().and_then(|file| file.strip_suffix(HOLD_ENDING))
+                && is_name(name)
+            {
+                let note = fs::read(entry.path())?;
+                let reason = String::from_utf8_lossy(&note).lines().next().map(str::to_owned);
+                holds.insert(name.to_owned(), reason.unwrap_or_else(|| "its note gives no reason".into()));
             }
         }
-        Ok(removed)
+        Ok(holds)
+    }
+
+    /// Writes a durable note that keeps a backup.
+    pub fn hold(&self, name: &str, reason: &str) -> io::Result<()> {
+        let mut note = File::create(self.dir.join(format!("{name}{HOLD_ENDING}")))?;
+        note.write_all(format!("{reason}\n").as_bytes())?;
+        note.sync_all()?;
+        self.lock.sync_all()
+    }
+
+    pub fn forget_hold(&self, name: &str) -> io::Result<()> {
+        self.remove(&format!("{name}{HOLD_ENDING}"))
+    }
+
+    /// Removes a file, unless it is gone already.
+    pub fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 }

@@ -1,0 +1,156 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `--keep` and `--keep-for`: which old backups go, and which are held because later ones have lost data.
+//!
+//! Owns      that decision, and what is known about the content of each backup.
+//! Holds     1. the backup that was just made is never removed, even if the clock is wrong;
+//!           2. a backup is compared with the next one and with the newest before it is removed;
+//!           3. every hold is durable before the first removal, and the oldest backup goes first. So a run that is
+//!              killed leaves the next run the same pairs to compare.
+//! Never     removes a held backup, or a file that does not have the name of a backup of the same cluster.
+
+use super::{
+    content::Content,
+    shelf::{Backup, Shelf, same_cluster},
+};
+use crate::failure::{Failure, Outcome};
+use std::{collections::BTreeMap, fs::File, io, time::Duration};
+
+pub struct Retention {
+    /// Zero means no limit.
+    count_max: usize,
+    /// Zero means no limit.
+    age_max: Duration,
+    /// By the name of the backup. A schedule reads each file once. `None` stands for a damaged file.
+    contents: BTreeMap<String, Option<Content>>,
+}
+
+/// The outcome of the comparisons.
+#[derive(Default)]
+pub struct Decision {
+    /// The backups to remove, the oldest first.
+    pub expired: Vec<String>,
+    /// The held backups, each with the reason.
+    pub held: BTreeMap<String, String>,
+}
+
+impl Retention {
+    pub fn new(count_max: usize, age_max: Duration) -> Retention {
+        Retention { count_max, age_max, contents: BTreeMap::new() }
+    }
+
+    /// Holds the backups that `newest` cannot replace, and names those that may go.
+    pub async fn decide(&mut self, shelf: &Shelf, newest: &str, content: Content) -> Outcome<Decision> {
+        if self.count_max == 0 && self.age_max.is_zero() {
+            return Ok(Decision::default());
+        }
+        let mut earlier = shelf.list()?;
+        earlier.retain(|backup| backup.name != newest && same_cluster(&backup.name, newest));
+        self.contents.retain(|name, _| earlier.iter().any(|backup| backup.name == *name));
+        self.contents.insert(newest.to_owned(), Some(content));
+        let mut decision = Decision::default();
+        let released = take_holds(shelf, newest, &earlier, &mut decision)?;
+        let (mut kept, mut behind_hold) = (1, false);
+        for (at, backup) in earlier.iter().enumerate() {
+            if decision.held.contains_key(&backup.name) {
+                behind_hold = true;
+                continue;
+            }
+            let expired = self.is_expired(backup, kept);
+            // The one before the newest is compared at once, so that the operator hears of a loss early.
+            if (expired || at == 0) && released.as_ref().is_none_or(|released| backup.name > *released) {
+                let mut loss = self.sudden_loss(shelf, backup, &earlier[..at], content).await;
+                if loss.is_none() && !behind_hold {
+                    loss = self.gradual_loss(shelf, backup, content, &decision).await;
+                }
+                if let Some(reason) = loss {
+                    shelf.hold(&backup.name, &reason)?;
+                    decision.held.insert(backup.name.clone(), reason);
+                    behind_hold = true;
+                    continue;
+                }
+            }
+            if expired { decision.expired.push(backup.name.clone()) } else { kept += 1 }
+        }
+        decision.expired.reverse();
+        Ok(decision)
+    }
+
+    fn is_expired(&self, backup: &Backup, newer: usize) -> bool {
+        let too_old = !self.age_max.is_zero() && backup.made.elapsed().is_ok_and(|age| age > self.age_max);
+        too_old || self.count_max > 0 && newer >= self.count_max
+    }
+
+    /// Compares a backup with the next sound one among the `newer` ones, or else with the newest.
+    async fn sudden_loss(
+        &mut self,
+        shelf: &Shelf,
+        backup: &Backup,
+        newer: &[Backup],
+        newest: Content,
+    ) -> Option<String> {
+        let own = match self.content(shelf, &backup.name).await {
+            Ok(own) => own?,
+            Err(failure) => return Some(format!("it cannot be compared: {failure}")),
+        };
+        for next in newer.iter().rev() {
+            if let Ok(Some(next)) = self.content(shelf, &next.name).await {
+                return own.loss_in(&next);
+            }
+        }
+        own.loss_in(&newest)
+    }
+
+    /// Finds a store that shrank in small steps. One held backup of about that size is enough.
+    async fn gradual_loss(
+        &mut self,
+        shelf: &Shelf,
+        backup: &Backup,
+        newest: Content,
+        decision: &Decision,
+    ) -> Option<String> {
+        let own = self.contents.get(&backup.name).copied().flatten()?;
+        let loss = own.loss_in(&newest)?;
+        for name in decision.held.keys() {
+            if let Ok(Some(held)) = self.content(shelf, name).await
+                && own.shrinkage_in(&held).is_none()
+            {
+                return None;
+            }
+        }
+        Some(loss)
+    }
+
+    /// Returns `None` for a damaged file, and an error for one that cannot be opened.
+    async fn content(&mut self, shelf: &Shelf, name: &str) -> Outcome<Option<Content>> {
+        if let Some(known) = self.contents.get(name) {
+            return Ok(*known);
+        }
+        let file = File::open(shelf.dir.join(name))?;
+        // The listener for metrics and the signals need this thread.
+        let read = tokio::task::spawn_blocking(move || Content::read(&file).ok()).await;
+        let content = read.map_err(|error| Failure::error(error.to_string()))?;
+        self.contents.insert(name.to_owned(), content);
+        Ok(content)
+    }
+}
+
+/// Puts the holds of this cluster into `decision`. Returns the newest held backup that the operator has taken away:
+/// that decides for the older ones too, so its note stays as long as one of them does.
+fn take_holds(
+    shelf: &Shelf,
+    newest: &str,
+    earlier: &[Backup],
+    decision: &mut Decision,
+) -> io::Result<Option<String>> {
+    let mut released = None;
+    for (name, reason) in shelf.holds()?.into_iter().filter(|(name, _)| same_cluster(name, newest)) {
+        if earlier.iter().any(|backup| backup.name == name) {
+            decision.held.insert(name, reason);
+        } else if earlier.iter().any(|backup| backup.name < name && !backup.held) {
+            released = Some(name);
+        } else {
+            shelf.forget_hold(&name)?;
+        }
+    }
+    Ok(released)
+}
