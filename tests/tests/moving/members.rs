@@ -1,11 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `recover` and `member replace` repair a cluster.
 
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+
 use cairn_tests::cluster::leader;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Content, Running, cairnctl, etcdctl, fill, into, refused, revision, write};
+use crate::support::{Content, Running, cairnctl, etcdctl, fill, into, refused, revision, run, write};
 
 async fn three() -> Vec<Server> {
     let mut members: Vec<Server> = (0..3).map(|_| Server::idle(Program::cairn())).collect();
@@ -69,6 +73,8 @@ async fn a_dead_member_and_a_leader_are_replaced_across_interruptions() {
         (format!("m{leader} x --peer-urls={unused}"), format!("start or replace m{dead} first")),
         (format!("m{dead} x --peer-urls={taken}"), format!("m{third} has these peer URLs")),
         (format!("m{dead} m{third} --peer-urls={unused}"), "another name".into()),
+        (format!("m{dead} m{third} --peer-urls={taken}"), "would shrink the cluster".into()),
+        (format!("m{leader} m{third} --peer-urls={taken}"), "would shrink the cluster".into()),
         (format!("typo x --peer-urls={unused}"), "no member typo".into()),
     ] {
         refused(&format!("--endpoints={} member replace {arguments}", members[leader].url()), 1, &words);
@@ -77,4 +83,68 @@ async fn a_dead_member_and_a_leader_are_replaced_across_interruptions() {
     members[leader].ended().await;
     new.iter().for_each(|member| content.is_served_by(member));
     assert_eq!(etcdctl(&members[third], "member list").matches(", false").count(), 3, "all three vote");
+}
+
+/// Sends a signal to `cairnctl` once it has printed these words. Returns its status and its last line of errors.
+fn interrupted(line: &str, words: &str, signal: Signal) -> (Option<i32>, String) {
+    let mut command = Command::new(tools::cairnctl());
+    let mut child =
+        command.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs");
+    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
+    let said = lines.any(|line| line.contains(words));
+    kill_process(Pid::from_child(&child), signal).expect("our child");
+    let output = child.wait_with_output().expect("our child");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(said, "{line} did not say {words:?}: {errors}");
+    (output.status.code(), errors.lines().last().unwrap_or_default().to_owned())
+}
+
+#[tokio::test]
+async fn a_frozen_first_endpoint_is_replaced_after_a_kill_and_a_mistyped_url() {
+    let Some(_) = tools::etcd() else { return };
+    let members = three().await;
+    let (content, leader) = (Content::of(&members[0]), leader(&members).await);
+    let frozen = (leader + 1) % 3;
+    members[frozen].signal(Signal::STOP);
+    let at = format!("--command-timeout=1s --endpoints={},{}", members[frozen].url(), members[leader].url());
+    let (mut new, wrong) = (Server::idle(Program::cairn()), Server::idle(Program::cairn()));
+    let [line, mistyped] = [&new, &wrong]
+        .map(|member| format!("{at} member replace m{frozen} n --peer-urls={}", member.peer_url()));
+    interrupted(&mistyped, "removed", Signal::KILL);
+    let last = format!("m{frozen} is removed, n is a learner: run the same command again");
+    assert_eq!(interrupted(&mistyped, "start it", Signal::TERM), (Some(143), last));
+
+    let at = format!("--endpoints={}", members[leader].url());
+    refused(&format!("{at} member replace m{leader} n --peer-urls={}", wrong.peer_url()), 1, "name that one");
+    let (_, said) = run(&tools::cairnctl(), &line);
+    let advice = said.lines().last().and_then(|line| line.split('`').nth(1)).expect("a command");
+    cairnctl(&advice.replace("cairnctl", &at));
+    let running = Running::start(&format!("{line} --client-urls={}", new.url()));
+    let flags = running.says("start it") + " " + &running.says("--listen-client-urls");
+    new.give(flags.split(' ').filter(|word| word.starts_with("--")).map(str::to_owned));
+    new.begin();
+    running.says("done: n is one of 3 members");
+    running.succeeds();
+    assert!(cairnctl(&line).contains("nothing to do"));
+    content.is_served_by(&new);
+    assert!(cairnctl(&format!("{at} move-leader n")).contains("Leadership transferred"));
+}
+
+#[tokio::test]
+async fn a_replacement_that_is_killed_after_the_promotion_is_finished_by_the_same_command() {
+    let (old, mut new) = (Server::start(Program::cairn()).await, Server::idle(Program::cairn()));
+    let line = format!(
+        "--endpoints={},{} member replace test n --peer-urls={}",
+        old.url(),
+        new.url(),
+        new.peer_url()
+    );
+    let running = Running::start(&line);
+    new.give(running.says("start it").split(' ').filter(|word| word.starts_with("--")).map(str::to_owned));
+    new.begin();
+    // The cluster refuses the removal until its voters have been connected for five seconds.
+    running.says("has caught up, and votes");
+    drop(running);
+    assert!(cairnctl(&line).contains("done: n is one of 1 members"));
+    assert!(cairnctl(&format!("--endpoints={} lease list", new.url())).contains("found 0 leases"));
 }

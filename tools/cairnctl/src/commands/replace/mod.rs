@@ -1,27 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `member replace`: puts a new member in the place of an old one.
 //!
-//! Owns      the loop that looks at the cluster and takes one step.
-//! Holds     each step follows from the membership alone, so the same command continues after an interruption.
+//! Owns      the loop that surveys the cluster and takes one step, and the last line of a run that fails.
+//! Holds     each step follows from what the cluster holds, so the same command continues after an interruption.
 //! Never     starts or stops a process: it says how to start the new member, and waits.
 
+mod intent;
 mod plan;
+mod request;
+mod start;
+mod survey;
 
 use super::{Call, Command, Run};
 use crate::{
-    connect::{Client, Connector, Endpoint},
+    connect::{Client, Connector},
     failure::{Failure, Outcome},
     flags::{Flag, Kind, duration, switch},
+    interrupt::until_signal,
     json::Object,
     report::{JSON, Report},
+    text,
 };
-use cairn_core::urls::{check_announced, printed};
 use cairn_proto::{errors, etcdserverpb as pb};
+use intent::Intent;
 use plan::{Seen, Step};
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use request::{Refusal, Request};
+use std::time::{Duration, Instant};
+use survey::Survey;
 
 pub const COMMAND: Command = Command {
     name: "replace",
@@ -29,6 +34,7 @@ pub const COMMAND: Command = Command {
     about: "Adds a learner, promotes it once it has caught up, and removes the old member",
     flags: &[
         Flag::new("peer-urls", Kind::List, "", "Peer URLs of the new member"),
+        Flag::new("client-urls", Kind::List, "", "Its client URLs, for the flags that are printed"),
         duration("wait-for", "30m", "Give up after this time; the same command continues later"),
         switch("old-is-gone", "Go on although neither member is in the cluster"),
         JSON,
@@ -36,207 +42,238 @@ pub const COMMAND: Command = Command {
     run: Run::Leaf(|call| Box::pin(replace(call))),
 };
 
-/// The pause before another look, while the cluster is not ready for a step.
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
+/// The pause before another survey, while the cluster is not ready for a step.
+const SURVEY_PAUSE: Duration = Duration::from_millis(250);
+/// Refusals that a later survey outdates.
+const PASSING: [errors::WireError; 4] =
+    [errors::LEARNER_NOT_READY, errors::NOT_LEADER, errors::MEMBER_NOT_LEARNER, errors::MEMBER_NOT_FOUND];
 
-struct Replacing {
-    connector: Connector,
+struct Replacement {
+    request: Request,
+    survey: Survey,
     report: Report,
-    /// Connections to the members that answer, by id.
-    clients: BTreeMap<u64, Client>,
     old_id: Option<u64>,
-    new_name: String,
-    peer_urls: Vec<String>,
+    /// Whether this run or an earlier one has asked for a change.
+    begun: bool,
+    /// Whether the [`Intent`] is written, or the cluster cannot take it.
+    recorded: bool,
+    /// The members after the last survey or change.
+    members: Vec<pb::Member>,
     /// The last step that succeeded.
     last: Option<Step>,
+    /// What the operator does after a failure, if it is not to run the same command again.
+    advice: Option<String>,
 }
 
 async fn replace(call: Call) -> Outcome {
-    let (values, urls) = (&call.values, call.values.list("peer-urls"));
-    let ([old, new], false) = (call.arguments.as_slice(), urls.is_empty()) else {
-        return Err(Failure::arguments("member replace needs the old member, the new name, and --peer-urls"));
-    };
-    // The old member may be removed before the cluster sees these URLs.
-    for url in &urls {
-        check_announced(url).map_err(|why| Failure::arguments(format!("--peer-urls: {why}")))?;
-    }
-    let mut replacing = Replacing {
-        connector: Connector::new(values)?,
-        report: Report::new(values)?,
-        clients: BTreeMap::new(),
-        old_id: None,
-        new_name: new.clone(),
-        peer_urls: urls.iter().map(|url| printed(url)).collect(),
-        last: None,
-    };
-    let (_, members) = replacing.look().await?;
-    replacing.identify(&members, old, values.switch("old-is-gone")).map_err(Failure::error)?;
-    let began = Instant::now();
-    while replacing.last != Some(Step::Done) {
-        let Err(failure) = replacing.step().await else { continue };
-        let passing = [errors::LEARNER_NOT_READY, errors::NOT_LEADER, errors::MEMBER_NOT_LEARNER];
-        if !failure.transient && !passing.into_iter().any(|error| failure.is(error)) {
-            return Err(failure);
-        }
-        if began.elapsed() >= values.duration("wait-for") {
-            return Err(Failure::error(format!(
-                "gave up waiting: {failure}; the same command continues from here"
-            )));
-        }
-        replacing.report.status("waiting", Object::new(), &format!("waiting: {failure}"))?;
-        tokio::time::sleep(LOOK_PAUSE).await;
-    }
-    Ok(())
+    let mut replacement = Replacement::new(&call).map_err(|failure| {
+        failure.and_line("This run changed nothing: run `cairnctl member replace --help` for the usage")
+    })?;
+    let outcome = until_signal(replacement.run(call.values.duration("wait-for"))).await;
+    outcome.map_err(|failure| failure.and_line(replacement.last_lines()))
 }
 
-impl Replacing {
-    /// Lists the members, and asks each voter for its status. Also returns the client that listed them.
-    async fn look(&mut self) -> Outcome<(Client, Vec<Seen>)> {
-        let mut known = std::mem::take(&mut self.clients);
-        let client = match known.iter().find(|(id, _)| Some(**id) != self.old_id) {
-            Some((_, client)) => client.clone(),
-            None => self.connector.connect().await?,
-        };
-        let listed =
-            client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable: true })).await;
-        self.connector.rotate();
-        let mut members = Vec::new();
-        for member in listed
-            .map_err(|failure| failure.at("list the members (without a quorum, see `recover`)"))?
-            .members
-        {
-            let answer =
-                if member.is_learner { None } else { self.ask(&member, known.remove(&member.id)).await };
-            let (answers, leads) =
-                (answer.is_some(), answer.as_ref().is_some_and(|(_, leader)| *leader == member.id));
-            self.clients.extend(answer.map(|(client, _)| (member.id, client)));
-            members.push(Seen { member, answers, leads });
-        }
-        Ok((client, members))
+impl Replacement {
+    fn new(call: &Call) -> Outcome<Replacement> {
+        Ok(Replacement {
+            request: Request::new(call)?,
+            survey: Survey::new(Connector::new(&call.values)?),
+            report: Report::new(&call.values)?,
+            old_id: None,
+            begun: false,
+            recorded: false,
+            members: Vec::new(),
+            last: None,
+            advice: None,
+        })
     }
 
-    /// Returns a connection to a member and its leader, if it answers and has one.
-    async fn ask(&mut self, member: &pb::Member, known: Option<Client>) -> Option<(Client, u64)> {
-        let status = async |client: Option<Client>| {
-            let client = client?;
-            let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await.ok()?;
-            (status.header?.member_id == member.id && status.leader != 0).then_some((client, status.leader))
-        };
-        if let Some(answer) = status(known).await {
-            return Some(answer);
-        }
-        for endpoint in member.client_urls.iter().map(|url| Endpoint::parse(url)) {
-            let Some(answer) = status(self.connector.connect_to(&endpoint).await.ok()).await else {
-                continue;
-            };
-            // The old member may be the only endpoint that the operator named.
-            if !self.connector.endpoints.contains(&endpoint) {
-                self.connector.endpoints.push(endpoint);
+    async fn run(&mut self, timeout: Duration) -> Outcome {
+        let began = Instant::now();
+        self.identify().await?;
+        while self.last != Some(Step::Done) {
+            let Err(failure) = self.step().await else { continue };
+            if !failure.transient && !PASSING.into_iter().any(|error| failure.is(error)) {
+                return Err(failure);
             }
-            return Some(answer);
+            if began.elapsed() >= timeout {
+                return Err(Failure::error(format!("gave up waiting: {failure}")));
+            }
+            let waited_s = began.elapsed().as_secs();
+            let sentence = format!("waiting: {failure} ({})", text::duration(Duration::from_secs(waited_s)));
+            self.report.status("waiting", Object::new().raw("waited_seconds", waited_s), &sentence)?;
+            tokio::time::sleep(SURVEY_PAUSE).await;
         }
-        None
+        Ok(())
     }
 
-    fn has_new_urls(&self, seen: &Seen) -> bool {
-        seen.member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+    /// Finds the old member, and how far an earlier run has come.
+    async fn identify(&mut self) -> Outcome {
+        let (client, members) = self.survey.members(None).await?;
+        let intent = Intent::read(&client, &self.request.new_name).await?;
+        self.old_id = self.request.identify(&members, intent).map_err(|refusal| self.refuse(refusal))?;
+        self.begun = intent.is_some() || members.iter().any(|seen| self.is_new(&seen.member));
+        self.members = members.into_iter().map(|seen| seen.member).collect();
+        Ok(())
     }
 
-    /// Finds the old member. The new one may have its name, and also its URLs if the old one is silent.
-    fn identify(&mut self, members: &[Seen], old: &str, is_gone: bool) -> Result<(), String> {
-        let is_named =
-            |seen: &&Seen| seen.member.name == old || u64::from_str_radix(old, 16) == Ok(seen.member.id);
-        let holder = members.iter().find(|seen| self.has_new_urls(seen));
-        let named: Vec<&Seen> =
-            members.iter().filter(is_named).filter(|seen| !self.has_new_urls(seen)).collect();
-        let found = match named[..] {
-            [] => holder.filter(is_named).filter(|seen| !seen.member.is_learner),
-            [one] => Some(one),
-            _ => return Err(format!("several members are called {old}: give the ID")),
-        };
-        self.old_id = found.map(|seen| seen.member.id);
-        match (found, holder) {
-            (Some(found), _) if found.member.is_learner => {
-                Err(format!("{old} is a learner: use `member remove` and `member add`"))
-            }
-            (Some(found), _) if self.has_new_urls(found) && found.answers => {
-                Err(format!("{old} runs with these peer URLs: give other ones, or stop it first"))
-            }
-            (Some(found), _) if self.has_new_urls(found) => Ok(()),
-            (_, Some(holder)) if !["", &self.new_name].contains(&holder.member.name.as_str()) => {
-                Err(format!("{} has these peer URLs: give other ones", holder.label()))
-            }
-            (None, None) if !is_gone => Err(format!(
-                "the cluster has no member {old}: if an earlier run removed it, add --old-is-gone"
-            )),
-            _ => self.check_name(members),
-        }
+    fn refuse(&mut self, refusal: Refusal) -> Failure {
+        self.advice = Some(refusal.advice);
+        Failure::error(refusal.reason)
     }
 
-    /// `--initial-cluster` cannot name two members alike.
-    fn check_name(&self, members: &[Seen]) -> Result<(), String> {
-        let stays =
-            |seen: &&Seen| !self.has_new_urls(seen) && (seen.answers || Some(seen.member.id) != self.old_id);
-        match members.iter().filter(stays).any(|seen| seen.member.name == self.new_name) {
-            true => {
-                Err(format!("a member is called {} already: give the new one another name", self.new_name))
-            }
-            false => Ok(()),
-        }
+    fn is_new(&self, member: &pb::Member) -> bool {
+        Some(member.id) != self.old_id
+            && member.peer_urls.iter().any(|url| self.request.peer_urls.contains(url))
     }
 
     async fn step(&mut self) -> Outcome {
-        let (client, members) = self.look().await?;
+        let (client, members) = self.survey.members(self.old_id).await?;
+        self.members = members.iter().map(|seen| seen.member.clone()).collect();
         let old = members.iter().find(|seen| Some(seen.member.id) == self.old_id);
-        let new = members.iter().find(|seen| Some(seen.member.id) != self.old_id && self.has_new_urls(seen));
+        let new = members.iter().find(|seen| self.is_new(&seen.member));
         // Once the work has begun, a member may be silent for a moment, so the command waits for it.
-        let refuse = if self.last.is_some() { Failure::transient } else { Failure::error };
+        let refuse = if self.begun { Failure::transient } else { Failure::error };
         let step = plan::next(&members, old, new).map_err(refuse)?;
-        let (old, new) = (old.map(Seen::label).unwrap_or_default(), &self.new_name);
-        let (event, text) = match step {
-            Step::AddLearner => {
-                let request = pb::MemberAddRequest { peer_urls: self.peer_urls.clone(), is_learner: true };
-                client.soon(client.cluster().member_add(request)).await?;
-                ("added", format!("added {new} as a learner"))
-            }
+        self.begun = true;
+        if matches!(step, Step::Promote(_) | Step::Remove(_)) {
+            self.record(&client).await?;
+        }
+        let (old, new) = (old.map(Seen::label).unwrap_or_default(), self.request.new_name.clone());
+        match step {
+            Step::AddLearner => self.add(&client, &members).await?,
             Step::AwaitStart if self.last == Some(step) => {
-                return Err(Failure::transient(format!("{new} has not started")));
+                return Err(Failure::transient(format!("{new} has not started, or still copies the data")));
             }
-            Step::AwaitStart => {
-                ("start", format!("start it on an empty data directory with: {}", self.flags(&members)))
-            }
-            Step::Promote(id) => {
-                client.soon(client.cluster().member_promote(pb::MemberPromoteRequest { id })).await?;
-                ("promoted", format!("{new} has caught up, and votes"))
-            }
+            Step::AwaitStart => self.explain_start(&members)?,
+            Step::Promote(id) => self.promote(&client, id, &members).await?,
             Step::MoveLeader { from, to } => {
-                let leader = &self.clients[&from];
+                let leader = &self.survey.clients[&from];
                 leader
                     .soon(leader.maintenance().move_leader(pb::MoveLeaderRequest { target_id: to }))
                     .await?;
-                ("moved", format!("{old} handed the lead to {new}"))
+                self.event("moved", &format!("{old} handed the lead to {new}"))?;
             }
             Step::Remove(id) => {
-                client.soon(client.cluster().member_remove(pb::MemberRemoveRequest { id })).await?;
-                ("removed", format!("removed {old}"))
+                let request = pb::MemberRemoveRequest { id };
+                self.members = client.soon(client.cluster().member_remove(request)).await?.members;
+                self.event("removed", &format!("removed {old}"))?;
             }
-            Step::Done => ("done", format!("done: {new} is one of {} members", members.len())),
-        };
+            Step::Done => self.finish(&client).await?,
+        }
         self.last = Some(step);
-        let flags = if step == Step::AwaitStart { self.flags(&members) } else { String::new() };
-        self.report.event(event, Object::new().text("flags", &flags), &text)
+        Ok(())
     }
 
-    /// Returns the flags with which the new member joins.
-    fn flags(&self, members: &[Seen]) -> String {
-        let mut cluster = Vec::new();
-        for seen in members {
-            let name = if self.has_new_urls(seen) { self.new_name.clone() } else { seen.label() };
-            cluster.extend(seen.member.peer_urls.iter().map(|url| format!("{name}={url}")));
+    fn event(&self, name: &str, sentence: &str) -> Outcome {
+        self.report.event(name, Object::new(), sentence)
+    }
+
+    /// Writes the [`Intent`] before a step after which the membership alone would mislead the next run.
+    async fn record(&mut self, client: &Client) -> Outcome {
+        let Some(old_id) = self.old_id.filter(|_| !self.recorded) else { return Ok(()) };
+        match Intent::to_replace(old_id).write(client, &self.request.new_name).await {
+            // An alarm may be the very reason for the replacement.
+            Err(failure) if failure.is(errors::NO_SPACE) || failure.is(errors::CORRUPT) => self.event(
+                "unrecorded",
+                "an alarm is on: after an interruption, you may have to finish by hand",
+            )?,
+            Err(failure) if failure.is(errors::LEASE_EXIST) => return Err(Failure::transient(failure.text)),
+            written => written?,
         }
-        let (name, cluster, urls) = (&self.new_name, cluster.join(","), self.peer_urls.join(","));
-        format!(
-            "--name={name} --initial-cluster-state=existing --initial-cluster={cluster} --initial-advertise-peer-urls={urls}"
-        )
+        self.recorded = true;
+        Ok(())
+    }
+
+    async fn add(&mut self, client: &Client, members: &[Seen]) -> Outcome {
+        let request = pb::MemberAddRequest { peer_urls: self.request.peer_urls.clone(), is_learner: true };
+        let added = client.soon(client.cluster().member_add(request)).await;
+        // A learner that never started is the likelier mistake.
+        let learner =
+            members.iter().filter(|seen| seen.member.is_learner).min_by_key(|seen| &seen.member.name);
+        self.members = match (added, learner) {
+            (Err(failure), Some(learner)) if failure.is(errors::TOO_MANY_LEARNERS) => {
+                return Err(self.refuse(Refusal::of_learner(learner)).at(failure));
+            }
+            (Err(failure), _) if failure.is(errors::UNHEALTHY) => {
+                return Err(Failure::transient("the voters have not all been connected for 5 s"));
+            }
+            (added, _) => added?.members,
+        };
+        self.event("added", &format!("added {} as a learner", self.request.new_name))
+    }
+
+    /// Scripts take every flag in the first line, and add their own addresses. So the addresses have another line.
+    fn explain_start(&self, members: &[Seen]) -> Outcome {
+        let say = |event: &str, words: &str, flags: String| {
+            self.report.event(event, Object::new().text("flags", &flags), &format!("{words}: {flags}"))
+        };
+        say("start", "start it on an empty data directory with", start::join_flags(&self.request, members))?;
+        let model = members.iter().find(|seen| !seen.member.client_urls.is_empty());
+        let model = model.map(|seen| seen.member.clone()).unwrap_or_default();
+        say("listen", "and with these addresses, or your own", start::listen_flags(&self.request, &model))?;
+        if start::needs_tls(&self.request, &model) {
+            self.event("tls", "and with the TLS flags of the others, and certificates that name its host")?;
+        }
+        Ok(())
+    }
+
+    async fn promote(&mut self, client: &Client, id: u64, members: &[Seen]) -> Outcome {
+        let new = &self.request.new_name;
+        self.members =
+            match client.soon(client.cluster().member_promote(pb::MemberPromoteRequest { id })).await {
+                Err(failure) if failure.is(errors::LEARNER_NOT_READY) => {
+                    let goal = members.iter().map(|seen| seen.applied_index).max().unwrap_or_default();
+                    return Err(Failure::transient(match members.iter().find(|seen| seen.member.id == id) {
+                        Some(seen) if seen.answers => {
+                            format!("{new} has {} of {goal} log entries", seen.applied_index)
+                        }
+                        _ => format!("{new} has not caught up, and does not answer"),
+                    }));
+                }
+                promoted => promoted?.members,
+            };
+        self.event("promoted", &format!("{new} has caught up, and votes"))
+    }
+
+    async fn finish(&self, client: &Client) -> Outcome {
+        let Request { old, new_name, .. } = &self.request;
+        Intent::clear(client, new_name).await?;
+        if self.last.is_none() {
+            self.event("unchanged", &format!("nothing to do: {old} is gone, and {new_name} votes"))?;
+        }
+        let endpoints = self.endpoints();
+        let sentence = format!("give clients and contexts these endpoints: {endpoints}");
+        self.report.event("endpoints", Object::new().text("endpoints", &endpoints), &sentence)?;
+        self.event("done", &format!("done: {new_name} is one of {} members", self.members.len()))
+    }
+
+    /// Returns the client URLs of the voters that stay.
+    fn endpoints(&self) -> String {
+        let staying =
+            self.members.iter().filter(|member| !member.is_learner && Some(member.id) != self.old_id);
+        staying.flat_map(|member| member.client_urls.clone()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Says in which state a failed run leaves the cluster, and which command continues.
+    fn last_lines(&self) -> String {
+        let advice = self.advice.as_deref().unwrap_or("run the same command again");
+        if !self.begun {
+            return format!("This run changed nothing: {advice}");
+        }
+        let Request { old, new_name, .. } = &self.request;
+        let new = match self.members.iter().find(|member| self.is_new(member)) {
+            None => "is not added",
+            Some(member) if member.is_learner => "is a learner",
+            Some(_) => "votes",
+        };
+        let has_old = self.members.iter().any(|member| Some(member.id) == self.old_id);
+        let state =
+            format!("{old} {}, {new_name} {new}: {advice}", if has_old { "votes" } else { "is removed" });
+        // The old member may be the only endpoint of the command, and its removal may be under way.
+        match self.endpoints().as_str() {
+            "" => state,
+            endpoints => format!("Without {old}, the cluster is at --endpoints={endpoints}\n{state}"),
+        }
     }
 }

@@ -14,6 +14,8 @@ pub struct Seen {
     pub member: Member,
     pub answers: bool,
     pub leads: bool,
+    /// Zero if it does not answer.
+    pub applied_index: u64,
 }
 
 impl Seen {
@@ -54,7 +56,11 @@ pub fn next(members: &[Seen], old: Option<&Seen>, new: Option<&Seen>) -> Result<
         // A silent voter adds nothing to the quorum, and a cluster of three refuses a learner while it has one.
         (Some(old), None) if !old.answers && !answering.is_empty() => Step::Remove(old.member.id),
         (_, None) => Step::AddLearner,
-        (_, Some(new)) if new.member.is_learner && new.member.name.is_empty() => Step::AwaitStart,
+        (_, Some(new)) if new.member.name.is_empty() => Step::AwaitStart,
+        // The leader would promote a learner that froze after it had caught up, and the quorum would grow.
+        (Some(_), Some(new)) if new.member.is_learner && !new.answers => {
+            return Err(format!("{} does not answer at its client URLs", new.label()));
+        }
         (_, Some(new)) if new.member.is_learner => Step::Promote(new.member.id),
         (Some(old), Some(new)) if old.leads => Step::MoveLeader { from: old.member.id, to: new.member.id },
         (Some(old), Some(_)) => Step::Remove(old.member.id),
@@ -71,7 +77,7 @@ mod tests {
         let seen = |(word, id): (&str, u64)| {
             let name = word.trim_matches(['*', '-', '?']).to_owned();
             let member = Member { id, name, is_learner: word.contains('?'), ..Member::default() };
-            Seen { member, answers: !word.contains('-'), leads: word.contains('*') }
+            Seen { member, answers: !word.contains('-'), leads: word.contains('*'), applied_index: 0 }
         };
         let members: Vec<Seen> = cluster.split(' ').zip(1..).map(seen).collect();
         let named = |name: &str| members.iter().find(|seen| seen.member.name == name);
@@ -94,6 +100,11 @@ mod tests {
         ] {
             assert_eq!(step(cluster), Ok(wanted), "{cluster}");
         }
+    }
+
+    #[test]
+    fn a_silent_learner_does_not_join_the_old_voters() {
+        assert!(step("old* new?-").is_err_and(|why| why.contains("new does not answer")));
     }
 
     #[test]

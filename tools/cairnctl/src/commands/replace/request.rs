@@ -1,0 +1,151 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the operator asks `member replace` for, and whether that fits the cluster.
+//!
+//! Owns      the search for the old member, and the refusals before the first step.
+//! Holds     a voter counts as the new member only if an earlier run recorded that it replaces the old one.
+//! Never     asks a member.
+
+use super::{intent::Intent, plan::Seen};
+use crate::{
+    commands::Call,
+    failure::{Failure, Outcome},
+};
+use cairn_core::urls::{check_announced, printed};
+
+pub struct Request {
+    /// A name or an id.
+    pub old: String,
+    pub new_name: String,
+    pub peer_urls: Vec<String>,
+    /// Empty if the operator has named none.
+    pub client_urls: Vec<String>,
+    old_is_gone: bool,
+}
+
+/// Why the command does not go on.
+pub struct Refusal {
+    pub reason: String,
+    /// What the operator does next. It names a command.
+    pub advice: String,
+}
+
+impl Refusal {
+    fn new(reason: String) -> Refusal {
+        Refusal { reason, advice: "run `cairnctl member list` to see the members".into() }
+    }
+
+    /// Names a learner that takes the place which the new member needs.
+    pub fn of_learner(learner: &Seen) -> Refusal {
+        let (label, urls) = (learner.label(), learner.member.peer_urls.join(","));
+        Refusal {
+            reason: format!("the learner {label} at {urls} is in the way"),
+            advice: format!("run `cairnctl member remove {:x}` first", learner.member.id),
+        }
+    }
+}
+
+impl Request {
+    pub fn new(call: &Call) -> Outcome<Request> {
+        // The old member may be removed before the cluster sees these URLs.
+        let urls = |flag: &str| -> Outcome<Vec<String>> {
+            let checked = |url: &String| match check_announced(url) {
+                Ok(()) => Ok(printed(url)),
+                Err(why) => Err(Failure::arguments(format!("--{flag}: {why}"))),
+            };
+            call.values.list(flag).iter().map(checked).collect()
+        };
+        let (peer_urls, client_urls) = (urls("peer-urls")?, urls("client-urls")?);
+        match call.arguments.as_slice() {
+            [old, new] if !old.is_empty() && !new.is_empty() && !peer_urls.is_empty() => Ok(Request {
+                old: old.clone(),
+                new_name: new.clone(),
+                peer_urls,
+                client_urls,
+                old_is_gone: call.values.switch("old-is-gone"),
+            }),
+            _ => {
+                Err(Failure::arguments("member replace needs the old member, the new name, and --peer-urls"))
+            }
+        }
+    }
+
+    pub fn has_new_urls(&self, seen: &Seen) -> bool {
+        seen.member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+    }
+
+    /// Returns the id of the old member, or `None` if it is gone. `intent` is the record of an earlier run.
+    pub fn identify(&self, members: &[Seen], intent: Option<Intent>) -> Result<Option<u64>, Refusal> {
+        let is_recorded = |seen: &Seen| intent == Some(Intent::to_replace(seen.member.id));
+        let was_removed = intent.is_some() && !members.iter().any(is_recorded);
+        let found = self.find_old(members, was_removed)?;
+        let holder = members.iter().find(|seen| self.has_new_urls(seen));
+        let Request { old, new_name, .. } = self;
+        let reason = match (found, holder) {
+            (Some(found), _) if found.member.is_learner => {
+                format!("{old} is a learner: use `member remove` and `member add`")
+            }
+            (Some(found), _) if self.has_new_urls(found) && found.answers => {
+                format!("{old} runs with these peer URLs: give other ones, or stop it first")
+            }
+            (_, Some(holder))
+                if !found.is_some_and(|found| self.has_new_urls(found))
+                    && !["", new_name].contains(&holder.member.name.as_str()) =>
+            {
+                format!("{} has these peer URLs: give other ones", holder.label())
+            }
+            (Some(found), Some(holder))
+                if !self.has_new_urls(found) && !holder.member.is_learner && !is_recorded(found) =>
+            {
+                format!("{} votes already, so removing {old} would shrink the cluster", holder.label())
+            }
+            (Some(found), _) if was_removed && found.member.name != *new_name => {
+                format!("{new_name} already replaces a removed member: name that one, not {old}")
+            }
+            (None, None) if !self.old_is_gone && !was_removed => {
+                format!("the cluster has no member {old}: if it was removed, add --old-is-gone")
+            }
+            _ => return self.check_others(members, found).map(|()| found.map(|seen| seen.member.id)),
+        };
+        Err(Refusal::new(reason))
+    }
+
+    /// The new member may have the name of the old one, and also its URLs if the old one is silent.
+    fn find_old<'a>(&self, members: &'a [Seen], was_removed: bool) -> Result<Option<&'a Seen>, Refusal> {
+        let old = &self.old;
+        let is_named =
+            |seen: &&Seen| seen.member.name == *old || u64::from_str_radix(old, 16) == Ok(seen.member.id);
+        let (holders, others): (Vec<&Seen>, Vec<&Seen>) =
+            members.iter().filter(is_named).partition(|seen| self.has_new_urls(seen));
+        match others[..] {
+            [] => Ok(holders.into_iter().find(|seen| !seen.member.is_learner && !was_removed)),
+            [one] => Ok(Some(one)),
+            _ => Err(Refusal::new(format!("several members are called {old}: give the ID"))),
+        }
+    }
+
+    /// Finds now what would stop the new member after a silent old one is removed.
+    fn check_others(&self, members: &[Seen], old: Option<&Seen>) -> Result<(), Refusal> {
+        let is_old = |seen: &Seen| old.is_some_and(|old| old.member.id == seen.member.id);
+        let (holders, others): (Vec<&Seen>, Vec<&Seen>) =
+            members.iter().partition(|seen| self.has_new_urls(seen));
+        if let [first, second, ..] = holders[..] {
+            let (first, second) = (first.label(), second.label());
+            return Err(Refusal::new(format!("{first} and {second} have these peer URLs: give other ones")));
+        }
+        let removes_first = old.is_some_and(|old| !old.answers) && holders.iter().all(|seen| is_old(seen));
+        let has_new_name = |seen: &Seen| seen.member.name == self.new_name;
+        if let Some(learner) =
+            others.iter().find(|seen| seen.member.is_learner && (removes_first || has_new_name(seen)))
+        {
+            return Err(Refusal::of_learner(learner));
+        }
+        // `--initial-cluster` cannot name two members alike.
+        if others.iter().any(|seen| has_new_name(seen) && (seen.answers || !is_old(seen))) {
+            let name = &self.new_name;
+            return Err(Refusal::new(format!(
+                "a member is called {name} already: give the new one another name"
+            )));
+        }
+        Ok(())
+    }
+}
