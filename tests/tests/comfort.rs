@@ -9,6 +9,9 @@ use cairn_tests::tools;
 
 const PAGE: &str = include_str!("../../docs/cairnctl.md");
 
+/// Makes `etcdctl` a link to `cairnctl`.
+const LINK: &str = "mkdir -p ~/bin; ln -s $(command -v cairnctl) ~/bin/etcdctl; PATH=~/bin:$PATH";
+
 /// Runs a line in bash with an empty home. Returns its output, and then its errors.
 fn typed(server: &Server, line: &str) -> String {
     let (program, home) = (tools::cairnctl(), server.data_dir().with_file_name("home"));
@@ -23,11 +26,17 @@ fn typed(server: &Server, line: &str) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace(&server.url(), "localhost:2379")
 }
 
-/// Starts a server, and types the page. Its first lines make a context for that server.
+/// Returns each line to type on a page, followed by its output.
+fn examples(page: &str) -> Vec<&str> {
+    let blocks = page.split("```console").skip(1).filter_map(|block| block.split("\n```").next());
+    blocks.flat_map(|block| block.split("\n$ ").skip(1)).collect()
+}
+
+/// Starts a server at the tutorial's last revision, and types the page. Its first lines make a context for that server.
 async fn after_the_page(program: Program) -> Server {
     let server = Server::start(program).await;
-    let blocks = PAGE.split("```console").skip(1).filter_map(|block| block.split("\n```").next());
-    let lines: Vec<&str> = blocks.flat_map(|block| block.split("\n$ ").skip(1)).collect();
+    typed(&server, "for n in {2..10}; do cairnctl --endpoints localhost:2379 put k $n; done");
+    let lines = examples(PAGE);
     assert!(lines.len() >= 9);
     for text in lines {
         let (line, answer) = text.split_once('\n').unwrap_or((text, ""));
@@ -42,8 +51,8 @@ async fn the_page_holds_for_cairn_and_for_etcd_and_a_history_begins_at_the_compa
     for program in [Program::cairn(), Program::etcd(&etcd)] {
         let server = after_the_page(program).await;
         let history =
-            typed(&server, "cairnctl compact 6; cairnctl history /app/db/host; cairnctl history never");
-        assert_eq!(history, "compacted revision 6\n5  oldest   \"db2\"\n");
+            typed(&server, "cairnctl compact 15; cairnctl history /app/db/host; cairnctl history never");
+        assert_eq!(history, "compacted revision 15\n14  oldest   \"db2\"\n");
     }
 }
 
@@ -72,14 +81,15 @@ async fn only_a_terminal_gets_tables_colour_and_hints() {
     let server = after_the_page(Program::cairn()).await;
     let on_terminal = |line: &str| typed(&server, &format!("script -qc '{line}' /dev/null"));
     typed(&server, "cairnctl compact 3");
-    for (line, mark) in
-        [("cairnctl member list", "┌"), ("cairnctl diff 3 0", "\x1b["), ("cairnctl get k --rev=2", "Hint: ")]
-    {
+    for (line, mark) in [
+        ("cairnctl member list", "PEER URLS"),
+        ("cairnctl diff 3 0", "\x1b["),
+        ("cairnctl get k --rev=2", "Hint: "),
+    ] {
         assert!(on_terminal(line).contains(mark) && !typed(&server, line).contains(mark), "{line}");
     }
-    assert!(
-        !on_terminal("NO_COLOR=1 cairnctl diff 3 0; cairnctl member list -w simple").contains(['┌', '\x1b'])
-    );
+    let plain = on_terminal("NO_COLOR=1 cairnctl diff 3 0; cairnctl member list -w simple");
+    assert!(!plain.contains("PEER URLS") && !plain.contains('\x1b'));
 }
 
 #[tokio::test]
@@ -96,4 +106,102 @@ async fn a_context_keeps_no_password_and_does_not_count_beside_other_endpoints()
         typed(&server, "cairnctl ctx remove local; cairnctl --context local get k")
             .contains("there is no context")
     );
+}
+
+#[tokio::test]
+async fn the_readme_the_tutorial_and_the_page_hold_in_one_shell() {
+    let server = Server::start(Program::cairn()).await;
+    let (mut script, mut wanted) =
+        (format!("exec 2>/dev/null; {LINK}; export ETCDCTL_ENDPOINTS=localhost:2379\n"), vec![]);
+    let first_pages =
+        [include_str!("../../README.md"), include_str!("../../docs/tutorial.md")].map(examples).concat();
+    // The page makes a context for the same server.
+    for text in [first_pages, vec!["unset ETCDCTL_ENDPOINTS"], examples(PAGE)].concat() {
+        let mut lines = text.lines();
+        script += &format!("{}\n", lines.next().expect("a line to type"));
+        wanted.extend(lines);
+    }
+    assert_eq!(typed(&server, &script).lines().collect::<Vec<_>>(), wanted);
+}
+
+#[tokio::test]
+async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
+    let (staging, other) = (Server::start(Program::cairn()).await, Server::start(Program::cairn()).await);
+    let elsewhere = format!("ETCDCTL_ENDPOINTS={}", other.url());
+    typed(&staging, "cairnctl ctx set staging --endpoints localhost:2379");
+    typed(&staging, &format!("{elsewhere} cairnctl put k there; cairnctl --context staging put k here"));
+    let said =
+        typed(&staging, &format!("{elsewhere} ETCDCTL_CERT=prod.pem cairnctl --context staging del k"));
+    assert_eq!(said, "1\nNote: --context staging overrules ETCDCTL_ENDPOINTS, ETCDCTL_CERT\n");
+    let said = typed(&staging, &format!("{elsewhere} ETCDCTL_CONTEXT=staging cairnctl del k"));
+    assert!(said.contains("both name a cluster"), "{said}");
+    assert_eq!(typed(&staging, &format!("{elsewhere} cairnctl get k")), "k\nthere\n");
+
+    typed(&staging, "cairnctl ctx set staging --merge --user ann");
+    for (variables, password) in
+        [("", "***"), ("ETCDCTL_USER=ann", "***"), ("ETCDCTL_USER=root", ""), (elsewhere.as_str(), "")]
+    {
+        // The command ends at its missing argument, before it would ask for a password.
+        let said = typed(
+            &staging,
+            &format!("{variables} ETCDCTL_PASSWORD=p cairnctl --context staging --debug history"),
+        );
+        assert!(
+            said.contains("_USER=ann\n") && said.contains(&format!("_PASSWORD={password}\n")),
+            "{variables}: {said}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn contexts_tell_of_dropped_settings_and_of_a_current_one_that_is_missing() {
+    let server = Server::start(Program::cairn()).await;
+    let set = "cairnctl ctx set prod --endpoints localhost:2379";
+    let said = typed(&server, &format!("{set} --cacert /ca.pem; {set} --merge; cairnctl ctx list -w json"));
+    assert!(said.contains("/ca.pem") && !said.contains("Warning"), "{said}");
+    assert!(typed(&server, set).ends_with("would have kept:\n  --cacert=/ca.pem\n"));
+    let said =
+        typed(&server, r#"echo '{"current": "gone"}' >~/.config/cairn/contexts.json; cairnctl ctx list"#);
+    assert!(said.contains("no context \"gone\", but it is current"), "{said}");
+}
+
+#[tokio::test]
+async fn mistakes_get_advice_but_not_under_the_name_etcdctl() {
+    let server = Server::start(Program::cairn()).await;
+    typed(&server, LINK);
+    for (line, advice) in [
+        ("--version", "ctl version: "),
+        ("memebr list", "Did you mean member?"),
+        ("get k --prefx", "Did you mean --prefix?"),
+        ("get k --dial-timeout=1w", "such as 90s, 1h30m or 7d"),
+        ("member list --dial-timeout=7d", "started"),
+        ("member remove typo", "no member has the name"),
+        ("move-leader typo", "no member has the name"),
+        ("txn <<< $'\\nput k v'", "ends within the success block"),
+    ] {
+        let run = |program: &str| typed(&server, &format!("{program} --endpoints=localhost:2379 {line}"));
+        assert!(run("cairnctl").contains(advice), "{line}: {}", run("cairnctl"));
+        assert!(!run("~/bin/etcdctl").contains(advice), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_terminal_gets_names_and_lines_of_80_columns() {
+    let server = after_the_page(Program::cairn()).await;
+    let write = "for n in {1..105}; do printf '%05000d' $n | cairnctl put large; done";
+    typed(
+        &server,
+        &format!("{write}; cairnctl ctx set long --endpoints=unix:$(printf %040d 1),unix:$(printf %040d 2)"),
+    );
+    for (line, wanted) in [
+        ("member list", "test  "),
+        ("endpoint status", "test  "),
+        ("ctx list", "NAME        long"),
+        ("history large", "…\"00104\" (5.0 kB) -> …\"00105\" (5.0 kB)\r\n5 earlier changes are left out"),
+        ("diff 20 0", "\"large\""),
+    ] {
+        let said = typed(&server, &format!("NO_COLOR=1 script -qc 'cairnctl {line}' /dev/null"));
+        assert!(said.contains(wanted) && said.lines().all(|line| line.chars().count() <= 80), "{said}");
+    }
+    assert!(typed(&server, "cairnctl history large").len() > 1_000_000, "a pipe gets every value");
 }

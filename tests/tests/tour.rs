@@ -15,13 +15,18 @@ use cairn_tests::tools;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// In the order in which a newcomer reads them: each goes on with the data of the one before.
-const PAGES: [&str; 5] = [
+const PAGES: [&str; 6] = [
+    include_str!("../../README.md"),
     include_str!("../../docs/tutorial.md"),
     include_str!("../../docs/cluster.md"),
     include_str!("../../docs/security-setup.md"),
     include_str!("../../docs/operating.md"),
     include_str!("../../docs/files.md"),
 ];
+
+/// Brings a new server to the revision at which the tutorial leaves it.
+const TO_REVISION_10: &str =
+    "```console\n$ for n in {2..10}; do cairnctl --endpoints localhost:2379 put k $n; done >/dev/null\n```";
 
 /// Time limit for each line, in seconds.
 const LINE_S: &str = "30";
@@ -90,8 +95,7 @@ async fn every_line_of_the_tour_answers_as_the_page_says() {
         Command::new("tar").current_dir(&dir).args(["--strip-components=1", "-xf"]).arg(archive).status();
     assert!(unpacked.expect("tar runs").success());
     let bin = dir.path().join("bin");
-    type_pages(&[include_str!("../../README.md")], 2, &bin).await;
-    type_pages(&[include_str!("../../docs/cairnctl.md")], 9, &bin).await;
+    type_pages(&[TO_REVISION_10, include_str!("../../docs/cairnctl.md")], 9, &bin).await;
     type_pages(&PAGES, 53, &bin).await;
 
     // The pages also hold for etcd's own client.
