@@ -6,7 +6,8 @@
 //!           2. a fault counts as damage only if the next reading finds exactly the same fault. A batch that proves
 //!              an earlier one durable was written after the earlier one was whole in the cache, so a reading that
 //!              begins later sees it;
-//!           3. a walk returns whole batches, one by one, and ends where the chain ends.
+//!           3. a walk returns whole batches, one by one, and ends where the chain ends;
+//!           4. one segment is in memory at a time, however long the log is.
 //! Never     interprets the data of an entry.
 
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use bytes::Bytes;
 
 use super::Wal;
 use super::batch::{self, BATCH_HEADER_BYTES, Base, Carry, Entry, Found, HardState, Records};
-use super::recover::{self, Evidence, Tail, Want, newest_run};
+use super::recover::{self, Evidence, Scope, Tail, Want, newest_run};
 use super::segment::{BLOCK, HEAD_BYTES, SegmentHeader, is_spare, seq_of};
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, VFile, Vfs};
@@ -98,12 +99,35 @@ impl LogLook {
     pub fn open(
         vfs: &dyn Vfs,
         dir: &Path,
+        evidence: impl FnMut() -> Result<Option<Evidence>>,
+    ) -> Result<LogLook> {
+        LogLook::open_scope(vfs, dir, Scope::All, evidence)
+    }
+
+    /// Does the same as [`open`](LogLook::open), but leaves out the segments that end at `index` or before it. They
+    /// cost no time, and their damage is no error. `index` must not be above the applied index of the evidence.
+    ///
+    /// # Errors
+    /// As [`open`](LogLook::open).
+    pub fn open_after(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        index: u64,
+        evidence: impl FnMut() -> Result<Option<Evidence>>,
+    ) -> Result<LogLook> {
+        LogLook::open_scope(vfs, dir, Scope::After(index), evidence)
+    }
+
+    fn open_scope(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        scope: Scope,
         mut evidence: impl FnMut() -> Result<Option<Evidence>>,
     ) -> Result<LogLook> {
         let mut before: Option<String> = None;
         for _ in 0..LOOKS_MAX {
-            let error = match evidence().and_then(|evidence| Reading::start(vfs, dir)?.finish(dir, evidence))
-            {
+            let read = evidence().and_then(|evidence| Reading::start(vfs, dir)?.finish(dir, evidence, scope));
+            let error = match read {
                 Ok(look) => return Ok(look),
                 Err(error) if may_pass(&error) => error,
                 Err(error) => return Err(error),
@@ -223,24 +247,21 @@ impl<'v> Reading<'v> {
         Ok(bytes)
     }
 
-    fn finish(mut self, dir: &Path, evidence: Option<Evidence>) -> Result<LogLook> {
+    fn finish(mut self, dir: &Path, evidence: Option<Evidence>, scope: Scope) -> Result<LogLook> {
         let owner = Wal::owner(self.vfs, dir)?;
         let member_id = owner.ok_or_else(|| Corruption::new(dir, "there is no log segment"))?;
         let names = self.names.clone();
-        // Everything is read, including entries that the tree file already has.
-        let found = recover::recover(&names, member_id, evidence.as_ref(), u64::MAX, |at, want, bytes| {
-            *bytes = self.load(at, want)?;
-            Ok(())
-        })?;
-        // A member ignores damage in segments that it no longer needs. A check reports it.
-        if let Some(damage) = found.damaged.into_iter().next() {
-            return Err(damage);
-        }
+        let found =
+            recover::recover_scope(&names, member_id, evidence.as_ref(), scope, |at, want, bytes| {
+                *bytes = self.load(at, want)?;
+                Ok(())
+            })?;
         for leftover in &found.leftovers {
             let (_, bytes) = self.open(&names[*leftover])?;
             self.others.push((names[*leftover].clone(), bytes));
         }
-        let segments = found.run.iter().map(|run| {
+        // A segment that was passed over has no known end.
+        let segments = found.run.iter().filter(|run| run.end > 0).map(|run| {
             let (file, file_bytes) =
                 self.handles[run.file].clone().expect("each segment of the run was loaded");
             let (path, seq, end) = (names[run.file].clone(), run.seq, run.end);

@@ -72,6 +72,19 @@ pub(super) enum Want {
     Whole,
 }
 
+/// The segments that are read as a whole. Older ones are passed over.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Scope {
+    All,
+    /// Those that have the entries above this index.
+    After(u64),
+    /// Those that a starting member needs for itself, and for members that are a little behind.
+    Start {
+        applied: u64,
+        entries_kept: u64,
+    },
+}
+
 /// Some segments are needed only by members that are a little behind. Such segments are read up to this total size.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 
@@ -104,6 +117,19 @@ pub(super) fn recover(
     member_id: u64,
     evidence: Option<&Evidence>,
     entries_kept: u64,
+    load: impl FnMut(usize, Want, &mut Vec<u8>) -> Result<()>,
+) -> Result<Recovered> {
+    let scope = evidence
+        .map_or(Scope::All, |evidence| Scope::Start { applied: evidence.applied_index, entries_kept });
+    recover_scope(files, member_id, evidence, scope, load)
+}
+
+/// Does the same as [`recover`], and reads the segments in `scope` as a whole.
+pub(super) fn recover_scope(
+    files: &[PathBuf],
+    member_id: u64,
+    evidence: Option<&Evidence>,
+    scope: Scope,
     mut load: impl FnMut(usize, Want, &mut Vec<u8>) -> Result<()>,
 ) -> Result<Recovered> {
     let (run, leftovers) = newest_run(files);
@@ -120,7 +146,11 @@ pub(super) fn recover(
             head => Ok(head?),
         });
     }
-    let from = evidence.map_or(0, |evidence| oldest_wanted(&heads, evidence.applied_index, entries_kept));
+    let from = match scope {
+        Scope::All => 0,
+        Scope::After(index) => first_after(&heads, index),
+        Scope::Start { applied, entries_kept } => oldest_wanted(&heads, applied, entries_kept),
+    };
     for (at, head) in heads.iter().enumerate().take(from) {
         let next = heads[at + 1..].iter().flatten().next().expect("the first that is wanted is whole");
         reader.pass(run[at], head.as_ref().ok(), next);
@@ -134,13 +164,18 @@ pub(super) fn recover(
     reader.finish(evidence)
 }
 
-/// Returns the first segment that is read as a whole. A segment's carry has the last index before it, so any entry
-/// above that index is in this segment or in a later one.
+/// Returns the first segment that may have a valid entry above `index`. A segment's carry has the last index before
+/// it, so any entry above that index is in this segment or in a later one.
+fn first_after(heads: &[Result<Head>], index: u64) -> usize {
+    let begun_by = |head: &Result<Head>| head.as_ref().is_ok_and(|head| head.carry.last_index <= index);
+    heads.iter().rposition(begun_by).unwrap_or(0)
+}
+
+/// Returns the first segment that a starting member reads as a whole.
 fn oldest_wanted(heads: &[Result<Head>], applied: u64, entries_kept: u64) -> usize {
     let began_after =
         |at: usize, index: u64| heads[at].as_ref().is_ok_and(|head| head.carry.last_index > index);
-    let begun_by = |head: &Result<Head>| head.as_ref().is_ok_and(|head| head.carry.last_index <= applied);
-    let mut from = heads.iter().rposition(begun_by).unwrap_or(0);
+    let mut from = first_after(heads, applied);
     let mut room = KEPT_BYTES_MAX;
     let kept_from = applied.saturating_sub(entries_kept);
     while from > 0 && began_after(from, kept_from) {

@@ -18,7 +18,7 @@ use cairn_core::state::Fatal;
 use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::wal::{Base, LogPart};
+use cairn_engine::wal::{Base, LogLook, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
 use super::log;
@@ -204,8 +204,8 @@ impl Contents {
 /// missing.
 pub fn log_behind(place: &Place, store: &Store) -> Result<LogPart, Error> {
     let dir = place.log.as_ref().expect("the caller made sure that there is a log");
-    let (look, _) = log::look_at(dir, Some(place))?;
     let meta = &store.slot().meta;
+    let look = LogLook::open_after(&*place.vfs, dir, meta.applied_index, || log::evidence(place).map(Some))?;
     let install = store.superblock().install;
     LogPart::behind(&look, Base { index: meta.applied_index, term: meta.applied_term, install })
 }

@@ -64,13 +64,18 @@ pub fn look_at(log: &Path, place: Option<&Place>) -> Result<(LogLook, Option<u64
     let mut applied = None;
     let looked = LogLook::open(&*vfs, log, || {
         let Some(place) = place else { return Ok(None) };
-        let store = Store::open(&vfs, &place.store, SCHEMA)?;
-        let meta = &store.slot().meta;
-        applied = Some(meta.applied_index);
-        let (applied_index, applied_term) = (meta.applied_index, meta.applied_term);
-        Ok(Some(Evidence { applied_index, applied_term, install: store.superblock().install }))
+        let evidence = evidence(place)?;
+        applied = Some(evidence.applied_index);
+        Ok(Some(evidence))
     });
     Ok((looked?, applied))
+}
+
+/// Returns what the newest checkpoint proves about the log.
+pub fn evidence(place: &Place) -> Result<Evidence, Error> {
+    let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
+    let (meta, install) = (&store.slot().meta, store.superblock().install);
+    Ok(Evidence { applied_index: meta.applied_index, applied_term: meta.applied_term, install })
 }
 
 fn report(dir: &Path, look: &LogLook, applied: Option<u64>) -> LogReport {

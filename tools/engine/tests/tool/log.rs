@@ -88,3 +88,42 @@ fn a_log_that_does_not_reach_the_store_is_damaged() {
         (2, "engine: there is no log in store/member/wal: say where it is with --wal-dir\n")
     );
 }
+
+#[test]
+fn every_command_reads_a_log_that_is_longer_than_what_a_start_reads() {
+    // A start reads 64 MiB from before its checkpoint.
+    const PUTS: i64 = 70;
+    let mut world = World::new();
+    for n in 0..PUTS {
+        world.put("large", &vec![n as u8; 1 << 20], 0);
+        world.wal.sync().expect("syncs");
+    }
+    world.put("large", b"small again", 0);
+    world.compact(PUTS + 2);
+    world.purge();
+    world.checkpoint();
+    world.put("late", b"in the log alone", 0);
+    let temp = world.stop();
+    let dir = temp.path();
+    let readers = |name: &str| {
+        assert_eq!(engine(dir, &["get", "store", "late", "--raw"]).with(0), "in the log alone");
+        assert_eq!(engine(dir, &["export", "store"]).with(0).lines().count(), 4);
+        engine(dir, &["dump", "store"]).with(0);
+        engine(dir, &["stats", "store"]).with(0);
+        engine(dir, &["backup", "store", &format!("{name}.backup")]).with(0);
+        engine(dir, &["defrag", "store", name]).with(0);
+        assert_eq!(engine(dir, &["get", name, "late", "--raw"]).with(0), "in the log alone");
+        let hash = cairn_engine_tool::tasks::hash_of_member(&dir.join("store"), 0).expect("hashes");
+        assert_eq!(hash.revision, PUTS + 3);
+    };
+    readers("sound");
+    let first = json(&engine(dir, &["wal", "dump", "--json", "store", "--to", "2"]).with(0));
+    assert_eq!(first[0]["index"], 1);
+    let checked = &json(&engine(dir, &["check", "--json", "store"]).with(0))[0];
+    assert_eq!(checked["log"]["first_index"], 1);
+
+    // The checkpoint has the entries of an old segment, so only a check cares about its damage.
+    flip(&segments(dir)[2], 100_000);
+    engine(dir, &["check", "store"]).with(1);
+    readers("damaged");
+}
