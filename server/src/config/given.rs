@@ -11,12 +11,17 @@ use super::{
     file,
     flags::{self, FLAGS, Flag, Kind, variable_of},
     old::{self, OLD},
+    tree::{self, Node},
+    units,
 };
 use crate::{text, value};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 /// The values of `--v2-deprecation`.
 const V2_STAGES: [&str; 4] = ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+
+/// The data directory of a member without settings.
+const DEFAULT_DATA_DIR: &str = "default.etcd";
 
 /// The source of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -195,7 +200,11 @@ impl Given {
         let refuse = |why: String| GivenError::Refused(format!("cannot use config file {path}: {why}"));
         let bytes = std::fs::read(path)
             .map_err(|error| GivenError::Refused(format!("cannot read config file {path}: {error}")))?;
-        let found = text::decode(&bytes).and_then(|text| file::find(&text)).map_err(refuse)?;
+        let text = text::decode(&bytes).map_err(refuse)?;
+        let found = file::find(&text).map_err(refuse)?;
+        if tree::parse(&text).is_ok_and(|root| *root == Node::Null) {
+            self.check_empty_file(path).map_err(|why| refuse(why.to_owned()))?;
+        }
         let ignored: Vec<&str> = self.values.keys().copied().filter(|name| *name != "config-file").collect();
         for name in ignored {
             self.remark(true, "flag is ignored because a config file is given", format!("--{name}"));
@@ -210,6 +219,17 @@ impl Given {
         }
         self.remarks.extend(found.remarks);
         if errors.is_empty() { Ok(()) } else { Err(refuse(errors.join("; "))) }
+    }
+
+    /// An empty file usually comes from a template that failed, and would found a new store without authentication. A
+    /// member that has run with the defaults before continues.
+    fn check_empty_file(&mut self, path: &str) -> Result<(), &'static str> {
+        if !Path::new(DEFAULT_DATA_DIR).join("member").is_dir() {
+            return Err("it is empty: write the settings into it, or {} for a new member in default.etcd");
+        }
+        let message = "the config file is empty: the member runs with the defaults, in default.etcd";
+        self.remarks.push(Remark { warning: true, message, field: "path", value: path.to_owned() });
+        Ok(())
     }
 
     fn remark(&mut self, warning: bool, message: &'static str, value: String) {
@@ -306,7 +326,10 @@ fn well_formed(flag: &Flag, text: &str) -> Result<(), String> {
         Kind::Int => value::parse_int(text).is_some(),
         Kind::Duration => value::parse_duration_ns(text).is_some(),
     };
-    if good { Ok(()) } else { Err("parse error".to_owned()) }
+    if good {
+        return Ok(());
+    }
+    Err(units::advice(flag, text).map_or("parse error".to_owned(), |advice| format!("parse error: {advice}")))
 }
 
 #[cfg(test)]
@@ -367,7 +390,10 @@ mod tests {
             ("---name", "bad flag syntax: ---name"),
             ("--pre-vote=yes", "invalid boolean value \"yes\" for -pre-vote: parse error"),
             ("--max-txn-ops=-1", "invalid value \"-1\" for flag -max-txn-ops: parse error"),
-            ("--corrupt-check-time 5", "invalid value \"5\" for flag -corrupt-check-time: parse error"),
+            (
+                "--corrupt-check-time 5",
+                "invalid value \"5\" for flag -corrupt-check-time: parse error: write a number with the unit ms, s, m or h, such as 90s",
+            ),
             (
                 "--max-concurrent-streams=4294967296",
                 "invalid value \"4294967296\" for flag -max-concurrent-streams: parse error",

@@ -5,7 +5,9 @@
 //! Holds     each of these flags is read here, into the one field that the member or the core uses.
 //! Never     reads a flag about sockets.
 
-use super::{ConfigError, Gates, MESSAGE_OVERHEAD_BYTES, Reader, cluster, given::Remark, refuse, warn};
+use super::{
+    ConfigError, Gates, MESSAGE_OVERHEAD_BYTES, Reader, cluster, given::Remark, refuse, units, warn,
+};
 use crate::{
     member::{CompareConfig, config::MemberConfig},
     value,
@@ -132,9 +134,17 @@ fn compare_config(read: &Reader<'_>, gates: Gates) -> Result<CompareConfig, Conf
 /// Reads the settings of automatic compaction (AUTOC-1, AUTOC-2, FL-10).
 fn auto_compaction(read: &Reader<'_>) -> Result<AutoCompaction, ConfigError> {
     let retention = read.text("auto-compaction-retention");
-    let bad =
-        || ConfigError(format!("--auto-compaction-retention={retention} cannot be read: error parsing it"));
-    match read.text("auto-compaction-mode") {
+    let mode = read.text("auto-compaction-mode");
+    let bad = || {
+        let advice = match mode {
+            "revision" => "write a number of revisions".to_owned(),
+            _ => units::duration_advice(retention),
+        };
+        ConfigError(format!(
+            "--auto-compaction-retention={retention} cannot be read: error parsing it: {advice}"
+        ))
+    };
+    match mode {
         // A duration is accepted too, as in etcd: its nanoseconds are the number of revisions.
         "revision" => match value::parse_int(retention)
             .or_else(|| value::parse_duration_ns(retention))

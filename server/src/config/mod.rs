@@ -22,6 +22,7 @@ mod reader;
 pub mod tls;
 pub mod traces;
 pub mod tree;
+mod units;
 
 pub use crate::{
     log::{LogConfig, LogOutput},
