@@ -21,6 +21,8 @@ pub const STOP_LIMIT: Duration = Duration::from_secs(7);
 const SEAL_LIMIT: Duration = Duration::from_secs(2);
 /// The time for the connections of peers to end.
 const PEERS_LIMIT: Duration = Duration::from_secs(1);
+/// The time for the last spans, which are sent meanwhile.
+const TRACES_LIMIT: Duration = PEERS_LIMIT;
 
 /// Stops the daemon (SD-3): active requests are answered, streams end, and the log is sealed, all within the limit.
 pub(super) async fn stop(running: &mut Running) {
@@ -42,8 +44,15 @@ pub(super) async fn stop(running: &mut Running) {
     if timeout_at(deadline, member.stop_by(deadline.into_std())).await.is_err() {
         log.warn("the log could not be sealed in time; the next start recovers from it", &[]);
     }
-    if timeout(PEERS_LIMIT, listeners.peers.close()).await.is_err() {
+    let (peers, traces) = tokio::join!(
+        timeout(PEERS_LIMIT, listeners.peers.close()),
+        timeout(TRACES_LIMIT, front.flush_traces())
+    );
+    if peers.is_err() {
         log.info("connections of peers are closed", &[]);
+    }
+    if traces.is_err() {
+        log.warn("the collector did not take the last spans in time: they are lost", &[]);
     }
     log.info("closed etcd server", &[("name", front.config.name.as_str().into())]);
 }

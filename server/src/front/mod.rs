@@ -144,6 +144,14 @@ impl Front {
         }
     }
 
+    /// Waits until the spans of all finished calls are sent.
+    pub(crate) async fn flush_traces(&self) {
+        #[cfg(feature = "traces")]
+        if let Some(tracer) = &self.tracer {
+            tracer.flush().await;
+        }
+    }
+
     /// Lets peers talk to the member, which now runs.
     pub fn admit_peers(&self, member: Member) {
         assert!(self.running.set(member).is_ok(), "a member begins to run once");

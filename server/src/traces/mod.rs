@@ -2,7 +2,8 @@
 //! Traces: one span for each sampled call, sent to a collector over OTLP.
 //!
 //! Owns      the choice of calls, the attributes of a span, and the queue to the collector.
-//! Holds     a call never waits for the collector. If the queue is full, its span is lost.
+//! Holds     a call never waits for the collector. If the queue is full, its span is lost. So is a batch that the
+//!           collector has not taken after [`ATTEMPTS_MAX`] attempts.
 //! Never     puts a key, a value or a token into a span.
 
 mod otlp;
@@ -17,7 +18,7 @@ use http::uri::PathAndQuery;
 use otlp::{Attribute, Value};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{sleep, timeout},
 };
 use tonic::{
@@ -29,13 +30,16 @@ use tonic_prost::ProstCodec;
 
 const QUEUED_MAX: usize = 4096;
 const BATCH_MAX: usize = 512;
-/// The pause after a batch that was not full, or that failed.
+const ATTEMPTS_MAX: u32 = 5;
+/// The pause after a batch that was not full, or that failed. It doubles with each attempt at one batch.
 const PAUSE: Duration = Duration::from_millis(200);
 const EXPORT_LIMIT: Duration = Duration::from_secs(10);
 
 pub struct Tracer {
     rate: u64,
     queue: mpsc::Sender<otlp::Span>,
+    /// Tells the task to send the rest. The task holds the receiver until it ends.
+    stopping: watch::Sender<()>,
 }
 
 /// The span of a call under way.
@@ -49,8 +53,15 @@ impl Tracer {
     /// Starts the task that sends spans, on the current runtime.
     pub fn start(settings: &Traces, log: Log) -> Tracer {
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
-        tokio::spawn(export(settings.clone(), queued, log));
-        Tracer { rate: settings.rate, queue }
+        let (stopping, stop) = watch::channel(());
+        tokio::spawn(export(settings.clone(), queued, stop, log));
+        Tracer { rate: settings.rate, queue, stopping }
+    }
+
+    /// Takes no more spans, and waits until those in the queue are sent.
+    pub async fn flush(&self) {
+        self.stopping.send_replace(());
+        self.stopping.closed().await;
     }
 
     /// Begins a span if the call is sampled. A caller that sends `traceparent` decides that itself.
@@ -118,16 +129,31 @@ fn now_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
 }
 
-async fn export(settings: Traces, mut queued: mpsc::Receiver<otlp::Span>, log: Log) {
+async fn export(
+    settings: Traces,
+    mut queued: mpsc::Receiver<otlp::Span>,
+    mut stop: watch::Receiver<()>,
+    log: Log,
+) {
     let mut collector =
         Grpc::new(Endpoint::from(settings.url.clone()).connect_timeout(EXPORT_LIMIT).connect_lazy());
     let about = [("service.name", settings.service.as_str()), ("service.instance.id", &settings.instance)];
     let about: Vec<_> = about.into_iter().filter(|(_, text)| !text.is_empty()).map(Attribute::text).collect();
     let (mut spans, mut is_failing) = (Vec::new(), false);
-    while let count @ 1.. = queued.recv_many(&mut spans, BATCH_MAX).await {
+    loop {
+        let count = tokio::select! {
+            biased;
+            _ = stop.changed(), if !queued.is_closed() => {
+                queued.close();
+                continue;
+            }
+            count = queued.recv_many(&mut spans, BATCH_MAX) => count,
+        };
+        if count == 0 {
+            return;
+        }
         let batch = otlp::Export::of(about.clone(), std::mem::take(&mut spans));
-        let sent = timeout(EXPORT_LIMIT, send(&mut collector, batch)).await;
-        let sent = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        let sent = send_with_retries(&mut collector, &batch).await;
         let address = ("address", settings.url.to_string().into());
         match (&sent, is_failing) {
             (Err(status), false) => {
@@ -137,9 +163,28 @@ async fn export(settings: Traces, mut queued: mpsc::Receiver<otlp::Span>, log: L
             _ => {}
         }
         is_failing = sent.is_err();
-        if is_failing || count < BATCH_MAX {
+        if !queued.is_closed() && (is_failing || count < BATCH_MAX) {
             sleep(PAUSE).await;
         }
+    }
+}
+
+/// Sends a batch again after the failures that can pass.
+async fn send_with_retries(collector: &mut Grpc<Channel>, batch: &otlp::Export) -> Result<(), Status> {
+    use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
+    let mut attempts = 0;
+    loop {
+        let sent = timeout(EXPORT_LIMIT, send(collector, batch.clone())).await;
+        let sent = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        attempts += 1;
+        // tonic reports a broken connection as `Unknown`.
+        let can_pass = |status: &Status| {
+            matches!(status.code(), Aborted | Cancelled | DeadlineExceeded | Unavailable | Unknown)
+        };
+        if attempts == ATTEMPTS_MAX || !sent.as_ref().is_err_and(can_pass) {
+            return sent;
+        }
+        sleep(PAUSE * (1 << (attempts - 1))).await;
     }
 }
 

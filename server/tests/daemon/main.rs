@@ -36,6 +36,8 @@ mod secure;
 mod streams;
 mod support;
 mod tls;
+#[cfg(feature = "traces")]
+mod traces;
 mod versions;
 mod volume;
 mod web;
