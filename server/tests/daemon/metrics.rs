@@ -96,6 +96,27 @@ fn a_member_of_a_cluster_tells_of_its_peers() {
     });
 }
 
+#[test]
+fn only_the_leader_shows_how_much_of_the_log_each_member_has() {
+    members::run(async {
+        let cluster = Members::start(3, &[]);
+        let leader = cluster.leader().await;
+        let status = async |i: usize| {
+            let page = http::get(cluster.place(i).client.trim_start_matches("http://"), "/debug/vars").await;
+            serde_json::from_str::<serde_json::Value>(&page.body).expect("JSON")["raft.status"].take()
+        };
+        for i in 0..3 {
+            let id = format!("{:x}", cluster.id(i).await);
+            until(|| async {
+                let status = status(leader).await;
+                (status["progress"][&id]["match"] == status["commit"]).then_some(())
+            })
+            .await;
+        }
+        assert_eq!(status((leader + 1) % 3).await["progress"], serde_json::json!({}));
+    });
+}
+
 /// Returns the families that the page marks in this way.
 fn rows(wanted: &str) -> BTreeMap<String, (String, BTreeSet<String>)> {
     let mut lines = PAGE.lines();

@@ -27,6 +27,8 @@ use cairn_proto::etcdserverpb::MemberListRequest;
 use health::STARTING;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::timeout;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -34,6 +36,7 @@ const JSON_UTF8: HeaderValue = HeaderValue::from_static("application/json; chars
 const METRICS: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves one request of a connection, with or without TLS, after reading its body.
 pub async fn serve_connection<B: http_body::Body + Unpin>(
@@ -87,7 +90,10 @@ async fn route<B>(front: &Front, role: Role, request: &Request<B>) -> Response<B
             answer(StatusCode::OK, METRICS, front.metrics.render(&front.config, status.as_ref()))
         }
         "/version" if version => only_get(request).unwrap_or_else(|| version_of(front)),
-        "/debug/vars" if client => only_get(request).unwrap_or_else(|| variables(front)),
+        "/debug/vars" if client => match only_get(request) {
+            Some(refused) => refused,
+            None => variables(front).await,
+        },
         MEMBERS if peer => match only_get(request) {
             Some(refused) => refused,
             None => members(front).await,
@@ -124,12 +130,16 @@ fn version_of(front: &Front) -> Response<Body> {
 }
 
 /// Returns those of etcd's variables that Cairn has too.
-fn variables(front: &Front) -> Response<Body> {
+async fn variables(front: &Front) -> Response<Body> {
     let mut variables = json!({
         "cmdline": [std::env::args().next().unwrap_or_default()],
         "file_descriptor_limit": crate::metrics::descriptor_limit(),
     });
     if let Some(member) = front.member() {
+        // The replica answers in its next turn. If it stops or hangs, the page shows `null`.
+        let matched = timeout(PROGRESS_TIMEOUT, member.progress()).await.ok().and_then(Result::ok);
+        let entry = |(id, index): (u64, u64)| (format!("{id:x}"), json!({ "match": index }));
+        let progress = matched.map(|all| all.into_iter().map(entry).collect::<serde_json::Map<_, _>>());
         let status = member.status();
         variables["raft.status"] = json!({
             "id": status.member_id.to_string(),
@@ -139,7 +149,7 @@ fn variables(front: &Front) -> Response<Body> {
             "lead": format!("{:x}", status.leader),
             "raftState": if status.is_leader { "StateLeader" } else { "StateFollower" },
             "applied": status.applied_index,
-            "progress": {},
+            "progress": progress,
             "leadtransferee": "0",
         });
     }

@@ -192,7 +192,7 @@ impl Member {
     }
 
     /// Returns how much of the log each member is known to have. The list is empty if this member does not lead.
-    async fn progress(&self) -> Result<Vec<(u64, u64)>, Refusal> {
+    pub(crate) async fn progress(&self) -> Result<Vec<(u64, u64)>, Refusal> {
         let (to, answer) = oneshot::channel();
         if self.shared.queues.replica.push(ReplicaMessage::AskProgress(to)).is_err() {
             return Err(errors::STOPPED);
