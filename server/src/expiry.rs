@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Watches when this member's certificates expire.
+//! Watches when certificates expire: this member's own, those of its authorities, and those of its clients.
 //!
 //! Owns      the days left for each certificate, and the warnings 30, 7 and 1 days before the end, and after it.
 //! Holds     each warning is logged once for a certificate.
@@ -8,18 +8,18 @@
 use crate::{
     log::Log,
     metrics::{Metrics, Shown},
-    tls::{Kept, Source},
+    tls::{Kept, Source, ends::Expiry, x509},
 };
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::MissedTickBehavior};
 
 /// Fewer days left than one of these cause a warning.
 const WARNINGS: [i64; 4] = [30, 7, 1, 0];
-/// The time between two looks. The metric is at most this old.
-const INTERVAL: Duration = Duration::from_secs(600);
+/// The time between two checks of the files. The metrics are at most this old.
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The warnings logged for one certificate.
 #[derive(Default)]
@@ -42,28 +42,58 @@ impl Said {
     }
 }
 
-/// Watches the certificate of one kind of connection, as long as the future runs.
+/// Logs the warnings about one kind of certificate.
+struct Warner {
+    /// The message before the end, and the one after it.
+    messages: [&'static str; 2],
+    said: Said,
+}
+
+impl Warner {
+    fn new(before: &'static str, after: &'static str) -> Warner {
+        Warner { messages: [before, after], said: Said::default() }
+    }
+
+    /// Returns the days left, and logs a warning if one is due.
+    fn check(&mut self, expiry: &Expiry, shown: Shown, log: &Log) -> i64 {
+        let days = x509::days_until(expiry.not_after_s, SystemTime::now());
+        if self.said.due(expiry.not_after_s, days) {
+            let mut fields = vec![
+                ("listeners", shown.name().into()),
+                ("days", days.into()),
+                ("common-name", expiry.common_name.as_str().into()),
+            ];
+            fields.extend(expiry.file.iter().map(|file| ("cert", file.display().to_string().into())));
+            log.warn(self.messages[usize::from(days < 0)], &fields);
+        }
+        days
+    }
+}
+
+/// Watches the certificates of one kind of connection, as long as the future runs.
 pub async fn watch<S>(tls: Arc<Kept<S>>, shown: Shown, metrics: Arc<Metrics>, log: Log)
 where
     S: Source<Loaded: Send> + Send + Sync + 'static,
 {
     let mut interval = tokio::time::interval(INTERVAL);
-    let mut said = Said::default();
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut own = Warner::new("a certificate ends soon", "a certificate is not valid any more");
+    let mut authorities = Warner::new("an authority ends soon", "an authority is not valid any more");
+    let mut clients = Warner::new("a client's certificate ends soon", "a client's certificate has ended");
     loop {
         interval.tick().await;
         let files = tls.clone();
-        let Ok(loaded) = spawn_blocking(move || files.now()).await else { return };
-        let Some(own) = S::own(&loaded) else { return };
-        let days = own.days_left(SystemTime::now());
-        metrics.certificate_days[shown as usize].set(days);
-        if said.due(own.not_after_s, days) {
-            let message =
-                if days < 0 { "a certificate is not valid any more" } else { "a certificate ends soon" };
-            let file = tls.settings().files().first().map(|file| file.display().to_string());
-            log.warn(
-                message,
-                &[("listeners", shown.name().into()), ("days", days.into()), ("cert", file.into())],
-            );
+        let read = spawn_blocking(move || (files.now(), files.first_authority()));
+        let Ok((loaded, authority)) = read.await else { return };
+        if let Some(facts) = S::own(&loaded) {
+            let expiry = Expiry::new(facts, tls.settings().files().first().copied());
+            metrics.certificate_days[shown as usize].set(own.check(&expiry, shown, &log));
+        }
+        let days = authority.map(|expiry| authorities.check(&expiry, shown, &log));
+        metrics.authority_days[shown as usize].set(days);
+        // The callers at the port for peers watch their own certificates.
+        if shown == Shown::Client {
+            metrics.client_days.set(tls.first_client().map(|expiry| clients.check(&expiry, shown, &log)));
         }
     }
 }

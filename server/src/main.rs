@@ -15,7 +15,7 @@ use cairn::{
     exit::ExitStatus,
     failed::{failed, not_configured},
     log::Log,
-    signals,
+    metrics, signals,
 };
 use std::{io::Write as _, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
 
@@ -58,12 +58,15 @@ fn member(arguments: &[String]) -> End {
     }
 }
 
-/// Starts the same program again with the same arguments, in the same process. Nothing of this run remains.
+/// Starts the same program again with the same arguments, in the same process. Only the count of damage remains
+/// of this run.
 fn again() -> ! {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let arguments: Vec<_> = arguments.collect();
-    let start = |program: PathBuf| Command::new(program).arg0(&name).args(&arguments).exec();
+    let start = |program: PathBuf| {
+        Command::new(program).arg0(&name).args(&arguments).envs([metrics::carried_variable()]).exec()
+    };
     // If the program file was replaced meanwhile, its old name no longer works. Then /proc/self/exe still leads to
     // the running program.
     drop(std::env::current_exe().map(start));

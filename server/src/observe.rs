@@ -63,7 +63,7 @@ impl Observer for Watcher {
         self.metrics.scrub_read_bytes.add(step.bytes);
         self.metrics.scrub_passes.add(step.pass_ended.into());
         self.metrics.scrub_reread.add(step.reread);
-        self.metrics.scrub_damage.add(step.damage.len() as u64);
+        self.metrics.count_damage(step.damage.len() as u64);
     }
 
     fn request_applied(&self, kind: CommandKind, succeeded: bool, seconds: f64) {

@@ -7,7 +7,8 @@
 //! Holds     1. a file is only replaced by a rotation, or if its certificate is revoked;
 //!           2. files are replaced whole, the key first. A server that reads the new key with the old certificate
 //!              sees that they do not match, and keeps the pair that it has;
-//!           3. no key is written into a directory that other users can change.
+//!           3. no key is written into a directory that other users can change;
+//!           4. no new certificate outlives the authority.
 //! Never     prints.
 
 use super::revoked::Revoked;
@@ -29,7 +30,7 @@ use std::{
     fs::{self, DirBuilder},
     os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use zeroize::Zeroizing;
 
@@ -155,8 +156,14 @@ impl Authority {
             .map_err(|why| TlsError::Content { file: key.clone(), why: why.to_string() })?;
         let issuer = Issuer::from_ca_cert_pem(&pem, pair)
             .map_err(|why| TlsError::Content { file: cert.clone(), why: why.to_string() })?;
-        let (own, revoked) = (facts_of(&cert)?, Revoked::open(dir)?);
+        let own = facts_of(&cert)?;
+        let revoked = Revoked::open(dir, &own.subject)?;
         Ok(Authority { dir: dir.to_path_buf(), issuer, own, revoked })
+    }
+
+    /// Returns true if a renewal cannot make the certificate last longer.
+    pub fn limits(&self, found: &Found) -> bool {
+        found.facts.not_after_s >= self.own.not_after_s
     }
 
     /// Issues a certificate for a name that has none, or whose certificate is revoked.
@@ -225,6 +232,12 @@ impl Authority {
         hosts: &[String],
         days: u32,
     ) -> Result<(), TlsError> {
+        if self.own.days_left(SystemTime::now()) < 0 {
+            return Err(TlsError::Unusable(format!(
+                "the authority {} has ended: make another with `cairn cert init --dir=NEW`",
+                paths(&self.dir, NAME).0.display()
+            )));
+        }
         let mut params = CertificateParams::new(hosts).map_err(unusable)?;
         params.distinguished_name = Default::default();
         params.distinguished_name.push(DnType::CommonName, common_name);
@@ -232,6 +245,8 @@ impl Authority {
         params.extended_key_usages = purpose.uses();
         params.use_authority_key_identifier_extension = true;
         valid_for(&mut params, days);
+        let authority_end = UNIX_EPOCH + Duration::from_secs(self.own.not_after_s.unsigned_abs());
+        params.not_after = params.not_after.min(authority_end.into());
         let key = KeyPair::generate().map_err(unusable)?;
         let cert = params.signed_by(&key, &self.issuer).map_err(unusable)?;
         store(&self.dir, name, &cert.pem(), &key)

@@ -11,6 +11,7 @@ mod revoked;
 
 use crate::tls::load::TlsError;
 use authority::{Authority, Found, Purpose, paths};
+use rustls::pki_types::ServerName;
 use serde_json::json;
 use std::{
     fmt::Write as _,
@@ -25,7 +26,8 @@ Usage: cairn cert init   [--dir=certs] [--name=NAME] [--days=3650]
 
 init    makes an authority: ca.pem, which everyone trusts, and ca.key, which stays where it is
 issue   makes NAME.pem and NAME.key. server and peer need the hosts that they are called by, names and
-        addresses; the NAME of a client is that of its user (--client-cert-auth)
+        addresses without a port; the NAME of a client is that of its user (--client-cert-auth).
+        A certificate ends with its authority at the latest
 rotate  renews every certificate that ends within the given days, with the same name and hosts;
         members that run take it up by themselves
 revoke  adds the certificates of these names to the list ca.crl, with those that were rotated since. Start members with
@@ -38,6 +40,8 @@ cluster with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file too, o
 where a caller may do everything, refuses certificates that are for clients alone. To limit it to your members, give all
 members peer certificates of one NAME, and --peer-cert-allowed-cn=NAME.
 ";
+
+const CUT: &str = "made: ends with its authority";
 
 /// The result of a command.
 #[derive(Debug)]
@@ -117,6 +121,12 @@ impl Options {
                 let purpose = Purpose::named(purpose)
                     .ok_or(format!("a certificate is for a server, a peer or a client, not {purpose:?}"))?;
                 let hosts = crate::value::parse_list(&take("hosts").unwrap_or_default());
+                if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
+                    return Err(format!(
+                        "--hosts takes names and addresses, not {host:?}{}",
+                        host_advice(host)
+                    ));
+                }
                 if purpose != Purpose::Client && hosts.is_empty() {
                     return Err(format!(
                         "a {} needs --hosts: the names and addresses that callers use",
@@ -155,6 +165,22 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name != "ca" && !name.contains(['/', '\0'])
 }
 
+/// Returns true if a caller can match this entry of a certificate: an address, a name, or `*.` and a name.
+fn is_host(host: &str) -> bool {
+    match host.strip_prefix("*.") {
+        _ if host.ends_with('.') => false,
+        Some(domain) => matches!(ServerName::try_from(domain), Ok(ServerName::DnsName(_))),
+        None => ServerName::try_from(host).is_ok(),
+    }
+}
+
+/// Names the host within a URL or an address with a port.
+fn host_advice(text: &str) -> String {
+    let uri = text.parse::<http::Uri>().ok();
+    let host = uri.as_ref().and_then(http::Uri::host).map(|host| host.trim_matches(['[', ']', '.']));
+    host.filter(|host| is_host(host)).map(|host| format!(": write {host}")).unwrap_or_default()
+}
+
 fn carry_out(options: &Options) -> Result<String, TlsError> {
     let Options { command, dir, days, json } = options;
     match command {
@@ -167,19 +193,21 @@ fn carry_out(options: &Options) -> Result<String, TlsError> {
             authority.issue(name, *purpose, hosts, *days)?;
             let mut made = authority.list()?;
             made.retain(|found| found.name == *name);
-            print(dir, made, |_| "made", *json)
+            let done = |found: &Found| if is_cut(&authority, found, *days) { CUT } else { "made" };
+            print(dir, made, done, *json)
         }
         Command::Rotate { within } => {
             let authority = Authority::open(dir)?;
             let mut fresh = Vec::new();
             for found in authority.list()? {
                 let is_due = found.ours && !found.revoked && found.days() < i64::from(*within);
-                if let Some(purpose) = found.purpose.filter(|_| is_due) {
+                if let Some(purpose) = found.purpose.filter(|_| is_due && !authority.limits(&found)) {
                     authority.rotate(&found, purpose, *days)?;
                     fresh.push(found.name);
                 }
             }
             let done = |found: &Found| match found {
+                _ if fresh.contains(&found.name) && is_cut(&authority, found, *days) => CUT,
                 _ if fresh.contains(&found.name) => "made anew",
                 _ if found.revoked => "left: revoked",
                 _ if found.name != "ca" && !found.ours => "left: of another authority",
@@ -196,6 +224,11 @@ fn carry_out(options: &Options) -> Result<String, TlsError> {
             print(dir, all, |_| "revoked", *json)
         }
     }
+}
+
+/// Returns true if the end of the authority has made a new certificate shorter than `days`.
+fn is_cut(authority: &Authority, found: &Found, days: u32) -> bool {
+    authority.limits(found) && found.days() < i64::from(days)
 }
 
 /// Prints a line for each certificate.

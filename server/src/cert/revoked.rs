@@ -2,10 +2,14 @@
 //! The list of certificates that an authority has revoked: `ca.crl`, in the form that `--client-crl-file` reads.
 //!
 //! Owns      the entries of the list, and its number, which grows with each version.
-//! Holds     a revoked certificate stays revoked.
+//! Holds     a revoked certificate stays revoked. Lists of other authorities in the file stay as they are.
 //! Never     decides which certificates to revoke.
 
-use crate::tls::{load::TlsError, made::put};
+use crate::tls::{
+    load::{NOT_REVOCATION_LISTS, TlsError},
+    made::put,
+    x509,
+};
 use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber};
 use std::{
     collections::BTreeMap,
@@ -21,31 +25,39 @@ pub struct Revoked {
     number: u64,
     /// The time at which each certificate was revoked, in Unix seconds, by serial number.
     since_s: BTreeMap<Vec<u8>, u64>,
+    /// The lists of other authorities, which the file has during a change of authority.
+    foreign: Vec<u8>,
 }
 
 impl Revoked {
-    /// Reads the list of a directory. Returns an empty one if the file is missing.
+    /// Reads the list of the authority with this encoded name. Returns an empty one if the file is missing.
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn open(dir: &Path) -> Result<Revoked, TlsError> {
+    pub fn open(dir: &Path, subject: &[u8]) -> Result<Revoked, TlsError> {
         let file = dir.join("ca.crl");
-        let der = match fs::read(&file) {
-            Ok(der) => der,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Revoked { file, number: 0, since_s: BTreeMap::new() });
-            }
+        let mut revoked =
+            Revoked { file: file.clone(), number: 0, since_s: BTreeMap::new(), foreign: Vec::new() };
+        let bytes = match fs::read(&file) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(revoked),
             Err(source) => return Err(TlsError::Read { file, source }),
         };
-        let Ok((_, list)) = CertificateRevocationList::from_der(&der) else {
-            return Err(TlsError::Content { file, why: "not a list of revoked certificates in DER".into() });
-        };
-        let since_s = list
-            .iter_revoked_certificates()
-            .map(|entry| (entry.serial().to_bytes_be(), entry.revocation_date.timestamp().max(0) as u64))
-            .collect();
-        let number = list.crl_number().and_then(|number| number.iter_u64_digits().next()).unwrap_or_default();
-        Ok(Revoked { file, number, since_s })
+        let unreadable = || TlsError::Content { file: file.clone(), why: NOT_REVOCATION_LISTS.into() };
+        for der in x509::revocation_lists(&bytes).ok_or_else(unreadable)? {
+            let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| unreadable())?;
+            if list.issuer().as_raw() != subject {
+                revoked.foreign.extend_from_slice(&der);
+                continue;
+            }
+            let entries = list.iter_revoked_certificates();
+            revoked.since_s.extend(entries.map(|entry| {
+                (entry.serial().to_bytes_be(), entry.revocation_date.timestamp().max(0) as u64)
+            }));
+            let number = list.crl_number().and_then(|number| number.iter_u64_digits().next());
+            revoked.number = revoked.number.max(number.unwrap_or_default());
+        }
+        Ok(revoked)
     }
 
     pub fn contains(&self, serial: &[u8]) -> bool {
@@ -82,6 +94,7 @@ impl Revoked {
         let list = list.signed_by(issuer);
         let list =
             list.map_err(|why| TlsError::Unusable(format!("cannot make {}: {why}", self.file.display())))?;
-        put(&self.file, list.der()).map_err(|source| TlsError::Write { file: self.file.clone(), source })
+        let bytes = [list.der().as_ref(), self.foreign.as_slice()].concat();
+        put(&self.file, &bytes).map_err(|source| TlsError::Write { file: self.file.clone(), source })
     }
 }

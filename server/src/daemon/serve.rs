@@ -32,6 +32,9 @@ pub(super) enum Cause {
 pub(super) async fn serve(running: &mut Running, clients: Vec<Listener>) -> io::Result<Cause> {
     let Running { front, member, listeners, tasks } = running;
     let log = &front.log;
+    if let Err(error) = front.metrics.read_repair_time(&front.config.data_dir) {
+        log.warn("cannot read the time of the last repair", &[("error", error.to_string().into())]);
+    }
     front.open(member.clone());
     let signalled = signals::install()?;
     for client in &clients {

@@ -6,6 +6,7 @@
 //!           missing ones.
 //! Never     takes a lock while it serves a request, except when a client version appears for the first time.
 
+mod damage;
 mod grpc;
 mod peers;
 mod process;
@@ -14,6 +15,7 @@ mod text;
 mod traffic;
 mod values;
 
+pub use damage::carried_variable;
 pub use grpc::GrpcMetrics;
 pub use process::{descriptor_limit, descriptors_used};
 pub use traffic::{StreamApi, Traffic, WatchSent};
@@ -29,9 +31,12 @@ use crate::{
 };
 use std::{
     collections::BTreeSet,
+    io,
+    path::Path,
     sync::atomic::{AtomicU8, Ordering},
 };
 use text::Text;
+use values::OptionalGauge;
 
 /// Buckets for syncs, checkpoints and requests: from 1 ms, doubling to 8.192 s.
 const SYNC_SECONDS: (f64, usize) = (0.001, 14);
@@ -63,6 +68,12 @@ pub struct Metrics {
     pub differences: Counter,
     /// By [`Shown`]: the number of whole days until a certificate expires.
     pub certificate_days: [Gauge; 3],
+    /// By [`Shown`]: the same for the authority that ends first.
+    pub(crate) authority_days: [OptionalGauge; 3],
+    /// The same for the client whose certificate ends first.
+    pub(crate) client_days: OptionalGauge,
+    /// Unix time of the last repair; 0 if there was none.
+    repaired_s: Gauge,
     /// By [`CommandKind`].
     pub apply_seconds: Outcomes,
     /// By [`request_row`].
@@ -129,6 +140,8 @@ impl CheckMetrics {
 impl Metrics {
     /// `extensive` also measures the time of each gRPC call.
     pub fn new(extensive: bool) -> Metrics {
+        let scrub_damage = Counter::default();
+        scrub_damage.add(damage::inherited_damage());
         Metrics {
             grpc: GrpcMetrics::new(extensive),
             traffic: Traffic::default(),
@@ -143,10 +156,13 @@ impl Metrics {
             scrub_read_bytes: Counter::default(),
             scrub_passes: Counter::default(),
             scrub_reread: Counter::default(),
-            scrub_damage: Counter::default(),
+            scrub_damage,
             comparisons: Counter::default(),
             differences: Counter::default(),
             certificate_days: Default::default(),
+            authority_days: Default::default(),
+            client_days: OptionalGauge::default(),
+            repaired_s: Gauge::default(),
             apply_seconds: Outcomes::new(CommandKind::ALL.len(), APPLY_SECONDS),
             request_seconds: Outcomes::new(2 + CommandKind::ALL.len(), REQUEST_SECONDS),
             range_seconds: Outcomes::new(1, APPLY_SECONDS),
@@ -167,6 +183,16 @@ impl Metrics {
         }
     }
 
+    pub(crate) fn count_damage(&self, count: u64) {
+        self.scrub_damage.add(count);
+        damage::count_damage(count);
+    }
+
+    /// Reads the time of the last repair. Each repair ends with a new start, so once is enough.
+    pub(crate) fn read_repair_time(&self, data_dir: &Path) -> io::Result<()> {
+        damage::repair_time_s(data_dir).map(|time_s| self.repaired_s.set(time_s))
+    }
+
     /// Returns the text of `/metrics`. Leaves out the member's figures until the member is ready.
     pub fn render(&self, config: &Config, status: Option<&MemberStatus>) -> String {
         self.scrapes_inflight.add(1);
@@ -178,6 +204,7 @@ impl Metrics {
         }
         self.render_own(&mut text);
         self.render_certificates(&mut text, config);
+        self.render_other_certificates(&mut text);
         self.render_work(&mut text);
         self.traffic.render(&mut text, status);
         render_fixed(&mut text, config);
@@ -242,6 +269,11 @@ impl Metrics {
         ] {
             text.counter(name, help, counter.get());
         }
+        text.gauge(
+            "cairn_store_last_repair_timestamp_seconds",
+            "Unix time at which a damaged store was set aside; 0 if none is kept.",
+            self.repaired_s.get(),
+        );
         text.histogram("etcd_mvcc_hash_duration_seconds", "Time of Hash.", &[], &self.hash_seconds);
         text.histogram("etcd_mvcc_hash_rev_duration_seconds", "Time of HashKV.", &[], &self.hash_rev_seconds);
     }
@@ -311,6 +343,22 @@ impl Metrics {
         }
         for shown in all {
             text.sample(name, &[("listeners", shown.name())], self.certificate_days[shown as usize].get());
+        }
+    }
+
+    /// Adds the ends of the authorities, and of the clients' certificates.
+    fn render_other_certificates(&self, text: &mut Text) {
+        let name = "cairn_tls_authority_expiry_days";
+        let days = |shown: Shown| Some((shown.name(), self.authority_days[shown as usize].get()?));
+        for (i, (listeners, days)) in Shown::ALL.into_iter().filter_map(days).enumerate() {
+            if i == 0 {
+                text.family(name, "gauge", "Whole days until the first of the authorities there ends.");
+            }
+            text.sample(name, &[("listeners", listeners)], days);
+        }
+        if let Some(days) = self.client_days.get() {
+            let help = "Whole days until the first of the certificates ends that clients have shown.";
+            text.gauge("cairn_tls_client_certificate_expiry_days", help, days);
         }
     }
 

@@ -40,6 +40,27 @@ impl Gauge {
     }
 }
 
+/// A gauge that may have no value.
+pub(crate) struct OptionalGauge(AtomicI64);
+
+impl OptionalGauge {
+    const NONE: i64 = i64::MIN;
+
+    pub fn set(&self, value: Option<i64>) {
+        self.0.store(value.unwrap_or(Self::NONE), Relaxed);
+    }
+
+    pub fn get(&self) -> Option<i64> {
+        Some(self.0.load(Relaxed)).filter(|value| *value != Self::NONE)
+    }
+}
+
+impl Default for OptionalGauge {
+    fn default() -> OptionalGauge {
+        OptionalGauge(AtomicI64::new(Self::NONE))
+    }
+}
+
 /// Counts values by upper bound.
 pub struct Histogram {
     bounds: Box<[f64]>,

@@ -67,6 +67,7 @@ where
     {
         return Err(refused(Refused::of_address(error, facts)));
     }
+    tls.record_client(&facts);
     let user = tls.settings.names_users.then(|| facts.common_name.into());
     Ok(Accepted { stream, user })
 }

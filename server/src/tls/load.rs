@@ -62,6 +62,9 @@ pub struct Loaded {
     pub own: Facts,
 }
 
+pub(crate) const NOT_REVOCATION_LISTS: &str =
+    "not a list of revoked certificates in DER or PEM, nor several whole lists";
+
 const OPEN_TO_CLIENTS: &str = "this member calls others with a certificate for clients alone, so it also accepts such \
                                certificates: any client with a certificate of an authority in --peer-trusted-ca-file can pose as a \
                                member; give --peer-cert-allowed-cn, or give members certificates for both ends";
@@ -71,6 +74,14 @@ impl Source for Settings {
 
     fn own(loaded: &Arc<Loaded>) -> Option<&Facts> {
         Some(&loaded.own)
+    }
+
+    fn chain_file(&self) -> Option<&Path> {
+        Some(&self.cert)
+    }
+
+    fn trusted_file(&self) -> Option<&Path> {
+        self.authorities.as_deref()
     }
 
     fn remark(&self) -> Option<&'static str> {
@@ -117,6 +128,17 @@ impl Source for Dialled {
 
     fn own(loaded: &Arc<Dialling>) -> Option<&Facts> {
         loaded.own.as_ref()
+    }
+
+    fn chain_file(&self) -> Option<&Path> {
+        self.shown.as_ref().map(|(cert, _)| cert.as_path())
+    }
+
+    fn trusted_file(&self) -> Option<&Path> {
+        match &self.trust {
+            Trust::Authorities { file, .. } => Some(file),
+            Trust::Anyone => None,
+        }
     }
 
     fn files(&self) -> Vec<&Path> {
@@ -216,8 +238,7 @@ fn authorities(file: &Path, provider: Arc<CryptoProvider>) -> Result<Authorities
 fn judge(revoked: Option<&Path>, allowed: &Allowed) -> Result<Judge, TlsError> {
     let revoked = match revoked {
         None => Default::default(),
-        Some(file) => x509::revoked(&read(file)?)
-            .ok_or_else(|| content(file, "not a list of revoked certificates in DER"))?,
+        Some(file) => x509::revoked(&read(file)?).ok_or_else(|| content(file, NOT_REVOCATION_LISTS))?,
     };
     Ok(Judge { revoked, allowed: allowed.clone() })
 }

@@ -13,6 +13,7 @@ mod authorities;
 mod chain;
 mod clients;
 pub mod dial;
+pub(crate) mod ends;
 pub mod gather;
 mod judge;
 mod keys;
@@ -30,11 +31,13 @@ pub mod x509;
 pub use crate::expiry;
 
 use crate::{files::Stamps, log::Log};
+use ends::{ClientExpiries, Expiry};
 use load::TlsError;
 use settings::{Dialled, Settings};
 use std::{
     path::Path,
     sync::{Mutex, PoisonError},
+    time::SystemTime,
 };
 use x509::Facts;
 
@@ -53,6 +56,16 @@ pub trait Source {
     /// Returns the facts of the certificate to show, if any.
     fn own(loaded: &Self::Loaded) -> Option<&Facts>;
 
+    /// Returns the file of the certificate to show, in which authorities may follow that certificate.
+    fn chain_file(&self) -> Option<&Path> {
+        None
+    }
+
+    /// Returns the file of the trusted authorities.
+    fn trusted_file(&self) -> Option<&Path> {
+        None
+    }
+
     /// Returns a warning for the operator, if one is needed.
     fn remark(&self) -> Option<&'static str> {
         None
@@ -70,12 +83,15 @@ pub struct Kept<S: Source> {
     settings: S,
     log: Log,
     state: Mutex<State<S::Loaded>>,
+    clients: Mutex<ClientExpiries>,
 }
 
 struct State<L> {
     /// The state of every file, taken before it was read.
     stamps: Stamps,
     loaded: L,
+    /// The loaded authority that ends first.
+    authority: Option<Expiry>,
 }
 
 impl<S: Source> Kept<S> {
@@ -85,11 +101,12 @@ impl<S: Source> Kept<S> {
     /// As [`Source::load`].
     pub fn open(settings: S, log: Log) -> Result<Kept<S>, TlsError> {
         let stamps = stamps(&settings);
-        let loaded = settings.load()?;
+        let (loaded, authority) = load_with_authority(&settings)?;
         if let Some(remark) = settings.remark() {
             log.warn(remark, &[]);
         }
-        Ok(Kept { settings, log, state: Mutex::new(State { stamps, loaded }) })
+        let state = Mutex::new(State { stamps, loaded, authority });
+        Ok(Kept { settings, log, state, clients: Mutex::default() })
     }
 
     pub fn settings(&self) -> &S {
@@ -105,9 +122,9 @@ impl<S: Source> Kept<S> {
             state.stamps = stamps;
             let files = self.settings.files();
             let files = files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>();
-            match self.settings.load() {
+            match load_with_authority(&self.settings) {
                 Ok(loaded) => {
-                    state.loaded = loaded;
+                    (state.loaded, state.authority) = loaded;
                     self.log.info("loaded changed TLS files", &[("files", files.into())]);
                 }
                 Err(why) => self.log.warn(
@@ -118,6 +135,25 @@ impl<S: Source> Kept<S> {
         }
         state.loaded.clone()
     }
+
+    /// Returns the loaded authority that ends first. It may wait for a thread that loads the files.
+    pub(crate) fn first_authority(&self) -> Option<Expiry> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).authority.clone()
+    }
+
+    /// Returns the certificate of an accepted client that ends first.
+    pub(crate) fn first_client(&self) -> Option<Expiry> {
+        let now_s = x509::unix_seconds(SystemTime::now());
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner).first(now_s)
+    }
+
+    fn record_client(&self, facts: &Facts) {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner).record(facts);
+    }
+}
+
+fn load_with_authority<S: Source>(settings: &S) -> Result<(S::Loaded, Option<Expiry>), TlsError> {
+    Ok((settings.load()?, ends::first_authority(settings.trusted_file(), settings.chain_file())?))
 }
 
 fn stamps(settings: &impl Source) -> Stamps {

@@ -4,6 +4,7 @@
 //! Owns      the reading of names, serial numbers and dates.
 //! Never     verifies a certificate: it is already verified, or is our own.
 
+use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject as _};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
@@ -36,8 +37,7 @@ pub struct Facts {
 impl Facts {
     /// Returns the number of whole days until it expires, negative after that.
     pub fn days_left(&self, now: SystemTime) -> i64 {
-        let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
-        (self.not_after_s - now_s).div_euclid(DAY_S as i64)
+        days_until(self.not_after_s, now)
     }
 }
 
@@ -98,10 +98,46 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Returns the serial numbers in a list of revoked certificates, or `None` if it cannot be read.
-pub fn revoked(der: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
-    let (_, list) = CertificateRevocationList::from_der(der).ok()?;
-    Some(list.iter_revoked_certificates().map(|revoked| revoked.serial().to_bytes_be()).collect())
+/// Returns the serial numbers in all lists of revoked certificates in a file, or `None` if one cannot be read.
+pub fn revoked(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
+    let mut serials = BTreeSet::new();
+    for der in revocation_lists(file)? {
+        let (_, list) = CertificateRevocationList::from_der(&der).ok()?;
+        serials.extend(list.iter_revoked_certificates().map(|revoked| revoked.serial().to_bytes_be()));
+    }
+    Some(serials)
+}
+
+/// Splits a file into its lists of revoked certificates, each in DER or PEM. Returns them in DER. Returns `None` if the
+/// file has no list, or if it has anything else, which may be a list that was cut.
+pub(crate) fn revocation_lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut lists, mut rest) = (Vec::new(), file.trim_ascii_start());
+    while !rest.is_empty() {
+        let (list, after) = match CertificateRevocationList::from_der(rest) {
+            Ok((after, _)) => (rest[..rest.len() - after.len()].to_vec(), after),
+            Err(_) => first_pem_list(rest)?,
+        };
+        lists.push(list);
+        rest = after.trim_ascii_start();
+    }
+    (!lists.is_empty()).then_some(lists)
+}
+
+/// Decodes the first list in PEM, and returns the bytes after it. Only text may come before it.
+fn first_pem_list(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    const END: &[u8] = b"-----END X509 CRL-----";
+    let (pem, after) = bytes.split_at(bytes.windows(END.len()).position(|at| at == END)? + END.len());
+    let pem = str::from_utf8(pem).ok().filter(|pem| pem.matches("-----BEGIN X509 CRL").count() == 1)?;
+    Some((CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).ok()?.to_vec(), after))
+}
+
+pub(crate) fn unix_seconds(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64
+}
+
+/// Returns the number of whole days until a Unix time, negative after it.
+pub(crate) fn days_until(end_s: i64, now: SystemTime) -> i64 {
+    (end_s - unix_seconds(now)).div_euclid(DAY_S as i64)
 }
 
 #[cfg(test)]

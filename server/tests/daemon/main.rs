@@ -12,6 +12,7 @@ mod discovery;
 mod divergence;
 mod dos;
 mod election;
+mod expiry;
 mod force;
 mod frames;
 mod full;

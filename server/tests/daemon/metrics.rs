@@ -125,7 +125,7 @@ fn rows(wanted: &str) -> BTreeMap<String, (String, BTreeSet<String>)> {
     for line in lines {
         let fields: Vec<&str> = line.split('\t').collect();
         let [name, kind, labels, .., cairn] = fields[..] else { panic!("{line}") };
-        let known = ["served", "served of peers"].contains(&cairn);
+        let known = ["served", "served of peers", "served with an authority"].contains(&cairn);
         assert!(known || cairn.starts_with("never: "), "{name}: {cairn}");
         if cairn == wanted {
             let labels = labels.split(',').filter(|label| *label != "-").map(str::to_owned).collect();

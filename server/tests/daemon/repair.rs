@@ -11,6 +11,7 @@ use crate::{
     members::{Members, Place, run},
     membership::{add, remove},
     support::{Daemon, until},
+    web::metric,
 };
 use cairn_proto::etcdserverpb as pb;
 use std::{
@@ -28,6 +29,15 @@ const PAGE: usize = 4096;
 /// Superblocks and slots come before this page.
 const FIRST_DATA: usize = 16;
 const ASIDE: &str = "the store is damaged and set aside";
+
+const REPAIR_TIME: &str = "cairn_store_last_repair_timestamp_seconds";
+
+/// Checks that the metrics show a repair in the last minutes.
+async fn assert_repair_shows(daemon: &Daemon) {
+    let now = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs_f64();
+    let age_s = now - metric(daemon, REPAIR_TIME).await;
+    assert!((-1.0..300.0).contains(&age_s), "the repair is {age_s} s old");
+}
 
 fn store(dir: &TempDir) -> PathBuf {
     dir.path().join("data/member/engine.db")
@@ -135,6 +145,7 @@ fn r30_a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operat
         let alarms = place.maintenance().await.alarm(pb::AlarmRequest::default()).await.expect("a list");
         assert_eq!(alarms.into_inner().alarms, [], "nobody's writes were refused for it");
         assert!(aside(trio.member(odd).path()).exists(), "the damaged file is kept for inspection");
+        assert_repair_shows(trio.member(odd)).await;
         // The same again with the log as it is now. Only one damaged file is kept.
         let dir = tokio::task::block_in_place(|| trio.kill(odd));
         flip(&store(&dir), pages_in_use(&store(&dir)));
@@ -176,6 +187,11 @@ fn r30_a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on()
         assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
         let alarms = trio.place(leader).maintenance().await.alarm(pb::AlarmRequest::default()).await;
         assert_eq!(alarms.expect("a list").into_inner().alarms, []);
+        assert_repair_shows(trio.member(odd)).await;
+        let found =
+            trio.member(odd).log.iter().filter(|line| line["msg"] == "the scrub found damage").count();
+        assert_eq!(metric(trio.member(odd), "cairn_scrub_damage_total").await, found as f64);
+        assert_eq!(metric(trio.member(leader), REPAIR_TIME).await, 0.0);
     });
 }
 

@@ -237,7 +237,8 @@ const PAGE: &str = include_str!("../../../docs/security-setup.md");
 #[test]
 fn the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up() {
     let dir = tempfile::tempdir().expect("a directory");
-    let typed = PAGE.lines().filter_map(|line| line.strip_prefix("$ cairn cert "));
+    let (page, _) = PAGE.split_once("\n## ").expect("the setup comes first");
+    let typed = page.lines().filter_map(|line| line.strip_prefix("$ cairn cert "));
     let typed = typed.map(|line| line.split(" | ").next().expect("a first part"));
     let typed: Vec<&str> = typed.chain(["issue client alice"]).collect();
     assert!(typed.contains(&"issue client root"), "{typed:?}");
@@ -247,7 +248,7 @@ fn the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up() {
         assert_eq!(status, Some(0), "{line}: {said}");
     }
     let is_ours = |word: &&str| word.starts_with("--peer-") && !word.starts_with("--peer-urls");
-    let flags: Vec<&str> = PAGE.split_whitespace().filter(is_ours).collect();
+    let flags: Vec<&str> = page.split_whitespace().filter(is_ours).collect();
     assert!(flags.contains(&"--peer-client-cert-auth") && flags.len() == 5, "{flags:?}");
 
     // The flags on the page, without and with the one that names the members.

@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The evidence of damage that must outlive a repair, for which the process executes its program again.
+//!
+//! Owns      the count of the damage that the scrub found in this process, and the time of the last repair.
+//! Holds     the count continues in the next program of the same process. The time comes from the damaged file, so it
+//!           also outlives the process.
+//! Never     reads the content of that file.
+
+use cairn_core::repair;
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+const VARIABLE: &str = "CAIRN_SCRUB_DAMAGE_TOTAL";
+
+/// The damage that this program has found. It is static, because `main` needs it after the daemon is gone.
+static FOUND: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the environment variable that passes the count of damage to the next program of this process.
+pub fn carried_variable() -> (&'static str, String) {
+    (VARIABLE, inherited_damage().saturating_add(FOUND.load(Relaxed)).to_string())
+}
+
+/// Returns the damage that earlier programs of this process found.
+pub(super) fn inherited_damage() -> u64 {
+    std::env::var(VARIABLE).ok().and_then(|count| count.parse().ok()).unwrap_or_default()
+}
+
+pub(super) fn count_damage(count: u64) {
+    FOUND.fetch_add(count, Relaxed);
+}
+
+/// Returns the Unix time at which the member set a damaged store aside, or 0 if it keeps none.
+pub(super) fn repair_time_s(data_dir: &Path) -> io::Result<i64> {
+    match fs::metadata(repair::aside_file(&data_dir.join("member"))) {
+        // The rename was the last change of the file.
+        Ok(file) => Ok(file.ctime()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
+}

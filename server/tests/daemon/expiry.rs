@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tests the life of certificates from `cairn cert`: their ends, their revocation, and a change of authority.
+//!
+//! Owns      a member that uses the directory `certs`, and the commands that an operator types beside it.
+//! Never     sleeps: it waits for the expected event.
+
+use crate::{
+    certs::Client,
+    http,
+    support::{Daemon, run, run_to_end, until},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use std::{fs, path::Path};
+use tempfile::TempDir;
+
+fn try_cert(dir: &Path, line: &str) -> (Option<i32>, String, String) {
+    run_to_end(&["cert"].into_iter().chain(line.split(' ')).collect::<Vec<_>>(), dir)
+}
+
+/// Runs `cairn cert`. Returns its output with single spaces.
+fn cert(dir: &Path, line: &str) -> String {
+    let (status, out, errors) = try_cert(dir, line);
+    assert_eq!(status, Some(0), "{line}: {errors}");
+    out.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn directory(lines: &[&str]) -> TempDir {
+    let dir = tempfile::tempdir().expect("a directory");
+    for line in lines {
+        cert(dir.path(), line);
+    }
+    dir
+}
+
+fn start(dir: TempDir) -> Daemon {
+    let flags = "--listen-client-urls=https://127.0.0.1:0 --listen-metrics-urls=http://127.0.0.1:0 \
+                 --cert-file=certs/m.pem --key-file=certs/m.key --trusted-ca-file=certs/ca.pem \
+                 --client-crl-file=certs/ca.crl --client-cert-auth";
+    Daemon::start_in(dir, &flags.split(' ').collect::<Vec<_>>())
+}
+
+/// Replaces a file by the content of others, in one step.
+fn concatenate(dir: &Path, to: &str, from: &[&str]) {
+    let parts: Vec<_> = from.iter().map(|name| fs::read(dir.join(name)).expect("a file")).collect();
+    crate::certs::files(dir).put(to, parts.concat());
+}
+
+async fn enters(daemon: &Daemon, dir: &str, name: &str) -> bool {
+    Client::of_files(&daemon.path().join(dir), name).get(&daemon.clients[0], "/version", &[]).await.is_ok()
+}
+
+async fn shows(daemon: &Daemon, sample: &str) {
+    let has_sample = |page: String| page.lines().any(|line| line == sample).then_some(());
+    until(|| async { has_sample(http::get(&daemon.metrics[0], "/metrics").await.body) }).await;
+}
+
+const SERVER: &str = "issue server m --hosts=localhost";
+
+#[test]
+fn the_end_of_an_authority_shows_in_a_metric_and_in_the_log_until_it_is_dropped() {
+    let mut daemon = start(directory(&["init", SERVER, "init --dir=old --name=old --days=2"]));
+    let days = |days| format!("cairn_tls_authority_expiry_days{{listeners=\"client\"}} {days}");
+    run(async {
+        shows(&daemon, &days(3650)).await;
+        concatenate(daemon.path(), "own.pem", &["certs/ca.pem"]);
+        concatenate(daemon.path(), "certs/ca.pem", &["own.pem", "old/ca.pem"]);
+        shows(&daemon, &days(2)).await;
+        concatenate(daemon.path(), "certs/ca.pem", &["own.pem"]);
+        shows(&daemon, &days(3650)).await;
+        // An authority in the chain that the member shows counts too.
+        concatenate(daemon.path(), "certs/m.pem", &["certs/m.pem", "old/ca.pem"]);
+        shows(&daemon, &days(2)).await;
+    });
+    daemon.wait_for_line("the warning", |line| {
+        line["msg"] == "an authority ends soon"
+            && line["common-name"] == "old"
+            && line["cert"] == "certs/ca.pem"
+    });
+}
+
+#[test]
+fn the_metrics_follow_renewed_certificates_of_the_member_and_of_a_client() {
+    let short = format!("{SERVER} --days=3");
+    let mut daemon =
+        start(directory(&["init", &short, "issue client alice --days=5", "issue client bob --days=40"]));
+    run(async {
+        for (own, client) in [(3, 5), (365, 40)] {
+            shows(&daemon, &format!("cairn_tls_certificate_expiry_days{{listeners=\"client\"}} {own}")).await;
+            assert!(enters(&daemon, "certs", "alice").await && enters(&daemon, "certs", "bob").await);
+            shows(&daemon, &format!("cairn_tls_client_certificate_expiry_days {client}")).await;
+            cert(daemon.path(), "rotate");
+        }
+    });
+    daemon.wait_for_line("the warning", |line| {
+        line["msg"] == "a client's certificate ends soon" && line["common-name"] == "alice"
+    });
+}
+
+#[test]
+fn no_certificate_outlives_its_authority() {
+    let dir = directory(&["init --days=20", "issue client alice --days=5"]);
+    assert!(cert(dir.path(), SERVER).ends_with("m.pem server 20 made: ends with its authority localhost"));
+    let rotated = cert(dir.path(), "rotate");
+    assert!(rotated.contains("alice.pem client 20 made: ends with its authority"), "{rotated}");
+    assert!(rotated.contains("m.pem server 20 ends soon: cairn cert init"), "{rotated}");
+}
+
+#[test]
+fn a_host_that_no_caller_can_match_is_refused_with_the_form_that_works() {
+    let dir = directory(&["init"]);
+    for (host, advice) in [
+        ("127.0.0.1:2379", ": write 127.0.0.1"),
+        ("https://localhost", ": write localhost"),
+        ("https://db.example:2379/", ": write db.example"),
+        ("[::1]:2379", ": write ::1"),
+        ("db.example.", ": write db.example"),
+        ("a*.example", ""),
+    ] {
+        let (status, _, errors) = try_cert(dir.path(), &format!("issue server m --hosts=a,{host}"));
+        assert!(status == Some(2) && errors.contains(&format!("not {host:?}{advice}\n")), "{errors}");
+    }
+    cert(dir.path(), "issue server m --hosts=*.peers.svc,db_1,::1,10.0.0.1");
+}
+
+// rule: TL-3
+#[test]
+fn every_revocation_list_in_a_file_counts() {
+    let dir = directory(&["init", SERVER, "issue client alice", "issue client dan", "revoke alice"]);
+    for line in ["init --name=second", "issue client bob", "issue client eve", "revoke bob"] {
+        cert(dir.path(), &format!("{line} --dir=new"));
+    }
+    for (name, from) in [("1", "certs/ca.crl"), ("2", "new/ca.crl")] {
+        let der = fs::read(dir.path().join(from)).expect("a list");
+        let pem =
+            format!("a note\n-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(&der));
+        for (form, bytes) in [("der", &der[..]), ("pem", pem.as_bytes()), ("cut", &der[..der.len() / 2])] {
+            fs::write(dir.path().join(format!("{name}.{form}")), bytes).expect("written");
+        }
+    }
+    concatenate(dir.path(), "certs/ca.pem", &["certs/ca.pem", "new/ca.pem"]);
+    concatenate(dir.path(), "new/ca.pem", &["certs/ca.pem"]);
+    let mut daemon = start(dir);
+    let accepted = async || {
+        let mut names = Vec::new();
+        for (dir, name) in [("certs", "alice"), ("new", "bob"), ("certs", "dan"), ("new", "eve")] {
+            names.extend(enters(&daemon, dir, name).await.then_some(name));
+        }
+        names
+    };
+    run(async {
+        for lists in [["1.pem", "2.pem"], ["2.pem", "1.der"], ["2.der", "1.pem"], ["1.der", "2.der"]] {
+            concatenate(daemon.path(), "certs/ca.crl", &["1.der"]);
+            assert_eq!(accepted().await, ["bob", "dan", "eve"]);
+            concatenate(daemon.path(), "certs/ca.crl", &lists);
+            assert_eq!(accepted().await, ["dan", "eve"], "{lists:?}");
+        }
+        cert(daemon.path(), "revoke dan");
+        assert_eq!(accepted().await, ["eve"], "the command keeps the list of the other authority");
+        concatenate(daemon.path(), "certs/ca.crl", &["1.der", "2.cut"]);
+        assert_eq!(accepted().await, ["eve"], "a list that was cut is not passed over");
+    });
+    daemon.wait_for("nor several whole lists");
+}
