@@ -36,6 +36,7 @@ def install() -> None:
     says(inside(f"cat {process}/status"), "NoNewPrivs:\t1\nSeccomp:\t2")
     says(inside(f"cat {process}/mountinfo"), " / ro,")
     says(inside("zcat /usr/share/man/man1/cairnctl.1.gz"), ".SS cairnctl lease grant")
+    says(inside("cat /etc/cairn/cairn.yml"), "\nauto-compaction-retention: 8h")
     unit = "/usr/lib/systemd/system/cairn.service"
     print(sh(inside(f"systemd-analyze security --offline=true --threshold=20 {unit}")).splitlines()[-1])
 
@@ -65,6 +66,8 @@ def remove() -> None:
     sh(inside("apt remove -y cairn; test ! -e /usr/bin/cairn; test -e /etc/cairn/cairn.yml"))
     assert sh(inside("systemctl show -P ActiveState cairn")) == "inactive"
     sh(inside("apt purge -y cairn; test ! -e /etc/cairn"))
+    # The group may exist without the user.
+    sh(inside("userdel cairn; groupadd --force --system cairn"))
     sh(inside("systemctl mask cairn; apt install /newer.deb"))
     assert sh(inside("systemctl show -P ActiveState cairn")) == "inactive"
     says(inside("systemctl unmask cairn; systemctl enable --now cairn; cairnctl get greeting"), "hello")

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Cairn as /etc/kubernetes/manifests/etcd.yaml of a kubeadm cluster with one control plane node.
 # Replace NODE_NAME and NODE_IP. Names, labels and paths are those that kubeadm looks for.
+# It has no --auto-compaction-retention, because kube-apiserver compacts every five minutes.
 apiVersion: v1
 kind: Pod
 metadata:
