@@ -111,7 +111,7 @@ fn the_image_runs_the_pods_as_an_ordinary_user_on_a_read_only_root() {
 }
 
 #[test]
-fn kubernetes_and_prometheus_accept_the_manifests() {
+fn kubernetes_accepts_the_manifests() {
     if !runs_in_full() {
         return;
     }
@@ -125,5 +125,11 @@ fn kubernetes_and_prometheus_accept_the_manifests() {
     let dir = tempdir().expect("a directory");
     let image = tools::release(dir.path()).image().expect("the image is made");
     check("kubernetes.py", &[&image, &kubernetes]);
-    check("monitoring.py", &[&image]);
+}
+
+#[test]
+fn each_alert_fires_in_prometheus_for_its_real_cause() {
+    if runs_in_full() {
+        check("monitoring.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
 }
