@@ -305,6 +305,31 @@ fn a_compaction_makes_room_and_ends_the_alarm_without_a_defragmentation() {
     });
 }
 
+// rule: MT-2
+#[test]
+fn the_size_in_use_counts_the_history_that_is_kept_and_never_exceeds_the_size() {
+    let dir = tempfile::tempdir().expect("a directory");
+    run(async {
+        let mut config = config(dir.path());
+        config.quota_bytes = 256 << 10;
+        let member = start(config).await;
+        let in_use = || {
+            let status = member.status();
+            assert!((1..=status.db_size).contains(&status.db_size_in_use), "{status:?}");
+            status.db_size_in_use
+        };
+        assert!(in_use() < 64 << 10);
+        let big = "x".repeat(4096);
+        fill(&member, &big).await;
+        assert!(in_use() > (256 << 10) * 85 / 100, "{} bytes in a full store", in_use());
+        compact_all(&member).await;
+        while in_use() > 128 << 10 {
+            member.defragment().await.expect("defragment");
+        }
+        member.stop().await;
+    });
+}
+
 // rule: ALARM-7, ALARM-8
 #[test]
 fn an_alarm_that_an_operator_is_to_end_stays_after_a_compaction() {

@@ -22,9 +22,8 @@ use tokio::sync::oneshot;
 /// How often this member checks whether leadership has moved.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
 
-/// Bytes that a store needs in addition to its revisions. Clients take a size of 0 to mean that the member does not
-/// know it.
-const STORE_BYTES: i64 = 4096;
+/// The smallest size that a member reports. Clients take a size of 0 to mean that the member does not know it.
+const STORE_BYTES_MIN: u64 = 4096;
 
 impl Member {
     pub async fn member_list(&self, r: pb::MemberListRequest) -> Result<pb::MemberListResponse, Refusal> {
@@ -173,6 +172,9 @@ impl Member {
         let member_id = shared.member_id;
         let record = cluster.members.get(member_id.0);
         let (peer_callers_refused, peer_messages_refused) = shared.peers.refused();
+        let db_size = shared.db_size().max(STORE_BYTES_MIN);
+        // This is what the quota counts. The two figures change one after the other, so the second is capped.
+        let db_size_in_use = shared.disk.db.held_bytes().clamp(STORE_BYTES_MIN, db_size);
         MemberStatus {
             cluster_id: shared.cluster_id,
             member_id,
@@ -185,8 +187,8 @@ impl Member {
             applied_term: raft.applied_term.load(Ordering::Relaxed),
             committed_index: raft.committed.load(Ordering::Relaxed),
             applied_index: raft.applied_index.load(Ordering::Relaxed),
-            db_size: shared.db_size() as i64,
-            db_size_in_use: shared.reads.reader.live_bytes().unwrap_or_default() + STORE_BYTES,
+            db_size: db_size as i64,
+            db_size_in_use: db_size_in_use as i64,
             quota_bytes: shared.config.quota(),
             cluster_version: cluster.version,
             storage_version: shared.cluster.versions.storage(),
