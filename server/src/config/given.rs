@@ -15,13 +15,10 @@ use super::{
     units,
 };
 use crate::{text, value};
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
 /// The values of `--v2-deprecation`.
 const V2_STAGES: [&str; 4] = ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
-
-/// The data directory of a member without settings.
-const DEFAULT_DATA_DIR: &str = "default.etcd";
 
 /// The source of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -203,7 +200,9 @@ impl Given {
         let text = text::decode(&bytes).map_err(refuse)?;
         let found = file::find(&text).map_err(refuse)?;
         if tree::parse(&text).is_ok_and(|root| *root == Node::Null) {
-            self.check_empty_file(path).map_err(|why| refuse(why.to_owned()))?;
+            // An empty file usually comes from a template that failed.
+            let message = "the config file is empty: the member runs with the defaults, in default.etcd";
+            self.remarks.push(Remark { warning: true, message, field: "path", value: path.to_owned() });
         }
         let ignored: Vec<&str> = self.values.keys().copied().filter(|name| *name != "config-file").collect();
         for name in ignored {
@@ -219,17 +218,6 @@ impl Given {
         }
         self.remarks.extend(found.remarks);
         if errors.is_empty() { Ok(()) } else { Err(refuse(errors.join("; "))) }
-    }
-
-    /// An empty file usually comes from a template that failed, and would found a new store without authentication. A
-    /// member that has run with the defaults before continues.
-    fn check_empty_file(&mut self, path: &str) -> Result<(), &'static str> {
-        if !Path::new(DEFAULT_DATA_DIR).join("member").is_dir() {
-            return Err("it is empty: write the settings into it, or {} for a new member in default.etcd");
-        }
-        let message = "the config file is empty: the member runs with the defaults, in default.etcd";
-        self.remarks.push(Remark { warning: true, message, field: "path", value: path.to_owned() });
-        Ok(())
     }
 
     fn remark(&mut self, warning: bool, message: &'static str, value: String) {
