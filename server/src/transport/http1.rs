@@ -2,12 +2,13 @@
 //! Serves a connection of HTTP/1.1 with hyper.
 //!
 //! Owns      the time for the head of a request, and the end of the connection when its listener closes.
-//! Holds     a connection ends if a head takes too long (S19). Between requests it may be idle.
+//! Holds     1. a connection ends if a head takes too long (S19). Between requests it may be idle;
+//!           2. no gRPC call reaches a handler. A browser could send one, and gRPC has no check of origin or host.
 //! Never     parses a request.
 
 use super::{body::Body, connection::Connection, upload::Upload};
 use futures_util::{FutureExt as _, future::BoxFuture};
-use http::{Request, Response};
+use http::{Request, Response, StatusCode, header::CONTENT_TYPE};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use std::{
@@ -39,8 +40,9 @@ pub async fn serve(
     let io = TokioIo::new(Timed::new(stream, first, connection.clone()));
     let service = service_fn(move |request: Request<Incoming>| {
         let active = connection.begin();
-        handler(request.map(Upload::from))
-            .map(|response| Ok::<_, Infallible>(response.map(|body| body.counted(active))))
+        let response =
+            if is_grpc(&request) { refuse_grpc().boxed() } else { handler(request.map(Upload::from)) };
+        response.map(|response| Ok::<_, Infallible>(response.map(|body| body.counted(active))))
     });
     // hyper's own limit for a head begins at the end of the previous request, so it would end idle connections.
     let mut served =
@@ -50,6 +52,16 @@ pub async fn serve(
         () = closing => served.as_mut().graceful_shutdown(),
     }
     served.await.map_err(io::Error::other)
+}
+
+fn is_grpc<B>(request: &Request<B>) -> bool {
+    request.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+async fn refuse_grpc() -> Response<Body> {
+    let mut response = Response::new(Body::plain("gRPC needs HTTP/2\n"));
+    *response.status_mut() = StatusCode::HTTP_VERSION_NOT_SUPPORTED;
+    response
 }
 
 /// A stream whose reads fail once a head has taken too long.

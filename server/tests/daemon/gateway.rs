@@ -45,6 +45,19 @@ fn s01_a_page_of_another_origin_is_refused_unless_cors_names_it() {
     });
 }
 
+#[test]
+fn s01_a_preflight_is_granted_only_to_an_origin_that_cors_names() {
+    run(async {
+        for (flags, is_granted) in
+            [(&[][..], false), (&["--cors=http://other.example:80"], false), (&["--cors=*"], true)]
+        {
+            let daemon = Daemon::start(flags);
+            let reply = send(&daemon, "OPTIONS /etcdserverpb.KV/Put", &[("origin", SITE)], "").await;
+            assert_eq!(reply.headers.contains_key("access-control-allow-origin"), is_granted, "{flags:?}");
+        }
+    });
+}
+
 // rule: HT-6
 #[test]
 fn s02_a_host_that_is_not_on_the_list_reaches_no_call() {

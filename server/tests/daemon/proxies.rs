@@ -106,6 +106,24 @@ impl Watch {
 
 // rule: SD-12
 #[test]
+fn s01_neither_a_member_nor_a_proxy_takes_a_grpc_call_over_http_1() {
+    // A frame with a put of the key `k`.
+    const PUT: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
+    run(async {
+        let member = Daemon::start(&[]);
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        for daemon in [&member, &proxy] {
+            let headers = [("content-type", "application/grpc")];
+            assert_eq!(
+                crate::web::send(daemon, "POST /etcdserverpb.KV/Put", &headers, PUT).await.status,
+                505
+            );
+        }
+        assert!(keys(&member).await.is_empty());
+    });
+}
+
+#[test]
 fn watchers_of_one_range_cost_the_member_one_watcher() {
     run(async {
         let member = Daemon::start(&[]);

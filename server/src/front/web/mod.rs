@@ -62,12 +62,13 @@ async fn answer_to<B>(front: &Front, role: Role, secure: bool, request: Request<
     if !secure && let Some(refused) = check_host(front, &request) {
         return refused;
     }
-    let mut response = if request.method() == Method::OPTIONS {
-        Response::new(Body::empty())
-    } else {
-        route(front, role, &request).await
-    };
-    add_cors(front, request.headers().get(header::ORIGIN), &mut response);
+    let is_preflight = request.method() == Method::OPTIONS;
+    let mut response =
+        if is_preflight { Response::new(Body::empty()) } else { route(front, role, &request).await };
+    // A granted preflight lets a page send any request, also a gRPC call over HTTP/2.
+    if !is_preflight || front.config.cors_given {
+        add_cors(front, request.headers().get(header::ORIGIN), &mut response);
+    }
     response
 }
 
