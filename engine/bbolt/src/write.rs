@@ -5,7 +5,9 @@
 //! Holds     1. the caller names its content twice: first for the [`Layout`], because the first pages of a file name the
 //!              last ones, then for the bytes;
 //!           2. at most one page of each level of one tree is in memory;
-//!           3. every page below the file's end is in use, so the free list is empty.
+//!           3. every page below the file's end is in use, so the free list is empty;
+//!           4. bbolt can change the file: every branch has two children at least, only a root is empty, and no key
+//!              is empty. bbolt reads a file that breaks these rules, and panics when it deletes from it.
 //! Never     sorts: buckets come in order of their names, pairs in order of their keys.
 
 use crate::format::{
@@ -17,6 +19,8 @@ use std::io::{self, Write};
 /// The pages before the content: two meta pages and an empty free list.
 const FIRST_PAGE: u64 = 3;
 const FREE_LIST_PAGE: u64 = 2;
+/// bbolt addresses the content of a page with 31 bits.
+const PAIR_BYTES_MAX: usize = i32::MAX as usize - PAGE_BYTES;
 
 /// Why a database was not written.
 #[derive(Debug, thiserror::Error)]
@@ -149,8 +153,16 @@ struct Pages<'a> {
 struct Tree {
     leaf: Run,
     /// The branches above it, the lowest first.
-    branches: Vec<Run>,
+    branches: Vec<Branch>,
     last_key: Option<Vec<u8>>,
+}
+
+/// The last branch of a level.
+#[derive(Default)]
+struct Branch {
+    run: Run,
+    /// The key and the page of a child that did not fit. The next branch begins only once it has a second child.
+    waiting: Option<(Vec<u8>, u64)>,
 }
 
 impl Tree {
@@ -162,6 +174,9 @@ impl Tree {
         flags: u32,
         pages: &mut Pages<'_>,
     ) -> Result<bool, WriteError> {
+        if key.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "bbolt allows no empty key").into());
+        }
         if self.last_key.as_deref().is_some_and(|last| last >= key) {
             return Ok(false);
         }
@@ -181,8 +196,7 @@ impl Tree {
         self.add_child(0, &first, id, pages)
     }
 
-    /// Adds a child to the branch of a level, and ends the branch first if it is full. A branch has two children at
-    /// least, or keys larger than a page would build levels without end.
+    /// Adds a child to the branch of a level. Ends a full branch once there are two children for the next one.
     fn add_child(
         &mut self,
         level: usize,
@@ -191,15 +205,21 @@ impl Tree {
         pages: &mut Pages<'_>,
     ) -> Result<(), WriteError> {
         if level == self.branches.len() {
-            self.branches.push(Run::default());
+            self.branches.push(Branch::default());
         }
-        let branch = &mut self.branches[level];
-        if branch.elements.len() >= 2 && !branch.has_room(key.len()) {
-            let first = branch.first_key.clone();
-            let full = branch.write(BRANCH, pages)?;
-            self.add_child(level + 1, &first, full, pages)?;
-        }
-        self.branches[level].push(key, &[], id, pages.out.is_some())
+        let (Branch { run, waiting }, keep) = (&mut self.branches[level], pages.out.is_some());
+        let Some((waiting_key, waiting_id)) = waiting.take() else {
+            if run.elements.len() < 2 || run.has_room(key.len()) {
+                return run.push(key, &[], id, keep);
+            }
+            *waiting = Some((key.to_vec(), id));
+            return Ok(());
+        };
+        let first = run.first_key.clone();
+        let full = run.write(BRANCH, pages)?;
+        run.push(&waiting_key, &[], waiting_id, keep)?;
+        run.push(key, &[], id, keep)?;
+        self.add_child(level + 1, &first, full, pages)
     }
 
     /// Ends the tree, and names its root.
@@ -210,9 +230,13 @@ impl Tree {
         self.end_leaf(pages)?;
         let mut level = 0;
         loop {
-            let branch = &mut self.branches[level];
-            let first = branch.first_key.clone();
-            let id = branch.write(BRANCH, pages)?;
+            let Branch { run, waiting } = &mut self.branches[level];
+            // A last child joins the full branch, which then takes one page more. bbolt splits it at its first change.
+            if let Some((key, id)) = waiting.take() {
+                run.push(&key, &[], id, pages.out.is_some())?;
+            }
+            let first = run.first_key.clone();
+            let id = run.write(BRANCH, pages)?;
             level += 1;
             if level == self.branches.len() {
                 return Ok(id);
@@ -254,8 +278,7 @@ impl Run {
 
     fn push(&mut self, key: &[u8], value: &[u8], word: u64, keep: bool) -> Result<(), WriteError> {
         let bytes = key.len() + value.len();
-        // The place of a key counts from its element, so the two together stay within 32 bits as well.
-        if u32::try_from(bytes + PAGE_BYTES).is_err() {
+        if bytes > PAIR_BYTES_MAX {
             return Err(WriteError::TooLarge { bytes });
         }
         if self.is_empty() {
@@ -274,10 +297,11 @@ impl Run {
 
     /// Writes the page, empties the run, and answers the number of the page.
     fn write(&mut self, kind: u16, pages: &mut Pages<'_>) -> Result<u64, WriteError> {
+        assert!(kind == LEAF || self.elements.len() >= 2, "a branch has two children at least");
         let (id, count) = (pages.next, self.bytes().div_ceil(PAGE_BYTES));
         pages.next += count as u64;
         if let Some(out) = &mut pages.out {
-            let elements = u16::try_from(self.elements.len()).expect("the elements of a page fit into 4 KiB");
+            let elements = u16::try_from(self.elements.len()).expect("all elements but one fit into 4 KiB");
             let mut head = Vec::with_capacity(self.bytes() - self.data_bytes);
             let overflow = u32::try_from(count - 1).expect("a pair is below 4 GiB");
             PageHead { id, flags: kind, count: elements, overflow }.encode(&mut head);

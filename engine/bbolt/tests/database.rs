@@ -125,11 +125,22 @@ fn content_out_of_order_or_changed_meanwhile_is_refused() {
     assert!(matches!(layout.write(&mut Vec::new(), fill(&after)), Err(WriteError::Changed)));
 }
 
+#[test]
+fn an_empty_key_or_name_is_refused_because_bbolt_panics_on_it() {
+    let empty_key = Content::from([(b"b".to_vec(), BTreeMap::from([(Vec::new(), Vec::new())]))]);
+    let empty_name = Content::from([(Vec::new(), numbered(1, 1))]);
+    for content in [empty_key, empty_name] {
+        let error = Layout::of(fill(&content)).expect_err("it is refused").to_string();
+        assert_eq!(error, "write the database: bbolt allows no empty key");
+    }
+}
+
 fn contents() -> impl Strategy<Value = Content> {
     let bytes = |most| prop::collection::vec(any::<u8>(), 0..most);
-    let key = prop_oneof![bytes(12), prop::collection::vec(0..3u8, 3_000..6_000)];
+    let name = |most| prop::collection::vec(any::<u8>(), 1..most);
+    let key = prop_oneof![name(12), prop::collection::vec(0..3u8, 3_000..6_000)];
     let bucket = prop::collection::btree_map(key, bytes(3_000), 0..60);
-    prop::collection::btree_map(bytes(9), bucket, 0..5)
+    prop::collection::btree_map(name(9), bucket, 0..5)
 }
 
 proptest! {

@@ -4,6 +4,7 @@
 //! Holds     real etcd makes the data, and the real `etcdctl` reads them on both sides.
 
 mod backup;
+mod bbolt;
 mod beside;
 mod data_dir;
 mod live;
