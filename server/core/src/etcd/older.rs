@@ -2,14 +2,16 @@
 //! Rewrites an etcd database for an older etcd.
 //!
 //! Owns      the records in which the storage versions 3.4 to 3.7 differ (BM-5).
-//! Holds     keys, history, leases, users and roles stay the same, byte for byte.
+//! Holds     keys, history, users and roles stay the same, byte for byte. A lease begins its whole TTL again.
 //! Never     raises a version: a newer etcd does that when it starts.
 
 use super::{
-    CLUSTER, CLUSTER_VERSION, CONF_STATE, DOWNGRADE, META, STORAGE_VERSION, TERM, save::FIRST_STORAGE_VERSION,
+    CLUSTER, CLUSTER_VERSION, CONF_STATE, DOWNGRADE, LEASE, META, STORAGE_VERSION, TERM,
+    save::{FIRST_STORAGE_VERSION, LeaseRecord},
 };
 use crate::Version;
 use cairn_bbolt::{Database, Layout, Pairs, ReadAt, ReadError, WriteError};
+use prost::Message as _;
 use std::io::Write;
 
 /// The oldest etcd whose files Cairn reads and writes.
@@ -43,6 +45,9 @@ pub fn convert(source: impl ReadAt, version: Version, out: &mut dyn Write) -> Re
                     (META, TERM | CONF_STATE) if version == OLDEST => {}
                     (META, STORAGE_VERSION) | (CLUSTER, CLUSTER_VERSION) if is_newer(value) => {
                         pairs.pair(key, version.to_string().as_bytes())?;
+                    }
+                    (LEASE, _) if let Ok(LeaseRecord { id, ttl_s, .. }) = LeaseRecord::decode(value) => {
+                        pairs.pair(key, &LeaseRecord::with_whole_ttl(id, ttl_s).encode_to_vec())?;
                     }
                     _ => pairs.pair(key, value)?,
                 }

@@ -208,7 +208,7 @@ impl Content {
         pairs.bucket(LEASE)?;
         for lease in &self.leases {
             let key = lease.id.to_be_bytes();
-            pairs.pair(&key, &LeaseRecord::of(lease.id, lease.ttl_s, lease.remaining_s).encode_to_vec())?;
+            pairs.pair(&key, &LeaseRecord::with_whole_ttl(lease.id, lease.ttl_s).encode_to_vec())?;
         }
         Ok(())
     }
@@ -262,8 +262,10 @@ pub(super) struct LeaseRecord {
 }
 
 impl LeaseRecord {
-    fn of(id: i64, ttl_s: i64, remaining_s: i64) -> LeaseRecord {
-        LeaseRecord { id, ttl_s, remaining_s }
+    /// Leaves out the remaining time. etcd clears it at a renewal only if its lease checkpoints are on, and they are
+    /// off by default. Every renewal would then give the lease that time instead of its TTL.
+    pub(super) fn with_whole_ttl(id: i64, ttl_s: i64) -> LeaseRecord {
+        LeaseRecord { id, ttl_s, remaining_s: 0 }
     }
 }
 
