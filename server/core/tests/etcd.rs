@@ -114,13 +114,31 @@ fn a_store_that_went_through_etcds_database_gives_the_same_hash_at_every_revisio
         assert_eq!(is.keys_of_lease(5).expect("reads"), was.keys_of_lease(5).expect("reads"));
         let leases = is.small_scan(SmallTree::Lease).expect("reads");
         let first = stored_lease(&leases[0].1).expect("a lease");
-        assert_eq!((leases.len(), first.id, first.ttl_s, first.remaining_s), (2, 5, 60, 7));
+        assert_eq!((leases.len(), first.id, first.ttl_s, first.remaining_s), (2, 5, 60, 0));
         let auth = stored_auth(is.small_scan(SmallTree::Auth).expect("reads")).expect("users");
         assert_eq!(
             (auth.enabled(), auth.revision(), auth.users().count(), auth.roles().count()),
             (true, 12, 1, 1)
         );
     }
+}
+
+/// With its default flags, etcd would give a lease the stored remaining time at every renewal.
+// rule: BB-10
+#[test]
+fn a_lease_goes_back_to_etcd_without_its_remaining_time() {
+    let (id, whole, aged) = (5_i64.to_be_bytes(), [0x08, 5, 0x10, 60], [0x08, 5, 0x10, 60, 0x18, 7]);
+    let record = |file: &[u8]| {
+        let database = Database::open(file).expect("sound");
+        database.bucket(b"lease").expect("sound").expect("leases").get(&id).expect("sound")
+    };
+    assert_eq!(record(&image_of(&changed(1, 10))), Some(whole.to_vec()));
+    let fill =
+        |pairs: &mut cairn_bbolt::Pairs<'_>| pairs.bucket(b"lease").and_then(|()| pairs.pair(&id, &aged));
+    let (mut old, mut converted) = (Vec::new(), Vec::new());
+    cairn_bbolt::Layout::of(fill).and_then(|layout| layout.write(&mut old, fill)).expect("writes");
+    cairn_core::etcd::convert(&old[..], Version::new(3, 7), &mut converted).expect("converts");
+    assert_eq!(record(&converted), Some(whole.to_vec()));
 }
 
 /// The test makes a database as `etcdutl snapshot restore --bump-revision --mark-compacted` leaves it.
@@ -220,6 +238,11 @@ fn etcds_log_gives_the_last_entry_of_each_index_and_never_skips_one() {
     };
     assert_eq!(read(5, &[&a, &b]), "[(6, 1), (7, 2)]");
     assert_eq!(read(7, &[&a, &b]), "[]");
+    for after in [5, 7] {
+        let mut reader = LogReader::after(after);
+        [&a, &b].into_iter().try_for_each(|segment| reader.segment(&segment[..], false)).expect("sound");
+        assert_eq!(reader.last_entry(), (7, 2).into(), "the last entry, also if the database has it");
+    }
     assert!(read(3, &[&a, &b]).starts_with("entry 4 is neither"));
     assert!(read(5, &[&a, &b, &c]).starts_with("entry 8 is neither"));
     assert!(read(5, &[&a, &c]).contains("offset 0 is damaged"));

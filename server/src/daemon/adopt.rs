@@ -13,7 +13,8 @@ use cairn_core::{
     ClusterId,
     etcd::{
         Source,
-        log::{LogReader, Owner},
+        log::{LogReader, Tail},
+        membership,
     },
     founders::Founders,
     replay::replay,
@@ -53,7 +54,7 @@ fn take_over(config: &MemberConfig, log: &Log) -> Result<(), Box<dyn Error>> {
         File::open(dir)?.sync_all()
     };
     if config.wal_dir.is_none()
-        && let Some((source, owner)) = unused(&member)
+        && let Some((source, tail)) = unused(&member)
     {
         if kept.exists() {
             return Err(format!("{} is in the way", kept.display()).into());
@@ -65,7 +66,7 @@ fn take_over(config: &MemberConfig, log: &Log) -> Result<(), Box<dyn Error>> {
         if converting.exists() {
             fs::remove_dir_all(&converting)?;
         }
-        convert(&source, owner, &converting, config)?;
+        convert(&source, &tail, &converting, config)?;
         rename(&member, &kept)?;
     }
     if !member.exists() && kept.exists() && converting.exists() {
@@ -75,7 +76,7 @@ fn take_over(config: &MemberConfig, log: &Log) -> Result<(), Box<dyn Error>> {
 }
 
 /// Opens and locks etcd's database, if a restore made it and no election has followed.
-fn unused(member: &Path) -> Option<(Source<File>, Owner)> {
+fn unused(member: &Path) -> Option<(Source<File>, Tail)> {
     let file = File::open(member.join("snap/db")).ok()?;
     file.try_lock().ok()?;
     let mut reader = LogReader::after(0);
@@ -84,19 +85,21 @@ fn unused(member: &Path) -> Option<(Source<File>, Owner)> {
     let tail = reader.finish().ok()?;
     let is_fresh =
         tail.hard_state.term == 1 && snapshot_index > 0 && tail.entries.len() as u64 == snapshot_index;
-    is_fresh.then_some((Source::open(file).ok()?, tail.owner))
+    is_fresh.then_some((Source::open(file).ok()?, tail))
 }
 
-/// Makes a store and a log in `dir`, with the ids that the restore chose.
+/// Makes a store and a log in `dir`, with the members and ids that the restore chose.
 fn convert(
     source: &Source<File>,
-    owner: Owner,
+    tail: &Tail,
     dir: &Path,
     config: &MemberConfig,
 ) -> Result<(), Box<dyn Error>> {
-    let founders = Founders { cluster_id: ClusterId(owner.cluster_id), members: source.members()? };
+    // The restore of etcd 3.4 leaves the old cluster's members in the database. Every restore logs the new ones.
+    let (owner, members) = (tail.owner, membership::founders(&tail.entries)?);
+    let founders = Founders { cluster_id: ClusterId(owner.cluster_id), members };
     if founders.members.iter().all(|member| member.id != owner.member_id) {
-        return Err("its database does not list its member".into());
+        return Err("its log does not list its member".into());
     }
     let (options, random) = (&config.options, || getrandom::u64().map_err(|error| error.to_string()));
     options.vfs.create_dir(dir)?;

@@ -7,6 +7,7 @@
 //!           3. memory is bounded by [`RECORD_BYTES_MAX`] and [`TAIL_BYTES_MAX`], and by the bytes that are there.
 //! Never     opens a file, or interprets the data of an entry.
 
+use crate::{EntryId, LogIndex, Term};
 use bytes::Bytes;
 use prost::Message;
 use std::io::{self, Read};
@@ -120,6 +121,9 @@ pub struct LogReader {
     /// `None` before the first record, because older segments may be gone.
     checksum: Option<u32>,
     snapshot_index: u64,
+    snapshot_term: u64,
+    /// The term of the last entry record. Each such record ends the log, because it replaces all later entries.
+    entry_term: u64,
     tail: Tail,
     tail_bytes: usize,
 }
@@ -196,6 +200,7 @@ impl LogReader {
             ENTRY => {
                 let entry = Entry::decode(data).ok()?;
                 self.void(|old| old.index >= entry.index);
+                self.entry_term = entry.term;
                 if entry.index > self.after {
                     self.tail_bytes += entry.bytes();
                     self.tail.entries.push(entry);
@@ -206,7 +211,9 @@ impl LogReader {
                 let Snapshot { index, term } = Snapshot::decode(data).ok()?;
                 // A leader's snapshot replaces the entries of a deposed leader.
                 self.void(|old| old.index >= index && old.term < term);
-                self.snapshot_index = self.snapshot_index.max(index);
+                if index > self.snapshot_index {
+                    (self.snapshot_index, self.snapshot_term) = (index, term);
+                }
             }
             CHECKSUM if data.is_empty() => {}
             _ => return None,
@@ -223,6 +230,19 @@ impl LogReader {
     /// Returns the index of the newest snapshot that the log names.
     pub fn snapshot_index(&self) -> u64 {
         self.snapshot_index
+    }
+
+    /// Returns the last entry that the database and the log have together. Its term is not the member's current
+    /// term, which a member raises alone when it campaigns.
+    pub fn last_entry(&self) -> EntryId {
+        let (index, term) = match self.tail.entries.last() {
+            Some(entry) => (entry.index, entry.term),
+            None if self.snapshot_index <= self.after => {
+                (self.after, self.entry_term.max(self.snapshot_term))
+            }
+            None => (self.after, self.entry_term),
+        };
+        EntryId { index: LogIndex(index), term: Term(term) }
     }
 
     /// Ends the reading.

@@ -7,13 +7,16 @@
 
 mod load;
 pub mod log;
+pub mod membership;
 mod older;
+mod release;
 mod requests;
 mod save;
 
 pub use load::{LoadError, Loaded, Source};
 pub use older::{ConvertError, OLDEST, convert};
-pub use requests::{Replayed, replay};
+pub use release::{ParseReleaseError, Release};
+pub use requests::{Replay, ReplayError, Replayed, replay};
 pub use save::{Image, Moment, SaveError};
 
 use cairn_mvcc::Revision;

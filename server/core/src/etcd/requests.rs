@@ -3,26 +3,39 @@
 //!
 //! Owns      the choice of the entries that change data, and the forms that only old versions of etcd wrote.
 //! Holds     1. the code of a running member applies them;
-//!           2. an entry of an unknown kind is an error. It is never skipped.
+//!           2. an entry of an unknown kind is an error. It is never skipped;
+//!           3. a request is refused only if the etcd that wrote the log refused it too. If that is uncertain, the
+//!              replay fails.
 //! Never     takes over members, versions, tokens or data of the v2 API.
 
-use super::log::Entry;
+use super::{
+    log::Entry,
+    release::{Release, Rule},
+};
 use crate::{
-    Command,
-    auth::command::{AuthCommand, encode_base64},
+    Command, Refusal, Version,
+    auth::{
+        Identity,
+        command::{AuthCommand, encode_base64},
+        needs::Judge,
+        rights,
+    },
     command::BadCommand,
+    door::txn_cost,
     replica::{
         Committed,
         log::{EntryKind, LogEntry},
     },
-    state::{Carried, Fatal, Outcome},
+    state::{Carried, Fatal, Outcome, State},
 };
 use cairn_engine::Db;
-use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_mvcc::OpError;
+use cairn_proto::{authpb::Role, errors, etcdserverpb as pb};
+use pb::{AlarmType, request_op::Request};
 use prost::Message;
 
-/// The most entries in one transaction.
-const BATCH_ENTRIES: usize = 64;
+/// The term of all replayed entries.
+const TERM: u64 = 1;
 
 /// What a replay did.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -33,6 +46,23 @@ pub struct Replayed {
     pub denied: Vec<u64>,
 }
 
+/// Why a replay failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReplayError {
+    #[error(transparent)]
+    State(#[from] Fatal),
+    #[error(
+        "some releases of etcd accept the request at index {index} of the log and others refuse it, and the files do \
+         not name the release"
+    )]
+    ReleaseNeeded { index: u64 },
+    #[error("etcd {release} cannot have been a member of this cluster, which has version {}", cluster.short())]
+    WrongRelease { release: Release, cluster: Version },
+    #[error("the files do not show whether etcd accepted the request at index {index} of the log: {why}")]
+    Undecidable { index: u64, why: &'static str },
+}
+
 /// Both forms of a request of the v2 API have field 2, and no request of the v3 API has it.
 #[derive(Clone, PartialEq, Message)]
 struct Version2 {
@@ -40,50 +70,232 @@ struct Version2 {
     request: Option<bytes::Bytes>,
 }
 
-/// Applies `entries` to a newly loaded store. `hash` hashes a password, because etcd 3.4 logs them in the clear. Calls
-/// `after` after each transaction.
+/// Applies `entries` to a newly loaded store, as a [`Replay`] that does not know the release. Calls `after` after each
+/// transaction.
 ///
 /// # Errors
-/// If an entry cannot be read, or the store fails.
+/// If an entry cannot be read, its outcome depends on the release, or the store fails.
 pub fn replay(
     db: &Db,
     entries: &[Entry],
     hash: &dyn Fn(&str) -> Option<String>,
     after: &dyn Fn(&Db) -> cairn_engine::Result<()>,
 ) -> Result<Replayed, Fatal> {
-    let mut state = crate::replay::replay(db, Vec::new(), |_| Ok(()))?;
-    let mut replayed = Replayed::default();
-    for entries in entries.chunks(BATCH_ENTRIES) {
-        let mut batch = Vec::new();
-        for entry in entries {
-            let request = request(entry, hash).map_err(|why| Fatal::Entry { index: entry.index, why })?;
-            let Some(carried) = request else { continue };
-            replayed.requests += 1;
-            let entry = LogEntry {
-                index: replayed.requests,
-                term: 1,
-                kind: EntryKind::Normal,
-                data: entry.data.clone(),
-            };
-            batch.push(Committed { entry, carried: Some(carried) });
-        }
-        let mut outcome = Outcome::default();
-        state.apply(0, batch, &mut outcome, |_, _| {})?;
-        for (index, answer) in outcome.answers {
-            if matches!(
-                answer,
-                Err(errors::PERMISSION_DENIED | errors::AUTH_OLD_REVISION | errors::USER_EMPTY)
-            ) {
-                replayed.denied.push(index);
-            }
-        }
+    let fatal = |index, error| match error {
+        ReplayError::State(fatal) => fatal,
+        other => Fatal::Entry { index, why: other.to_string() },
+    };
+    let mut replay = Replay::new(db, None).map_err(|error| fatal(0, error))?;
+    for entry in entries {
+        replay.apply(entry, hash).map_err(|error| fatal(entry.index, error))?;
         after(db)?;
     }
-    Ok(replayed)
+    Ok(replay.finish())
 }
 
-/// Decodes an entry. Returns `None` if it changes no data.
-fn request(entry: &Entry, hash: &dyn Fn(&str) -> Option<String>) -> Result<Option<Carried<u64>>, String> {
+/// Applies the entries of etcd's log by the rules of the release that wrote them.
+pub struct Replay {
+    state: State,
+    /// The release that the operator named, or else the one with the fewest checks that the database allows.
+    release: Release,
+    is_release_known: bool,
+    /// Whether NOSPACE and CORRUPT have been on together.
+    had_both_alarms: bool,
+    /// Whether the log has had a change of users or roles.
+    had_auth_change: bool,
+    replayed: Replayed,
+    accepted_by_release: u64,
+}
+
+/// How to apply a request that only the release accepts.
+enum Exception {
+    Txn,
+    Role(Role),
+}
+
+/// Why a transaction did not pass its checks.
+enum CheckError {
+    Refused,
+    Store(OpError),
+}
+
+impl From<Refusal> for CheckError {
+    fn from(_: Refusal) -> CheckError {
+        CheckError::Refused
+    }
+}
+
+impl Replay {
+    /// Begins on a newly loaded store. `release` is the etcd that wrote the log, if the operator has named it.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the release does not fit the version of the cluster.
+    pub fn new(db: &Db, release: Option<Release>) -> Result<Replay, ReplayError> {
+        let state = crate::replay::replay(db, Vec::new(), |_| Ok(()))?;
+        let cluster = state.cluster().version;
+        if let Some((release, cluster)) = release.zip(cluster)
+            && !release.can_join(cluster)
+        {
+            return Err(ReplayError::WrongRelease { release, cluster });
+        }
+        Ok(Replay {
+            state,
+            release: release.unwrap_or(Release::first_of(cluster)),
+            is_release_known: release.is_some(),
+            had_both_alarms: false,
+            had_auth_change: false,
+            replayed: Replayed::default(),
+            accepted_by_release: 0,
+        })
+    }
+
+    /// Applies the next entry as one transaction. `hash` hashes a password, because etcd 3.4 logs them in the clear.
+    ///
+    /// # Errors
+    /// If the entry cannot be read, its outcome is uncertain, or the store fails. The store is then unusable.
+    pub fn apply(&mut self, entry: &Entry, hash: &dyn Fn(&str) -> Option<String>) -> Result<(), ReplayError> {
+        let index = entry.index;
+        let request = request(entry, hash).map_err(|why| Fatal::Entry { index, why })?;
+        let Some((command, by)) = request else { return Ok(()) };
+        let alarms = &self.state.cluster().alarms;
+        self.had_both_alarms |= alarms.has(AlarmType::Nospace) && alarms.has(AlarmType::Corrupt);
+        self.had_auth_change |= matches!(command, Command::Auth(_));
+        let exception = self.exception(&command, by.as_ref())?;
+        if exception.is_some() && !self.is_release_known {
+            return Err(ReplayError::ReleaseNeeded { index });
+        }
+        self.accepted_by_release += u64::from(exception.is_some());
+        self.replayed.requests += 1;
+        let (kind, data) = (EntryKind::Normal, entry.data.clone());
+        let committed = Committed {
+            entry: LogEntry { index: self.replayed.requests, term: TERM, kind, data },
+            carried: Some(Carried { command: Some(command), by, answer: () }),
+        };
+        let mut outcome = Outcome::default();
+        match exception {
+            None => self.state.apply(0, vec![committed], &mut outcome, |_, _| {})?,
+            Some(Exception::Txn) => self.state.apply_txn_unchecked(committed, &mut outcome)?,
+            Some(Exception::Role(role)) => self.state.put_role_unchecked(&role, TERM)?,
+        }
+        match outcome.answers.pop() {
+            Some(((), Err(refusal))) => self.confirm_refusal(index, refusal),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns how many requests passed the checks of the release, and would not pass Cairn's.
+    pub fn accepted_by_release(&self) -> u64 {
+        self.accepted_by_release
+    }
+
+    pub fn finish(self) -> Replayed {
+        self.replayed
+    }
+
+    /// Returns how to apply a request, if the release accepts it and Cairn does not.
+    fn exception(&self, command: &Command, by: Option<&Identity>) -> Result<Option<Exception>, Fatal> {
+        Ok(match command {
+            Command::Txn(txn) => {
+                let differs =
+                    !self.admits(Release::STRICTEST, txn, by)? && self.admits(self.release, txn, by)?;
+                differs.then_some(Exception::Txn)
+            }
+            Command::Auth(command) => match &**command {
+                AuthCommand::RoleGrantPermission(grant) if !self.release.has(Rule::GrantableRanges) => {
+                    self.role_with_empty_range(grant, by).map(Exception::Role)
+                }
+                _ => None,
+            },
+            _ => None,
+        })
+    }
+
+    /// Returns whether a transaction passes the checks of alarms and permissions that a release makes.
+    fn admits(&self, release: Release, txn: &pb::TxnRequest, by: Option<&Identity>) -> Result<bool, Fatal> {
+        let is_put = |op: &pb::RequestOp| matches!(op.request, Some(Request::RequestPut(_)));
+        let grows = if release.has(Rule::InnerPutsNeedSpace) {
+            txn_cost(txn) > 0
+        } else {
+            txn.success.iter().chain(&txn.failure).any(is_put)
+        };
+        if self.state.cluster().alarms.admit(grows).is_err() {
+            return Ok(false);
+        }
+        let (grants, reader) = (self.state.auth().grants(by), self.state.reader());
+        let mut next_key =
+            |lease, from: &[u8]| reader.next_key_of_lease(lease, from).map_err(CheckError::Store);
+        match Judge::new(&grants, &mut next_key).txn(&checked_part(release, txn)) {
+            Ok(()) => Ok(true),
+            Err(CheckError::Refused) => Ok(false),
+            Err(CheckError::Store(error)) => Err(error.into()),
+        }
+    }
+
+    /// Returns the role after a grant, if only the range of the grant is against Cairn's rules.
+    fn role_with_empty_range(
+        &self,
+        grant: &pb::AuthRoleGrantPermissionRequest,
+        by: Option<&Identity>,
+    ) -> Option<Role> {
+        let granted = grant.perm.as_ref().filter(|perm| !rights::is_grantable(&perm.key, &perm.range_end))?;
+        self.state.auth().check_root(by).ok()?;
+        let mut role = self.state.auth().roles().find(|role| role.name == grant.name.as_bytes())?.clone();
+        role.key_permission.retain(|held| held.key != granted.key || held.range_end != granted.range_end);
+        role.key_permission.push(granted.clone());
+        role.key_permission.sort_by(|a, b| a.key.cmp(&b.key));
+        Some(role)
+    }
+
+    /// Checks that etcd has refused the request too, and records a lack of permission.
+    fn confirm_refusal(&mut self, index: u64, refusal: Refusal) -> Result<(), ReplayError> {
+        let is_denied =
+            matches!(refusal, errors::PERMISSION_DENIED | errors::AUTH_OLD_REVISION | errors::USER_EMPTY);
+        let replaced_check = is_denied && !self.state.cluster().alarms.is_empty()
+            || self.had_both_alarms && matches!(refusal, errors::NO_SPACE | errors::CORRUPT);
+        let why = if replaced_check && !self.release.has(Rule::AlarmsKeepChecks) {
+            "during an alarm, etcd 3.4 and 3.5 skip its checks unless they have restarted"
+        } else if refusal == errors::AUTH_OLD_REVISION
+            && self.had_auth_change
+            && !self.release.has(Rule::AuthAdvancesIndex)
+        {
+            if !self.is_release_known {
+                return Err(ReplayError::ReleaseNeeded { index });
+            }
+            "before 3.4.8, etcd does not record which changes of users its database has"
+        } else {
+            self.replayed.denied.extend(is_denied.then_some(index));
+            return Ok(());
+        };
+        Err(ReplayError::Undecidable { index, why })
+    }
+}
+
+/// Returns the part of a transaction whose permissions a release checks.
+fn checked_part(release: Release, txn: &pb::TxnRequest) -> pb::TxnRequest {
+    let checked = |op: &pb::RequestOp| {
+        let request = match &op.request {
+            Some(Request::RequestTxn(inner)) => {
+                release.has(Rule::InnerPermissions).then(|| Request::RequestTxn(checked_part(release, inner)))
+            }
+            Some(Request::RequestPut(put)) if !release.has(Rule::PutOptionPermissions) => {
+                Some(Request::RequestPut(pb::PutRequest { key: put.key.clone(), ..Default::default() }))
+            }
+            other => other.clone(),
+        };
+        pb::RequestOp { request }
+    };
+    pb::TxnRequest {
+        compare: txn.compare.clone(),
+        success: txn.success.iter().map(checked).collect(),
+        failure: txn.failure.iter().map(checked).collect(),
+    }
+}
+
+/// Decodes the request of an entry, and its sender. Returns `None` if it changes no data.
+fn request(
+    entry: &Entry,
+    hash: &dyn Fn(&str) -> Option<String>,
+) -> Result<Option<(Command, Option<Identity>)>, String> {
     let is_version_2 = Version2::decode(entry.data.clone()).is_ok_and(|old| old.request.is_some());
     if entry.kind != 0 || entry.data.is_empty() || is_version_2 {
         return Ok(None);
@@ -117,7 +329,7 @@ fn request(entry: &Entry, hash: &dyn Fn(&str) -> Option<String>) -> Result<Optio
         Command::ClusterVersion(_) | Command::MemberAttributes(_) | Command::Downgrade(_) => return Ok(None),
         _ => return Err("a request that etcd does not write".into()),
     }
-    Ok(Some(Carried { command: Some(command), by, answer: entry.index }))
+    Ok(Some((command, by)))
 }
 
 /// etcd sends some reads through its log (AU-21).

@@ -16,6 +16,7 @@ pub mod members;
 mod mirroring;
 pub mod reconfig;
 mod refound;
+mod unchecked;
 mod versions;
 
 use crate::{

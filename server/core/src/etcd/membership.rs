@@ -1,0 +1,81 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads the members of an etcd cluster from the entries of its log.
+//!
+//! Owns      the form of a change of the membership in etcd's log.
+//! Holds     an unreadable change is an error. It is never skipped.
+//! Never     checks a change as etcd does: one that etcd refused counts too.
+
+use super::{
+    MemberRecord,
+    log::{Entry, Tail},
+};
+use bytes::Bytes;
+use cairn_proto::membershippb::Member;
+use prost::Message;
+use std::collections::BTreeSet;
+
+/// The kind of an entry that changes the membership.
+const CONF_CHANGE: i32 = 1;
+
+// The kinds of changes. A promotion adds a voter.
+const ADD_VOTER: i32 = 0;
+const REMOVE: i32 = 1;
+
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} of the log is not a readable change of the membership")]
+pub struct MembershipError {
+    index: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ConfChange {
+    #[prost(int32, tag = "2")]
+    kind: i32,
+    #[prost(uint64, tag = "3")]
+    member_id: u64,
+    /// The member's record, in JSON.
+    #[prost(bytes = "bytes", tag = "4")]
+    context: Bytes,
+}
+
+/// Returns the members that a restore wrote into a new log, sorted by id (EX-4).
+///
+/// # Errors
+/// If an entry does not add a voter.
+pub fn founders(entries: &[Entry]) -> Result<Vec<Member>, MembershipError> {
+    let founder = |entry: &Entry| {
+        let change = ConfChange::decode(entry.data.clone()).ok();
+        change
+            .filter(|change| entry.kind == CONF_CHANGE && change.kind == ADD_VOTER)
+            .and_then(|change| serde_json::from_slice(&change.context).ok().map(MemberRecord::member))
+            .ok_or(MembershipError { index: entry.index })
+    };
+    let mut members = entries.iter().map(founder).collect::<Result<Vec<_>, _>>()?;
+    members.sort_by_key(|member| member.id);
+    Ok(members)
+}
+
+/// Returns each set of voters that may have committed an entry after this log's commit index: the voters at that
+/// index, and those after each later change. `members` are those of the database.
+///
+/// # Errors
+/// If a change cannot be read.
+pub fn voter_sets(members: &[Member], tail: &Tail) -> Result<Vec<BTreeSet<u64>>, MembershipError> {
+    let is_voter = |member: &&Member| member.raft_attributes.as_ref().is_none_or(|raft| !raft.is_learner);
+    let mut voters: BTreeSet<u64> = members.iter().filter(is_voter).map(|member| member.id).collect();
+    let mut sets = Vec::new();
+    for entry in tail.entries.iter().filter(|entry| entry.kind == CONF_CHANGE) {
+        let change =
+            ConfChange::decode(entry.data.clone()).map_err(|_| MembershipError { index: entry.index })?;
+        if entry.index > tail.hard_state.commit {
+            sets.push(voters.clone());
+        }
+        match change.kind {
+            ADD_VOTER => voters.extend([change.member_id]),
+            REMOVE => voters.retain(|id| *id != change.member_id),
+            _ => {}
+        }
+    }
+    sets.push(voters);
+    Ok(sets)
+}
