@@ -4,10 +4,14 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
+use cairn_proto::etcdserverpb::{self as pb, request_op::Request};
 use cairn_tests::server::{Program, Server};
-use cairn_tests::tools;
+use cairn_tests::{cluster, tools};
+use serde_json::Value;
 
-use crate::support::{Content, cairnctl, etcdctl, etcds, fill, into, protect, refused, write};
+use crate::support::{
+    Content, cairnctl, etcdctl, etcds, fill, into, must, protect, put, refused, txn, until, write,
+};
 
 // rule: WA-1, WA-2, WA-3, WA-4, BC-2
 #[tokio::test]
@@ -69,4 +73,146 @@ async fn a_torn_end_of_the_log_is_forgiven_and_other_damage_makes_nothing() {
     assert!(cairnctl(&line).contains("a crash tore the last record"));
     fs::remove_file(&path).expect("ours");
     refused(&line, 1, "--from-wal-dir");
+}
+
+/// Converts these directories into a new one, and returns the report.
+fn report(members: &[&Server], flags: &str) -> Value {
+    let dirs = Vec::from_iter(members.iter().map(|member| member.data_dir().display().to_string())).join(" ");
+    let new = tempfile::tempdir().expect("a directory");
+    let line = format!("migrate from-data-dir {dirs} --data-dir={} --json{flags}", new.path().display());
+    serde_json::from_str(&cairnctl(&line)).expect("JSON")
+}
+
+#[tokio::test]
+async fn the_newest_member_is_the_one_with_the_newest_last_entry() {
+    let Some(etcd) = tools::etcd() else { return };
+    let program = etcds(&etcd).remove(0).arg("--pre-vote=false");
+    let mut members = [(); 3].map(|()| Server::idle(program.clone()));
+    Server::found_cluster(&mut members).await;
+    let leader = cluster::leader(&members).await;
+    members.swap(0, leader);
+    let [leader, follower, stale] = &mut members;
+    stale.kill();
+    write(&leader.client().await, 0..500, 10, 0).await;
+    etcdctl(leader, "put last 1");
+    // The follower has the last entry, and may not know yet that it is committed.
+    leader.kill();
+    follower.kill();
+    let newest = report(&[follower], "");
+    // Alone, the stale member campaigns, and so raises its term above that of the others.
+    stale.give(["--heartbeat-interval=10".to_owned(), "--election-timeout=50".to_owned()]);
+    stale.begin();
+    let term = format!("became candidate at term {}", newest["term"].as_u64().expect("a term") + 2);
+    until("the stale member has a higher term", async || stale.log().contains(&term)).await;
+    stale.kill();
+
+    let (alone, both) = (report(&[stale], ""), report(&[stale, follower], ""));
+    assert!(alone["term"].as_u64() <= newest["term"].as_u64(), "the term is that of the last entry");
+    assert_eq!(
+        (&alone["may_have_lost_writes"], &both["may_have_lost_writes"]),
+        (&true.into(), &false.into())
+    );
+    assert_eq!(both["etcd_member_id"], newest["etcd_member_id"]);
+    assert_eq!(report(&[stale, stale], "")["may_have_lost_writes"], true, "a member counts once");
+    let id = |report: &Value| report["new_cluster"]["cluster_id"].clone();
+    assert_eq!(id(&both), id(&newest));
+    assert_ne!(id(&alone), id(&newest), "members from different states refuse each other");
+    assert_ne!(id(&report(&[follower], " --bump-revision=9 --mark-compacted")), id(&newest));
+    assert_eq!(id(&report(&[leader, follower], "")), id(&report(&[follower, leader], "")));
+
+    let [leader_dir, follower_dir, stale_dir] =
+        members.each_ref().map(|m| m.data_dir().display().to_string());
+    let mut new = Server::idle(Program::cairn());
+    fs::write(format!("{leader_dir}/member/snap/db"), "lost").expect("ours");
+    let line = format!("migrate from-data-dir {stale_dir} {leader_dir} {}", into(&new));
+    refused(&line, 1, "the sound directories may lack answered writes");
+    let said = cairnctl(&format!("{line} {follower_dir}"));
+    assert!(said.contains(&format!("behind  {stale_dir}")) && said.contains("nothing: these directories"));
+    new.restart().await;
+    assert_eq!(etcdctl(&new, "get last"), "last\n1\n");
+    assert_eq!(etcdctl(&new, "get k --prefix --keys-only").split_whitespace().count(), 500);
+}
+
+/// Runs a transaction as the user `app`.
+async fn txn_as_app(server: &Server, requests: impl IntoIterator<Item = Request>) {
+    let mut client = server.client().await;
+    let login = pb::AuthenticateRequest { name: "app".into(), password: "secret".into() };
+    let token = client.auth.authenticate(login).await.expect("a login").into_inner().token;
+    let mut request = tonic::Request::new(txn(requests));
+    request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+    client.kv.txn(request).await.expect("etcd 3.5.1 accepts it");
+}
+
+#[tokio::test]
+async fn a_request_that_only_some_releases_accept_is_replayed_by_the_rules_of_the_named_one() {
+    let Some(etcd) = tools::etcd() else { return };
+    let mut old = Server::start(etcds(&etcd).remove(0)).await;
+    let mut client = old.client().await;
+    client.lease.lease_grant(pb::LeaseGrantRequest { id: 5, ttl: 900 }).await.expect("a lease");
+    protect(&old);
+    let (dir, early) = (old.data_dir(), old.data_dir().with_file_name("early.db"));
+    etcdctl(&old, &format!("snapshot save {}", early.display()));
+    let lines = "put other 1 --lease=5; role add app; role grant-permission app write app/ --prefix; \
+                 user add app:secret; user grant-role app app; role grant-permission reader read z a";
+    lines.split("; ").for_each(|line| drop(etcdctl(&old, line)));
+    let plain = |key: &str| put(key.into(), 1, 0);
+    let inner = |key| Request::RequestTxn(txn([Request::RequestPut(plain(key))]));
+    txn_as_app(&old, [Request::RequestPut(put("app/lease".into(), 1, 5))]).await;
+    txn_as_app(&old, [Request::RequestPut(pb::PutRequest { prev_kv: true, ..plain("app/previous") })]).await;
+    txn_as_app(&old, [inner("inner")]).await;
+    refused(&format!("--endpoints={} --user=app:secret put denied 1", old.url()), 1, "permission denied");
+    etcdctl(&old, "put last 1");
+    let content = Content::of(&old);
+    old.kill();
+    fs::copy(&early, dir.join("member/snap/db")).expect("ours");
+
+    let mut new = Server::idle(Program::cairn());
+    let line = format!("migrate from-data-dir {} {}", dir.display(), into(&new));
+    refused(&line, 1, "run the same command again with --etcd-version");
+    refused(&format!("{line} --etcd-version=3.7.0"), 1, "which has version 3.5");
+    refused(&format!("{line} --etcd-version=3.5"), 128, "all three numbers");
+    assert!(!new.data_dir().exists());
+    for (release, accepted) in [("3.5.7", 4), ("3.5.8", 3), ("v3.5.28-k3s1", 2), ("3.5.30", 0)] {
+        assert_eq!(report(&[&old], &format!(" --etcd-version={release}"))["accepted_by_release"], accepted);
+    }
+    assert!(cairnctl(&format!("{line} --etcd-version=3.5.1")).contains("1 lacked a permission"));
+    new.restart().await;
+    content.is_served_by(&new);
+}
+
+#[tokio::test]
+async fn a_write_that_etcd_answered_under_nospace_is_kept_or_ends_the_conversion() {
+    let Some(etcd) = tools::etcd() else { return };
+    for has_users in [false, true] {
+        let mut old = Server::start(etcds(&etcd).remove(0)).await;
+        let mut client = old.client().await;
+        let (dir, early) = (old.data_dir(), old.data_dir().with_file_name("early.db"));
+        etcdctl(&old, "put k 1");
+        if has_users {
+            protect(&old);
+        }
+        etcdctl(&old, &format!("snapshot save {}", early.display()));
+        let mut alarm = tonic::Request::new(pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 });
+        let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+        if let Ok(answer) = client.auth.authenticate(login).await {
+            alarm.metadata_mut().insert("token", answer.into_inner().token.parse().expect("ASCII"));
+        }
+        client.maintenance.alarm(alarm).await.expect("NOSPACE");
+        if has_users {
+            // ann may only read, but a new alarm has replaced etcd's checks.
+            must(&tools::cairnctl(), &format!("--endpoints={} --user=ann:first del k", old.url()));
+        } else {
+            let inner = Request::RequestTxn(txn([Request::RequestPut(put("inner".into(), 1, 0))]));
+            client.kv.txn(txn([inner])).await.expect("etcd 3.5.1 accepts it");
+        }
+        old.kill();
+        fs::copy(&early, dir.join("member/snap/db")).expect("ours");
+        let line = format!("migrate from-data-dir {0} --data-dir={0}.new", dir.display());
+        if has_users {
+            refused(&format!("{line} --etcd-version=3.5.1"), 1, "run `cairnctl migrate live`");
+        } else {
+            refused(&line, 1, "--etcd-version");
+            assert_eq!(report(&[&old], " --etcd-version=3.5.1")["new_cluster"]["revision"], 3);
+        }
+    }
 }

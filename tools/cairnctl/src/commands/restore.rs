@@ -7,14 +7,16 @@
 use super::{Call, Command, Run};
 use crate::{
     failure::{Code, Failure, Outcome},
-    flags::{Flag, Values, joined, number, switch, text},
+    flags::{Flag, Kind, Values, joined, number, switch, text},
     image, log,
     print::format_name,
     program::stands_in,
     report::{JSON, Report},
 };
+use cairn_bbolt::Database;
+use cairn_core::etcd::Release;
 use cairn_engine_tool::{cli, tasks};
-use std::{num::NonZeroU64, path::PathBuf};
+use std::{fs::File, num::NonZeroU64, path::PathBuf};
 
 pub(super) const NEW_MEMBER: &[Flag] = &[
     text("wal-dir", "", "Directory for the new log (default: in the data directory)"),
@@ -47,10 +49,21 @@ pub const SNAPSHOT: Command = Command {
 
 pub const FROM_DATA_DIR: Command = Command {
     name: "from-data-dir",
-    arguments: "<etcd's data dir> --data-dir {output dir} [options]",
-    about: "Makes a data directory of Cairn from that of a stopped etcd 3.4 to 3.7",
-    flags: &joined::<10>(
-        &[DATA_DIR, text("from-wal-dir", "", "etcd's --wal-dir, if it had one"), JSON, TOKEN],
+    arguments: "<etcd's data dir>... --data-dir {output dir} [options]",
+    about: "Makes a data directory of Cairn from the newest member of a stopped etcd",
+    flags: &joined::<11>(
+        &[
+            DATA_DIR,
+            Flag::new(
+                "from-wal-dir",
+                Kind::List,
+                "",
+                "The --wal-dir of each etcd member in order, if they had one",
+            ),
+            text("etcd-version", "", "The release of etcd, such as 3.5.21; needed if its rules matter"),
+            JSON,
+            TOKEN,
+        ],
         NEW_MEMBER,
     ),
     run: Run::Leaf(|call| Box::pin(async move { from_data_dir(&call) })),
@@ -115,11 +128,13 @@ fn as_etcdutl(new: cli::Restore) -> Outcome {
     if !new.file.exists() {
         return Err(Failure::error(format!("open {file}: no such file or directory")));
     }
-    if !new.skip_hash_check {
+    // The words of etcdutl fit only a database that has all its pages. The task unpacks or names any other file.
+    let is_database = Database::open(File::open(&new.file)?).is_ok();
+    if is_database && !new.skip_hash_check {
         image::check_sum(&new.file)?;
     }
-    let report =
-        tasks::restore_quietly(&cli::Restore { skip_hash_check: true, ..new }).map_err(Failure::error)?;
+    let skip_hash_check = is_database || new.skip_hash_check;
+    let report = tasks::restore_quietly(&cli::Restore { skip_hash_check, ..new }).map_err(Failure::error)?;
     let cluster = &report["new_cluster"];
     for member in cluster["members"].as_array().into_iter().flatten() {
         let ids = [("cluster-id", &cluster["cluster_id"]), ("added-peer-id", &member["member_id"])];
@@ -130,9 +145,25 @@ fn as_etcdutl(new: cli::Restore) -> Outcome {
 }
 
 fn from_data_dir(Call { values, arguments, .. }: &Call) -> Outcome {
-    let [dir] = arguments.as_slice() else {
-        return Err(Failure::arguments("migrate from-data-dir needs one argument: etcd's data directory"));
+    let Some(first) = arguments.first() else {
+        return Err(Failure::arguments("migrate from-data-dir needs the data directories of etcd's members"));
     };
-    let log = values.given("from-wal-dir").map(PathBuf::from);
-    tasks::from_etcd_dir(&new_member(values, dir)?, log.as_deref(), json(values)?).map_err(Failure::error)
+    // A single path may contain a comma.
+    let logs = match arguments.len() {
+        1 => Vec::from_iter(values.given("from-wal-dir")),
+        _ => values.list("from-wal-dir"),
+    };
+    if !logs.is_empty() && logs.len() != arguments.len() {
+        return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
+    }
+    let parse = |text: String| {
+        text.parse::<Release>()
+            .map_err(|error| Failure::arguments(format!("--etcd-version is {text}: {error}")))
+    };
+    let release = values.given("etcd-version").map(parse).transpose()?;
+    let place =
+        |(n, dir): (usize, &String)| cli::Place { dir: dir.into(), wal_dir: logs.get(n).map(PathBuf::from) };
+    let members: Vec<_> = arguments.iter().enumerate().map(place).collect();
+    tasks::from_etcd_dirs(&members, release, &new_member(values, first)?, json(values)?)
+        .map_err(Failure::error)
 }

@@ -1,81 +1,212 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairnctl migrate from-data-dir`: makes a data directory from that of a stopped etcd member.
+//! `cairnctl migrate from-data-dir`: makes a data directory from those of stopped etcd members.
 //!
-//! Owns      the places of etcd's files, and the choice of its database (DD-7).
-//! Holds     1. etcd does not run on the directory, and cannot start there meanwhile;
-//!           2. every entry of the log counts. etcd does not sync its commit index, so it may have answered any of
-//!              them.
-//! Never     writes to etcd's directory.
+//! Owns      the places of etcd's files, the choice of a member and of its database (DD-7), and the statement of what
+//!           may be missing.
+//! Holds     1. etcd does not run on the directories, and cannot start there meanwhile;
+//!           2. every entry of the log counts. etcd does not sync its commit index, and a follower learns it late, so
+//!              the cluster may have answered any of them;
+//!           3. the newest log is the one that Raft would elect: the highest last term, then the highest index;
+//!           4. it says that nothing is missing only if every quorum contains a member that it has read.
+//! Never     writes to etcd's directories.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use cairn_core::etcd::log::{LogReader, sequence_of};
+use cairn_core::etcd::log::{LogError, LogReader, Tail, sequence_of};
+use cairn_core::etcd::{Release, membership};
 use serde::Serialize;
 
-use super::from_etcd::{Made, make, open, refused};
+use super::from_etcd::{EtcdLog, Made, make, open, refused};
 use super::restore::Founding;
 use crate::bytes::grouped;
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Facts, Output};
+use crate::output::{Column, Facts, Output, Table, left, right};
+use crate::progress::{Progress, Unit};
 
 const ADVICE: &str = "use the directory of another member, or a snapshot";
 
+const COLUMNS: &[Column] = &[left("MEMBER"), right("TERM"), right("INDEX"), left("STATE"), left("DIRECTORY")];
+
+/// A member of etcd, as its files show it.
 #[derive(Serialize)]
-struct Report {
+struct EtcdMember {
+    dir: String,
     database: String,
     etcd_member_id: String,
     etcd_members: usize,
+    /// The term of the last entry.
     term: u64,
     database_index: u64,
     last_index: u64,
-    replayed: u64,
-    denied_indexes: Vec<u64>,
     torn: bool,
-    #[serde(flatten)]
-    made: Made,
+    #[serde(skip)]
+    database_path: PathBuf,
+    #[serde(skip)]
+    tail: Tail,
+    #[serde(skip)]
+    voter_sets: Vec<BTreeSet<u64>>,
 }
 
-pub fn run(args: &cli::Restore, log: Option<&Path>, output: &mut Output) -> Outcome {
+#[derive(Serialize)]
+struct DamagedDir {
+    dir: String,
+    damage: String,
+}
+
+/// The given directories, and whether they are enough.
+#[derive(Serialize)]
+struct Comparison {
+    /// The newest comes first.
+    directories: Vec<EtcdMember>,
+    damaged: Vec<DamagedDir>,
+    /// The ids of the voters whose directories were not read.
+    missing_voters: BTreeSet<String>,
+    /// Whether the missing voters are a quorum.
+    may_have_lost_writes: bool,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    newest: &'a EtcdMember,
+    replayed: u64,
+    denied_indexes: &'a [u64],
+    accepted_by_release: u64,
+    #[serde(flatten)]
+    comparison: &'a Comparison,
+    #[serde(flatten)]
+    made: &'a Made,
+}
+
+pub fn run(
+    places: &[cli::Place],
+    release: Option<Release>,
+    args: &cli::Restore,
+    output: &mut Output,
+) -> Outcome {
     let founding = Founding::of(args)?;
-    let snap = args.file.join("member/snap");
-    let log = log.map_or_else(|| args.file.join("member/wal"), Path::to_path_buf);
-    let mut database = snap.join("db");
-    let _lock = lock(&args.file, &database)?;
-    let (mut database_index, mut reader) = read_after(&database, &log)?;
-    // etcd may have stopped after it received a database from its leader, and before it renamed that file.
-    let received = snap.join(format!("{:016x}.snap.db", reader.snapshot_index()));
-    if reader.snapshot_index() > database_index && received.is_file() {
-        database = received;
-        (database_index, reader) = read_after(&database, &log)?;
-    }
-    let tail =
-        reader.finish().map_err(|error| Failure::Damage(format!("{}: {error}; {ADVICE}", log.display())))?;
-    let members = open(&database)?.members().map_err(|error| refused(&database, error))?;
-    let made = make(&database, &tail.entries, args, &founding)?;
+    let _locks = places.iter().map(|place| lock(&place.dir)).collect::<Outcome<Vec<File>>>()?;
+    let comparison = Comparison::of(places)?;
+    let newest = &comparison.directories[0];
+    let position = format!("{:x}-{}-{}", newest.tail.owner.cluster_id, newest.term, newest.last_index);
+    let log = EtcdLog { entries: &newest.tail.entries, release, position };
+    let made = make(&newest.database_path, &open(&newest.database_path)?, Some(&log), args, founding)?;
     let report = Report {
-        database: database.display().to_string(),
-        etcd_member_id: format!("{:x}", tail.owner.member_id),
-        etcd_members: members.len(),
-        term: tail.hard_state.term,
-        database_index,
-        last_index: database_index + tail.entries.len() as u64,
+        newest,
         replayed: made.replayed.requests,
-        denied_indexes: made.replayed.denied.clone(),
-        torn: tail.torn,
-        made,
+        denied_indexes: &made.replayed.denied,
+        accepted_by_release: made.accepted_by_release,
+        comparison: &comparison,
+        made: &made,
     };
     if output.json {
         return output.json(&report).map(|()| Verdict::Sound);
     }
-    report.made.print(report.facts(), &args.dir, output)
+    if places.len() > 1 {
+        comparison.print_table(output)?;
+    }
+    made.print(report.facts(), &args.dir, output)
+}
+
+impl Comparison {
+    fn of(places: &[cli::Place]) -> Outcome<Comparison> {
+        let (mut members, mut damaged) = (Vec::new(), Vec::new());
+        for place in places {
+            match EtcdMember::read(place) {
+                Ok(member) => members.push(member),
+                Err(Failure::Damage(damage)) => {
+                    damaged.push(DamagedDir { dir: place.dir.display().to_string(), damage });
+                }
+                Err(other) => return Err(other),
+            }
+        }
+        // A database has only committed entries, and can be ahead of its own log. Whoever lacks them is behind.
+        let applied = members.iter().map(|member| member.database_index).max().unwrap_or_default();
+        // The id decides between equal logs, so that the order of the arguments does not matter.
+        members.sort_by_key(|m| {
+            (Reverse((m.last_index >= applied, m.term, m.last_index)), m.tail.owner.member_id)
+        });
+        let damages = || Vec::from_iter(damaged.iter().map(|dir| dir.damage.as_str())).join("\n");
+        let Some(newest) = members.first() else {
+            return Err(Failure::Damage(format!("{}; {ADVICE}", damages())));
+        };
+        if let Some(other) =
+            members.iter().find(|other| other.tail.owner.cluster_id != newest.tail.owner.cluster_id)
+        {
+            return Err(Failure::Unable(format!(
+                "{} is of cluster {:x} and {} of cluster {:x}: name the members of one cluster",
+                newest.dir, newest.tail.owner.cluster_id, other.dir, other.tail.owner.cluster_id
+            )));
+        }
+        let read: BTreeSet<u64> = members.iter().map(|member| member.tail.owner.member_id).collect();
+        let is_quorum_missing =
+            |voters: &BTreeSet<u64>| voters.is_empty() || voters.difference(&read).count() > voters.len() / 2;
+        let may_have_lost_writes = newest.voter_sets.iter().any(is_quorum_missing);
+        if may_have_lost_writes && !damaged.is_empty() {
+            return Err(Failure::Damage(format!(
+                "{}\nthe sound directories may lack answered writes: add those of other \
+                 members, or leave out the damaged ones, and run the same command again",
+                damages()
+            )));
+        }
+        let missing = newest.voter_sets.iter().flat_map(|voters| voters.difference(&read));
+        let missing_voters = missing.map(|id| format!("{id:x}")).collect();
+        Ok(Comparison { directories: members, damaged, missing_voters, may_have_lost_writes })
+    }
+
+    fn print_table(&self, output: &mut Output) -> Outcome<()> {
+        let (newest, mut table) = (&self.directories[0], Table::new(COLUMNS));
+        for EtcdMember { dir, etcd_member_id, term, last_index, .. } in &self.directories {
+            let state =
+                if (*term, *last_index) == (newest.term, newest.last_index) { "newest" } else { "behind" };
+            let cells: [&dyn ToString; 5] = [etcd_member_id, term, last_index, &state, dir];
+            table.row(output, cells.iter().map(|cell| cell.to_string()).collect())?;
+        }
+        table.end(output)?;
+        output.line("")
+    }
+}
+
+impl EtcdMember {
+    fn read(place: &cli::Place) -> Outcome<EtcdMember> {
+        let snap = place.dir.join("member/snap");
+        let log = place.wal_dir.clone().unwrap_or_else(|| place.dir.join("member/wal"));
+        let mut database = snap.join("db");
+        let (mut database_index, mut reader) = read_after(&database, &log)?;
+        // etcd may have stopped after it received a database from its leader, and before it renamed that file.
+        let received = snap.join(format!("{:016x}.snap.db", reader.snapshot_index()));
+        if reader.snapshot_index() > database_index && received.is_file() {
+            database = received;
+            (database_index, reader) = read_after(&database, &log)?;
+        }
+        let damaged = |error: &dyn std::error::Error| Failure::Damage(format!("{}: {error}", log.display()));
+        let last = reader.last_entry();
+        let tail = reader.finish().map_err(|error| damaged(&error))?;
+        let members = open(&database)?.members().map_err(|error| refused(&database, error))?;
+        Ok(EtcdMember {
+            dir: place.dir.display().to_string(),
+            database: database.display().to_string(),
+            etcd_member_id: format!("{:x}", tail.owner.member_id),
+            etcd_members: members.len(),
+            term: last.term.0,
+            database_index,
+            last_index: last.index.0,
+            torn: tail.torn,
+            database_path: database,
+            voter_sets: membership::voter_sets(&members, &tail).map_err(|error| damaged(&error))?,
+            tail,
+        })
+    }
 }
 
 /// Takes the lock that a running etcd holds (BF-18).
-fn lock(dir: &Path, database: &Path) -> Outcome<File> {
-    let dir = dir.display();
+fn lock(dir: &Path) -> Outcome<File> {
+    let (database, dir) = (&dir.join("member/snap/db"), dir.display());
     if matches!(database.try_exists(), Ok(false)) {
         return Err(Failure::Unable(format!(
             "{dir} has no member/snap/db: name the --data-dir of an etcd member"
@@ -95,10 +226,15 @@ fn lock(dir: &Path, database: &Path) -> Outcome<File> {
 fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
     let index = open(database)?.consistent_index().map_err(|error| refused(database, error))?;
     let (mut reader, segments) = (LogReader::after(index), segments(log)?);
+    let mut progress = Progress::new("reading etcd's log", Unit::Bytes, 0);
     for (n, (_, path)) in segments.iter().enumerate() {
         let file = File::open(path).map_err(|e| Failure::io("open", path, &e))?;
-        let read = reader.segment(BufReader::new(file), n + 1 == segments.len());
-        read.map_err(|error| Failure::Damage(format!("{}: {error}; {ADVICE}", path.display())))?;
+        let read = reader.segment(BufReader::new(&file), n + 1 == segments.len());
+        read.map_err(|error| match error {
+            LogError::Io(error) => Failure::io("read", path, &error),
+            error => Failure::Damage(format!("{}: {error}", path.display())),
+        })?;
+        progress.tick(file.metadata().map_err(|e| Failure::io("measure", path, &e))?.len());
     }
     Ok((index, reader))
 }
@@ -119,36 +255,49 @@ fn segments(log: &Path) -> Outcome<Vec<(u64, PathBuf)>> {
         )));
     }
     match segments.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {
-        Some(pair) => {
-            Err(Failure::Damage(format!("the segment after {} is missing; {ADVICE}", pair[0].1.display())))
-        }
+        Some(pair) => Err(Failure::Damage(format!("the segment after {} is missing", pair[0].1.display()))),
         None => Ok(segments),
     }
 }
 
-impl Report {
+impl Report<'_> {
     fn facts(&self) -> Facts {
-        let mut facts = Facts::default();
+        let (newest, mut facts) = (self.newest, Facts::default());
         facts.add(
             "etcd member",
-            format!("{}, at term {} and index {}", self.etcd_member_id, self.term, self.last_index),
+            format!("{}, at term {} and index {}", newest.etcd_member_id, newest.term, newest.last_index),
         );
-        if self.etcd_members > 1 {
-            let advice = "make all new members from the directory with the highest term and index";
-            facts.add("  one of", format!("{}: {advice}", self.etcd_members));
+        for DamagedDir { dir, damage } in &self.comparison.damaged {
+            facts.add("damaged", format!("{dir}: {damage}"));
+        }
+        for (n, id) in self.comparison.missing_voters.iter().enumerate() {
+            facts.add(if n == 0 { "voters not read" } else { "" }, id);
+        }
+        if self.comparison.may_have_lost_writes {
+            facts.add(
+                "may be missing",
+                format!("writes after index {}: those voters are a quorum", newest.last_index),
+            );
+            facts.add("  advice", "name their directories too, with a new --data-dir");
+        } else {
+            facts.add("may be missing", "nothing: these directories have every answered write");
         }
         facts.add("log", format!("{} requests after the database", grouped(self.replayed)));
-        if self.torn {
+        if newest.torn {
             facts.add("  end", "a crash tore the last record before it was synced");
         }
         if let Some(first) = self.denied_indexes.first() {
             let count = self.denied_indexes.len();
             facts.add(
                 "  denied",
-                format!("{count} lacked a permission and changed nothing, the first at index {first}"),
+                format!("{count} lacked a permission in etcd too, the first at index {first}"),
             );
         }
-        facts.add("database", format!("{}, at index {}", self.database, self.database_index));
+        if self.accepted_by_release > 0 {
+            let count = self.accepted_by_release;
+            facts.add("  kept", format!("{count} that this etcd accepted, and that Cairn would refuse"));
+        }
+        facts.add("database", format!("{}, at index {}", newest.database, newest.database_index));
         facts
     }
 }

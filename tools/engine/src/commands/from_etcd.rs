@@ -1,23 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine restore` of a snapshot of etcd: a member of a new cluster with etcd's data.
 //!
-//! Owns      the check of the snapshot's checksum.
+//! Owns      the way from etcd's database and log to a data directory.
 //! Holds     1. revisions, leases, users and roles are those of the snapshot, and so is the hash of all revisions;
 //!           2. a snapshot that does not fit its checksum makes nothing.
 //! Never     changes the snapshot.
 
+pub mod snapshot_file;
+
 use std::fs::File;
-use std::io::{BufReader, Read as _};
 use std::path::Path;
 
 use cairn_core::Command;
-use cairn_core::etcd::{LoadError, Loaded, Replayed, Source, log::Entry, replay};
+use cairn_core::etcd::{LoadError, Loaded, Release, Replay, ReplayError, Replayed, Source, log::Entry};
 use cairn_engine::wal::{Base, HardState, LogPart};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
-use sha2::{Digest as _, Sha256};
 
+use self::snapshot_file::SnapshotFile;
 use super::restore::{Founding, NewCluster, REQUEST, found};
 use crate::bytes::{grouped, size};
 use crate::cli;
@@ -27,9 +28,6 @@ use crate::output::{Facts, Output};
 use crate::progress::{Progress, Unit};
 use crate::target::{self, Target};
 
-/// The checksum at the end of a snapshot. A database without one has whole sectors.
-const CHECKSUM_BYTES: u64 = 32;
-const SECTOR_BYTES: u64 = 512;
 /// etcd's default cost of a password hash.
 const BCRYPT_COST: u32 = 10;
 
@@ -50,15 +48,33 @@ pub(super) struct Made {
     roles: u64,
     #[serde(skip)]
     pub(super) replayed: Replayed,
+    /// How many requests of the log passed only the checks of the release that wrote it.
+    #[serde(skip)]
+    pub(super) accepted_by_release: u64,
     new_cluster: NewCluster,
+}
+
+/// The entries of etcd's log after its database.
+pub(super) struct EtcdLog<'a> {
+    pub(super) entries: &'a [Entry],
+    /// The release that wrote them, if the operator has named it.
+    pub(super) release: Option<Release>,
+    /// Names etcd's cluster and the last entry.
+    pub(super) position: String,
 }
 
 pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
     let founding = Founding::of(args)?;
     let file = args.file.as_path();
     let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
-    check(file, bytes, args.skip_hash_check)?;
-    let made = make(file, &[], args, &founding)?;
+    // A compressed snapshot is unpacked on the volume of the new directory.
+    let scratch = args.dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    let snapshot = SnapshotFile::open(file, scratch)?;
+    if !args.skip_hash_check {
+        snapshot.check()?;
+    }
+    let source = Source::open(snapshot.into_file()).map_err(|error| refused(file, error))?;
+    let made = make(file, &source, None, args, founding)?;
     let restored = Restored { snapshot: file.display().to_string(), snapshot_bytes: bytes, made };
     if output.json {
         return output.json(&restored).map(|()| Verdict::Sound);
@@ -76,11 +92,11 @@ pub(super) fn open(file: &Path) -> Outcome<Source<File>> {
 /// Makes the data directory from etcd's database in `file`, and the entries of etcd's log after it.
 pub(super) fn make(
     file: &Path,
-    entries: &[Entry],
+    source: &Source<File>,
+    log: Option<&EtcdLog<'_>>,
     args: &cli::Restore,
-    founding: &Founding,
+    mut founding: Founding,
 ) -> Outcome<Made> {
-    let source = open(file)?;
     let target = Target::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
     let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
@@ -91,7 +107,12 @@ pub(super) fn make(
     });
     drop(progress);
     let Loaded { changes, leases, users, roles, .. } = loaded.map_err(|error| refused(file, error))?;
-    let replayed = replay(&db, entries, &|password| bcrypt::hash(password, BCRYPT_COST).ok(), &load::fold)?;
+    let (replayed, accepted_by_release) = log.map(|log| replay(&db, log)).transpose()?.unwrap_or_default();
+    if let Some(EtcdLog { position, .. }) = log {
+        // The number of replayed requests becomes the index of the new log, so it is part of the state.
+        let bump = args.bump_revision.map_or(0, u64::from);
+        founding.bind_to_state(&format!("{position}-{}-{accepted_by_release}-{bump}", replayed.requests));
+    }
     load::settle(&db)?;
     db.confirm()?;
     drop(db);
@@ -101,9 +122,36 @@ pub(super) fn make(
     let mut part = LogPart { member_id: 0, base, hard_state, entries: Vec::new() };
     let first = args.bump_revision.map(|by| Command::Skip { by: by.get() }.encode(0));
     part.append(REQUEST, first.unwrap_or_default());
-    let new_cluster = found(&target, part, founding, install)?;
+    let new_cluster = found(&target, part, &founding, install)?;
     target.finish()?;
-    Ok(Made { changes, leases, users, roles, replayed, new_cluster })
+    Ok(Made { changes, leases, users, roles, replayed, accepted_by_release, new_cluster })
+}
+
+/// Applies the log. Also returns how many requests passed only the checks of its release.
+fn replay(db: &Db, log: &EtcdLog<'_>) -> Outcome<(Replayed, u64)> {
+    let mut replay = Replay::new(db, log.release)?;
+    let mut progress =
+        Progress::new("applying etcd's log", Unit::Things("entries"), log.entries.len() as u64);
+    for entry in log.entries {
+        replay.apply(entry, &|password| bcrypt::hash(password, BCRYPT_COST).ok())?;
+        load::fold(db)?;
+        progress.tick(1);
+    }
+    let accepted_by_release = replay.accepted_by_release();
+    Ok((replay.finish(), accepted_by_release))
+}
+
+impl From<ReplayError> for Failure {
+    fn from(error: ReplayError) -> Failure {
+        let next_step = match error {
+            ReplayError::State(fatal) => return fatal.into(),
+            ReplayError::ReleaseNeeded { .. } | ReplayError::WrongRelease { .. } => {
+                "run the same command again with --etcd-version set to what `etcd --version` prints"
+            }
+            _ => "start etcd again, check that request's keys, and run `cairnctl migrate live`",
+        };
+        Failure::Unable(format!("{error}: {next_step}"))
+    }
 }
 
 impl Made {
@@ -122,40 +170,9 @@ impl Made {
 pub(super) fn refused(file: &Path, error: LoadError) -> Failure {
     match error {
         LoadError::Store(error) => Failure::Unable(format!("{}: {error}", file.display())),
+        LoadError::NoBucket(_) | LoadError::Newer { .. } => {
+            Failure::Unable(format!("{}: {error}", file.display()))
+        }
         error => Failure::Damage(format!("{}: {error}", file.display())),
     }
-}
-
-/// Compares a snapshot with its checksum. A copy of a database has none, and is taken if the caller says so.
-pub fn check(file: &Path, bytes: u64, skip: bool) -> Outcome<()> {
-    if skip {
-        return Ok(());
-    }
-    let shown = file.display();
-    if bytes % SECTOR_BYTES != CHECKSUM_BYTES {
-        return Err(Failure::Unable(format!(
-            "{shown} has no checksum: a snapshot of etcdctl has one, a copied database has not; give --skip-hash-check \
-             to take it as it is"
-        )));
-    }
-    let opened = File::open(file).map_err(|e| Failure::io("open", file, &e))?;
-    let mut progress = Progress::new("checking", Unit::Bytes, bytes);
-    let (mut hash, mut reader) = (Sha256::new(), BufReader::new(opened).take(bytes - CHECKSUM_BYTES));
-    let mut buffer = vec![0; 1 << 20];
-    loop {
-        let len = reader.read(&mut buffer).map_err(|e| Failure::io("read", file, &e))?;
-        if len == 0 {
-            break;
-        }
-        progress.tick(len as u64);
-        hash.update(&buffer[..len]);
-    }
-    let mut expected = [0; CHECKSUM_BYTES as usize];
-    reader.into_inner().read_exact(&mut expected).map_err(|e| Failure::io("read", file, &e))?;
-    if hash.finalize()[..] != expected {
-        return Err(Failure::Damage(format!(
-            "{shown} does not fit its checksum: it is damaged or cut off, save it again"
-        )));
-    }
-    Ok(())
 }

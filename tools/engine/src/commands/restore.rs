@@ -14,13 +14,14 @@ use std::path::Path;
 use cairn_core::founders::{Founders, Named, members_named, name_of};
 use cairn_core::replay::replay;
 use cairn_core::urls::printed;
-use cairn_core::{Command, EntryId, LogIndex, Term};
+use cairn_core::{ClusterId, Command, EntryId, LogIndex, Term};
 use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{Copied, RestoreTo, read_head, restore};
 use cairn_engine::wal::{Base, HardState, LogPart};
 use cairn_engine::{Db, InstallId, Options};
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
+use sha2::{Digest as _, Sha256};
 
 use super::backup::{Report, Shown};
 use super::{from_etcd, vfs};
@@ -119,6 +120,14 @@ impl Founding {
         Ok(Founding { name: name.to_owned(), founders })
     }
 
+    /// Makes the cluster's id depend on the state from which this member is made. Members that were made from
+    /// different states then refuse each other. The ids of the members stay those of the flags.
+    pub(super) fn bind_to_state(&mut self, state: &str) {
+        let hash = Sha256::digest(format!("{}-{state}", self.founders.cluster_id));
+        let id = u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
+        self.founders.cluster_id = ClusterId(id.max(1));
+    }
+
     fn member_id(&self) -> u64 {
         self.founders.get(&self.name).expect("the name was checked to be one of them").id
     }
@@ -151,10 +160,11 @@ fn check_own(named: &Named, name: &str, own: Option<&str>) -> Outcome<()> {
 
 pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
     let file = &args.file;
-    if !file.is_file() {
+    if !file.is_file() && !file.is_dir() {
         return Err(Failure::Unable(format!("{} is no file", file.display())));
     }
-    if Kind::of(file)? == Kind::Etcd {
+    // The code for snapshots also names whatever is neither a backup nor a snapshot.
+    if file.is_dir() || Kind::of(file)? != Kind::Backup {
         return from_etcd::run(args, output);
     }
     let given = Founding::given(args)?;

@@ -7,13 +7,15 @@
 
 use std::path::Path;
 
+use cairn_core::etcd::Source;
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
 use cairn_engine::{Db, Options};
 use cairn_mvcc::{HashDone, OpError, SCHEMA};
 
 use super::follow::log_behind;
-use super::from_etcd::{open, refused};
+use super::from_etcd::refused;
+use super::from_etcd::snapshot_file::SnapshotFile;
 use crate::outcome::{Failure, Outcome};
 use crate::place::Place;
 use crate::{cli, load, target};
@@ -35,8 +37,10 @@ pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
 }
 
 pub fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Outcome<HashDone> {
+    let source = Source::open(SnapshotFile::open(file, scratch)?.into_file());
+    let source = source.map_err(|error| refused(file, error))?;
     let db = Db::create(scratch, SCHEMA, target::install()?, Options::default())?;
-    open(file)?.load(&db, &mut |db, _| load::fold(db)).map_err(|error| refused(file, error))?;
+    source.load(&db, &mut |db, _| load::fold(db)).map_err(|error| refused(file, error))?;
     hash(db, revision)
 }
 

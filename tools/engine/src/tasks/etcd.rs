@@ -6,12 +6,15 @@
 
 use std::path::Path;
 
+use cairn_core::etcd::Release;
 use cairn_mvcc::HashDone;
 
 use super::printing;
 use crate::cli;
-use crate::commands::{etcd_dir, from_etcd, stopped};
+use crate::commands::{etcd_dir, stopped};
 use crate::outcome::Failure;
+
+pub use crate::commands::from_etcd::snapshot_file::{SnapshotError, SnapshotFile};
 
 /// Makes a data directory from `args.file`, the directory of a stopped etcd member. `log` is that member's
 /// `--wal-dir`.
@@ -19,7 +22,22 @@ use crate::outcome::Failure;
 /// # Errors
 /// As [`restore`](super::restore).
 pub fn from_etcd_dir(args: &cli::Restore, log: Option<&Path>, json: bool) -> Result<(), String> {
-    printing(json, |output| etcd_dir::run(args, log, output))
+    let member = cli::Place { dir: args.file.clone(), wal_dir: log.map(Path::to_path_buf) };
+    from_etcd_dirs(&[member], None, args, json)
+}
+
+/// Compares the directories of stopped etcd members, and makes a data directory from the newest. `release` is the
+/// etcd that ran on them.
+///
+/// # Errors
+/// As [`restore`](super::restore).
+pub fn from_etcd_dirs(
+    members: &[cli::Place],
+    release: Option<Release>,
+    args: &cli::Restore,
+    json: bool,
+) -> Result<(), String> {
+    printing(json, |output| etcd_dir::run(members, release, args, output))
 }
 
 /// Compares a snapshot of etcd with the checksum at its end.
@@ -27,8 +45,8 @@ pub fn from_etcd_dir(args: &cli::Restore, log: Option<&Path>, json: bool) -> Res
 /// # Errors
 /// If it cannot be read, or does not fit.
 pub fn check_snapshot(file: &Path) -> Result<(), String> {
-    let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e));
-    bytes.and_then(|metadata| from_etcd::check(file, metadata.len(), false)).map_err(Failure::into_text)
+    let snapshot = SnapshotFile::open(file, &std::env::temp_dir());
+    snapshot.and_then(|snapshot| snapshot.check()).map_err(|error| error.to_string())
 }
 
 /// Hashes the history of a database of etcd up to `revision`. Loads it into the empty directory `scratch`.
