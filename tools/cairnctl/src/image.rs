@@ -1,9 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Snapshots in etcd's format, as files: fetches, converts and reads them.
 //!
-//! Owns      the file while it is written (`FILE.part`), and its checksum.
+//! Owns      the checksum of a file that is written, and the figures of `snapshot status`.
 //! Holds     a snapshot has its name once it is whole and durable, and not before.
 //! Never     makes a data directory.
+
+mod part;
+
+pub use part::{Part, dir_of, guarded};
 
 use crate::{
     connect::{Client, PATIENCE},
@@ -14,56 +18,23 @@ use cairn_core::{
     Version,
     etcd::{self, Source},
 };
-use cairn_engine_tool::progress::{Progress, Unit};
+use cairn_engine_tool::{
+    progress::{Progress, Unit},
+    tasks::{SnapshotError, SnapshotFile},
+};
 use cairn_mvcc::KvRef;
 use cairn_proto::etcdserverpb as pb;
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeSet,
-    fs::{self, File, OpenOptions},
+    fs::File,
     io::{self, BufWriter, Read as _, Seek as _, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
-/// A file under another name until it is whole. It is removed if the work fails.
-pub struct Part {
-    pub path: PathBuf,
-    pub file: File,
-    named: bool,
-}
-
-impl Part {
-    pub fn begin(to: &Path) -> Outcome<Part> {
-        let mut path = to.as_os_str().to_owned();
-        path.push(".part");
-        let path = PathBuf::from(path);
-        let opened =
-            OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let file = opened.map_err(|error| failed(&format!("could not open {}", path.display()), &error))?;
-        Ok(Part { path, file, named: false })
-    }
-
-    pub fn finish(mut self, to: &Path) -> Outcome {
-        self.file.sync_all().map_err(|error| failed("could not fsync snapshot", &error))?;
-        let renamed = fs::rename(&self.path, to);
-        renamed.map_err(|error| {
-            failed(&format!("could not rename {} to {}", self.path.display(), to.display()), &error)
-        })?;
-        self.named = true;
-        let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(dir)
-            .and_then(|dir| dir.sync_all())
-            .map_err(|error| failed("could not fsync the directory", &error))
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        if !self.named {
-            // The caller reports the failure that led here.
-            fs::remove_file(&self.path).ok();
-        }
+impl From<SnapshotError> for Failure {
+    fn from(error: SnapshotError) -> Failure {
+        Failure::error(error.to_string())
     }
 }
 
@@ -133,16 +104,13 @@ pub struct Status {
 pub fn look(path: &Path) -> Outcome<Status> {
     let wrong =
         |error: &dyn std::error::Error| Failure::new(Code::Error, format!("{}: {error}", path.display()));
-    let open = || File::open(path);
-    let file = open().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => {
-            Failure::new(Code::Error, format!("stat {}: no such file or directory", path.display()))
-        }
-        _ => wrong(&error),
-    })?;
-    let source = Source::open(open().map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+    if matches!(path.try_exists(), Ok(false)) {
+        return Err(Failure::new(Code::Error, format!("stat {}: no such file or directory", path.display())));
+    }
+    let file = SnapshotFile::open(path, &std::env::temp_dir())?.into_file();
+    let source = Source::open(&file).map_err(|error| wrong(&error))?;
     let version = source.storage_version().map(|version| version.to_string()).unwrap_or_default();
-    let database = Database::open(file).map_err(|error| wrong(&error))?;
+    let database = Database::open(&file).map_err(|error| wrong(&error))?;
     let mut status = Status { bytes: database.bytes(), version, ..Status::default() };
     let mut live = BTreeSet::new();
     for name in database.buckets().map_err(|error| wrong(&error))? {

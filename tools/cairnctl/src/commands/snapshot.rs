@@ -6,7 +6,7 @@
 
 use super::{Call, Command, Run, restore};
 use crate::{
-    connect::Connector,
+    connect::{Client, Connector},
     failure::{Code, Failure, Outcome},
     flags::{Flag, text},
     image::{self, Part, Status, look},
@@ -18,8 +18,8 @@ use crate::{
     text::size as si_size,
 };
 use cairn_core::{Version, etcd::OLDEST};
-use cairn_engine_tool::tasks;
-use std::{fs::File, path::Path};
+use cairn_engine_tool::tasks::SnapshotFile;
+use std::path::Path;
 
 const STORAGE_VERSION: &[Flag] =
     &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6").own()];
@@ -47,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
         arguments: "<filename> <new filename> --storage-version {version}",
         about: "Writes a copy of a snapshot that an older etcd starts on",
         flags: STORAGE_VERSION,
-        run: Run::Leaf(|call| Box::pin(async move { convert(&call) })),
+        run: Run::Leaf(|call| Box::pin(convert(call))),
     },
 ];
 
@@ -76,12 +76,10 @@ async fn save(call: Call) -> Outcome {
             format!("snapshot must be requested to one selected node, not multiple [{}]", names.join(" ")),
         ));
     };
-    let client = connector.connect_to(endpoint).await.map_err(interrupted)?;
-    let fetch = async {
+    let fetch = async |client: Client| -> Outcome<String> {
         let part = Part::begin(Path::new(to))?;
-        let beside = part.path.parent().unwrap_or(Path::new("."));
         let fetched = if older.is_some() {
-            tempfile::tempfile_in(Path::new(".").join(beside))?
+            tempfile::tempfile_in(image::dir_of(&part.path))?
         } else {
             part.file.try_clone()?
         };
@@ -92,13 +90,16 @@ async fn save(call: Call) -> Outcome {
         part.finish(Path::new(to))?;
         Ok(version)
     };
-    // Without the flag it takes as long as it takes (GF-7).
-    let version = if call.values.is_set("command-timeout") {
+    let connect_and_fetch = async {
+        let fetch = fetch(connector.connect_to(endpoint).await.map_err(interrupted)?);
+        // Without the flag it takes as long as it takes (GF-7).
+        if !call.values.is_set("command-timeout") {
+            return fetch.await;
+        }
         let waited = tokio::time::timeout(call.values.duration("command-timeout"), fetch).await;
-        waited.unwrap_or_else(|_| Err(Failure::new(Code::Interrupted, "context deadline exceeded")))?
-    } else {
-        fetch.await?
+        waited.unwrap_or_else(|_| Err(Failure::new(Code::Interrupted, "context deadline exceeded")))
     };
+    let version = image::guarded(format!("{to} was not written"), connect_and_fetch).await?;
     if stands_in() {
         log::line("info", "saved", &[("path", to)]);
     }
@@ -106,16 +107,26 @@ async fn save(call: Call) -> Outcome {
     if version.is_empty() { Ok(()) } else { print::line(format!("Server version {version}")) }
 }
 
-fn convert(call: &Call) -> Outcome {
-    let ([from, to], Some(version)) = (call.arguments.as_slice(), storage_version(call)?) else {
+async fn convert(call: Call) -> Outcome {
+    let ([from, to], Some(version)) = (call.arguments.as_slice(), storage_version(&call)?) else {
         return Err(Failure::arguments(
             "snapshot convert needs a snapshot, a new file, and --storage-version",
         ));
     };
-    tasks::check_snapshot(Path::new(from)).map_err(Failure::error)?;
-    let part = Part::begin(Path::new(to))?;
-    image::convert(&File::open(from)?, version, &part.file).map_err(|failure| failure.at(from))?;
-    part.finish(Path::new(to))?;
+    let to_path = Path::new(to);
+    if Part::would_overwrite(to_path, Path::new(from)) {
+        return Err(Failure::arguments(format!(
+            "{from} is the name that {to} has while it is written: rename it, and run the same command again"
+        )));
+    }
+    let work = async {
+        let part = Part::begin(to_path)?;
+        let snapshot = SnapshotFile::open(Path::new(from), image::dir_of(to_path))?;
+        snapshot.check()?;
+        image::convert(&snapshot.into_file(), version, &part.file).map_err(|failure| failure.at(from))?;
+        part.finish(to_path)
+    };
+    image::guarded(format!("{to} was not written"), work).await?;
     print::line(format!("Snapshot for etcd {} saved at {to}", version.short()))
 }
 

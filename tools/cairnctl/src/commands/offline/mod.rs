@@ -11,6 +11,7 @@ use super::{Call, Command, Run};
 use crate::{
     failure::{Code, Failure, Outcome},
     flags::{Flag, duration, number, switch, text},
+    image,
     json::Object,
     log,
     print::{self, Fields, Format},
@@ -77,11 +78,14 @@ impl Stopped {
         let path = if path.is_dir() { path.join(DATABASE) } else { path.to_owned() };
         let store =
             path.ancestors().nth(2).filter(|_| path.ends_with(DATABASE)).map(|dir| dir.join("engine.db"));
+        let is_in_member = store.is_some();
         let path = store.filter(|store| store.exists()).unwrap_or(path);
         if matches!(path.try_exists(), Ok(false)) {
             return Err(Failure::error(format!("stat {}: no such file or directory", path.display())));
         }
-        let cairn = path.parent().filter(|_| path.ends_with("engine.db")).map(Path::to_owned);
+        // A copy of `engine.db` outside of a member's directory is a file like any other.
+        let is_store = path.ends_with("engine.db") && (is_in_member || path.with_file_name("CAIRN").exists());
+        let cairn = path.parent().filter(|_| is_store).map(Path::to_owned);
         let at = |error| Failure::from(error).at(path.display());
         let lock = File::open(cairn.as_ref().map_or(path.clone(), |dir| dir.join("CAIRN"))).map_err(at)?;
         let (since, patience) = (Instant::now(), call.values.duration(TIMEOUT.name));
@@ -133,12 +137,16 @@ pub async fn defrag(call: Call) -> Outcome {
     let dir = call.values.text(DATA_DIR.name);
     let failed =
         |why: Failure| Failure::new(why.code, format!("Failed to defragment etcd data[{dir}] ({why})"));
-    let member = Stopped::at(&call, &Path::new(dir).join(DATABASE)).await.map_err(failed)?;
-    match &member.cairn {
-        Some(store) => tasks::shrink(store).map_err(Failure::error),
-        None => database::rewrite(&member.path, None),
-    }
-    .map_err(failed)?;
+    let work = async {
+        let member = Stopped::at(&call, &Path::new(dir).join(DATABASE)).await.map_err(failed)?;
+        match &member.cairn {
+            Some(store) => tasks::shrink(store).map_err(Failure::error),
+            None => database::rewrite(&member.path, None),
+        }
+        .map_err(failed)?;
+        Ok(member)
+    };
+    let member = image::guarded(format!("no data in {dir} has changed"), work).await?;
     let (path, bytes) = (member.path.display().to_string(), member.path.metadata()?.len());
     tell(
         &call,
@@ -200,21 +208,25 @@ fn target_version(text: &str) -> Result<Version, String> {
 async fn migrate(call: Call) -> Outcome {
     require(&call, &[DATA_DIR.name, "target-version"])?;
     let target = target_version(call.values.text("target-version")).map_err(Failure::arguments)?;
-    let (dir, short) = (Path::new(call.values.text(DATA_DIR.name)), target.short());
-    let member = Stopped::at(&call, &dir.join(DATABASE)).await?;
+    let dir = Path::new(call.values.text(DATA_DIR.name));
+    image::guarded(format!("{} has not changed", dir.display()), set_version(&call, dir, target)).await
+}
+
+async fn set_version(call: &Call, dir: &Path, target: Version) -> Outcome {
+    let (member, short) = (Stopped::at(call, &dir.join(DATABASE)).await?, target.short());
     let present = if member.cairn.is_some() { Version::OWN } else { database::version(&member.path)? };
     if present == target {
-        return tell(&call, "info", "storage version up-to-date", &[("storage-version", &short)]);
+        return tell(call, "info", "storage version up-to-date", &[("storage-version", &short)]);
     }
     if member.cairn.is_some() {
-        let advice = "`cairnctl snapshot save --storage-version` writes a snapshot for an older etcd";
+        let advice = "to get a snapshot for an older etcd, run `cairnctl snapshot save --storage-version`";
         return Err(Failure::error(format!("{} is Cairn's, and no etcd reads it: {advice}", dir.display())));
     }
     let newest = present.max(target);
     if newest <= Version::OWN {
         database::rewrite(&member.path, Some(target))?;
         return tell(
-            &call,
+            call,
             "info",
             "updated storage version",
             &[("new-storage-version", &target.to_string())],
@@ -224,11 +236,11 @@ async fn migrate(call: Call) -> Outcome {
     if !call.values.switch("force") {
         return Err(Failure::error(obstacle));
     }
-    tell(&call, "info", "normal migrate failed, trying with force", &[("error", &obstacle)])?;
+    tell(call, "info", "normal migrate failed, trying with force", &[("error", &obstacle)])?;
     database::rewrite(&member.path, Some(target))?;
     if target == database::UNNAMED {
-        tell(&call, "warn", "forcefully cleared storage version", &[])
+        tell(call, "warn", "forcefully cleared storage version", &[])
     } else {
-        tell(&call, "warn", "forcefully set storage version", &[("storage-version", &short)])
+        tell(call, "warn", "forcefully set storage version", &[("storage-version", &short)])
     }
 }

@@ -1,0 +1,174 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A file that is written under another name, and the end of a command that is interrupted meanwhile.
+//!
+//! Owns      `FILE.part`, its lock, and the last line of a guarded command that fails.
+//! Holds     1. a file has its name once it is whole and durable, and not before;
+//!           2. one command at a time writes a part. It takes over what a killed command has left;
+//!           3. after a failure, SIGINT or SIGTERM, a guarded command leaves no part.
+//! Never     knows what the file contains.
+
+use super::failed;
+use crate::{
+    failure::{Code, Failure, Outcome},
+    program::stands_in,
+};
+use std::{
+    fs::{self, File, OpenOptions, TryLockError},
+    io::{self, IsTerminal as _, Write as _},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+use tokio::signal::unix::{SignalKind, signal};
+
+const RUN_AGAIN: &str = "run the same command again";
+/// Shells report the end by a signal as this status plus the signal's number.
+const SIGNAL_STATUS: i32 = 128;
+
+/// How far the file of this process is. The lock keeps a signal from falling into a creation or a rename.
+enum Stage {
+    NoFile,
+    Writing(PathBuf),
+    Named(PathBuf),
+}
+
+fn stage() -> MutexGuard<'static, Stage> {
+    static STAGE: Mutex<Stage> = Mutex::new(Stage::NoFile);
+    STAGE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Stage {
+    fn describe(&self, unfinished: &str) -> String {
+        match self {
+            Stage::Named(path) => format!("{} is written and whole", path.display()),
+            _ => unfinished.to_owned(),
+        }
+    }
+}
+
+/// A file under another name until it is whole. It is removed if the work fails.
+pub struct Part {
+    pub path: PathBuf,
+    pub file: File,
+    named: bool,
+}
+
+impl Part {
+    /// Returns the name that the file `to` has while it is written.
+    fn path_of(to: &Path) -> PathBuf {
+        let mut path = to.as_os_str().to_owned();
+        path.push(".part");
+        path.into()
+    }
+
+    /// Returns whether writing `to` would overwrite `other` meanwhile.
+    pub fn would_overwrite(to: &Path, other: &Path) -> bool {
+        is_same_file(other.metadata(), &Part::path_of(to))
+    }
+
+    pub fn begin(to: &Path) -> Outcome<Part> {
+        let (path, mut stage) = (Part::path_of(to), stage());
+        let cannot_open = |error: io::Error| failed(&format!("could not open {}", path.display()), &error);
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let file = options.open(&path).map_err(cannot_open)?;
+        let is_ours = match file.try_lock() {
+            // Another command may have renamed the file between the opening and the lock.
+            Ok(()) => is_same_file(file.metadata(), &path),
+            Err(TryLockError::WouldBlock) => false,
+            // Some network file systems have no locks. One command at a time works there too.
+            Err(TryLockError::Error(_)) => true,
+        };
+        if !is_ours {
+            let why = format!("another command writes {}: wait for its end, and {RUN_AGAIN}", path.display());
+            return Err(Failure::new(Code::Interrupted, why));
+        }
+        file.set_len(0).map_err(cannot_open)?;
+        *stage = Stage::Writing(path.clone());
+        Ok(Part { path, file, named: false })
+    }
+
+    pub fn finish(mut self, to: &Path) -> Outcome {
+        self.file.sync_all().map_err(|error| failed("could not fsync snapshot", &error))?;
+        let mut stage = stage();
+        fs::rename(&self.path, to).map_err(|error| {
+            failed(&format!("could not rename {} to {}", self.path.display(), to.display()), &error)
+        })?;
+        (self.named, *stage) = (true, Stage::Named(to.to_owned()));
+        File::open(dir_of(to))
+            .and_then(|dir| dir.sync_all())
+            .map_err(|error| failed("could not fsync the directory", &error))
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        if !self.named {
+            let mut stage = stage();
+            // The caller reports the failure that led here.
+            fs::remove_file(&self.path).ok();
+            *stage = Stage::NoFile;
+        }
+    }
+}
+
+/// Returns the directory that a file is in.
+pub fn dir_of(file: &Path) -> &Path {
+    file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn is_same_file(file: io::Result<fs::Metadata>, path: &Path) -> bool {
+    let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+    matches!((file.map(id), path.metadata().map(id)), (Ok(given), Ok(named)) if given == named)
+}
+
+/// Runs a command that writes at most one file. If it fails or gets a signal, its last line says what state things
+/// are in, and how to continue. `unfinished` is that state until the file has its name.
+pub async fn guarded<T>(unfinished: String, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    exit_on_signal(unfinished.clone())?;
+    work.await.map_err(|failure| {
+        // Scripts compare the errors with those of etcd's tools.
+        if stands_in() || failure.text.contains(RUN_AGAIN) || failure.text.contains("run `") {
+            return failure;
+        }
+        let (state, step) =
+            (stage().describe(&unfinished), failure.next_step().unwrap_or("remove the cause"));
+        Failure { text: format!("{}\n{state}: {step}, and {RUN_AGAIN}", failure.text), ..failure }
+    })
+}
+
+/// Waits for signals on a thread of its own, because the work on files does not yield.
+fn exit_on_signal(unfinished: String) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let signals = {
+        let _context = runtime.enter();
+        signal(SignalKind::interrupt()).and_then(|first| Ok((first, signal(SignalKind::terminate())?)))
+    };
+    let (mut interrupt, mut terminate) = match signals {
+        Ok(signals) => signals,
+        Err(error) => {
+            // A runtime must not be dropped inside another one.
+            runtime.shutdown_background();
+            return Err(error);
+        }
+    };
+    let wait = move || {
+        let kind = runtime.block_on(async {
+            tokio::select! {
+                _ = interrupt.recv() => SignalKind::interrupt(),
+                _ = terminate.recv() => SignalKind::terminate(),
+            }
+        });
+        // Both locks are held to the end, so the work can neither name its file nor print a later line.
+        let (stage, mut stderr) = (stage(), io::stderr().lock());
+        if let Stage::Writing(path) = &*stage {
+            // The next run takes over a part that stays.
+            fs::remove_file(path).ok();
+        }
+        let erase_progress = if stderr.is_terminal() { "\r\x1b[K" } else { "" };
+        // The exit status tells of the signal even if nobody reads this line.
+        writeln!(stderr, "{erase_progress}interrupted: {}; {RUN_AGAIN}", stage.describe(&unfinished)).ok();
+        std::process::exit(SIGNAL_STATUS + kind.as_raw_value())
+    };
+    std::thread::Builder::new().name("signals".into()).spawn::<_, ()>(wait).map(drop)
+}
