@@ -142,12 +142,12 @@ fn nothing_that_is_there_is_written_over() {
         (&["backup", "store", "b"][..], "b already exists: name a new file"),
         (&["restore", "b", "store"], "store has a member already: name a directory that has none"),
         (&["restore", "c", "copy"], "c is no file"),
-        (&["restore", "store/member/engine.db", "copy"], "magic of a snapshot"),
+        (&["restore", "store/member/engine.db", "copy"], "but Cairn's engine.db"),
         (&["backup", "b", "c"], "b is a file: name the directory that it is in"),
         (&["dump", "store/member/engine.db"], "engine.db is a file and no backup"),
     ] {
         let ran = engine(dir, args);
-        assert!(ran.code == 2 || why.starts_with("magic"), "{args:?}: {}", ran.code);
+        assert_eq!(ran.code, 2, "{args:?}");
         assert!(ran.err.contains(why), "{args:?}: {}", ran.err);
         assert_eq!(state_of(dir), before, "{args:?}");
     }
