@@ -17,6 +17,10 @@ pub const PART_BYTES: usize = 512 << 10;
 /// The most parts of one step.
 pub const PARTS_MAX: u32 = 1024;
 
+/// The id of a lease that marks a mirror whose first copy is not complete. The sender grants it before the first key,
+/// and ends it when it first copies the leases. It is a lease because members of every version can store one.
+pub const FIRST_COPY_LEASE: i64 = 0x7fff_ffff_c0b1_ed00;
+
 const FAILED_PRECONDITION: u32 = 9;
 const ABORTED: u32 = 10;
 
@@ -31,6 +35,10 @@ pub const READ_ONLY: Refusal = refusal(
 pub const NOT_EMPTY: Refusal = refusal(
     "MirrorNotEmpty",
     "cairn: this cluster has had keys, leases or users: a migration needs a new, empty cluster",
+);
+pub const HALF_COPIED: Refusal = refusal(
+    "MirrorHalfCopied",
+    "cairn: this cluster has only a part of its source's data: wait until `cairnctl migrate live` says `following`",
 );
 pub const OTHER_SOURCE: Refusal =
     refusal("MirrorOtherSource", "cairn: this cluster does not mirror that source");
@@ -71,6 +79,15 @@ impl Mirror {
     /// Returns whether only the migration may write.
     pub fn is_active(&self) -> bool {
         matches!(self.phase(), Phase::Copying | Phase::Following)
+    }
+
+    /// Returns whether a store with this revision and these leases has only a part of its source's data.
+    pub fn is_half_copied(&self, revision: i64, mut leases: impl Iterator<Item = i64>) -> bool {
+        match self.phase() {
+            Phase::Copying => true,
+            Phase::Following => revision == 1 || leases.any(|id| id == FIRST_COPY_LEASE),
+            Phase::Unused | Phase::Open => false,
+        }
     }
 }
 

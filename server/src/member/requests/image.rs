@@ -4,7 +4,8 @@
 //! Owns      the thread that makes an image, and the messages that it is cut into (SN-2, SN-3).
 //! Holds     1. an image is made no faster than its caller takes it, and ends when the caller has gone;
 //!           2. at most [`CHUNKS_WAITING_MAX`] messages of an image are in memory, and at most [`IMAGES_MAX`] images
-//!              are made at a time.
+//!              are made at a time;
+//!           3. a mirror that has only a part of its source's data gives no image.
 //! Never     stops a writer: the image is read from a view.
 
 use crate::member::{Member, Refusal, config::Level, shared::Shared};
@@ -12,6 +13,8 @@ use bytes::Bytes;
 use cairn_core::{
     Version,
     etcd::{Image, Moment, SaveError},
+    mirror::HALF_COPIED,
+    state::ClusterView,
 };
 use cairn_mvcc::Reader;
 use cairn_proto::{errors, etcdserverpb::SnapshotResponse};
@@ -70,13 +73,18 @@ fn send(
     shared: &Arc<Shared>,
     sender: &mpsc::Sender<Result<SnapshotResponse, Refusal>>,
 ) -> Result<(), SaveError> {
+    let Some(moment) = moment(shared)? else {
+        // This fails only if the caller has gone.
+        drop(sender.blocking_send(Err(HALF_COPIED)));
+        return Ok(());
+    };
     let storage = shared.cluster.versions.storage();
     let (caller, pace) = (sender.clone(), Pace::new(shared.reads.reader.clone()));
     let wanted = move || {
         pace.rest();
         !caller.is_closed()
     };
-    let image = Image::at(moment(shared)?, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
+    let image = Image::at(moment, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
     let version = storage.map(|version| version.to_string()).unwrap_or_default();
     let fields = [("total-bytes", image.bytes().to_string()), ("storage-version", version.clone())];
     shared.log(Level::Info, "sending database snapshot to client", &fields);
@@ -97,13 +105,19 @@ fn send(
 }
 
 /// Captures the state between two batches: the thread `state` holds the lessor while it applies one.
-fn moment(shared: &Shared) -> Result<Moment, SaveError> {
+/// Returns `None` for a half-copied mirror.
+fn moment(shared: &Shared) -> Result<Option<Moment>, SaveError> {
+    let may_be_mirror = shared.cluster().mirror.is_active();
     let lessor = shared.lessor();
-    Ok(Moment {
-        stored: shared.reads.reader.stored()?,
-        leases: lessor.stored(),
-        auth: shared.auth.users.auth(),
-    })
+    let (stored, leases) = (shared.reads.reader.stored()?, lessor.stored());
+    if may_be_mirror {
+        // The published view of the cluster may be a batch behind the store.
+        let mirror = ClusterView::restore(|tree| stored.small_scan(tree))?.mirror;
+        if mirror.is_half_copied(stored.revision(), leases.iter().map(|lease| lease.id)) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(Moment { stored, leases, auth: shared.auth.users.auth() }))
 }
 
 /// Leaves processor time to clients that write. The image of an idle member is made at full speed.
