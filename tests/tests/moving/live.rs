@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `migrate live` loses no revision, lease or watch, whatever interrupts it.
 
+mod control;
+mod troubles;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -179,7 +182,7 @@ async fn a_live_migration_goes_on_after_compactions_large_revisions_and_new_user
 }
 
 #[tokio::test]
-async fn a_cut_over_without_a_fence_takes_the_writes_that_come_while_it_waits() {
+async fn a_cut_over_with_a_quiet_time_takes_the_writes_that_come_while_it_waits() {
     let Some(etcd) = tools::etcd() else { return };
     let (old, new) = (Server::start(Program::etcd(&etcd)).await, [Server::start(Program::cairn()).await]);
     let (live, target) = (format!("migrate live {} --cut-over", sides(&old, &new)), new[0].client().await);

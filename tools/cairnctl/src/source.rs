@@ -6,11 +6,14 @@
 //! Never     writes.
 
 use crate::{
-    connect::Client,
+    connect::{Client, FIRST_KEY},
     failure::{Failure, Outcome},
 };
 use cairn_core::mirror::Change;
-use cairn_proto::{errors, etcdserverpb as pb, mvccpb::event::EventType};
+use cairn_proto::{
+    errors, etcdserverpb as pb,
+    mvccpb::{Event, event::EventType},
+};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use prost::Message as _;
 use std::{
@@ -21,7 +24,9 @@ use std::{
 /// How many leases are asked about at a time.
 const LEASES_AT_ONCE: usize = 64;
 /// How long the source may take to send a change that it has.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(60);
+pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The search for the last write looks this many times further back in each round.
+const WINDOW_GROWTH: i64 = 16;
 
 /// Returns whether `revision` is below the compact revision. The user must be allowed to read `key`.
 pub async fn is_compacted(client: &Client, key: &[u8], revision: i64) -> Outcome<bool> {
@@ -60,6 +65,12 @@ pub async fn auth_state(client: &Client) -> Outcome<Option<(bool, u64)>> {
     client.soon(answer).await
 }
 
+pub async fn has_users_or_roles(client: &Client) -> Outcome<bool> {
+    let users = client.soon(client.auth().user_list(pb::AuthUserListRequest {})).await?.users;
+    let roles = client.soon(client.auth().role_list(pb::AuthRoleListRequest {})).await?.roles;
+    Ok(!users.is_empty() || !roles.is_empty())
+}
+
 pub async fn lease_ids(client: &Client) -> Outcome<BTreeSet<i64>> {
     let answer = client.soon(client.lease().lease_leases(pb::LeaseLeasesRequest {})).await?;
     Ok(answer.leases.iter().map(|lease| lease.id).collect())
@@ -84,6 +95,59 @@ pub async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse>
     client.patient().soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
 }
 
+/// Returns the hash at a revision and the compact revision, or `None` if a compaction prevents it.
+pub async fn readable_hash(client: &Client, revision: i64) -> Outcome<Option<(u32, i64)>> {
+    match hash(client, revision).await {
+        Ok(answer) => Ok(Some((answer.hash, answer.compact_revision.max(0)))),
+        Err(failure) if failure.is(errors::COMPACTED) => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Returns the last revision that did more than delete keys of ended leases. The search stops at `floor`, and at the
+/// compact revision.
+pub async fn last_write(client: &Client, floor: i64) -> Outcome<i64> {
+    let now = client.now().await?.revision;
+    if now <= floor {
+        return Ok(floor);
+    }
+    let floor = compaction_between(client, FIRST_KEY, floor, now).await?.unwrap_or(floor);
+    let leases = lease_ids(client).await?;
+    let is_lease_end = |event: &Event| {
+        let lease = event.prev_kv.as_ref().map_or(0, |pair| pair.lease);
+        event.r#type() == EventType::Delete && lease != 0 && !leases.contains(&lease)
+    };
+    let (mut end, mut window) = (now, 1_i64);
+    while end > floor {
+        let start = end.saturating_sub(window).max(floor);
+        let create = pb::WatchCreateRequest { start_revision: start + 1, prev_kv: true, ..all_keys() };
+        let (mut changes, mut seen, mut written) = (Changes::open(client, create).await?, start, None);
+        while seen < end {
+            for event in in_time(changes.response()).await?.events {
+                seen = event.kv.as_ref().map_or(seen, |pair| pair.mod_revision);
+                if seen <= end && !is_lease_end(&event) {
+                    written = Some(seen);
+                }
+            }
+        }
+        if let Some(written) = written {
+            return Ok(written);
+        }
+        (end, window) = (start, window.saturating_mul(WINDOW_GROWTH));
+    }
+    Ok(floor)
+}
+
+fn all_keys() -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest { key: FIRST_KEY.into(), range_end: FIRST_KEY.into(), ..Default::default() }
+}
+
+async fn in_time<T>(answer: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    tokio::time::timeout(CHANGE_TIMEOUT, answer)
+        .await
+        .map_err(|_| Failure::transient("the watch is silent"))?
+}
+
 /// A watcher of an interval.
 pub struct Changes(tonic::Streaming<pb::WatchResponse>);
 
@@ -93,33 +157,49 @@ impl Changes {
         let pb::RangeRequest { key, range_end, revision, .. } = read;
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
+        Changes::open(client, create).await
+    }
+
+    /// Watches all keys from the member's present revision. Returns once the member has made the watcher.
+    pub async fn from_now(client: &Client) -> Outcome<Changes> {
+        let mut changes = Changes::open(client, all_keys()).await?;
+        in_time(changes.response()).await?;
+        Ok(changes)
+    }
+
+    async fn open(client: &Client, create: pb::WatchCreateRequest) -> Outcome<Changes> {
         let create =
             pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let requests = stream::iter([create]).chain(stream::pending());
         client.soon(client.requiring_leader().watch().watch(requests)).await.map(Changes)
     }
 
+    async fn response(&mut self) -> Outcome<pb::WatchResponse> {
+        let response = self.0.message().await?.ok_or_else(|| Failure::transient("the watch ended"))?;
+        if !response.canceled {
+            return Ok(response);
+        }
+        let why =
+            if response.compact_revision > 0 { "a compaction overtook it" } else { &response.cancel_reason };
+        Err(Failure::transient(format!("the watch ended: {why}")))
+    }
+
+    /// Like [`Changes::wait`], for a revision that the member is known to have.
+    pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<Change>> {
+        in_time(self.wait(bytes_max)).await
+    }
+
     /// Waits for the next revision, and adds the others that have arrived, until they pass `bytes_max`.
     /// etcd never splits a revision unasked.
-    pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<Change>> {
+    pub async fn wait(&mut self, bytes_max: usize) -> Outcome<Vec<Change>> {
         let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
         while bytes < bytes_max {
             let response = if changes.is_empty() {
-                let waited = tokio::time::timeout(CHANGE_PATIENCE, self.0.message()).await;
-                waited.map_err(|_| Failure::transient("the watch is silent"))?
+                self.response().await?
             } else {
-                let Some(response) = self.0.message().now_or_never() else { break };
-                response
+                let Some(response) = self.response().now_or_never() else { break };
+                response?
             };
-            let response = response?.ok_or_else(|| Failure::transient("the watch ended"))?;
-            if response.canceled {
-                let why = if response.compact_revision > 0 {
-                    "a compaction overtook it"
-                } else {
-                    &response.cancel_reason
-                };
-                return Err(Failure::transient(format!("the watch ended: {why}")));
-            }
             bytes += response.encoded_len();
             for event in response.events {
                 let (delete, kv) = (event.r#type() == EventType::Delete, event.kv.unwrap_or_default());

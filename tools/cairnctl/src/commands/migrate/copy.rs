@@ -6,7 +6,7 @@
 //! Never     has more than a few steps in memory. Behind a compaction it also holds the names of the keys.
 
 use super::{
-    sides::{at_source, at_target},
+    sides::at_target,
     target::{STEP_BYTES, Target},
 };
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
 use bytes::Bytes;
 use cairn_core::{
     etcd::Source,
-    mirror::{Change, Leap, Repeat, Step},
+    mirror::{Change, Leap, Repeat, Step, Users},
 };
 use cairn_proto::etcdserverpb::RangeRequest;
 use prost::Message as _;
@@ -32,28 +32,45 @@ const STEPS_WAITING_MAX: usize = 2;
 
 pub type Snapshot = Source<File>;
 
-pub async fn fetch(source: &Client, dir: &Path) -> Outcome<Snapshot> {
-    let file = tempfile::tempfile_in(dir)
-        .map_err(|error| Failure::from(error).at(format_args!("--work-dir {}", dir.display())))?;
-    image::fetch(source, &file).await.map_err(at_source)?;
+/// Makes a file without a name, so that not even a killed run leaves it behind.
+pub fn work_file(dir: &Path) -> Outcome<File> {
+    tempfile::tempfile_in(dir)
+        .map_err(|error| Failure::from(error).at(format_args!("--work-dir {}", dir.display())))
+}
+
+pub async fn fetch(client: &Client, dir: &Path) -> Outcome<Snapshot> {
+    let file = work_file(dir)?;
+    image::fetch(client, &file).await?;
     Ok(Source::open(file)?)
+}
+
+/// Returns the users and roles of a cluster, with the hashes of their passwords.
+pub async fn users(client: &Client, dir: &Path) -> Outcome<Users> {
+    Ok(fetch(client, dir).await?.users()?)
+}
+
+/// Returns whether users, passwords and roles are the same. Old versions of etcd store no options for a user.
+pub fn same_users(one: &Users, other: &Users) -> bool {
+    let [users, others] =
+        [one, other].map(|side| side.users.iter().map(|user| (&user.name, &user.password, &user.roles)));
+    users.eq(others) && one.roles == other.roles
 }
 
 /// Sends the revisions of the snapshot that the target lacks. `goal` is the source's revision, for the status.
 pub async fn send(snapshot: Snapshot, target: &mut Target, goal: i64, report: &Report) -> Outcome {
     let after = target.standing.revision;
-    let stale =
-        if after < snapshot.compact_revision() { stale_keys(&snapshot, target).await? } else { Vec::new() };
+    let leaps = after < snapshot.compact_revision();
+    let keys = if leaps { keys(target).await? } else { BTreeSet::new() };
     let (steps, mut made) = mpsc::channel(STEPS_WAITING_MAX);
     let cutter = Cutter {
         at: after,
         compact: snapshot.compact_revision(),
-        stale,
+        stale: Vec::new(),
         changes: Vec::new(),
         bytes: 0,
         steps,
     };
-    let cutting = tokio::task::spawn_blocking(move || cutter.cut(&snapshot));
+    let cutting = tokio::task::spawn_blocking(move || cutter.cut(&snapshot, keys));
     while let Some(step) = made.recv().await {
         target.step(step).await?;
         let (revision, goal) = (target.standing.revision, goal.max(target.standing.revision));
@@ -63,23 +80,26 @@ pub async fn send(snapshot: Snapshot, target: &mut Target, goal: i64, report: &R
     cutting.await.map_err(|error| Failure::error(error.to_string()))?
 }
 
-/// Returns the target's keys whose present pairs the source has compacted away.
-async fn stale_keys(snapshot: &Snapshot, target: &Target) -> Outcome<Vec<Bytes>> {
-    let revision = target.standing.revision;
-    let mut pairs = Pairs::new(&target.client, RangeRequest { keys_only: true, ..everything(revision) });
-    let mut stale = BTreeSet::new();
+async fn keys(target: &Target) -> Outcome<BTreeSet<Bytes>> {
+    let request = RangeRequest { keys_only: true, ..everything(target.standing.revision) };
+    let (mut pairs, mut keys) = (Pairs::new(&target.client, request), BTreeSet::new());
     while let Some(pair) = pairs.next().await.map_err(at_target)? {
-        stale.insert(pair.key);
+        keys.insert(pair.key);
     }
-    if !stale.is_empty() {
+    Ok(keys)
+}
+
+/// Returns those of the target's keys whose pairs at `revision` the source has compacted away.
+fn stale_keys(snapshot: &Snapshot, revision: i64, mut keys: BTreeSet<Bytes>) -> Outcome<Vec<Bytes>> {
+    if !keys.is_empty() {
         snapshot.changes::<Failure>(|change| {
             if change.revision.main <= revision {
-                stale.remove(change.kv.key);
+                keys.remove(change.kv.key);
             }
             Ok(())
         })?;
     }
-    Ok(stale.into_iter().collect())
+    Ok(keys.into_iter().collect())
 }
 
 /// Cuts changes into steps of whole revisions: leaps up to the compact revision, and repeats after it.
@@ -94,7 +114,8 @@ struct Cutter {
 }
 
 impl Cutter {
-    fn cut(mut self, snapshot: &Snapshot) -> Outcome {
+    fn cut(mut self, snapshot: &Snapshot, keys: BTreeSet<Bytes>) -> Outcome {
+        self.stale = stale_keys(snapshot, self.at, keys)?;
         let last = snapshot.changes::<Failure>(|change| {
             let revision = change.revision.main;
             if revision <= self.at {

@@ -1,124 +1,211 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The end of a live migration: compares both sides, and opens Cairn for writes.
+//! The end of a live migration: stops the source's writes, compares both sides, and opens Cairn.
 //!
-//! Owns      the order of the last steps, and the fence at the source.
-//! Holds     1. Cairn opens only at a revision at which both sides were equal, and which the source still had after
+//! Owns      the order of the last steps.
+//! Holds     1. Cairn opens only while the fence holds, or after the operator has said that the writers are stopped;
+//!           2. Cairn opens only at a revision at which both sides were equal, and which the source still had after
 //!              the comparison. With `--compare-after`, that comparison follows the opening;
-//!           2. a first comparison runs while clients write, so most differences show before anybody pauses;
-//!           3. the fence is lifted if the cut-over fails before Cairn is asked to open.
-//! Never     changes the source without `--fence`.
+//!           3. a first comparison runs while clients write, so most differences show before anybody pauses.
+//! Never     lifts the fence: `ending` does, after any failure.
 
 use super::{
+    audit::{self, Equality, Opening},
+    ending::Actions,
+    fence::{self, OtherMembers, fence_id},
     follow::Follower,
-    sides::{at_source, at_target},
+    live::Context,
+    sides::{any_member, at_source, at_target},
+    target::Target,
 };
 use crate::{
+    connect::Client,
     failure::{Code, Failure, Outcome},
     flags::Values,
     json::Object,
     pairs::{Pairs, everything},
     source,
 };
-use cairn_core::mirror::Step;
-use cairn_proto::etcdserverpb::{AlarmRequest, AlarmType, MemberListRequest, alarm_request::AlarmAction};
+use cairn_core::mirror::{OTHER_SOURCE, Step};
+use cairn_proto::errors;
 use std::time::{Duration, Instant};
 
-/// The comparison begins after this share of the quiet time, and runs during the rest.
+/// Without a fence, the comparison begins after this share of the quiet time, and runs during the rest.
 const QUIET_SHARE: u32 = 4;
+/// How often the first comparison is tried. A compaction of the source can prevent it.
+const REHEARSALS_MAX: u32 = 5;
+/// How often one run fences the source. Each time pauses its writers.
+const FENCES_MAX: u32 = 10;
+/// How often the last copy is made under one fence. Users and roles can change under it.
+const LAST_COPIES_MAX: u32 = 3;
+/// How often the check for late writes is tried.
+const LATE_CHECKS_MAX: u32 = 3;
 
 pub struct CutOver {
     quiet_for: Duration,
-    fence: bool,
+    pub fences: bool,
     by_keys: bool,
     compares_after: bool,
     /// The last revision at which both sides were equal.
     equal_at: Option<i64>,
     /// How long the last comparison took.
     took: Duration,
-    rehearsed: bool,
+    rehearsal_count: u32,
+    fence_count: u32,
+    /// Set when the cut-over is ready. With `--writers-stopped`, no client may write after this revision.
+    ready_at: Option<i64>,
 }
 
 impl CutOver {
     /// Returns `None` without `--cut-over`.
     pub fn new(values: &Values) -> Outcome<Option<CutOver>> {
         if !values.switch("cut-over") {
-            let idle = ["quiet-for", "fence", "compare-keys", "compare-after"]
+            let idle = ["quiet-for", "fence", "writers-stopped", "compare-keys", "compare-after"]
                 .into_iter()
                 .find(|name| values.is_set(name));
             return idle
                 .map_or(Ok(None), |name| Err(Failure::arguments(format!("--{name} needs --cut-over"))));
         }
-        let (fence, by_keys) = (values.switch("fence"), values.switch("compare-keys"));
-        if fence && values.is_set("quiet-for") {
-            return Err(Failure::arguments("--fence does not wait: leave out --quiet-for"));
+        let fences = !values.switch("writers-stopped");
+        if !fences && values.switch("fence") {
+            return Err(Failure::arguments("--writers-stopped raises no fence: leave out --fence"));
         }
-        let quiet_for = if fence { Duration::ZERO } else { values.duration("quiet-for") };
+        let waits =
+            !fences || values.is_set("quiet-for") || values.is_set("fence") && !values.switch("fence");
         Ok(Some(CutOver {
-            quiet_for,
-            fence,
-            by_keys,
+            quiet_for: if waits { values.duration("quiet-for") } else { Duration::ZERO },
+            fences,
+            by_keys: values.switch("compare-keys"),
             compares_after: values.switch("compare-after"),
             equal_at: None,
             took: Duration::ZERO,
-            rehearsed: false,
+            rehearsal_count: 0,
+            fence_count: 0,
+            ready_at: None,
         }))
     }
 
     /// Does what is due after a turn of the follower. Returns true once Cairn is open.
-    pub async fn advance(&mut self, follower: &mut Follower<'_>) -> Outcome<bool> {
-        if !self.rehearsed {
-            self.rehearse(follower).await?;
+    pub async fn advance(&mut self, follower: &mut Follower<'_>, actions: &mut Actions) -> Outcome<bool> {
+        if follower.is_gaining() {
             return Ok(false);
         }
-        let paused_at = if self.fence { Instant::now() } else { follower.written_at };
-        if paused_at.elapsed() < self.quiet_for / QUIET_SHARE {
-            return Ok(false);
+        let Some(ready_at) = self.ready_at else { return self.rehearse(follower).await.map(|()| false) };
+        let paused_at = if self.fences {
+            self.settle_fenced(follower, actions).await?
+        } else {
+            self.settle_unfenced(follower, ready_at).await?
+        };
+        let Some(paused_at) = paused_at else { return Ok(false) };
+        let standing = follower.target.standing;
+        let opening = Opening {
+            revision: standing.revision,
+            auth: (standing.auth_enabled, standing.auth_revision),
+            leases: follower.lease_ids(),
+            fenced: self.fences,
+        };
+        let asked_before = std::mem::replace(&mut actions.opening, true);
+        let opened = follower.target.step(Step::Open(())).await;
+        // A refusal, such as for an alarm at the target, is certain. A missing answer is not.
+        if opened.as_ref().is_err_and(|failure| !failure.transient && !failure.is(OTHER_SOURCE)) {
+            actions.opening = asked_before;
         }
-        let settled = self.settle(follower).await;
-        if settled != Ok(true) {
-            let lifted = self.set_fence(follower, AlarmAction::Deactivate).await;
-            lifted.map_err(|failure| {
-                failure.at("the source may still be fenced (`alarm disarm` lifts that)")
-            })?;
-            return settled;
-        }
-        let revision = follower.revision();
-        follower.target.step(Step::Open(())).await?;
-        self.say_open(follower, revision, paused_at.elapsed())?;
-        // Another attempt would find Cairn open, and report success.
-        let confirmed = self.confirm(follower, revision).await;
-        confirmed.map(|()| true).map_err(|failure| {
-            Failure::new(failure.code, format!("after the opening: {failure}; Cairn stays open"))
-        })
+        opened?;
+        report_open(follower.context, opening.revision, paused_at.elapsed())?;
+        // The operator may have stopped the source by now, so another attempt could wait for long.
+        let confirmed = self.confirm(follower, &opening).await;
+        confirmed.map(|()| true).map_err(|failure| Failure { transient: false, ..failure })
     }
 
     async fn rehearse(&mut self, follower: &mut Follower<'_>) -> Outcome {
         let revision = follower.revision();
-        // Old versions of etcd do not hash at the compact revision.
-        if revision > follower.target.standing.compact_revision {
-            self.compare(follower, revision).await?;
+        self.rehearsal_count += 1;
+        match self.compare(follower, revision).await {
+            // The source has compacted the revision. Old versions of etcd do not hash at the compact revision either.
+            Err(failure) if failure.is(errors::COMPACTED) && self.rehearsal_count < REHEARSALS_MAX => {
+                return Ok(());
+            }
+            Err(failure) if failure.is(errors::COMPACTED) => {
+                follower.context.skip("history before the pause", "the source has compacted it")?;
+            }
+            other => other?,
         }
-        self.rehearsed = true;
-        let next = if self.fence { "fencing the source" } else { "waiting until the source's writers stop" };
-        follower.report.event("ready", Object::new().raw("revision", revision), &format!("ready: {next}"))
+        self.ready_at = Some(follower.source_revision().await?);
+        let next = match (self.fences, self.quiet_for.is_zero()) {
+            (true, true) => "fencing the source",
+            (true, false) => "waiting until the source's writers stop, then fencing it",
+            (false, _) => "checking that the source is quiet",
+        };
+        let fields = Object::new().raw("revision", revision);
+        follower.context.report.event("ready", fields, &format!("ready: {next}"))
     }
 
-    /// Makes both sides equal, and compares them. Returns false if a write came between.
-    async fn settle(&mut self, follower: &mut Follower<'_>) -> Outcome<bool> {
-        if self.fence {
-            self.set_fence(follower, AlarmAction::Activate).await?;
-            follower.catch_up().await?;
+    /// Fences the source, and makes both sides equal. Returns when the pause began, or `None` if it is too early.
+    async fn settle_fenced(
+        &mut self,
+        follower: &mut Follower<'_>,
+        actions: &mut Actions,
+    ) -> Outcome<Option<Instant>> {
+        if follower.written_at.elapsed() < self.quiet_for {
+            return Ok(None);
         }
+        self.fence_count += 1;
+        if self.fence_count > FENCES_MAX {
+            return Err(Failure::error(format!("the cut-over failed under the fence {FENCES_MAX} times")));
+        }
+        let (context, source) = (follower.context, follower.source.clone());
+        let others = OtherMembers::connect(&context.sides.source, &source).await.map_err(at_source)?;
+        let id = fence_id(follower.target.cluster_id().await?);
+        follower.catch_up().await?;
+        let paused_at = Instant::now();
+        actions.fence.raise(&source, id).await.map_err(at_source)?;
+        report_fenced(context, &others).await?;
+        for _ in 0..LAST_COPIES_MAX {
+            follower.catch_up().await?;
+            if self.compare_last(follower).await? && follower.copy_last().await? {
+                fence::check(&source).await.map_err(at_source)?;
+                return Ok(Some(paused_at));
+            }
+        }
+        Err(at_source(Failure::transient(
+            "it keeps changing under the fence: stop changes of users and roles",
+        )))
+    }
+
+    /// Makes both sides equal while the source is quiet. Returns when the pause began, or `None` if it is too early.
+    async fn settle_unfenced(
+        &mut self,
+        follower: &mut Follower<'_>,
+        ready_at: i64,
+    ) -> Outcome<Option<Instant>> {
+        if follower.revision() > ready_at {
+            let written = source::last_write(&follower.source, ready_at).await.map_err(at_source)?;
+            if written > ready_at {
+                return Err(Failure::error(format!(
+                    "a client wrote revision {written} to the source: stop that client, or\n\
+                     leave out --writers-stopped"
+                )));
+            }
+            // Only leases have ended.
+            self.ready_at = Some(follower.revision());
+        }
+        let settled = follower.written_at.elapsed() >= self.quiet_for / QUIET_SHARE
+            && self.compare_last(follower).await?
+            && follower.written_at.elapsed() >= self.quiet_for
+            && follower.copy_last().await?;
+        Ok(settled.then_some(follower.written_at))
+    }
+
+    /// Makes the last comparison, unless it is postponed. Returns false if the source has moved on.
+    async fn compare_last(&mut self, follower: &mut Follower<'_>) -> Outcome<bool> {
         let revision = follower.revision();
-        let postponed = self.compares_after && revision > follower.target.standing.compact_revision;
+        // Cairn never opens without any comparison.
+        let postponed = self.compares_after
+            && self.equal_at.is_some()
+            && revision > follower.target.standing.compact_revision;
         if !postponed && self.equal_at != Some(revision) {
             self.compare(follower, 0).await?;
         }
-        if !postponed && self.equal_at != Some(revision) || follower.written_at.elapsed() < self.quiet_for {
-            return Ok(false);
-        }
-        follower.copy_rest(true).await?;
-        Ok(follower.source_revision().await? == revision)
+        Ok(postponed || self.equal_at == Some(revision))
     }
 
     /// Compares both sides at a revision. 0 means the target's, at which the source should be too.
@@ -133,65 +220,98 @@ impl CutOver {
             same_hash(follower, asked).await?
         };
         if equal == Some(false) {
-            let mut text = format!(
-                "source and target differ at revision {revision}: see `migrate verify --rev={revision}`"
+            let text = format!(
+                "source and target differ at revision {revision}: see `migrate verify --rev={revision}`\n\
+                 If only the history differs, --compare-keys cuts over."
             );
-            if follower.target.standing.mirror.is_active() {
-                text += "; Cairn stays closed, and --compare-keys cuts over if only the history differs";
-            }
             return Err(Failure::new(Code::Different, text));
         }
         (self.equal_at, self.took) = (equal.map(|_| revision), began.elapsed());
         Ok(())
     }
 
-    /// Under the alarm CORRUPT, etcd refuses every write and lets no lease expire.
-    async fn set_fence(&self, Follower { source, .. }: &Follower<'_>, action: AlarmAction) -> Outcome {
-        if !self.fence {
-            return Ok(());
-        }
-        // Every run names the same member, so that it can lift the fence of an earlier one.
-        let listed = source
-            .soon(source.cluster().member_list(MemberListRequest::default()))
-            .await
-            .map_err(at_source)?;
-        let member_id = listed.members.iter().map(|member| member.id).min().unwrap_or_default();
-        let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Corrupt as i32 };
-        source.soon(source.maintenance().alarm(request)).await.map(drop).map_err(at_source)
-    }
-
-    fn say_open(&self, follower: &Follower<'_>, revision: i64, pause: Duration) -> Outcome {
-        let pause_ms = pause.as_millis();
-        let fields = Object::new().raw("revision", revision).raw("pause_ms", pause_ms);
-        follower.report.event(
-            "open",
-            fields,
-            &format!("Cairn is open at revision {revision}: writers paused for {pause_ms} ms"),
-        )
-    }
-
-    /// Makes a postponed comparison, and checks that the source has stayed at the revision.
-    async fn confirm(&mut self, follower: &mut Follower<'_>, revision: i64) -> Outcome {
+    /// Makes a postponed comparison, and checks that the source has taken no write since the opening.
+    async fn confirm(&mut self, follower: &Follower<'_>, opening: &Opening) -> Outcome {
+        let (context, revision) = (follower.context, opening.revision);
+        let mut equality = if self.by_keys { Equality::Keys } else { Equality::Hashes };
         if self.equal_at != Some(revision) {
-            self.compare(follower, revision).await?;
+            let began = Instant::now();
+            equality =
+                audit::compare(&follower.source, &follower.target.client, revision, self.by_keys).await?;
+            self.took = began.elapsed();
         }
-        let (by, compare_ms) = (if self.by_keys { "keys" } else { "hashes" }, self.took.as_millis());
-        let next = if self.fence { "the source stays fenced" } else { "stop the source now" };
+        check_late_writes(context, opening).await?;
+        let (by, compare_ms) = (equality.subject(), self.took.as_millis());
+        let next = if self.fences { "the source stays fenced" } else { "stop the source now" };
         let fields = Object::new().raw("revision", revision).raw("compare_ms", compare_ms);
-        follower.report.event(
+        context.report.event(
             "equal",
             fields,
             &format!("the {by} are equal, compared in {compare_ms} ms; {next}"),
-        )?;
-        // The operator may have stopped the source already.
-        match follower.source_revision().await {
-            Ok(later) if later > revision => {
-                let text = format!("the source took writes after revision {revision}, and Cairn lacks them");
-                Err(Failure::new(Code::Different, text))
+        )
+    }
+}
+
+/// Checks the source after the opening, through any member. The operator may be stopping the members one by one.
+async fn check_late_writes(context: &Context<'_>, opening: &Opening) -> Outcome {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let source = match any_member(&context.sides.source).await {
+            Err(failure) if failure.transient => {
+                return context.skip("late writes", "the source no longer answers");
             }
-            _ => Ok(()),
+            answer => answer.map_err(at_source)?.0,
+        };
+        match audit::check_source(context, &source, opening).await {
+            Err(failure) if failure.transient && attempts < LATE_CHECKS_MAX => {}
+            checked => return checked,
         }
     }
+}
+
+/// Ends a run that finds Cairn open: compares again, and fences a source that could still take writes.
+pub async fn repeat(
+    cut_over: Option<&CutOver>,
+    context: &Context<'_>,
+    (source, target): (&Client, &Target),
+    actions: &mut Actions,
+) -> Outcome {
+    // Without --cut-over, nothing tells whether the history was ever equal.
+    let by_keys = cut_over.is_none_or(|cut_over| cut_over.by_keys);
+    let (opening, equality) = audit::compare_again(context, source, target, by_keys).await?;
+    // The comparison comes first: a source with newer writes may be in use again, and then must not be fenced.
+    if cut_over.is_some_and(|cut_over| cut_over.fences) && !fence::holds(source).await.map_err(at_source)? {
+        let others = OtherMembers::connect(&context.sides.source, source).await.map_err(at_source)?;
+        // A fence with the usual id would claim to have stood since the opening.
+        let raised = actions.fence.raise(source, fence_id(!target.cluster_id().await?)).await;
+        raised.map_err(|failure| {
+            let advice = "If an older fence is still listed, end it with `etcdctl alarm disarm`.";
+            Failure::error(format!("source: {failure}\n{advice}"))
+        })?;
+        report_fenced(context, &others).await?;
+    }
+    audit::check_source(context, source, &opening).await?;
+    audit::report_over(context, opening.revision, equality)
+}
+
+/// Probes the other members of a fenced source, and says how many refuse writes.
+async fn report_fenced(context: &Context<'_>, others: &OtherMembers) -> Outcome {
+    let (checked, voters) = (1 + others.check().await.map_err(at_source)?, others.voters);
+    let rest = if checked < voters { "; the others get the fence by their log" } else { "" };
+    let fields = Object::new().raw("checked", checked).raw("members", voters);
+    context.report.event(
+        "fenced",
+        fields,
+        &format!("fenced: {checked} of {voters} members refuse writes{rest}"),
+    )
+}
+
+fn report_open(context: &Context<'_>, revision: i64, pause: Duration) -> Outcome {
+    let pause_ms = pause.as_millis();
+    let fields = Object::new().raw("revision", revision).raw("pause_ms", pause_ms);
+    let text = format!("Cairn is open at revision {revision}: writers paused for {pause_ms} ms");
+    context.report.event("open", fields, &text)
 }
 
 /// Returns whether the hashes are equal, or `None` if the source has moved on, so that they cover different revisions.

@@ -2,26 +2,28 @@
 //! Keeps the mirror level with the source, over one connection to each.
 //!
 //! Owns      the choice between snapshot and watch, and the copies of leases, users and compactions.
-//! Holds     the users arrive before the keys, so the target never shows protected data without a login.
+//! Holds     1. the users arrive before the keys, so the target never shows protected data without a login;
+//!           2. the watch begins before the snapshot, so one snapshot is enough however fast the source compacts;
+//!           3. the target has the lease `FIRST_COPY_LEASE` until it has all keys and leases for the first time.
 //! Never     outlives a failure: `live` makes a new one, which continues from the target's standing.
 
 use super::{
     copy::{self, Snapshot},
-    sides::{Sides, at_source, at_target},
-    target::{STEP_BYTES, Target},
+    live::Context,
+    sides::{at_source, at_target},
+    spool::Spool,
+    target::Target,
 };
 use crate::{
     connect::{Client, FIRST_KEY},
     failure::{Failure, Outcome},
     json::Object,
     pairs::everything,
-    report::Report,
     source::{self, Changes},
 };
-use cairn_core::mirror::{Leases, Repeat, Step};
+use cairn_core::mirror::{FIRST_COPY_LEASE, Leases, Repeat, Step};
 use std::{
-    collections::BTreeSet,
-    path::Path,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -29,39 +31,41 @@ use std::{
 const WATCHED_LAG_MAX: i64 = 50_000;
 /// How often leases, users and the compact revision are compared.
 const REST_EVERY: Duration = Duration::from_secs(1);
+/// The target is `following` if it gets the source's revisions within this time.
+const FOLLOWING_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How many snapshots may be copied in a row without reaching `following`.
+const SNAPSHOTS_MAX: u32 = 5;
 
 pub struct Follower<'a> {
+    pub context: &'a Context<'a>,
     pub source: Client,
     pub target: Target,
-    pub report: &'a Report,
     /// When the source's revision was last seen to change.
     pub written_at: Instant,
-    sides: &'a Sides,
-    work_dir: &'a Path,
-    changes: Option<Changes>,
-    /// The leases that this follower has sent.
-    leases: BTreeSet<i64>,
+    spool: Option<Spool>,
+    /// Whether the watch began at a past revision. The source serves such a watch slowly until it has caught up.
+    watches_history: bool,
+    /// The granted TTLs of the leases that this follower has sent.
+    leases: BTreeMap<i64, i64>,
     rest_at: Option<Instant>,
+    /// How long the last turn and the one before it took to copy the source's revisions.
+    delays: [Duration; 2],
+    says_following: bool,
 }
 
 impl<'a> Follower<'a> {
-    pub fn new(
-        sides: &'a Sides,
-        source: Client,
-        target: Target,
-        work_dir: &'a Path,
-        report: &'a Report,
-    ) -> Self {
+    pub fn new(context: &'a Context<'a>, source: Client, target: Target) -> Self {
         Follower {
+            context,
             source,
             target,
-            report,
             written_at: Instant::now(),
-            sides,
-            work_dir,
-            changes: None,
-            leases: BTreeSet::new(),
+            spool: None,
+            watches_history: false,
+            leases: BTreeMap::new(),
             rest_at: None,
+            delays: [Duration::MAX; 2],
+            says_following: false,
         }
     }
 
@@ -69,17 +73,49 @@ impl<'a> Follower<'a> {
         self.target.standing.revision
     }
 
+    pub fn lease_ids(&self) -> BTreeSet<i64> {
+        self.leases.keys().copied().collect()
+    }
+
+    /// Returns whether the target is far behind and getting closer, so that waiting shortens the pause.
+    pub fn is_gaining(&self) -> bool {
+        let [last, before] = self.delays;
+        last > FOLLOWING_DELAY_MAX && last < before
+    }
+
     /// Copies everything that the source has now, and shows the lag.
     pub async fn turn(&mut self) -> Outcome {
+        let began = Instant::now();
         self.catch_up().await?;
-        if self.rest_at.is_some_and(|at| at.elapsed() < REST_EVERY) {
+        self.delays = [began.elapsed(), self.delays[0]];
+        let due = self.rest_at.is_none_or(|at| at.elapsed() >= REST_EVERY);
+        if due {
+            self.target.check_closed().await?;
+            self.copy_rest(false).await?;
+        }
+        let follows = self.delays[0] <= FOLLOWING_DELAY_MAX
+            && self.spool.as_ref().is_some_and(|spool| !spool.has_ended());
+        if !due && follows == self.says_following {
             return Ok(());
         }
-        self.copy_rest(false).await?;
-        let revision = self.revision();
-        let lag = self.source_revision().await? - revision;
+        let goal = self.source_revision().await?;
+        if follows {
+            self.context.snapshot_count.set(0);
+        }
+        self.show_lag(follows, goal)
+    }
+
+    fn show_lag(&mut self, follows: bool, goal: i64) -> Outcome {
+        let (revision, lag) = (self.revision(), goal - self.revision());
+        let (name, words) = if follows { ("following", "following") } else { ("behind", "catching up") };
         let fields = Object::new().raw("revision", revision).raw("lag", lag).raw("leases", self.leases.len());
-        self.report.status("following", fields, &format!("following: revision {revision}, lag {lag}"))
+        let text = format!("{words}: revision {revision}, lag {lag}");
+        // A status may be left out, and a change of the state must not be.
+        if std::mem::replace(&mut self.says_following, follows) == follows {
+            self.context.report.status(name, fields, &text)
+        } else {
+            self.context.report.event(name, fields, &text)
+        }
     }
 
     pub async fn source_revision(&self) -> Outcome<i64> {
@@ -91,56 +127,104 @@ impl<'a> Follower<'a> {
         let (goal, revision) = (self.source_revision().await?, self.revision());
         if goal < revision {
             return Err(Failure::error(format!(
-                "the source is at revision {goal} and the target at {revision}: if the source was restored from a \
-                 backup, begin again with an empty cluster"
+                "the source is at revision {goal} and the target at {revision}: if the source was\n\
+                 restored from a backup, begin again with an empty cluster"
             )));
         }
         if goal > revision {
             self.written_at = Instant::now();
         }
-        let mut changes = match self.changes.take().filter(|_| goal - revision <= WATCHED_LAG_MAX) {
-            Some(changes) => changes,
+        let is_outrun = self.watches_history && goal - revision > WATCHED_LAG_MAX;
+        let mut spool = match self.spool.take().filter(|spool| !(is_outrun && spool.is_empty())) {
+            Some(spool) => spool,
             None => self.watch(goal).await?,
         };
-        while self.revision() < goal {
-            let changes = changes.next(STEP_BYTES).await.map_err(at_source)?;
+        let began = Instant::now();
+        while self.revision() < goal || spool.has_ended() {
+            let changes = spool.next(self.revision()).await?;
+            let Some(first) = changes.first() else { continue };
+            // A compaction can remove a deletion that old versions of etcd have not sent yet.
+            if first.kv.mod_revision != self.revision() + 1 {
+                return Err(at_source(Failure::transient("the watch left out a revision")));
+            }
             self.target.step(Step::Repeat(Repeat { changes })).await?;
+            self.written_at = Instant::now();
+            if began.elapsed() > FOLLOWING_DELAY_MAX {
+                self.show_lag(false, goal.max(self.revision()))?;
+            }
         }
-        self.changes = Some(changes);
+        self.spool = Some(spool);
         Ok(())
     }
 
-    /// Begins to watch the source. Copies a snapshot first if a watch cannot close the gap.
-    async fn watch(&mut self, goal: i64) -> Outcome<Changes> {
-        let revision = self.revision();
-        let compacted = source::is_compacted(&self.source, FIRST_KEY, revision).await.map_err(at_source)?;
-        if revision == 1 || compacted || goal - revision > WATCHED_LAG_MAX {
-            self.report.event(
-                "snapshot",
-                Object::new().raw("revision", revision),
-                "copying a snapshot of the source",
-            )?;
-            let snapshot = self.copy_users().await?;
-            copy::send(snapshot, &mut self.target, goal, self.report).await?;
-            let revision = self.revision();
-            self.report.event(
-                "copied",
-                Object::new().raw("revision", revision),
-                &format!("copied up to revision {revision}"),
-            )?;
+    /// Begins to watch the source. Also copies a snapshot if a watch cannot close the gap.
+    async fn watch(&mut self, goal: i64) -> Outcome<Spool> {
+        let (revision, dir) = (self.revision(), self.context.work_dir);
+        let reason = if revision == 1 {
+            Some("")
+        } else if source::is_compacted(&self.source, FIRST_KEY, revision).await.map_err(at_source)? {
+            Some(": it has compacted revisions that Cairn lacks")
+        } else {
+            (goal - revision > WATCHED_LAG_MAX).then_some(": Cairn is far behind")
+        };
+        self.watches_history = reason.is_none();
+        let Some(reason) = reason else {
+            let changes = Changes::after(&self.source, everything(revision)).await.map_err(at_source)?;
+            return Ok(Spool::start(changes, dir));
+        };
+        // The same member makes the snapshot afterwards, so the watch begins no later than the snapshot ends.
+        let spool = Spool::start(Changes::from_now(&self.source).await.map_err(at_source)?, dir);
+        self.copy_snapshot(goal, reason).await?;
+        Ok(spool)
+    }
+
+    async fn copy_snapshot(&mut self, goal: i64, reason: &str) -> Outcome {
+        let Context { report, snapshot_count, .. } = self.context;
+        if snapshot_count.get() >= SNAPSHOTS_MAX {
+            return Err(Failure::error(format!(
+                "Cairn is still behind after {SNAPSHOTS_MAX} snapshots, because the source writes or\n\
+                 compacts too fast: let it keep more history, or slow its writers"
+            )));
         }
-        Changes::after(&self.source, everything(self.revision())).await.map_err(at_source)
+        let fields = Object::new().raw("revision", self.revision());
+        report.event("snapshot", fields, &format!("copying a snapshot of the source{reason}"))?;
+        if self.revision() == 1 {
+            let granted = BTreeMap::from([(FIRST_COPY_LEASE, 1)]);
+            self.target.step(Step::Leases(Leases { granted, ended: Vec::new() })).await?;
+        }
+        let snapshot = self.copy_users().await?;
+        copy::send(snapshot, &mut self.target, goal, report).await?;
+        snapshot_count.set(snapshot_count.get() + 1);
+        let revision = self.revision();
+        report.event(
+            "copied",
+            Object::new().raw("revision", revision),
+            &format!("copied up to revision {revision}"),
+        )
+    }
+
+    /// Copies what has no revision for the last time. Returns whether the source has stayed the same meanwhile.
+    pub async fn copy_last(&mut self) -> Outcome<bool> {
+        self.copy_rest(true).await?;
+        let standing = self.target.standing;
+        let revision = self.source_revision().await?;
+        let (auth, leases) =
+            tokio::try_join!(source::auth_state(&self.source), source::lease_ids(&self.source))
+                .map_err(at_source)?;
+        Ok(revision == standing.revision
+            && auth.is_none_or(|auth| auth == (standing.auth_enabled, standing.auth_revision))
+            && leases == self.lease_ids())
     }
 
     /// Copies what has no revision: users, leases and the compact revision. etcd 3.4 does not tell whether its users
     /// changed, so they are copied again only the `last` time.
-    pub async fn copy_rest(&mut self, last: bool) -> Outcome {
+    async fn copy_rest(&mut self, last: bool) -> Outcome {
         let standing = self.target.standing;
         let auth = source::auth_state(&self.source).await.map_err(at_source)?;
         if auth.map_or(last, |auth| auth != (standing.auth_enabled, standing.auth_revision)) {
             self.copy_users().await?;
         }
-        self.copy_leases().await?;
+        self.copy_leases(last).await?;
         let compaction = source::compaction_between(
             &self.source,
             FIRST_KEY,
@@ -156,20 +240,22 @@ impl<'a> Follower<'a> {
 
     /// Copies users and roles from a new snapshot, and returns it.
     async fn copy_users(&mut self) -> Outcome<Snapshot> {
-        let snapshot = copy::fetch(&self.source, self.work_dir).await?;
+        let snapshot = copy::fetch(&self.source, self.context.work_dir).await.map_err(at_source)?;
         self.target.step(Step::Users(snapshot.users()?)).await?;
         // The step has ended all tokens.
-        self.target.client = self.sides.target.connect().await.map_err(at_target)?;
+        self.target.client = self.context.sides.target.connect().await.map_err(at_target)?;
         Ok(snapshot)
     }
 
-    async fn copy_leases(&mut self) -> Outcome {
+    /// A client may revoke a lease and grant its id again between two copies. So the `last` one asks for every TTL.
+    async fn copy_leases(&mut self, last: bool) -> Outcome {
         let present = source::lease_ids(&self.target.client).await.map_err(at_target)?;
         let wanted = source::lease_ids(&self.source).await.map_err(at_source)?;
-        self.leases.retain(|id| wanted.contains(id) && present.contains(id));
-        let granted = source::lease_ttls(&self.source, &wanted - &self.leases).await.map_err(at_source)?;
-        self.leases.extend(granted.keys());
-        let ended: Vec<i64> = present.difference(&self.leases).copied().collect();
+        self.leases.retain(|id, _| wanted.contains(id) && present.contains(id));
+        let asked = wanted.into_iter().filter(|id| last || !self.leases.contains_key(id));
+        let mut granted = source::lease_ttls(&self.source, asked).await.map_err(at_source)?;
+        granted.retain(|id, ttl_s| self.leases.insert(*id, *ttl_s) != Some(*ttl_s));
+        let ended: Vec<i64> = present.into_iter().filter(|id| !self.leases.contains_key(id)).collect();
         if granted.is_empty() && ended.is_empty() {
             return Ok(());
         }

@@ -2,11 +2,13 @@
 //! `migrate live` and `migrate force-open`.
 //!
 //! Owns      the attempts of a migration, and when it gives up.
-//! Holds     all progress is in the target, so the same command continues after any interruption, on any machine.
+//! Holds     1. all progress is in the target, so the same command continues after any interruption, on any machine;
+//!           2. every failure, SIGINT and SIGTERM pass through `ending`, which deals with the fence.
 //! Never     writes to a cluster that has data of its own.
 
 use super::{
-    cut_over::CutOver,
+    cut_over::{self, CutOver},
+    ending::{Actions, Ending},
     follow::Follower,
     sides::{Sides, at_source},
     target::Target,
@@ -19,13 +21,18 @@ use crate::{
     report::Report,
     source,
 };
-use cairn_core::mirror::{Leases, Phase, Step};
+use cairn_core::mirror::{FIRST_COPY_LEASE, Leases, OTHER_SOURCE, Phase, Step};
 use cairn_proto::errors;
 use std::{
+    cell::Cell,
+    io::Write as _,
     path::Path,
     time::{Duration, Instant},
 };
-use tokio::time::sleep;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::sleep,
+};
 
 /// The pause between two turns of the follower.
 const TURN_PAUSE: Duration = Duration::from_millis(20);
@@ -33,11 +40,30 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The TTL of a lease whose keys arrived, but not the lease itself.
 const UNKNOWN_TTL_S: i64 = 60;
 
+/// What all parts of a migration share.
+pub struct Context<'a> {
+    pub sides: Sides,
+    pub work_dir: &'a Path,
+    pub report: Report,
+    /// How many snapshots were copied since the target last followed the source.
+    pub snapshot_count: Cell<u32>,
+}
+
+impl Context<'_> {
+    /// Says what could not be compared, and why.
+    pub fn skip(&self, what: &str, why: &str) -> Outcome {
+        report_skipped(&self.report, what, why)
+    }
+}
+
+pub fn report_skipped(report: &Report, what: &str, why: &str) -> Outcome {
+    report.event("skipped", Object::new().text("what", what), &format!("not compared: {what}: {why}"))
+}
+
 struct Migration<'a> {
-    sides: Sides,
+    context: Context<'a>,
     cut_over: Option<CutOver>,
-    work_dir: &'a Path,
-    report: Report,
+    actions: Actions,
     /// Whether both sides have answered once. Before that, a failure is most likely a wrong flag.
     begun: bool,
     failing_since: Option<Instant>,
@@ -46,28 +72,70 @@ struct Migration<'a> {
 pub async fn live(call: Call) -> Outcome {
     let values = &call.values;
     let (cut_over, report, sides) = (CutOver::new(values)?, Report::new(values)?, Sides::new(&call)?);
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // A shell reports the end by a signal as 128 and its number.
+    let mut signalled = async || tokio::select! { _ = interrupt.recv() => 130, _ = terminate.recv() => 143 };
     let work_dir = Path::new(values.text("work-dir"));
-    let mut migration = Migration { sides, cut_over, work_dir, report, begun: false, failing_since: None };
-    while let Err(failure) = migration.attempt().await {
-        if !migration.begun || !(failure.transient || failure.is(errors::COMPACTED)) {
-            return Err(failure);
-        }
-        if migration.failing_since.get_or_insert_with(Instant::now).elapsed() >= values.duration("retry-for")
-        {
-            return Err(Failure::error(format!("{failure}; the same command continues from here")));
-        }
-        migration.report.status("retry", Object::new(), &format!("trying again: {failure}"))?;
-        migration.sides.source.rotate();
-        migration.sides.target.rotate();
-        sleep(RETRY_PAUSE).await;
-    }
-    Ok(())
+    let context = Context { sides, work_dir, report, snapshot_count: Cell::new(0) };
+    let mut migration =
+        Migration { context, cut_over, actions: Actions::default(), begun: false, failing_since: None };
+    let (failure, status) = tokio::select! {
+        ended = migration.run(values.duration("retry-for")) => match ended {
+            Ok(()) => return Ok(()),
+            Err(failure) => (failure, None),
+        },
+        status = signalled() => (Failure::error("interrupted"), Some(status)),
+    };
+    let ending = tokio::select! {
+        ending = migration.end() => ending,
+        // A wrapper such as `timeout` may pass one Ctrl-C on twice, so it takes three more to cut the ending short.
+        _ = async { (signalled().await, signalled().await, signalled().await) } => Ending::UNKNOWN,
+    };
+    let failure = ending.explain(failure);
+    let Some(status) = status else { return Err(failure) };
+    // This erases the status line.
+    drop(migration);
+    // A closed terminal must not change the exit status.
+    writeln!(std::io::stderr(), "Error: {failure}").ok();
+    std::process::exit(status)
 }
 
 impl Migration<'_> {
+    /// Makes attempts until one succeeds, or until they have failed for `retry_for`.
+    async fn run(&mut self, retry_for: Duration) -> Outcome {
+        // Before the migration has begun, each endpoint gets one attempt: the first may be frozen.
+        let Sides { source, target } = &self.context.sides;
+        let mut first_attempts = 1..source.endpoints.len().max(target.endpoints.len());
+        while let Err(failure) = self.attempt().await {
+            // The mirror refuses a step with OTHER_SOURCE after another command has opened it.
+            let may_pass = failure.transient || failure.is(errors::COMPACTED) || failure.is(OTHER_SOURCE);
+            if !may_pass || !self.begun && first_attempts.next().is_none() {
+                return Err(failure);
+            }
+            if self.failing_since.get_or_insert_with(Instant::now).elapsed() >= retry_for {
+                return Err(Failure::error(failure.text));
+            }
+            self.context.report.status("retry", Object::new(), &format!("trying again: {failure}"))?;
+            // The source's writers go on while this command waits for a side.
+            if self.actions.fence.in_use && !self.actions.opening {
+                self.end().await;
+            }
+            self.context.sides.source.rotate();
+            self.context.sides.target.rotate();
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn end(&mut self) -> Ending {
+        // A command that only follows may run beside a cut-over, and must leave that one's fence alone.
+        let adopts = self.cut_over.as_ref().is_some_and(|cut_over| cut_over.fences);
+        Ending::reach(&self.context.sides, &mut self.actions, adopts).await
+    }
+
     /// Runs until Cairn is open, or until something fails.
     async fn attempt(&mut self) -> Outcome {
-        let (source, target) = self.sides.connect().await?;
+        let (source, target) = self.context.sides.connect().await?;
         let id = source.now().await.map_err(at_source)?.cluster_id;
         let mut target = Target::new(target).await?;
         let mirror = target.standing.mirror;
@@ -80,16 +148,19 @@ impl Migration<'_> {
                 )));
             }
             Phase::Open => {
-                return self.report.event("over", Object::new(), "the migration is over: Cairn is open");
+                self.actions.opening = true;
+                let cut_over = self.cut_over.as_ref();
+                return cut_over::repeat(cut_over, &self.context, (&source, &target), &mut self.actions)
+                    .await;
             }
             Phase::Copying | Phase::Following => {}
         }
         self.begun = true;
-        let mut follower = Follower::new(&self.sides, source, target, self.work_dir, &self.report);
+        let mut follower = Follower::new(&self.context, source, target);
         loop {
             follower.turn().await?;
             if let Some(cut_over) = &mut self.cut_over
-                && cut_over.advance(&mut follower).await?
+                && cut_over.advance(&mut follower, &mut self.actions).await?
             {
                 return Ok(());
             }
@@ -104,9 +175,10 @@ pub async fn force_open(call: Call) -> Outcome {
         return Err(Failure::arguments("migrate force-open takes no arguments: name Cairn with --endpoints"));
     }
     let (report, mut target) = (Report::new(&call.values)?, Target::new(call.client().await?).await?);
+    let known = source::lease_ids(&target.client).await?;
     match target.standing.mirror.phase() {
-        Phase::Following => {}
-        Phase::Copying => {
+        Phase::Following if !known.contains(&FIRST_COPY_LEASE) => {}
+        Phase::Following | Phase::Copying => {
             return Err(Failure::error("this cluster has only a part of the keys: restore a backup instead"));
         }
         Phase::Unused | Phase::Open => {
@@ -114,7 +186,7 @@ pub async fn force_open(call: Call) -> Outcome {
         }
     }
     // Leases arrive up to a second after their keys. A key without its lease would never expire.
-    let (revision, known) = (target.standing.revision, source::lease_ids(&target.client).await?);
+    let revision = target.standing.revision;
     let (mut pairs, mut leases) = (Pairs::new(&target.client, everything(revision)), Leases::default());
     while let Some(pair) = pairs.next().await? {
         if pair.lease != 0 && !known.contains(&pair.lease) {

@@ -12,6 +12,8 @@ use crate::{
     flags::{Flag, Kind, switch, text},
     report::JSON,
 };
+use cairn_proto::etcdserverpb::ResponseHeader;
+use futures_util::future::select_ok;
 
 pub const FLAGS: &[Flag] = &[
     Flag::new("from", Kind::List, "", "Endpoints of the source"),
@@ -52,6 +54,20 @@ impl Sides {
     pub async fn connect(&self) -> Outcome<(Client, Client)> {
         Ok((self.source.connect().await.map_err(at_source)?, self.target.connect().await.map_err(at_target)?))
     }
+}
+
+/// Returns the first member that answers a linearizable read. It asks all at once, so a frozen one costs no time.
+pub async fn any_member(side: &Connector) -> Outcome<(Client, ResponseHeader)> {
+    let ask = async |client: Outcome<Client>| {
+        let client = client?;
+        client.now().await.map(|header| (client, header))
+    };
+    if side.endpoints.len() < 2 {
+        return ask(side.connect().await).await;
+    }
+    let answers =
+        side.endpoints.iter().map(|endpoint| Box::pin(async { ask(side.connect_to(endpoint).await).await }));
+    select_ok(answers).await.map(|(first, _)| first)
 }
 
 pub fn at_source(failure: Failure) -> Failure {

@@ -17,6 +17,8 @@ use tonic::{Code, Request, Status};
 /// A step ends with the revision in which it reaches this size. So most steps need no parts.
 pub const STEP_BYTES: usize = PART_BYTES * 3 / 4;
 
+pub const NOT_CAIRN: &str = "cairn: this server takes no migration: --to must name Cairn";
+
 pub struct Target {
     pub client: Client,
     pub standing: Standing,
@@ -25,6 +27,16 @@ pub struct Target {
 impl Target {
     pub async fn new(client: Client) -> Outcome<Target> {
         Ok(Target { standing: call(&client, StepRequest::default()).await?, client })
+    }
+
+    pub async fn cluster_id(&self) -> Outcome<u64> {
+        Ok(self.client.now().await.map_err(at_target)?.cluster_id)
+    }
+
+    /// Fails if another command has opened the cluster meanwhile.
+    pub async fn check_closed(&self) -> Outcome {
+        let closed = call(&self.client, StepRequest::default()).await?.mirror.is_active();
+        if closed { Ok(()) } else { Err(Failure::transient("another command has opened Cairn")) }
     }
 
     /// Makes the empty cluster a mirror of the cluster with the id `source`.
@@ -62,9 +74,7 @@ async fn call(client: &Client, request: StepRequest) -> Outcome<Standing> {
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let (path, codec) = (PathAndQuery::from_static(MIRROR.path), tonic_prost::ProstCodec::default());
         grpc.unary(Request::new(request), path, codec).await.map_err(|status| match status.code() {
-            Code::Unimplemented => {
-                Status::unimplemented("cairn: this server takes no migration: --to must name Cairn")
-            }
+            Code::Unimplemented => Status::unimplemented(NOT_CAIRN),
             _ => status,
         })
     };

@@ -2,10 +2,16 @@
 //! `migrate verify`: compares two clusters.
 //!
 //! Owns      the order of the comparisons, and the words for a difference.
-//! Holds     keys are read only if the hashes do not show that they are equal.
+//! Holds     1. keys are read only if the hashes do not show that they are equal;
+//!           2. the output names whatever was not compared.
 //! Never     writes, or prints a value: it may be a secret.
 
-use super::sides::{Sides, at_source, at_target};
+use super::{
+    copy, fence,
+    live::report_skipped,
+    sides::{Sides, at_source, at_target},
+    target::Target,
+};
 use crate::{
     commands::Call,
     connect::{Client, FIRST_KEY},
@@ -16,8 +22,12 @@ use crate::{
     source,
     text::quoted,
 };
-use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue};
-use std::collections::{BTreeMap, BTreeSet};
+use cairn_core::mirror::{Phase, Users};
+use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 /// What one cluster says about itself.
 struct Side {
@@ -42,7 +52,7 @@ pub async fn verify(call: Call) -> Outcome {
     let mut found = Differences { report: Report::new(&call.values)?, count: 0, named_max };
     let (source, target) = Sides::new(&call)?.connect().await?;
     let (from, to) = tokio::join!(Side::of(&source, asked), Side::of(&target, asked));
-    let (from, to) = (from.map_err(at_source)?, to.map_err(at_target)?);
+    let (mut from, mut to) = (from.map_err(at_source)?, to.map_err(at_target)?);
     if from.revision != to.revision {
         found.add("revision", &both(from.revision, to.revision))?;
     }
@@ -58,23 +68,102 @@ pub async fn verify(call: Call) -> Outcome {
     if same_hash == Some(false) && found.count == 0 {
         found.add("history", "the keys are equal, but the hashes of their past are not")?;
     }
-    found.facts(&from.facts, &to.facts)?;
     let keys = if same_hash.is_some() {
         "keys and history (by HashKV)"
     } else {
         "keys (one by one, without their history)"
     };
-    found.end(from.revision, &format!("{keys}{}", if asked == 0 { ", leases, users and roles" } else { "" }))
+    if asked != 0 {
+        report_skipped(&found.report, "leases, users, roles and alarms", "they have no revisions")?;
+        return found.end(from.revision, keys);
+    }
+    let mut compared = compare_facts(&call, &mut found, [&source, &target], [&mut from, &mut to]).await?;
+    found.alarms(&source, &target).await?;
+    compared.push("alarms");
+    if found.count == 0 {
+        found.report.event(
+            "compared",
+            Object::new(),
+            &format!("no difference in {}", compared.join(", ")),
+        )?;
+    }
+    found.end(from.revision, &format!("{keys}, leases, users and roles"))
+}
+
+/// Compares leases, users and roles, and then passwords and authentication. Returns which of these two it could.
+async fn compare_facts(
+    call: &Call,
+    found: &mut Differences,
+    [source, target]: [&Client; 2],
+    [from, to]: [&mut Side; 2],
+) -> Outcome<Vec<&'static str>> {
+    let mut compared = Vec::new();
+    let work_dir = (!call.values.switch("skip-passwords")).then(|| Path::new(call.values.text("work-dir")));
+    let users = match work_dir {
+        _ if !from.has_users() && !to.has_users() => Ok(None),
+        Some(dir) => stored_users(source, target, dir).await.map(Some).map_err(|failure| failure.text),
+        None => Err("--skip-passwords is given".to_owned()),
+    };
+    if let Ok(Some([at_source, at_target])) = &users {
+        from.facts.insert(AUTHENTICATION.into(), auth_words(at_source.enabled, at_source.revision));
+        to.facts.insert(AUTHENTICATION.into(), auth_words(at_target.enabled, at_target.revision));
+    }
+    found.facts(&from.facts, &to.facts)?;
+    match &users {
+        Ok(users) => {
+            users.iter().try_for_each(|users| found.passwords(users))?;
+            compared.push("passwords");
+        }
+        Err(why) => report_skipped(&found.report, "passwords", why)?,
+    }
+    // Without users, authentication is off.
+    if users.is_ok() || [&from, &to].iter().all(|side| side.facts.contains_key(AUTHENTICATION)) {
+        compared.push(AUTHENTICATION);
+    } else {
+        report_skipped(&found.report, AUTHENTICATION, "etcd 3.4 tells its state only in a snapshot")?;
+    }
+    Ok(compared)
+}
+
+/// Returns the users of both sides as their snapshots have them: no request returns the hash of a password.
+async fn stored_users(source: &Client, target: &Client, dir: &Path) -> Outcome<[Users; 2]> {
+    // The target comes first, because a half-copied mirror refuses at once.
+    let at_target = copy::users(target, dir).await.map_err(at_target)?;
+    Ok([copy::users(source, dir).await.map_err(at_source)?, at_target])
+}
+
+fn auth_words(enabled: bool, revision: u64) -> String {
+    format!("{} with revision {revision}", if enabled { "on" } else { "off" })
+}
+
+/// Returns the source's alarms without the fence of a cut-over, and whether there is such a fence.
+async fn source_alarms(source: &Client, target: &Client) -> Outcome<(Vec<pb::AlarmMember>, bool)> {
+    let mut alarms = fence::alarms(source).await?;
+    let (count, id) = (alarms.len(), source.now().await?.cluster_id);
+    // At a source that is Cairn, and from the first release of this program, a fence names the lowest member.
+    // A target that does not tell its standing is no mirror.
+    let is_cut_over = count > 0
+        && Target::new(target.clone()).await.is_ok_and(|target| {
+            target.standing.mirror.phase() == Phase::Open && target.standing.mirror.source == id
+        });
+    let is_marked = alarms.iter().any(|alarm| fence::is_fence_id(alarm.member_id));
+    let lowest = if is_cut_over && !is_marked { Some(fence::lowest_member_id(source).await?) } else { None };
+    alarms.retain(|alarm| {
+        let names_fence = fence::is_fence_id(alarm.member_id) || Some(alarm.member_id) == lowest;
+        alarm.alarm() != pb::AlarmType::Corrupt || !names_fence
+    });
+    let fenced = alarms.len() < count;
+    Ok((alarms, fenced))
 }
 
 impl Side {
+    fn has_users(&self) -> bool {
+        self.facts.keys().any(|what| what.starts_with("user "))
+    }
+
     async fn of(client: &Client, asked: i64) -> Outcome<Side> {
         let now = client.read_at(FIRST_KEY, asked).await?.revision;
-        let hash = match source::hash(client, asked).await {
-            Ok(answer) => Some((answer.hash, answer.compact_revision.max(0))),
-            Err(failure) if failure.is(errors::COMPACTED) => None,
-            Err(failure) => return Err(failure),
-        };
+        let hash = source::readable_hash(client, asked).await?;
         let (revision, facts) =
             if asked == 0 { (now, facts(client).await?) } else { (asked, BTreeMap::new()) };
         Ok(Side { revision, hash, facts })
@@ -89,10 +178,7 @@ async fn facts(client: &Client) -> Outcome<BTreeMap<String, String>> {
         facts.insert(format!("lease {id:016x}"), format!("TTL {ttl_s} s"));
     }
     if let Some((enabled, revision)) = source::auth_state(client).await? {
-        facts.insert(
-            AUTHENTICATION.into(),
-            format!("{} with revision {revision}", if enabled { "on" } else { "off" }),
-        );
+        facts.insert(AUTHENTICATION.into(), auth_words(enabled, revision));
     }
     let mut auth = client.auth();
     for name in client.soon(auth.user_list(pb::AuthUserListRequest {})).await?.users {
@@ -156,6 +242,36 @@ impl Differences {
                 _ if what == AUTHENTICATION => {}
                 (from, _) => self.add(what, only(from.is_some()))?,
             }
+        }
+        Ok(())
+    }
+
+    /// A hash has a random salt. So two hashes are equal only if one is a copy of the other.
+    fn passwords(&mut self, [from, to]: &[Users; 2]) -> Outcome {
+        let others: BTreeMap<_, _> = to.users.iter().map(|user| (&user.name, &user.password)).collect();
+        for user in &from.users {
+            if others.get(&user.name).is_some_and(|password| **password != user.password) {
+                let what = format!("user {:?}", String::from_utf8_lossy(&user.name));
+                self.add(&what, "the passwords differ, or were set separately")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the kinds of alarms. The members that they name differ between clusters.
+    async fn alarms(&mut self, source: &Client, target: &Client) -> Outcome {
+        let (from, fenced) = source_alarms(source, target).await.map_err(at_source)?;
+        if fenced {
+            self.report.event(
+                "fenced",
+                Object::new(),
+                "the source has the fence of a cut-over, which is no difference",
+            )?;
+        }
+        let [from, to] = [from, fence::alarms(target).await.map_err(at_target)?]
+            .map(|alarms| alarms.iter().map(|alarm| alarm.alarm().as_str_name()).collect::<BTreeSet<_>>());
+        for kind in from.symmetric_difference(&to) {
+            self.add(&format!("alarm {kind}"), only(from.contains(kind)))?;
         }
         Ok(())
     }

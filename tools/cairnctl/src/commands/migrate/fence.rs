@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The fence: an alarm CORRUPT at the source, under which it refuses every change of keys and leases.
+//!
+//! Owns      the member id that marks an alarm as a fence, and what this run has asked of the source.
+//! Holds     1. an alarm is an entry of the source's log, so each member applies it before any later write;
+//!           2. a fence counts only if a probe is refused. etcd 3.4 and 3.5 go on listing the alarm, but stop
+//!              enforcing it, when NOSPACE is raised or ended;
+//!           3. only the fence of this migration is lifted: no real alarm, and no fence for another target.
+//! Never     stops changes of users and roles: etcd takes them under any alarm.
+
+use crate::{
+    connect::{Client, Connector, Endpoint},
+    failure::{Failure, Outcome},
+};
+use cairn_proto::{
+    errors,
+    etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction},
+};
+use futures_util::future::join_all;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::{task::JoinHandle, time::timeout};
+
+/// The upper half of the member id of every fence. The lower half comes from the id of the target cluster.
+const MARK: u64 = 0xfe9c_ed00;
+/// How long a further member may take to answer. One that is silent must not hold up the cut-over.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the member id of the fence for the target cluster with this id.
+pub fn fence_id(target: u64) -> u64 {
+    (MARK << 32) | (target & u64::from(u32::MAX))
+}
+
+pub fn is_fence_id(member_id: u64) -> bool {
+    member_id >> 32 == MARK
+}
+
+#[derive(Default)]
+pub struct Fence {
+    /// The member ids of the alarms that this run has raised, or has tried to.
+    raised: BTreeSet<u64>,
+    /// A request that raises the alarm. It outlives an interrupt, so that the request to lift it cannot overtake it.
+    request: Option<JoinHandle<Outcome>>,
+    /// Whether such a request got no answer. The source may still execute it.
+    pub unanswered: bool,
+    /// Whether this run relies on a fence that it has not lifted yet.
+    pub in_use: bool,
+}
+
+impl Fence {
+    /// Raises the alarm under this member id, and checks that the source refuses writes.
+    pub async fn raise(&mut self, source: &Client, id: u64) -> Outcome {
+        let standing = corrupt_ids(source).await?;
+        self.in_use = true;
+        match self.activate(source, id, &standing).await {
+            // If the source is Cairn, it takes only the ids of its members.
+            Err(failure) if failure.is(errors::MEMBER_NOT_FOUND) => {
+                self.activate(source, lowest_member_id(source).await?, &standing).await?;
+            }
+            other => other?,
+        }
+        check(source).await
+    }
+
+    async fn activate(&mut self, source: &Client, id: u64, standing: &BTreeSet<u64>) -> Outcome {
+        if !standing.contains(&id) {
+            self.raised.insert(id);
+        }
+        self.request = Some(tokio::spawn(set_alarm(source.clone(), AlarmAction::Activate, id)));
+        self.await_request().await
+    }
+
+    /// Waits for the answer to a request that raises the alarm, if one is under way.
+    pub async fn await_request(&mut self) -> Outcome {
+        let Some(request) = &mut self.request else { return Ok(()) };
+        let answer = request.await.unwrap_or_else(|error| Err(Failure::error(error.to_string())));
+        self.request = None;
+        self.unanswered |= answer.as_ref().is_err_and(|failure| failure.transient);
+        answer
+    }
+
+    /// Ends the alarms that this run has raised, and the one that a killed run has `left`. Returns whether any stood.
+    pub async fn lift(&mut self, source: &Client, left: Option<u64>) -> Outcome<bool> {
+        let mut own = corrupt_ids(source).await?;
+        own.retain(|id| self.raised.contains(id) || left == Some(*id));
+        for id in &own {
+            set_alarm(source.clone(), AlarmAction::Deactivate, *id).await?;
+        }
+        self.in_use = false;
+        Ok(!own.is_empty())
+    }
+}
+
+async fn set_alarm(source: Client, action: AlarmAction, member_id: u64) -> Outcome {
+    let request = pb::AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Corrupt as i32 };
+    source.soon(source.maintenance().alarm(request)).await.map(drop)
+}
+
+pub async fn alarms(client: &Client) -> Outcome<Vec<pb::AlarmMember>> {
+    Ok(client.soon(client.maintenance().alarm(pb::AlarmRequest::default())).await?.alarms)
+}
+
+/// Returns the member ids of all alarms CORRUPT.
+pub async fn corrupt_ids(client: &Client) -> Outcome<BTreeSet<u64>> {
+    let corrupt = alarms(client).await?.into_iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt);
+    Ok(corrupt.map(|alarm| alarm.member_id).collect())
+}
+
+async fn member_list(source: &Client) -> Outcome<pb::MemberListResponse> {
+    source.soon(source.cluster().member_list(pb::MemberListRequest::default())).await
+}
+
+pub async fn lowest_member_id(source: &Client) -> Outcome<u64> {
+    Ok(member_list(source).await?.members.iter().map(|member| member.id).min().unwrap_or_default())
+}
+
+/// Returns whether the member refuses writes. The probe revokes the lease 0, which cannot exist.
+pub async fn holds(member: &Client) -> Outcome<bool> {
+    match member.soon(member.lease().lease_revoke(pb::LeaseRevokeRequest { id: 0 })).await {
+        Err(failure) if failure.is(errors::CORRUPT) => Ok(true),
+        Err(failure) if !failure.is(errors::LEASE_NOT_FOUND) => Err(failure),
+        _ => Ok(false),
+    }
+}
+
+/// Fails unless the member refuses writes.
+pub async fn check(member: &Client) -> Outcome {
+    if holds(member).await? { Ok(()) } else { Err(broken()) }
+}
+
+fn broken() -> Failure {
+    Failure::transient("the fence does not hold: a member takes writes")
+}
+
+/// Connections to the voters of the source, apart from the one that the migration follows.
+pub struct OtherMembers {
+    clients: BTreeMap<u64, Client>,
+    /// The number of all voters.
+    pub voters: usize,
+}
+
+impl OtherMembers {
+    /// Connects through the endpoints of `--from`, and then through the URLs that the remaining members advertise.
+    pub async fn connect(connector: &Connector, source: &Client) -> Outcome<OtherMembers> {
+        let (own, mut members) = (source.now().await?, member_list(source).await?.members);
+        members.retain(|member| !member.is_learner);
+        let mut others = OtherMembers { clients: BTreeMap::new(), voters: members.len() };
+        members.retain(|member| member.id != own.member_id);
+        if !members.is_empty() {
+            others.add(connector, &connector.endpoints, &own).await;
+        }
+        members.retain(|member| !others.clients.contains_key(&member.id));
+        let advertised = members.iter().flat_map(|member| &member.client_urls);
+        others.add(connector, &advertised.map(|url| Endpoint::parse(url)).collect::<Vec<_>>(), &own).await;
+        Ok(others)
+    }
+
+    async fn add(&mut self, connector: &Connector, endpoints: &[Endpoint], own: &pb::ResponseHeader) {
+        let connect = async |endpoint| {
+            let client = connector.connect_to(endpoint).await?;
+            Outcome::Ok((client.now().await?, client))
+        };
+        let answers = join_all(endpoints.iter().map(|endpoint| timeout(MEMBER_TIMEOUT, connect(endpoint))));
+        for (header, client) in answers.await.into_iter().flatten().flatten() {
+            if header.cluster_id == own.cluster_id && header.member_id != own.member_id {
+                self.clients.insert(header.member_id, client);
+            }
+        }
+    }
+
+    /// Fails if one of them takes writes. Returns how many refused the probe; the others gave no answer.
+    pub async fn check(&self) -> Outcome<usize> {
+        let answers =
+            join_all(self.clients.values().map(|client| timeout(MEMBER_TIMEOUT, holds(client)))).await;
+        let answers: Vec<bool> = answers.into_iter().flatten().flatten().collect();
+        if answers.contains(&false) { Err(broken()) } else { Ok(answers.len()) }
+    }
+}

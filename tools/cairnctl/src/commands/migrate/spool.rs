@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps the changes of the source on disk until the mirror takes them.
+//!
+//! Owns      the task that reads the watch, and its files. They have no names, so they end with the process.
+//! Holds     1. the watch is read while the migration does other work, so no compaction of the source overtakes it;
+//!           2. at most [`SPOOL_BYTES_MAX`] wait. Then the task pauses, and the source's history has to keep the rest;
+//!           3. the failure that ends the watch comes after all changes that arrived before it.
+//! Never     splits a revision.
+
+use super::{copy::work_file, sides::at_source, target::STEP_BYTES};
+use crate::{
+    failure::{Failure, Outcome},
+    source::{CHANGE_TIMEOUT, Changes},
+};
+use cairn_core::mirror::{Change, Repeat};
+use prost::Message as _;
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    fs::File,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+
+/// The most bytes of changes that wait. It is the largest quota that etcd recommends.
+const SPOOL_BYTES_MAX: usize = 8 << 30;
+/// The most records that wait. Each takes a few words of memory.
+const RECORDS_MAX: usize = 1 << 20;
+/// A file takes no more records once it has this size. It is freed when its last record has been read.
+const FILE_BYTES: u64 = 64 << 20;
+/// The pause after a small record, which lets the next one gather more changes.
+const GATHER_PAUSE: Duration = Duration::from_millis(10);
+
+pub struct Spool {
+    records: mpsc::Receiver<Outcome<Record>>,
+    /// The rest of the record that was read last.
+    unsent: VecDeque<Change>,
+    task: JoinHandle<()>,
+}
+
+/// The place of some whole revisions.
+struct Record {
+    file: Arc<File>,
+    offset: u64,
+    bytes: usize,
+    _space: OwnedSemaphorePermit,
+}
+
+impl Spool {
+    pub fn start(changes: Changes, dir: &Path) -> Spool {
+        let (sender, records) = mpsc::channel(RECORDS_MAX);
+        let dir = dir.to_owned();
+        let task = tokio::spawn(async move {
+            let Err(failure) = fill(changes, dir, &sender).await;
+            // This fails only if the spool was dropped.
+            sender.send(Err(failure)).await.ok();
+        });
+        Spool { records, unsent: VecDeque::new(), task }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && self.records.is_empty()
+    }
+
+    /// Returns whether the watch has ended. [`Spool::next`] returns the cause after the last change.
+    pub fn has_ended(&self) -> bool {
+        self.records.is_closed()
+    }
+
+    /// Waits for changes, and returns whole revisions above `after` for one step. The list is empty if all were older.
+    pub async fn next(&mut self, after: i64) -> Outcome<Vec<Change>> {
+        if self.unsent.is_empty() {
+            let waited = timeout(CHANGE_TIMEOUT, self.records.recv()).await;
+            let record = waited.map_err(|_| at_source(Failure::transient("the watch is silent")))?;
+            self.unsent = record.unwrap_or_else(|| Err(Failure::transient("the watch ended")))?.read()?;
+        }
+        let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
+        while let Some(change) = self.unsent.pop_front() {
+            let revision = change.kv.mod_revision;
+            if bytes >= STEP_BYTES && changes.last().is_some_and(|last| last.kv.mod_revision < revision) {
+                self.unsent.push_front(change);
+                break;
+            }
+            if revision > after {
+                bytes += change.encoded_len();
+                changes.push(change);
+            }
+            // A failure stays in the queue until the changes before it have been returned.
+            if self.unsent.is_empty() && bytes < STEP_BYTES && self.records.len() > 1 {
+                self.unsent = self.records.try_recv().expect("the queue has two records")?.read()?;
+            }
+        }
+        Ok(changes)
+    }
+}
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Record {
+    fn read(self) -> Outcome<VecDeque<Change>> {
+        let mut bytes = vec![0; self.bytes];
+        self.file
+            .read_exact_at(&mut bytes, self.offset)
+            .map_err(|error| Failure::from(error).at("--work-dir"))?;
+        let repeat = Repeat::decode(bytes::Bytes::from(bytes));
+        Ok(repeat.map_err(|error| Failure::error(error.to_string()).at("--work-dir"))?.changes.into())
+    }
+}
+
+/// Writes the changes to files until something fails.
+async fn fill(
+    mut changes: Changes,
+    dir: PathBuf,
+    records: &mpsc::Sender<Outcome<Record>>,
+) -> Outcome<Infallible> {
+    let space = Arc::new(Semaphore::new(SPOOL_BYTES_MAX));
+    loop {
+        let (file, mut offset) = (Arc::new(work_file(&dir)?), 0);
+        while offset < FILE_BYTES {
+            let encoded =
+                Repeat { changes: changes.wait(STEP_BYTES).await.map_err(at_source)? }.encode_to_vec();
+            let bytes = encoded.len();
+            let permit = space.clone().acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX)).await;
+            let _space = permit.expect("nothing closes the semaphore");
+            file.write_all_at(&encoded, offset)
+                .map_err(|error| Failure::from(error).at(format_args!("--work-dir {}", dir.display())))?;
+            let sent = records.send(Ok(Record { file: file.clone(), offset, bytes, _space })).await;
+            sent.map_err(|_| Failure::transient("the copy was given up"))?;
+            offset += bytes as u64;
+            if bytes < STEP_BYTES / 16 {
+                sleep(GATHER_PAUSE).await;
+            }
+        }
+    }
+}
