@@ -305,6 +305,29 @@ fn a_compaction_makes_room_and_ends_the_alarm_without_a_defragmentation() {
     });
 }
 
+// rule: COMPACT-9
+#[test]
+fn a_physical_compaction_of_a_compacted_revision_is_refused_at_once_after_a_restart() {
+    let dir = tempfile::tempdir().expect("a directory");
+    run(async {
+        let mut member = start(config(dir.path())).await;
+        member.put(put("k", "1")).await.expect("put");
+        member.put(put("k", "2")).await.expect("put");
+        let request = pb::CompactionRequest { revision: 3, physical: true };
+        member.compact(request).await.expect("compact");
+        // The first start may find the purge unfinished. The later ones find nothing to do.
+        for _ in 0..3 {
+            member.defragment().await.expect("defragment");
+            member.stop().await;
+            drop(member);
+            member = start(config(dir.path())).await;
+            let refused = member.compact(request).await.expect_err("it is compacted");
+            assert_eq!(refused.text, "etcdserver: mvcc: required revision has been compacted");
+        }
+        member.stop().await;
+    });
+}
+
 // rule: MT-2
 #[test]
 fn the_size_in_use_counts_the_history_that_is_kept_and_never_exceeds_the_size() {

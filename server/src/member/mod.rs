@@ -206,9 +206,10 @@ impl Member {
 
     fn run(opened: Opened, observer: Arc<dyn Observer>, runtime: Handle) -> Result<Member, StartError> {
         let Opened { config, dir, overlay_bytes, reserve_bytes, booted, jwt } = opened;
-        let Booted { member_id, cluster_id, forced, db, wal, state, lessor, replica } = booted;
+        let Booted { member_id, cluster_id, forced, db, wal, mut state, lessor, replica } = booted;
         let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let reader = state.reader();
+        let purged = state.store_mut().purged_revision();
         let hub_options = HubOptions {
             progress_interval_ms: config.progress_interval.as_millis() as u64,
             seed: draw(config.seed, 4),
@@ -236,7 +237,7 @@ impl Member {
                 reader,
                 walks: Default::default(),
                 hashing: Default::default(),
-                purged: watch_channel::Sender::new(-1),
+                purged: watch_channel::Sender::new(purged),
             },
             writes: Writes {
                 admission: Default::default(),
