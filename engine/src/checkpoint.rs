@@ -41,7 +41,7 @@ use crate::shrink::{Shrink, ShrinkWatch};
 use crate::space::Space;
 use crate::tree::{Ctx, LeafAt, Shape, ValueRef, Weight};
 use crate::treefile::{Source, TreeFile, count};
-use crate::view::Published;
+use crate::view::{Frozen, Published};
 use crate::writequeue::WriteQueue;
 use crate::{ahead, tree};
 
@@ -176,7 +176,7 @@ pub(crate) struct Checkpointer {
     pub(crate) written: VecDeque<Written>,
     /// The newest checkpoint whose slot is durable.
     pub(crate) confirmed: u64,
-    /// The number of latest checkpoints in a row that had no entries.
+    /// The number of latest checkpoints in a row that had no entries, and neither purged nor moved any.
     pub(crate) empty_in_a_row: u32,
     /// The file system refused to punch a hole. The next attempt is at this time, in the owner's time.
     pub(crate) punch_from_ms: u64,
@@ -184,12 +184,15 @@ pub(crate) struct Checkpointer {
     pub(crate) shrink: Option<Shrink>,
     pub(crate) shrink_watch: ShrinkWatch,
     /// The number of latest checkpoints in a row that failed because the disk was full. Each success lowers it by
-    /// one.
+    /// one. It is at most [`CUT_SHORT_MAX`].
     pub(crate) cut_short: u32,
 }
 
 /// After each checkpoint that failed on a full disk, the next one may rewrite this many times less for purges.
 const PURGE_SHARE: u32 = 4;
+/// After this many failures a checkpoint purges nothing. More are not counted, so that purges soon have their whole
+/// budget again, however long the disk was full.
+const CUT_SHORT_MAX: u32 = 6;
 
 impl Checkpointer {
     /// Continues the checkpoint of the frozen overlay, if one exists, until about `budget` is written.
@@ -198,12 +201,31 @@ impl Checkpointer {
         if self.building.is_none() && !self.start(inner)? {
             return Ok(Progress::Done);
         }
+        self.build(inner, budget)
+    }
+
+    /// Makes a whole checkpoint with the commits of the newest one, if that frees anything. Returns whether it did.
+    pub(crate) fn repeat(&mut self, inner: &Inner) -> Result<bool> {
+        self.file.healthy()?;
+        self.read_space_map(inner)?;
+        let frees =
+            self.waiting_bytes() > 0 || self.holds_log(inner) || inner.purge_ready(inner.folded_seq());
+        if self.building.is_some() || !frees {
+            return Ok(false);
+        }
+        self.begin(inner, inner.nothing_to_fold(), true);
+        while self.build(inner, Budget::UNBOUNDED)? == Progress::More {}
+        Ok(true)
+    }
+
+    /// Continues the checkpoint that was begun, and ends it after a failure.
+    fn build(&mut self, inner: &Inner, budget: Budget) -> Result<Progress> {
         let done = self.advance(inner, budget);
         match &done {
             Ok(Progress::More) => {}
             Ok(Progress::Done) => self.cut_short = self.cut_short.saturating_sub(1),
             Err(error) => {
-                self.cut_short = if error.is_full() { self.cut_short + 1 } else { self.cut_short };
+                self.cut_short = (self.cut_short + u32::from(error.is_full())).min(CUT_SHORT_MAX);
                 self.abandon();
             }
         }
@@ -213,9 +235,17 @@ impl Checkpointer {
 
     /// Begins to write the frozen overlay into the trees. Returns `false` if no overlay is frozen.
     fn start(&mut self, inner: &Inner) -> Result<bool> {
-        let state = inner.published();
-        let Some(frozen) = state.frozen.clone() else { return Ok(false) };
+        let Some(frozen) = inner.published().frozen.clone() else { return Ok(false) };
         self.read_space_map(inner)?;
+        self.begin(inner, frozen, false);
+        Ok(true)
+    }
+
+    /// Begins the checkpoint of `frozen`.
+    fn begin(&mut self, inner: &Inner, frozen: Frozen, repeats: bool) {
+        let state = inner.published();
+        let tight = inner.tight.load(Ordering::Relaxed);
+        self.space.set_tight(tight);
         let seq = self.newest().seq + 1;
         self.forget_unheld();
         let readers: Vec<u64> = self.retained.iter().map(|retained| retained.checkpoint.seq.0).collect();
@@ -229,6 +259,7 @@ impl Checkpointer {
             stamp: frozen.stamp,
             meta,
             roots: state.checkpoint.roots.clone(),
+            purges_due: purges.iter().any(|purge| purge.after <= frozen.seq),
             purges,
             purges_taken,
             ctxs: contexts(&state.trees, inner.options(), &self.file, self.uuid, seq),
@@ -236,16 +267,19 @@ impl Checkpointer {
             queue: RefCell::new(WriteQueue::default()),
             at: FoldAt::tree(&state.trees, 0),
             purge_bytes_left: self.purge_bytes(inner.options()),
-            purge_budget_rises: self.cut_short == 0 && !inner.tight.load(Ordering::Relaxed),
-            relocation: self.relocation(inner.options()).filter(|_| self.cut_short == 0),
+            purge_budget_rises: self.cut_short == 0 && !tight,
+            relocation: self.relocation(inner.options()).filter(|_| self.cut_short == 0 && !repeats),
             frozen: frozen.captured,
+            repeats,
         });
-        Ok(true)
     }
 
     /// Returns how many bytes the next checkpoint may rewrite for purges. A purge takes room before it frees any. On
     /// a full disk it is more important that the checkpoint succeeds, so purges get less.
     fn purge_bytes(&self, options: &Options) -> u64 {
+        if self.cut_short == CUT_SHORT_MAX {
+            return 0;
+        }
         options.purge_bytes / u64::from(PURGE_SHARE).saturating_pow(self.cut_short)
     }
 
@@ -342,14 +376,19 @@ impl Checkpointer {
             // If the process has no addresses left for a larger map, pages after this one are read with `read_at`.
             source = mapped(inner.options(), &self.file, self.space.file_pages()).unwrap_or(source);
         }
-        let empty = building.frozen.overlay.entries() == 0 && building.relocation.is_none();
+        let empty =
+            building.frozen.overlay.entries() == 0 && building.relocation.is_none() && !building.purges_due;
         self.empty_in_a_row = if empty { self.empty_in_a_row + 1 } else { 0 };
         if let Some(walk) = building.relocation {
             self.relocated(walk);
         }
         inner.replace_purges(building.purges_taken, building.purges);
         let next = Arc::new(Checkpoint::new(slot, building.roots, building.ctxs, source));
-        let before = inner.publish_checkpoint(next);
+        let before = if building.repeats {
+            inner.publish_repeated(next)
+        } else {
+            inner.publish_checkpoint(next, building.seq)
+        };
         self.retained.push(Retained { checkpoint: before, since_ms: None });
         count(&self.file.counters.checkpoints, 1);
     }
@@ -399,16 +438,25 @@ impl Checkpointer {
     /// later checkpoints. On a nearly full disk any amount is enough, and so are log entries that a later checkpoint
     /// would release. These also count while a large log rests.
     pub(crate) fn is_untidy(&self, inner: &Inner) -> bool {
-        let (stats, options) = (self.space.stats(), inner.options());
-        let bytes = (stats.pending - stats.pinned) * PAGE_BYTES as u64;
-        let file = stats.file * PAGE_BYTES as u64;
-        let holds_log = inner.log_floor.load(Ordering::Acquire) < self.newest().applied;
+        let (bytes, holds_log, options) = (self.waiting_bytes(), self.holds_log(inner), inner.options());
+        let file = self.space.len_pages() * PAGE_BYTES as u64;
         let untidy = if inner.tight.load(Ordering::Relaxed) {
             bytes > 0 || holds_log
         } else {
             bytes > options.tidy_bytes.max(file / 10) || holds_log && inner.log_rests.load(Ordering::Relaxed)
         };
         self.empty_in_a_row < EMPTY_CHECKPOINTS_MAX && untidy
+    }
+
+    /// Returns the bytes that later checkpoints free.
+    fn waiting_bytes(&self) -> u64 {
+        let stats = self.space.stats();
+        (stats.pending - stats.pinned) * PAGE_BYTES as u64
+    }
+
+    /// Returns true if a later checkpoint lets the log release more entries.
+    fn holds_log(&self, inner: &Inner) -> bool {
+        inner.log_floor.load(Ordering::Acquire) < self.newest().applied
     }
 }
 

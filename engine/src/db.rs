@@ -62,6 +62,8 @@ pub(crate) struct Inner {
     waiting_since_ms: AtomicU64,
     /// The newest commit that was frozen, or that is in the checkpoint found at open.
     frozen_seq: AtomicU64,
+    /// The newest commit in the newest checkpoint.
+    folded_seq: AtomicU64,
     /// The last index that is durable in the log, as the owner last reported it; `NEVER` if the owner has no log.
     log_durable: AtomicU64,
     pub(crate) log_floor: AtomicU64,
@@ -154,6 +156,7 @@ impl Db {
             figures: Mutex::new(Figures::default()),
             waiting_since_ms: AtomicU64::new(NEVER),
             frozen_seq: AtomicU64::new(0),
+            folded_seq: AtomicU64::new(0),
             log_durable: AtomicU64::new(NEVER),
             log_floor: AtomicU64::new(0),
             oldest_reader_ms: AtomicU64::new(0),
@@ -265,6 +268,16 @@ impl Db {
         Ok(frozen)
     }
 
+    /// Makes a checkpoint with the same commits as the newest one. It frees pending space, does the purges that are
+    /// due, and raises the log floor. The overlays stay as they are, so it also works if the disk has no room for the
+    /// frozen one. Returns `false` if it would free nothing, or if another checkpoint is being built.
+    ///
+    /// # Errors
+    /// As [`checkpoint_step`](Db::checkpoint_step). After a full disk, the next call purges less.
+    pub fn repeat_checkpoint(&self) -> Result<bool> {
+        self.0.checkpointer().repeat(&self.0)
+    }
+
     /// Makes the newest checkpoint's slot durable now. Otherwise the next checkpoint does it.
     pub fn confirm(&self) -> Result<()> {
         let mut checkpointer = self.0.checkpointer();
@@ -357,6 +370,18 @@ impl Inner {
         CommitSeq(self.frozen_seq.load(Ordering::Acquire))
     }
 
+    pub(crate) fn folded_seq(&self) -> CommitSeq {
+        CommitSeq(self.folded_seq.load(Ordering::Acquire))
+    }
+
+    /// Returns an empty overlay that ends where the newest checkpoint ends.
+    pub(crate) fn nothing_to_fold(&self) -> Frozen {
+        let state = self.published();
+        let (stamp, meta) = (state.checkpoint.stamp, state.checkpoint.meta.clone());
+        let captured = Captured::new(Arc::new(Overlay::new(&state.trees, stamp, Arc::clone(&self.holds))));
+        Frozen { captured, seq: self.folded_seq(), stamp, meta }
+    }
+
     /// Returns true if a commit or a frozen overlay waits for a checkpoint.
     pub(crate) fn has_work(&self) -> bool {
         let state = self.published();
@@ -395,9 +420,15 @@ impl Inner {
         })
     }
 
-    /// Publishes a checkpoint, which replaces the frozen overlay. Returns the checkpoint before it.
-    pub(crate) fn publish_checkpoint(&self, next: Arc<Checkpoint>) -> Arc<Checkpoint> {
+    /// Publishes the checkpoint of commit `seq`, which replaces the frozen overlay. Returns the checkpoint before it.
+    pub(crate) fn publish_checkpoint(&self, next: Arc<Checkpoint>, seq: CommitSeq) -> Arc<Checkpoint> {
+        self.folded_seq.store(seq.0, Ordering::Release);
         self.publish(|state| with_checkpoint(state, next))
+    }
+
+    /// Publishes a checkpoint with the commits of the one before it, and returns that one. The overlays stay.
+    pub(crate) fn publish_repeated(&self, next: Arc<Checkpoint>) -> Arc<Checkpoint> {
+        self.publish(|state| std::mem::replace(&mut state.checkpoint, next))
     }
 
     fn purge_list(&self) -> MutexGuard<'_, Vec<Purge>> {

@@ -60,6 +60,10 @@ pub(crate) struct Building {
     pub(crate) purges: Vec<Purge>,
     /// The number of entries of the store's list that `purges` was made from.
     pub(crate) purges_taken: usize,
+    /// A purge was due when the build began.
+    pub(crate) purges_due: bool,
+    /// The checkpoint has the commits of the one before it. `frozen` is empty, and the store's overlays stay.
+    pub(crate) repeats: bool,
     /// By place in the schema. They give this checkpoint as the birth of every node that is written.
     pub(crate) ctxs: Vec<Ctx>,
     pub(crate) source: Source,

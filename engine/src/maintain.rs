@@ -94,7 +94,7 @@ impl Db {
     }
 
     /// Records whether the disk is nearly full. If it is, any space that only later checkpoints free is a reason for
-    /// [`tidy_due`](Db::tidy_due).
+    /// [`tidy_due`](Db::tidy_due), and checkpoints reserve little space ahead.
     pub fn set_tight(&self, tight: bool) {
         let inner = self.inner();
         if inner.tight.swap(tight, Ordering::Relaxed) != tight {
@@ -103,7 +103,7 @@ impl Db {
     }
 
     /// Gives free space of the file back to the file system at once, until about `bytes` are given back. The owner
-    /// calls this when the log has no room. Returns the number of bytes given back.
+    /// calls this when the disk is nearly full. Returns the number of bytes given back.
     ///
     /// # Errors
     /// A failed call is final, like a failed write.

@@ -25,7 +25,8 @@ const GOAL_PERCENT: u64 = 125;
 /// In the background, one attempt cuts at most one part in this number of the file.
 const TAIL_PART: u64 = 4;
 
-/// With [`Aim::Goal`], a checkpoint moves this many times [`Options::relocate_bytes`].
+/// With [`Aim::Goal`], a checkpoint moves this many times [`Options::relocate_bytes`], unless the disk is nearly
+/// full.
 const GOAL_TIMES: u64 = 16;
 
 /// While clients write, the file keeps room for this many checkpoints, because freed space can be used again only
@@ -128,6 +129,16 @@ impl Db {
         let answer = checkpointer.shrink(inner, now_ms, aim);
         inner.set_figures(&checkpointer);
         answer
+    }
+
+    /// Gives up the present attempt to make the file smaller. The owner calls this when moving pages takes room that
+    /// the disk lacks, or takes too long.
+    pub fn stop_shrinking(&self) {
+        let inner = self.inner();
+        let mut checkpointer = inner.checkpointer();
+        checkpointer.end_shrink();
+        checkpointer.shrink_watch.over_since_ms = None;
+        inner.set_figures(&checkpointer);
     }
 
     /// Gives the free tail of the file back to the file system. Returns the number of bytes, which is zero while a
@@ -272,7 +283,7 @@ impl Checkpointer {
     /// Returns the walk that the next checkpoint should continue.
     pub(crate) fn relocation(&self, options: &Options) -> Option<Relocation> {
         let Shrink { walk, aim, .. } = self.shrink.as_ref()?;
-        let times = if *aim == Aim::Goal { GOAL_TIMES } else { 1 };
+        let times = if *aim == Aim::Goal && !self.space.is_tight() { GOAL_TIMES } else { 1 };
         let bytes_left = options.relocate_bytes.saturating_mul(times);
         (!walk.is_walked()).then(|| Relocation { bytes_left, ..walk.clone() })
     }

@@ -209,6 +209,11 @@ impl View {
         self.0.weight(tree.kind, self.0.trees.place(tree), lo, hi)
     }
 
+    /// Returns the root of a tree in the view's checkpoint. Its counts lack the overlays.
+    pub fn root(&self, tree: &TreeDef) -> crate::page::TreeRoot {
+        self.0.checkpoint.roots[self.0.trees.place(tree)]
+    }
+
     /// Returns the owner's stamp of the newest commit in the view.
     pub fn stamp(&self) -> u64 {
         self.0.stamp

@@ -90,7 +90,9 @@ impl Sink<'_> {
     fn grow(&mut self, npages: u64) -> Result<()> {
         let from = self.space.file_pages();
         let least = self.space.pages_to_fit(npages);
-        let wanted = least.max(from + self.growth.step_pages(from));
+        // On a nearly full disk the file takes the smallest step, and leaves the rest to the log.
+        let step = self.growth.step_pages(if self.space.is_tight() { 0 } else { from });
+        let wanted = least.max(from + step);
         let to = match self.file.reserve(from, wanted) {
             Ok(()) => wanted,
             // A full disk may still have room for what this allocation needs.

@@ -106,6 +106,27 @@ impl Reader {
         Ok(keys as i64)
     }
 
+    /// Estimates the bytes that a checkpoint writes after all keys were deleted: two entries for each key, and a new
+    /// index. Only a later compaction frees space. The estimate is on the high side, and leaves out keys that are
+    /// only in memory yet.
+    ///
+    /// # Errors
+    /// An engine error.
+    pub fn deletion_bytes(&self) -> Result<u64, Error> {
+        /// What the entries of a tombstone in `rev` and `hist` take besides the two copies of its key.
+        const TOMBSTONE_BYTES: u64 = 48;
+        /// What a cell takes in its leaf besides its content.
+        const CELL_BYTES: u64 = 4;
+        let view = self.shared.db.view();
+        let index = view.root(&IDX);
+        let (keys, _) = view.weight(&IDX, Bound::Unbounded, Bound::Unbounded)?;
+        // A cell has the key and a few bytes more.
+        let cell = index.bytes.div_ceil(index.entries.max(1));
+        // Leaves are about two thirds full.
+        let leaves = index.entries * (cell + CELL_BYTES) * 3 / 2;
+        Ok(keys.min(index.entries) * (2 * cell + TOMBSTONE_BYTES) + leaves)
+    }
+
     /// Returns a view for a read at `revision`, with a hold on it. Zero or a negative number means the current
     /// revision.
     pub(crate) fn read_at(&self, revision: i64) -> Result<Reading<'_>, OpError> {

@@ -75,6 +75,8 @@ pub(crate) struct Space {
     used_pages: u64,
     /// The file is being cut from this page on. Pages above it are taken only if no page below is free.
     floor: u64,
+    /// The disk is nearly full, so the file reserves little ahead.
+    tight: bool,
     hole_pages: u64,
     /// The next region to search for holes.
     hole_at: usize,
@@ -132,6 +134,7 @@ impl Space {
             free_pages: 0,
             used_pages: 0,
             floor: u64::MAX,
+            tight: false,
             hole_pages: 0,
             hole_at: 0,
             taken: BTreeMap::new(),
@@ -204,6 +207,14 @@ impl Space {
         self.floor = floor;
     }
 
+    pub(crate) fn set_tight(&mut self, tight: bool) {
+        self.tight = tight;
+    }
+
+    pub(crate) fn is_tight(&self) -> bool {
+        self.tight
+    }
+
     pub(crate) fn floor(&self) -> u64 {
         self.floor
     }
@@ -228,7 +239,7 @@ impl Space {
     pub(crate) fn unreserved(&mut self, first: PageId, n: u64) -> Option<(u64, u64)> {
         let (i, at) = locate(first.get());
         let start = i as u64 * REGION_PAGES;
-        let end = (self.file_pages - start).min(REGION_PAGES);
+        let end = if self.tight { at + n } else { (self.file_pages - start).min(REGION_PAGES) };
         let upto = self.regions[i].backing.take(at, n, end)?;
         Some((first.get(), start + upto))
     }

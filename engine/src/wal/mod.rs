@@ -138,6 +138,8 @@ pub struct WalStats {
     pub segments: u64,
     /// Bytes of those present segments that this process made.
     pub segments_bytes: u64,
+    /// Bytes of all present segments, also those of earlier processes.
+    pub log_bytes: u64,
     /// Bytes of the files that are ready to become segments.
     pub spare_bytes: u64,
     /// Bytes of entries held in memory.
@@ -188,6 +190,8 @@ struct LiveSegment {
     segment: Arc<Segment>,
     /// The largest index of any entry in the segment, including void ones; 0 = none.
     max_index: u64,
+    /// The length of the file.
+    file_bytes: u64,
 }
 
 impl Wal {
@@ -275,13 +279,19 @@ impl Wal {
 
         let mut shared = Shared::new(&options, found.index.clone());
         shared.batches = found.batches;
+        let newest = found.run.last().expect("a recovered log has a segment");
         for run in &found.run {
             let file = handles[run.file].clone().expect("each segment of the run was loaded");
             let path = names[run.file].clone();
+            // The newest segment is cut to its end below.
+            let file_bytes = if run.seq == newest.seq {
+                run.end
+            } else {
+                file.size().map_err(|e| Error::io("measure", &path, None, e))?
+            };
             let segment = Arc::new(Segment { path, file, seq: run.seq, salt: run.salt, bytes: 0 });
-            shared.segments.push_back(LiveSegment { segment, max_index: run.max_index });
+            shared.segments.push_back(LiveSegment { segment, max_index: run.max_index, file_bytes });
         }
-        let newest = found.run.last().expect("a recovered log has a segment");
         let sized = (2 * newest.end).next_power_of_two().min(DOUBLING_BYTES);
         shared.next_segment_bytes = sized.max(options.first_segment_bytes).min(options.segment_bytes);
         let start = writer::Start {
@@ -359,6 +369,7 @@ impl Wal {
         WalStats {
             segments: shared.segments.len() as u64,
             segments_bytes: shared.segments_bytes(),
+            log_bytes: shared.segments.iter().map(|live| live.file_bytes).sum(),
             cache_bytes: shared.cache.bytes() as u64,
             spare_bytes,
             room_bytes: shared.stats.segment_room_bytes + ready_bytes,
@@ -436,6 +447,18 @@ impl Wal {
             }
         };
         self.files.retire(retired, keeps).map_err(|e| self.poison_unless_full(e))
+    }
+
+    /// Returns the lowest floor with which [`release`](Wal::release) leaves at most `bytes` of segments, or only the
+    /// newest one.
+    pub fn floor_within(&self, bytes: u64) -> u64 {
+        let shared = self.shared();
+        let mut total = 0;
+        let beyond = shared.segments.iter().rev().skip_while(|live| {
+            total += live.file_bytes;
+            total <= bytes
+        });
+        beyond.map(|live| live.max_index).max().unwrap_or(0)
     }
 
     /// Returns how many spares are made ahead. A second one must be small, or a small part of the log.

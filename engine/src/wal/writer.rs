@@ -460,7 +460,8 @@ fn name_segment(
     let blocks = [&header.encode()[..], &first].concat();
     let name = segment_name(start.seq, start.carry.last_index + 1);
     let segment = files.publish(spare, &name, start.seq, salt, &blocks)?;
-    Ok((LiveSegment { segment: Arc::new(segment), max_index: 0 }, (no, crc)))
+    let file_bytes = segment.bytes;
+    Ok((LiveSegment { segment: Arc::new(segment), max_index: 0, file_bytes }, (no, crc)))
 }
 
 /// A salt for segment `seq` (one step of SplitMix64), so that no two segments of a process share one.

@@ -23,6 +23,7 @@ pub const SCRIPTS: &[&str] = &[
     "w9 c w9 c p w2 c d4 w2 d4 w2 c d6 w1 c",
     "w9 c w9 c w9 p d2 o d3 f s d9 w2 c d2 u2 w2 c r",
     "w6 c w3 c w3 c w3 c u2 o u2 w2 c u2 f w2 s u2 w1 c",
+    "w5 c w4 c w3 f w2 e y r e u2 e r s w2 e o e r w2 c",
 ];
 
 /// Runs one script and checks all its images.

@@ -76,6 +76,29 @@ fn a_full_disk_ends_the_checkpoint_and_not_the_store() {
     model.check(&db.view(), &mut SplitMix::new(1)).expect("equal");
 }
 
+#[test]
+fn a_frozen_overlay_does_not_keep_a_store_from_purging_and_freeing_its_pages() {
+    let disk = SimVfs::new();
+    let (db, mut model) = store(&disk, 40);
+    db.checkpoint().expect("makes a checkpoint");
+    let (folded, before) = (model.applied, db.stats());
+    model.maybe_gone = model.log.keys().cloned().collect();
+    db.purge(&LOG, PurgeRequest::Below(key(folded + 1, 0)), db.view().seq());
+    let commit = Commit::new(SEED, folded + 1, false);
+    commit.run(&db, true).expect("commits");
+    model.apply(&commit);
+    assert!(db.freeze().expect("freezes"));
+    let repeats = (0..1000).take_while(|_| db.repeat_checkpoint().expect("repeats")).count();
+    let after = db.stats();
+    assert!(repeats < 1000 && after.used_bytes < before.used_bytes, "{repeats} repeats: {after:?}");
+    assert_eq!((db.purges_waiting(), after.pending_bytes, db.log_floor()), (0, 0, folded));
+    assert!(after.overlay_bytes > 0, "the overlay is still frozen");
+    model.check(&db.view(), &mut SplitMix::new(1)).expect("equal");
+    db.checkpoint().expect("folds it");
+    db.verify().expect("whole");
+    model.check(&db.view(), &mut SplitMix::new(1)).expect("equal");
+}
+
 /// Makes a store with much free and punched space. Also returns its commits.
 fn punched(disk: &SimVfs) -> (Db, Model) {
     let (db, mut model) = store(disk, 40);

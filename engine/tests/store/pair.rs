@@ -123,7 +123,7 @@ impl Pair {
     /// Runs a script of words: `w` commits once (`w5` five times), `b` commits with a large entry, `c` makes a whole
     /// checkpoint, `f` freezes, `s` does one step of a checkpoint, `y` confirms, `p` purges half of the log tree, `t`
     /// tidies, `h` cuts the free tail, `d` does one step towards a smaller file, `u` punches free space, `r` releases
-    /// the log, `o` opens both again.
+    /// the log, `e` repeats the newest checkpoint, `o` opens both again.
     pub fn run(mut self, disk: &SimVfs, script: &str) -> Result<Pair, Error> {
         for (nth, word) in script.split_whitespace().enumerate() {
             let (what, times) = word.split_at(1);
@@ -147,6 +147,10 @@ impl Pair {
                     "s" => {
                         disk.phase("fold");
                         self.steps(1)?;
+                    }
+                    "e" => {
+                        disk.phase("checkpoint");
+                        self.db.repeat_checkpoint()?;
                     }
                     "y" => {
                         disk.phase("confirm");
