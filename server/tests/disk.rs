@@ -249,7 +249,11 @@ fn a_checkpoint_that_fails_is_a_line_and_so_is_the_next_that_succeeds() {
             running.member.put(put("k", 1 << 20)).await.expect("the log has room");
         }
         disk.set(Full::Growth);
-        running.member.defragment().await.expect_err("the store has none");
+        let refused = running.member.defragment().await.expect_err("the store has none");
+        assert!(
+            refused.starts_with("cannot defragment: no space: ") && refused.contains("free some"),
+            "{refused}"
+        );
         running.wait_for("checkpoint failed").await;
         disk.set(Full::Nowhere);
         running.member.defragment().await.expect("there is room");

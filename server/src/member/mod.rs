@@ -46,12 +46,20 @@ use cairn_core::{
     replica::Input,
     watch::{Hub, HubOptions},
 };
-use cairn_engine::{InstallId, Stopwatch, failpoints::failpoint};
+use cairn_engine::{Error as EngineError, InstallId, Stopwatch, failpoints::failpoint, io::Vfs};
 use cairn_proto::{errors, etcdserverpb as pb};
 use cluster::compare;
-use disk::{datadir::DataDir, slow, space};
+use disk::{
+    datadir::DataDir,
+    reserve::Reserves,
+    reserved::ReservedVfs,
+    slow,
+    space::{self, Space},
+};
 use peers::Peers;
-use shared::{Access, Disk, Leases, RaftFigures, ReadWaiter, Reads, ReplyTo, Shared, Writes, spawn};
+use shared::{
+    Access, Disk, Leases, RaftFigures, ReadWaiter, Reads, ReplyTo, SNAPSHOT_FILE, Shared, Writes, spawn,
+};
 use std::{
     path::PathBuf,
     sync::{Arc, Mutex, atomic::Ordering},
@@ -77,8 +85,7 @@ struct Opened {
     config: config::MemberConfig,
     dir: DataDir,
     overlay_bytes: u64,
-    /// Bytes that stay free on the disk for requests that make room.
-    reserve_bytes: u64,
+    space: Space,
     booted: Booted<ReplyTo, ReadWaiter>,
     jwt: Option<Jwt>,
 }
@@ -106,10 +113,13 @@ fn open(config: config::MemberConfig) -> Result<Opened, StartError> {
         options.tidy_bytes = options.tidy_bytes.min(quota / TIDY_PART);
     }
     let mut wal_options = config.wal_options.clone();
-    wal_options.vfs = options.vfs.clone();
     wal_options.entries_kept = config.catch_up_entries;
     let reserve_bytes = space::reserve_bytes(&*config.options.vfs, &dir.member);
     space::fit(reserve_bytes, &mut options, &mut wal_options);
+    remove_partial_snapshot(&*options.vfs, &dir)?;
+    let reserves = Arc::new(Reserves::open(options.vfs.clone(), &dir, reserve_bytes));
+    options.vfs = Arc::new(ReservedVfs::new(options.vfs, reserves.clone(), &dir));
+    wal_options.vfs = options.vfs.clone();
     let overlay_bytes = options.overlay_bytes;
     let booted = boot(BootConfig {
         dir: dir.member.clone(),
@@ -117,8 +127,32 @@ fn open(config: config::MemberConfig) -> Result<Opened, StartError> {
         options,
         wal_options,
         ..config.boot.clone()
-    })?;
-    Ok(Opened { config, dir, overlay_bytes, reserve_bytes, booted, jwt })
+    })
+    .map_err(start_error)?;
+    reserves.started();
+    let space = Space::new(reserve_bytes, reserves, &dir);
+    Ok(Opened { config, dir, overlay_bytes, space, booted, jwt })
+}
+
+/// Removes the part of a snapshot that an earlier process received beside its store. No transfer continues it.
+fn remove_partial_snapshot(vfs: &dyn Vfs, dir: &DataDir) -> Result<(), StartError> {
+    let partial = dir.member.join(SNAPSHOT_FILE);
+    let remove = || {
+        let is_left = vfs.exists(&partial)? && vfs.exists(&repair::store_file(&dir.member))?;
+        if is_left { vfs.remove(&partial) } else { Ok(()) }
+    };
+    remove().map_err(|source| StartError::Access { dir: dir.member.clone(), source })
+}
+
+/// Returns the error of a failed boot. The engine's advice for a full disk needs a running member, so it is replaced.
+fn start_error(error: BootError) -> StartError {
+    let BootError::Engine(EngineError::NoSpace { file }) = &error else { return error.into() };
+    let text = format!(
+        "no space left on the device for {}, and no reserve is left: free some space there (4 MiB is enough), or \
+         enlarge the disk, then start the member again",
+        file.display()
+    );
+    StartError::Ended(Failure { kind: FailureKind::DiskFull, text })
 }
 
 /// A running member. Clones share it.
@@ -193,6 +227,11 @@ impl Member {
             }
             let fields = [("error", refusal.text.to_owned())];
             self.shared.log(Level::Warn, "failed to publish local member to cluster through raft", &fields);
+            // A follower without room cannot catch up. It still has its reads and its status to offer.
+            if self.shared.disk.space.is_short() && self.is_published() {
+                self.shared.log(Level::Warn, "the disk is full: this member serves what it has", &[]);
+                return Ok(());
+            }
         }
         let fields = [
             ("local-member-id", self.shared.member_id.to_string()),
@@ -205,7 +244,7 @@ impl Member {
     }
 
     fn run(opened: Opened, observer: Arc<dyn Observer>, runtime: Handle) -> Result<Member, StartError> {
-        let Opened { config, dir, overlay_bytes, reserve_bytes, booted, jwt } = opened;
+        let Opened { config, dir, overlay_bytes, space, booted, jwt } = opened;
         let Booted { member_id, cluster_id, forced, db, wal, mut state, lessor, replica } = booted;
         let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let reader = state.reader();
@@ -248,7 +287,7 @@ impl Member {
             auth: Access { users: state.auth_cell(), passwords, jwt },
             cluster: Default::default(),
             life: Default::default(),
-            disk: Disk::new(dir, db, wal, overlay_bytes, reserve_bytes),
+            disk: Disk::new(dir, db, wal, overlay_bytes, space),
         });
         if let Some(commit) = forced {
             let fields = [

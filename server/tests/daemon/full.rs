@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A member on a file system of 64 MiB that is full.
+//! A member on a small file system that is full.
 //!
 //! Owns      the writers that fill it, and what each of them knows of its keys.
 //! Holds     1. a refused write has changed nothing; a write without an answer may have happened or not;
@@ -8,7 +8,7 @@
 
 use crate::{
     http,
-    members::run,
+    members::{Members, Place, run},
     support::{Daemon, until},
     volume::Volume,
 };
@@ -139,6 +139,130 @@ fn a_full_file_system_refuses_writes_until_something_is_deleted_or_it_grows() {
         volume.resize(2 * MIB);
         write(&kv, 4, written / 4).await;
         until(|| async { (told(&daemon, &volume).await == [false; 4]).then_some(()) }).await;
+    });
+}
+
+/// The size of a file system that small pairs fill soon.
+const SMALL_MIB: u32 = 16;
+
+/// Puts a transaction of small pairs with random keys. Returns false if there is no room.
+async fn put_small(kv: &mut Kv, random: &mut SplitMix) -> bool {
+    let put = |_| {
+        let (key, value) = (format!("k{:016x}", random.next_u64()).into(), vec![7; 100].into());
+        let put = pb::PutRequest { key, value, ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    };
+    match kv.txn(pb::TxnRequest { success: (0..100).map(put).collect(), ..Default::default() }).await {
+        Ok(_) => true,
+        Err(status) if is_refused(&status) => false,
+        Err(status) => panic!("a member takes or refuses a request: {status}"),
+    }
+}
+
+async fn count_small(kv: &mut Kv, serializable: bool) -> i64 {
+    let (key, range_end) = ("k".into(), "l".into());
+    let all = pb::RangeRequest { key, range_end, count_only: true, serializable, ..Default::default() };
+    kv.range(all).await.expect("reads go on").into_inner().count
+}
+
+/// Deletes the small pairs below `end`, and compacts.
+async fn delete_small(kv: &mut Kv, end: &'static str) {
+    let request = pb::DeleteRangeRequest { key: "k".into(), range_end: end.into(), ..Default::default() };
+    let deleted = kv.delete_range(request).await.expect("deletions go on").into_inner();
+    compact(kv, deleted.header.expect("a header").revision).await.expect("compactions go on");
+}
+
+/// Kills the member, takes all the free space, and starts the member again.
+fn restart_without_room(mut daemon: Daemon, volume: &Volume) -> Daemon {
+    daemon.signal(Signal::KILL);
+    daemon.wait_for_any_end();
+    volume.fill();
+    Daemon::start_in(daemon.stop_ended(), &[])
+}
+
+#[test]
+fn a_member_that_filled_its_disk_with_small_pairs_starts_and_gets_the_space_back() {
+    let Some(volume) = Volume::make(SMALL_MIB) else { return };
+    let mut random = SplitMix::new(seed());
+    run(async {
+        let daemon = Daemon::start_in(volume.dir(), &[]);
+        let (mut kv, mut keys) = (daemon.kv().await, 0);
+        // Checkpoints make some room after the first refusal.
+        for _ in 0..3 {
+            while put_small(&mut kv, &mut random).await {
+                keys += 100;
+            }
+            daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("it needs no room");
+        }
+        let daemon = restart_without_room(daemon, &volume);
+        let mut kv = daemon.kv().await;
+        assert_eq!(count_small(&mut kv, false).await, keys);
+        delete_small(&mut kv, "kc").await;
+        let before = http::get(&daemon.clients[0], "/metrics").await.body;
+        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("the deletion fits");
+        let made = checkpoints(&http::get(&daemon.clients[0], "/metrics").await.body) - checkpoints(&before);
+        assert!(made < 200, "{made} checkpoints");
+        let daemon = restart_without_room(daemon, &volume);
+        let mut kv = daemon.kv().await;
+        delete_small(&mut kv, "l").await;
+        volume.free();
+        write(&kv, 1, 40).await;
+    });
+}
+
+fn checkpoints(metrics: &str) -> u64 {
+    let name = "etcd_disk_backend_commit_duration_seconds_count ";
+    let count = metrics.lines().find_map(|line| line.strip_prefix(name));
+    count.expect("the metric").parse().expect("a number")
+}
+
+#[test]
+fn a_disk_that_another_program_filled_takes_many_starts_and_then_gives_deleted_space_back() {
+    let Some(volume) = Volume::make(MIB / 2) else { return };
+    run(async {
+        let mut daemon = Daemon::start_in(volume.dir(), &[]);
+        write(&daemon.kv().await, 1, 120).await;
+        for slot in 0..20 {
+            daemon = restart_without_room(daemon, &volume);
+            delete(&mut daemon.kv().await, 1, slot, slot + 1).await.expect("deletions go on");
+        }
+        let mut kv = daemon.kv().await;
+        let get = pb::RangeRequest { key: key(1, 119).into(), ..Default::default() };
+        assert_eq!(
+            kv.range(get).await.expect("reads go on").into_inner().kvs[0].value,
+            value(119, VALUE_BYTES)
+        );
+        let revision = delete(&mut kv, 1, 0, 120).await.expect("deletions go on");
+        compact(&mut kv, revision).await.expect("compactions go on");
+        write(&kv, 2, 20).await;
+    });
+}
+
+#[test]
+fn a_cluster_whose_disks_are_all_full_starts_and_gets_the_space_back() {
+    let Some(volumes) = (0..3).map(|_| Volume::make(SMALL_MIB)).collect::<Option<Vec<_>>>() else { return };
+    let mut random = SplitMix::new(seed());
+    let places = (0..3).map(|i| Place::new(format!("m{i}"))).collect();
+    let mut members =
+        Members::start_at(places, |i, _| vec![format!("--data-dir={}/data", volumes[i].path().display())]);
+    run(async {
+        let (mut kv, mut keys) = (members.place(members.leader().await).kv().await, 0);
+        while put_small(&mut kv, &mut random).await {
+            keys += 100;
+        }
+        let dirs = [0, 1, 2].map(|i| members.kill(i));
+        volumes.iter().for_each(Volume::fill);
+        let spawned: Vec<_> = dirs.into_iter().enumerate().map(|(i, dir)| members.spawn(i, dir)).collect();
+        spawned.into_iter().enumerate().for_each(|(i, daemon)| members.put_back(i, daemon.ready()));
+        let mut kv = members.place(members.leader().await).kv().await;
+        assert_eq!(count_small(&mut kv, false).await, keys);
+        delete_small(&mut kv, "l").await;
+        for i in 0..3 {
+            assert_eq!(count_small(&mut members.place(i).kv().await, false).await, 0);
+        }
+        volumes.iter().for_each(Volume::free);
+        write(&kv, 1, 10).await;
+        assert_eq!(members.hashes().await.len(), 1);
     });
 }
 

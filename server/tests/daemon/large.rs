@@ -59,20 +59,42 @@ fn a_pair_may_be_as_large_as_a_request_whatever_of_it_is_the_key() {
     });
 }
 
+async fn put_mib(daemon: &Daemon, mib: usize) {
+    let mut kv = daemon.kv().await;
+    let put = pb::PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
+    for _ in 0..mib {
+        kv.put(put.clone()).await.expect("put");
+    }
+}
+
+async fn check_log_after_defragment(daemon: &Daemon) {
+    daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("folded");
+    let files = std::fs::read_dir(daemon.data_dir().join("member/wal")).expect("a log").flatten();
+    let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "wal"));
+    let bytes: u64 = segments.map(|file| file.metadata().map_or(0, |file| file.len())).sum();
+    assert!((1..=64 << 20).contains(&bytes), "{bytes} bytes");
+}
+
 #[test]
 fn the_only_member_keeps_no_large_log_for_followers() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
-        let put = pb::PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
-        for _ in 0..80 {
-            kv.put(put.clone()).await.expect("put");
+        // 62 MiB make no checkpoint due, so the defragmentation folds all of them at once.
+        for mib in [62, 80] {
+            let daemon = Daemon::start(&[]);
+            put_mib(&daemon, mib).await;
+            check_log_after_defragment(&daemon).await;
         }
-        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("folded");
-        let files = std::fs::read_dir(daemon.data_dir().join("member/wal")).expect("a log").flatten();
-        let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "wal"));
-        let bytes: u64 = segments.map(|file| file.metadata().map_or(0, |file| file.len())).sum();
-        assert!((1..=64 << 20).contains(&bytes), "{bytes} bytes");
+    });
+}
+
+#[test]
+fn the_log_of_earlier_runs_counts_towards_a_large_log() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        put_mib(&daemon, 40).await;
+        let daemon = Daemon::start_in(daemon.stop(), &[]);
+        put_mib(&daemon, 25).await;
+        check_log_after_defragment(&daemon).await;
     });
 }
 

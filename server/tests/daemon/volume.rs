@@ -13,6 +13,8 @@ use tempfile::TempDir;
 const MARK: &str = "cairn-test-";
 /// A test that cannot run here appends a line to the file that this variable names.
 const SKIP_LOG: &str = "CAIRN_SKIP_LOG";
+/// The file of another program.
+const FILLER: &str = "filler";
 
 pub struct Volume {
     at: TempDir,
@@ -37,6 +39,18 @@ impl Volume {
     pub fn resize(&self, mib: u32) {
         let options = format!("remount,size={mib}m");
         run("mount", &["-o", &options, path(self.path())]).expect("the mount is ours");
+    }
+
+    /// Takes all the free space, as another program would.
+    pub fn fill(&self) {
+        let file = fs::OpenOptions::new().append(true).create(true).open(self.path().join(FILLER));
+        let mut file = file.expect("an empty file takes no room");
+        while file.write_all(&[1; 1 << 16]).is_ok() {}
+    }
+
+    /// Frees what [`fill`](Volume::fill) took.
+    pub fn free(&self) {
+        fs::remove_file(self.path().join(FILLER)).expect("it was filled");
     }
 
     /// Returns a new directory in the file system.

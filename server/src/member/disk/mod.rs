@@ -9,5 +9,7 @@ pub(super) mod aside;
 pub(super) mod datadir;
 pub(super) mod logwrite;
 pub(super) mod quota;
+pub(super) mod reserve;
+pub(super) mod reserved;
 pub(super) mod slow;
 pub(super) mod space;

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The room on the member's disks, and which writes are refused without it.
 //!
-//! Owns      the reserve for requests that make room, the number of bytes that other writes may still take, and the
-//!           log lines about both.
-//! Holds     1. a write that takes room is admitted only while there is room for the log, the next checkpoint and the
-//!              reserve. So an admitted write never waits for the disk;
+//! Owns      the size of the reserve for requests that make room, the number of bytes that other writes may still
+//!           take, and the log lines about both.
+//! Holds     1. a write that takes room is admitted only while there is room for the log, the next checkpoint, the
+//!              deletion of all keys and the reserve. So an admitted write never waits for the disk;
 //!           2. deletions, compactions, alarms and changes of the membership are not checked, and use the reserve;
 //!           3. writes continue without an operator once there is room.
 //! Never     frees anything: the checkpointer does, by the figures from here.
 
-use super::datadir::DataDir;
+use super::{datadir::DataDir, reserve::Reserves};
 use crate::member::{Refusal, config::Level, shared::Shared};
 use cairn_engine::{Options, io::Vfs, wal::WalOptions};
 use cairn_proto::errors;
@@ -19,7 +19,7 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -32,6 +32,15 @@ const RESERVE_BYTES: (u64, u64) = (1 << 20, 64 << 20);
 /// The disk counts as nearly full while no more than this many times the reserve is left. That is early enough to
 /// make room before a write is refused.
 const TIGHT_TIMES: u64 = 4;
+/// The pages that a checkpoint replaces are free three checkpoints later. So the reserve must last for this many
+/// checkpoints that purge or move pages.
+const CHECKPOINTS_A_RESERVE: u64 = 4;
+/// While the disk has room, the store's reserve file holds this much and a `RESERVE_PART` of the store for purges,
+/// and at most `DELETION_HELD_BYTES_MAX` for deletions.
+const PURGE_HELD_BYTES: u64 = 1 << 20;
+const DELETION_HELD_BYTES_MAX: u64 = 64 << 20;
+/// It then grows in steps of this size.
+const HELD_STEP_BYTES: u64 = 1 << 20;
 /// Writes continue once this part of the reserve is free in addition to it.
 const CALM_PART: u64 = 4;
 /// How often a lasting shortage is logged. Its end is logged when there has been room for `OVER_AFTER`, because on a
@@ -69,13 +78,11 @@ pub(in crate::member) fn reserve_bytes(vfs: &dyn Vfs, dir: &Path) -> u64 {
 /// Fits the options to a small file system: everything that is made ahead is no larger than the reserve.
 pub(in crate::member) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mut WalOptions) {
     wal.segment_bytes = wal.segment_bytes.min(reserve_bytes);
-    for bytes in [
-        &mut options.overlay_bytes,
-        &mut options.purge_bytes,
-        &mut options.relocate_bytes,
-        &mut options.growth.step_bytes,
-    ] {
+    for bytes in [&mut options.overlay_bytes, &mut options.growth.step_bytes] {
         *bytes = (*bytes).min(reserve_bytes);
+    }
+    for bytes in [&mut options.purge_bytes, &mut options.relocate_bytes] {
+        *bytes = (*bytes).min(reserve_bytes / CHECKPOINTS_A_RESERVE);
     }
     options.growth.step_bytes_max = options.growth.step_bytes_max.min(RESERVE_PART * reserve_bytes);
 }
@@ -83,6 +90,8 @@ pub(in crate::member) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mu
 /// The room of a member. See the module.
 #[derive(Debug)]
 pub(in crate::member) struct Space {
+    /// The files that hold a part of the reserve.
+    pub reserves: Arc<Reserves>,
     reserve_bytes: u64,
     /// The log and the store are on the same file system.
     one_disk: bool,
@@ -97,6 +106,8 @@ pub(in crate::member) struct Space {
     spare_refused: AtomicBool,
     /// Bytes that recent checkpoints have written.
     fold_bytes: AtomicU64,
+    /// Bytes that the deletion of all keys would write.
+    deletion_bytes: AtomicU64,
     refused: AtomicU64,
     short: watch::Sender<Option<Shortage>>,
     told: Mutex<Option<Told>>,
@@ -111,9 +122,10 @@ struct Told {
 }
 
 impl Space {
-    pub fn new(reserve_bytes: u64, dir: &DataDir) -> Space {
+    pub fn new(reserve_bytes: u64, reserves: Arc<Reserves>, dir: &DataDir) -> Space {
         let device = |dir: &Path| metadata(dir).ok().map(|found| found.dev());
         Space {
+            reserves,
             reserve_bytes,
             one_disk: device(&dir.member) == device(&dir.wal),
             left: AtomicI64::new(0),
@@ -121,6 +133,7 @@ impl Space {
             fold_waits: AtomicBool::new(false),
             spare_refused: AtomicBool::new(false),
             fold_bytes: AtomicU64::new(0),
+            deletion_bytes: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             short: watch::Sender::new(None),
             told: Mutex::new(None),
@@ -162,6 +175,17 @@ impl Space {
         self.fold_bytes.store(bytes.max(before / 2), Ordering::Relaxed);
     }
 
+    /// Notes how much the deletion of all keys would write.
+    pub fn set_deletion_bytes(&self, bytes: u64) {
+        self.deletion_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns how large the log of a cluster's member may stay on a nearly full disk. A follower that needs a
+    /// snapshot must find room for a second store, so the log keeps what it can.
+    pub fn log_bytes_max(&self) -> u64 {
+        if self.waits() { 0 } else { 2 * self.reserve_bytes }
+    }
+
     fn waits(&self) -> bool {
         self.log_waits.load(Ordering::Acquire) || self.fold_waits.load(Ordering::Acquire)
     }
@@ -198,6 +222,14 @@ impl Disk {
     fn left_bytes(self) -> i64 {
         signed(self.free_bytes.saturating_add(self.spare_bytes)).saturating_sub(signed(self.lacks_bytes))
     }
+}
+
+/// The size that the store's reserve file should have.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::member) struct StoreReserve {
+    pub bytes: u64,
+    /// The part that the next checkpoint needs. A log that waits may take the rest.
+    pub checkpoint_bytes: u64,
 }
 
 fn signed(bytes: u64) -> i64 {
@@ -248,19 +280,15 @@ impl Needs {
         !self.told || !self.is_tight() || self.log.lacks_bytes > 0 && fits
     }
 
+    /// Returns how many bytes a reserve file may take without making the disk nearly full.
+    fn ample_bytes(&self) -> u64 {
+        let log_lacks = if self.one_disk { self.log.lacks_bytes } else { 0 };
+        self.tree.free_bytes.saturating_sub(log_lacks + self.reserve_bytes * TIGHT_TIMES)
+    }
+
     /// Returns whether the next checkpoint needs the room of the log's spare segments.
     pub fn wants_spares(&self) -> bool {
         self.one_disk && self.tree.left_bytes() < 0
-    }
-
-    /// Returns how many bytes the tree file should give to the log: what the log lacks now and for the next writes,
-    /// as far as the tree file can spare it.
-    pub fn wanted_by_log(&self) -> u64 {
-        if !self.one_disk {
-            return 0;
-        }
-        let wanted = self.log.lacks_bytes + self.reserve_bytes;
-        wanted.saturating_sub(self.log.free_bytes).min(self.tree.spare_bytes)
     }
 }
 
@@ -305,20 +333,50 @@ impl Shared {
         let space = &self.disk.space;
         let (log, store) = (self.disk.wal.stats(), self.disk.db.stats());
         let on_its_way = self.writes.admission.bytes() * COPIES;
-        let tree_has = store.free_bytes.saturating_sub(store.hole_bytes);
+        let tree_has = store.free_bytes.saturating_sub(store.hole_bytes) + space.reserves.store_bytes();
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
         let free = |dir: &Path| self.config.options.vfs.room(dir).ok().flatten().map(|room| room.free_bytes);
         let (log_free, tree_free) = (free(&self.disk.dir.wal), free(&self.disk.dir.member));
         // If the file system does not report its free space, a refused spare segment shows that it is full.
         let of_log = if space.spare_refused.load(Ordering::Acquire) { 0 } else { u64::MAX };
+        let mut log_disk =
+            Disk::new(log_free.unwrap_or(of_log), space.reserve_bytes + on_its_way, log.room_bytes);
+        // A start begins a new segment, so the room in the present ones cannot replace the log's reserve file.
+        log_disk.lacks_bytes += space.reserves.log_missing_bytes();
+        let tree_wants = space.reserve_bytes + fold + space.deletion_bytes.load(Ordering::Relaxed);
         Needs {
-            log: Disk::new(log_free.unwrap_or(of_log), space.reserve_bytes + on_its_way, log.room_bytes),
-            tree: Disk::new(tree_free.unwrap_or(u64::MAX), space.reserve_bytes + fold, tree_has),
+            log: log_disk,
+            tree: Disk::new(tree_free.unwrap_or(u64::MAX), tree_wants, tree_has),
             one_disk: space.one_disk,
             told: log_free.is_some() && tree_free.is_some(),
             segment_has: log.segment_room_bytes,
             reserve_bytes: space.reserve_bytes,
         }
+    }
+
+    /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that
+    /// the store needs. Otherwise it follows the size of the store, so that a small store holds little.
+    pub fn store_reserve(&self, tight: bool) -> StoreReserve {
+        let (space, needs, store) = (&self.disk.space, self.needs(), self.disk.db.stats());
+        let held = space.reserves.store_bytes();
+        let needed = (held + needs.tree.lacks_bytes).saturating_sub(needs.tree.spare_bytes);
+        // The overlay may grow before the file does.
+        let fold = store.overlay_bytes + store.overlay_bytes.min(space.reserve_bytes);
+        let checkpoint_bytes =
+            fold + (PURGE_HELD_BYTES + store.used_bytes / RESERVE_PART).min(space.reserve_bytes);
+        let deletion = space.deletion_bytes.load(Ordering::Relaxed).min(DELETION_HELD_BYTES_MAX);
+        let useful = (checkpoint_bytes + deletion).next_multiple_of(HELD_STEP_BYTES);
+        let affordable = needed.max(held.saturating_add(needs.ample_bytes()));
+        StoreReserve {
+            bytes: if tight { needed } else { useful.min(affordable) },
+            // On another disk the file is of no use to the log.
+            checkpoint_bytes: if space.one_disk { checkpoint_bytes } else { u64::MAX },
+        }
+    }
+
+    /// Returns the free space of the disk with the least room, and how much must be free there for writes.
+    pub fn present_shortage(&self) -> Shortage {
+        self.shortage_of(&self.needs())
     }
 
     fn shortage_of(&self, needs: &Needs) -> Shortage {

@@ -107,7 +107,13 @@ impl Incoming {
             };
             let (back, pushed) = tokio::task::spawn_blocking(pushing).await.map_err(|e| e.to_string())?;
             self = back;
-            pushed.map_err(|e| e.to_string())?;
+            if let Err(error) = pushed {
+                // No connection continues this transfer, and its file may have filled the disk.
+                return Err(match self.receiver.abandon() {
+                    Ok(()) => error.to_string(),
+                    Err(removal) => format!("{error}; {removal}"),
+                });
+            }
         }
         Ok(self.receiver)
     }

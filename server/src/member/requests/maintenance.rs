@@ -229,6 +229,13 @@ impl Member {
         self.shared.cluster_id
     }
 
+    /// Returns whether the cluster has this member's present name and client URLs.
+    pub(in crate::member) fn is_published(&self) -> bool {
+        let (config, cluster) = (&self.shared.config, self.shared.cluster());
+        let known = cluster.members.get(self.shared.member_id.0).and_then(|m| m.member_attributes.as_ref());
+        known.is_some_and(|known| known.name == config.name && known.client_urls == config.advertise_client)
+    }
+
     /// Publishes the member's name and client URLs through the log (CL-13). A leader also decides the version of a
     /// new cluster before it serves clients.
     pub(in crate::member) async fn publish(&self) -> Result<(), Refusal> {

@@ -22,6 +22,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// The file into which a snapshot is received.
+pub(in crate::member) const SNAPSHOT_FILE: &str = "incoming.tmp";
+
 /// The member's files, and what is known of the disks under them.
 pub(in crate::member) struct Disk {
     pub db: Db,
@@ -40,15 +43,14 @@ pub(in crate::member) struct Disk {
 }
 
 impl Disk {
-    /// `reserve_bytes` stay free on the disk for requests that make room.
-    pub fn new(dir: DataDir, db: Db, wal: Arc<Wal>, overlay_bytes: u64, reserve_bytes: u64) -> Disk {
+    pub fn new(dir: DataDir, db: Db, wal: Arc<Wal>, overlay_bytes: u64, space: Space) -> Disk {
         Disk {
             db,
             wal,
             log_write: LogWrite::default(),
             overlay_bytes,
             checkpoint_failed: AtomicBool::new(false),
-            space: Space::new(reserve_bytes, &dir),
+            space,
             quota: Quota::default(),
             received_store: Mutex::default(),
             dir,
@@ -83,7 +85,7 @@ impl Shared {
 
     /// Returns the file into which a snapshot is received.
     pub fn snapshot_file(&self) -> PathBuf {
-        self.disk.dir.member.join("incoming.tmp")
+        self.disk.dir.member.join(SNAPSHOT_FILE)
     }
 
     /// Ends the member, so that a received snapshot can replace its store.

@@ -13,7 +13,7 @@ mod life;
 mod queues;
 mod raft;
 
-pub(super) use disk::Disk;
+pub(super) use disk::{Disk, SNAPSHOT_FILE};
 pub(super) use life::{Life, spawn};
 pub(super) use queues::{
     CheckpointMessage, Kept, Queues, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage,

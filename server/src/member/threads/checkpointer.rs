@@ -10,15 +10,15 @@
 //! Never     holds up a writer: it works in short steps, and rests between them while no thread waits for a
 //!           checkpoint.
 
-use super::{backlog::Backlog, scrubber::Scrubber};
+use super::{backlog::Backlog, defragment::Defragmentation, scrubber::Scrubber};
 use crate::member::{
     config::{Ended, Level},
-    disk::{quota::Keeper, space::Needs},
+    disk::{quota::Keeper, reserve::Surplus, space::Needs},
     shared::{CheckpointMessage, Shared, StateMessage},
 };
 use cairn_engine::{
     Aim, Error, LogSize, Shrinking,
-    failpoints::{failpoint, returned},
+    failpoints::failpoint,
     io::{Budget, Progress},
     snapshot::SnapshotLimits,
 };
@@ -51,9 +51,11 @@ const LAST_STEP: Duration = Duration::from_millis(500);
 /// A snapshot ends when its reader has stalled for a minute. The oldest one also ends while snapshots pin more than 4
 /// GiB.
 const SNAPSHOTS: SnapshotLimits = SnapshotLimits { stall_ms: 60_000, pinned_bytes: 4 << 30 };
-/// A defragmentation begins with this many checkpoints. Only later checkpoints give space back: the third one frees
-/// what the first one replaced.
-const FOLDS: u32 = 3;
+/// If an overlay finds no room, at most this many checkpoints are made without it before the next try. They free
+/// what the checkpoints before them replaced.
+const REPEATS_MAX: u32 = 4;
+/// Most bytes of the tree file's free space that are given back at a time.
+const GIVEN_BYTES_MAX: u64 = 256 << 20;
 /// Up to this size, the log of a cluster's only member keeps entries for members that may be added.
 const LONE_LOG_BYTES: u64 = 64 << 20;
 
@@ -65,7 +67,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
     // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.
     judge(shared, shared.disk.db.read_space_map().map(drop));
     shared.disk.db.raise_size();
-    let mut patience = LOOK;
+    let mut patience = Duration::ZERO;
     loop {
         let open = shared.queues.checkpointer.drain(&mut messages, patience);
         if !open || shared.failed() {
@@ -94,6 +96,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
     }
     if matches!(shared.life.ended.get(), Some(Ended::Stopped)) {
         judge(shared, last_checkpoint(shared));
+        judge(shared, keep_reserves(shared, Surplus::Free));
     }
     shared.queues.checkpointer.abandon();
 }
@@ -137,9 +140,14 @@ impl Upkeep {
     fn work(&mut self, shared: &Shared, defragments: bool) -> Result<Option<Duration>, Error> {
         self.look_for_directory(shared);
         let db = &shared.disk.db;
+        keep_reserves(shared, Surplus::Keep)?;
         let needs = shared.look_at_room(0);
         let tight = needs.is_tight() || shared.disk.space.is_short();
         db.set_tight(tight);
+        if shared.disk.space.is_short() {
+            // Moving pages takes room first, and holes give the same space back.
+            db.stop_shrinking();
+        }
         let mut step = Step::begin();
         let spare = prepare_spare(shared, &needs);
         let mut rest = step.rest();
@@ -152,9 +160,7 @@ impl Upkeep {
                 self.retry = Instant::now() + FULL_RETRY;
             }
             made?;
-        }
-        if tight {
-            give_back(shared, &needs)?;
+            keep_reserves(shared, Surplus::Keep)?;
         }
         self.wanted |= self.quota.look(shared);
         db.note_readers(shared.now_ms());
@@ -213,20 +219,32 @@ fn prepare_spare(shared: &Shared, needs: &Needs) -> Result<Progress, Error> {
     spare
 }
 
-/// Moves room between the log and the tree file on a disk that is nearly full: each gives the other what it can.
-fn give_back(shared: &Shared, needs: &Needs) -> Result<(), Error> {
-    if needs.wants_spares() {
-        shared.disk.wal.give_back_spares()?;
+/// Brings the reserve files to their sizes. On a nearly full disk, the log and the tree file first give back what they
+/// do not use, so that the room serves whichever needs it next.
+pub(super) fn keep_reserves(shared: &Shared, surplus: Surplus) -> Result<(), Error> {
+    let space = &shared.disk.space;
+    space.set_deletion_bytes(shared.reads.reader.deletion_bytes()?);
+    let needs = shared.look_at_room(0);
+    let tight = needs.is_tight() || space.is_short();
+    if tight {
+        release(shared, tight)?;
+        if needs.wants_spares() || space.reserves.log_missing_bytes() > 0 {
+            shared.disk.wal.give_back_spares()?;
+        }
+        shared.disk.db.give_back(shared.now_ms(), GIVEN_BYTES_MAX)?;
     }
-    if needs.wanted_by_log() > 0 {
-        shared.disk.db.give_back(shared.now_ms(), needs.wanted_by_log())?;
+    let surplus = if tight { Surplus::Free } else { surplus };
+    if let Some(error) = space.reserves.fit(shared.store_reserve(tight), surplus) {
+        let advice = "the member may not start on a full disk: mend the cause, and start it again";
+        let fields = [("error", error.to_string()), ("advice", advice.to_owned())];
+        shared.log(Level::Warn, "cannot keep a reserve of disk space", &fields);
     }
     Ok(())
 }
 
 /// How fast a checkpoint is made. `Hurried` is for callers that wait.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pace {
+pub(super) enum Pace {
     Hurried,
     /// The thread rests after each step. A new message ends the rests, and so does a large backlog.
     Rested,
@@ -246,18 +264,44 @@ impl Step {
 }
 
 /// Makes one whole checkpoint, and releases the log segments that are no longer needed. If there is no room for it,
-/// the log gives up its spare segments.
-fn checkpoint(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
-    let mut folded = fold(shared, pace);
-    if matches!(folded, Err(Error::NoSpace { .. })) && shared.disk.wal.give_back_spares()? > 0 {
-        folded = fold(shared, pace);
+/// frees what can be freed and tries once more.
+pub(super) fn checkpoint(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
+    let mut folded = fold(shared, pace, tight);
+    if matches!(folded, Err(Error::NoSpace { .. })) {
+        free_for_fold(shared)?;
+        folded = fold(shared, Pace::Hurried, true);
     }
     shared.disk.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
     say_failed(shared, folded.as_ref().err());
     folded?;
+    confirm(shared, tight)
+}
+
+/// Frees all the space that the log and the tree file can do without, after a checkpoint found no room.
+fn free_for_fold(shared: &Shared) -> Result<(), Error> {
+    let db = &shared.disk.db;
+    shared.disk.space.set_fold_waits(true);
+    db.set_tight(true);
+    db.stop_shrinking();
+    for _ in 0..REPEATS_MAX {
+        match db.repeat_checkpoint() {
+            Ok(true) => confirm(shared, true)?,
+            Ok(false) => break,
+            // The next one purges less.
+            Err(Error::NoSpace { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    shared.disk.wal.give_back_spares()?;
+    keep_reserves(shared, Surplus::Free)
+}
+
+/// Makes the newest checkpoint durable, releases the log behind it, and wakes the thread that waits for it.
+pub(super) fn confirm(shared: &Shared, tight: bool) -> Result<(), Error> {
     // The log may release what the previous checkpoint has only when this one is durable.
     shared.disk.db.confirm()?;
     release(shared, tight)?;
+    failpoint("raftAfterWALRelease");
     shared.disk.db.raise_size();
     // The state's thread may wait for a smaller overlay, or its purge for this checkpoint.
     shared.queues.overlay_room.extend([()]);
@@ -278,7 +322,7 @@ fn say_failed(shared: &Shared, error: Option<&Error>) {
 }
 
 /// Folds the frozen overlay in steps.
-fn fold(shared: &Shared, pace: Pace) -> Result<(), Error> {
+fn fold(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
     let (begin, written) = (Instant::now(), shared.disk.db.stats().bytes_written);
     let mut rested = Duration::ZERO;
     shared.disk.db.log_durable(shared.disk.wal.durable().last_index);
@@ -291,9 +335,9 @@ fn fold(shared: &Shared, pace: Pace) -> Result<(), Error> {
         }
         if pace == Pace::Rested {
             // The log grows meanwhile, and needs its next segment.
-            match shared.disk.wal.prepare_spare(STEP) {
-                Ok(_) | Err(Error::NoSpace { .. }) => {}
-                Err(error) => return Err(error),
+            match (!tight).then(|| shared.disk.wal.prepare_spare(STEP)) {
+                None | Some(Ok(_) | Err(Error::NoSpace { .. })) => {}
+                Some(Err(error)) => return Err(error),
             }
             if Backlog::of(shared).allows_rest() {
                 let rest = Instant::now();
@@ -338,84 +382,20 @@ fn checkpoint_for_good(shared: &Shared, waiters: Vec<oneshot::Sender<()>>) -> Re
     Ok(())
 }
 
-/// Releases log segments. On a disk that is nearly full it keeps none for followers that are a little behind: they
-/// get a snapshot. Nor does a member with a large log and no followers.
+/// Releases log segments. On a disk that is nearly full it keeps few for followers that are a little behind. A member
+/// without followers keeps none then, nor if its log is large.
 fn release(shared: &Shared, tight: bool) -> Result<(), Error> {
     let applied = shared.raft.applied_index.load(Ordering::Acquire);
-    let unused = shared.cluster().members.iter().count() == 1
-        && shared.disk.wal.stats().segments_bytes > LONE_LOG_BYTES;
-    let for_followers = if tight || unused { 0 } else { shared.config.catch_up_entries };
-    let kept = applied.saturating_sub(for_followers).min(shared.peers.log_floor());
-    shared.disk.wal.release(shared.disk.db.log_floor().min(kept))?;
-    failpoint("raftAfterWALRelease");
+    let wal = &shared.disk.wal;
+    let for_followers = applied.saturating_sub(shared.config.catch_up_entries);
+    let floor = if shared.cluster().members.iter().count() == 1 {
+        if tight || wal.stats().log_bytes > LONE_LOG_BYTES { applied } else { for_followers }
+    } else if tight {
+        for_followers.max(wal.floor_within(shared.disk.space.log_bytes_max()))
+    } else {
+        for_followers
+    };
+    wal.release(shared.disk.db.log_floor().min(floor).min(shared.peers.log_floor()))?;
+    shared.disk.space.reserves.refill_log();
     Ok(())
-}
-
-/// Folds everything, and makes the file as small as its goal, or as small as its readers allow. Writers and readers
-/// continue meanwhile: this consists of ordinary checkpoints with other work between them.
-#[derive(Default)]
-struct Defragmentation {
-    waiters: Vec<oneshot::Sender<Result<(), String>>>,
-    folds_left: u32,
-}
-
-impl Defragmentation {
-    fn ask(&mut self, to: oneshot::Sender<Result<(), String>>) {
-        self.waiters.push(to);
-        self.folds_left = FOLDS;
-    }
-
-    fn is_asked(&self) -> bool {
-        !self.waiters.is_empty()
-    }
-
-    /// Makes one checkpoint towards the goal, if a caller has asked for a defragmentation.
-    fn step(&mut self, shared: &Shared) -> Result<Progress, Error> {
-        if self.waiters.is_empty() {
-            return Ok(Progress::Done);
-        }
-        if let Some(why) = self.planted() {
-            self.answer(&Err(why));
-            return Ok(Progress::Done);
-        }
-        let result = self.checkpoint(shared);
-        if let Ok(Progress::More) = result {
-            return result;
-        }
-        self.answer(&result.clone().map(drop).map_err(|e| e.to_string()));
-        result
-    }
-
-    /// Returns the error that a test has planted.
-    fn planted(&self) -> Option<String> {
-        if self.folds_left == FOLDS {
-            failpoint("defragBeforeCopy");
-            return returned("defragOpenFileError");
-        }
-        returned("defragdbFail")
-    }
-
-    fn answer(&mut self, result: &Result<(), String>) {
-        for to in self.waiters.drain(..) {
-            // The caller may be gone.
-            to.send(result.clone()).ok();
-        }
-    }
-
-    fn checkpoint(&mut self, shared: &Shared) -> Result<Progress, Error> {
-        if self.folds_left > 0 {
-            self.folds_left -= 1;
-            checkpoint(shared, Pace::Hurried, false)?;
-            return Ok(Progress::More);
-        }
-        if shared.disk.db.shrink(shared.now_ms(), Aim::Goal)? == Shrinking::Checkpoint {
-            checkpoint(shared, Pace::Hurried, false)?;
-            return Ok(Progress::More);
-        }
-        // No more space can be given back. One more checkpoint records that, so that a restart knows it.
-        failpoint("defragBeforeRename");
-        shared.disk.db.lower_size();
-        checkpoint(shared, Pace::Hurried, false)?;
-        Ok(Progress::Done)
-    }
 }

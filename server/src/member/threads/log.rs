@@ -44,10 +44,12 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
 
 fn sync(shared: &Shared) {
     let started = Instant::now();
+    let mut failures: u32 = 0;
     loop {
         match shared.writing_log(Wal::sync) {
             Ok(point) => {
                 shared.disk.space.set_log_waits(false);
+                shared.disk.space.reserves.log_failed(0);
                 shared.observer.wal_synced(started.elapsed().as_secs_f64());
                 shared
                     .raft
@@ -60,6 +62,11 @@ fn sync(shared: &Shared) {
                 shared.queues.replica.push(Input::Durable { batch: point.batch_no.0 }.into()).ok();
                 return;
             }
+            // The next try may take room from the reserve.
+            Err(Error::NoSpace { .. }) if failures == 0 => {
+                failures = 1;
+                shared.disk.space.reserves.log_failed(failures);
+            }
             // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
             Err(error @ Error::NoSpace { .. }) => {
                 shared.disk.space.set_log_waits(true);
@@ -70,6 +77,8 @@ fn sync(shared: &Shared) {
                     return shared.fail(error);
                 }
                 std::thread::sleep(FULL_RETRY);
+                failures = failures.saturating_add(1);
+                shared.disk.space.reserves.log_failed(failures);
             }
             Err(error) => return shared.fail_on_files(error),
         }

@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A defragmentation: folds everything, and makes the tree file as small as its goal, its readers and its disk allow.
+//!
+//! Owns      the callers that wait for it, its phases, and its answer.
+//! Holds     1. it consists of ordinary checkpoints with other work between them, so writers and readers continue;
+//!           2. the size of the file bounds the number of checkpoints;
+//!           3. on a full disk it moves no pages, and gives the free ones back as holes. It fails only if the changes
+//!              in memory do not fit.
+//! Never     has a thread: the checkpointer calls it.
+
+use super::checkpointer::{Pace, checkpoint, confirm, keep_reserves};
+use crate::member::{config::Level, disk::reserve::Surplus, shared::Shared};
+use cairn_engine::{
+    Aim, Error, Shrinking,
+    failpoints::{failpoint, returned},
+    io::Progress,
+};
+use tokio::sync::oneshot;
+
+/// A defragmentation begins with this many checkpoints. Only later checkpoints give space back: the third one frees
+/// what the first one replaced.
+const FOLDS: u32 = 3;
+/// This many checkpoints may move pages, and one more for each `BYTES_A_MOVE` of the file.
+const MOVES_MIN: u64 = 64;
+const BYTES_A_MOVE: u64 = 1 << 20;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Defragmentation {
+    waiters: Vec<oneshot::Sender<Result<(), String>>>,
+    folds_left: u32,
+    /// The checkpoints that were made to move pages, and their bound.
+    moves: u64,
+    moves_max: u64,
+}
+
+impl Defragmentation {
+    pub fn ask(&mut self, to: oneshot::Sender<Result<(), String>>) {
+        self.waiters.push(to);
+        (self.folds_left, self.moves, self.moves_max) = (FOLDS, 0, 0);
+    }
+
+    pub fn is_asked(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
+    /// Makes one checkpoint towards the goal, if a caller has asked for a defragmentation.
+    pub fn step(&mut self, shared: &Shared) -> Result<Progress, Error> {
+        if self.waiters.is_empty() {
+            return Ok(Progress::Done);
+        }
+        if let Some(why) = self.planted() {
+            self.answer(&Err(why));
+            return Ok(Progress::Done);
+        }
+        let result = self.checkpoint(shared);
+        match &result {
+            Ok(Progress::More) => {}
+            Ok(Progress::Done) => self.answer(&Ok(())),
+            Err(Error::NoSpace { .. }) => self.answer(&Err(format!(
+                "cannot defragment: {}; nothing is lost: free some space there, and the member continues by itself",
+                shared.present_shortage()
+            ))),
+            Err(error) => self.answer(&Err(error.to_string())),
+        }
+        result
+    }
+
+    /// Returns the error that a test has planted.
+    fn planted(&self) -> Option<String> {
+        if self.folds_left == FOLDS {
+            failpoint("defragBeforeCopy");
+            return returned("defragOpenFileError");
+        }
+        returned("defragdbFail")
+    }
+
+    fn answer(&mut self, result: &Result<(), String>) {
+        for to in self.waiters.drain(..) {
+            // The caller may be gone.
+            to.send(result.clone()).ok();
+        }
+    }
+
+    fn checkpoint(&mut self, shared: &Shared) -> Result<Progress, Error> {
+        if self.folds_left > 0 {
+            self.folds_left -= 1;
+            fold(shared)?;
+            return Ok(Progress::More);
+        }
+        if self.move_pages(shared)? == Progress::More {
+            return Ok(Progress::More);
+        }
+        // No more space can be given back. One more checkpoint records that, so that a restart knows it.
+        failpoint("defragBeforeRename");
+        shared.disk.db.lower_size();
+        checkpoint(shared, Pace::Hurried, false)?;
+        keep_reserves(shared, Surplus::Free)?;
+        Ok(Progress::Done)
+    }
+
+    /// Makes one checkpoint that empties the tail of the file, unless that is done or cannot be done.
+    fn move_pages(&mut self, shared: &Shared) -> Result<Progress, Error> {
+        let db = &shared.disk.db;
+        if self.moves == 0 {
+            self.moves_max = MOVES_MIN + db.stats().file_bytes / BYTES_A_MOVE;
+        }
+        if db.shrink(shared.now_ms(), Aim::Goal)? != Shrinking::Checkpoint {
+            return Ok(Progress::Done);
+        }
+        let is_full = shared.disk.space.is_short();
+        if is_full || self.moves == self.moves_max {
+            db.stop_shrinking();
+            let reason = if is_full { "the disk has no room to move pages" } else { "its tail stays in use" };
+            let fields = [("reason", reason.to_owned()), ("checkpoints", self.moves.to_string())];
+            shared.log(
+                Level::Info,
+                "the tree file keeps its length, and its free pages become holes",
+                &fields,
+            );
+            return Ok(Progress::Done);
+        }
+        self.moves += 1;
+        checkpoint(shared, Pace::Hurried, false)?;
+        Ok(Progress::More)
+    }
+}
+
+/// Makes one checkpoint, also in a store without new commits. Only further checkpoints free the pages and the log
+/// that the newest one replaced.
+fn fold(shared: &Shared) -> Result<(), Error> {
+    let db = &shared.disk.db;
+    let before = db.stats().checkpoints;
+    checkpoint(shared, Pace::Hurried, false)?;
+    if db.stats().checkpoints == before && db.repeat_checkpoint()? {
+        confirm(shared, false)?;
+    }
+    Ok(())
+}
