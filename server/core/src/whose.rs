@@ -31,6 +31,13 @@ use std::{
     sync::Arc,
 };
 
+/// The directory in which a command such as a restore builds a member. It becomes `member` when it is complete.
+pub const UNFINISHED_DIR: &str = "member.partial";
+/// The file in that directory that has the command line.
+pub const UNFINISHED_COMMAND: &str = "COMMAND";
+/// The file that marks a separate log directory while such a command fills it. It has the path of the data directory.
+pub const UNFINISHED_LOG: &str = "PARTIAL";
+
 /// The name of the old store until its directory is empty.
 const GIVEN_UP: &str = "engine.db.given-up";
 

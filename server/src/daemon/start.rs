@@ -28,7 +28,7 @@ use crate::{
     value::format_duration,
     whose,
 };
-use cairn_core::boot::BootError;
+use cairn_core::{boot::BootError, whose::UNFINISHED_DIR};
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -50,6 +50,7 @@ pub(super) async fn start(
     super::adopt::restored(&config.member, log)
         .map_err(|text| not_started(log, ExitStatus::DataForeign, &text))?;
     keep_to_owner(&config, log)?;
+    warn_of_leftover(&config, log);
     let (secure, reach) = open_tls(&config, log)?;
     let refused = |text: String| not_started(log, ExitStatus::Refused, &text);
     let config = whose::look(config, &reach, log).await.map_err(refused)?;
@@ -206,6 +207,15 @@ fn keep_to_owner(config: &Config, log: &Log) -> Result<(), End> {
         );
         not_started(log, ExitStatus::DataUnreadable, &text)
     })
+}
+
+/// Warns about an interrupted restore beside a member. Without a member, the start is refused.
+fn warn_of_leftover(config: &Config, log: &Log) {
+    let partial = config.data_dir.join(UNFINISHED_DIR);
+    if partial.exists() {
+        let message = "an interrupted restore has left a directory; this member does not have its data";
+        log.warn(message, &[("path", partial.display().to_string().into())]);
+    }
 }
 
 /// Defragments the store at start if that frees enough space (DD-8).
