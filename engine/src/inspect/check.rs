@@ -9,7 +9,7 @@
 //!              proves nothing, and is not reported.
 //! Never     repairs.
 
-use super::{Position, Store};
+use super::{Origin, Position, Store};
 use crate::error::{Corruption, Error, Result};
 use crate::format::slot::{self, SLOTS, Slot};
 use crate::format::superblock::SUPERBLOCKS;
@@ -90,6 +90,9 @@ impl Store {
     /// # Errors
     /// If the map cannot be read.
     pub fn used_runs(&self) -> Result<Option<Vec<(u64, u64)>>> {
+        if let Origin::Copy { used_runs } = &self.origin {
+            return Ok(used_runs.clone());
+        }
         let read = |page: PageId, out: &mut [u8]| self.file.read(page, out);
         let (uuid, slot) = (self.superblock().uuid, previous(self.slot()));
         let loaded = space::load(uuid, slot, [None, None], self.file_pages(), read, || Ok(Vec::new()));

@@ -3,7 +3,7 @@
 //!
 //! Owns      the reading of the newest checkpoint without the store's lock, and the rule that tells damage from a
 //!           page that the writer has reused meanwhile.
-//! Holds     1. no file is opened for writing, made, locked or synced;
+//! Holds     1. no file of the store is opened for writing, made, locked or synced;
 //!           2. an error in checkpoint `n` is damage only if the ring afterwards still has slot `n`, byte for byte,
 //!              and no slot above `n + 2`. By invariant I3 the writer does not reuse any page of `n` before that;
 //!           3. data that was read whole is true, even if the writer has moved on: a reused page has another birth
@@ -11,11 +11,13 @@
 //! Never     reads a log. A caller that has the log can apply it on top, in memory.
 
 mod check;
+mod copy;
 mod memory;
 mod page;
 mod scrub;
 
 pub use check::{Findings, Keys};
+pub use copy::CheckpointCopy;
 pub use page::{ExtentLook, Role};
 
 use std::path::{Path, PathBuf};
@@ -54,6 +56,16 @@ pub struct Store {
     pages: u64,
     trees: Arc<Trees>,
     checkpoint: Arc<Checkpoint>,
+    origin: Origin,
+}
+
+/// Where the pages of a [`Store`] come from.
+enum Origin {
+    TreeFile,
+    /// A [`CheckpointCopy`]. It has only the trees, so the space map was read before.
+    Copy {
+        used_runs: Option<Vec<(u64, u64)>>,
+    },
 }
 
 /// The content of one of the four positions in the ring of commit slots.
@@ -136,6 +148,7 @@ impl Store {
                 pages,
                 trees,
                 checkpoint,
+                origin: Origin::TreeFile,
             });
         }
     }
@@ -212,6 +225,9 @@ impl Store {
     /// # Errors
     /// As [`Store::open`], for the trees of that checkpoint.
     pub fn before(&self, seq: u64) -> Result<Option<Store>> {
+        if matches!(self.origin, Origin::Copy { .. }) {
+            return Ok(None);
+        }
         let slot = self.ring.whole(seq).filter(|slot| slot.seq < self.slot.seq);
         let Some(slot) = slot.filter(|slot| slot.high_water <= self.pages).cloned() else { return Ok(None) };
         let uuid = self.superblock.uuid;
@@ -227,6 +243,7 @@ impl Store {
             pages: self.pages,
             trees: Arc::clone(&self.trees),
             checkpoint,
+            origin: Origin::TreeFile,
         }))
     }
 
@@ -255,6 +272,9 @@ impl Store {
     /// # Errors
     /// If the ring cannot be read.
     pub fn is_overtaken(&self) -> Result<bool> {
+        if matches!(self.origin, Origin::Copy { .. }) {
+            return Ok(false);
+        }
         let now = Ring::read(&self.file, self.superblock.uuid)?;
         let place = (self.slot.seq % SLOTS) as usize;
         let kept = now.positions[place].bytes == self.ring.positions[place].bytes;
