@@ -4,7 +4,14 @@
 //! Holds     1. a restored daemon gives the same answers as the copied one, to the last field, and accepts new
 //!              writes;
 //!           2. a backup contains everything that was acknowledged before it began.
-//! Never     reads a file itself.
+//! Never     reads a store or a log itself.
+
+#[path = "engine/interrupted.rs"]
+mod interrupted;
+#[path = "engine/recover.rs"]
+mod recover;
+#[path = "engine/support.rs"]
+mod support;
 
 use std::path::Path;
 use std::process::Command;

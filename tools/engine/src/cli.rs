@@ -19,7 +19,7 @@ Exit status:
 /// Looks at the files of a Cairn member, copies and repairs them.
 ///
 /// DIR is a data directory, its `member` directory, or the directory that holds `engine.db`. Commands
-/// that only look accept a backup too. The member may be running: these commands lock and write nothing,
+/// that only look accept a backup too. The member may be running: these commands never block it,
 /// follow its newest checkpoint, and do not report its normal writes as damage.
 /// `dump`, `get`, `stats` and `export` show the newest checkpoint and the log that follows it. Together
 /// they hold everything that the member has acknowledged.
@@ -95,8 +95,8 @@ pub enum Command {
     /// Copy a member to a file: its newest checkpoint, and the log that follows it
     ///
     /// The member may run, and is not slowed or blocked. The backup holds everything that the member
-    /// acknowledged before the command began. Every page is checked on the way. If the member writes faster
-    /// than the copy reads, the copy begins again, and gives up after five attempts.
+    /// acknowledged before the command began. Every page is checked on the way. If the member writes over
+    /// pages before they are read, the command needs space for a second copy beside FILE while it runs.
     #[command(verbatim_doc_comment)]
     Backup(Backup),
 
@@ -142,14 +142,15 @@ pub enum Command {
     ///
     /// Writes all keys, now or at an older revision with --at, each with its revisions, version and lease.
     /// With --history it writes all stored changes since the last compaction. The member may run: all lines
-    /// show one revision. Members and users are not exported.
+    /// show one revision. The first line has the present users, with the hashes of their passwords, and the
+    /// roles. Members are not exported.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
     Export(Export),
 
     /// Make a data directory from an export
     ///
-    /// A member started on it is a new cluster of one, with the revisions, versions and leases of the
-    /// export. This works on files, not through a running server, because a server would assign new
+    /// A member started on it is a new cluster of one, with the revisions, versions, leases, users and roles
+    /// of the export. This works on files, not through a running server, because a server would assign new
     /// revisions.
     #[command(verbatim_doc_comment)]
     Import(Import),

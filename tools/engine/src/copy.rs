@@ -50,6 +50,12 @@ impl AtRest {
     }
 }
 
+/// Returns true if a member runs in `dir`. If none does, this holds a shared lock for one system call.
+pub fn is_running(dir: &Path) -> bool {
+    let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+    LOCKS.iter().any(|name| File::open(dir.join(name)).is_ok_and(is_locked))
+}
+
 /// Copies a file. Blocks of zeros become holes.
 pub fn file(from: &Path, to: &Path) -> Outcome<()> {
     let mut source = File::open(from).map_err(|e| Failure::io("open", from, &e))?;

@@ -3,7 +3,7 @@
 //!
 //! Owns      the choice of the command, and the exit status for its outcome.
 //! Holds     1. the exit status is 0 for sound, 1 for damage found, 2 for "could not look", 64 for a wrong command
-//!              line, and never anything else;
+//!              line, and never anything else unless a signal ends the command;
 //!           2. results go to standard output, all else to standard error.
 //! Never     writes below a directory that it only looks at.
 
@@ -11,12 +11,16 @@ pub mod bytes;
 pub mod cli;
 mod commands;
 mod copy;
+mod interrupt;
 mod kind;
 mod load;
 mod outcome;
 mod output;
+mod partial;
 mod place;
 pub mod progress;
+mod shell;
+mod spool;
 mod target;
 pub mod tasks;
 
@@ -37,18 +41,28 @@ pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(refused) => return refuse(&refused),
     };
     let mut output = Output::new(cli.json);
-    let done = command(&cli.command, &mut output);
-    let done = done.and_then(|verdict| output.flush().map(|()| verdict));
-    match done {
-        Ok(verdict) => verdict.exit_code(),
-        Err(failure) => {
-            // Flush first, so that earlier output comes before the error. If the flush fails, the closed output is
-            // the reason to report.
-            let flushed = output.flush();
-            let failure = if flushed.is_err() { Failure::OutputClosed } else { failure };
-            failure.tell();
-            failure.exit_code()
-        }
+    let makes_files = makes_files(&cli.command);
+    let ready = if makes_files { interrupt::handle_signals() } else { Ok(()) };
+    let done = ready.and_then(|()| command(&cli.command, &mut output));
+    // Flush first, so that earlier output comes before an error.
+    let failure = match (done, output.flush()) {
+        (Ok(verdict), Ok(())) => return verdict.exit_code(),
+        (_, Err(Failure::OutputClosed)) => Failure::OutputClosed,
+        (Err(failure), _) | (Ok(_), Err(failure)) => failure,
+    };
+    failure.tell();
+    if makes_files && matches!(failure, Failure::Damage(_) | Failure::Unable(_)) {
+        eprintln!("engine: {}", interrupt::line_after_failure());
+    }
+    failure.exit_code()
+}
+
+fn makes_files(command: &Command) -> bool {
+    match command {
+        Command::Backup(_) | Command::Restore(_) | Command::Defrag(_) => true,
+        Command::Import(_) | Command::Surgery(_) => true,
+        Command::Export(args) => commands::export::file_of(args).is_some(),
+        _ => false,
     }
 }
 
@@ -83,7 +97,11 @@ fn refuse(refused: &clap::Error) -> ExitCode {
     let printed = refused.print();
     match (asked, printed) {
         (true, Ok(())) => ExitCode::SUCCESS,
-        (true, Err(_)) => ExitCode::from(outcome::COULD_NOT_LOOK),
+        (true, Err(error)) => {
+            let failure = output::write_failure(&error);
+            failure.tell();
+            failure.exit_code()
+        }
         (false, _) => ExitCode::from(outcome::WRONG_USAGE),
     }
 }

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use crate::bytes::is_hidden;
 use crate::outcome::{Failure, Outcome};
+use crate::spool::Spool;
 
 /// A table takes its column widths from this many first rows.
 const MEASURED_ROWS: usize = 512;
@@ -42,6 +43,8 @@ pub struct Output {
     to: BufWriter<Stdout>,
     pub json: bool,
     colour: bool,
+    /// While this is set, it takes all output.
+    held: Option<Spool>,
     /// While this is set, it takes the last JSON in place of standard output.
     pub kept: Option<serde_json::Value>,
 }
@@ -51,7 +54,7 @@ impl Output {
         let stdout = io::stdout();
         let colour =
             stdout.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour, kept: None }
+        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour, held: None, kept: None }
     }
 
     /// Returns the text in a colour, or plain if colour is off.
@@ -65,7 +68,31 @@ impl Output {
     }
 
     pub fn raw(&mut self, bytes: &[u8]) -> Outcome<()> {
-        self.to.write_all(bytes).map_err(|e| closed(&e))
+        match self.held.as_mut().map(|spool| spool.push(bytes)) {
+            None => self.to.write_all(bytes).map_err(|e| write_failure(&e)),
+            Some(Ok(())) => Ok(()),
+            // Without temporary space the command continues, and only loses the chance to begin again.
+            Some(Err(_)) => self.release(),
+        }
+    }
+
+    /// Holds back all further output until [`release`](Output::release).
+    pub fn hold(&mut self) {
+        self.held = Some(Spool::default());
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.held.is_some()
+    }
+
+    /// Forgets the output that was held back, and prints further output at once.
+    pub fn discard(&mut self) {
+        self.held = None;
+    }
+
+    /// Prints the output that was held back.
+    pub fn release(&mut self) -> Outcome<()> {
+        self.held.take().map_or(Ok(()), |spool| spool.drain(&mut self.to)).map_err(|e| write_failure(&e))
     }
 
     /// Prints one JSON value on a line of its own.
@@ -79,7 +106,7 @@ impl Output {
     }
 
     pub fn flush(&mut self) -> Outcome<()> {
-        self.to.flush().map_err(|e| closed(&e))
+        self.to.flush().map_err(|e| write_failure(&e))
     }
 }
 
@@ -99,7 +126,7 @@ fn visible(json: String) -> String {
     out
 }
 
-fn closed(error: &io::Error) -> Failure {
+pub fn write_failure(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::OutputClosed,
         _ => Failure::Unable(format!("cannot write the output: {error}")),

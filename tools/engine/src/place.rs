@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairn_core::whose::UNFINISHED_DIR;
 use cairn_engine::io::Vfs;
 use cairn_engine::snapshot::BackupFiles;
 
@@ -84,6 +85,13 @@ impl Place {
     fn find_dir(dir: &Path, wal_dir: Option<&Path>) -> Outcome<Place> {
         if let Some(log) = wal_dir.filter(|log| !log.is_dir()) {
             return Err(Failure::Unable(format!("{} is no directory", log.display())));
+        }
+        if dir.ends_with(UNFINISHED_DIR) || dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists()
+        {
+            return Err(Failure::Unable(format!(
+                "{} is unfinished: the command that makes it still runs, or must be repeated",
+                dir.display()
+            )));
         }
         let candidates = [dir.to_path_buf(), dir.join("member")];
         let Some(store) = candidates.into_iter().find(|dir| dir.join(STORE_FILE).is_file()) else {

@@ -1,21 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A new data directory: built under a temporary name, and renamed once it is complete.
 //!
-//! Owns      `member.partial` in the given directory, which becomes `member` in the end.
+//! Owns      `member.partial` in the given directory, which becomes `member` in the end; the mark in a separate log
+//!           directory; and the lock that tells a running command from a leftover.
 //! Holds     1. a directory that has a member is refused before anything is written;
-//!           2. `member` exists only if it is whole and durable; a failed command leaves nothing.
-//! Never     touches files that it did not make.
+//!           2. `member` exists only if it is whole and durable;
+//!           3. an interrupted command leaves `member.partial`, so that no member starts empty there. The next
+//!              command takes it over;
+//!           4. a failed command leaves the directory as it found it: missing, empty, or marked as unfinished.
+//! Never     touches files that no such command made.
 
-use std::fs::{self, DirBuilder};
-use std::io::{ErrorKind, Read};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::{self, Read, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use cairn_core::whose::{UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
 use cairn_engine::InstallId;
 use cairn_engine::wal::WalOptions;
 
 use crate::commands::vfs;
+use crate::interrupt::{self, Stage};
 use crate::outcome::{Failure, Outcome};
+use crate::partial::parent_of;
+use crate::shell;
 
 /// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the log does,
 /// because log files have names like etcd's.
@@ -30,55 +39,68 @@ pub struct Target {
     /// The directory of the log, if it is outside the data directory.
     log: Option<PathBuf>,
     made_dir: bool,
+    /// An earlier command was interrupted here.
+    resumed: bool,
     done: bool,
+    /// The lock on `dir`.
+    _lock: File,
 }
 
 impl Target {
     /// Begins a data directory in `dir`, and creates `dir` if it is missing.
     pub fn begin(dir: &Path) -> Outcome<Target> {
-        let member = dir.join("member");
-        if member.exists() {
-            return Err(Failure::Unable(format!(
-                "{} has a member already: name a directory that has none",
-                dir.display()
-            )));
+        refuse_member(dir)?;
+        let partial = dir.join(UNFINISHED_DIR);
+        let (made_dir, resumed) = (!dir.exists(), partial.exists());
+        if partial.is_symlink() {
+            return Err(Failure::Unable(format!("{} is a symbolic link: remove it", partial.display())));
         }
-        let made_dir = !dir.exists();
-        let vfs = vfs();
-        vfs.create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
-        let partial = dir.join("member.partial");
-        let target = Target { dir: dir.to_path_buf(), partial, log: None, made_dir, done: false };
-        if let Err(error) = DirBuilder::new().mode(DIR_MODE).create(&target.partial) {
-            let shown = target.partial.display().to_string();
-            let failure = match error.kind() {
-                ErrorKind::AlreadyExists => Failure::Unable(format!(
-                    "{shown} exists: another command is running or was interrupted; remove it if none is running"
-                )),
-                _ => Failure::io("make", &target.partial, &error),
-            };
-            // Another command made `member.partial`, so dropping this target must not remove it.
-            std::mem::forget(target);
-            return Err(failure);
+        let parent = parent_of(dir);
+        if !parent.exists() {
+            vfs().create_dir(parent).map_err(|e| Failure::io("make", dir, &e))?;
         }
-        target.mark()?;
+        let mut stage = interrupt::stage();
+        // Both directories are made at once, so that `dir` is not seen empty.
+        let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&partial);
+        made.map_err(|e| Failure::io("make", &partial, &e))?;
+        let _lock = lock(dir)?;
+        *stage = Stage::UnfinishedDir(dir.to_path_buf());
+        drop(stage);
+        let target =
+            Target { dir: dir.to_path_buf(), partial, log: None, made_dir, resumed, done: false, _lock };
+        // Another command may have finished before the lock was taken.
+        refuse_member(dir)?;
+        target.prepare().map_err(|e| Failure::io("prepare", &target.partial, &e))?;
         Ok(target)
     }
 
-    /// Puts the log into `dir` if there is one. It must be empty or missing.
+    fn prepare(&self) -> io::Result<()> {
+        clear(&self.partial, UNFINISHED_COMMAND)?;
+        write_synced(&self.partial.join(UNFINISHED_COMMAND), shell::own_command().as_bytes())?;
+        write_synced(&self.partial.join(MARK), b"")?;
+        vfs().sync_dir(&self.partial)?;
+        // Both exist already. These calls make their names durable.
+        vfs().create_dir(&self.partial)?;
+        vfs().create_dir(&self.dir)
+    }
+
+    /// Puts the log into `dir` if there is one. It must be missing, empty, or left by an interrupted command that
+    /// made the same data directory.
     pub fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<Target> {
         let Some(dir) = dir.filter(|dir| *dir != self.dir.join("member/wal")) else { return Ok(self) };
         vfs().create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
-        if fs::read_dir(dir).map_err(|e| Failure::io("list", dir, &e))?.next().is_some() {
+        let owner = fs::canonicalize(&self.dir).map_err(|e| Failure::io("find", &self.dir, &e))?;
+        let (owner, mark) = (owner.as_os_str().as_bytes(), dir.join(UNFINISHED_LOG));
+        let files = fs::read_dir(dir).map_err(|e| Failure::io("list", dir, &e))?.count();
+        // A command that was killed while it wrote the mark has left it empty.
+        let is_leftover = fs::read(&mark).is_ok_and(|named| named == owner || named.is_empty() && files == 1);
+        if files > 0 && !is_leftover {
             return Err(Failure::Unable(format!("{} is not empty: name an empty --wal-dir", dir.display())));
         }
         self.log = Some(dir.to_path_buf());
+        let marked = clear(dir, UNFINISHED_LOG).and_then(|()| write_synced(&mark, owner));
+        marked.and_then(|()| vfs().sync_dir(dir)).map_err(|e| Failure::io("prepare", dir, &e))?;
         Ok(self)
-    }
-
-    fn mark(&self) -> Outcome<()> {
-        let path = self.partial.join(MARK);
-        let made = fs::File::create_new(&path).and_then(|file| file.sync_all());
-        made.and_then(|()| vfs().sync_dir(&self.partial)).map_err(|e| Failure::io("make", &path, &e))
     }
 
     /// The directory for the new store.
@@ -94,27 +116,91 @@ impl Target {
     /// Renames the finished directory to `member`.
     pub fn finish(mut self) -> Outcome<()> {
         let (vfs, member) = (vfs(), self.dir.join("member"));
-        let named = vfs.sync_dir(&self.partial).and_then(|()| vfs.rename(&self.partial, &member));
-        named.and_then(|()| vfs.sync_dir(&self.dir)).map_err(|e| Failure::io("name", &member, &e))?;
+        let failed = |error: io::Error| Failure::io("name", &member, &error);
+        fs::remove_file(self.partial.join(UNFINISHED_COMMAND)).map_err(failed)?;
+        vfs.sync_dir(&self.partial).map_err(failed)?;
+        let mut stage = interrupt::stage();
+        vfs.rename(&self.partial, &member).map_err(failed)?;
         self.done = true;
+        *stage = Stage::CompleteDir(self.dir.clone());
+        vfs.sync_dir(&self.dir).map_err(failed)?;
+        // If the command is killed before this, the member removes the mark at its start.
+        if let Some(log) = &self.log {
+            let mark = log.join(UNFINISHED_LOG);
+            let removed = fs::remove_file(&mark).and_then(|()| vfs.sync_dir(log));
+            removed.map_err(|e| Failure::io("remove", &mark, &e))?;
+        }
         Ok(())
+    }
+
+    /// Removes what this command made. The log goes first, so that a mark is the last thing to go.
+    fn abandon(&self) -> io::Result<()> {
+        self.log.iter().try_for_each(|log| clear(log, UNFINISHED_LOG))?;
+        if self.resumed {
+            return clear(&self.partial, UNFINISHED_COMMAND);
+        }
+        self.log.iter().try_for_each(|log| fs::remove_file(log.join(UNFINISHED_LOG)))?;
+        fs::remove_dir_all(&self.partial)?;
+        let mut stage = interrupt::stage();
+        if matches!(*stage, Stage::UnfinishedDir(_)) {
+            *stage = Stage::Nothing;
+        }
+        if self.made_dir { fs::remove_dir(&self.dir) } else { Ok(()) }
     }
 }
 
 impl Drop for Target {
     fn drop(&mut self) {
-        if self.done {
-            return;
-        }
-        // The caller reports the failure that led here. An error while tidying up would hide it, so it is ignored.
-        fs::remove_dir_all(&self.partial).ok();
-        for file in self.log.iter().flat_map(fs::read_dir).flatten().flatten() {
-            fs::remove_file(file.path()).ok();
-        }
-        if self.made_dir {
-            fs::remove_dir(&self.dir).ok();
+        if !self.done {
+            // The caller reports the failure that led here. After an error here, it also says that the directory is
+            // unfinished.
+            self.abandon().ok();
         }
     }
+}
+
+/// Returns true if `dir` is the data directory or the log directory of an interrupted or running command.
+pub fn is_unfinished(dir: &Path) -> bool {
+    dir.join(UNFINISHED_LOG).exists() || dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists()
+}
+
+/// Refuses a directory that has a member.
+pub fn refuse_member(dir: &Path) -> Outcome<()> {
+    if !dir.join("member").exists() {
+        return Ok(());
+    }
+    *interrupt::stage() = Stage::OccupiedDir(dir.to_path_buf());
+    Err(Failure::Unable(format!("{} has a member already: name a directory that has none", dir.display())))
+}
+
+fn lock(dir: &Path) -> Outcome<File> {
+    let file = File::open(dir).map_err(|e| Failure::io("open", dir, &e))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            Err(Failure::Unable(format!("another command is making {}: wait for it", dir.display())))
+        }
+        Err(TryLockError::Error(error)) => Err(Failure::io("lock", dir, &error)),
+    }
+}
+
+/// Removes everything in `dir` except the file `kept`.
+fn clear(dir: &Path, kept: &str) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != kept {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
 }
 
 /// Returns a random number from the system.

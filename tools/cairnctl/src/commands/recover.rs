@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `recover`: makes a new cluster from the members that outlived their quorum.
 //!
-//! Owns      its flags.
+//! Owns      its flags, and the question for root's new password.
 //! Never     touches a file: the tasks of `engine` do.
 
 use super::{
@@ -10,17 +10,27 @@ use super::{
 };
 use crate::{
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, joined, text},
+    flags::{Flag, Kind, joined, switch, text},
+    prompt,
     report::JSON,
 };
 use cairn_engine_tool::{cli, tasks};
-use std::path::PathBuf;
+use std::{
+    io::{self, BufRead as _, IsTerminal as _, Read as _},
+    path::PathBuf,
+};
+
+const RESET_ROOT_PASSWORD: Flag =
+    switch("reset-root-password", "Give root a new password, from a prompt or from a line of standard input");
+
+/// Standard input is read up to this length. A valid password is far shorter.
+const LINE_BYTES_MAX: u64 = 1024;
 
 pub const COMMAND: Command = Command {
     name: "recover",
     arguments: "<data dir>... [--data-dir {output dir} [options]]",
     about: "Compares the members that outlived their quorum, and makes a new cluster from the newest",
-    flags: &joined::<10>(
+    flags: &joined::<11>(
         &[
             text("data-dir", "", "Make a member of a new cluster here (default: only compare)"),
             Flag::new(
@@ -30,7 +40,8 @@ pub const COMMAND: Command = Command {
                 "The --wal-dir of each old member in order, if they had one",
             ),
             JSON,
-            text(TOKEN.name, "", "Part of all ids of the new cluster (default: made from the newest log)"),
+            RESET_ROOT_PASSWORD,
+            text(TOKEN.name, "", "Part of all ids of the new cluster (beside the newest log's position)"),
         ],
         NEW_MEMBER,
     ),
@@ -46,8 +57,10 @@ fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
         return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
     }
     let new = values.is_set("data-dir").then(|| new_member(values, first)).transpose()?;
-    if let Some(flag) =
-        NEW_MEMBER.iter().chain([&TOKEN]).find(|flag| new.is_none() && values.is_set(flag.name))
+    if let Some(flag) = NEW_MEMBER
+        .iter()
+        .chain([&TOKEN, &RESET_ROOT_PASSWORD])
+        .find(|flag| new.is_none() && values.is_set(flag.name))
     {
         return Err(Failure::arguments(format!(
             "--{} describes a new member: give its --data-dir",
@@ -57,5 +70,26 @@ fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
     let place =
         |(n, dir): (usize, &String)| cli::Place { dir: dir.into(), wal_dir: logs.get(n).map(PathBuf::from) };
     let survivors: Vec<_> = arguments.iter().enumerate().map(place).collect();
-    tasks::recover(&survivors, new.as_ref(), json(values)?).map_err(Failure::error)
+    let json = json(values)?;
+    match new.as_ref().filter(|_| values.switch(RESET_ROOT_PASSWORD.name)) {
+        Some(new) => tasks::recover_with_root_password(&survivors, new, &new_password()?, json),
+        None => tasks::recover(&survivors, new.as_ref(), json),
+    }
+    .map_err(Failure::error)
+}
+
+/// Asks twice at a terminal. Otherwise reads one line.
+fn new_password() -> Outcome<String> {
+    if io::stdin().is_terminal() {
+        let password = prompt::password("New password of root: ")?;
+        if password != prompt::password("Type it again: ")? {
+            return Err(Failure::error(
+                "the passwords differ, and nothing was made: run the same command again",
+            ));
+        }
+        return Ok(password);
+    }
+    let mut line = String::new();
+    io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line)?;
+    Ok(line.lines().next().unwrap_or_default().to_owned())
 }

@@ -4,29 +4,32 @@
 //! Owns      the pairing of a checkpoint with the log after it, and the report on a backup.
 //! Holds     1. a backup has everything that was durable when it began, because it reads the log after it chose the
 //!              checkpoint and before it reads any page;
-//!           2. if the member writes over a page before it is copied, the copy begins again and leaves nothing
-//!              behind.
+//!           2. if the member writes over a page before it is copied, the backup is made from a private copy, which
+//!              catches up with the member. Without space for that, it begins again a few times.
 //! Never     waits for the member, or blocks it.
 
 use std::path::Path;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::snapshot::{Copied, Phase, Snapshot, Step, backup};
+use cairn_engine::snapshot::{Copied, Phase, Snapshot, Step, backup, is_backup};
 use cairn_engine::wal::LogPart;
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
 
 use super::follow::log_behind;
+use super::private_copy::PrivateCopy;
 use super::{CheckpointReport, PAGE};
 use crate::bytes::{grouped, size};
 use crate::cli;
+use crate::interrupt::{self, Stage};
 use crate::outcome::{Failure, Outcome, Verdict};
 use crate::output::{Facts, Output};
+use crate::partial::{PartialFile, parent_of};
 use crate::place::Place;
 use crate::progress::{Progress, Unit};
 
-/// The command gives up after this many attempts.
+/// Without space for a private copy, the command gives up after this many attempts.
 const COPIES_MAX: u32 = 5;
 
 /// The content of a backup.
@@ -49,34 +52,48 @@ pub fn run(args: &cli::Backup, output: &mut Output) -> Outcome {
     if place.log.is_none() {
         return Err(place.without_log());
     }
-    if args.file.exists() {
-        return Err(Failure::Unable(format!("{} already exists: name a new file", args.file.display())));
-    }
-    let mut copies = 1;
+    let mut copies = 0;
     loop {
-        match copy(&place, &args.file) {
-            Ok(report) => return done(&report, output),
-            Err(Error::Overtaken { .. }) if copies < COPIES_MAX => copies += 1,
-            Err(Error::Overtaken { file }) => {
+        // `backup` writes to the temporary name that this holds.
+        let _partial = PartialFile::begin(&args.file, is_backup)?;
+        let read = match (copies > 0).then(|| PrivateCopy::create(&place, parent_of(&args.file), 2)) {
+            Some(Ok(copy)) => {
+                let (store, part) = copy.fill(&place, true)?;
+                Ok((store, part.expect("the copy was made with the log")))
+            }
+            Some(Err(no_copy)) if copies == COPIES_MAX => {
                 return Err(Failure::Unable(format!(
-                    "{} was written faster than it could be copied, {COPIES_MAX} times: copy it when less is \
-                     written, or to a faster disk",
-                    file.display()
+                    "{} was written faster than it could be copied, {COPIES_MAX} times; {}",
+                    place.store_file().display(),
+                    no_copy.into_text()
                 )));
             }
+            None | Some(Err(_)) => read_newest(&place),
+        };
+        match read.and_then(|(store, part)| write(store, &part, &place, &args.file)) {
+            Ok(report) => {
+                *interrupt::stage() = Stage::CompleteFile(args.file.clone());
+                return done(&report, output);
+            }
+            Err(Error::Overtaken { .. }) if copies < COPIES_MAX => copies += 1,
             Err(other) => return Err(other.into()),
         }
     }
 }
 
-pub(super) fn copy(place: &Place, to: &Path) -> Result<Report, Error> {
+/// Opens the newest checkpoint, and reads the log after it.
+pub(super) fn read_newest(place: &Place) -> Result<(Store, LogPart), Error> {
     let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
     let part = log_behind(place, &store)?;
+    Ok((store, part))
+}
+
+fn write(store: Store, part: &LogPart, place: &Place, to: &Path) -> Result<Report, Error> {
     let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;
     let snapshot = Snapshot::of_store(store)?;
     let mut shown = Shown::new("copying", snapshot.header().pages);
-    let copied = backup(&snapshot, Some(&part), &*place.vfs, to, &mut |step| shown.step(step))?;
-    Ok(Report::new(to, &copied, &part, &stored))
+    let copied = backup(&snapshot, Some(part), &*place.vfs, to, &mut |step| shown.step(step))?;
+    Ok(Report::new(to, &copied, part, &stored))
 }
 
 fn done(report: &Report, output: &mut Output) -> Outcome {

@@ -39,14 +39,25 @@ const CHANGE_VALUE_COLUMNS: &[Column] =
 const TREE_COLUMNS: &[Column] = &[right("KEYS"), right("BYTES"), left("PREFIX")];
 
 pub fn run(args: &cli::Dump, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.store, &args.replay)?;
+    let contents = Contents::find(&args.store, &args.replay)?;
     let prefix = typed(&args.prefix, &args.typed)?;
-    match (args.changes, args.tree) {
-        (true, _) => changes(args, &mut contents, &prefix, output)?,
-        (_, true) => tree(args, &mut contents, &prefix, output)?,
-        _ => keys(args, &mut contents, &prefix, output)?,
+    contents.complete(output, |contents, output| {
+        match (args.changes, args.tree) {
+            (true, _) => changes(args, contents, &prefix, output)?,
+            (_, true) => tree(args, contents, &prefix, output)?,
+            _ => keys(args, contents, &prefix, output)?,
+        }
+        Ok(Verdict::Sound)
+    })
+}
+
+/// Counts a line while no line appears. Afterwards the lines themselves show the progress.
+fn tick(progress: &mut Option<Progress>, output: &Output) {
+    if output.is_held() {
+        progress.get_or_insert_with(|| Progress::new("listing", Unit::Things("lines"), 0)).tick(1);
+    } else {
+        *progress = None;
     }
-    Ok(Verdict::Sound)
 }
 
 /// Passes all keys at one revision to `each`, over several checkpoints if necessary.
@@ -100,7 +111,7 @@ fn limited(args: &cli::Dump, n: u64) -> ControlFlow<()> {
 
 fn keys(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut Output) -> Outcome<()> {
     let mut table = Table::new(if args.values { KEY_VALUE_COLUMNS } else { KEY_COLUMNS });
-    let mut lines = 0;
+    let (mut lines, mut progress) = (0, None);
     if limited(args, lines).is_continue() {
         let listed = each_key(contents, args.at, prefix, |kv| {
             if output.json {
@@ -118,6 +129,7 @@ fn keys(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut O
                 table.row(output, cells)?;
             }
             lines += 1;
+            tick(&mut progress, output);
             Ok(limited(args, lines))
         });
         end(listed, &mut table, output)?;
@@ -127,7 +139,7 @@ fn keys(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut O
 
 fn changes(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut Output) -> Outcome<()> {
     let mut table = Table::new(if args.values { CHANGE_VALUE_COLUMNS } else { CHANGE_COLUMNS });
-    let mut lines = 0;
+    let (mut lines, mut progress) = (0, None);
     if limited(args, lines).is_continue() {
         let listed = each_change(contents, args.since.unwrap_or(0), |change| {
             let kv = change.kv;
@@ -146,6 +158,7 @@ fn changes(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mu
                 table.row(output, cells)?;
             }
             lines += 1;
+            tick(&mut progress, output);
             Ok(limited(args, lines))
         });
         end(listed, &mut table, output)?;

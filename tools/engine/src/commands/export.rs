@@ -1,31 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine export`: writes a store as lines of JSON, from which `import` makes another.
 //!
-//! Owns      the lines: a head that says what follows, the leases, the changes in the order of revisions, and an end
+//! Owns      the lines: a head with the users and roles, the leases, the changes in the order of revisions, and an end
 //!           that counts them.
 //! Holds     1. an export shows one revision, chosen before its first line, even if it reads several checkpoints;
 //!           2. the file gets its name only when it is complete.
-//! Never     writes members or users: an import makes a new member.
+//! Never     writes members: an import makes a new member.
 
 use std::cell::Cell;
-use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
 use std::ops::ControlFlow;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cairn_core::lessor::StoredLease;
-use cairn_core::state::stored_lease;
+use cairn_core::state::{stored_auth, stored_lease};
 use cairn_mvcc::{InspectedStore, Revision, SmallTree};
 use serde::{Deserialize, Serialize};
 
 use super::follow::{Contents, Stop, readable};
 use super::pair::ChangeJson;
-use super::vfs;
+use super::users::{AuthJson, AuthSummary};
 use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Verdict};
 use crate::output::{Facts, Output};
+use crate::partial::PartialFile;
 use crate::progress::{Progress, Unit};
 
 /// The version of the format that this build writes and reads.
@@ -41,6 +40,16 @@ pub struct Head {
     pub revision: i64,
     /// -1 if the store was never compacted. Then the imported store is not compacted either.
     pub compact_revision: i64,
+}
+
+/// The whole first line. The users are a field of it and not lines of their own, so that programs that know only
+/// leases and changes can still read an export.
+#[derive(Serialize)]
+struct HeadLine {
+    #[serde(flatten)]
+    head: Head,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auth: Option<AuthJson>,
 }
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,65 +80,52 @@ struct Report {
     head: Head,
     leases: u64,
     changes: u64,
+    #[serde(flatten)]
+    auth: AuthSummary,
+}
+
+/// Returns the file to make, or `None` for standard output.
+pub fn file_of(args: &cli::Export) -> Option<&Path> {
+    args.file.as_deref().filter(|path| *path != Path::new("-"))
 }
 
 pub fn run(args: &cli::Export, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.store, &args.replay)?;
-    let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
-    let Some(path) = path else {
-        lines(args, &mut contents, &mut |line| output.line(line))?;
-        return Ok(Verdict::Sound);
-    };
-    if path.exists() {
-        return Err(Failure::Unable(format!("{} already exists: name a new file", path.display())));
-    }
-    let mut temp = path.as_os_str().to_owned();
-    temp.push(".tmp");
-    let temp = PathBuf::from(temp);
-    // Its owner alone may read the keys. A file that is there already is another command's, or was cut short.
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp);
-    let file = file.map_err(|e| Failure::io("make", &temp, &e))?;
-    let made = to_file(args, &mut contents, file, &temp);
-    let named = made.and_then(|made| {
-        fs::rename(&temp, path).map_err(|e| Failure::io("name", path, &e))?;
-        Ok(made)
-    });
-    let (head, end, file_bytes) = named.inspect_err(|_| {
-        // The caller reports the first failure, so an error while tidying up is ignored.
-        fs::remove_file(&temp).ok();
-    })?;
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    vfs().sync_dir(parent).map_err(|e| Failure::io("sync", parent, &e))?;
-    let End { leases, changes } = end;
-    let report = Report { file: path.display().to_string(), file_bytes, head, leases, changes };
-    if output.json {
-        output.json(&report)?;
-        return Ok(Verdict::Sound);
-    }
-    let mut facts = Facts::default();
-    facts.add("export", format!("{}, {}", report.file, size(file_bytes)));
-    facts.add("revision", head.revision.to_string());
-    facts.add(if head.history { "changes" } else { "keys" }, grouped(changes));
-    facts.add("leases", grouped(leases));
-    facts.print(output)?;
-    Ok(Verdict::Sound)
+    Contents::find(&args.store, &args.replay)?.complete(output, |contents, output| {
+        match file_of(args) {
+            Some(path) => print(&to_file(args, contents, path)?, output)?,
+            None => {
+                lines(args, contents, &mut |line| output.line(line))?;
+            }
+        }
+        Ok(Verdict::Sound)
+    })
 }
 
-fn to_file(
-    args: &cli::Export,
-    contents: &mut Contents,
-    file: File,
-    temp: &Path,
-) -> Outcome<(Head, End, u64)> {
-    let failed = |e: std::io::Error| Failure::io("write", temp, &e);
-    let mut file = BufWriter::with_capacity(1 << 16, file);
-    let mut bytes = 0;
-    let (head, end) = lines(args, contents, &mut |line| {
-        bytes += line.len() as u64 + 1;
+fn to_file(args: &cli::Export, contents: &mut Contents, path: &Path) -> Outcome<Report> {
+    let partial = PartialFile::begin(path, |head| head.starts_with(b"{\"cairn_export\":"))?;
+    let failed = |e: std::io::Error| Failure::io("write", &partial.temp, &e);
+    let mut file = BufWriter::with_capacity(1 << 16, &partial.file);
+    let mut file_bytes = 0;
+    let (head, auth, End { leases, changes }) = lines(args, contents, &mut |line| {
+        file_bytes += line.len() as u64 + 1;
         file.write_all(line.as_bytes()).and_then(|()| file.write_all(b"\n")).map_err(failed)
     })?;
-    file.into_inner().map_err(|e| failed(e.into_error()))?.sync_all().map_err(failed)?;
-    Ok((head, end, bytes))
+    file.into_inner().map_err(|e| failed(e.into_error()))?;
+    partial.finish()?;
+    Ok(Report { file: path.display().to_string(), file_bytes, head, leases, changes, auth })
+}
+
+fn print(report: &Report, output: &mut Output) -> Outcome<()> {
+    if output.json {
+        return output.json(report);
+    }
+    let mut facts = Facts::default();
+    facts.add("export", format!("{}, {}", report.file, size(report.file_bytes)));
+    facts.add("revision", report.head.revision.to_string());
+    facts.add(if report.head.history { "changes" } else { "keys" }, grouped(report.changes));
+    facts.add("leases", grouped(report.leases));
+    facts.add("auth", report.auth.describe());
+    facts.print(output)
 }
 
 /// Writes all lines in order.
@@ -137,10 +133,10 @@ fn lines(
     args: &cli::Export,
     contents: &mut Contents,
     line: &mut dyn FnMut(&str) -> Outcome<()>,
-) -> Outcome<(Head, End)> {
+) -> Outcome<(Head, AuthSummary, End)> {
     let moved = Cell::new(0);
     let mut head: Option<Head> = None;
-    let mut end = End::default();
+    let (mut summary, mut end) = (AuthSummary::default(), End::default());
     let mut from = Revision::default();
     let mut progress = Progress::new("exporting", Unit::Things("changes"), 0);
     contents.follow(&moved, |stored: &InspectedStore| {
@@ -148,8 +144,13 @@ fn lines(
             Some(head) => head,
             None => {
                 let begun = begin(args, stored)?;
-                line(&json(&begun))?;
-                end.leases = leases(stored, line)?;
+                // Everything is read before the first line, because a step that is overtaken runs again.
+                let auth = AuthJson::of(&stored_auth(stored.small_scan(SmallTree::Auth)?)?);
+                let leases = leases(stored)?;
+                summary = auth.as_ref().map(AuthJson::summary).unwrap_or_default();
+                line(&json(&HeadLine { head: begun, auth }))?;
+                leases.iter().try_for_each(|lease| line(&json(lease)))?;
+                end.leases = leases.len() as u64;
                 *head.insert(begun)
             }
         };
@@ -175,7 +176,7 @@ fn lines(
         })
     })?;
     line(&json(&EndLine { end }))?;
-    Ok((head.expect("the first look sets it"), end))
+    Ok((head.expect("the first look sets it"), summary, end))
 }
 
 fn begin(args: &cli::Export, stored: &InspectedStore) -> Result<Head, Stop> {
@@ -186,13 +187,12 @@ fn begin(args: &cli::Export, stored: &InspectedStore) -> Result<Head, Stop> {
     Ok(Head { cairn_export: FORMAT, history: args.history, revision, compact_revision })
 }
 
-fn leases(stored: &InspectedStore, line: &mut dyn FnMut(&str) -> Outcome<()>) -> Result<u64, Stop> {
-    let mut leases = 0;
+fn leases(stored: &InspectedStore) -> Result<Vec<Lease>, Stop> {
+    let mut leases = Vec::new();
     for (_, value) in stored.small_scan(SmallTree::Lease)? {
         let lease = stored_lease(&value).map_err(|e| Stop::Failure(Failure::Damage(e.to_string())))?;
         let StoredLease { id, ttl_s, remaining_s, .. } = lease;
-        line(&json(&Lease { lease: id, ttl_s, remaining_s }))?;
-        leases += 1;
+        leases.push(Lease { lease: id, ttl_s, remaining_s });
     }
     Ok(leases)
 }

@@ -7,7 +7,9 @@
 //! Owns      the pairing of a checkpoint with the log after it, the loop, and the ways in which a step ends.
 //! Holds     1. the log is read after the checkpoint is chosen, so the command sees everything that the member
 //!              acknowledged before it began;
-//!           2. if a step is overtaken, it runs again over a newer checkpoint, and continues where it was.
+//!           2. if a step is overtaken, it runs again over a newer checkpoint, and continues where it was;
+//!           3. if a command cannot continue, because a compaction has taken its revision, it begins again on a
+//!              private copy. Its output is held back until then, so nothing is printed twice.
 //! Never     reports damage that is only the member's own writing.
 
 use std::cell::Cell;
@@ -17,15 +19,17 @@ use cairn_core::replay::replay;
 use cairn_core::state::Fatal;
 use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
-use cairn_engine::inspect::Store;
+use cairn_engine::inspect::{self, Store};
 use cairn_engine::wal::{Base, LogLook, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
 use super::log;
-use crate::cli;
+use super::private_copy::PrivateCopy;
 use crate::outcome::{Failure, Outcome};
+use crate::output::Output;
 use crate::place::Place;
 use crate::progress::{Progress, Unit};
+use crate::{cli, copy};
 
 /// The command fails if a step is overtaken this often without any progress.
 const IDLE_MAX: u32 = 20;
@@ -89,6 +93,8 @@ pub struct Contents {
     looked: Option<Looked>,
     /// The last log entry that was applied.
     last: Option<EntryId>,
+    /// The member has overtaken a step.
+    overtaken: bool,
 }
 
 struct Looked {
@@ -112,12 +118,73 @@ impl Contents {
 
     pub fn of(place: Place, with_log: bool) -> Contents {
         let with_log = with_log && place.log.is_some();
-        Contents { place, with_log, looked: None, last: None }
+        Contents { place, with_log, looked: None, last: None, overtaken: false }
     }
 
     /// Returns true if the log after the newest checkpoint is left out.
     pub fn is_checkpoint_alone(&self) -> bool {
         !self.with_log
+    }
+
+    /// Runs `command`. If it fails after the member has overtaken it, runs it again on a private copy.
+    pub fn complete(
+        mut self,
+        output: &mut Output,
+        mut command: impl FnMut(&mut Contents, &mut Output) -> Outcome,
+    ) -> Outcome {
+        if copy::is_running(&self.place.store) {
+            output.hold();
+        }
+        match command(&mut self, output) {
+            Err(Failure::Unable(why)) if self.overtaken && output.is_held() => {
+                output.discard();
+                let copy = self.create_copy(&why)?;
+                self.switch_to(copy)?;
+                command(&mut self, output)
+            }
+            Err(Failure::Unable(why)) if self.overtaken => {
+                let hint = "with more free space in TMPDIR, the command can begin again by itself";
+                Err(Failure::Unable(format!("{why}; {hint}")))
+            }
+            done => output.release().and(done),
+        }
+    }
+
+    /// Calls `step` over the newest checkpoint alone. If it is overtaken, calls it again on a private copy, which
+    /// then also serves all later steps.
+    pub fn on_checkpoint<T>(&mut self, mut step: impl FnMut(&Store) -> Result<T, Error>) -> Outcome<T> {
+        if let Some(looked) = &self.looked {
+            return Ok(step(&looked.store)?);
+        }
+        let store = Store::open(&self.place.vfs, &self.place.store, SCHEMA)?;
+        let why = match step(&store).map_err(|error| store.judge(error)) {
+            Err(overtaken @ Error::Overtaken { .. }) => overtaken.to_string(),
+            done => return Ok(done?),
+        };
+        match self.create_copy(&why) {
+            Ok(copy) => Ok(step(self.switch_to(copy)?)?),
+            Err(no_copy) => match inspect::look(&self.place.vfs, &self.place.store, SCHEMA, step) {
+                Err(Error::Overtaken { .. }) => Err(no_copy),
+                done => Ok(done?),
+            },
+        }
+    }
+
+    fn create_copy(&self, why: &str) -> Outcome<PrivateCopy> {
+        PrivateCopy::create(&self.place, &std::env::temp_dir(), 1).map_err(|failure| {
+            Failure::Unable(format!("{why}; {}: name another directory in TMPDIR", failure.into_text()))
+        })
+    }
+
+    /// Fills `copy`, and reads only that from now on.
+    fn switch_to(&mut self, copy: PrivateCopy) -> Outcome<&Store> {
+        self.looked = None;
+        let (store, part) = copy.fill(&self.place, self.with_log)?;
+        let stored = match part {
+            Some(part) => self.apply(&store, part)?,
+            None => InspectedStore::new(store.view())?,
+        };
+        Ok(&self.looked.insert(Looked { store, stored }).store)
     }
 
     /// Calls `step` over the newest state, and again over a newer one each time it is overtaken. `step` counts its
@@ -145,7 +212,9 @@ impl Contents {
             };
             idle = if moved.get() > at { 0 } else { idle + 1 };
             at = moved.get();
-            if !matches!(error, Error::Overtaken { .. }) || idle == IDLE_MAX {
+            let overtaken = matches!(error, Error::Overtaken { .. });
+            self.overtaken |= overtaken;
+            if !overtaken || idle == IDLE_MAX {
                 return Err(error.into());
             }
         }
@@ -169,6 +238,10 @@ impl Contents {
     fn with_log_on(&mut self, store: &Store) -> Result<InspectedStore, Stop> {
         let part = log_behind(&self.place, store)?;
         self.check_history(&part)?;
+        Ok(self.apply(store, part)?)
+    }
+
+    fn apply(&mut self, store: &Store, part: LogPart) -> Result<InspectedStore, Fatal> {
         let db = store.in_memory()?;
         let mut progress =
             Progress::new("applying the log", Unit::Things("entries"), part.entries.len() as u64);

@@ -20,10 +20,14 @@ const COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), left("LEASE"), right("BYTES"), left("VALUE")];
 
 pub fn run(args: &cli::Get, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.store, &args.replay)?;
+    Contents::find(&args.store, &args.replay)?
+        .complete(output, |contents, output| show(args, contents, output))
+}
+
+fn show(args: &cli::Get, contents: &mut Contents, output: &mut Output) -> Outcome {
     let key = typed(&args.key, &args.typed)?;
     if args.history {
-        return history(&mut contents, &key, output);
+        return history(contents, &key, output);
     }
     let (message, at, newest) = contents.follow(&Cell::new(0), |stored: &InspectedStore| {
         let newest = stored.revision();

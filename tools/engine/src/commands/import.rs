@@ -6,7 +6,7 @@
 //!
 //! Owns      the lines as they are read, and the new member: a cluster of one, like one that starts on an empty
 //!           directory.
-//! Holds     1. revisions, versions and leases are those of the export;
+//! Holds     1. revisions, versions, leases, users and roles are those of the export;
 //!           2. an incomplete export makes no member.
 //! Never     skips a line that it does not understand.
 
@@ -26,6 +26,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::export::{End, EndLine, FORMAT, Head, Lease};
+use super::users::{AuthJson, AuthSummary};
 use super::{CheckpointReport, vfs};
 use crate::bytes::{counted, grouped, unbase64};
 use crate::cli;
@@ -53,6 +54,8 @@ struct Report {
     head: Head,
     leases: u64,
     changes: u64,
+    #[serde(flatten)]
+    auth: AuthSummary,
     /// Keys whose lease is not in the export, because it ended after the exported revision.
     keys_without_their_lease: u64,
     checkpoint: CheckpointReport,
@@ -93,16 +96,10 @@ pub fn run(args: &cli::Import, output: &mut Output) -> Outcome {
     let input = BufReader::with_capacity(1 << 16, decoded);
     let total = if stdin { 0 } else { std::fs::metadata(&args.file).map_or(0, |metadata| metadata.len()) };
     let mut lines = Lines { input, line: 0, text: String::new(), name: args.file.display().to_string() };
-    let head = lines.next()?.ok_or_else(|| lines.wrong("it is empty"))?;
-    let head: Head = serde_json::from_value(Value::Object(head))
-        .map_err(|_| lines.wrong("an export begins with its revision: this is none"))?;
-    if head.cairn_export != FORMAT {
-        let found = head.cairn_export;
-        return Err(Failure::Unable(format!(
-            "{}: the form of the export is {found}, this build reads {FORMAT}",
-            lines.name
-        )));
-    }
+    let (head, auth) = lines.head()?;
+    let summary = auth.as_ref().map(AuthJson::summary).unwrap_or_default();
+    let auth =
+        auth.map(AuthJson::into_records).transpose().map_err(|e| lines.wrong(&format!("auth: {e}")))?;
     let target = Target::begin(&args.dir)?;
     let install = target::install()?;
     let urls: Vec<String> = args.peer_urls.split(',').map(str::to_owned).collect();
@@ -119,6 +116,7 @@ pub fn run(args: &cli::Import, output: &mut Output) -> Outcome {
         read: End::default(),
         without_lease: 0,
     };
+    import.loader.small_put(SmallTree::Auth, auth.unwrap_or_default()).map_err(|e| lines.refused(e))?;
     import.all(&mut lines, total)?;
     let Import { loader, read, without_lease, .. } = import;
     loader.finish(head.revision).map_err(|e| lines.refused(e))?;
@@ -131,27 +129,33 @@ pub fn run(args: &cli::Import, output: &mut Output) -> Outcome {
         head,
         leases: read.leases,
         changes: read.changes,
+        auth: summary,
         keys_without_their_lease: without_lease,
         checkpoint: CheckpointReport::of(&made)?,
     };
     drop(made);
     target.finish()?;
+    print(&report, output)?;
+    Ok(Verdict::Sound)
+}
+
+fn print(report: &Report, output: &mut Output) -> Outcome<()> {
     if output.json {
-        output.json(&report)?;
-        return Ok(Verdict::Sound);
+        return output.json(report);
     }
     let mut facts = Facts::default();
-    facts.add("revision", head.revision.to_string());
-    facts.add(if head.history { "changes" } else { "keys" }, grouped(read.changes));
-    facts.add("leases", grouped(read.leases));
-    if without_lease > 0 {
-        facts.add("no lease", format!("{} whose lease has ended since", counted(without_lease, "key")));
+    facts.add("revision", report.head.revision.to_string());
+    facts.add(if report.head.history { "changes" } else { "keys" }, grouped(report.changes));
+    facts.add("leases", grouped(report.leases));
+    if report.keys_without_their_lease > 0 {
+        let keys = counted(report.keys_without_their_lease, "key");
+        facts.add("no lease", format!("{keys} whose lease has ended since"));
     }
+    facts.add("auth", report.auth.describe());
     facts.add("member", &report.member_id);
     facts.print(output)?;
     output.line("")?;
-    output.line(&format!("imported into {}: start a member on it", report.to))?;
-    Ok(Verdict::Sound)
+    output.line(&format!("imported into {}: start a member on it", report.to))
 }
 
 impl Import {
@@ -168,9 +172,11 @@ impl Import {
                 let EndLine { end } = serde_json::from_value(Value::Object(line))
                     .map_err(|_| lines.wrong("the last line says how many leases and changes there were"))?;
                 if end != self.read {
-                    return Err(
-                        lines.wrong("there are other numbers of leases and changes than this line says")
-                    );
+                    let End { leases, changes } = self.read;
+                    return Err(lines.wrong(&format!(
+                        "there are other numbers of leases and changes than this line says: {leases} and \
+                         {changes}; if you added or removed lines, write these numbers here"
+                    )));
                 }
                 ended = true;
             } else if line.contains_key("ttl_s") {
@@ -232,6 +238,22 @@ struct Lines {
 }
 
 impl Lines {
+    /// Reads the first line.
+    fn head(&mut self) -> Outcome<(Head, Option<AuthJson>)> {
+        let mut line = self.next()?.ok_or_else(|| self.wrong("it is empty"))?;
+        let auth = line.remove("auth");
+        let head: Head = serde_json::from_value(Value::Object(line))
+            .map_err(|e| self.wrong(&format!("an export begins with its revision: this is none ({e})")))?;
+        if head.cairn_export != FORMAT {
+            let (name, found) = (&self.name, head.cairn_export);
+            return Err(Failure::Unable(format!(
+                "{name}: the form of the export is {found}, this build reads {FORMAT}"
+            )));
+        }
+        let auth = serde_json::from_value(auth.unwrap_or_default());
+        Ok((head, auth.map_err(|e| self.wrong(&format!("auth: {e}")))?))
+    }
+
     /// Returns the next line as an object.
     fn next(&mut self) -> Outcome<Option<Map<String, Value>>> {
         self.text.clear();
@@ -244,10 +266,19 @@ impl Lines {
                 return Ok(None);
             }
         }
-        match serde_json::from_str(&self.text) {
-            Ok(Value::Object(line)) => Ok(Some(line)),
-            _ => Err(self.wrong("a line of an export is an object")),
-        }
+        let why = match serde_json::from_str(self.text.trim_end()) {
+            Ok(Value::Object(line)) => return Ok(Some(line)),
+            Ok(_) => "this is another JSON value".to_owned(),
+            Err(error) if error.is_eof() && !self.text.ends_with('\n') => {
+                "the export was cut short".to_owned()
+            }
+            Err(error) if error.is_eof() => {
+                "this one does not end on its line; `jq -c` joins lines".to_owned()
+            }
+            // The parser has seen only this line, so its line number would mislead.
+            Err(error) => error.to_string().replace(" at line 1 column ", " at column "),
+        };
+        Err(self.wrong(&format!("a line of an export is an object: {why}")))
     }
 
     /// Describes what is wrong with the current line.
@@ -296,7 +327,8 @@ impl Lines {
         let value = self.bytes(line, "value")?.ok_or_else(|| self.wrong("a change has a value"))?;
         match line.get("value_bytes").and_then(Value::as_u64) {
             Some(bytes) if bytes != value.len() as u64 => Err(self.wrong(&format!(
-                "the value has {} bytes, and value_bytes says {bytes}: another program has changed its letters",
+                "the value has {} bytes, and value_bytes says {bytes}: another program has changed its letters; \
+                 if you edited the value, remove value_bytes from the line",
                 value.len()
             ))),
             _ => Ok(value),

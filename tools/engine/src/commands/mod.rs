@@ -23,12 +23,16 @@ pub mod page;
 pub mod pages;
 mod pair;
 mod picture;
+mod private_copy;
 pub mod recover;
 pub mod restore;
+mod root_password;
 pub mod scrub;
+mod start_flags;
 pub mod stats;
 pub mod stopped;
 pub mod surgery;
+mod users;
 pub mod wal;
 
 use std::sync::Arc;

@@ -4,30 +4,38 @@
 //! Owns      the order of logs, and the statement of what may be lost.
 //! Holds     1. the newest log is the one that Raft would elect: the highest last term, then the highest index;
 //!           2. it says that nothing is lost only if every quorum contains a member that it has read;
-//!           3. the new cluster has another id, so a lost member that returns cannot join it.
+//!           3. the new cluster has another id, so a lost member that returns cannot join it;
+//!           4. members that begin with different states get different cluster ids, and so refuse each other;
+//!           5. what may be lost is printed before anything is written.
 //! Never     changes the directories that it compares.
 
 use std::collections::BTreeSet;
 
 use cairn_core::Command;
+use cairn_core::auth::Auth;
 use cairn_core::founders::name_of;
 use cairn_core::replay::replay;
+use cairn_core::state::stored_auth;
 use cairn_engine::Options;
-use cairn_engine::inspect::Store;
-use cairn_engine::snapshot::{RestoreTo, read_head, restore};
-use cairn_mvcc::{InspectedStore, SCHEMA};
+use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
+use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
+use cairn_proto::membershippb::Member;
 use serde::Serialize;
 
-use super::backup::{self, Shown};
-use super::follow::log_behind;
+use super::backup::{Shown, read_newest};
 use super::restore::{Founding, NewCluster, REQUEST, found};
-use super::vfs;
-use crate::cli;
+use super::root_password::PasswordReset;
+use super::start_flags::start_flags;
 use crate::copy::AtRest;
 use crate::outcome::{Failure, Outcome, Verdict};
 use crate::output::{Column, Facts, Output, Table, left, right};
 use crate::place::Place;
+use crate::progress::{Progress, Unit};
 use crate::target::{self, Target};
+use crate::{cli, shell};
+
+/// More revisions than a cluster uses between a loss and its recovery.
+const BUMP_FLAGS: &str = "--bump-revision 1000000000 --mark-compacted";
 
 const COLUMNS: &[Column] = &[
     left("DIRECTORY"),
@@ -54,6 +62,10 @@ struct Survivor {
     #[serde(skip)]
     voters: [Vec<u64>; 2],
     #[serde(skip)]
+    members: Vec<Member>,
+    #[serde(skip)]
+    auth: Auth,
+    #[serde(skip)]
     place: Place,
 }
 
@@ -74,9 +86,20 @@ struct Report {
     may_have_lost_writes: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     new_cluster: Option<NewCluster>,
+    /// The flags of `cairn` for the new member.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    start_flags: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    root_password_reset: bool,
 }
 
-pub fn run(dirs: &[cli::Place], new: Option<&cli::Restore>, output: &mut Output) -> Outcome {
+pub fn run(
+    dirs: &[cli::Place],
+    new: Option<&cli::Restore>,
+    root_password: Option<&str>,
+    output: &mut Output,
+) -> Outcome {
+    new.map(|args| target::refuse_member(&args.dir)).transpose()?;
     let (mut survivors, mut damaged, mut locks) = (Vec::new(), Vec::new(), Vec::new());
     for given in dirs {
         let (place, dir) = (Place::find(given)?, given.dir.display().to_string());
@@ -88,12 +111,14 @@ pub fn run(dirs: &[cli::Place], new: Option<&cli::Restore>, output: &mut Output)
         }
     }
     let mut report = Report::of(survivors, damaged)?;
-    report.new_cluster = new.map(|args| report.survivors[0].refound(args)).transpose()?;
-    if output.json {
-        output.json(&report)?
-    } else {
-        report.print(new, output)?
+    report.print_comparison(new, output)?;
+    if let Some(args) = new {
+        let newest = &report.survivors[0];
+        report.start_flags = start_flags(args, &newest.members)?;
+        report.new_cluster = Some(newest.refound(args, root_password)?);
+        report.root_password_reset = root_password.is_some();
     }
+    report.print_result(new, output)?;
     Ok(Verdict::Sound)
 }
 
@@ -104,14 +129,20 @@ impl Survivor {
                 "there is no log in {dir}: say where it is with --from-wal-dir"
             )));
         }
-        let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
-        let mut part = log_behind(&place, &store)?;
+        let (store, mut part) = read_newest(&place)?;
+        let mut progress =
+            Progress::new("reading the log", Unit::Things("entries"), part.entries.len() as u64);
+        let mut tick = |entries| {
+            progress.tick(entries);
+            Ok(())
+        };
         let db = store.in_memory()?;
         let committed = part.entries.partition_point(|entry| entry.index <= part.hard_state.commit);
         let undecided = part.entries.split_off(committed);
-        let (voters, _) = replay(&db, part.entries, |_| Ok(()))?.cluster().members.voters_and_learners();
-        let state = replay(&db, undecided, |_| Ok(()))?;
+        let (voters, _) = replay(&db, part.entries, &mut tick)?.cluster().members.voters_and_learners();
+        let state = replay(&db, undecided, &mut tick)?;
         let (cluster, last) = (state.cluster(), state.last_applied());
+        let stored = InspectedStore::new(db.view())?;
         Ok(Survivor {
             dir,
             name: cluster.members.get(part.member_id).map_or("", name_of).to_owned(),
@@ -119,39 +150,56 @@ impl Survivor {
             cluster_id: cluster.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
             term: last.term.0,
             index: last.index.0,
-            revision: InspectedStore::new(db.view())?.revision(),
+            revision: stored.revision(),
             voters: [voters, cluster.members.voters_and_learners().0],
+            members: cluster.members.iter().cloned().collect(),
+            auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
             place,
         })
     }
 
-    /// Makes a member of a new cluster. It goes through a backup, because that checks every page.
-    fn refound(&self, args: &cli::Restore) -> Outcome<NewCluster> {
-        // Members that were made from different states get different cluster ids, and so refuse each other.
-        let token = format!("recovered-{}-{}-{}", self.cluster_id, self.term, self.index);
-        let founding = Founding::with_default_token(args, &token)?;
+    /// Makes a member of a new cluster. The copy checks every page.
+    fn refound(&self, args: &cli::Restore, root_password: Option<&str>) -> Outcome<NewCluster> {
+        let state_id = format!("recovered-{}-{}-{}", self.cluster_id, self.term, self.index);
+        let reset =
+            root_password.map(|password| PasswordReset::new(&self.auth, &state_id, password)).transpose()?;
+        let founding = founding(args, state_id, reset.as_ref())?;
         let target = Target::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
-        let file = target.store().join("survivor.backup");
-        backup::copy(&self.place, &file)?;
-        let head = read_head(&*vfs(), &file)?;
-        let mut part = head.log.expect("the backup was made with its log");
+        let (store, mut part) = read_newest(&self.place)?;
+        let snapshot = Snapshot::of_store(store)?;
         let (dir, install) = (target.store().to_path_buf(), target::install()?);
         let to = RestoreTo { dir, schema: SCHEMA, options: Options::default(), install, log: None };
-        let mut shown = Shown::new("restoring", head.checkpoint.pages);
-        restore(&file, &to, &mut |step| shown.step(step))?;
+        let mut shown = Shown::new("copying", snapshot.header().pages);
+        clone_store(&snapshot, &to, &mut |step| shown.step(step))?;
         drop(shown);
-        std::fs::remove_file(&file).map_err(|e| Failure::io("remove", &file, &e))?;
         if let Some(by) = args.bump_revision {
             part.append(REQUEST, Command::Skip { by: by.get() }.encode(0));
         }
         let new = found(&target, part, &founding, install)?;
-        if new.cluster_id == self.cluster_id {
-            let text = "the new cluster would have the id of the old one: leave out --initial-cluster-token";
-            return Err(Failure::Usage(text.into()));
-        }
+        reset.map(|reset| reset.apply(target.store())).transpose()?;
         target.finish()?;
         Ok(new)
     }
+}
+
+/// Derives the ids of the new cluster from everything that decides its first state, and from the operator's token.
+fn founding(args: &cli::Restore, state_id: String, reset: Option<&PasswordReset>) -> Outcome<Founding> {
+    let parts = [
+        Some(state_id),
+        args.bump_revision.map(|by| format!("bump={by}")),
+        reset.map(|reset| format!("root={}", reset.hash())),
+        args.initial_cluster_token.as_ref().map(|token| format!("token={token}")),
+    ];
+    Founding::of(&cli::Restore {
+        file: args.file.clone(),
+        dir: args.dir.clone(),
+        wal_dir: args.wal_dir.clone(),
+        name: args.name.clone(),
+        initial_cluster: args.initial_cluster.clone(),
+        initial_cluster_token: Some(parts.into_iter().flatten().collect::<Vec<_>>().join(" ")),
+        initial_advertise_peer_urls: args.initial_advertise_peer_urls.clone(),
+        ..*args
+    })
 }
 
 impl Report {
@@ -174,16 +222,35 @@ impl Report {
         }
         let missing = |voters: &Vec<u64>| -> Vec<String> {
             let ids = voters.iter().map(|id| format!("{id:x}"));
-            ids.filter(|id| survivors.iter().all(|survivor| survivor.member_id != *id)).collect()
+            // A directory without any entry may be an empty disk in place of the one that acknowledged writes.
+            ids.filter(|id| survivors.iter().all(|survivor| survivor.member_id != *id || survivor.index == 0))
+                .collect()
         };
         let may_have_lost_writes =
             newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
         let missing_voters = newest.voters.iter().flat_map(missing).collect();
-        Ok(Report { survivors, damaged, missing_voters, may_have_lost_writes, new_cluster: None })
+        Ok(Report {
+            survivors,
+            damaged,
+            missing_voters,
+            may_have_lost_writes,
+            new_cluster: None,
+            start_flags: Vec::new(),
+            root_password_reset: false,
+        })
     }
 
-    fn print(&self, new: Option<&cli::Restore>, output: &mut Output) -> Outcome<()> {
+    /// Prints the survivors and what may be lost. With JSON, only warns on standard error.
+    fn print_comparison(&self, new: Option<&cli::Restore>, output: &mut Output) -> Outcome<()> {
         let newest = &self.survivors[0];
+        let lacks_bump = self.may_have_lost_writes && new.is_none_or(|args| args.bump_revision.is_none());
+        if output.json {
+            if lacks_bump && new.is_some() {
+                eprintln!("warning: writes after revision {} may be lost", newest.revision);
+                eprintln!("warning: make every new member with {BUMP_FLAGS}");
+            }
+            return Ok(());
+        }
         let mut table = Table::new(COLUMNS);
         for Survivor { dir, name, member_id, term, index, revision, .. } in &self.survivors {
             let state = if (*term, *index) == (newest.term, newest.index) { "newest" } else { "behind" };
@@ -192,17 +259,12 @@ impl Report {
         }
         table.end(output)?;
         output.line("")?;
-        self.facts().print(output)?;
+        self.facts(lacks_bump).print(output)?;
         output.line("")?;
-        output.line(&match new {
-            Some(new) => format!("recovered to {}: start the member on it", new.dir.display()),
-            None => {
-                "nothing was written: add --data-dir to make a member of a new cluster from the newest".into()
-            }
-        })
+        output.flush()
     }
 
-    fn facts(&self) -> Facts {
+    fn facts(&self, lacks_bump: bool) -> Facts {
         let (newest, mut facts) = (&self.survivors[0], Facts::default());
         facts.add("newest", &newest.dir);
         for Damaged { dir, damage } in &self.damaged {
@@ -211,18 +273,49 @@ impl Report {
         if !self.missing_voters.is_empty() {
             facts.add("missing voters", Vec::from_iter(self.missing_voters.iter().cloned()).join(", "));
         }
-        if self.may_have_lost_writes {
-            facts.add(
-                "may be lost",
-                format!("writes after revision {}: the missing voters were a quorum", newest.revision),
-            );
-            facts.add("  advice", "with --bump-revision and --mark-compacted no revision is given out twice");
-        } else {
+        if !self.may_have_lost_writes {
             facts.add("may be lost", "nothing: every acknowledged write reached one of these members");
+            return facts;
         }
-        if let Some(new) = &self.new_cluster {
-            new.facts(&mut facts);
+        let revision = newest.revision;
+        facts.add(
+            "may be lost",
+            format!("writes after revision {revision}: the missing voters were a quorum"),
+        );
+        facts.add("", "so may later changes of leases, users and roles");
+        let missing =
+            newest.members.iter().filter(|member| self.missing_voters.contains(&format!("{:x}", member.id)));
+        let names: Vec<&str> = missing.map(name_of).filter(|name| !name.is_empty()).collect();
+        let whose = if names.is_empty() { "a missing voter".to_owned() } else { names.join(" or ") };
+        facts.add("  advice", format!("if the directory of {whose} is left, name it too"));
+        if lacks_bump {
+            facts.add("  advice", "so that no revision is given out twice, make all members with");
+            facts.add("", BUMP_FLAGS);
         }
         facts
+    }
+
+    fn print_result(&self, new: Option<&cli::Restore>, output: &mut Output) -> Outcome<()> {
+        if output.json {
+            return output.json(self);
+        }
+        let (Some(args), Some(cluster)) = (new, &self.new_cluster) else {
+            return output.line(
+                "nothing was written: add --data-dir to make a member of a new cluster from the newest",
+            );
+        };
+        let mut facts = Facts::default();
+        cluster.facts(&mut facts);
+        if self.root_password_reset {
+            facts.add("root", "has the new password; all other users and roles are unchanged");
+        }
+        facts.print(output)?;
+        output.line("")?;
+        output.line("Make all new members from the same directories and with the same flags.")?;
+        output.line("Check the client URLs below, and add the old member's other flags, such as TLS:")?;
+        let flags: Vec<String> = self.start_flags.iter().map(|flag| shell::quote(flag)).collect();
+        output.line(&format!("  cairn {}", flags.join(" \\\n    ")))?;
+        output.line("")?;
+        output.line(&format!("recovered to {}: start the member on it", args.dir.display()))
     }
 }

@@ -8,10 +8,9 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 
-use cairn_engine::inspect::{Findings, Store, look};
+use cairn_engine::inspect::{Findings, Store};
 use cairn_engine::tree::TreeStats;
 use cairn_engine::{Error, Schema};
-use cairn_mvcc::SCHEMA;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -95,12 +94,16 @@ impl Serialize for Prefix {
 }
 
 pub fn run(args: &cli::Stats, output: &mut Output) -> Outcome {
-    let mut contents = Contents::find(&args.store, &args.replay)?;
+    Contents::find(&args.store, &args.replay)?
+        .complete(output, |contents, output| show(args, contents, output))
+}
+
+fn show(args: &cli::Stats, contents: &mut Contents, output: &mut Output) -> Outcome {
     let prefix = typed(&args.prefix, &args.typed)?;
-    let mut report = look(&contents.place.vfs, &contents.place.store, SCHEMA, walk)?;
+    let mut report = contents.on_checkpoint(walk)?;
     report.file = contents.place.store_file().display().to_string();
     if report.damages == 0 {
-        report.prefixes = prefixes(args, &mut contents, &prefix)?;
+        report.prefixes = prefixes(args, contents, &prefix)?;
     }
     if output.json {
         output.json(&report)?;

@@ -3,8 +3,9 @@
 //!
 //! Owns      the entry points for other programs.
 //! Holds     a task that takes `json` prints its result like a command of `engine`. Each returns the text of its
-//!           failure.
-//! Never     prints a failure, or chooses an exit status.
+//!           failure. A task that prints, or makes a directory, ends the process on SIGINT and SIGTERM with a last
+//!           line that says what state the files are in.
+//! Never     prints a failure.
 
 mod etcd;
 
@@ -12,10 +13,10 @@ use std::path::Path;
 
 use cairn_mvcc::HashDone;
 
-use crate::cli;
 use crate::commands::{recover, restore, stopped};
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
+use crate::{cli, interrupt, target};
 
 pub use etcd::*;
 
@@ -32,7 +33,26 @@ pub fn restore(args: &cli::Restore, json: bool) -> Result<(), String> {
 /// # Errors
 /// As [`restore`].
 pub fn recover(survivors: &[cli::Place], new: Option<&cli::Restore>, json: bool) -> Result<(), String> {
-    printing(json, |output| recover::run(survivors, new, output))
+    printing(json, |output| recover::run(survivors, new, None, output))
+}
+
+/// Like [`recover`], and gives the user root of the new member the password `root_password`.
+///
+/// # Errors
+/// As [`restore`].
+pub fn recover_with_root_password(
+    survivors: &[cli::Place],
+    new: &cli::Restore,
+    root_password: &str,
+    json: bool,
+) -> Result<(), String> {
+    printing(json, |output| recover::run(survivors, Some(new), Some(root_password), output))
+}
+
+/// Returns true if a task was interrupted while it made `dir`, a data directory or a log directory. The same task
+/// may then run again.
+pub fn is_unfinished(dir: &Path) -> bool {
+    target::is_unfinished(dir)
 }
 
 /// Like [`restore`], but returns the JSON report and prints nothing.
@@ -42,7 +62,7 @@ pub fn recover(survivors: &[cli::Place], new: Option<&cli::Restore>, json: bool)
 pub fn restore_quietly(args: &cli::Restore) -> Result<serde_json::Value, String> {
     let mut output = Output::new(true);
     output.kept = Some(serde_json::Value::Null);
-    restore::run(args, &mut output).map_err(Failure::into_text)?;
+    interrupt::handle_signals().and_then(|()| restore::run(args, &mut output)).map_err(Failure::into_text)?;
     Ok(output.kept.take().unwrap_or_default())
 }
 
@@ -64,6 +84,9 @@ pub fn hash_of_member(dir: &Path, revision: i64) -> Result<HashDone, String> {
 
 fn printing(json: bool, task: impl FnOnce(&mut Output) -> Outcome) -> Result<(), String> {
     let mut output = Output::new(json);
-    let done = task(&mut output);
-    done.and(output.flush()).map_err(Failure::into_text)
+    let done = interrupt::handle_signals().and_then(|()| task(&mut output));
+    done.and(output.flush()).map_err(|failure| match failure {
+        Failure::OutputClosed => String::new(),
+        failure => format!("{}\n{}", failure.into_text(), interrupt::line_after_failure()),
+    })
 }

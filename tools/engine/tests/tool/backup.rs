@@ -152,10 +152,37 @@ fn nothing_that_is_there_is_written_over() {
         assert_eq!(state_of(dir), before, "{args:?}");
     }
     fs::create_dir_all(dir.join("cut/member.partial")).expect("makes");
-    let ran = engine(dir, &["restore", "b", "cut"]);
-    assert_eq!(ran.code, 2);
-    assert!(ran.err.contains("another command is running or was interrupted"), "{}", ran.err);
-    assert!(dir.join("cut/member.partial").is_dir());
+    fs::write(dir.join("cut/member.partial/engine.db"), "half").expect("writes");
+    for unfinished in ["cut", "cut/member.partial"] {
+        let ran = engine(dir, &["check", unfinished]);
+        assert!(ran.code == 2 && ran.err.contains("is unfinished"), "{}", ran.err);
+    }
+    engine(dir, &["restore", "b", "cut"]).with(0);
+    assert_eq!(names(&dir.join("cut")), ["member"]);
     fs::create_dir(dir.join("empty")).expect("makes");
     engine(dir, &["restore", "b", "empty"]).with(0);
+}
+
+#[test]
+fn the_half_file_of_a_killed_command_is_refused_and_then_replaced() {
+    let temp = World::sample().stop();
+    let dir = temp.path();
+    for (command, reader) in [("backup", "restore"), ("export", "import")] {
+        let (whole, half) = (dir.join(command), format!("{command}.tmp"));
+        engine(dir, &[command, "store", command]).with(0);
+        let bytes = fs::read(&whole).expect("reads");
+        fs::remove_file(&whole).expect("removes");
+        let refusal = || engine(dir, &[command, "store", command]).err;
+        fs::write(dir.join(&half), "somebody's notes").expect("writes");
+        assert!(refusal().contains("is in the way"), "{command}");
+
+        fs::write(dir.join(&half), &bytes[..bytes.len() - 2]).expect("writes");
+        engine(dir, &[reader, &half, "made"]).with(1);
+        let running = fs::File::open(dir.join(&half)).expect("opens");
+        running.lock().expect("locks");
+        assert!(refusal().contains("another command is writing"), "{command}");
+        running.unlock().expect("unlocks");
+        engine(dir, &[command, "store", command]).with(0);
+        assert!(fs::read(&whole).expect("reads") == bytes && !dir.join(&half).exists(), "{command}");
+    }
 }

@@ -14,6 +14,17 @@ fn without_lease(text: &str) -> String {
     text.replace("\"lease\":42", "\"lease\":0")
 }
 
+/// The field `auth` of an export, with a hash and a key that are no text.
+const AUTH: &str = concat!(
+    r#"{"enabled":true,"revision":9,"users":[{"name":"app","password_hash_base64":"/w==","no_password":false,"#,
+    r#""roles":["all"]},{"name":"root","password_hash":"","no_password":true,"roles":["root"]}],"#,
+    r#""roles":[{"name":"all","permissions":[{"perm_type":2,"key_base64":"/gA=","range_end":"\u0000"}]}]}"#
+);
+
+fn with_auth(head: &str, auth: &str) -> String {
+    format!("{},\"auth\":{auth}}}", head.strip_suffix('}').expect("an object"))
+}
+
 fn read(dir: &Path, name: &str) -> String {
     fs::read_to_string(dir.join(name)).expect("is there")
 }
@@ -159,7 +170,19 @@ fn what_is_no_export_makes_no_member() {
             "the form of the export is 2".to_owned(),
         ),
         (with(&|l| drop(l.pop())), 1, format!("line {last}: the export was cut short")),
-        (good[..good.len() / 2].to_owned(), 1, "a line of an export is an object".to_owned()),
+        (good[..good.len() / 2].to_owned(), 1, "an object: the export was cut short".to_owned()),
+        (with(&|l| l[5] = l[5].replacen(',', " ", 1)), 1, "expected `,` or `}` at column".to_owned()),
+        (with(&|l| l[5] = "{".into()), 1, "does not end on its line".to_owned()),
+        (
+            with(&|l| l[0] = with_auth(&l[0], &AUTH.replace("[\"root\"]", "[]"))),
+            1,
+            "no user root has the role root".to_owned(),
+        ),
+        (
+            with(&|l| l[0] = with_auth(&l[0], &AUTH.replace("enabled", "enable"))),
+            1,
+            "auth: unknown field `enable`".to_owned(),
+        ),
         (with(&|l| drop(l.remove(9))), 1, format!("line {}: there are other numbers", last - 1)),
         (with(&|l| l.swap(8, 9)), 1, "it does not follow the one before it".to_owned()),
         (with(&|l| l.push("{}".into())), 1, format!("line {}: nothing follows the last line", last + 1)),
@@ -177,7 +200,7 @@ fn what_is_no_export_makes_no_member() {
         (
             with(&|l| l[5] = l[5].replace("\"value\":\"", "\"value\":\"\u{fc}")),
             1,
-            "another program has changed its letters".to_owned(),
+            "if you edited the value, remove value_bytes".to_owned(),
         ),
         (
             with(&|l| l[0] = l[0].replacen("1048", "900", 1)),
@@ -193,4 +216,30 @@ fn what_is_no_export_makes_no_member() {
     }
     let ran = engine(dir, &["export", "store", "no/such/dir"]);
     assert_eq!(ran.code, 2, "{}", ran.err);
+}
+
+#[test]
+fn users_and_roles_come_back_byte_for_byte() {
+    let temp = World::new().stop();
+    let dir = temp.path();
+    let plain = engine(dir, &["export", "store"]).with(0);
+    let (head, rest) = plain.split_once('\n').expect("a head");
+    let lines = format!("{}\n{rest}", with_auth(head, AUTH));
+    fs::write(dir.join("lines"), &lines).expect("writes");
+    let report = &json(&engine(dir, &["import", "--json", "lines", "copy"]).with(0))[0];
+    assert!(report["users"] == 2 && report["roles"] == 1 && report["auth_enabled"] == true, "{report}");
+    assert_eq!(engine(dir, &["export", "copy"]).with(0), lines);
+    json(&lines);
+}
+
+#[test]
+fn output_that_cannot_be_written_is_reported() {
+    let temp = World::sample().stop();
+    for args in [&["export", "store"][..], &["dump", "--json", "store"], &["info", "store"], &["--help"]] {
+        let full = fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_engine"));
+        let ran = command.args(args).current_dir(temp.path()).stdout(full).output().expect("it runs");
+        let said = String::from_utf8_lossy(&ran.stderr);
+        assert!(ran.status.code() == Some(2) && said.contains("cannot write the output"), "{args:?}: {said}");
+    }
 }

@@ -10,15 +10,11 @@ use cairn_engine::{Growth, Options};
 use crate::world::{World, engine, json, state_of};
 
 const LOOKS: usize = 50;
-/// This many looks may fail with one of `GIVEN_UP`. On a disk without delay a writer can be faster than any look.
+/// This many checks may fail with `GIVEN_UP`. On a disk without delay a writer can be faster than any check.
 const GIVEN_UP_MAX: usize = 200;
-/// The errors of a look that was overtaken each time, or that lost its revision to a compaction.
-const GIVEN_UP: [&str; 4] = [
-    "was written again while it was read",
-    "was written faster than it could be copied",
-    "cannot be read: the store has revision",
-    "the store was compacted meanwhile",
-];
+const GIVEN_UP: &str = "was written again while it was read";
+/// These commands never give up, because they can continue on a private copy.
+const COMPLETING: [&str; 4] = ["dump", "stats", "backup", "export"];
 /// During one look in this many the writer stands still, with all its files open and locked.
 const STILL_ONE_IN: usize = 5;
 
@@ -113,7 +109,7 @@ fn fifty_looks_beside_a_writer_find_no_damage_and_change_no_byte() {
                 let args = [command, &["store"], file].concat();
                 if (whole + given_up) % STILL_ONE_IN > 0 {
                     let ran = engine(&dir, &args);
-                    if ran.code == 2 && GIVEN_UP.iter().any(|why| ran.err.contains(why)) {
+                    if ran.code == 2 && ran.err.contains(GIVEN_UP) && !COMPLETING.contains(&command[0]) {
                         given_up += 1;
                         assert!(given_up <= GIVEN_UP_MAX, "{whole} of {LOOKS} looks were whole");
                     } else {
@@ -149,4 +145,54 @@ fn fifty_looks_beside_a_writer_find_no_damage_and_change_no_byte() {
     let checkpoints = checkpoints.load(Ordering::Relaxed);
     println!("{checkpoints} checkpoints beside them");
     assert!(checkpoints > LOOKS as u64, "{checkpoints}");
+}
+
+#[test]
+fn an_export_and_a_backup_complete_beside_a_writer_that_overtakes_them() {
+    const OLD_KEYS: usize = 4_000;
+    const ATTEMPTS_MAX: usize = 30;
+    let mut world = World::in_memory(small_steps());
+    // Some keys and values are too long for their nodes.
+    let key = |n: usize| format!("old/{}{n:04}", "k".repeat(if n.is_multiple_of(50) { 5_000 } else { 0 }));
+    for n in 0..OLD_KEYS {
+        world.put(&key(n), &vec![b'v'; if n.is_multiple_of(200) { 100_000 } else { 500 }], 0);
+    }
+    world.checkpoint();
+    let dir = world.temp.path().to_path_buf();
+    let old_keys =
+        |store: &str| engine(&dir, &["dump", "--json", "--values", "--prefix=old/", store]).with(0);
+    let expected = old_keys("store");
+    let copies = tempfile::tempdir().expect("a temporary directory");
+    let made = |name: &str| copies.path().join(name).display().to_string();
+    let stop = AtomicBool::new(false);
+    // Each command runs until the writer has overtaken it once.
+    let overtaken = |args: &dyn Fn(usize) -> Vec<String>| {
+        let runs =
+            (0..ATTEMPTS_MAX).map(|n| engine(&dir, &args(n).iter().map(String::as_str).collect::<Vec<_>>()));
+        runs.enumerate().find(|(_, ran)| ran.code != 0 || ran.err.contains("private copy"))
+    };
+    let (export, backup) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut revision = OLD_KEYS as i64 + 1;
+            while !stop.load(Ordering::Acquire) {
+                revision += 1;
+                world.put("new", &[b'x'; 5_000], 0);
+                world.compact(revision);
+                world.purge();
+                world.checkpoint();
+                world.wal.release(world.db.log_floor()).expect("releases");
+            }
+        });
+        let export = overtaken(&|_| vec!["export".into(), "store".into()]);
+        let backup = overtaken(&|n| vec!["backup".into(), "store".into(), made(&format!("backup-{n}"))]);
+        stop.store(true, Ordering::Release);
+        (export, backup)
+    });
+    std::fs::write(made("export"), export.expect("an export was overtaken").1.with(0)).expect("writes");
+    engine(&dir, &["import", &made("export"), &made("imported")]).with(0);
+    assert!(old_keys(&made("imported")) == expected);
+    let (n, backup) = backup.expect("a backup was overtaken");
+    backup.with(0);
+    comes_back_whole(&made(&format!("backup-{n}")));
+    assert!(old_keys(&made(&format!("backup-{n}-copy"))) == expected);
 }

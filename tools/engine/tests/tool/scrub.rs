@@ -6,7 +6,7 @@ use std::time::Instant;
 use cairn_mvcc::SCHEMA;
 use expect_test::expect_file;
 
-use crate::world::{World, engine, flip, json, leaves, masked, state_of};
+use crate::world::{REFUSED_BESIDE_A_MEMBER, World, engine, flip, json, leaves, masked, state_of};
 
 const PAGE: u64 = 4096;
 
@@ -99,7 +99,7 @@ fn a_running_or_damaged_store_is_not_loaded() {
     let world = World::sample();
     let dir = world.temp.path().to_path_buf();
     let ran = engine(&dir, &["defrag", "store", "to"]);
-    assert_eq!((ran.code, ran.err.as_str()), (2, "engine: a member runs on store/member: stop it first\n"));
+    assert_eq!((ran.code, ran.err.as_str()), (2, REFUSED_BESIDE_A_MEMBER));
     let temp = world.stop();
     let leaf = leaves(temp.path(), &SCHEMA[2])[1];
     flip(&temp.path().join("store/member/engine.db"), leaf * PAGE + 300);

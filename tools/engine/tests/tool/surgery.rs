@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use expect_test::expect_file;
 use serde_json::Value;
 
-use crate::world::{World, engine, flip, json, leaves, masked, state_of};
+use crate::world::{REFUSED_BESIDE_A_MEMBER, World, engine, flip, json, leaves, masked, state_of};
 
 const PAGE: u64 = 4096;
 const YES: &str = "--i-accept-data-loss";
@@ -207,10 +207,7 @@ fn surgery_needs_consent_a_member_at_rest_and_a_reason() {
         assert_eq!((ran.code, ran.out.as_str()), (64, ""));
         assert!(ran.err.contains(YES), "{}", ran.err);
         let ran = engine(&dir, &["surgery", operation, "store", "to", YES]);
-        assert_eq!(
-            (ran.code, ran.err.as_str()),
-            (2, "engine: a member runs on store/member: stop it first\n")
-        );
+        assert_eq!((ran.code, ran.err.as_str()), (2, REFUSED_BESIDE_A_MEMBER));
     }
     let temp = world.stop();
     let ran = engine(temp.path(), &["surgery", "cut-wal", "store", "to", YES]);

@@ -30,6 +30,10 @@ use tempfile::TempDir;
 pub const INSTALL: InstallId = InstallId(0x1257);
 pub const MEMBER_ID: u64 = 0x8e9e_05c5_2164_694d;
 
+/// What a command that needs a stopped member says about a running one.
+pub const REFUSED_BESIDE_A_MEMBER: &str = "engine: a member runs on store/member: stop it first\n\
+    engine: nothing was made: remove the cause, and run the same command again\n";
+
 /// Kinds of log entries.
 const REQUEST: u8 = 0;
 const MEMBERS: u8 = 2;

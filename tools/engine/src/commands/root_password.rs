@@ -1,0 +1,79 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `cairnctl recover --reset-root-password`: gives the user root of a new member another password.
+//!
+//! Owns      the salt of the new hash, and the two records that change.
+//! Holds     1. the same state and the same password give the same records, so the members of a cluster can be made
+//!              one by one;
+//!           2. all other users, all roles, and root's own roles stay.
+//! Never     stores or prints the password.
+
+use std::path::Path;
+
+use cairn_core::auth::{Auth, ROOT, Write, records};
+use cairn_engine::{Db, Options};
+use cairn_mvcc::{SCHEMA, SmallTree};
+use cairn_proto::authpb::{User, UserAddOptions};
+use sha2::{Digest as _, Sha256};
+
+use crate::load;
+use crate::outcome::{Failure, Outcome};
+
+/// The default of `--bcrypt-cost`.
+const BCRYPT_COST: u32 = 10;
+/// bcrypt ignores all further bytes.
+const PASSWORD_BYTES_MAX: usize = 72;
+
+pub struct PasswordReset {
+    hash: String,
+    writes: [Write; 2],
+}
+
+impl PasswordReset {
+    /// Works out the change of `auth`. `state_id` names the state that `auth` belongs to.
+    pub fn new(auth: &Auth, state_id: &str, password: &str) -> Outcome<PasswordReset> {
+        if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+            return Err(Failure::Unable(format!(
+                "the new password must have 1 to {PASSWORD_BYTES_MAX} bytes"
+            )));
+        }
+        let Some(root) = auth.users().find(|user| user.name == ROOT) else {
+            let text = "there is no user root, so authentication is off: leave out --reset-root-password";
+            return Err(Failure::Unable(text.into()));
+        };
+        let hash = bcrypt::hash_with_salt(password, BCRYPT_COST, salt(auth, state_id))
+            .map_err(|error| Failure::Unable(format!("cannot hash the new password: {error}")))?
+            .format_for_version(bcrypt::Version::TwoA);
+        let options = Some(UserAddOptions { no_password: false });
+        let root = User { password: hash.clone().into(), options, ..root.clone() };
+        // The revision grows as it does for `user passwd`.
+        let writes =
+            [records::user_record(&root), records::state_record(auth.enabled(), auth.revision() + 1)];
+        Ok(PasswordReset { hash, writes })
+    }
+
+    pub fn hash(&self) -> &str {
+        &self.hash
+    }
+
+    /// Changes the new store in the directory `store`.
+    pub fn apply(self, store: &Path) -> Outcome<()> {
+        let (db, _) = Db::open(store, SCHEMA, Options::default())?;
+        let meta = db.view().meta().clone();
+        let mut store = cairn_mvcc::Store::open(db.clone())?;
+        let mut batch = store.batch()?;
+        for Write { key, value } in self.writes {
+            let stored = batch.small_put(SmallTree::Auth, &key, value.expect("a record has a value"));
+            stored.map_err(|error| Failure::Unable(format!("cannot store the new password: {error}")))?;
+        }
+        batch.commit(meta.applied_index, meta.applied_term)?;
+        load::settle(&db)?;
+        Ok(db.confirm()?)
+    }
+}
+
+/// Derives a salt from the old hashes. Their own salts are random, so only a reader of the store can predict it.
+fn salt(auth: &Auth, state_id: &str) -> [u8; 16] {
+    let digest =
+        auth.users().fold(Sha256::new_with_prefix(state_id), |sum, user| sum.chain_update(&user.password));
+    *digest.finalize().first_chunk().expect("SHA-256 has 32 bytes")
+}

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The last line of a command that makes a directory or a file, if a signal or a failure ends it.
+//!
+//! Owns      the stage that the command has reached, and the thread that waits for SIGINT and SIGTERM.
+//! Holds     1. the last line says what state the files are in, and which command continues;
+//!           2. the line is true, because a command holds the stage's lock while it names its result;
+//!           3. after a signal the exit status is 128 plus its number.
+//! Never     waits for the command: everything that it makes is safe against an end at any moment.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use crate::outcome::{Failure, Outcome};
+use crate::shell;
+
+/// What the command has made so far.
+#[derive(Debug)]
+pub enum Stage {
+    Nothing,
+    /// A data directory on which no member starts.
+    UnfinishedDir(PathBuf),
+    /// A file under its temporary name.
+    UnfinishedFile {
+        temp: PathBuf,
+        path: PathBuf,
+    },
+    /// The data directory had a member before the command began.
+    OccupiedDir(PathBuf),
+    CompleteDir(PathBuf),
+    CompleteFile(PathBuf),
+}
+
+static STAGE: Mutex<Stage> = Mutex::new(Stage::Nothing);
+
+/// Locks the stage. A signal takes effect only after the guard is dropped.
+pub fn stage() -> MutexGuard<'static, Stage> {
+    STAGE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Begins a command. From now on SIGINT and SIGTERM end the process with a last line.
+pub fn handle_signals() -> Outcome<()> {
+    static STARTED: OnceLock<std::io::Result<()>> = OnceLock::new();
+    *stage() = Stage::Nothing;
+    let started = STARTED.get_or_init(|| {
+        let mut signals = Signals::new([SIGINT, SIGTERM])?;
+        let wait = move || signals.forever().for_each(exit_on);
+        std::thread::Builder::new().name("signals".into()).spawn(wait).map(drop)
+    });
+    started.as_ref().map_err(|error| Failure::Unable(format!("cannot handle signals: {error}"))).copied()
+}
+
+/// Returns the line that follows the cause of a failure.
+pub fn line_after_failure() -> String {
+    stage().describe("remove the cause, and run the same command again")
+}
+
+fn exit_on(signal: i32) {
+    let stage = stage();
+    let mut stderr = std::io::stderr().lock();
+    // The process ends next, and has no other place to report a failure of these steps.
+    if let Stage::UnfinishedFile { temp, .. } = &*stage
+        && let Err(error) = std::fs::remove_file(temp)
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        writeln!(stderr, "cannot remove {}: {error}", temp.display()).ok();
+    }
+    let erase_progress = if std::io::IsTerminal::is_terminal(&stderr) { "\r\x1b[K" } else { "" };
+    writeln!(stderr, "{erase_progress}interrupted; {}", stage.describe("run the same command again")).ok();
+    signal_hook::low_level::exit(128 + signal)
+}
+
+impl Stage {
+    fn describe(&self, retry: &str) -> String {
+        let quoted = |path: &Path| shell::quote(&path.to_string_lossy());
+        let start = |dir: &Path| format!("run `cairn --data-dir {}` with its flags", quoted(dir));
+        let complete = |file: &Path| format!("the file is complete: run `ls -l {}` to see it", quoted(file));
+        match self {
+            // The engine names a backup itself, without the lock.
+            Stage::UnfinishedFile { path, .. } if path.exists() => complete(path),
+            Stage::Nothing | Stage::UnfinishedFile { .. } => format!("nothing was made: {retry}"),
+            Stage::UnfinishedDir(dir) => format!("{} is unfinished: {retry}", dir.display()),
+            Stage::OccupiedDir(dir) => format!("nothing was changed: to use that member, {}", start(dir)),
+            Stage::CompleteDir(dir) => format!("the new member is complete: {}", start(dir)),
+            Stage::CompleteFile(file) => complete(file),
+        }
+    }
+}

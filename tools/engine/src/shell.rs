@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Command lines that an operator can paste into a shell.
+//!
+//! Owns      the quoting of a word, and the command line of this process.
+//! Holds     that command line has no credentials, because a member may log it.
+//! Never     runs a command.
+
+/// The flags of `cairnctl` whose values may be secret. Commands on files do not need them.
+const SECRET_FLAGS: [&str; 3] = ["--user", "--password", "--auth-jwt-token"];
+
+/// Quotes a word if a shell would change it.
+pub fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+/// Returns a command line that repeats this process.
+pub fn own_command() -> String {
+    let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let mut kept = Vec::new();
+    while let Some(word) = words.next() {
+        if SECRET_FLAGS.contains(&word.as_str()) {
+            words.next();
+        } else if word.split_once('=').is_none_or(|(flag, _)| !SECRET_FLAGS.contains(&flag)) {
+            kept.push(quote(&word));
+        }
+    }
+    match std::env::current_dir() {
+        Ok(dir) => format!("cd {} && {}", quote(&dir.to_string_lossy()), kept.join(" ")),
+        // A process without a working directory can only have used absolute paths.
+        Err(_) => kept.join(" "),
+    }
+}
