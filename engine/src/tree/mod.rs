@@ -12,6 +12,7 @@
 mod append;
 mod branches;
 mod build;
+pub(crate) mod copy;
 mod cursor;
 mod items;
 mod merge;

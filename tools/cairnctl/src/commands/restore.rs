@@ -116,10 +116,11 @@ fn snapshot(Call { values, arguments, .. }: &Call) -> Outcome {
 
 /// Restores with the refusals and the log of `etcdutl` (UT-3).
 fn as_etcdutl(new: cli::Restore) -> Outcome {
-    if new.dir.exists() && !new.dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
+    let is_new = !tasks::is_unfinished(&new.dir);
+    if is_new && new.dir.exists() && !new.dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
         return Err(Failure::error(format!("data-dir {:?} not empty or could not be read", new.dir)));
     }
-    if let Some(log) = new.wal_dir.as_ref().filter(|log| log.exists()) {
+    if let Some(log) = new.wal_dir.as_ref().filter(|log| is_new && log.exists()) {
         return Err(Failure::error(format!("wal-dir {log:?} exists")));
     }
     let (file, dir) = (new.file.display().to_string(), new.dir.display().to_string());

@@ -117,7 +117,11 @@ impl Founding {
         check_own(&named, name, own)?;
         let token = args.initial_cluster_token.as_deref().unwrap_or(token);
         let founders = Founders::new(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
-        Ok(Founding { name: name.to_owned(), founders })
+        let mut founding = Founding { name: name.to_owned(), founders };
+        if let Some(by) = args.bump_revision {
+            founding.bind_to_state(&format!("bump={by}"));
+        }
+        Ok(founding)
     }
 
     /// Makes the cluster's id depend on the state from which this member is made. Members that were made from
