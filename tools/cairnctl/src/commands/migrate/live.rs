@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     commands::Call,
-    failure::{Failure, Outcome},
+    failure::{Code, Failure, Outcome},
     json::Object,
     pairs::{Pairs, everything},
     report::Report,
@@ -25,7 +25,6 @@ use cairn_core::mirror::{FIRST_COPY_LEASE, Leases, OTHER_SOURCE, Phase, Step};
 use cairn_proto::errors;
 use std::{
     cell::Cell,
-    io::Write as _,
     path::Path,
     time::{Duration, Instant},
 };
@@ -73,31 +72,29 @@ pub async fn live(call: Call) -> Outcome {
     let values = &call.values;
     let (cut_over, report, sides) = (CutOver::new(values)?, Report::new(values)?, Sides::new(&call)?);
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    // A shell reports the end by a signal as 128 and its number.
-    let mut signalled = async || tokio::select! { _ = interrupt.recv() => 130, _ = terminate.recv() => 143 };
+    let mut signalled = async || {
+        tokio::select! {
+            _ = interrupt.recv() => Code::Sigint,
+            _ = terminate.recv() => Code::Sigterm,
+        }
+    };
     let work_dir = Path::new(values.text("work-dir"));
     let context = Context { sides, work_dir, report, snapshot_count: Cell::new(0) };
     let mut migration =
         Migration { context, cut_over, actions: Actions::default(), begun: false, failing_since: None };
-    let (failure, status) = tokio::select! {
+    let failure = tokio::select! {
         ended = migration.run(values.duration("retry-for")) => match ended {
             Ok(()) => return Ok(()),
-            Err(failure) => (failure, None),
+            Err(failure) => failure,
         },
-        status = signalled() => (Failure::error("interrupted"), Some(status)),
+        code = signalled() => Failure::new(code, "interrupted"),
     };
     let ending = tokio::select! {
         ending = migration.end() => ending,
         // A wrapper such as `timeout` may pass one Ctrl-C on twice, so it takes three more to cut the ending short.
         _ = async { (signalled().await, signalled().await, signalled().await) } => Ending::UNKNOWN,
     };
-    let failure = ending.explain(failure);
-    let Some(status) = status else { return Err(failure) };
-    // This erases the status line.
-    drop(migration);
-    // A closed terminal must not change the exit status.
-    writeln!(std::io::stderr(), "Error: {failure}").ok();
-    std::process::exit(status)
+    Err(ending.explain(failure))
 }
 
 impl Migration<'_> {
