@@ -241,6 +241,9 @@ async fn one_snapshot_is_enough_beside_compactions_and_its_half_is_no_backup() {
             crate::support::run(&tools::cairnctl(), &format!("{target} snapshot save {dir_name}/half"));
         assert!(status != 0 && said.contains("only a part of its source's data"), "{said}");
         refused(&format!("{target} migrate force-open"), 1, "only a part of the keys");
+        let (status, said) =
+            crate::support::run(&tools::engine(), &format!("export {}", new[0].data_dir().display()));
+        assert!(status == 2 && said.contains("only a part of its source's data"), "{said}");
         for keys in [0..50, 20..70, 290..310] {
             write(&source, keys, 100, 0).await;
             etcdctl(&old, "del k0000025");

@@ -13,7 +13,8 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use cairn_core::lessor::StoredLease;
-use cairn_core::state::{stored_auth, stored_lease};
+use cairn_core::mirror::HALF_COPIED;
+use cairn_core::state::{ClusterView, stored_auth, stored_lease};
 use cairn_mvcc::{InspectedStore, Revision, SmallTree};
 use serde::{Deserialize, Serialize};
 
@@ -180,6 +181,11 @@ fn lines(
 }
 
 fn begin(args: &cli::Export, stored: &InspectedStore) -> Result<Head, Stop> {
+    // An import would open the store, although a migration has only begun to fill it.
+    let mirror = ClusterView::restore(|tree| stored.small_scan(tree))?.mirror;
+    if mirror.is_half_copied(stored.revision(), leases(stored)?.iter().map(|lease| lease.lease)) {
+        return Err(Stop::Failure(Failure::Unable(HALF_COPIED.text.into())));
+    }
     let revision = args.at.unwrap_or(stored.revision());
     readable(stored, revision)?;
     // An export of one revision holds no older state, so it counts as compacted up to that revision.
