@@ -191,6 +191,19 @@ impl Server {
         self.spawn();
     }
 
+    /// Waits until the process runs the server's program, after [`Server::begin`]. A signal reaches it from then on.
+    ///
+    /// # Panics
+    /// If it never does.
+    pub async fn spawned(&self) {
+        let begin = Instant::now();
+        let name = |pid: Pid| fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero())).ok();
+        while self.find_pid().and_then(name).is_none_or(|name| name.trim() == "timeout") {
+            assert!(begin.elapsed() < STOP, "the server does not run\n{}", self.log());
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
     /// Waits until the server answers, after [`Server::begin`].
     ///
     /// # Panics

@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Drills: each plays one procedure of the manual with the real programs, while a trouble strikes.
+//!
+//! Owns      the choice of seeds, and the table of what they reached.
+//! Holds     1. status 0 means that nothing acknowledged is missing;
+//!           2. with any other status a tool says which command continues.
+//! Never     stops at the first seed that fails.
+
+mod check;
+mod drill;
+mod operator;
+mod plan;
+mod procedures;
+mod record;
+mod session;
+mod tool;
+#[expect(dead_code, reason = "the drills need only a part of it")]
+#[path = "../../../server/tests/daemon/volume.rs"]
+mod volume;
+mod workload;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::thread;
+use std::time::Instant;
+
+use cairn_tests::scale;
+use cairn_tests::tools::{self, Etcd};
+
+use crate::drill::{Changes, Drill};
+use crate::plan::{Plan, Procedure, Size, Trouble};
+
+const FULL_SEEDS: u64 = 200;
+/// Drills mostly wait for elections and for disks.
+const DRILLS_AT_A_TIME: usize = 3;
+
+#[test]
+fn no_drill_loses_an_acknowledged_write() {
+    let Some(etcd) = tools::etcd() else { return };
+    let queue = Mutex::new(choose_plans().into_iter());
+    let next = || queue.lock().expect("no panic").next();
+    let work =
+        || std::iter::from_fn(next).map(|plan| (plan, play_in_thread(plan, &etcd))).collect::<Vec<_>>();
+    let results: Vec<(Plan, Option<bool>)> = thread::scope(|scope| {
+        let workers: Vec<_> = (0..DRILLS_AT_A_TIME).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().flat_map(|worker| worker.join().expect("a worker does not panic")).collect()
+    });
+    print_table(&results);
+    let failed: Vec<u64> =
+        results.iter().filter(|(_, result)| result.is_none()).map(|(plan, _)| plan.seed).collect();
+    scale::score("drills", results.len() - failed.len(), results.len());
+    assert!(failed.is_empty(), "repeat each with CAIRN_SEED: {failed:?}");
+}
+
+/// `CAIRN_SEED` names the first seed, and `CAIRN_DRILLS` their number.
+fn choose_plans() -> Vec<Plan> {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let (first, count) = (number("CAIRN_SEED"), number("CAIRN_DRILLS"));
+    if first.is_some() || count.is_some() || scale::is_full() {
+        let count = count.unwrap_or(if first.is_some() { 1 } else { FULL_SEEDS });
+        return (first.unwrap_or(0)..).take(count as usize).map(Plan::from_seed).collect();
+    }
+    // CI plays each procedure with its first seed that is quick. `recover` gets a long log.
+    let first_quick = |procedure: Procedure| {
+        let sizes: &[Size] =
+            if procedure == Procedure::Recover { &[Size::LongLog] } else { &[Size::Small, Size::Medium] };
+        let is_quick =
+            |plan: &Plan| plan.procedure == procedure && sizes.contains(&plan.size) && !plan.needs_build();
+        (0..FULL_SEEDS * 10).map(Plan::from_seed).find(is_quick)
+    };
+    Procedure::ALL.into_iter().filter_map(first_quick).collect()
+}
+
+/// Returns whether the trouble struck, or `None` if the drill failed.
+fn play_in_thread(plan: Plan, etcd: &Etcd) -> Option<bool> {
+    let (start, etcd) = (Instant::now(), etcd.clone());
+    let play = move || {
+        let mut drill = Drill::new(plan, etcd);
+        block_on(procedures::play(&mut drill));
+        if std::env::var_os("CAIRN_SEED").is_some() && std::env::var_os("CAIRN_DRILLS").is_none() {
+            println!("{}", drill.transcript());
+        }
+        drill.trouble_reached
+    };
+    let result =
+        thread::Builder::new().name(format!("seed {}", plan.seed)).spawn(play).expect("a thread").join().ok();
+    let verdict = if result.is_some() { "ok" } else { "FAILED" };
+    let Plan { seed, procedure, trouble, size, .. } = plan;
+    println!("CAIRN_SEED={seed}: {procedure:?}, {trouble:?}, {size:?}: {verdict} in {:.0?}", start.elapsed());
+    result
+}
+
+fn block_on(drill: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    tokio::task::LocalSet::new().block_on(&runtime, Box::pin(drill));
+}
+
+/// Prints the number of drills that passed after their trouble had struck. A dash marks a pair that cannot occur.
+fn print_table(results: &[(Plan, Option<bool>)]) {
+    let headings: String = Trouble::ALL.iter().map(|(_, heading)| format!("{heading:>6}")).collect();
+    println!("{:13}{headings}", "");
+    for procedure in Procedure::ALL {
+        let cell = |trouble: Trouble| {
+            let struck = |(plan, result): &&(Plan, Option<bool>)| {
+                (plan.procedure, plan.trouble, *result) == (procedure, trouble, Some(true))
+            };
+            if procedure.allows(trouble) {
+                results.iter().filter(struck).count().to_string()
+            } else {
+                "-".into()
+            }
+        };
+        let cells: String =
+            Trouble::ALL.iter().map(|(trouble, _)| format!("{:>6}", cell(*trouble))).collect();
+        println!("{:13}{cells}", format!("{procedure:?}"));
+    }
+    let mut sizes = BTreeMap::<Size, usize>::new();
+    results.iter().for_each(|(plan, _)| *sizes.entry(plan.size).or_default() += 1);
+    println!("t: a signal to the tool; m: a signal to a member; histories: {sizes:?}");
+}
+
+#[test]
+fn a_large_cluster_loses_two_members_recovers_and_goes_back_to_etcd() {
+    let Some(etcd) = tools::etcd() else { return };
+    let size = if scale::is_full() { Size::Huge } else { Size::Medium };
+    let (procedure, trouble) = (Procedure::Recover, Trouble::None);
+    let plan = Plan { seed: 0, procedure, trouble, size, members: 3, auth: true, etcd_3_7: false };
+    let mut drill = Drill::new(plan, etcd);
+    block_on(async {
+        let mut members = procedures::recover_lost_quorum(&mut drill).await;
+        for etcd_3_7 in [false, true].into_iter().take(scale::count(1, 2)) {
+            drill.plan.etcd_3_7 = etcd_3_7;
+            let record = drill.workload.record.borrow().clone();
+            procedures::back_to_etcd_from(&mut drill, &mut members).await;
+            drill.workload.record.replace(record);
+        }
+    });
+    println!("{}", drill.transcript());
+}
+
+#[test]
+fn the_checker_finds_each_kind_of_loss() {
+    use crate::record::Operation;
+    let Some(etcd) = tools::etcd() else { return };
+    let plan = Plan { size: Size::Small, members: 1, auth: true, ..Plan::from_seed(0) };
+    let mut drill = Drill::new(plan, etcd);
+    block_on(async {
+        let members = drill.cluster_with_history(&drill.cairn_program()).await;
+        let (workload, mut session) = (drill.workload.clone(), session::Session::new(&members));
+        let user = |password: &str| Operation::AddUser { name: "ann".into(), password: password.into() };
+        let (old_value, new_value) = (workload.draw_bulk(9, 9), workload.draw_bulk(9, 9));
+        let delete = Operation::Write { delete_prefix: Some("k/".into()), puts: Vec::new() };
+        for operation in [user("first"), old_value, delete] {
+            workload.send(&mut session, operation).await;
+        }
+        drill.compare(&members, workload.count(), Changes::default()).await;
+        let true_record = workload.record.borrow().clone();
+        let differs = async |record: record::Record, words: &str| {
+            let required = record.acknowledged.len();
+            let expectation =
+                check::Expectation { record: &record, required, bump: 0, new_root_password: None };
+            let difference = check::check(&members[0], expectation).await.expect_err("a difference");
+            assert!(difference.contains(words), "{difference}");
+        };
+        for (lost, words) in [
+            (new_value.clone(), "was acknowledged"),
+            (Operation::GrantLease { id: -5, ttl_s: 60 }, "-5: (60"),
+            (Operation::AddRole("lost".into()), "\"lost\""),
+            (user("second"), "ann has another password"),
+        ] {
+            let mut record = true_record.clone();
+            record.acknowledge(lost);
+            differs(record, words).await;
+        }
+        // Only the history shows this difference, because the key was deleted afterwards.
+        let mut record = true_record.clone();
+        record.acknowledged[workload.count() - 2] = new_value;
+        differs(record, "at revision").await;
+        session.send(&Operation::Compact(true_record.state.revision), 0).await;
+        differs(true_record, "compacted").await;
+    });
+}

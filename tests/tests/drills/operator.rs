@@ -1,0 +1,287 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The operator of a drill: runs the steps of a procedure while the trouble strikes.
+//!
+//! Owns      the moment of the trouble, and the rule for a tool that fails.
+//! Holds     1. a tool that fails names the command that continues, in its last line;
+//!           2. that command succeeds once the trouble is over;
+//!           3. no member starts on a directory that a tool has left unfinished.
+//! Never     looks at data.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use cairn_tests::server::Server;
+use cairn_tests::tools;
+use rand::Rng as _;
+use rustix::process::Signal;
+
+use crate::drill::Drill;
+use crate::plan::{Interrupt, Trouble};
+use crate::session::STEP_TIMEOUT;
+use crate::tool::Tool;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A frozen member continues after this time, if the tool waits for it.
+const FREEZE_MAX: Duration = Duration::from_secs(8);
+/// A step may fail for this long after the trouble, while a cluster elects a leader and its members connect.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A flag that the operator adds when a tool asks for it.
+const ADVISED_FLAG: &str = "--old-is-gone";
+
+/// One command of a procedure.
+pub struct Step<'a> {
+    program: PathBuf,
+    line: String,
+    input: &'a str,
+    /// False for etcd's tools, and for commands that must print what `etcdctl` prints.
+    gives_advice: bool,
+    /// The number of lines that the tool prints while it still has work to do.
+    progress_lines: usize,
+    /// An error that says that an earlier run has done the work.
+    done_if: Option<&'a str>,
+    result: Option<StepResult<'a>>,
+    on_output: Option<&'a mut dyn FnMut(&str)>,
+}
+
+/// What a step makes. A tool refuses to make it a second time.
+enum StepResult<'a> {
+    File(PathBuf),
+    Member(&'a mut Server),
+}
+
+impl<'a> Step<'a> {
+    pub fn cairnctl(line: impl Into<String>) -> Step<'a> {
+        Step { gives_advice: true, ..Step::plain(tools::cairnctl(), line) }
+    }
+
+    pub fn engine(line: impl Into<String>) -> Step<'a> {
+        Step { gives_advice: true, ..Step::plain(tools::engine(), line) }
+    }
+
+    /// Returns a step that the operator repeats until it succeeds. No signal interrupts it.
+    pub fn plain(program: PathBuf, line: impl Into<String>) -> Step<'a> {
+        let line = line.into();
+        Step {
+            program,
+            line,
+            input: "",
+            gives_advice: false,
+            progress_lines: 0,
+            done_if: None,
+            result: None,
+            on_output: None,
+        }
+    }
+
+    pub fn input(self, input: &'a str) -> Step<'a> {
+        Step { input, ..self }
+    }
+
+    pub fn progress_lines(self, progress_lines: usize) -> Step<'a> {
+        Step { progress_lines, ..self }
+    }
+
+    pub fn done_if(self, error: &'a str) -> Step<'a> {
+        Step { done_if: Some(error), ..self }
+    }
+
+    pub fn makes_file(self, path: PathBuf) -> Step<'a> {
+        Step { result: Some(StepResult::File(path)), ..self }
+    }
+
+    pub fn makes_member(self, member: &'a mut Server) -> Step<'a> {
+        Step { result: Some(StepResult::Member(member)), ..self }
+    }
+
+    /// Calls `on_output` again and again with all that the tool has printed.
+    pub fn on_output(self, on_output: &'a mut dyn FnMut(&str)) -> Step<'a> {
+        Step { on_output: Some(on_output), ..self }
+    }
+
+    fn has_result(&self) -> bool {
+        match &self.result {
+            Some(StepResult::File(path)) => path.exists(),
+            Some(StepResult::Member(member)) => member.data_dir().join("member").exists(),
+            None => false,
+        }
+    }
+}
+
+pub struct Output {
+    pub status: ExitStatus,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+/// When the trouble strikes within a step: this long after the tool has printed this many lines.
+struct Moment {
+    lines: usize,
+    delay: Duration,
+    since: Option<Instant>,
+}
+
+impl Moment {
+    fn has_come(&mut self, stdout: &str) -> bool {
+        stdout.lines().count() >= self.lines
+            && self.since.get_or_insert_with(Instant::now).elapsed() >= self.delay
+    }
+}
+
+impl Drill {
+    /// Runs a step until it has succeeded, and returns what it printed. The trouble may strike one of `members`.
+    pub async fn run(&mut self, mut step: Step<'_>, members: &mut [Server]) -> String {
+        let (mut stdout, mut failing_since) = (String::new(), None);
+        loop {
+            let had_result = step.has_result();
+            let output = self.run_once(&mut step, members).await;
+            stdout += &output.stdout;
+            let was_done = had_result || step.done_if.is_some_and(|error| output.stderr.contains(error));
+            if output.status.success() || was_done {
+                break;
+            }
+            self.check_unfinished(&mut step).await;
+            let start = failing_since.get_or_insert_with(Instant::now);
+            assert!(start.elapsed() < SETTLE_TIMEOUT, "the command fails although the trouble is over");
+            if output.stderr.contains(ADVISED_FLAG) && !step.line.contains(ADVISED_FLAG) {
+                step.line += &format!(" {ADVISED_FLAG}");
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        if self.plan.trouble == Trouble::Twice {
+            self.trouble_reached = true;
+            let output = self.run_once(&mut step, members).await;
+            let may_refuse = step.has_result() || !step.gives_advice;
+            assert!(output.status.success() || may_refuse, "the finished command fails at its second run");
+        }
+        stdout
+    }
+
+    /// Runs a step once, whatever its status is.
+    pub async fn run_once(&mut self, step: &mut Step<'_>, members: &mut [Server]) -> Output {
+        let name = step.program.file_name().expect("a program").display().to_string();
+        self.log(format!("$ {name} {}", step.line));
+        let had_result = step.has_result();
+        let output = self.supervise(step, members).await;
+        self.log(format!("{}{}{}", output.stdout, output.stderr, output.status));
+        let is_killed = output.status.signal() == Some(Signal::KILL.as_raw());
+        if step.gives_advice && !output.status.success() && !is_killed && !had_result {
+            let last_line = output.stderr.lines().last().unwrap_or_default().to_lowercase();
+            let advises =
+                ["run the same command", "run `", ADVISED_FLAG].iter().any(|words| last_line.contains(words));
+            assert!(advises, "the last line does not say which command continues");
+        }
+        output
+    }
+
+    async fn supervise(&mut self, step: &mut Step<'_>, members: &mut [Server]) -> Output {
+        let can_strike = match self.plan.trouble {
+            Trouble::Tool(_) => step.gives_advice,
+            Trouble::Member(_) | Trouble::Frozen => !members.is_empty(),
+            _ => false,
+        };
+        let mut moment = can_strike.then(|| self.draw_moment(step.progress_lines)).flatten();
+        let mut tool = Tool::spawn(&step.program, &step.line, step.input, self.dir.path());
+        let (start, mut frozen) = (Instant::now(), None);
+        let status = loop {
+            let (status, stdout) = (tool.status(), tool.stdout());
+            if let Some(on_output) = &mut step.on_output {
+                on_output(&stdout);
+            }
+            if let Some(status) = status {
+                break status;
+            }
+            assert!(start.elapsed() < STEP_TIMEOUT, "the command hangs:\n{stdout}{}", tool.stderr());
+            if moment.as_mut().is_some_and(|moment| moment.has_come(&stdout)) {
+                match self.plan.trouble {
+                    Trouble::Tool(interrupt) if !tool.is_ready_for(interrupt.into()) => continue,
+                    Trouble::Tool(interrupt) => tool.signal(interrupt.into()),
+                    _ => frozen = self.strike_member(members).await.map(|victim| (victim, Instant::now())),
+                }
+                moment = None;
+            }
+            if let Some((victim, _)) = frozen.take_if(|(_, since)| since.elapsed() >= FREEZE_MAX) {
+                members[victim].signal(Signal::CONT);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        if let Some((victim, _)) = frozen {
+            members[victim].signal(Signal::CONT);
+        }
+        // A signal that comes after the work is done has not interrupted it.
+        self.trouble_reached |=
+            can_strike && !status.success() && matches!(self.plan.trouble, Trouble::Tool(_));
+        Output { status, stdout: tool.stdout(), stderr: tool.stderr() }
+    }
+
+    /// Decides whether the trouble strikes in the next step, and when. It can strike more than once in a drill.
+    fn draw_moment(&mut self, progress_lines: usize) -> Option<Moment> {
+        const STRIKES_MAX: u32 = 3;
+        if self.trouble_reached && (self.moments >= STRIKES_MAX || self.rng.random()) {
+            return None;
+        }
+        // A step may end before its moment. Each such miss brings the next moment forward.
+        let misses = if self.trouble_reached { 0 } else { self.moments };
+        self.moments += 1;
+        let expected_ms = 60.0 + self.plan.size.bulk_bytes() as f64 / 100_000.0;
+        let delay_ms = expected_ms * self.rng.random::<f64>().powi(2) / f64::from(8_u32.pow(misses.min(4)));
+        let lines = self.rng.random_range(0..=progress_lines);
+        Some(Moment { lines, delay: Duration::from_secs_f64(delay_ms / 1000.0), since: None })
+    }
+
+    /// Lets the trouble strike a member, if it is one of members. Returns the member if it stays frozen.
+    pub async fn strike_member(&mut self, members: &mut [Server]) -> Option<usize> {
+        let victim = self.rng.random_range(0..members.len());
+        match self.plan.trouble {
+            Trouble::Member(interrupt) => {
+                self.interrupt(&mut members[victim], interrupt).await;
+                members[victim].begin();
+                members[victim].spawned().await;
+                None
+            }
+            Trouble::Frozen => {
+                self.freeze(&members[victim]);
+                Some(victim)
+            }
+            _ => None,
+        }
+    }
+
+    pub fn freeze(&mut self, member: &Server) {
+        self.log(format!("SIGSTOP of {}", member.url()));
+        self.trouble_reached |= self.plan.trouble == Trouble::Frozen;
+        member.signal(Signal::STOP);
+    }
+
+    /// Ends a member by a signal.
+    pub async fn interrupt(&mut self, member: &mut Server, interrupt: Interrupt) {
+        self.log(format!("{interrupt:?} of {}", member.url()));
+        self.trouble_reached |= self.plan.trouble == Trouble::Member(interrupt);
+        if interrupt == Interrupt::Kill {
+            member.kill();
+        } else {
+            member.signal(interrupt.into());
+            member.ended().await;
+        }
+    }
+
+    /// Stops a member as the procedure demands, by the signal of the trouble if it has one.
+    pub async fn stop(&mut self, member: &mut Server) {
+        let interrupt =
+            if let Trouble::Member(interrupt) = self.plan.trouble { interrupt } else { Interrupt::Term };
+        self.interrupt(member, interrupt).await;
+    }
+
+    /// Starts a member on what an interrupted step has left, as a service manager would.
+    async fn check_unfinished(&mut self, step: &mut Step<'_>) {
+        let is_whole = step.has_result();
+        let Some(StepResult::Member(member)) = &mut step.result else { return };
+        if !is_whole && member.data_dir().read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+            self.log("a member starts on the unfinished directory");
+            member.begin();
+            assert!(!member.ended().await.success(), "the member must refuse the directory");
+        }
+    }
+}

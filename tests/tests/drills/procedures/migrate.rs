@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: Apache-2.0
+//! docs/migrating.md: the three ways in from etcd, and the way back.
+//!
+//! Owns      their steps, and the work that etcd must then be able to do.
+//! Holds     after a cut-over with status 0, the source acknowledges no write that Cairn lacks.
+
+use cairn_tests::server::Server;
+use cairn_tests::tools;
+use rand::Rng as _;
+use rustix::process::Signal;
+
+use super::backup::restore;
+use super::space::free_space;
+use crate::drill::{Changes, Drill, abort, access, data_dirs, finish, restore_flags, start, urls};
+use crate::operator::Step;
+use crate::plan::Trouble;
+use crate::record::ROOT_PASSWORD;
+use crate::session::Session;
+
+pub async fn from_live(drill: &mut Drill) {
+    let mut members = drill.cluster_with_history(&drill.etcd_program()).await;
+    let mut target = drill.new_members(&drill.cairn_program());
+    start(&mut target).await;
+    let mut writer = drill.start_writer(&members);
+    let mut from = urls(&members);
+    if drill.plan.trouble == Trouble::WrongMember {
+        drill.trouble_reached = true;
+        from = members[(Session::new(&members).leader().await + 1) % members.len()].url();
+    }
+    let mut line =
+        format!("migrate live --from={from} --from-user=root:{ROOT_PASSWORD} --to={}", urls(&target));
+    line += " --cut-over --dial-timeout=10s";
+    if drill.rng.random_ratio(1, 3) {
+        line += " --compare-after";
+    }
+    let writers_stop = drill.plan.trouble != Trouble::SlowWriter && drill.rng.random_ratio(1, 4);
+    if writers_stop {
+        finish(writer.take()).await;
+        line += " --writers-stopped";
+    }
+
+    // The trouble may strike either side.
+    members.append(&mut target);
+    drill.run(Step::cairnctl(line).progress_lines(3), &mut members).await;
+    let target = members.split_off(drill.plan.members);
+    abort(writer).await;
+    for member in members.iter().filter(|_| !writers_stop) {
+        // A client that has not heard of the migration writes. If the source takes it, Cairn must have it.
+        let write = drill.workload.draw_bulk(1, 1);
+        let result = drill.workload.attempt(&mut Session::new([member]), write).await;
+        drill.log(format!("a late write to {}: {result:?}", member.url()));
+    }
+    drill.verify(&target).await;
+}
+
+pub async fn from_data_dir(drill: &mut Drill) {
+    let mut old = drill.cluster_with_history(&drill.etcd_program()).await;
+    if matches!(drill.plan.trouble, Trouble::Frozen | Trouble::WrongMember) {
+        drill.leave_behind(&old, 0).await;
+        old[0].kill();
+    }
+    let writer = drill.start_writer(&old);
+    drill.stop_all(&mut old).await;
+    abort(writer).await;
+    if drill.plan.trouble == Trouble::WrongMember {
+        drill.trouble_reached = true;
+        raise_term(&mut old[0]).await;
+    }
+
+    let mut new = drill.new_members(&drill.cairn_program());
+    let bump = restore(drill, &mut new, &format!("migrate from-data-dir {}", data_dirs(&old))).await;
+    drill.verify_restored(&new, drill.workload.count(), Changes { bump, ..Changes::default() }).await;
+}
+
+/// Lets a member that is behind stand for election alone, until its term is the highest.
+async fn raise_term(member: &mut Server) {
+    const ELECTIONS: usize = 5;
+    let (logged, start) = (member.log().len(), std::time::Instant::now());
+    member.give(["--pre-vote=false".to_owned()]);
+    member.begin();
+    while member.log()[logged..].matches("became candidate at term").count() < ELECTIONS {
+        assert!(start.elapsed() < cairn_tests::cluster::HUNG, "the member never stands for election");
+        tokio::time::sleep(cairn_tests::cluster::RETRY).await;
+    }
+    member.kill();
+}
+
+pub async fn from_snapshot(drill: &mut Drill) {
+    let mut old = drill.cluster_with_history(&drill.etcd_program()).await;
+    finish(drill.start_writer(&old)).await;
+    // A member of etcd sends what it has, even if it is behind. This comparison waits until none is.
+    drill.compare(&old, drill.workload.count(), Changes::default()).await;
+    let save =
+        Step::plain(drill.etcd.etcdctl.clone(), format!("{} snapshot save etcd.db", access(&old[..1])));
+    drill.run(save, &mut old).await;
+    drop(old);
+
+    let mut new = drill.new_members(&drill.cairn_program());
+    let mut changes = Changes::default();
+    if matches!(drill.plan.trouble, Trouble::Tool(_)) || drill.rng.random() {
+        changes.bump = restore(drill, &mut new, "snapshot restore etcd.db").await;
+    } else {
+        restore_with_etcdutl(drill, &mut new, "etcd.db").await;
+    }
+    drill.verify_restored(&new, drill.workload.count(), changes).await;
+}
+
+async fn restore_with_etcdutl(drill: &mut Drill, members: &mut [Server], file: &str) {
+    for index in 0..members.len() {
+        let line = format!("snapshot restore {file} {}", restore_flags(members, index));
+        drill.run(Step::plain(drill.etcd.etcdutl.clone(), line), &mut []).await;
+    }
+    drill.start_restored(members).await;
+}
+
+pub async fn back_to_etcd(drill: &mut Drill) {
+    let mut members = drill.cluster_with_history(&drill.cairn_program()).await;
+    finish(drill.start_writer(&members)).await;
+    back_to_etcd_from(drill, &mut members).await;
+}
+
+/// Moves a cluster to etcd, which then compacts, deletes half, defragments and restarts.
+pub async fn back_to_etcd_from(drill: &mut Drill, members: &mut [Server]) {
+    if drill.plan.trouble == Trouble::WrongMember {
+        drill.trouble_reached = true;
+        drill.leave_behind(members, 0).await;
+        members[0].signal(Signal::CONT);
+    }
+    let line = format!("{} snapshot save cairn.db", access(&members[..1]));
+    let is_interrupted = matches!(drill.plan.trouble, Trouble::Tool(_));
+    let program = if drill.rng.random() { tools::cairnctl() } else { drill.etcd.etcdctl.clone() };
+    drill.run(if is_interrupted { Step::cairnctl(line) } else { Step::plain(program, line) }, members).await;
+
+    let mut etcd = drill.new_members(&drill.etcd_program());
+    restore_with_etcdutl(drill, &mut etcd, "cairn.db").await;
+    drill.verify(&etcd).await;
+    // etcd 3.5.1 can lose a write to a kill, so no trouble strikes its members here.
+    let trouble = std::mem::replace(&mut drill.plan.trouble, Trouble::None);
+    free_space(drill, &mut etcd, crate::workload::FOLDERS / 2).await;
+    drill.plan.trouble = trouble;
+    for member in &mut etcd {
+        member.stop().await;
+        member.restart().await;
+    }
+    drill.verify(&etcd).await;
+}
