@@ -222,6 +222,11 @@ impl Drill {
         if self.trouble_reached && (self.moments >= STRIKES_MAX || self.rng.random()) {
             return None;
         }
+        if self.plan.trouble == Trouble::Frozen && self.rng.random() {
+            // The member is frozen before the tool has connected.
+            self.moments += 1;
+            return Some(Moment { lines: 0, delay: Duration::ZERO, since: None });
+        }
         // A step may end before its moment. Each such miss brings the next moment forward.
         let misses = if self.trouble_reached { 0 } else { self.moments };
         self.moments += 1;
