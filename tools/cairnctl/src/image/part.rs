@@ -12,6 +12,10 @@ use crate::{
     failure::{Code, Failure, Outcome},
     program::stands_in,
 };
+use signal_hook::{
+    consts::{SIGINT, SIGTERM},
+    iterator::Signals,
+};
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, IsTerminal as _, Write as _},
@@ -19,7 +23,6 @@ use std::{
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
-use tokio::signal::unix::{SignalKind, signal};
 
 const RUN_AGAIN: &str = "run the same command again";
 /// Shells report the end by a signal as this status plus the signal's number.
@@ -139,26 +142,9 @@ pub async fn guarded<T>(unfinished: String, work: impl Future<Output = Outcome<T
 
 /// Waits for signals on a thread of its own, because the work on files does not yield.
 fn exit_on_signal(unfinished: String) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let signals = {
-        let _context = runtime.enter();
-        signal(SignalKind::interrupt()).and_then(|first| Ok((first, signal(SignalKind::terminate())?)))
-    };
-    let (mut interrupt, mut terminate) = match signals {
-        Ok(signals) => signals,
-        Err(error) => {
-            // A runtime must not be dropped inside another one.
-            runtime.shutdown_background();
-            return Err(error);
-        }
-    };
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let wait = move || {
-        let kind = runtime.block_on(async {
-            tokio::select! {
-                _ = interrupt.recv() => SignalKind::interrupt(),
-                _ = terminate.recv() => SignalKind::terminate(),
-            }
-        });
+        let signal = signals.forever().next().expect("nothing closes the iterator");
         // Both locks are held to the end, so the work can neither name its file nor print a later line.
         let (stage, mut stderr) = (stage(), io::stderr().lock());
         if let Stage::Writing(path) = &*stage {
@@ -168,7 +154,7 @@ fn exit_on_signal(unfinished: String) -> io::Result<()> {
         let erase_progress = if stderr.is_terminal() { "\r\x1b[K" } else { "" };
         // The exit status tells of the signal even if nobody reads this line.
         writeln!(stderr, "{erase_progress}interrupted: {}; {RUN_AGAIN}", stage.describe(&unfinished)).ok();
-        std::process::exit(SIGNAL_STATUS + kind.as_raw_value())
+        std::process::exit(SIGNAL_STATUS + signal)
     };
     std::thread::Builder::new().name("signals".into()).spawn::<_, ()>(wait).map(drop)
 }
