@@ -35,7 +35,7 @@ const SEEN: &[(&str, Plant)] = &[
     ("a version", |a| pair(a).map(|kv| kv.version += 1)),
     ("a create revision", |a| pair(a).map(|kv| kv.create_revision -= 1)),
     ("a mod revision", |a| pair(a).map(|kv| kv.mod_revision += 1)),
-    ("the lease of a pair", |a| pair(a).map(|kv| kv.lease += 1)),
+    ("the lease of a pair", |a| pair(a).map(|kv| kv.lease ^= 1)),
     ("a previous pair", |a| reply!(a, Put).and_then(|r| r.prev_kv.take()).map(drop)),
     ("deleted", |a| reply!(a, Delete).map(|r| r.deleted += 1)),
     ("a branch", |a| reply!(a, Txn).map(|t| t.succeeded = !t.succeeded)),
