@@ -90,7 +90,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<Upload>) -> 
     shared.peers.callers.heard(hello.from, names_itself);
     frames.allow(frame_bytes_max(&shared.config));
     match &path[..] {
-        TALK => talk(shared, hello, frames),
+        TALK => talk(shared, hello, frames).await,
         RESEND => repair::asked(shared, &hello).await,
         _ => snapshot::receive(shared, &hello, frames).await,
     }
@@ -150,14 +150,16 @@ pub(super) fn answer(frames: mpsc::Receiver<Bytes>) -> Response<Body> {
     response
 }
 
-fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Upload>) -> Response<Body> {
+async fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Upload>) -> Response<Body> {
     let (answers, out) = mpsc::channel(1);
+    let (listing, mut listed) = mpsc::channel::<()>(1);
     let shared = shared.clone();
     tokio::spawn(async move {
+        let line = shared.peers.lines.open(hello.from);
+        drop(listing);
         if answers.send(frame(&greeting(&shared, &hello))).await.is_err() {
             return;
         }
-        let line = shared.peers.lines.open(hello.from);
         tokio::select! {
             () = read(&shared, &hello, &mut frames) => {}
             () = line.is_cut() => {}
@@ -166,6 +168,8 @@ fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Upload>) -> Respo
         // Dropping the sender ends the answer.
         drop(answers);
     });
+    // The caller's next connection must count as newer than this one.
+    listed.recv().await;
     answer(out)
 }
 
