@@ -40,7 +40,7 @@ const CHECKPOINTS_A_RESERVE: u64 = 4;
 const PURGE_HELD_BYTES: u64 = 1 << 20;
 const DELETION_HELD_BYTES_MAX: u64 = 64 << 20;
 /// It then grows in steps of this size.
-const HELD_STEP_BYTES: u64 = 1 << 20;
+const HELD_STEP_BYTES: u64 = 256 << 10;
 /// Writes continue once this part of the reserve is free in addition to it.
 const CALM_PART: u64 = 4;
 /// How often a lasting shortage is logged. Its end is logged when there has been room for `OVER_AFTER`, because on a
