@@ -323,8 +323,10 @@ async fn a_daemon_starts_on_what_surgery_made() {
     assert_eq!(ran.expect("the tool runs").status.code(), Some(2), "not while the daemon runs");
 
     // Damage a page that the newest checkpoint wrote. The log must restore everything.
+    // The last checkpoints of a defragmentation write no leaf. That of a clean stop does.
+    put(&mut client, "last".to_owned(), "x".to_owned(), 0).await;
     let before = all(&mut client, 0).await;
-    server.kill();
+    server.stop().await;
     let newest = number(&lines(&["info", "--json", text(&dir)])[0], "seq");
     let pages = lines(&["pages", "--json", text(&dir), "--tree", "rev"]);
     let young = pages.iter().find(|page| number(page, "birth") == newest && number(page, "level") == 0);
