@@ -426,7 +426,7 @@ impl Inner {
         self.publish(|state| with_checkpoint(state, next))
     }
 
-    /// Publishes a checkpoint with the commits of the one before it, and returns that one. The overlays stay.
+    /// Publishes a checkpoint without new commits, and returns its predecessor. The overlays stay.
     pub(crate) fn publish_repeated(&self, next: Arc<Checkpoint>) -> Arc<Checkpoint> {
         self.publish(|state| std::mem::replace(&mut state.checkpoint, next))
     }

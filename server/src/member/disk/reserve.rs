@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The reserve files: disk space that a member holds for the day on which its disk is full, whoever filled it.
+//! The reserve files: disk space that a member holds, so that it can start and free space on a full disk.
 //!
 //! Owns      one file beside the store and one beside the log, and the rules for who may take room from them.
 //! Holds     1. only the log takes from the log's file, and only a start takes from its lower half;

@@ -125,7 +125,7 @@ impl Comparison {
                 Err(other) => return Err(other),
             }
         }
-        // A database has only committed entries, and can be ahead of its own log. Whoever lacks them is behind.
+        // A database has only committed entries, and can be ahead of its own log. A member without them is behind.
         let applied = members.iter().map(|member| member.database_index).max().unwrap_or_default();
         // The id decides between equal logs, so that the order of the arguments does not matter.
         members.sort_by_key(|m| {

@@ -125,7 +125,7 @@ impl Migration<'_> {
     }
 
     async fn end(&mut self) -> Ending {
-        // A command that only follows may run beside a cut-over, and must leave that one's fence alone.
+        // A command that only follows may run beside a cut-over, and must not lift the cut-over's fence.
         let adopts = self.cut_over.as_ref().is_some_and(|cut_over| cut_over.fences);
         Ending::reach(&self.context.sides, &mut self.actions, adopts).await
     }
