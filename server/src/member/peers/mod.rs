@@ -18,7 +18,6 @@ pub mod http;
 mod inbound;
 pub mod leases;
 pub mod members;
-mod race;
 pub mod reach;
 mod removal;
 pub mod repair;

@@ -6,7 +6,6 @@
 //! Holds     a member that announces https is reached over TLS or not at all.
 //! Never     looks at the data, or tries again.
 
-use super::race;
 use crate::{
     stream::{Socket, Stream},
     tls::{
@@ -17,15 +16,17 @@ use crate::{
     },
     urls::{PeerUrl, parse_peer},
 };
+use cairn_client::race;
 use std::{
     fmt, io,
+    net::SocketAddr,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::UnixStream,
+    net::{TcpStream, UnixStream},
 };
 
 /// How this member reaches others.
@@ -70,11 +71,24 @@ impl Reach {
     /// # Errors
     /// If nothing answers at `url`, or the answering end is not trusted.
     pub async fn connect(&self, url: &str, protocol: &str) -> Result<Connection, ReachError> {
+        self.connect_at(url, None, protocol).await
+    }
+
+    /// Like [`Reach::connect`], and only to `address` if the caller has chosen one of the name's addresses.
+    pub(crate) async fn connect_at(
+        &self,
+        url: &str,
+        address: Option<SocketAddr>,
+        protocol: &str,
+    ) -> Result<Connection, ReachError> {
         let PeerUrl { authority, host, file, secure } = parse_peer(url).map_err(ReachError::Url)?;
         let socket = match file {
             Some(file) => Socket::Unix(UnixStream::connect(file).await?),
             None => {
-                let stream = race::connect(authority).await?;
+                let stream = match address {
+                    Some(address) => TcpStream::connect(address).await?,
+                    None => race::connect(authority).await?,
+                };
                 stream.set_nodelay(true)?;
                 Socket::Tcp(stream)
             }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Connects to the address of a name that answers first.
+//! Connects to the address or the endpoint that answers first.
 //!
 //! Owns      the order of the addresses, and when the next one is tried (RFC 8305).
 //! Holds     an address that loses packets delays the connection by [`HEAD_START`], and does not prevent it.
@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{collections::VecDeque, future::Future, io, net::SocketAddr, time::Duration};
 use tokio::{
     net::{TcpStream, lookup_host},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 /// How long an address is tried alone. Then the next one is tried at the same time.
@@ -24,7 +24,31 @@ const ADDRESSES_MAX: usize = 16;
 /// # Errors
 /// If no address answers: the error of the address that failed last.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
-    first_of(in_turns(lookup_host(authority).await?), TcpStream::connect).await
+    first_of(resolve(authority).await?, TcpStream::connect).await
+}
+
+/// Returns the addresses of a host and a port, in the order in which they are tried.
+pub(crate) async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(in_turns(lookup_host(authority).await?))
+}
+
+/// Returns the first success. Each attempt begins when the one before has failed or has had its head start.
+///
+/// # Errors
+/// Those of all attempts, in the order in which they failed.
+pub async fn first_ok<T, E>(
+    attempts: impl IntoIterator<Item = impl Future<Output = Result<T, E>>>,
+) -> Result<T, Vec<E>> {
+    let (mut waiting, mut running, mut errors) = (attempts.into_iter(), FuturesUnordered::new(), Vec::new());
+    loop {
+        running.extend(waiting.next());
+        match timeout(HEAD_START, running.next()).await {
+            Ok(Some(Ok(first))) => return Ok(first),
+            Ok(Some(Err(error))) => errors.push(error),
+            Ok(None) => return Err(errors),
+            Err(_) => {}
+        }
+    }
 }
 
 /// Alternates between IPv4 and IPv6, and begins with the family of the first address. A name may have many addresses

@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Who the client is, and its present token.
+//!
+//! Owns      the token.
+//! Holds     calls that find the same token ended share one login.
+//! Never     shows a password or a token in a debug text.
+
+use cairn_proto::errors::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
+use http::HeaderValue;
+use tokio::sync::Mutex;
+use tonic::Status;
+
+/// How a client proves who it is.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub enum Credentials {
+    /// The calls bring their own token, or a certificate names the user.
+    #[default]
+    None,
+    /// A token that the client cannot renew.
+    Token(String),
+    /// The client logs in, and again whenever its token ends.
+    Password { user: String, password: String },
+}
+
+/// The result of one login.
+#[derive(Clone)]
+pub struct Token {
+    /// `None` if the client has no credentials, or if the cluster has authentication off.
+    pub header: Option<HeaderValue>,
+    /// Counts the logins.
+    generation: u64,
+}
+
+#[derive(Default)]
+pub struct TokenCache {
+    pub credentials: Credentials,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    token: Option<Token>,
+    logins: u64,
+}
+
+impl TokenCache {
+    pub fn new(credentials: Credentials) -> TokenCache {
+        TokenCache { credentials, state: Mutex::default() }
+    }
+
+    /// Returns the token. If there is none, `log_in` gets one.
+    pub async fn get(
+        &self,
+        log_in: impl Future<Output = Result<Option<String>, Status>>,
+    ) -> Result<Token, Status> {
+        let mut state = self.state.lock().await;
+        if let Some(token) = &state.token {
+            return Ok(token.clone());
+        }
+        let header = log_in.await?.map(HeaderValue::try_from).transpose();
+        let mut header = header.map_err(|_| Status::invalid_argument("the token can be in no header"))?;
+        header.iter_mut().for_each(|header| header.set_sensitive(true));
+        state.logins += 1;
+        let token = Token { header, generation: state.logins };
+        Ok(state.token.insert(token).clone())
+    }
+
+    /// Returns true if a new login may mend the error with this text.
+    pub fn can_mend(&self, text: &str) -> bool {
+        matches!(self.credentials, Credentials::Password { .. })
+            && [INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, USER_EMPTY]
+                .iter()
+                .any(|error| text.ends_with(error.text))
+    }
+
+    /// Makes the next call log in. With `ended`, it does so only if that is still the present token.
+    pub async fn forget(&self, ended: Option<&Token>) {
+        let mut state = self.state.lock().await;
+        if ended.is_none_or(|ended| ended.generation == state.logins) {
+            state.token = None;
+        }
+    }
+}

@@ -1,0 +1,289 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The way to a cluster: a service for tonic's generated clients.
+//!
+//! A call makes rounds. In a round each endpoint gets one attempt, as long as the call is safe to repeat. Between
+//! rounds the call pauses.
+//!
+//! Owns      the attempts of a call, and the metadata that the client adds.
+//! Holds     1. a write goes to a second member only if the first has certainly not executed it;
+//!           2. a call that needs a leader looks for a member that has one, before it waits at any.
+//! Never     limits the time of a call that a member is working on. The caller does.
+
+use crate::{
+    Backoff, Credentials, Dialer, Endpoint, Options, TransportError,
+    auth::{Token, TokenCache},
+    exchange::{AttemptError, RequestBody, attempt},
+    pool::Pool,
+    race::HEAD_START,
+    retry::{self, MethodPolicy},
+};
+use cairn_proto::{
+    errors,
+    etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
+};
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Request, Response, uri::PathAndQuery};
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::time::timeout;
+use tonic::{Code, Status, body::Body};
+
+/// The version of the API that the client announces to members.
+const API_VERSION: &str = "3.7";
+/// A member without a leader refuses a call with this header at once.
+const HAS_LEADER: &str = "hasleader";
+/// How long a call looks for a member with a leader. Then it goes to any, which may serve it from its own store.
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most logins for one call. The users may change again between a login and the next attempt.
+pub(crate) const LOGINS_MAX: u32 = 20;
+/// How often a call goes to a new connection of the same endpoint without a pause.
+const RECONNECTS_MAX: u32 = 2;
+
+/// Sends calls to the members of a cluster. Clones share their connections and their token.
+#[derive(Clone)]
+pub struct Channel {
+    pool: Arc<Pool>,
+    pub(crate) tokens: Arc<TokenCache>,
+    pub(crate) retry_timeout: Duration,
+    pub(crate) requires_leader: bool,
+    repeats_writes: bool,
+}
+
+impl Channel {
+    /// Makes a channel without credentials, whose calls make one round. The first call dials.
+    pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: Options) -> Channel {
+        Channel {
+            pool: Arc::new(Pool::new(endpoints, dialer, options)),
+            tokens: Arc::default(),
+            retry_timeout: Duration::ZERO,
+            requires_leader: false,
+            repeats_writes: false,
+        }
+    }
+
+    pub fn with_credentials(&self, credentials: Credentials) -> Channel {
+        Channel { tokens: Arc::new(TokenCache::new(credentials)), ..self.clone() }
+    }
+
+    /// Returns a channel whose calls make new rounds for this long after their first has failed.
+    pub fn with_retry_timeout(&self, retry_timeout: Duration) -> Channel {
+        Channel { retry_timeout, ..self.clone() }
+    }
+
+    /// Returns a channel whose calls and streams fail if no member has a leader.
+    pub fn requiring_leader(&self) -> Channel {
+        Channel { requires_leader: true, ..self.clone() }
+    }
+
+    /// Returns a channel for writes that do no harm when a member executes them twice.
+    pub fn repeating_writes(&self) -> Channel {
+        Channel { repeats_writes: true, ..self.clone() }
+    }
+
+    /// Returns a channel to one endpoint, with a connection of its own and with this channel's token.
+    pub fn to_endpoint(&self, endpoint: &Endpoint) -> Channel {
+        let pool = Pool::new(vec![endpoint.clone()], self.pool.dialer.clone(), self.pool.options);
+        Channel { pool: Arc::new(pool), ..self.clone() }
+    }
+
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        self.pool.endpoints()
+    }
+
+    /// Replaces the endpoints. Calls under way continue on their connections.
+    pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
+        self.pool.set_endpoints(endpoints);
+    }
+
+    /// Returns why an endpoint is not connected, for a caller whose time has run out.
+    pub fn last_failure(&self) -> Option<TransportError> {
+        self.pool.last_failure()
+    }
+
+    /// Waits until one endpoint is ready.
+    ///
+    /// # Errors
+    /// If all have failed, also in the rounds that the channel allows.
+    pub async fn connect(&self) -> Result<(), TransportError> {
+        let mut backoff = Backoff::new(self.retry_timeout);
+        while let Err(error) = self.pool.acquire(&[]).await {
+            if matches!(error, TransportError::NoEndpoint) || !backoff.wait().await {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs in now, if the client has a password and no token. Otherwise the first call does.
+    ///
+    /// # Errors
+    /// If the cluster refuses the password, or no member answers.
+    pub async fn log_in(&self) -> Result<(), Status> {
+        self.token().await.map(drop)
+    }
+
+    /// Returns the channel for a stream that can continue elsewhere. It leaves a member that has lost its leader.
+    pub(crate) fn for_resumable_stream(&self) -> Channel {
+        let requires_leader = self.requires_leader || self.pool.has_several_endpoints();
+        Channel { requires_leader, ..self.clone() }
+    }
+
+    async fn token(&self) -> Result<Token, Status> {
+        let log_in = async {
+            let request = match &self.tokens.credentials {
+                Credentials::None => return Ok(None),
+                Credentials::Token(token) => return Ok(Some(token.clone())),
+                Credentials::Password { user, password } => {
+                    AuthenticateRequest { name: user.clone(), password: password.clone() }
+                }
+            };
+            match AuthClient::new(self.with_credentials(Credentials::None)).authenticate(request).await {
+                Ok(response) => Ok(Some(response.into_inner().token)),
+                // Like etcd's client, this one ignores its user while the cluster has authentication off.
+                Err(status) if retry::is(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
+                Err(status) => Err(status),
+            }
+        };
+        self.tokens.get(log_in).await
+    }
+
+    async fn send(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let mut call = Call::new(&self, request).await?;
+        let mut backoff = Backoff::new(self.retry_timeout);
+        let mut leader_search = Backoff::new(LEADER_SEARCH_TIMEOUT);
+        loop {
+            let status = match call.round().await? {
+                Ok(response) => return Ok(response),
+                Err(status) => status,
+            };
+            if call.prefers_leader && retry::is(&status, errors::NO_LEADER) {
+                call.prefers_leader = leader_search.wait().await;
+            } else if call.is_final(&status) || !backoff.wait().await {
+                return Err(status);
+            }
+        }
+    }
+}
+
+impl tower::Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<Response<Body>, Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(self.clone().send(request))
+    }
+}
+
+/// A call over all its attempts.
+struct Call<'a> {
+    channel: &'a Channel,
+    path: PathAndQuery,
+    headers: HeaderMap,
+    body: RequestBody,
+    policy: MethodPolicy,
+    is_repeatable: bool,
+    /// True while the call asks for a leader although its caller has not.
+    prefers_leader: bool,
+    logins: u32,
+}
+
+impl<'a> Call<'a> {
+    async fn new(channel: &'a Channel, request: Request<Body>) -> Result<Call<'a>, Status> {
+        let (head, body) = request.into_parts();
+        let path =
+            head.uri.path_and_query().cloned().ok_or_else(|| Status::internal("a call has no path"))?;
+        let (policy, mut headers) = (MethodPolicy::of(path.path()), head.headers);
+        let body = RequestBody::new(policy.kind(), body).await?;
+        headers.entry("client-api-version").or_insert(HeaderValue::from_static(API_VERSION));
+        if channel.requires_leader {
+            headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+        }
+        let prefers_leader = !headers.contains_key(HAS_LEADER)
+            && channel.pool.has_several_endpoints()
+            && policy.needs_leader(&body.taken);
+        let is_repeatable = channel.repeats_writes || policy.is_repeatable();
+        Ok(Call { channel, path, headers, body, policy, is_repeatable, prefers_leader, logins: 0 })
+    }
+
+    /// Tries each endpoint. The outer error ends the call, and the inner one allows another round.
+    async fn round(&mut self) -> Result<Result<Response<Body>, Status>, Status> {
+        let (pool, tokens) = (&self.channel.pool, &self.channel.tokens);
+        let (mut skipped, mut reconnects) = (Vec::new(), 0);
+        let mut failure: Option<Status> = None;
+        loop {
+            let token = self.channel.token().await?;
+            let permit = match &failure {
+                None => match pool.acquire(&skipped).await {
+                    Ok(permit) => permit,
+                    Err(error) => return Ok(Err(error.into())),
+                },
+                // A frozen endpoint must not keep the call from those that have failed once.
+                Some(status) => match timeout(HEAD_START, pool.acquire(&skipped)).await {
+                    Ok(Ok(permit)) => permit,
+                    Err(_) if self.is_final(status) => match pool.acquire(&skipped).await {
+                        Ok(permit) => permit,
+                        Err(_) => return Ok(Err(status.clone())),
+                    },
+                    _ => return Ok(Err(status.clone())),
+                },
+            };
+            let (endpoint, mut head) =
+                (permit.endpoint().clone(), permit.connection().request(self.path.clone()));
+            *head.headers_mut() = self.headers_with(&token);
+            let status =
+                match attempt(permit, head, &mut self.body, self.policy.kind(), self.is_repeatable).await {
+                    Ok(response) => return Ok(Ok(response)),
+                    Err(AttemptError::Unprocessed(_)) if reconnects < RECONNECTS_MAX => {
+                        reconnects += 1;
+                        continue;
+                    }
+                    Err(AttemptError::Unprocessed(status)) => status,
+                    Err(AttemptError::Failed(status))
+                        if tokens.can_mend(status.message()) && self.logins < LOGINS_MAX =>
+                    {
+                        self.logins += 1;
+                        tokens.forget(Some(&token)).await;
+                        continue;
+                    }
+                    Err(AttemptError::Failed(status)) if self.may_repeat_after(&status) => status,
+                    Err(AttemptError::Failed(status)) => return Err(status),
+                };
+            skipped.push(endpoint);
+            // A learner's refusal says least about the cluster.
+            if failure.is_none() || !retry::is(&status, errors::NOT_SUPPORTED_FOR_LEARNER) {
+                failure = Some(status);
+            }
+        }
+    }
+
+    fn headers_with(&self, token: &Token) -> HeaderMap {
+        let mut headers = self.headers.clone();
+        if let Some(token) = &token.header {
+            headers.insert("token", token.clone());
+        }
+        if self.prefers_leader {
+            headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+        }
+        headers
+    }
+
+    fn may_repeat_after(&self, status: &Status) -> bool {
+        retry::is_refusal(status) || self.is_repeatable && status.code() == Code::Unavailable
+    }
+
+    /// Returns true if a round that ends with this error is the last one, whatever time is left.
+    fn is_final(&self, status: &Status) -> bool {
+        let is_alone = !self.channel.pool.has_several_endpoints();
+        retry::is(status, errors::NO_LEADER) && self.headers.contains_key(HAS_LEADER)
+            || retry::is(status, errors::NOT_SUPPORTED_FOR_LEARNER) && is_alone
+            || matches!(TransportError::of(status), Some(TransportError::NoEndpoint))
+    }
+}

@@ -1,0 +1,354 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One HTTP/2 connection to a member, and whether the member still answers on it.
+//!
+//! A member that is silent gets a probe: a call of gRPC's health service, to which any answer will do. A ping would be
+//! cheaper, but servers close a connection that pings more often than every few seconds.
+//!
+//! Owns      the handshake, the task that drives the connection, the count of its streams, pings and probes.
+//! Holds     1. a connection exists only once the member has sent its SETTINGS;
+//!           2. a connection that has missed a probe takes no new call, and its calls under way may still end well.
+//! Never     chooses a member, or repeats a call.
+
+use crate::{
+    Address, Dialer, Endpoint, Event,
+    error::timed_out,
+    race,
+    socket::{LastRead, Socket},
+};
+use bytes::Bytes;
+use h2::{Ping, PingPong, client::SendRequest};
+use http::{HeaderValue, Method, Request, Uri, Version, header, uri::PathAndQuery};
+use std::{
+    future::{pending, poll_fn},
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    task::Poll,
+    time::Duration,
+};
+use tokio::{
+    sync::{Mutex, watch},
+    task::AbortHandle,
+    time::{sleep, timeout},
+};
+
+/// A member that has been silent this long gets a probe before a write, and while a read waits.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// A member that sends no byte in this time after a probe has stopped answering.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How often a silent connection with open streams gets a probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
+/// An empty message of gRPC.
+const PROBE_BODY: &[u8] = &[0; 5];
+
+/// The settings of connections.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The time for the socket and for TLS.
+    pub dial_timeout: Duration,
+    /// The time after that for the member's SETTINGS.
+    pub handshake_timeout: Duration,
+    /// A connection that is silent this long gets a ping. `None` for no pings.
+    pub keep_alive_interval: Option<Duration>,
+    /// A connection that does not answer its ping in this time is closed.
+    pub keep_alive_timeout: Duration,
+    /// True for pings also while no stream is open.
+    pub keep_alive_while_idle: bool,
+    pub stream_window_bytes: u32,
+    /// Far more than the window of a stream, so that a stream that is not read holds up no other.
+    pub connection_window_bytes: u32,
+    pub frame_bytes_max: u32,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            dial_timeout: Duration::from_secs(5),
+            handshake_timeout: Duration::from_secs(5),
+            keep_alive_interval: None,
+            keep_alive_timeout: Duration::from_secs(20),
+            keep_alive_while_idle: false,
+            stream_window_bytes: 2 << 20,
+            connection_window_bytes: 64 << 20,
+            frame_bytes_max: 16 << 10,
+        }
+    }
+}
+
+/// An open connection. A task of its own drives it until this value is dropped.
+pub struct Connection {
+    shared: Arc<Shared>,
+    task: AbortHandle,
+}
+
+struct Shared {
+    endpoint: Endpoint,
+    dialer: Arc<dyn Dialer>,
+    origin: Uri,
+    sender: SendRequest<Bytes>,
+    last_read: LastRead,
+    streams: AtomicUsize,
+    /// True once the connection takes no new call.
+    retired: AtomicBool,
+    /// True if calls could go to another endpoint. Only then is a probe of any use.
+    has_alternative: AtomicBool,
+    /// Held during a probe.
+    probing: Mutex<()>,
+    unresponsive: watch::Sender<bool>,
+}
+
+type Driver = h2::client::Connection<Socket, Bytes>;
+
+impl Connection {
+    /// Connects to the first address of `endpoint` that sends its SETTINGS.
+    ///
+    /// # Errors
+    /// If none does.
+    pub async fn open(
+        endpoint: &Endpoint,
+        dialer: Arc<dyn Dialer>,
+        options: Options,
+    ) -> io::Result<Connection> {
+        let addresses = timeout(options.dial_timeout, addresses(endpoint)).await.map_err(|_| timed_out())?;
+        let attempts: Vec<_> =
+            addresses.into_iter().map(|address| handshake(endpoint, address, &*dialer, &options)).collect();
+        let (sender, mut driver, last_read) = race::first_ok(attempts).await.map_err(|errors| {
+            errors.into_iter().min_by_key(is_plain_refusal).expect("each attempt has an error")
+        })?;
+        let scheme = if dialer.uses_tls(endpoint) { "https" } else { "http" };
+        let origin = format!("{scheme}://{}", endpoint.authority()).parse();
+        let shared = Arc::new(Shared {
+            origin: origin.unwrap_or_else(|_| Uri::from_static("http://localhost")),
+            endpoint: endpoint.clone(),
+            dialer,
+            sender,
+            last_read,
+            streams: AtomicUsize::new(0),
+            retired: AtomicBool::new(false),
+            has_alternative: AtomicBool::new(false),
+            probing: Mutex::new(()),
+            unresponsive: watch::Sender::new(false),
+        });
+        let pings = driver.ping_pong().expect("nothing else has taken it");
+        let task = tokio::spawn(shared.clone().drive(driver, pings, options)).abort_handle();
+        Ok(Connection { shared, task })
+    }
+
+    /// Returns a handle for raw requests. A load generator uses it, because it must neither repeat nor move a call.
+    pub fn sender(&self) -> SendRequest<Bytes> {
+        self.shared.sender.clone()
+    }
+
+    /// Returns the head of a call.
+    pub fn request(&self, path: PathAndQuery) -> Request<()> {
+        self.shared.request(path)
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.shared.retired.load(Relaxed)
+    }
+
+    pub(crate) fn streams(&self) -> usize {
+        self.shared.streams.load(Relaxed)
+    }
+
+    /// Returns whether a call would be sent at once. The last stream is left for a probe.
+    pub(crate) fn has_free_stream(&self) -> bool {
+        self.streams() < self.shared.sender.current_max_send_streams().saturating_sub(1).max(1)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Returns true for the error that says least: nothing listens at this one of several addresses.
+pub(crate) fn is_plain_refusal(error: &io::Error) -> bool {
+    use io::ErrorKind::{AddrNotAvailable, ConnectionRefused, NetworkUnreachable};
+    matches!(error.kind(), ConnectionRefused | AddrNotAvailable | NetworkUnreachable)
+}
+
+/// Returns the addresses of a name that has several. In every other case the dialer resolves the endpoint.
+async fn addresses(endpoint: &Endpoint) -> Vec<Option<SocketAddr>> {
+    if let Address::Tcp(authority) = endpoint.address()
+        && let Ok(found) = race::resolve(authority).await
+        && found.len() > 1
+    {
+        return found.into_iter().map(Some).collect();
+    }
+    vec![None]
+}
+
+async fn handshake(
+    endpoint: &Endpoint,
+    address: Option<SocketAddr>,
+    dialer: &dyn Dialer,
+    options: &Options,
+) -> io::Result<(SendRequest<Bytes>, Driver, LastRead)> {
+    let io =
+        timeout(options.dial_timeout, dialer.dial(endpoint, address)).await.map_err(|_| timed_out())??;
+    let (socket, last_read) = Socket::new(io);
+    let mut builder = h2::client::Builder::new();
+    builder
+        .initial_window_size(options.stream_window_bytes)
+        .initial_connection_window_size(options.connection_window_bytes)
+        .max_frame_size(options.frame_bytes_max)
+        .enable_push(false)
+        // Late frames of cancelled calls count as errors of the member. They must not end the other calls.
+        .max_local_error_reset_streams(None)
+        // The member's SETTINGS raise this limit, which shows that they have arrived.
+        .initial_max_send_streams(0);
+    let settled = async {
+        let (sender, mut driver) = builder.handshake(socket).await.map_err(io::Error::other)?;
+        poll_fn(|cx| match Pin::new(&mut driver).poll(cx) {
+            Poll::Ready(Ok(())) => Poll::Ready(Err(io::Error::other("closed without an answer"))),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(io::Error::other(error))),
+            Poll::Pending if driver.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
+            Poll::Pending => Poll::Pending,
+        })
+        .await?;
+        Ok((sender, driver, last_read))
+    };
+    timeout(options.handshake_timeout, settled).await.map_err(|_| timed_out())?
+}
+
+impl Shared {
+    async fn drive(self: Arc<Self>, driver: Driver, pings: PingPong, options: Options) {
+        tokio::select! {
+            biased;
+            // Each call gets the connection's error as its own.
+            _ = driver => {}
+            () = self.keep_alive(pings, options) => {}
+            () = self.probe_open_streams() => {}
+        }
+        self.retired.store(true, Relaxed);
+    }
+
+    /// Returns when a ping has got no answer.
+    async fn keep_alive(&self, mut pings: PingPong, options: Options) {
+        let Some(interval) = options.keep_alive_interval else { return pending().await };
+        let mut pause = interval;
+        loop {
+            sleep(pause).await;
+            let last_read = self.last_read.get();
+            pause = interval.saturating_sub(last_read.elapsed());
+            if !pause.is_zero() {
+                continue;
+            }
+            pause = interval;
+            if options.keep_alive_while_idle || self.streams.load(Relaxed) > 0 {
+                let pong = timeout(options.keep_alive_timeout, pings.ping(Ping::opaque())).await;
+                if pong.is_err() && self.last_read.get() == last_read {
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn probe_open_streams(&self) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if self.streams.load(Relaxed) > 0 {
+                self.is_responsive().await;
+            }
+        }
+    }
+
+    /// Probes a member that has been silent. Callers that come meanwhile share the result.
+    async fn is_responsive(&self) -> bool {
+        let is_settled = || {
+            !self.has_alternative.load(Relaxed)
+                || *self.unresponsive.borrow()
+                || self.last_read.get().elapsed() < SILENCE_MAX
+                // Without a free stream the probe would not leave.
+                || self.streams.load(Relaxed) >= self.sender.current_max_send_streams()
+        };
+        if !is_settled() {
+            let _turn = self.probing.lock().await;
+            let last_read = self.last_read.get();
+            if !is_settled()
+                && timeout(PROBE_TIMEOUT, self.probe()).await.is_err()
+                && self.last_read.get() == last_read
+            {
+                self.retired.store(true, Relaxed);
+                self.unresponsive.send_replace(true);
+                self.dialer.report(&self.endpoint, Event::Failed(&timed_out()));
+            }
+        }
+        !*self.unresponsive.borrow()
+    }
+
+    async fn probe(&self) -> Result<(), h2::Error> {
+        let request = self.request(PathAndQuery::from_static(PROBE_PATH));
+        let (response, mut body) = self.sender.clone().send_request(request, false)?;
+        body.send_data(Bytes::from_static(PROBE_BODY), true)?;
+        // Without its trailers the member would count the call as cancelled.
+        let mut response = response.await?.into_body();
+        while response.data().await.transpose()?.is_some() {}
+        response.trailers().await.map(drop)
+    }
+
+    fn request(&self, path: PathAndQuery) -> Request<()> {
+        let mut uri = self.origin.clone().into_parts();
+        uri.path_and_query = Some(path);
+        let mut request = Request::new(());
+        *request.method_mut() = Method::POST;
+        *request.version_mut() = Version::HTTP_2;
+        *request.uri_mut() = Uri::from_parts(uri).expect("the origin has a scheme and an authority");
+        request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+        request
+    }
+}
+
+/// The right to one stream of a connection. It keeps the connection open.
+pub(crate) struct StreamPermit(Arc<Connection>);
+
+impl StreamPermit {
+    pub fn new(connection: Arc<Connection>, has_alternative: bool) -> StreamPermit {
+        connection.shared.streams.fetch_add(1, Relaxed);
+        connection.shared.has_alternative.store(has_alternative, Relaxed);
+        StreamPermit(connection)
+    }
+
+    pub fn connection(&self) -> &Connection {
+        &self.0
+    }
+
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.0.shared.endpoint
+    }
+
+    /// Keeps new calls from the connection.
+    pub fn retire(&self) {
+        self.0.shared.retired.store(true, Relaxed);
+    }
+
+    /// Returns false if the member is silent and misses a probe.
+    pub async fn is_responsive(&self) -> bool {
+        self.0.shared.is_responsive().await
+    }
+
+    /// Returns a future that ends once the member has missed a probe.
+    pub fn unresponsive(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut unresponsive = self.0.shared.unresponsive.subscribe();
+        async move {
+            // An error means that the connection is gone, which counts too.
+            unresponsive.wait_for(|is_so| *is_so).await.ok();
+        }
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        self.0.shared.streams.fetch_sub(1, Relaxed);
+    }
+}

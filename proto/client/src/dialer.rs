@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the client needs from the program around it: sockets with TLS, and a place for news.
+//!
+//! Owns      the trait, and the plain socket that most programs begin with.
+//! Never     speaks TLS or HTTP.
+
+use crate::{Address, Endpoint};
+use futures_util::future::BoxFuture;
+use std::{io, net::SocketAddr};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpStream, UnixStream},
+};
+
+/// A connection, plain or with TLS.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Opens the sockets of a client.
+pub trait Dialer: Send + Sync {
+    /// Connects to `endpoint`, with TLS if it needs that. If its name has several addresses, `address` is the one to
+    /// use.
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>>;
+
+    /// Returns whether [`Dialer::dial`] uses TLS for `endpoint`.
+    fn uses_tls(&self, endpoint: &Endpoint) -> bool {
+        endpoint.uses_tls(false)
+    }
+
+    /// Hears what happens to an endpoint.
+    fn report(&self, _endpoint: &Endpoint, _event: Event<'_>) {}
+}
+
+/// A change in the state of an endpoint.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Event<'a> {
+    Connected,
+    /// The first of a row of dials has failed, or a connection has stopped answering.
+    Failed(&'a io::Error),
+}
+
+/// Opens a socket without TLS. The arguments are those of [`Dialer::dial`].
+///
+/// # Errors
+/// If nothing listens there.
+pub async fn open_socket(endpoint: &Endpoint, address: Option<SocketAddr>) -> io::Result<Box<dyn Io>> {
+    let stream = match (endpoint.address(), address) {
+        (Address::Unix(path), _) => return Ok(Box::new(UnixStream::connect(path).await?)),
+        (Address::Tcp(_), Some(address)) => TcpStream::connect(address).await?,
+        (Address::Tcp(authority), None) => TcpStream::connect(authority.as_str()).await?,
+    };
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}

@@ -1,0 +1,210 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The connections to all endpoints, and whose turn it is.
+//!
+//! Owns      the list of endpoints, and the dials.
+//! Holds     1. while one endpoint has a free stream, no call waits for another;
+//!           2. an endpoint has one dial at a time. It gets another connection only when the others are full.
+//! Never     sends a call.
+
+use crate::{
+    Backoff, Connection, Dialer, Endpoint, Event, Options, TransportError,
+    connection::{StreamPermit, is_plain_refusal},
+    lock,
+};
+use std::{
+    io,
+    pin::pin,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
+
+/// The most connections to one endpoint. When all are full, calls wait for a stream.
+const CONNECTIONS_MAX: usize = 256;
+/// How often a call that waits looks for a free stream, and for an endpoint whose pause has ended.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct Pool {
+    pub dialer: Arc<dyn Dialer>,
+    pub options: Options,
+    state: Mutex<State>,
+    dial_ended: Notify,
+}
+
+struct State {
+    slots: Vec<Slot>,
+    turn: usize,
+}
+
+struct Slot {
+    endpoint: Endpoint,
+    connections: Vec<Arc<Connection>>,
+    is_dialling: bool,
+    /// The last dial, if it has failed.
+    failure: Option<DialFailure>,
+}
+
+struct DialFailure {
+    cause: Arc<io::Error>,
+    at: Instant,
+    retry_at: Instant,
+    backoff: Backoff,
+}
+
+impl Pool {
+    pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: Options) -> Pool {
+        // Clients begin at different endpoints, so that short ones spread too.
+        let turn = fastrand::usize(..endpoints.len().max(1));
+        let state = State { slots: endpoints.into_iter().map(Slot::new).collect(), turn };
+        Pool { dialer, options, state: Mutex::new(state), dial_ended: Notify::new() }
+    }
+
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        lock(&self.state).slots.iter().map(|slot| slot.endpoint.clone()).collect()
+    }
+
+    pub fn has_several_endpoints(&self) -> bool {
+        lock(&self.state).slots.len() > 1
+    }
+
+    /// Replaces the endpoints. Calls under way continue on their connections.
+    pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
+        let mut state = lock(&self.state);
+        let mut old = std::mem::take(&mut state.slots);
+        let slot = |endpoint| match old.iter().position(|slot| slot.endpoint == endpoint) {
+            Some(place) => old.swap_remove(place),
+            None => Slot::new(endpoint),
+        };
+        state.slots = endpoints.into_iter().map(slot).collect();
+    }
+
+    /// Returns the most telling reason for which an endpoint is not connected.
+    pub fn last_failure(&self) -> Option<TransportError> {
+        lock(&self.state).last_failure()
+    }
+
+    /// Takes a stream of the next endpoint that has one, except those in `skipped`.
+    ///
+    /// # Errors
+    /// If each of them has failed a dial since this call began.
+    pub async fn acquire(self: &Arc<Self>, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
+        let began = Instant::now();
+        loop {
+            let mut dial_ended = pin!(self.dial_ended.notified());
+            dial_ended.as_mut().enable();
+            if let Some(permit) = self.try_acquire(skipped, began)? {
+                return Ok(permit);
+            }
+            timeout(RECHECK_INTERVAL, dial_ended).await.ok();
+        }
+    }
+
+    fn try_acquire(
+        self: &Arc<Self>,
+        skipped: &[Endpoint],
+        began: Instant,
+    ) -> Result<Option<StreamPermit>, TransportError> {
+        let mut state = lock(&self.state);
+        let (count, turn) = (state.slots.len(), state.turn);
+        let mut permit = None;
+        for place in (turn..turn + count).map(|place| place % count) {
+            let slot = &mut state.slots[place];
+            match slot.free_connection() {
+                Some(connection) if permit.is_none() && !skipped.contains(&slot.endpoint) => {
+                    permit = Some(StreamPermit::new(connection, count > 1));
+                    state.turn = place + 1;
+                }
+                None if slot.failure.as_ref().is_none_or(|failure| failure.retry_at <= Instant::now()) => {
+                    self.start_dial(slot);
+                }
+                _ => {}
+            }
+        }
+        if permit.is_some() {
+            return Ok(permit);
+        }
+        // The call has no other way, so it does not wait for the end of a pause.
+        let mut may_succeed = false;
+        for slot in state.slots.iter_mut().filter(|slot| !skipped.contains(&slot.endpoint)) {
+            if slot.failure.as_ref().is_none_or(|failure| failure.at < began) {
+                self.start_dial(slot);
+                may_succeed = true;
+            }
+        }
+        if may_succeed { Ok(None) } else { Err(state.last_failure().unwrap_or(TransportError::NoEndpoint)) }
+    }
+
+    fn start_dial(self: &Arc<Self>, slot: &mut Slot) {
+        if slot.is_dialling || slot.connections.len() >= CONNECTIONS_MAX {
+            return;
+        }
+        slot.is_dialling = true;
+        let (pool, dialer, options) = (Arc::downgrade(self), self.dialer.clone(), self.options);
+        let endpoint = slot.endpoint.clone();
+        tokio::spawn(async move {
+            let opened = Connection::open(&endpoint, dialer, options).await;
+            if let Some(pool) = pool.upgrade() {
+                pool.end_dial(&endpoint, opened);
+            }
+        });
+    }
+
+    fn end_dial(&self, endpoint: &Endpoint, opened: io::Result<Connection>) {
+        let mut state = lock(&self.state);
+        // The list may name an endpoint twice, or no longer.
+        if let Some(slot) = state.slots.iter_mut().find(|slot| slot.is_dialling && slot.endpoint == *endpoint)
+        {
+            slot.is_dialling = false;
+            match (opened, slot.failure.take()) {
+                (Ok(connection), _) => {
+                    self.dialer.report(endpoint, Event::Connected);
+                    slot.connections.push(Arc::new(connection));
+                }
+                (Err(cause), earlier) => {
+                    if earlier.is_none() {
+                        self.dialer.report(endpoint, Event::Failed(&cause));
+                    }
+                    slot.failure = Some(DialFailure::new(cause, earlier));
+                }
+            }
+        }
+        self.dial_ended.notify_waiters();
+    }
+}
+
+impl State {
+    fn last_failure(&self) -> Option<TransportError> {
+        let failures = self.slots.iter().rev().filter_map(|slot| Some((slot, slot.failure.as_ref()?)));
+        let (slot, failure) = failures.min_by_key(|(_, failure)| is_plain_refusal(&failure.cause))?;
+        Some(TransportError::Connect { endpoint: slot.endpoint.clone(), cause: failure.cause.clone() })
+    }
+}
+
+impl Slot {
+    fn new(endpoint: Endpoint) -> Slot {
+        Slot { endpoint, connections: Vec::new(), is_dialling: false, failure: None }
+    }
+
+    /// Returns the first connection with a free stream. It drops retired ones, and a spare one that is idle.
+    fn free_connection(&mut self) -> Option<Arc<Connection>> {
+        self.connections.retain(|connection| !connection.is_retired());
+        // One idle connection stays, so a load at the limit of streams does not dial for each call.
+        if let [.., before, last] = &self.connections[..]
+            && before.streams() + last.streams() == 0
+        {
+            self.connections.pop();
+        }
+        self.connections.iter().find(|connection| connection.has_free_stream()).cloned()
+    }
+}
+
+impl DialFailure {
+    fn new(cause: io::Error, earlier: Option<DialFailure>) -> DialFailure {
+        let mut backoff = earlier.map_or_else(|| Backoff::new(Duration::MAX), |earlier| earlier.backoff);
+        let at = Instant::now();
+        DialFailure { cause: Arc::new(cause), at, retry_at: at + backoff.next_pause(), backoff }
+    }
+}

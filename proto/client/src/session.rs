@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A lease that lives as long as a value: what locks and elections hold on to.
+//!
+//! Owns      the renewals, three in each time to live.
+//! Holds     a renewal that one member does not answer goes to the next while the lease still lives.
+//! Never     revokes a lease unasked. The lease of a dropped session expires.
+
+use crate::{Backoff, Channel, TransportError, channel::LOGINS_MAX, retry};
+use cairn_proto::{
+    errors,
+    etcdserverpb::{self as pb, lease_client::LeaseClient},
+};
+use futures_util::{StreamExt as _, stream};
+use std::time::Duration;
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tonic::Status;
+
+const RENEWALS_PER_TTL: u32 = 3;
+/// The most time for the first attempt of a renewal. It doubles with each attempt that runs out of time.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A session tries to revoke its lease for at least this long, so that it outlasts a change of leaders.
+const REVOKE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
+
+/// How a session has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum SessionEnd {
+    Revoked,
+    /// The lease was gone before.
+    Lost,
+}
+
+/// A lease that a task renews.
+pub struct Session {
+    lease: i64,
+    ttl: Duration,
+    channel: Channel,
+    /// Ends when the lease is gone.
+    keeper: JoinHandle<()>,
+}
+
+impl Session {
+    /// # Errors
+    /// If no lease is granted.
+    pub async fn begin(channel: &Channel, ttl_s: i64) -> Result<Session, Status> {
+        // A second grant leaves a lease without keys, which expires.
+        let mut leases = LeaseClient::new(channel.repeating_writes());
+        let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: ttl_s, id: 0 }).await?.into_inner();
+        let ttl = Duration::from_secs(granted.ttl.max(1).unsigned_abs());
+        let keeper = tokio::spawn(keep(channel.clone(), granted.id, ttl));
+        Ok(Session { lease: granted.id, ttl, channel: channel.clone(), keeper })
+    }
+
+    pub fn lease(&self) -> i64 {
+        self.lease
+    }
+
+    pub fn channel(&self) -> &Channel {
+        &self.channel
+    }
+
+    /// Waits until the lease is gone, or until no member has renewed it in time.
+    pub async fn lost(&mut self) {
+        if !self.keeper.is_finished() {
+            // The task ends in no other way.
+            (&mut self.keeper).await.ok();
+        }
+    }
+
+    /// Revokes the lease, which deletes its keys.
+    ///
+    /// # Errors
+    /// If no member answers within the lease's time to live, or within 20 s.
+    pub async fn end(self) -> Result<SessionEnd, Status> {
+        self.keeper.abort();
+        let (request, mut leases) =
+            (pb::LeaseRevokeRequest { id: self.lease }, LeaseClient::new(self.channel.clone()));
+        let attempts = async {
+            let (mut backoff, mut is_first) = (Backoff::new(Duration::MAX), true);
+            loop {
+                match leases.lease_revoke(request).await {
+                    Ok(_) => return Ok(SessionEnd::Revoked),
+                    // An earlier attempt may have revoked it.
+                    Err(status) if retry::is(&status, errors::LEASE_NOT_FOUND) => {
+                        return Ok(if is_first { SessionEnd::Lost } else { SessionEnd::Revoked });
+                    }
+                    Err(status) if retry::is_transient(&status) && backoff.wait().await => is_first = false,
+                    Err(status) => return Err(status),
+                }
+            }
+        };
+        timeout(self.ttl.max(REVOKE_TIMEOUT_MIN), attempts).await.unwrap_or_else(|_| Err(deadline_exceeded()))
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.keeper.abort();
+    }
+}
+
+async fn keep(channel: Channel, id: i64, mut time_left: Duration) {
+    while let Ok(response) = renew_lease(&channel, id, time_left).await
+        && response.ttl > 0
+    {
+        time_left = wait_for_renewal(response.ttl).await;
+    }
+}
+
+/// Sleeps until the next renewal is due. Returns the time that the lease then has left.
+pub async fn wait_for_renewal(ttl_s: i64) -> Duration {
+    let ttl = Duration::from_secs(ttl_s.unsigned_abs());
+    sleep(ttl / RENEWALS_PER_TTL).await;
+    ttl - ttl / RENEWALS_PER_TTL
+}
+
+/// Renews a lease once, through any member that answers within `time_left`.
+///
+/// # Errors
+/// If a member refuses, or none answers. A lease that is gone has a response without a time to live.
+pub async fn renew_lease(
+    channel: &Channel,
+    id: i64,
+    time_left: Duration,
+) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    let attempts = async {
+        let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT.min(time_left / RENEWALS_PER_TTL);
+        let (mut backoff, mut logins) = (Backoff::new(time_left), 0);
+        loop {
+            let attempt = async {
+                // A login may take longer than an attempt.
+                channel.log_in().await?;
+                timeout(attempt_timeout, renew_once(channel, id)).await.ok().transpose()
+            };
+            match attempt.await {
+                Ok(Some(response)) => return Ok(response),
+                Ok(None) => attempt_timeout *= 2,
+                Err(status) if channel.tokens.can_mend(status.message()) && logins < LOGINS_MAX => {
+                    logins += 1;
+                    channel.tokens.forget(None).await;
+                }
+                Err(status) if retry::is_transient(&status) && backoff.wait().await => {}
+                Err(status) => return Err(status),
+            }
+        }
+    };
+    timeout(time_left, attempts).await.unwrap_or_else(|_| Err(deadline_exceeded()))
+}
+
+fn deadline_exceeded() -> Status {
+    retry::to_status(errors::CONTEXT_DEADLINE_EXCEEDED)
+}
+
+async fn renew_once(channel: &Channel, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    // etcd's proxy ends a stream whose requests have ended before it has answered them.
+    let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]).chain(stream::pending());
+    let mut leases = LeaseClient::new(channel.for_resumable_stream());
+    let response = leases.lease_keep_alive(requests).await?.into_inner().message().await?;
+    response.ok_or_else(|| TransportError::broken("the member ended the stream"))
+}

@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A socket that notes when the member sends something, and why it has refused the connection.
+//!
+//! In TLS 1.3 the client's handshake ends before the member has checked the client's certificate. The refusal comes
+//! afterwards, and HTTP/2 would mostly report it as a closed connection or a broken pipe.
+//!
+//! Owns      the time of the last read, and the outcome of the first.
+//! Holds     before the first read, a failed write gives way to it: the read has the cause.
+//! Never     writes vectored. `h2` would then send each message of 256 bytes or more in a system call of its own.
+
+use crate::{Io, lock};
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll, ready},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::Instant,
+};
+
+/// How an alert of TLS begins. The first frame of HTTP/2 is far too short to begin so.
+const TLS_ALERT: [u8; 2] = [0x15, 0x03];
+
+/// When a socket last received bytes.
+#[derive(Clone)]
+pub struct LastRead(Arc<Mutex<Instant>>);
+
+impl LastRead {
+    pub fn get(&self) -> Instant {
+        *lock(&self.0)
+    }
+}
+
+pub struct Socket {
+    io: Box<dyn Io>,
+    last_read: LastRead,
+    has_read: bool,
+}
+
+impl Socket {
+    pub fn new(io: Box<dyn Io>) -> (Socket, LastRead) {
+        let last_read = LastRead(Arc::new(Mutex::new(Instant::now())));
+        (Socket { io, last_read: last_read.clone(), has_read: false }, last_read)
+    }
+
+    fn or_until_read<T>(&self, written: io::Result<T>, pretended: T) -> Poll<io::Result<T>> {
+        Poll::Ready(if written.is_err() && !self.has_read { Ok(pretended) } else { written })
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
+        *lock(&self.last_read.0) = Instant::now();
+        Poll::Ready(match &buf.filled()[before..] {
+            _ if std::mem::replace(&mut self.has_read, true) => Ok(()),
+            [] => Err(io::Error::other("closed without an answer")),
+            bytes if bytes.starts_with(&TLS_ALERT) => Err(io::Error::other("the member speaks TLS there")),
+            _ => Ok(()),
+        })
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes));
+        self.or_until_read(written, bytes.len())
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = ready!(Pin::new(&mut self.io).poll_flush(cx));
+        self.or_until_read(flushed, ())
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

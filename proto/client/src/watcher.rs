@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A watch that outlives its member and its token.
+//!
+//! Owns      the revision at which the watch continues.
+//! Holds     each event comes once and in order, from whichever member answers.
+//! Never     continues after a member has cancelled the watch for a lasting reason.
+
+use crate::{Backoff, Channel, TransportError, channel::LOGINS_MAX, retry};
+use cairn_proto::{
+    errors,
+    etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion},
+};
+use futures_util::{Stream, StreamExt as _, stream};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::Notify;
+use tonic::{Status, Streaming};
+
+/// A running watch that requires a leader ends when no member has had one for this long.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One watch on a stream of its own.
+pub struct Watcher {
+    channel: Channel,
+    create: pb::WatchCreateRequest,
+    response_bytes_max: usize,
+    responses: Option<Streaming<pb::WatchResponse>>,
+    has_begun: bool,
+    progress: Arc<Notify>,
+}
+
+impl Watcher {
+    /// Makes a watcher. It gives up when it has failed for the channel's retry timeout.
+    pub fn new(channel: &Channel, create: pb::WatchCreateRequest) -> Watcher {
+        Watcher {
+            channel: channel.clone(),
+            // A fragment is no place at which a watch could continue.
+            create: pb::WatchCreateRequest { fragment: false, ..create },
+            response_bytes_max: usize::MAX,
+            responses: None,
+            has_begun: false,
+            progress: Arc::default(),
+        }
+    }
+
+    pub fn with_response_bytes_max(self, response_bytes_max: usize) -> Watcher {
+        Watcher { response_bytes_max, ..self }
+    }
+
+    /// Returns a handle. Each notification asks the member for its progress.
+    pub fn progress_requests(&self) -> Arc<Notify> {
+        self.progress.clone()
+    }
+
+    /// Returns the next response. Each new stream begins with one that says `created`.
+    ///
+    /// # Errors
+    /// If no member serves the watch in time. A cancellation is a response.
+    pub async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
+        let mut backoff = Backoff::new(self.channel.retry_timeout);
+        let (mut election, mut logins) = (Backoff::new(ELECTION_TIMEOUT), 0);
+        loop {
+            let received = self.receive().await;
+            let why = match &received {
+                Ok(response) if !response.canceled => return received,
+                Ok(response) => &response.cancel_reason,
+                Err(status) => status.message(),
+            };
+            self.responses = None;
+            let goes_on = match &received {
+                _ if self.channel.tokens.can_mend(why) && logins < LOGINS_MAX => {
+                    logins += 1;
+                    self.channel.tokens.forget(None).await;
+                    true
+                }
+                Err(status) if self.channel.requires_leader && retry::is(status, errors::NO_LEADER) => {
+                    self.has_begun && election.wait().await
+                }
+                Err(status) => retry::is_transient(status) && backoff.wait().await,
+                Ok(_) => false,
+            };
+            if !goes_on {
+                return received;
+            }
+        }
+    }
+
+    /// Returns the next response that has events.
+    ///
+    /// # Errors
+    /// Those of [`Watcher::next`], and the reason of a cancellation.
+    pub async fn next_events(&mut self) -> Result<pb::WatchResponse, Status> {
+        loop {
+            match self.next().await? {
+                response if response.compact_revision > 0 => return Err(retry::to_status(errors::COMPACTED)),
+                response if response.canceled => {
+                    return Err(Status::failed_precondition(response.cancel_reason));
+                }
+                response if response.events.is_empty() => {}
+                response => return Ok(response),
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Result<pb::WatchResponse, Status> {
+        if self.responses.is_none() {
+            let mut client = WatchClient::new(self.channel.for_resumable_stream())
+                .max_decoding_message_size(self.response_bytes_max);
+            self.responses = Some(client.watch(self.requests()).await?.into_inner());
+        }
+        let response = self.responses.as_mut().expect("it was just opened").message().await?;
+        let response = response.ok_or_else(|| TransportError::broken("the member ended the watch"))?;
+        let start = &mut self.create.start_revision;
+        if !response.canceled && (!response.created || *start == 0) {
+            let last = response.events.last().and_then(|event| event.kv.as_ref());
+            let seen = last.map_or(response.header.unwrap_or_default().revision, |pair| pair.mod_revision);
+            *start = (seen + 1).max(*start);
+        }
+        self.has_begun |= !response.canceled;
+        Ok(response)
+    }
+
+    fn requests(&self) -> impl Stream<Item = pb::WatchRequest> + use<> {
+        let progress = stream::unfold(self.progress.clone(), |progress| async {
+            progress.notified().await;
+            Some((RequestUnion::ProgressRequest(pb::WatchProgressRequest {}), progress))
+        });
+        let all = stream::iter([RequestUnion::CreateRequest(self.create.clone())]).chain(progress);
+        all.map(|request| pb::WatchRequest { request_union: Some(request) })
+    }
+}

@@ -1,0 +1,354 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The channel against scripted members, in memory and in virtual time.
+
+use bytes::Bytes;
+use cairn_client::{Channel, Credentials, Dialer, Endpoint, Io, Options, TransportError, race};
+use cairn_proto::{
+    errors::{self, WireError},
+    etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
+};
+use futures_util::{StreamExt as _, future::BoxFuture, future::join_all, stream};
+use h2::{RecvStream, server::SendResponse};
+use http::{HeaderMap, Request, Response};
+use prost::Message as _;
+use std::{
+    future::pending,
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+use tokio::{
+    io::DuplexStream,
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+use tonic::{Code, Status};
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Health {
+    Well,
+    Down,
+    /// Accepts connections, and sends nothing.
+    Frozen,
+    /// Refuses the calls that ask for a leader, and lets the others wait.
+    Leaderless,
+    /// Answers each call with this error.
+    Failing(WireError),
+    /// Resets each stream unread.
+    Refusing,
+}
+
+struct Member {
+    health: watch::Sender<Health>,
+    streams_max: u32,
+    /// The methods of all calls that have arrived, except probes.
+    calls: Mutex<Vec<String>>,
+    connections: Mutex<usize>,
+    /// The only token that is good. `None` if the member asks for none.
+    token: Mutex<Option<String>>,
+}
+
+struct Cluster(Vec<Arc<Member>>);
+
+impl Cluster {
+    fn start(healths: &[Health], streams_max: u32) -> (Arc<Cluster>, Channel) {
+        let member = |health: &Health| {
+            let (calls, connections, token) = Default::default();
+            Arc::new(Member { health: watch::Sender::new(*health), streams_max, calls, connections, token })
+        };
+        let cluster = Arc::new(Cluster(healths.iter().map(member).collect()));
+        let endpoints = (0..healths.len()).map(|number| Endpoint::new(&format!("unix:{number}"))).collect();
+        (cluster.clone(), Channel::new(endpoints, cluster, Options::default()))
+    }
+
+    /// Starts well members, and waits until each has served a call.
+    async fn connected(size: usize) -> (Arc<Cluster>, Channel) {
+        let (cluster, channel) = Cluster::start(&vec![Health::Well; size], 100);
+        while cluster.count("Range").contains(&0) {
+            get(&channel).await.expect("all are well");
+        }
+        cluster.0.iter().for_each(|member| lock(&member.calls).clear());
+        (cluster, channel)
+    }
+
+    fn count(&self, method: &str) -> Vec<usize> {
+        self.0
+            .iter()
+            .map(|member| lock(&member.calls).iter().filter(|call| *call == method).count())
+            .collect()
+    }
+
+    fn set(&self, member: usize, health: Health) {
+        self.0[member].health.send_replace(health);
+    }
+}
+
+impl Dialer for Cluster {
+    fn dial<'a>(&'a self, to: &'a Endpoint, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        let member = self.0[to.name()["unix:".len()..].parse::<usize>().expect("a number")].clone();
+        Box::pin(async move {
+            if *member.health.borrow() == Health::Down {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            *lock(&member.connections) += 1;
+            let (client, server) = tokio::io::duplex(1 << 16);
+            tokio::spawn(member.run(server));
+            Ok(Box::new(client) as Box<dyn Io>)
+        })
+    }
+}
+
+impl Member {
+    async fn run(self: Arc<Self>, io: DuplexStream) {
+        let mut health = self.health.subscribe();
+        let mut serving = Box::pin(self.clone().serve(io));
+        let stop = async {
+            *health.wait_for(|now| [Health::Down, Health::Frozen].contains(now)).await.expect("it lives")
+        };
+        tokio::select! {
+            biased;
+            stopped = stop => if stopped == Health::Frozen { pending::<()>().await },
+            _ = &mut serving => {}
+        }
+    }
+
+    async fn serve(self: Arc<Self>, io: DuplexStream) -> Result<(), h2::Error> {
+        let mut connection =
+            h2::server::Builder::new().max_concurrent_streams(self.streams_max).handshake(io).await?;
+        while let Some((request, respond)) = connection.accept().await.transpose()? {
+            tokio::spawn(self.clone().answer(request, respond));
+        }
+        Ok(())
+    }
+
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<RecvStream>,
+        mut respond: SendResponse<Bytes>,
+    ) -> Result<(), h2::Error> {
+        let method = request.uri().path().rsplit('/').next().expect("a method").to_owned();
+        if method != "Check" {
+            lock(&self.calls).push(method.clone());
+        }
+        let (health, token) = (*self.health.borrow(), lock(&self.token).clone());
+        let sent_token = request.headers().get("token").map(|token| token.to_str().expect("text"));
+        let mut message = Vec::new();
+        let error = match health {
+            _ if method == "Check" => None,
+            Health::Refusing => {
+                respond.send_reset(h2::Reason::REFUSED_STREAM);
+                return Ok(());
+            }
+            Health::Leaderless if request.headers().contains_key("hasleader") => Some(errors::NO_LEADER),
+            Health::Leaderless => pending().await,
+            Health::Failing(error) => Some(error),
+            _ if method == "Authenticate" => {
+                message =
+                    pb::AuthenticateResponse { header: None, token: token.expect("a token") }.encode_to_vec();
+                None
+            }
+            _ => (token.is_some() && token.as_deref() != sent_token).then_some(errors::INVALID_AUTH_TOKEN),
+        };
+        let mut trailers = HeaderMap::new();
+        error
+            .map_or(Status::ok(""), |error| Status::new(Code::from(error.code as i32), error.text))
+            .add_header(&mut trailers)
+            .expect("a status");
+        if error.is_some() {
+            let mut response = Response::new(());
+            *response.headers_mut() = trailers;
+            return respond.send_response(response, true).map(drop);
+        }
+        let mut body = respond.send_response(Response::new(()), false)?;
+        body.send_data([&[0, 0, 0, 0, message.len() as u8][..], &message].concat().into(), false)?;
+        if method == "Watch" {
+            return std::future::poll_fn(|cx| body.poll_reset(cx)).await.map(drop);
+        }
+        body.send_trailers(trailers)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing panics under this lock")
+}
+
+async fn get(channel: &Channel) -> Result<(), Status> {
+    KvClient::new(channel.clone()).range(pb::RangeRequest::default()).await.map(drop)
+}
+
+async fn put(channel: &Channel) -> Result<(), Status> {
+    KvClient::new(channel.clone()).put(pb::PutRequest::default()).await.map(drop)
+}
+
+async fn watch(channel: &Channel) -> tonic::Streaming<pb::WatchResponse> {
+    let requests = stream::iter([pb::WatchRequest::default()]).chain(stream::pending());
+    let mut responses =
+        WatchClient::new(channel.clone()).watch(requests).await.expect("a stream").into_inner();
+    responses.message().await.expect("its first response");
+    responses
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_take_turns_among_the_members() {
+    let (cluster, channel) = Cluster::connected(3).await;
+    for _ in 0..30 {
+        put(&channel).await.expect("all are well");
+    }
+    assert_eq!(cluster.count("Put"), [10, 10, 10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_sick_from_the_start_delays_no_write() {
+    let learner = Health::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
+    let stopping = Health::Failing(errors::RETRY_NO_CONNECTION);
+    for sick in [Health::Down, Health::Frozen, Health::Leaderless, Health::Refusing, learner, stopping] {
+        let (cluster, channel) = Cluster::start(&[sick, Health::Well], 100);
+        let began = Instant::now();
+        for _ in 0..10 {
+            put(&channel).await.unwrap_or_else(|status| panic!("{sick:?}: {status}"));
+        }
+        assert_eq!((cluster.count("Put")[1], began.elapsed()), (10, Duration::ZERO), "{sick:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_leave_a_member_that_freezes_and_wait_for_it_only_once() {
+    let (cluster, channel) = Cluster::connected(2).await;
+    cluster.set(0, Health::Frozen);
+    let began = Instant::now();
+    for _ in 0..10 {
+        get(&channel).await.expect("one is well");
+    }
+    assert!(began.elapsed() <= Duration::from_millis(2010), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_is_not_lost_to_a_member_that_froze_while_the_client_was_idle() {
+    let (cluster, channel) = Cluster::connected(2).await;
+    cluster.set(0, Health::Frozen);
+    sleep(Duration::from_secs(1)).await;
+    for _ in 0..4 {
+        timeout(Duration::from_secs(2), put(&channel)).await.expect("in time").expect("one is well");
+    }
+    assert_eq!(cluster.count("Put"), [0, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_comes_back_gets_calls_again() {
+    let (cluster, channel) = Cluster::start(&[Health::Down, Health::Well], 100);
+    put(&channel).await.expect("one is well");
+    cluster.set(0, Health::Well);
+    for _ in 0..10 {
+        sleep(Duration::from_millis(100)).await;
+        put(&channel).await.expect("both are well");
+    }
+    assert!(cluster.count("Put")[0] >= 4, "{:?}", cluster.count("Put"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_may_have_been_executed_is_sent_once_and_a_read_to_each_member() {
+    for error in [errors::TIMEOUT, errors::STOPPED, errors::LEADER_CHANGED] {
+        let (cluster, channel) = Cluster::start(&[Health::Failing(error); 3], 100);
+        let patient = channel.with_retry_timeout(Duration::from_secs(60));
+        assert_eq!(put(&patient).await.expect_err("all fail").message(), error.text);
+        assert_eq!(cluster.count("Put").iter().sum::<usize>(), 1);
+        assert_eq!(get(&channel).await.expect_err("all fail").message(), error.text);
+        assert_eq!(cluster.count("Range"), [1, 1, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_whose_connection_breaks_is_not_sent_again() {
+    let (cluster, channel) = Cluster::connected(1).await;
+    cluster.set(0, Health::Leaderless);
+    let patient = channel.with_retry_timeout(Duration::from_secs(60));
+    let restart = async {
+        sleep(Duration::from_secs(1)).await;
+        cluster.set(0, Health::Down);
+        sleep(Duration::from_secs(1)).await;
+        cluster.set(0, Health::Well);
+    };
+    let (written, read, ()) = tokio::join!(put(&patient), get(&patient), restart);
+    let status = written.expect_err("its member went down");
+    assert!(matches!(TransportError::of(&status), Some(TransportError::Broken(_))), "{status:?}");
+    read.expect("the member came back");
+    assert_eq!((cluster.count("Put"), cluster.count("Range")), (vec![1], vec![2]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_waits_for_an_election_beside_the_frozen_leader() {
+    let (cluster, channel) = Cluster::start(&[Health::Frozen, Health::Leaderless, Health::Leaderless], 100);
+    let election = async {
+        sleep(Duration::from_secs(1)).await;
+        cluster.set(2, Health::Well);
+    };
+    let (written, ()) = tokio::join!(timeout(Duration::from_secs(3), put(&channel)), election);
+    written.expect("in time").expect("one has a leader");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_that_requires_a_leader_hears_at_once_that_there_is_none() {
+    let (_, channel) = Cluster::start(&[Health::Leaderless; 3], 100);
+    let (channel, began) = (channel.with_retry_timeout(Duration::from_secs(60)), Instant::now());
+    let status = put(&channel.requiring_leader()).await.expect_err("no leader");
+    assert_eq!((status.message(), began.elapsed()), (errors::NO_LEADER.text, Duration::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_pause_and_end_with_the_cause() {
+    let (_, channel) = Cluster::start(&[Health::Down; 2], 100);
+    let began = Instant::now();
+    let status = put(&channel.with_retry_timeout(Duration::from_secs(10))).await.expect_err("all are down");
+    assert!(matches!(TransportError::of(&status), Some(TransportError::Connect { .. })), "{status:?}");
+    assert_eq!(began.elapsed().as_secs(), 10);
+
+    let (cluster, channel) = Cluster::start(&[Health::Failing(errors::STOPPED)], 100);
+    get(&channel.with_retry_timeout(Duration::from_secs(10))).await.expect_err("it is stopped");
+    assert!((12..=32).contains(&cluster.count("Range")[0]), "{:?}", cluster.count("Range"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_whose_token_has_ended_share_one_login() {
+    let (cluster, channel) = Cluster::start(&[Health::Well], 100);
+    let channel = channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() });
+    for (token, logins) in [("first", 1), ("second", 2)] {
+        *lock(&cluster.0[0].token) = Some(token.to_owned());
+        assert!(join_all((0..20).map(|_| put(&channel))).await.iter().all(Result::is_ok));
+        assert_eq!(cluster.count("Authenticate"), [logins]);
+    }
+    let fixed = channel.with_credentials(Credentials::Token("first".into()));
+    assert_eq!(put(&fixed).await.expect_err("it cannot log in").code(), Code::Unauthenticated);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_connection_gets_a_neighbour() {
+    let (cluster, channel) = Cluster::start(&[Health::Well], 11);
+    let streams = join_all((0..25).map(|_| watch(&channel))).await;
+    put(&channel).await.expect("a stream is free");
+    assert_eq!((streams.len(), *lock(&cluster.0[0].connections)), (25, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_stream_ends_only_on_the_member_that_freezes() {
+    let (cluster, channel) = Cluster::connected(2).await;
+    let streams = [watch(&channel).await, watch(&channel).await];
+    cluster.set(0, Health::Frozen);
+    let ends =
+        join_all(streams.map(async |mut stream| timeout(Duration::from_secs(5), stream.message()).await))
+            .await;
+    let codes: Vec<Code> = ends.into_iter().flatten().map(|end| end.expect_err("no event").code()).collect();
+    assert_eq!(codes, [Code::Unavailable]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attempt_that_hangs_delays_the_next_by_its_head_start() {
+    let attempt = async |outcome: Option<Result<u8, u8>>| match outcome {
+        Some(outcome) => outcome,
+        None => pending().await,
+    };
+    let began = Instant::now();
+    assert_eq!(race::first_ok([Some(Err(1)), None, Some(Ok(2)), Some(Ok(3))].map(attempt)).await, Ok(2));
+    assert_eq!(began.elapsed(), race::HEAD_START);
+    assert_eq!(race::first_ok([Some(Err(1)), Some(Err(2))].map(attempt)).await, Err(vec![1, 2]));
+}
