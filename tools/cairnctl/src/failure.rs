@@ -4,6 +4,7 @@
 //! Owns      the exit statuses, which are etcdctl's (CV-1).
 
 use crate::{connect::diagnosis, log, program::stands_in};
+use cairn_client::TransportError;
 use cairn_core::etcd::LoadError;
 use cairn_proto::errors::{self, WireError};
 use std::{fmt, io};
@@ -54,7 +55,7 @@ impl Failure {
     }
 
     /// The failure of a connection. `etcdctl` logs the cause, and reports only that its time ran out (GF-10).
-    pub fn unreachable(self) -> Failure {
+    fn unreachable(self) -> Failure {
         if !stands_in() {
             return self;
         }
@@ -122,11 +123,8 @@ impl fmt::Display for Failure {
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Failure {
         use tonic::Code as Grpc;
-        if std::error::Error::source(&status).is_some() {
-            let why = root_cause(&status);
-            let step = diagnosis(&why).filter(|_| !stands_in()).map(|step| format!(": {step}"));
-            return Failure::transient(format!("the connection broke: {why}{}", step.unwrap_or_default()))
-                .unreachable();
+        if let Some(error) = TransportError::of(&status) {
+            return error.clone().into();
         }
         if let Some(sizes) = status.message().strip_prefix("Error, decoded message length too large") {
             let sizes: Vec<&str> = sizes.split(' ').filter(|word| word.parse::<u64>().is_ok()).collect();
@@ -140,7 +138,7 @@ impl From<tonic::Status> for Failure {
             }
             code => format!("rpc error: code = {code:?} desc = {}", status.message()),
         };
-        // Broken connections arrive as Unknown, Internal or Cancelled. An expired token is Unauthenticated.
+        // A member that stops may end a call as Unknown, Internal or Cancelled. An expired token is Unauthenticated.
         let transient = matches!(
             status.code(),
             Grpc::Unavailable
@@ -157,6 +155,20 @@ impl From<tonic::Status> for Failure {
     }
 }
 
+impl From<TransportError> for Failure {
+    fn from(error: TransportError) -> Failure {
+        let why = error.to_string();
+        let step = match error {
+            TransportError::NoEndpoint => {
+                return Failure::new(Code::BadConnection, format!("{why}: give --endpoints"));
+            }
+            TransportError::Connect { .. } => diagnosis(&why).or(Some("is the member running?")),
+            _ => diagnosis(&why).filter(|_| !stands_in()),
+        };
+        Failure::transient(step.map_or(why.clone(), |step| format!("{why}: {step}"))).unreachable()
+    }
+}
+
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::new(Code::Io, error.to_string())
@@ -167,13 +179,4 @@ impl From<LoadError> for Failure {
     fn from(error: LoadError) -> Failure {
         Failure::error(format!("the snapshot: {error}"))
     }
-}
-
-/// The innermost cause of an error, which says what happened.
-pub fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }

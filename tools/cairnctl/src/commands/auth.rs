@@ -221,8 +221,7 @@ async fn user_add(call: Call) -> Outcome {
         options: Some(UserAddOptions { no_password }),
         ..pb::AuthUserAddRequest::default()
     };
-    let answer =
-        client.patient().change(async |client| client.auth().user_add(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().user_add(request)).await?;
     done(&call, format!("User {name} created"), answer.header.as_ref(), &answer)
 }
 
@@ -230,8 +229,7 @@ async fn user_delete(call: Call) -> Outcome {
     let name = one(&call, "user delete command requires user name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.clone() };
-    let answer =
-        client.patient().change(async |client| client.auth().user_delete(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().user_delete(request)).await?;
     done(&call, format!("User {name} deleted"), answer.header.as_ref(), &answer)
 }
 
@@ -239,8 +237,7 @@ async fn user_get(call: Call) -> Outcome {
     let name = one(&call, "user get command requires user name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthUserGetRequest { name: name.clone() };
-    let answer =
-        client.patient().change(async |client| client.auth().user_get(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().user_get(request)).await?;
     if call.values.switch("detail") {
         print::line(format!("User: {name}"))?;
         for role in &answer.roles {
@@ -267,10 +264,7 @@ async fn user_get(call: Call) -> Outcome {
 async fn user_list(call: Call) -> Outcome {
     none(&call, "user list command requires no arguments")?;
     let client = call.client().await?;
-    let answer = client
-        .patient()
-        .change(async |client| client.auth().user_list(pb::AuthUserListRequest {}).await)
-        .await?;
+    let answer = client.patient().soon(client.auth().user_list(pb::AuthUserListRequest {})).await?;
     names(&call, "users", answer.header.as_ref(), &answer.users, &answer)
 }
 
@@ -304,10 +298,7 @@ async fn user_password(call: Call) -> Outcome {
     let password = new_password(&call, &name)?;
     let client = call.client().await?;
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-    let answer = client
-        .patient()
-        .change(async |client| client.auth().user_change_password(request.clone()).await)
-        .await?;
+    let answer = client.patient().soon(client.auth().user_change_password(request)).await?;
     done(&call, "Password updated".into(), answer.header.as_ref(), &answer)
 }
 
@@ -315,8 +306,7 @@ async fn user_grant(call: Call) -> Outcome {
     let (user, role) = two(&call, "user grant command requires user name and role name as its argument")?;
     let client = call.client().await?;
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
-    let answer =
-        client.patient().change(async |client| client.auth().user_grant_role(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().user_grant_role(request)).await?;
     done(&call, format!("Role {role} is granted to user {user}"), answer.header.as_ref(), &answer)
 }
 
@@ -324,8 +314,7 @@ async fn user_revoke(call: Call) -> Outcome {
     let (user, role) = two(&call, "user revoke-role requires user name and role name as its argument")?;
     let client = call.client().await?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
-    let answer =
-        client.patient().change(async |client| client.auth().user_revoke_role(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().user_revoke_role(request)).await?;
     done(&call, format!("Role {role} is revoked from user {user}"), answer.header.as_ref(), &answer)
 }
 
@@ -333,8 +322,7 @@ async fn role_add(call: Call) -> Outcome {
     let name = one(&call, "role add command requires role name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthRoleAddRequest { name: name.clone() };
-    let answer =
-        client.patient().change(async |client| client.auth().role_add(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().role_add(request)).await?;
     done(&call, format!("Role {name} created"), answer.header.as_ref(), &answer)
 }
 
@@ -342,18 +330,14 @@ async fn role_delete(call: Call) -> Outcome {
     let role = one(&call, "role delete command requires role name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthRoleDeleteRequest { role: role.clone() };
-    let answer =
-        client.patient().change(async |client| client.auth().role_delete(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().role_delete(request)).await?;
     done(&call, format!("Role {role} deleted"), answer.header.as_ref(), &answer)
 }
 
 async fn role_list(call: Call) -> Outcome {
     none(&call, "role list command requires no arguments")?;
     let client = call.client().await?;
-    let answer = client
-        .patient()
-        .change(async |client| client.auth().role_list(pb::AuthRoleListRequest {}).await)
-        .await?;
+    let answer = client.patient().soon(client.auth().role_list(pb::AuthRoleListRequest {})).await?;
     names(&call, "roles", answer.header.as_ref(), &answer.roles, &answer)
 }
 
@@ -364,8 +348,7 @@ async fn role_get(call: Call) -> Outcome {
 
 async fn print_role(call: &Call, client: &Client, name: &str) -> Outcome {
     let request = pb::AuthRoleGetRequest { role: name.to_owned() };
-    let answer =
-        client.patient().change(async |client| client.auth().role_get(request.clone()).await).await?;
+    let answer = client.patient().soon(client.auth().role_get(request)).await?;
     match call.printer.format {
         Format::Simple => print::write(shown_role(name, &answer.perm).as_bytes()),
         Format::Json => {
@@ -460,10 +443,7 @@ async fn role_grant(call: Call) -> Outcome {
     let permission = Permission { perm_type: perm_type as i32, key: key.into(), range_end: range_end.into() };
     let client = call.client().await?;
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
-    let answer = client
-        .patient()
-        .change(async |client| client.auth().role_grant_permission(request.clone()).await)
-        .await?;
+    let answer = client.patient().soon(client.auth().role_grant_permission(request)).await?;
     done(&call, format!("Role {role} updated"), answer.header.as_ref(), &answer)
 }
 
@@ -491,10 +471,7 @@ async fn role_revoke(call: Call) -> Outcome {
         key: key.into(),
         range_end: range_end.into(),
     };
-    let answer = client
-        .patient()
-        .change(async |client| client.auth().role_revoke_permission(request.clone()).await)
-        .await?;
+    let answer = client.patient().soon(client.auth().role_revoke_permission(request)).await?;
     let sentence = format!("Permission of {what} is revoked from role {role}");
     done(&call, sentence, answer.header.as_ref(), &answer)
 }

@@ -161,7 +161,7 @@ impl Check {
         let size = SIZES.iter().find(|size| size.names.contains(&load));
         let size =
             size.ok_or_else(|| Failure::new(Code::BadFeature, format!("unknown load option {load}")))?;
-        let (mut connector, prefix) = (Connector::new(&call.values)?, Bytes::from(raw::bytes(typed)));
+        let (connector, prefix) = (Connector::new(&call.values)?, Bytes::from(raw::bytes(typed)));
         let client = connector.connect().await?.patient();
         let request = pb::RangeRequest {
             key: prefix.clone(),
@@ -176,12 +176,15 @@ impl Check {
                 format!("prefix {typed:?} has keys. Delete with {advice} first"),
             ));
         }
-        let mut check = Check { size, connector: connector.clone(), clients: vec![client], prefix };
-        while check.clients.len() < size.clients {
-            connector.rotate();
-            check.clients.push(connector.connect().await?.patient());
+        // A client connects to every endpoint, so as many writers share it.
+        let mut clients = vec![client];
+        while clients.len() < size.clients {
+            clients.push(match clients.last().filter(|_| clients.len() % connector.endpoints.len() != 0) {
+                Some(shared) => shared.clone(),
+                None => connector.connect().await?.patient(),
+            });
         }
-        Ok(check)
+        Ok(Check { size, connector, clients, prefix })
     }
 
     async fn put(&self, load: Load) -> Outcome<Results> {
@@ -244,10 +247,10 @@ impl Check {
             print::line(format!("Compacted with revision {revision}"))?;
         }
         for endpoint in self.connector.endpoints.iter().filter(|_| call.values.switch("auto-defrag")) {
-            print::line(format!("Defragmenting {:?}", endpoint.name))?;
+            print::line(format!("Defragmenting {:?}", endpoint.name()))?;
             let member = self.connector.connect_to(endpoint).await?.patient();
             member.soon(member.maintenance().defragment(pb::DefragmentRequest {})).await?;
-            print::line(format!("Defragmented {:?}", endpoint.name))?;
+            print::line(format!("Defragmented {:?}", endpoint.name()))?;
         }
         Ok(())
     }

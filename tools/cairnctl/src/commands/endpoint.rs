@@ -15,6 +15,7 @@ use crate::{
     table,
     text::{duration, quoted, size},
 };
+use cairn_client::race;
 use cairn_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use std::{cell::OnceCell, time::Instant};
@@ -66,7 +67,7 @@ pub const ALARM: &[Command] = &[
 async fn asked(call: &Call) -> Outcome<(Connector, Vec<Endpoint>)> {
     let connector = Connector::new(&call.values)?;
     let endpoints = if call.values.switch("cluster") {
-        member::all_endpoints(&connector).await?.iter().map(|name| Endpoint::parse(name)).collect()
+        member::all_endpoints(&connector).await?.iter().map(|name| Endpoint::new(name)).collect()
     } else {
         connector.endpoints.clone()
     };
@@ -78,7 +79,7 @@ async fn health(call: Call) -> Outcome {
     let rows = futures_util::future::join_all(endpoints.iter().map(async |endpoint| {
         let since = Instant::now();
         let error = commit(&connector, endpoint).await.err().map(|why| why.text).unwrap_or_default();
-        (endpoint.name.clone(), error.is_empty(), duration(since.elapsed()), error)
+        (endpoint.name().to_owned(), error.is_empty(), duration(since.elapsed()), error)
     }))
     .await;
     match call.printer.format {
@@ -128,7 +129,7 @@ async fn health(call: Call) -> Outcome {
 async fn commit(connector: &Connector, endpoint: &Endpoint) -> Outcome {
     let client = connector.connect_to(endpoint).await?;
     let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };
-    match client.read(async |client| client.kv().range(request.clone()).await).await {
+    match client.read(async || client.kv().range(request.clone()).await).await {
         Err(why) if why.text == "etcdserver: permission denied" => {}
         answer => drop(answer?),
     }
@@ -158,9 +159,9 @@ async fn ask_each<T>(
             Err(why) => Err(why),
         };
         match answer {
-            Ok(answer) => answers.push((endpoint.name.clone(), answer)),
+            Ok(answer) => answers.push((endpoint.name().to_owned(), answer)),
             Err(why) => {
-                eprintln!("Failed to get the {what} of endpoint {} ({why})", endpoint.name);
+                eprintln!("Failed to get the {what} of endpoint {} ({why})", endpoint.name());
                 failed = Some(why);
             }
         }
@@ -366,7 +367,7 @@ async fn alarm(call: Call, action: AlarmAction) -> Outcome {
         let name = if action == AlarmAction::Get { "list" } else { "disarm" };
         return Err(Failure::arguments(format!("alarm {name} command accepts no arguments")));
     }
-    let client = call.client().await?;
+    let client = call.client().await?.repeating_writes();
     let ask = async |action: AlarmAction, member_id: u64, alarm: i32| {
         let request = pb::AlarmRequest { action: action as i32, member_id, alarm };
         client.soon(client.maintenance().alarm(request)).await
@@ -418,7 +419,7 @@ pub async fn defrag(call: Call) -> Outcome {
             }
             Err(why) => Err(why),
         };
-        let (name, took) = (&endpoint.name, duration(since.elapsed()));
+        let (name, took) = (endpoint.name(), duration(since.elapsed()));
         match done {
             Ok(()) => print::line(format!("Finished defragmenting etcd member[{name}]. took {took}"))?,
             Err(why) => {
@@ -439,29 +440,30 @@ pub async fn move_leader(call: Call) -> Outcome {
         return Err(Failure::arguments(format!("strconv.ParseUint: parsing {id:?}: invalid syntax")));
     }
     let connector = Connector::new(&call.values)?;
-    for endpoint in &connector.endpoints {
-        let Ok(client) = connector.connect_to(endpoint).await else { continue };
-        let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await?;
+    let ask_leader = async |endpoint| {
+        let client = connector.connect_to(endpoint).await.map_err(|_| None)?;
+        let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await.map_err(Some)?;
         let own = status.header.map_or(0, |header| header.member_id);
-        if status.leader == own {
-            let target_id = match parsed {
-                Some(id) if stands_in() => id,
-                _ => member::resolve(&client, id).await?,
-            };
-            let moved =
-                client.soon(client.maintenance().move_leader(pb::MoveLeaderRequest { target_id })).await?;
-            return match call.printer.format {
-                Format::Simple => {
-                    print::line(format!("Leadership transferred from {own:x} to {target_id:x}"))
-                }
-                Format::Json => print::line(with_header(moved.header.as_ref()).end()),
-                Format::Protobuf => print::protobuf(&moved),
-                _ => Err(call.printer.unsupported()),
-            };
-        }
+        if status.leader == own { Ok((client, own)) } else { Err(None) }
+    };
+    let no_leader = |failures: Vec<Option<Failure>>| {
+        let names: Vec<&str> = connector.endpoints.iter().map(Endpoint::name).collect();
+        let none = || Failure::arguments(format!("no leader endpoint given at [{}]", names.join(" ")));
+        failures.into_iter().flatten().next().unwrap_or_else(none)
+    };
+    let (client, own) =
+        race::first_ok(connector.endpoints.iter().map(ask_leader)).await.map_err(no_leader)?;
+    let target_id = match parsed {
+        Some(id) if stands_in() => id,
+        _ => member::resolve(&client, id).await?,
+    };
+    let moved = client.soon(client.maintenance().move_leader(pb::MoveLeaderRequest { target_id })).await?;
+    match call.printer.format {
+        Format::Simple => print::line(format!("Leadership transferred from {own:x} to {target_id:x}")),
+        Format::Json => print::line(with_header(moved.header.as_ref()).end()),
+        Format::Protobuf => print::protobuf(&moved),
+        _ => Err(call.printer.unsupported()),
     }
-    let names: Vec<&str> = connector.endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
-    Err(Failure::arguments(format!("no leader endpoint given at [{}]", names.join(" "))))
 }
 
 /// `downgrade`: see the rules of versions.

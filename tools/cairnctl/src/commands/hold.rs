@@ -10,17 +10,23 @@ use crate::{
     connect::Client,
     failure::{Code, Failure, Outcome},
     flags::{Flag, number, switch},
+    program::stands_in,
     raw,
-    session::Session,
 };
 use bytes::Bytes;
-use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue, v3electionpb as election, v3lockpb as lock};
+use cairn_client::{
+    Observer, Session, SessionEnd,
+    queue::{self, Turn},
+};
+use cairn_proto::etcdserverpb as pb;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub const LOCK: &[Flag] = &[number("ttl", "10", "timeout for session")];
 pub const ELECT: &[Flag] = &[switch("listen", "observation mode").short('l')];
-/// The time to live of a candidate's session.
-const ELECT_TTL_S: i64 = 60;
+/// The time to live of a candidate's session, and of a lock's if `--ttl` is not positive.
+const DEFAULT_TTL_S: i64 = 60;
+/// The status of `lock` when a signal has ended its command.
+const KILLED_STATUS: i32 = 255;
 
 /// Catches signals from now on. The result waits until somebody wants the command to end.
 pub fn interrupted() -> Outcome<impl Future<Output = ()> + Unpin> {
@@ -43,95 +49,113 @@ async fn show(call: &Call, client: &Client, key: Bytes) -> Outcome {
     kv::print_range(&call.printer, &answer)
 }
 
+/// Begins a session, and waits for its turn. A wait that fails or is interrupted gives up its place.
+async fn acquire(
+    client: &Client,
+    ttl_s: i64,
+    (name, value): (&str, &str),
+    mut stop: impl Future<Output = ()> + Unpin,
+) -> Outcome<(Session, Turn)> {
+    let canceled = || Failure::error("context canceled");
+    let mut session = tokio::select! {
+        session = Session::begin(&client.channel, ttl_s) => session?,
+        () = &mut stop => return Err(canceled()),
+    };
+    let name = raw::bytes(name);
+    let turn = tokio::select! {
+        turn = queue::wait_for_turn(&mut session, &name, raw::bytes(value).into()) => turn.map_err(Failure::from),
+        () = stop => Err(canceled()),
+    };
+    match turn {
+        Ok(turn) => Ok((session, turn)),
+        Err(failure) => {
+            // The lease expires by itself, and the cause of the failure is what the user needs.
+            session.end().await.ok();
+            Err(failure)
+        }
+    }
+}
+
+/// Prints the session's key, and holds it until a signal arrives.
+async fn hold(
+    call: &Call,
+    client: &Client,
+    (mut session, turn): (Session, Turn),
+    stop: impl Future<Output = ()>,
+    expired: &str,
+) -> Outcome {
+    let shown = async {
+        show(call, &client.patient(), turn.key).await?;
+        std::future::pending().await
+    };
+    let held = tokio::select! {
+        failed = shown => failed,
+        () = stop => Ok(()),
+        () = session.lost() => return Err(Failure::error(expired)),
+    };
+    let released = session.end().await;
+    held.and(released.map(drop).map_err(Failure::from))
+}
+
 pub async fn lock(call: Call) -> Outcome {
     let Some((name, command)) = call.arguments.split_first() else {
         return Err(Failure::arguments("lock takes a lock name argument and an optional command to execute"));
     };
     let client = call.client().await?;
     let mut stop = interrupted()?;
-    let mut session = Session::begin(&client, call.values.number("ttl")).await?;
-    let request = lock::LockRequest { name: raw::bytes(name).into(), lease: session.lease };
-    let mut locks = client.lock();
-    let held = tokio::select! {
-        held = locks.lock(request) => held?.into_inner(),
-        () = &mut stop => {
-            session.end().await?;
-            return Err(Failure::new(Code::Error, "context canceled"));
-        }
+    let ttl_s = Some(call.values.number("ttl")).filter(|ttl_s| *ttl_s > 0).unwrap_or(DEFAULT_TTL_S);
+    let (session, turn) = acquire(&client, ttl_s, (name, ""), &mut stop).await?;
+    let Some(program) = command.first() else {
+        return hold(&call, &client, (session, turn), stop, "session expired").await;
     };
-    if let Some(program) = command.first() {
-        let revision = held.header.map_or(0, |header| header.revision).to_string();
-        let key = String::from_utf8_lossy(&held.key).into_owned();
-        let run = child::run(command, [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", revision)]).await;
-        session.end().await?;
-        let status = run.map_err(|error| Failure::new(Code::Error, format!("{program}: {error}")))?;
-        return match status.code() {
-            Some(0) => Ok(()),
-            // The status of the command is that of the lock, so that scripts see it.
-            Some(code) => {
-                eprintln!("Error: exit status {code}");
-                std::process::exit(code)
-            }
-            None => Err(Failure::new(Code::Error, status.to_string())),
-        };
+    let key = String::from_utf8_lossy(&turn.key).into_owned();
+    let ran =
+        child::run(command, [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", turn.revision.to_string())]).await;
+    let released = session.end().await;
+    let status = ran.map_err(|error| Failure::new(Code::Error, format!("{program}: {error}")))?;
+    if !status.success() {
+        // The status of the command is that of the lock, so that scripts see it.
+        eprintln!("Error: {}", child::describe(status));
+        std::process::exit(status.code().unwrap_or(KILLED_STATUS));
     }
-    show(&call, &client, held.key).await?;
-    tokio::select! {
-        () = stop => {}
-        () = session.lost() => return Err(Failure::new(Code::Error, "session expired")),
+    match released? {
+        // etcdctl does not notice this.
+        SessionEnd::Lost if !stands_in() => Err(Failure::error(
+            "the lease ended while the command ran, so another may have had the lock: raise --ttl",
+        )),
+        _ => Ok(()),
     }
-    session.end().await
 }
 
 pub async fn elect(call: Call) -> Outcome {
     let listen = call.values.switch("listen");
     let client = call.client().await?;
-    let (name, proposal) = match call.arguments.as_slice() {
-        [name] if listen => {
-            let stop = interrupted()?;
-            return tokio::select! {
-                lost = observe(&call, &client, name) => lost,
-                () = stop => Ok(()),
-            };
-        }
-        [name, proposal] if !listen => (raw::bytes(name), raw::bytes(proposal)),
-        [_] => return Err(Failure::arguments("no proposal argument but -l not set")),
-        [_, _] => return Err(Failure::arguments("proposal given but -l is set")),
-        _ => {
-            return Err(Failure::arguments(
-                "elect takes one election name argument and an optional proposal argument",
-            ));
-        }
-    };
     let mut stop = interrupted()?;
-    let mut session = Session::begin(&client, ELECT_TTL_S).await?;
-    let request =
-        election::CampaignRequest { name: name.into(), lease: session.lease, value: proposal.into() };
-    let mut elections = client.election();
-    let leader = tokio::select! {
-        won = elections.campaign(request) => won?.into_inner().leader.unwrap_or_default(),
-        () = &mut stop => {
-            session.end().await?;
-            return Err(Failure::error("context canceled"));
+    match call.arguments.as_slice() {
+        [name] if listen => tokio::select! {
+            lost = observe(&call, &client, name) => lost,
+            () = stop => Ok(()),
+        },
+        [name, proposal] if !listen => {
+            let held = acquire(&client, DEFAULT_TTL_S, (name, proposal), &mut stop).await?;
+            hold(&call, &client, held, stop, "elect: session expired").await
         }
-    };
-    show(&call, &client, leader.key).await?;
-    tokio::select! {
-        () = stop => {}
-        () = session.lost() => return Err(Failure::new(Code::Error, "elect: session expired")),
+        [_] => Err(Failure::arguments("no proposal argument but -l not set")),
+        [_, _] => Err(Failure::arguments("proposal given but -l is set")),
+        _ => Err(Failure::arguments(
+            "elect takes one election name argument and an optional proposal argument",
+        )),
     }
-    session.end().await
 }
 
 async fn observe(call: &Call, client: &Client, name: &str) -> Outcome {
-    let request = election::LeaderRequest { name: raw::bytes(name).into() };
-    let mut leaders = client.election().observe(request).await?.into_inner();
-    while let Some(answer) = leaders.message().await? {
-        let kvs: Vec<KeyValue> = answer.kv.into_iter().collect();
+    let mut observer = Observer::new(&client.channel, &raw::bytes(name));
+    loop {
+        let leader = observer.next().await?;
+        let kvs = leader.kv.into_iter().collect();
         kv::print_range(
             &call.printer,
-            &pb::RangeResponse { header: answer.header, kvs, ..Default::default() },
+            &pb::RangeResponse { header: leader.header, kvs, ..Default::default() },
         )?;
     }
-    Err(Failure::new(Code::Error, "elect: observer lost"))
 }

@@ -164,9 +164,8 @@ async fn range(
 pub async fn get(call: Call) -> Outcome {
     let request = range_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
-    let answer = client
-        .read(async |client| range(client, request.clone(), call.values.switch("stream")).await)
-        .await?;
+    let answer =
+        client.read(async || range(&client, request.clone(), call.values.switch("stream")).await).await?;
     if request.count_only
         && call.printer.format != Format::Fields
         && (stands_in() || call.printer.format != Format::Json)
@@ -268,8 +267,7 @@ pub fn put_request(values: &Values, arguments: &[String]) -> Outcome<pb::PutRequ
 pub async fn put(call: Call) -> Outcome {
     let request = put_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
-    let answer =
-        client.write(request.encoded_len(), async |client| client.kv().put(request.clone()).await).await?;
+    let answer = client.write(request.encoded_len(), client.kv().put(request)).await?;
     match call.printer.format {
         Format::Simple => {
             let mut out = Vec::new();
@@ -345,9 +343,7 @@ pub async fn delete(call: Call) -> Outcome {
         tokio::time::sleep(REGRET).await;
     }
     let client = call.client().await?;
-    let answer = client
-        .write(request.encoded_len(), async |client| client.kv().delete_range(request.clone()).await)
-        .await?;
+    let answer = client.write(request.encoded_len(), client.kv().delete_range(request)).await?;
     match call.printer.format {
         Format::Simple => {
             let mut out = Vec::new();

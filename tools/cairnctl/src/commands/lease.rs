@@ -10,9 +10,9 @@ use crate::{
     flags::switch,
     json::{Object, bytes, list},
     print::{self, Fields, Format},
-    session,
     text::quoted,
 };
+use cairn_client::{renew_lease, wait_for_renewal};
 use cairn_proto::{errors, etcdserverpb as pb};
 
 pub const COMMANDS: &[Command] = &[
@@ -72,10 +72,9 @@ async fn grant(call: Call) -> Outcome {
         let shown = quoted(ttl.as_bytes());
         Failure::arguments(format!("bad TTL (strconv.ParseInt: parsing {shown}: invalid syntax)"))
     })?;
-    let client = call.client().await?;
-    let granted = client
-        .change(async |client| client.lease().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await)
-        .await;
+    // A second grant leaves a lease without keys, which expires.
+    let client = call.client().await?.repeating_writes();
+    let granted = client.soon(client.lease().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 })).await;
     let answer = granted.map_err(|why| Failure::new(why.code, format!("failed to grant lease ({why})")))?;
     match call.printer.format {
         Format::Simple => print::line(format!("lease {:016x} granted with TTL({}s)", answer.id, answer.ttl)),
@@ -99,9 +98,8 @@ async fn grant(call: Call) -> Outcome {
 
 async fn revoke(call: Call) -> Outcome {
     let id = lease_id(&call, "revoke")?;
-    let client = call.client().await?;
-    let revoked =
-        client.change(async |client| client.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await).await;
+    let client = call.client().await?.repeating_writes();
+    let revoked = client.soon(client.lease().lease_revoke(pb::LeaseRevokeRequest { id })).await;
     let answer = revoked.map_err(|why| Failure::new(why.code, format!("failed to revoke lease ({why})")))?;
     match call.printer.format {
         Format::Simple => print::line(format!("lease {id:016x} revoked")),
@@ -199,12 +197,14 @@ async fn leases(call: Call) -> Outcome {
 
 async fn keep_alive(call: Call) -> Outcome {
     let id = lease_id(&call, "keep-alive")?;
-    let mut client = call.client().await.map_err(bad_connection)?;
+    let client = call.client().await.map_err(bad_connection)?;
     let (once, mut left) = (call.values.switch("once"), PATIENCE);
     loop {
-        let answer = match session::renew(&mut client, id, left).await {
+        let answer = match renew_lease(&client.channel, id, left).await.map_err(Failure::from) {
             // Nobody answered while the lease lived.
-            Err(failure) if failure.transient && !once => pb::LeaseKeepAliveResponse::default(),
+            Err(failure) if failure.is(errors::CONTEXT_DEADLINE_EXCEEDED) && !once => {
+                pb::LeaseKeepAliveResponse::default()
+            }
             answer => answer.map_err(bad_connection)?,
         };
         if answer.ttl <= 0 && once {
@@ -233,7 +233,7 @@ async fn keep_alive(call: Call) -> Outcome {
         if once {
             return Ok(());
         }
-        left = session::rest(answer.ttl).await;
+        left = wait_for_renewal(answer.ttl).await;
     }
 }
 

@@ -84,7 +84,7 @@ pub async fn resolve(client: &Client, name: &str) -> Outcome<u64> {
         return Ok(id);
     }
     let request = pb::MemberListRequest { linearizable: true };
-    let members = client.read(async |client| client.cluster().member_list(request).await).await?.members;
+    let members = client.soon(client.cluster().member_list(request)).await?.members;
     let started = || members.iter().filter(|member| !member.name.is_empty());
     let named: Vec<u64> = started().filter(|member| member.name == name).map(|member| member.id).collect();
     match (id, &named[..]) {
@@ -223,9 +223,7 @@ async fn promote(call: Call) -> Outcome {
 async fn members(call: Call) -> Outcome {
     let linearizable = !super::kv::is_serializable(&call.values)?;
     let client = call.client().await?;
-    let answer = client
-        .read(async |client| client.cluster().member_list(pb::MemberListRequest { linearizable }).await)
-        .await?;
+    let answer = client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable })).await?;
     let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
     match call.printer.format {
         Format::Simple => {

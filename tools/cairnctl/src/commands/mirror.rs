@@ -7,15 +7,15 @@
 
 use super::{Call, Command, Run, end_of_prefix};
 use crate::{
-    connect::{Client, Connector, FIRST_KEY},
+    connect::{Client, Connector, FIRST_KEY, PATIENCE},
     failure::{Failure, Outcome},
     flags::{Flag, Kind, Values, number, switch, text},
-    follow::Follower,
     pairs::Pairs,
     print,
     program::stands_in,
     prompt, raw,
 };
+use cairn_client::Backoff;
 use cairn_proto::{
     errors, etcdserverpb as pb,
     mvccpb::{Event, event::EventType},
@@ -49,8 +49,6 @@ pub const COMMAND: Command = Command {
 };
 
 const COUNT_EVERY: Duration = Duration::from_secs(30);
-/// How often a write is repeated. The mirror is the only writer of its keys, so a repeat changes no value.
-const REPEATS_MAX: usize = 10;
 
 struct Mirror<'a> {
     to: Client,
@@ -119,7 +117,7 @@ impl Mirror<'_> {
             start_revision,
             ..Default::default()
         };
-        let (mut changes, most) = (Follower::new(&from, create), self.operations_max);
+        let (mut changes, most) = (from.watcher(create), self.operations_max);
         let revision = |event: &Event| event.kv.as_ref().map(|pair| pair.mod_revision);
         loop {
             let answer = changes.next().await?;
@@ -153,13 +151,11 @@ impl Mirror<'_> {
             success: events.iter().map(|event| self.operation(event)).collect(),
             ..Default::default()
         };
-        let mut repeats = 0;
+        let mut backoff = Backoff::new(PATIENCE);
         while let Err(failure) = self.to.soon(self.to.kv().txn(request.clone())).await {
-            if !failure.transient || repeats == REPEATS_MAX {
+            if !failure.transient || !backoff.wait().await {
                 return Err(failure);
             }
-            repeats += 1;
-            self.to.renew().await?;
         }
         self.copied.set(self.copied.get() + events.len());
         Ok(())

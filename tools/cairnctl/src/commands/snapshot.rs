@@ -70,7 +70,7 @@ async fn save(call: Call) -> Outcome {
     let interrupted = |why: Failure| Failure { code: Code::Interrupted, ..why };
     let connector = Connector::new(&call.values)?;
     let [endpoint] = connector.endpoints.as_slice() else {
-        let names: Vec<&str> = connector.endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
+        let names: Vec<&str> = connector.endpoints.iter().map(|endpoint| endpoint.name()).collect();
         return Err(Failure::new(
             Code::Interrupted,
             format!("snapshot must be requested to one selected node, not multiple [{}]", names.join(" ")),

@@ -28,11 +28,10 @@ pub async fn txn(call: Call) -> Outcome {
     }
     let interactive = call.values.switch("interactive");
     let client = call.client().await?;
-    let request = read(&mut io::stdin().lock(), interactive)?;
-    let answer = client
-        .patient()
-        .write(request.encoded_len(), async |client| client.kv().txn(request.clone()).await)
-        .await?;
+    // The connections need this thread meanwhile, to notice a member that goes away.
+    let request = tokio::task::spawn_blocking(move || read(&mut io::stdin().lock(), interactive));
+    let request = request.await.map_err(io::Error::other)??;
+    let answer = client.patient().write(request.encoded_len(), client.kv().txn(request)).await?;
     match call.printer.format {
         Format::Simple => {
             let mut out = Vec::new();

@@ -8,7 +8,6 @@ use crate::{
     child,
     failure::{Code, Failure, Outcome},
     flags::{Flag, Values, switch},
-    follow::Follower,
     json::{Object, string},
     print::{self, Fields, Format, Printer, header},
     program::stands_in,
@@ -16,6 +15,7 @@ use crate::{
     text::quoted,
     words,
 };
+use cairn_client::Watcher;
 use cairn_proto::{etcdserverpb as pb, mvccpb::event::EventType};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{io::BufRead as _, sync::Arc};
@@ -48,7 +48,7 @@ pub async fn watch(call: Call) -> Outcome {
     }
     let Wanted { create, command } = wanted(&call.values, &call.arguments, (&key, &end))?;
     let client = call.client().await?.requiring_leader();
-    run(call.printer, Follower::new(&client, create), command).await?;
+    run(call.printer, client.watcher(create), command).await?;
     Err(Failure::new(Code::Interrupted, "watch is canceled by the server"))
 }
 
@@ -93,13 +93,13 @@ fn wanted(values: &Values, arguments: &[String], variables: (&str, &str)) -> Out
 }
 
 /// One watch on a stream of its own, until the member ends it.
-async fn run(printer: Printer, mut follower: Follower, command: Vec<String>) -> Outcome {
+async fn run(printer: Printer, mut watcher: Watcher, command: Vec<String>) -> Outcome {
     loop {
         let refusal =
             pb::WatchResponse { header: Some(Default::default()), canceled: true, ..Default::default() };
-        let mut answer = follower.next().await.unwrap_or_else(|failure| pb::WatchResponse {
+        let mut answer = watcher.next().await.unwrap_or_else(|status| pb::WatchResponse {
             created: true,
-            cancel_reason: failure.text,
+            cancel_reason: Failure::from(status).text,
             ..refusal.clone()
         });
         if answer.created && !answer.canceled {
@@ -121,8 +121,7 @@ async fn run(printer: Printer, mut follower: Follower, command: Vec<String>) -> 
         }
         show(&printer, &answer)?;
         for event in answer.events.iter().filter(|_| !command.is_empty()) {
-            let revision = answer.header.map_or(0, |header| header.revision);
-            execute(&command, revision, event).await?;
+            execute(&command, event).await?;
         }
         if answer.canceled {
             return Ok(());
@@ -177,11 +176,11 @@ fn name(event: &cairn_proto::mvccpb::Event) -> &'static str {
     if event.r#type == EventType::Delete as i32 { "DELETE" } else { "PUT" }
 }
 
-/// WT-4.
-async fn execute(command: &[String], revision: i64, event: &cairn_proto::mvccpb::Event) -> Outcome {
+/// WT-4. The revision is the event's own: the header has a later one if the response holds several revisions.
+async fn execute(command: &[String], event: &cairn_proto::mvccpb::Event) -> Outcome {
     let kv = event.kv.clone().unwrap_or_default();
     let environment = [
-        ("ETCD_WATCH_REVISION", revision.to_string()),
+        ("ETCD_WATCH_REVISION", kv.mod_revision.to_string()),
         ("ETCD_WATCH_EVENT_TYPE", quoted(name(event).as_bytes())),
         ("ETCD_WATCH_KEY", quoted(&kv.key)),
         ("ETCD_WATCH_VALUE", quoted(&kv.value)),
@@ -189,7 +188,7 @@ async fn execute(command: &[String], revision: i64, event: &cairn_proto::mvccpb:
     let status = child::run(command, environment).await;
     let why = match status {
         Ok(status) if status.success() => return Ok(()),
-        Ok(status) => format!("exit status {}", status.code().unwrap_or(-1)),
+        Ok(status) => child::describe(status),
         Err(error) => error.to_string(),
     };
     let words: Vec<String> = command.iter().map(|word| quoted(word.as_bytes())).collect();
@@ -227,9 +226,9 @@ async fn interactive(call: &Call, variables: (&str, &str)) -> Outcome {
                 let mut values = Values::new(&[FLAGS]);
                 match values.take(rest).and_then(|places| wanted(&values, &places, variables)) {
                     Ok(Wanted { create, command }) => {
-                        let follower = Follower::new(&client, create);
-                        progress.push(follower.progress.clone());
-                        watches.push(run(call.printer, follower, command));
+                        let watcher = client.watcher(create);
+                        progress.push(watcher.progress_requests());
+                        watches.push(run(call.printer, watcher, command));
                     }
                     Err(failure) if stands_in() && failure.text != END_AND_PREFIX => {
                         return Err(Failure::arguments(failure.text));

@@ -153,7 +153,7 @@ impl OtherMembers {
         }
         members.retain(|member| !others.clients.contains_key(&member.id));
         let advertised = members.iter().flat_map(|member| &member.client_urls);
-        others.add(connector, &advertised.map(|url| Endpoint::parse(url)).collect::<Vec<_>>(), &own).await;
+        others.add(connector, &advertised.map(|url| Endpoint::new(url)).collect::<Vec<_>>(), &own).await;
         Ok(others)
     }
 

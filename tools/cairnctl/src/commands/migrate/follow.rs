@@ -243,7 +243,7 @@ impl<'a> Follower<'a> {
         let snapshot = copy::fetch(&self.source, self.context.work_dir).await.map_err(at_source)?;
         self.target.step(Step::Users(snapshot.users()?)).await?;
         // The step has ended all tokens.
-        self.target.client = self.context.sides.target.connect().await.map_err(at_target)?;
+        self.target.client = self.context.sides.target.connect_to_one().await.map_err(at_target)?;
         Ok(snapshot)
     }
 

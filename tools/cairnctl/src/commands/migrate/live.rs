@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     commands::Call,
+    connect::Connector,
     failure::{Code, Failure, Outcome},
     json::Object,
     pairs::{Pairs, everything},
@@ -171,7 +172,8 @@ pub async fn force_open(call: Call) -> Outcome {
     if !call.arguments.is_empty() {
         return Err(Failure::arguments("migrate force-open takes no arguments: name Cairn with --endpoints"));
     }
-    let (report, mut target) = (Report::new(&call.values)?, Target::new(call.client().await?).await?);
+    let report = Report::new(&call.values)?;
+    let mut target = Target::new(Connector::new(&call.values)?.connect_to_one().await?).await?;
     let known = source::lease_ids(&target.client).await?;
     match target.standing.mirror.phase() {
         Phase::Following if !known.contains(&FIRST_COPY_LEASE) => {}

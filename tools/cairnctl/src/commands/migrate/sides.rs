@@ -52,7 +52,10 @@ impl Sides {
 
     /// Connects to the source and the target.
     pub async fn connect(&self) -> Outcome<(Client, Client)> {
-        Ok((self.source.connect().await.map_err(at_source)?, self.target.connect().await.map_err(at_target)?))
+        Ok((
+            self.source.connect_to_one().await.map_err(at_source)?,
+            self.target.connect_to_one().await.map_err(at_target)?,
+        ))
     }
 }
 
@@ -63,7 +66,7 @@ pub async fn any_member(side: &Connector) -> Outcome<(Client, ResponseHeader)> {
         client.now().await.map(|header| (client, header))
     };
     if side.endpoints.len() < 2 {
-        return ask(side.connect().await).await;
+        return ask(side.connect_to_one().await).await;
     }
     let answers =
         side.endpoints.iter().map(|endpoint| Box::pin(async { ask(side.connect_to(endpoint).await).await }));

@@ -93,7 +93,7 @@ impl Survey {
         {
             return Some(answer);
         }
-        for endpoint in member.client_urls.iter().map(|url| Endpoint::parse(url)) {
+        for endpoint in member.client_urls.iter().map(|url| Endpoint::new(url)) {
             let connected = if member.is_learner {
                 lister.redirected_to(&endpoint).await
             } else {
@@ -110,7 +110,7 @@ impl Survey {
 
     /// The old member may be the only endpoint that the operator named.
     fn remember(&mut self, member: &pb::Member) {
-        for endpoint in member.client_urls.iter().map(|url| Endpoint::parse(url)) {
+        for endpoint in member.client_urls.iter().map(|url| Endpoint::new(url)) {
             if !self.connector.endpoints.contains(&endpoint) {
                 self.connector.endpoints.push(endpoint);
             }

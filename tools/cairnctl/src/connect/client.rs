@@ -1,0 +1,149 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The services of a cluster, with the limits of the global flags.
+//!
+//! Owns      `--command-timeout` and the sizes of messages.
+//! Never     repeats a call, except a read whose stream has broken. The channel decides about the others.
+
+use super::{FIRST_KEY, PATIENCE};
+use crate::failure::{Failure, Outcome};
+use cairn_client::{Backoff, Channel, Endpoint, Watcher};
+use cairn_proto::etcdserverpb::{
+    RangeRequest, ResponseHeader, WatchCreateRequest, auth_client::AuthClient, cluster_client::ClusterClient,
+    kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
+    watch_client::WatchClient,
+};
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+/// The bounds of each call.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    pub timeout: Duration,
+    pub request_bytes_max: usize,
+    pub response_bytes_max: usize,
+}
+
+/// A client of a cluster, or of one member.
+#[derive(Clone)]
+pub struct Client {
+    pub channel: Channel,
+    pub(super) limits: Limits,
+}
+
+/// A client of a service.
+macro_rules! service {
+    ($($name:ident: $client:ident,)*) => {
+        $(pub fn $name(&self) -> $client<Channel> {
+            $client::new(self.channel.clone())
+                .max_encoding_message_size(self.limits.request_bytes_max)
+                .max_decoding_message_size(self.limits.response_bytes_max)
+        })*
+    };
+}
+
+impl Client {
+    service! {
+        kv: KvClient,
+        watch: WatchClient,
+        lease: LeaseClient,
+        cluster: ClusterClient,
+        maintenance: MaintenanceClient,
+        auth: AuthClient,
+    }
+
+    /// A client for methods that have no generated one.
+    pub fn grpc(&self) -> tonic::client::Grpc<Channel> {
+        tonic::client::Grpc::new(self.channel.clone())
+    }
+
+    /// Returns a watch that continues on another member.
+    pub fn watcher(&self, create: WatchCreateRequest) -> Watcher {
+        Watcher::new(&self.channel, create).with_response_bytes_max(self.limits.response_bytes_max)
+    }
+
+    /// The same, for requests that read a whole store.
+    pub fn patient(&self) -> Client {
+        Client {
+            limits: Limits { timeout: self.limits.timeout.max(PATIENCE), ..self.limits },
+            ..self.clone()
+        }
+    }
+
+    /// The same, whose streams end when the member has had no leader for long.
+    pub fn requiring_leader(&self) -> Client {
+        Client { channel: self.channel.requiring_leader(), ..self.clone() }
+    }
+
+    /// The same, for writes that do no harm when a member executes them twice.
+    pub fn repeating_writes(&self) -> Client {
+        Client { channel: self.channel.repeating_writes(), ..self.clone() }
+    }
+
+    /// Returns the header of a linearizable read. The member has then applied everything that was acknowledged.
+    ///
+    /// # Errors
+    /// If the member has no quorum.
+    pub async fn now(&self) -> Outcome<ResponseHeader> {
+        self.read_at(FIRST_KEY, 0).await
+    }
+
+    /// Makes the cheapest linearizable read at a revision.
+    ///
+    /// # Errors
+    /// Also if the revision is compacted.
+    pub async fn read_at(&self, key: &[u8], revision: i64) -> Outcome<ResponseHeader> {
+        let request =
+            RangeRequest { key: key.to_vec().into(), revision, count_only: true, ..Default::default() };
+        Ok(self.soon(self.kv().range(request)).await?.header.unwrap_or_default())
+    }
+
+    /// Connects to another member of the cluster with this client's token. A learner takes no login of its own.
+    ///
+    /// # Errors
+    /// If it does not answer in time.
+    pub async fn redirected_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
+        let channel = self.channel.to_endpoint(endpoint).with_retry_timeout(Duration::ZERO);
+        channel.connect().await?;
+        Ok(Client { channel, ..self.clone() })
+    }
+
+    /// Waits for a response for `--command-timeout` (GF-7).
+    ///
+    /// # Errors
+    /// The member's refusal, or that it took too long.
+    pub async fn soon<T>(&self, response: impl Future<Output = Result<Response<T>, Status>>) -> Outcome<T> {
+        match timeout(self.limits.timeout, response).await {
+            Ok(response) => Ok(response?.into_inner()),
+            Err(_) => Err(Failure::deadline()),
+        }
+    }
+
+    /// Like [`Client::soon`], for a read that begins again whenever its member is unavailable.
+    pub async fn read<T>(&self, read: impl AsyncFn() -> Result<Response<T>, Status>) -> Outcome<T> {
+        let mut backoff = Backoff::new(self.limits.timeout);
+        let attempts = async {
+            loop {
+                match read().await {
+                    Err(status) if status.code() == Code::Unavailable && backoff.wait().await => {}
+                    response => return response,
+                }
+            }
+        };
+        self.soon(attempts).await
+    }
+
+    /// Like [`Client::soon`], for a request whose size the user chooses.
+    pub async fn write<T>(
+        &self,
+        bytes: usize,
+        response: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Outcome<T> {
+        let most = self.limits.request_bytes_max;
+        if bytes > most {
+            let why = format!("trying to send message larger than max ({bytes} vs. {most})");
+            return Err(Status::resource_exhausted(why).into());
+        }
+        self.soon(response).await
+    }
+}

@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The sockets of a command, under TLS or not.
+//!
+//! Owns      which endpoints get TLS, and the advice for a connection that fails.
+//! Holds     each new connection uses the certificates that are in the files then.
+//! Never     chooses an endpoint.
+
+use super::tls::Credentials;
+use crate::{failure::Outcome, flags::Values};
+use cairn_client::{Dialer, Endpoint, Event, Io, open_socket};
+use futures_util::future::BoxFuture;
+use rustls::pki_types::ServerName;
+use std::{io, net::SocketAddr, sync::Arc};
+use tokio_rustls::TlsConnector;
+
+pub struct TlsDialer {
+    credentials: Option<Credentials>,
+    /// True for TLS also where the endpoint does not say so.
+    tls_by_default: bool,
+    /// The name that every certificate must have, in place of its endpoint's host.
+    server_name: Option<String>,
+    debug: bool,
+}
+
+impl TlsDialer {
+    /// # Errors
+    /// If a file of certificates cannot be used.
+    pub fn new(values: &Values, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
+        let server_name = values.given("discovery-srv").filter(|_| !values.switch("insecure-discovery"));
+        let tls_by_default = !values.switch("insecure-transport")
+            || values.switch("insecure-skip-tls-verify")
+            || server_name.is_some()
+            || ["cert", "key", "cacert"].iter().any(|name| values.is_set(name));
+        let needs_tls = tls_by_default || endpoints.iter().any(|endpoint| endpoint.uses_tls(false));
+        let credentials = needs_tls.then(|| Credentials::load(values)).transpose()?;
+        Ok(TlsDialer { credentials, tls_by_default, server_name, debug: values.switch("debug") })
+    }
+
+    /// Connects for HTTP/1.1.
+    pub async fn dial_http1(&self, endpoint: &Endpoint) -> io::Result<Box<dyn Io>> {
+        self.open(endpoint, None, false).await
+    }
+
+    async fn open(
+        &self,
+        endpoint: &Endpoint,
+        address: Option<SocketAddr>,
+        http2: bool,
+    ) -> io::Result<Box<dyn Io>> {
+        let socket = open_socket(endpoint, address).await?;
+        let Some(credentials) = self.credentials.as_ref().filter(|_| self.uses_tls(endpoint)) else {
+            return Ok(socket);
+        };
+        let mut config = credentials.current();
+        if !http2 {
+            Arc::make_mut(&mut config).alpn_protocols.clear();
+        }
+        let name = self.server_name.as_deref().unwrap_or(endpoint.host());
+        let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+        Ok(Box::new(TlsConnector::from(config).connect(name, socket).await?))
+    }
+}
+
+impl Dialer for TlsDialer {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(self.open(endpoint, address, true))
+    }
+
+    fn uses_tls(&self, endpoint: &Endpoint) -> bool {
+        self.credentials.is_some() && endpoint.uses_tls(self.tls_by_default)
+    }
+
+    fn report(&self, endpoint: &Endpoint, event: Event<'_>) {
+        match event {
+            Event::Connected if self.debug => eprintln!("connected to {endpoint}"),
+            Event::Failed(cause) if self.debug => eprintln!("connect to {endpoint}: {cause}"),
+            _ => {}
+        }
+    }
+}
+
+/// Says what to do about a connection that failed for this reason. The first row that fits counts.
+pub fn diagnosis(why: &str) -> Option<&'static str> {
+    let steps = [
+        ("alert: CertificateRequired", "the member wants a client certificate: give --cert and --key"),
+        ("alert: CertificateExpired", "the certificate of --cert has ended or not begun: renew it"),
+        ("alert: CertificateRevoked", "the certificate of --cert is revoked: issue a new one"),
+        ("alert: UnknownCA", "the member does not trust the authority of --cert"),
+        ("alert: DecryptError", "the member does not trust the authority of --cert"),
+        ("alert: ProtocolVersion", "the member speaks neither TLS 1.2 nor 1.3"),
+        ("received fatal alert", "the member refuses --cert, perhaps as revoked: see its log"),
+        ("UnknownIssuer", "name the server's authority with --cacert"),
+        ("BadSignature", "another authority of the same name signed it: check --cacert"),
+        ("not valid for name", "use a name or address that the server's certificate has"),
+        ("certificate expired", "renew the server's certificate, or check this machine's clock"),
+        ("certificate not valid yet", "check the clocks of this machine and of the issuer"),
+        ("invalid peer certificate", "check the server's certificate and --cacert"),
+        ("InvalidContentType", "the member does not speak TLS there: use http://"),
+        ("tls handshake eof", "the member closed the handshake: if it has no TLS there, use http://"),
+        ("speaks TLS there", "use https://"),
+        ("closed without an answer", "if the member speaks TLS there, use https://"),
+        ("failed to lookup", "check the host's name in --endpoints"),
+        ("invalid socket address", "write the endpoint as HOST:PORT"),
+    ];
+    steps.into_iter().find(|(words, _)| why.contains(words)).map(|(_, step)| step)
+}
