@@ -21,7 +21,10 @@ pub use members::Registration;
 pub use upstream::Dialling;
 
 use futures_util::future::BoxFuture;
-use std::sync::{Mutex, MutexGuard};
+use std::{
+    net::SocketAddr,
+    sync::{Mutex, MutexGuard},
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A connection, plain or with TLS.
@@ -36,6 +39,15 @@ pub type Connected = (Box<dyn Io>, String);
 pub trait Host: Send + Sync {
     /// Connects to a member. `protocol` is the name for the TLS handshake.
     fn connect<'a>(&'a self, url: &'a str, protocol: &'a str) -> BoxFuture<'a, Result<Connected, String>>;
+    /// Like [`Host::connect`], at one of several addresses that the member's name has.
+    fn connect_at<'a>(
+        &'a self,
+        url: &'a str,
+        _address: SocketAddr,
+        protocol: &'a str,
+    ) -> BoxFuture<'a, Result<Connected, String>> {
+        self.connect(url, protocol)
+    }
     fn info(&self, message: &str, fields: &[(&str, serde_json::Value)]);
     fn warn(&self, message: &str, fields: &[(&str, serde_json::Value)]);
 }

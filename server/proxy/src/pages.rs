@@ -10,6 +10,7 @@ use crate::{
     upstream::{PATIENCE, Upstream},
 };
 use bytes::Bytes;
+use cairn_client::race;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -23,12 +24,10 @@ pub async fn serve(upstream: &Upstream, feeds: &Feeds, path: &str) -> Response<B
         "/health" | "/proxy/health" => health(upstream).await,
         "/proxy/metrics" => own_metrics(feeds),
         "/metrics" => {
-            for url in upstream.urls() {
-                if let Ok(Some(page)) = timeout(PATIENCE, metrics_of(upstream, &url)).await {
-                    return page;
-                }
-            }
-            text(StatusCode::BAD_GATEWAY, "the proxy reaches no member\n".into())
+            let urls = upstream.urls();
+            let attempts: Vec<_> = urls.iter().map(|url| metrics_in_time(upstream, url)).collect();
+            let unreachable = |_| text(StatusCode::BAD_GATEWAY, "the proxy reaches no member\n".into());
+            race::first_ok(attempts).await.unwrap_or_else(unreachable)
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n".into()),
     }
@@ -67,6 +66,10 @@ fn own_metrics(feeds: &Feeds) -> Response<Body> {
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
     });
     text(StatusCode::OK, page.concat())
+}
+
+async fn metrics_in_time(upstream: &Upstream, url: &str) -> Result<Response<Body>, ()> {
+    timeout(PATIENCE, metrics_of(upstream, url)).await.ok().flatten().ok_or(())
 }
 
 async fn metrics_of(upstream: &Upstream, url: &str) -> Option<Response<Body>> {

@@ -1,40 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The connections to the members.
+//! The calls that the proxy makes to members.
 //!
-//! Owns      the list of endpoints, one connection to each, and whose turn it is.
-//! Holds     while one member is connected, no call waits for a connection to another.
-//! Never     sends a call twice: a write may have happened although its answer was lost.
+//! Owns      the settings of the channel, and the errors that clients get from it.
+//! Holds     a call makes one round of the members. Then its client decides whether to try again.
+//! Never     logs in: each call has its client's token, or none.
 
 use crate::{
     Host,
     codec::{Answers, Raw, decode, encode},
-    lock,
 };
 use bytes::Bytes;
+use cairn_client::{Channel, Dialer, Endpoint, Event, Options, TransportError};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
-    future::select_ok,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
-use http::{Uri, uri::PathAndQuery};
-use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use http::uri::PathAndQuery;
 use prost::Message;
-use std::{
-    error::Error as _,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
-use tonic::{Request, Status, body::Body, client::Grpc, metadata::MetadataMap};
+use tonic::{Request, Status, client::Grpc, metadata::MetadataMap};
 
 /// The time for a connection, and for a request that the proxy makes for itself.
 pub const PATIENCE: Duration = Duration::from_secs(5);
-/// While other members serve, a lost one is dialled at most this often.
-const REDIAL_EVERY: Duration = Duration::from_secs(1);
 /// The connection's window is far larger than a stream's, so that clients that do not read hold up no others.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
@@ -50,41 +39,30 @@ pub struct Dialling {
 
 pub struct Upstream {
     pub host: Arc<dyn Host>,
-    dialling: Dialling,
-    endpoints: Mutex<Arc<[Arc<Endpoint>]>>,
-    turn: AtomicUsize,
+    channel: Channel,
+    response_bytes_max: usize,
 }
-
-#[derive(Default)]
-struct Endpoint {
-    url: String,
-    line: Mutex<Option<Line>>,
-    /// Held during a dial. It has the time and the reason of the last failure.
-    failed: tokio::sync::Mutex<Option<(Instant, String)>>,
-}
-
-type Line = (SendRequest<Body>, Uri);
 
 impl Upstream {
     pub fn new(host: Arc<dyn Host>, dialling: Dialling, urls: &[String]) -> Upstream {
-        let upstream = Upstream { host, dialling, endpoints: Mutex::default(), turn: AtomicUsize::new(0) };
-        upstream.set_urls(urls);
-        upstream
+        let mut options = Options::default();
+        (options.dial_timeout, options.handshake_timeout) = (PATIENCE, PATIENCE);
+        options.keep_alive_interval = dialling.ping_every;
+        options.keep_alive_timeout = dialling.ping_timeout;
+        options.keep_alive_while_idle = dialling.pings_while_idle;
+        options.stream_window_bytes = STREAM_WINDOW_BYTES;
+        options.connection_window_bytes = CONNECTION_WINDOW_BYTES;
+        let channel = Channel::new(endpoints(urls), Arc::new(HostDialer(host.clone())), options);
+        Upstream { host, channel, response_bytes_max: dialling.response_bytes_max }
     }
 
     pub fn urls(&self) -> Vec<String> {
-        lock(&self.endpoints).iter().map(|endpoint| endpoint.url.clone()).collect()
+        self.channel.endpoints().iter().map(Endpoint::to_string).collect()
     }
 
     /// Replaces the endpoints. Calls under way continue on their connections.
     pub fn set_urls(&self, urls: &[String]) {
-        assert!(!urls.is_empty(), "a proxy has an endpoint");
-        let mut endpoints = lock(&self.endpoints);
-        let endpoint = |url: &String| match endpoints.iter().find(|known| known.url == *url) {
-            Some(known) => known.clone(),
-            None => Arc::new(Endpoint { url: url.clone(), ..Endpoint::default() }),
-        };
-        *endpoints = urls.iter().map(endpoint).collect();
+        self.channel.set_endpoints(endpoints(urls));
     }
 
     pub async fn call(
@@ -93,10 +71,7 @@ impl Upstream {
         metadata: &MetadataMap,
         requests: BoxStream<'static, Bytes>,
     ) -> Result<Answers, Status> {
-        let (mut send, origin) = self.line().await?;
-        let service = tower::service_fn(move |request| send.send_request(request));
-        let mut grpc =
-            Grpc::with_origin(service, origin).max_decoding_message_size(self.dialling.response_bytes_max);
+        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max);
         let request = Request::from_parts(metadata.clone(), Default::default(), Requests(requests));
         let response = grpc.streaming(request, PathAndQuery::from_static(path), Raw).await;
         Ok(response.map_err(for_client)?.into_inner().map_err(for_client).boxed())
@@ -126,26 +101,11 @@ impl Upstream {
         let answer = timeout(PATIENCE, self.unary(path, &MetadataMap::new(), encode(&request))).await;
         decode(answer.map_err(|_| Status::deadline_exceeded("the member did not answer in time"))??)
     }
+}
 
-    async fn line(&self) -> Result<Line, Status> {
-        let endpoints = lock(&self.endpoints).clone();
-        let dial =
-            |endpoint: &Arc<Endpoint>| Box::pin(endpoint.clone().dial(self.host.clone(), self.dialling));
-        let (before, after) = endpoints.split_at(self.turn.fetch_add(1, Relaxed) % endpoints.len());
-        for endpoint in after.iter().chain(before) {
-            if let Some(line) = endpoint.open_line() {
-                return Ok(line);
-            }
-            if endpoint.is_due() {
-                tokio::spawn(dial(endpoint));
-            }
-        }
-        let dials: Vec<_> = endpoints.iter().map(dial).collect();
-        let first = select_ok(dials).await;
-        first
-            .map(|(line, _)| line)
-            .map_err(|why| Status::unavailable(format!("the proxy reaches no member: {why}")))
-    }
+fn endpoints(urls: &[String]) -> Vec<Endpoint> {
+    assert!(!urls.is_empty(), "a proxy has an endpoint");
+    urls.iter().map(|url| Endpoint::new(url)).collect()
 }
 
 /// Hides the lifetime of the boxed stream. With it the compiler cannot prove that a call may change threads.
@@ -162,64 +122,38 @@ impl futures_util::Stream for Requests {
     }
 }
 
-impl Endpoint {
-    fn open_line(&self) -> Option<Line> {
-        lock(&self.line).clone().filter(|(send, _)| !send.is_closed())
+struct HostDialer(Arc<dyn Host>);
+
+impl Dialer for HostDialer {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn cairn_client::Io>>> {
+        Box::pin(async move {
+            let connected = match address {
+                Some(address) => self.0.connect_at(endpoint.name(), address, "h2").await,
+                None => self.0.connect(endpoint.name(), "h2").await,
+            };
+            Ok(Box::new(connected.map_err(io::Error::other)?.0) as _)
+        })
     }
 
-    fn is_due(&self) -> bool {
-        self.failed
-            .try_lock()
-            .is_ok_and(|failed| failed.as_ref().is_none_or(|(at, _)| at.elapsed() >= REDIAL_EVERY))
-    }
-
-    /// Connects. Callers that come during a dial share its result.
-    async fn dial(self: Arc<Self>, host: Arc<dyn Host>, dialling: Dialling) -> Result<Line, String> {
-        let asked = Instant::now();
-        let mut failed = self.failed.lock().await;
-        match (self.open_line(), &*failed) {
-            (Some(line), _) => return Ok(line),
-            (None, Some((at, why))) if *at > asked => return Err(why.clone()),
-            _ => {}
+    fn report(&self, endpoint: &Endpoint, event: Event<'_>) {
+        if let Event::Failed(cause) = event {
+            let fields = [("endpoint", endpoint.name().into()), ("error", cause.to_string().into())];
+            self.0.warn("cannot reach an endpoint", &fields);
         }
-        let line = timeout(PATIENCE, connect(&*host, &self.url, dialling)).await;
-        let line = line.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        if let (Err(why), None) = (&line, &*failed) {
-            host.warn(
-                "cannot reach an endpoint",
-                &[("endpoint", self.url.as_str().into()), ("error", why.as_str().into())],
-            );
-        }
-        *failed = line.as_ref().err().map(|why| (Instant::now(), why.clone()));
-        *lock(&self.line) = line.clone().ok();
-        line
     }
 }
 
-async fn connect(host: &dyn Host, url: &str, dialling: Dialling) -> Result<Line, String> {
-    let (stream, authority) = host.connect(url, "h2").await?;
-    let origin = Uri::try_from(format!("http://{authority}")).map_err(|error| error.to_string())?;
-    let (send, connection) = Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        .keep_alive_interval(dialling.ping_every)
-        .keep_alive_timeout(dialling.ping_timeout)
-        .keep_alive_while_idle(dialling.pings_while_idle)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    // Each call gets the connection's error as its own.
-    tokio::spawn(connection);
-    Ok((send, origin))
-}
-
-/// Keeps a member's own error. A broken connection becomes Unavailable, the code after which clients try again.
+/// Keeps a member's own error. A broken connection is Unavailable, the code after which clients try again.
 fn for_client(status: Status) -> Status {
-    match status.source() {
-        Some(_) => {
-            Status::unavailable(format!("the proxy lost its connection to a member: {}", status.message()))
+    match TransportError::of(&status) {
+        Some(TransportError::Connect { cause, .. }) => {
+            Status::unavailable(format!("the proxy reaches no member: {cause}"))
         }
+        Some(error) => Status::unavailable(format!("the proxy lost its connection to a member: {error}")),
         None => Status::new(status.code(), status.message()),
     }
 }

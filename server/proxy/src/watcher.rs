@@ -7,14 +7,14 @@
 //! Never     keeps events for a slow client: it reads them from a member again.
 
 use crate::feeds::{Feeds, Source, Subject, last_event, revision};
+use cairn_client::Backoff;
 use cairn_proto::{errors, etcdserverpb::WatchResponse};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
-/// A lost watch is opened again this often. Then the client's stream ends, and the client resumes it.
-const REOPENS_MAX: u32 = 20;
-const REOPEN_PAUSE: Duration = Duration::from_millis(250);
+/// A lost watch is opened again for this long. Then the client's stream ends, and the client resumes it.
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Watcher {
     feeds: Arc<Feeds>,
@@ -82,11 +82,8 @@ impl Watcher {
     }
 
     async fn reopen(&mut self, mut why: Status) -> Result<WatchResponse, Status> {
-        for _ in 0..REOPENS_MAX {
-            // A client that requires a leader wants to hear that there is none.
-            if why.code() != Code::Unavailable || why.message() == errors::NO_LEADER.text {
-                break;
-            }
+        let mut backoff = Backoff::new(REOPEN_TIMEOUT);
+        while why.code() == Code::Unavailable {
             match self.feeds.open(&self.subject, self.next).await {
                 Ok((source, created)) => {
                     self.source = source;
@@ -94,7 +91,10 @@ impl Watcher {
                 }
                 Err(status) => why = status,
             }
-            tokio::time::sleep(REOPEN_PAUSE).await;
+            // A client that requires a leader wants to hear that no member has one.
+            if why.message() == errors::NO_LEADER.text || !backoff.wait().await {
+                break;
+            }
         }
         Err(why)
     }

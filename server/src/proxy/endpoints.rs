@@ -19,6 +19,7 @@ use crate::{
     },
     urls::parse_peer,
 };
+use cairn_client::Endpoint;
 use cairn_proxy::tcp::Target;
 use futures_util::future::join_all;
 use std::{
@@ -53,7 +54,7 @@ pub async fn find(
                 .await
                 .map_err(refused)?
         }
-        None => flags.endpoints.iter().map(|endpoint| listed(endpoint.trim(), tls.is_some())).collect(),
+        None => listed(&flags.endpoints.join(","), tls.is_some())?,
     };
     for Target { url, .. } in &targets {
         let parsed = parse_peer(url).map_err(|why| refused(format!("--endpoints: {why}")))?;
@@ -72,10 +73,13 @@ pub async fn find(
     }
 }
 
-fn listed(endpoint: &str, has_tls: bool) -> Target {
-    let scheme = if has_tls { "https" } else { "http" };
-    let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") };
-    Target { url, priority: 0, weight: 1 }
+fn listed(endpoints: &str, has_tls: bool) -> Result<Vec<Target>, Refused> {
+    let target = |endpoint: &Endpoint| Target { url: endpoint.to_url(has_tls), priority: 0, weight: 1 };
+    let targets: Vec<Target> = Endpoint::list(endpoints).iter().map(target).collect();
+    if targets.is_empty() {
+        return Err(refused("--endpoints is empty: name at least one member"));
+    }
+    Ok(targets)
 }
 
 /// Returns true if a connection to `endpoint` would arrive at the listener on `own`.

@@ -17,7 +17,7 @@ use crate::{
     member::peers::reach::Reach,
     metrics, notify, signals,
 };
-use cairn_proxy::{Host, Io, tcp::Gateway};
+use cairn_proxy::{Connected, Host, tcp::Gateway};
 use flags::Command;
 use futures_util::future::BoxFuture;
 use std::{net::SocketAddr, sync::Arc};
@@ -138,19 +138,33 @@ struct Around {
     log: Log,
 }
 
+impl Around {
+    async fn dial(
+        &self,
+        url: &str,
+        address: Option<SocketAddr>,
+        protocol: &str,
+    ) -> Result<Connected, String> {
+        if let Some(dial) = &self.reach.tls {
+            tokio::task::block_in_place(|| grpc::check_nameless(dial))?;
+        }
+        let connection = self.reach.connect_at(url, address, protocol).await.map_err(endpoints::explain)?;
+        Ok((Box::new(connection.stream), connection.authority))
+    }
+}
+
 impl Host for Around {
-    fn connect<'a>(
+    fn connect<'a>(&'a self, url: &'a str, protocol: &'a str) -> BoxFuture<'a, Result<Connected, String>> {
+        Box::pin(self.dial(url, None, protocol))
+    }
+
+    fn connect_at<'a>(
         &'a self,
         url: &'a str,
+        address: SocketAddr,
         protocol: &'a str,
-    ) -> BoxFuture<'a, Result<(Box<dyn Io>, String), String>> {
-        Box::pin(async move {
-            if let Some(dial) = &self.reach.tls {
-                tokio::task::block_in_place(|| grpc::check_nameless(dial))?;
-            }
-            let connection = self.reach.connect(url, protocol).await.map_err(endpoints::explain)?;
-            Ok((Box::new(connection.stream) as Box<dyn Io>, connection.authority))
-        })
+    ) -> BoxFuture<'a, Result<Connected, String>> {
+        Box::pin(self.dial(url, Some(address), protocol))
     }
 
     fn info(&self, message: &str, fields: &[Field<'_>]) {

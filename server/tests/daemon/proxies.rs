@@ -203,6 +203,39 @@ fn a_client_that_leaves_with_thousands_of_watchers_breaks_no_call_of_another() {
 }
 
 #[test]
+fn watchers_beyond_the_streams_of_a_member_hold_up_no_call() {
+    run(async {
+        let member = Daemon::start(&["--max-concurrent-streams=10"]);
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let mut watch = Watch::open(&proxy, "").await;
+        for key in (0..40).map(|key| key.to_string()).chain(["k".to_owned()]) {
+            let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+            assert!(!watch.ask(RequestUnion::CreateRequest(create)).await.canceled);
+        }
+        proxy.kv().await.put(put("k")).await.expect("put");
+        watch.sees(2..=2).await;
+    });
+}
+
+// rule: GF-1
+#[test]
+fn both_proxies_read_endpoints_as_etcd_does() {
+    run(async {
+        let member = Daemon::start(&[]);
+        let port = member.url().rsplit(':').next().expect("a port").to_owned();
+        for endpoints in
+            [format!(":{port}"), format!("http://:{port},"), format!("http://127.0.0.1:{port}/v3")]
+        {
+            for command in ["gateway", "grpc-proxy"] {
+                let proxy = start(command, &["--endpoints", &endpoints]);
+                proxy.kv().await.put(put("k")).await.unwrap_or_else(|status| panic!("{endpoints}: {status}"));
+            }
+        }
+        assert_refused("grpc-proxy", &["--endpoints=,"], "--endpoints is empty");
+    });
+}
+
+#[test]
 fn ids_progress_and_compaction_are_the_same_through_the_proxy() {
     run(async {
         let member = Daemon::start(&[]);
