@@ -116,8 +116,7 @@ fn service(read: &Reader<'_>, founds: bool) -> Result<Service, ConfigError> {
         if endpoint.is_empty() {
             return refuse("--discovery-endpoints must not contain empty endpoints");
         }
-        let scheme = if wants_tls { "https" } else { "http" };
-        let url = if endpoint.contains("://") { endpoint } else { format!("{scheme}://{endpoint}") };
+        let url = cairn_client::Endpoint::new(&endpoint).to_url(wants_tls);
         let secure = urls::parse_peer(&url)
             .map_err(|why| ConfigError(format!("--discovery-endpoints: {why}")))?
             .secure;

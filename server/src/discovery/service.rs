@@ -15,17 +15,11 @@ use crate::{
     tls::{Dial, load::TlsError},
 };
 use bytes::Bytes;
-use cairn_proto::etcdserverpb::{
-    self as pb, auth_client::AuthClient, kv_client::KvClient, watch_client::WatchClient,
-};
-use hyper_util::rt::TokioIo;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tonic::{
-    Request, Status,
-    metadata::{Ascii, MetadataValue},
-    transport::{Channel, Endpoint, Uri},
-};
-use tower::service_fn;
+use cairn_client::{Channel, Credentials, Dialer, Endpoint, Io, Options, Watcher};
+use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
+use futures_util::future::BoxFuture;
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
+use tonic::Status;
 
 /// Why this member cannot register.
 #[derive(Debug, thiserror::Error)]
@@ -92,22 +86,21 @@ struct Entry {
 pub async fn join(config: &Config, service: &Service, log: &Log) -> Result<String, ServiceError> {
     let tls =
         service.tls.clone().map(|dialled| Dial::open(dialled, log.clone()).map(Arc::new)).transpose()?;
-    let reach = Reach { tls };
+    let register = Register::new(service, Reach { tls });
     let own = MemberId::at_bootstrap(&config.advertise_peer, &service.token);
     let keys = Keys::new(&service.token, own);
     let value: Vec<String> =
         config.advertise_peer.iter().map(|url| format!("{}={url}", config.name)).collect();
     let value = value.join(",");
-    let mut failures = 0;
+    let mut failures: u32 = 0;
     loop {
-        let endpoint = &service.endpoints[failures as usize % service.endpoints.len()];
-        let error = match attempt(service, &reach, endpoint, &keys, &value, log).await {
+        let error = match attempt(&register, &keys, &value, log).await {
             Err(ServiceError::Asked(error)) => error,
             done => return done,
         };
         let pause = Duration::from_secs(1 << failures.min(BACKOFF_POWER_MAX));
         let fields = [
-            ("endpoint", endpoint.as_str().into()),
+            ("endpoint", service.endpoints.join(",").into()),
             ("error", error.into()),
             ("backoff", format!("{pause:?}").into()),
         ];
@@ -117,15 +110,7 @@ pub async fn join(config: &Config, service: &Service, log: &Log) -> Result<Strin
     }
 }
 
-async fn attempt(
-    service: &Service,
-    reach: &Reach,
-    endpoint: &str,
-    keys: &Keys,
-    value: &str,
-    log: &Log,
-) -> Result<String, ServiceError> {
-    let register = Register::open(service, reach, endpoint).await?;
+async fn attempt(register: &Register, keys: &Keys, value: &str, log: &Log) -> Result<String, ServiceError> {
     let size = register.size(&keys.size).await?;
     let (entries, _) = register.entries(&keys.members).await?;
     place(&entries, size, &keys.own)?;
@@ -164,55 +149,59 @@ fn members(entries: &[Entry], size: usize) -> Result<String, ServiceError> {
     Ok(listed.join(","))
 }
 
-/// A connection to the cluster that keeps the registry.
+struct RegistryDialer(Reach);
+
+impl Dialer for RegistryDialer {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(async move {
+            let connection = self.0.connect_at(endpoint.name(), address, "h2").await;
+            Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
+        })
+    }
+}
+
+/// A client of the cluster that keeps the registry.
 struct Register {
     channel: Channel,
-    token: Option<MetadataValue<Ascii>>,
+    request_timeout: Duration,
 }
 
 impl Register {
-    async fn open(service: &Service, reach: &Reach, url: &str) -> Result<Register, ServiceError> {
-        let asked = |error: String| ServiceError::Asked(error);
-        let (reach, url) = (reach.clone(), url.to_owned());
-        let connect = service_fn(move |_: Uri| {
-            let (reach, url) = (reach.clone(), url.clone());
-            async move { reach.connect(&url, "h2").await.map(|connection| TokioIo::new(connection.stream)) }
-        });
-        // This URL is a placeholder: the connector has the real address.
-        let endpoint = Endpoint::from_static("http://discovery")
-            .timeout(service.request_timeout)
-            .http2_keep_alive_interval(service.keepalive_time)
-            .keep_alive_timeout(service.keepalive_timeout);
-        let connecting = endpoint.connect_with_connector(connect);
-        let channel = tokio::time::timeout(service.dial_timeout, connecting).await;
-        let channel = channel.map_err(|_| asked("no connection in time".to_owned()))?;
-        let channel = channel.map_err(|error| asked(causes(&error)))?;
-        let mut register = Register { channel, token: None };
-        if let Some((name, Password(password))) = &service.user {
-            let login = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
-            let token =
-                AuthClient::new(register.channel.clone()).authenticate(login).await?.into_inner().token;
-            register.token =
-                Some(token.parse().map_err(|_| asked("a token that cannot be sent".to_owned()))?);
-        }
-        Ok(register)
-    }
-
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
+    fn new(service: &Service, reach: Reach) -> Register {
+        let mut options = Options::default();
+        (options.dial_timeout, options.handshake_timeout) = (service.dial_timeout, service.dial_timeout);
+        options.keep_alive_interval = Some(service.keepalive_time).filter(|time| !time.is_zero());
+        options.keep_alive_timeout = service.keepalive_timeout;
+        let credentials = service
+            .user
+            .clone()
+            .map_or(Credentials::None, |(user, Password(password))| Credentials::Password { user, password });
+        let endpoints = service.endpoints.iter().map(|url| Endpoint::new(url)).collect();
+        let channel = Channel::new(endpoints, Arc::new(RegistryDialer(reach)), options);
+        // The only write puts this member's own entry, which stays the same.
+        let channel = channel.with_credentials(credentials).repeating_writes();
+        Register { channel, request_timeout: service.request_timeout }
     }
 
     fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel.clone())
     }
 
+    async fn in_time<T>(
+        &self,
+        response: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    ) -> Result<T, ServiceError> {
+        let response = tokio::time::timeout(self.request_timeout, response).await;
+        Ok(response.map_err(|_| ServiceError::Asked("no answer in time".to_owned()))??.into_inner())
+    }
+
     async fn size(&self, key: &str) -> Result<usize, ServiceError> {
         let range = pb::RangeRequest { key: Bytes::from(key.to_owned()), ..Default::default() };
-        let answer = self.kv().range(self.request(range)).await?.into_inner();
+        let answer = self.in_time(self.kv().range(range)).await?;
         let Some(pair) = answer.kvs.first() else { return Err(ServiceError::SizeNotFound(key.to_owned())) };
         let value = String::from_utf8_lossy(&pair.value).into_owned();
         let size = value.parse().ok().filter(|size| (1..=SIZE_MAX).contains(size));
@@ -223,7 +212,7 @@ impl Register {
     async fn entries(&self, prefix: &str) -> Result<(Vec<Entry>, i64), ServiceError> {
         let (key, range_end) = interval(prefix);
         let range = pb::RangeRequest { key, range_end, ..Default::default() };
-        let answer = self.kv().range(self.request(range)).await?.into_inner();
+        let answer = self.in_time(self.kv().range(range)).await?;
         let mut entries: Vec<Entry> = answer.kvs.iter().filter_map(entry).collect();
         entries.sort_unstable();
         Ok((entries, answer.header.unwrap_or_default().revision))
@@ -232,7 +221,7 @@ impl Register {
     async fn put(&self, key: &str, value: &str) -> Result<(), ServiceError> {
         let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
         let put = pb::PutRequest { key, value, ..Default::default() };
-        self.kv().put(self.request(put)).await?;
+        self.in_time(self.kv().put(put)).await?;
         Ok(())
     }
 
@@ -247,18 +236,9 @@ impl Register {
         let (key, range_end) = interval(prefix);
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
-        let create = pb::watch_request::RequestUnion::CreateRequest(create);
-        let create = pb::WatchRequest { request_union: Some(create) };
-        // The server keeps the stream open as long as the requests have not ended.
-        let requests = futures_util::stream::iter([create]);
-        let requests = futures_util::StreamExt::chain(requests, futures_util::stream::pending());
-        let mut watch =
-            WatchClient::new(self.channel.clone()).watch(self.request(requests)).await?.into_inner();
+        let mut watcher = Watcher::new(&self.channel.with_retry_timeout(self.request_timeout), create);
         while entries.len() < size {
-            let told = watch.message().await?;
-            let told = told.filter(|told| !told.canceled);
-            let told = told.ok_or_else(|| ServiceError::Asked("the watch ended".to_owned()))?;
-            for pair in told.events.iter().filter_map(|event| event.kv.as_ref()) {
+            for pair in watcher.next_events().await?.events.iter().filter_map(|event| event.kv.as_ref()) {
                 let Some(new) = entry(pair) else { continue };
                 if entries.iter().all(|known| known.key != new.key) {
                     entries.push(new);
@@ -282,17 +262,6 @@ fn interval(prefix: &str) -> (Bytes, Bytes) {
 fn entry(pair: &cairn_proto::mvccpb::KeyValue) -> Option<Entry> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).ok().filter(|text| !text.trim().is_empty());
     Some(Entry { create_revision: pair.create_revision, key: text(&pair.key)?, value: text(&pair.value)? })
-}
-
-/// Returns an error with its causes. tonic itself only says "transport error".
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]
