@@ -1,36 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A gRPC client with as little overhead as possible: calls and streams over the `h2` crate, plain or under TLS.
+//! A gRPC client with as little overhead as possible: calls and streams as raw frames, plain or under TLS.
 //!
 //! Owns      connections, their certificates and tokens, and the headers that all requests of a method share.
 //! Holds     a call returns the body of an answer whose grpc-status is 0, or says what went wrong.
-//! Never     encodes a message, measures, or tries again.
+//! Never     encodes a message, measures, or tries again. So it takes only the connections of `cairn-client`.
 
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
-use std::pin::Pin;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use cairn_client::{Dialer, Io, Options, open_socket};
+use futures_util::future::BoxFuture;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
-use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
+use http::header::AUTHORIZATION;
+use http::uri::{Authority, PathAndQuery};
+use http::{HeaderMap, HeaderValue, Request};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
 use crate::request::GRPC_HEAD_BYTES;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const WINDOW_BYTES: u32 = 16 << 20;
 /// Large, so that an answer of many pairs needs few frames.
 const FRAME_BYTES_MAX: u32 = 1 << 20;
@@ -89,14 +85,20 @@ impl Endpoint {
     fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
     }
+}
 
-    fn uri(&self, path: &'static str) -> Uri {
-        Uri::builder()
-            .scheme(self.scheme())
-            .authority(self.authority.as_str())
-            .path_and_query(path)
-            .build()
-            .expect("the authority was parsed as one, and the path is ours")
+impl Dialer for Endpoint {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a cairn_client::Endpoint,
+        address: Option<SocketAddr>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(async move {
+            let socket = open_socket(endpoint, address).await?;
+            let Some(tls) = &self.tls else { return Ok(socket) };
+            let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
+            Ok(Box::new(TlsConnector::from(Arc::clone(tls)).connect(name, socket).await?) as _)
+        })
     }
 }
 
@@ -104,11 +106,12 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Endpoint, String> {
-        if text.starts_with("https://") {
+        let endpoint = cairn_client::Endpoint::new(text);
+        if endpoint.uses_tls(false) {
             return Err(format!("endpoint {text}: TLS is not spoken here; give an http:// one"));
         }
-        let rest = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-        let authority = rest.parse::<http::uri::Authority>().map_err(|e| format!("endpoint {text}: {e}"))?;
+        let authority =
+            endpoint.authority().parse::<Authority>().map_err(|e| format!("endpoint {text}: {e}"))?;
         let port = authority.port_u16().ok_or_else(|| format!("endpoint {text}: HOST:PORT is needed"))?;
         Ok(Endpoint { authority: authority.to_string(), port, tls: None, token: None })
     }
@@ -139,65 +142,34 @@ impl fmt::Display for CallError {
 
 /// One HTTP/2 connection. A task of its own drives it until this value is dropped.
 pub struct Connection {
-    endpoint: Endpoint,
-    send: SendRequest<Bytes>,
-    driver: JoinHandle<()>,
+    connection: cairn_client::Connection,
+    token: Option<HeaderValue>,
 }
 
 impl Connection {
     pub async fn open(endpoint: &Endpoint) -> Result<Connection, String> {
-        let connect = async {
-            let stream = TcpStream::connect(&endpoint.authority).await?;
-            stream.set_nodelay(true)?;
-            let Some(tls) = &endpoint.tls else { return driven(stream).await };
-            let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-            driven(TlsConnector::from(Arc::clone(tls)).connect(name, stream).await?).await
-        };
-        let (send, driver) = tokio::time::timeout(CONNECT_TIMEOUT, connect)
-            .await
-            .map_err(|_| format!("{endpoint}: no answer in {} s", CONNECT_TIMEOUT.as_secs()))?
-            .map_err(|e| format!("{endpoint}: {e}"))?;
-        Ok(Connection { endpoint: endpoint.clone(), send, driver })
+        let mut options = Options::default();
+        (options.stream_window_bytes, options.connection_window_bytes) = (WINDOW_BYTES, WINDOW_BYTES);
+        options.frame_bytes_max = FRAME_BYTES_MAX;
+        let url = cairn_client::Endpoint::new(&endpoint.to_string());
+        let connection = cairn_client::Connection::open(&url, Arc::new(endpoint.clone()), options).await;
+        Ok(Connection {
+            connection: connection.map_err(|e| format!("{endpoint}: {e}"))?,
+            token: endpoint.token.clone(),
+        })
     }
 
     /// Returns a caller of the method at `path`. Any number of callers can work at the same time.
     pub fn caller(&self, path: &'static str) -> Caller {
-        let mut headers = HeaderMap::with_capacity(3);
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(TE, HeaderValue::from_static("trailers"));
-        headers.extend(self.endpoint.token.clone().map(|token| (AUTHORIZATION, token)));
-        Caller { send: self.send.clone(), uri: self.endpoint.uri(path), headers }
-    }
-}
-
-/// Does the HTTP/2 handshake over a stream, and drives the connection in a task of its own.
-async fn driven<S>(stream: S) -> io::Result<(SendRequest<Bytes>, JoinHandle<()>)>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (send, connection) = h2::client::Builder::new()
-        .initial_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
-        .enable_push(false)
-        .handshake::<_, Bytes>(Wire(stream))
-        .await
-        .map_err(io::Error::other)?;
-    // The calls report this error themselves.
-    let driver = tokio::spawn(async move { drop(connection.await) });
-    Ok((send, driver))
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.driver.abort();
+        let mut head = self.connection.request(PathAndQuery::from_static(path));
+        head.headers_mut().extend(self.token.clone().map(|token| (AUTHORIZATION, token)));
+        Caller { send: self.connection.sender(), head }
     }
 }
 
 pub struct Caller {
     send: SendRequest<Bytes>,
-    uri: Uri,
-    headers: HeaderMap,
+    head: Request<()>,
 }
 
 impl Caller {
@@ -208,12 +180,7 @@ impl Caller {
         last: bool,
     ) -> Result<(SendStream<Bytes>, ResponseFuture), CallError> {
         poll_fn(|cx| self.send.poll_ready(cx)).await.map_err(lost)?;
-        let mut request = Request::new(());
-        *request.method_mut() = Method::POST;
-        *request.version_mut() = Version::HTTP_2;
-        *request.uri_mut() = self.uri.clone();
-        *request.headers_mut() = self.headers.clone();
-        let (response, mut body) = self.send.send_request(request, false).map_err(lost)?;
+        let (response, mut body) = self.send.send_request(self.head.clone(), false).map_err(lost)?;
         body.send_data(frames, last).map_err(lost)?;
         Ok((body, response))
     }
@@ -316,35 +283,6 @@ fn status(headers: &HeaderMap, http: http::StatusCode) -> CallError {
         None => {
             CallError::Status { code: format!("missing (HTTP {})", http.as_u16()), message: String::new() }
         }
-    }
-}
-
-/// A stream that hides its support for vectored writes from `h2`. With vectored writes `h2` sends each message of 256
-/// bytes or more in a system call of its own. Without them it gathers messages up to 1 KiB, as etcd's own client
-/// does.
-struct Wire<S>(S);
-
-impl<S: AsyncRead + Unpin> AsyncRead for Wire<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Wire<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 

@@ -41,7 +41,7 @@ pub fn single(name: &str, args: &Args) -> Result<single::Plan, Usage> {
         _ => unreachable!("{name} is a command, and each has its plan"),
     };
     let limit = if name == "range" { args.number("limit", 1..=1_000_000)? } else { 0 };
-    let endpoints = args.required("endpoint")?.split(',').map(|text| text.trim().parse::<Endpoint>());
+    let endpoints = args.required("endpoint")?.trim_end_matches(',').split(',').map(str::parse::<Endpoint>);
     let rate = args.parsed("rate")?;
     if let Some(rate) = rate
         && !(0.01..=10_000_000.0).contains(&rate)
