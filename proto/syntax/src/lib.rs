@@ -1,0 +1,311 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads and prints values as Go's flag package does.
+//!
+//! Owns      the syntax of booleans, numbers, durations and comma-separated lists.
+//! Never     knows which flag a value belongs to.
+
+use std::time::Duration;
+
+/// Parses as `strconv.ParseBool` does.
+pub fn parse_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
+        "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(false),
+        _ => None,
+    }
+}
+
+/// Parses as `strconv.ParseUint(text, 0, 64)` does: decimal, `0x`, `0o` or `0`, `0b`, with underscores between
+/// digits.
+pub fn parse_uint(text: &str) -> Option<u64> {
+    let lower = text.to_ascii_lowercase();
+    let (digits, radix) = match lower.as_bytes() {
+        [b'0', b'x', ..] => (&lower[2..], 16),
+        [b'0', b'b', ..] => (&lower[2..], 2),
+        [b'0', b'o', ..] => (&lower[2..], 8),
+        [b'0', _, ..] => (&lower[1..], 8),
+        _ => (lower.as_str(), 10),
+    };
+    // An underscore may also separate a prefix from the first digit.
+    let digits = if radix == 10 { digits } else { digits.strip_prefix('_').unwrap_or(digits) };
+    if digits.starts_with('_') || digits.ends_with('_') || digits.contains("__") {
+        return None;
+    }
+    let digits = digits.replace('_', "");
+    // `from_str_radix` would accept a sign.
+    if !digits.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+        return None;
+    }
+    u64::from_str_radix(&digits, radix).ok()
+}
+
+/// Turns a float from a file into a whole number in plain digits: templates write 8589934592 as `8.589934592e+09`.
+pub fn whole_number(text: &str) -> Option<String> {
+    /// More digits than any flag accepts.
+    const DIGITS_MAX: usize = 30;
+    let (sign, rest) =
+        text.strip_prefix('-').map_or(("", text.strip_prefix('+').unwrap_or(text)), |r| ("-", r));
+    let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let mut digits = format!("{whole}{fraction}");
+    let point = i64::try_from(whole.len()).ok()?.checked_add(exponent.parse().ok()?)?;
+    let point = usize::try_from(point).ok().filter(|point| *point <= DIGITS_MAX)?;
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    while digits.len() < point {
+        digits.push('0');
+    }
+    let (whole, fraction) = digits.split_at(point);
+    if fraction.bytes().any(|byte| byte != b'0') {
+        return None;
+    }
+    let whole = whole.trim_start_matches('0');
+    Some(if whole.is_empty() { "0".to_owned() } else { format!("{sign}{whole}") })
+}
+
+/// Parses as `strconv.ParseInt(text, 0, 64)` does.
+pub fn parse_int(text: &str) -> Option<i64> {
+    match text.strip_prefix('-') {
+        Some(rest) => 0i64.checked_sub_unsigned(parse_uint(rest)?),
+        None => parse_uint(text.strip_prefix('+').unwrap_or(text))?.try_into().ok(),
+    }
+}
+
+/// Parses as `time.ParseDuration` does, into nanoseconds: `1h2m3.5s`, `300ms`, `-1.5h`, `0`.
+pub fn parse_duration_ns(text: &str) -> Option<i64> {
+    let (negative, mut rest) = match text.strip_prefix('-') {
+        Some(rest) => (true, rest),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    if rest == "0" {
+        return Some(0);
+    }
+    if rest.is_empty() {
+        return None;
+    }
+    let mut total: u128 = 0;
+    while !rest.is_empty() {
+        let number = rest.find(|c: char| c != '.' && !c.is_ascii_digit()).unwrap_or(rest.len());
+        let (digits, after) = rest.split_at(number);
+        let unit = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(unit);
+        let unit_ns: u128 = match unit {
+            "ns" => 1,
+            "us" | "µs" | "μs" => 1_000,
+            "ms" => 1_000_000,
+            "s" => 1_000_000_000,
+            "m" => 60_000_000_000,
+            "h" => 3_600_000_000_000,
+            _ => return None,
+        };
+        total = total.checked_add(scaled(digits, unit_ns)?)?;
+        rest = after;
+    }
+    let magnitude = i64::try_from(total).ok()?;
+    Some(if negative { -magnitude } else { magnitude })
+}
+
+/// Returns `digits` (with at most one point) times `unit_ns`, rounded down.
+fn scaled(digits: &str, unit_ns: u128) -> Option<u128> {
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+        return None;
+    }
+    let whole: u128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
+    let mut part = 0;
+    let mut scale = unit_ns;
+    for digit in fraction.bytes() {
+        scale /= 10;
+        part += u128::from(digit - b'0') * scale;
+    }
+    whole.checked_mul(unit_ns)?.checked_add(part)
+}
+
+/// Prints a duration as Go does: `1h0m0s`, `1.5s`, `300ms`, `0s`.
+pub fn format_duration(duration: Duration) -> String {
+    let ns = duration.as_nanos();
+    let with_fraction = |unit_ns: u128, unit: &str| {
+        let fraction = format!("{:0width$}", ns % unit_ns, width = unit_ns.ilog10() as usize);
+        let fraction = fraction.trim_end_matches('0');
+        let point = if fraction.is_empty() || unit_ns == 1 { "" } else { "." };
+        let fraction = if unit_ns == 1 { "" } else { fraction };
+        format!("{}{point}{fraction}{unit}", ns / unit_ns)
+    };
+    match ns {
+        0 => "0s".into(),
+        1..1_000 => with_fraction(1, "ns"),
+        1_000..1_000_000 => with_fraction(1_000, "µs"),
+        1_000_000..1_000_000_000 => with_fraction(1_000_000, "ms"),
+        _ => {
+            let minutes = duration.as_secs() / 60;
+            let rest = Duration::from_nanos((ns % 60_000_000_000) as u64);
+            let seconds = format!("{}.{:09}", rest.as_secs(), rest.subsec_nanos());
+            let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
+            match (minutes / 60, minutes % 60) {
+                (0, 0) => format!("{seconds}s"),
+                (0, m) => format!("{m}m{seconds}s"),
+                (h, m) => format!("{h}h{m}m{seconds}s"),
+            }
+        }
+    }
+}
+
+/// Splits a comma-separated list. Skips empty parts, because templates often leave a comma at the end.
+pub fn parse_list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
+}
+
+/// Explains why a value is probably wrong: it still holds quotes or a carriage return from the file that it came
+/// from.
+pub fn wrapping(text: &str) -> Option<&'static str> {
+    let quoted = |quote: char| text.len() > 1 && text.starts_with(quote) && text.ends_with(quote);
+    if text.contains('\r') {
+        Some("it holds a carriage return: save the file that it comes from with Unix line ends")
+    } else if text.contains(|c: char| c.is_control() && !matches!(c, '\n' | '\t')) {
+        Some("it holds a control character")
+    } else if quoted('"') || quoted('\'') {
+        Some("the quotes are part of it, as docker --env-file leaves them: write the value without quotes")
+    } else {
+        None
+    }
+}
+
+/// Returns the candidate nearest to `word`, if it is near enough to be a typing error.
+pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    candidates
+        .map(|candidate| (edits(word, candidate), candidate))
+        .filter(|(distance, candidate)| *distance <= 1 + candidate.len() / 4)
+        .min()
+        .map(|(_, candidate)| candidate)
+}
+
+/// Returns the Levenshtein distance.
+fn edits(a: &str, b: &str) -> usize {
+    let b: Vec<char> = b.chars().collect();
+    let mut row: Vec<usize> = (0..=b.len()).collect();
+    for (i, ca) in a.chars().enumerate() {
+        let mut diagonal = row[0];
+        row[0] = i + 1;
+        for (j, cb) in b.iter().enumerate() {
+            let replaced = diagonal + usize::from(ca != *cb);
+            diagonal = row[j + 1];
+            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
+        }
+    }
+    row[b.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule: FL-1
+    #[test]
+    fn durations_are_read_and_printed_as_go_does() {
+        for (text, ns, printed) in [
+            ("0", 0, "0s"),
+            ("1s", 1_000_000_000, "1s"),
+            ("300ms", 300_000_000, "300ms"),
+            ("1.5h", 5_400_000_000_000, "1h30m0s"),
+            ("2h0m0s", 7_200_000_000_000, "2h0m0s"),
+            ("1m1.25s", 61_250_000_000, "1m1.25s"),
+            ("1500us", 1_500_000, "1.5ms"),
+            ("17ns", 17, "17ns"),
+            ("1.5us", 1_500, "1.5µs"),
+        ] {
+            assert_eq!(parse_duration_ns(text), Some(ns), "{text}");
+            assert_eq!(format_duration(Duration::from_nanos(ns as u64)), printed, "{text}");
+        }
+        assert_eq!(parse_duration_ns("-2s"), Some(-2_000_000_000));
+        for text in ["", "1", "s", "1x", ".s", "1..2s", "300000000h"] {
+            assert_eq!(parse_duration_ns(text), None, "{text}");
+        }
+    }
+
+    // rule: FL-1
+    #[test]
+    fn numbers_are_read_as_go_does() {
+        for (text, value) in [
+            ("0", 0),
+            ("128", 128),
+            ("0x10", 16),
+            ("010", 8),
+            ("0b11", 3),
+            ("0o17", 15),
+            ("8_589_934_592", 8_589_934_592),
+            ("0x_f", 15),
+            ("0_7", 7),
+        ] {
+            assert_eq!(parse_uint(text), Some(value), "{text}");
+        }
+        for text in [
+            "",
+            "-1",
+            "+1",
+            "1.5",
+            "1e3",
+            "0x",
+            "18446744073709551616",
+            "a",
+            "_1",
+            "1_",
+            "1__0",
+            "0x__1",
+            "0x_",
+        ] {
+            assert_eq!(parse_uint(text), None, "{text}");
+        }
+        assert_eq!(parse_int("-9223372036854775808"), Some(i64::MIN));
+        assert_eq!(parse_int("9223372036854775808"), None);
+        assert_eq!(parse_int("--1"), None);
+    }
+
+    #[test]
+    fn whole_numbers_are_read_however_a_template_prints_them() {
+        for (text, digits) in [
+            ("8.589934592e+09", "8589934592"),
+            ("1e3", "1000"),
+            ("100.0", "100"),
+            ("-2.5E1", "-25"),
+            ("1200e-2", "12"),
+            ("0.0", "0"),
+            ("1.8446744073709551615e19", "18446744073709551615"),
+        ] {
+            assert_eq!(whole_number(text).as_deref(), Some(digits), "{text}");
+        }
+        for text in ["", ".", "1.5", "1e-1", "1e31", "e3", "1e", "0x1", "1e99999999999999999999", "5m", "--1"]
+        {
+            assert_eq!(whole_number(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_a_file_left_in_a_value_is_named() {
+        for (text, why) in [
+            ("\"/var/lib/etcd\"", "quotes"),
+            ("'m1'", "quotes"),
+            ("m1\r", "carriage return"),
+            ("m1\0", "control character"),
+            ("\u{1b}[32mm1", "control character"),
+        ] {
+            assert!(wrapping(text).is_some_and(|said| said.contains(why)), "{text:?}");
+        }
+        for text in ["", "\"", "a\"b\"", "m1=http://a:1,\n m2=http://b:1\n"] {
+            assert_eq!(wrapping(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_comma_too_many_names_nothing() {
+        assert_eq!(parse_list(" a,, b ,"), ["a", "b"]);
+        assert!(parse_list("").is_empty() && parse_list(",").is_empty());
+    }
+
+    #[test]
+    fn the_nearest_name_is_one_that_may_have_been_meant() {
+        let names = ["data-dir", "wal-dir", "name"];
+        assert_eq!(nearest("data-dri", names.into_iter()), Some("data-dir"));
+        assert_eq!(nearest("frobnicate", names.into_iter()), None);
+    }
+}
