@@ -7,11 +7,10 @@
 //! Never     reads a file.
 
 use super::{
-    authorities::Authorities,
-    chain::End,
     judge::{Judge, NotAllowed},
     x509,
 };
+use cairn_tls::{Authorities, End};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -76,10 +75,10 @@ mod tests {
     use super::*;
     use crate::tls::{
         refused::Refused,
-        servers::Anyone,
         settings::Allowed,
         table::{key_of, table},
     };
+    use cairn_tls::Anyone;
     use rustls::{
         ClientConfig, ServerConfig, SupportedProtocolVersion,
         crypto::{CryptoProvider, aws_lc_rs},

@@ -5,7 +5,8 @@
 //! Holds     the checks run in the handshake, so a refused caller cannot send a request.
 //! Never     reads a file.
 
-use super::{authorities::check_host, settings::Allowed, x509};
+use super::{settings::Allowed, x509};
+use cairn_tls::check_host;
 use rustls::{
     CertificateError, Error, OtherError,
     pki_types::{CertificateDer, ServerName},

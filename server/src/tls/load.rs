@@ -8,15 +8,13 @@
 
 use super::{
     Source,
-    authorities::Authorities,
-    chain::{End, Link},
     clients::Clients,
     judge::Judge,
-    keys::why_not_private,
-    servers::{Anyone, Servers},
+    servers::Servers,
     settings::{self, Allowed, Dialled, Protocol, Settings, Trust},
     x509::{self, Facts},
 };
+use cairn_tls::{Anyone, Authorities, End, Link, why_not_private};
 use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},

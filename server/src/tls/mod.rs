@@ -9,14 +9,11 @@
 //! Never     writes a key, except into the file that was asked for.
 
 pub mod accept;
-mod authorities;
-mod chain;
 mod clients;
 pub mod dial;
 pub(crate) mod ends;
 pub mod gather;
 mod judge;
-mod keys;
 pub mod load;
 pub mod made;
 pub mod refused;
@@ -25,10 +22,10 @@ mod servers;
 pub mod settings;
 #[cfg(test)]
 mod table;
-pub mod x509;
 
 #[deprecated(note = "use `cairn::expiry`")]
 pub use crate::expiry;
+pub use cairn_tls::x509;
 
 use crate::{files::Stamps, log::Log};
 use ends::{ClientExpiries, Expiry};

@@ -46,3 +46,73 @@ pub fn key_of(name: &str) -> PrivateKeyDer<'static> {
     let seed = Sha256::digest(format!("{name}false"));
     PrivateKeyDer::Pkcs8([HEAD, &seed[..]].concat().into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::refused::Refused;
+    use cairn_tls::{Authorities, End, check_host};
+    use rustls::{crypto::aws_lc_rs, pki_types::ServerName};
+    use std::{io, sync::Arc};
+
+    /// The chains for which Cairn's verdict differs from Go's, and why that is intended.
+    const EXCEPTIONS: [(&str, &str); 7] = [
+        ("one with a negative serial number", "webpki takes it, and nobody gains by it"),
+        ("policies that are asked for without stress and missing", "webpki passes policies over"),
+        ("policies that are asked for and there", "policies are not judged here"),
+        ("a host that the authority may name, and critical policies", "webpki alone judges limits of names"),
+        ("an RSA key of 1024 bits", "it is broken"),
+        ("of an authority with an RSA key of 1024 bits", "it is broken"),
+        ("a key on P-224", "no suite that is offered here has it"),
+    ];
+
+    /// Both refuse these, but Cairn gives another reason.
+    const OWN_WORDS: [&str; 2] = ["version 1 as a server's", "policies that are asked for and missing"];
+
+    fn judge(row: &Row, now: UnixTime) -> Result<(), String> {
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let authorities = Authorities::new(row.file.clone(), provider).expect("they can be read");
+        let (leaf, others) = row.shown.split_first().expect("a certificate");
+        let judged = match row.end {
+            "client" => authorities.check(leaf, others, End::Client, now),
+            host => authorities
+                .check(leaf, others, End::Server, now)
+                .and_then(|()| check_host(leaf, &ServerName::try_from(host).expect("a host"))),
+        };
+        judged.map_err(|error| Refused::of(&io::Error::other(error)).error)
+    }
+
+    // rule: TL-14
+    #[test]
+    fn certificates_are_taken_as_go_takes_them_but_for_the_listed_exceptions() {
+        let (now, rows) = table();
+        assert!(rows.len() >= 80, "{} rows", rows.len());
+        let mut wrong = Vec::new();
+        for row in &rows {
+            let ours = judge(row, now);
+            let is_exception = EXCEPTIONS.iter().any(|(rule, _)| *rule == row.rule);
+            if (ours.is_ok() == (row.verdict == "ok")) == is_exception {
+                wrong
+                    .push(format!("{} ({}): Go says {}, and Cairn {ours:?}", row.rule, row.end, row.verdict));
+            }
+        }
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    }
+
+    // rule: TL-7
+    #[test]
+    fn what_is_refused_has_the_reason_that_go_gives() {
+        let (now, rows) = table();
+        let (mut wrong, mut compared) = (Vec::new(), 0);
+        for row in rows.iter().filter(|row| row.verdict != "ok" && !OWN_WORDS.contains(&row.rule)) {
+            let Err(ours) = judge(row, now) else { continue };
+            // The rest of Go's text is its search for a hint.
+            let reason = row.verdict.split([':', '(']).nth(1).expect("a reason").trim();
+            compared += 1;
+            if !ours.contains(reason) {
+                wrong.push(format!("{}: Go says {}, and Cairn {ours}", row.rule, row.verdict));
+            }
+        }
+        assert!(wrong.is_empty() && compared >= 30, "{compared} compared: {}", wrong.join("\n"));
+    }
+}

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The parts of a certificate that the daemon itself uses, and of a list of revoked certificates.
+//! The parts of a certificate that Cairn itself uses, and of a list of revoked certificates.
 //!
 //! Owns      the reading of names, serial numbers and dates.
 //! Never     verifies a certificate: it is already verified, or is our own.
@@ -110,7 +110,7 @@ pub fn revoked(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
 
 /// Splits a file into its lists of revoked certificates, each in DER or PEM. Returns them in DER. Returns `None` if the
 /// file has no list, or if it has anything else, which may be a list that was cut.
-pub(crate) fn revocation_lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub fn revocation_lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut lists, mut rest) = (Vec::new(), file.trim_ascii_start());
     while !rest.is_empty() {
         let (list, after) = match CertificateRevocationList::from_der(rest) {
@@ -131,12 +131,13 @@ fn first_pem_list(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     Some((CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).ok()?.to_vec(), after))
 }
 
-pub(crate) fn unix_seconds(time: SystemTime) -> i64 {
+/// Returns a time as Unix time.
+pub fn unix_seconds(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64
 }
 
 /// Returns the number of whole days until a Unix time, negative after it.
-pub(crate) fn days_until(end_s: i64, now: SystemTime) -> i64 {
+pub fn days_until(end_s: i64, now: SystemTime) -> i64 {
     (end_s - unix_seconds(now)).div_euclid(DAY_S as i64)
 }
 
