@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The trusted certificates: those in a file, and those that the authorities in the file have signed.
 //!
-//! Owns      the check of a chain, of the host that a certificate is for, and of a signature by its key.
+//! Owns      the check of a chain, and of the host that a certificate is for.
 //! Holds     1. webpki checks first, and its "yes" is final. If it refuses, the chain is checked again as Go would do
 //!              it (`chain`);
 //!           2. an authority only counts while it is valid, and only for the purposes that it may sign for. webpki
@@ -9,24 +9,19 @@
 //! Never     reads a file or a clock.
 
 use super::{
-    chain::{End, Link, Search, is_signed},
+    chain::{End, Invalid, Link, Search},
     x509,
 };
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
-    client::{
-        danger::HandshakeSignatureValid, verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{
-        CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-        verify_tls13_signature_with_raw_key,
-    },
-    pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime},
+    CertificateError, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    crypto::{CryptoProvider, WebPkiSupportedAlgorithms},
+    pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime},
     server::{ParsedCertificate, WebPkiClientVerifier},
 };
 use std::{net::IpAddr, sync::Arc};
 
-/// The trusted certificates of one file.
+/// The trusted certificates of one file, or of the system's store.
 #[derive(Debug)]
 pub struct Authorities {
     anchors: Vec<Anchor>,
@@ -64,6 +59,12 @@ impl Authorities {
         Ok(Authorities { anchors, links: links.into_iter().flatten().collect(), subjects, provider })
     }
 
+    /// Takes the certificates of the system's store. As in Go, one that cannot be read does not count.
+    pub fn of_system(mut store: Vec<CertificateDer<'static>>, provider: Arc<CryptoProvider>) -> Authorities {
+        store.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+        Authorities::new(store, provider).expect("each certificate was read before")
+    }
+
     /// Their names. A client with several certificates chooses by them.
     pub fn subjects(&self) -> &[DistinguishedName] {
         &self.subjects
@@ -98,7 +99,10 @@ impl Authorities {
             others: &others,
             algorithms: self.algorithms().all,
         };
-        Ok(search.run(&leaf)?)
+        search.run(&leaf).map_err(|why| match why {
+            Invalid::NotInForce => leaf.date_error(seconds(now)).into(),
+            other => other.into(),
+        })
     }
 
     fn check_with_webpki(
@@ -130,63 +134,17 @@ impl Authorities {
         }
     }
 
-    fn algorithms(&self) -> &WebPkiSupportedAlgorithms {
+    pub fn algorithms(&self) -> &WebPkiSupportedAlgorithms {
         &self.provider.signature_verification_algorithms
     }
 
     pub fn schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms().supported_schemes()
     }
-
-    /// Checks in a TLS 1.2 handshake that the other end has the certificate's key.
-    ///
-    /// # Errors
-    /// If it does not.
-    pub fn check_tls12(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(key) = key_beside_webpki(certificate) else {
-            return verify_tls12_signature(message, certificate, signed, self.algorithms());
-        };
-        let scheme = self.algorithms().mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        let algorithms = scheme.map(|(_, algorithms)| *algorithms).unwrap_or_default();
-        if is_signed(algorithms, &key, message, signed.signature()) {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(CertificateError::BadSignature.into())
-        }
-    }
-
-    /// Does the same in a TLS 1.3 handshake.
-    ///
-    /// # Errors
-    /// If the other end does not have the key.
-    pub fn check_tls13(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        match key_beside_webpki(certificate) {
-            Some(key) => verify_tls13_signature_with_raw_key(message, &key, signed, self.algorithms()),
-            None => verify_tls13_signature(message, certificate, signed, self.algorithms()),
-        }
-    }
 }
 
 fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
-}
-
-/// Returns the key of a certificate that webpki cannot read, else `None`.
-fn key_beside_webpki(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    if ParsedCertificate::try_from(certificate).is_ok() {
-        return None;
-    }
-    x509::public_key(certificate).map(SubjectPublicKeyInfoDer::from)
 }
 
 /// Checks that a certificate is for this host.

@@ -15,8 +15,11 @@ use super::{
     keys::{bits, public, why_not_public},
     x509::{Uses, common_name},
 };
-use rustls::{CertificateError, Error, OtherError, pki_types::SignatureVerificationAlgorithm};
-use std::{ops::RangeInclusive, sync::Arc};
+use rustls::{
+    CertificateError, Error, OtherError,
+    pki_types::{SignatureVerificationAlgorithm, UnixTime},
+};
+use std::{fmt, ops::RangeInclusive, sync::Arc, time::Duration};
 use x509_parser::{
     asn1_rs::Any,
     extensions::ParsedExtension,
@@ -34,7 +37,8 @@ pub enum End {
 }
 
 /// Why a chain is refused.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Invalid {
     #[error("certificate has expired or is not yet valid")]
     NotInForce,
@@ -66,6 +70,13 @@ pub enum Invalid {
     Algorithm,
     #[error("{0}")]
     Key(String),
+}
+
+/// rustls shows this form to people, so it is the sentence too.
+impl fmt::Debug for Invalid {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, formatter)
+    }
 }
 
 impl From<Invalid> for Error {
@@ -154,6 +165,17 @@ impl Link {
 
     pub fn is_in_force(&self, now_s: i64) -> bool {
         self.in_force_s.contains(&now_s)
+    }
+
+    /// Says which of its dates `now_s` is beyond.
+    pub(crate) fn date_error(&self, now_s: i64) -> CertificateError {
+        let unix = |at_s: i64| UnixTime::since_unix_epoch(Duration::from_secs(at_s.try_into().unwrap_or(0)));
+        let (time, first_s, last_s) = (unix(now_s), *self.in_force_s.start(), *self.in_force_s.end());
+        if now_s > last_s {
+            CertificateError::ExpiredContext { time, not_after: unix(last_s) }
+        } else {
+            CertificateError::NotValidYetContext { time, not_before: unix(first_s) }
+        }
     }
 
     pub fn is_for(&self, end: End) -> bool {

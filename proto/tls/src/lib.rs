@@ -8,13 +8,16 @@
 
 mod authorities;
 mod chain;
+mod identity;
 mod keys;
 mod reasons;
 mod servers;
+mod signatures;
 pub mod x509;
 
 pub use authorities::{Authorities, check_host};
 pub use chain::{End, Invalid, Link};
-pub use keys::why_not_private;
+pub use identity::{IdentityError, certified_key};
 pub use reasons::reason;
 pub use servers::Anyone;
+pub use signatures::{check_tls12, check_tls13};

@@ -1,18 +1,61 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks the certificates of members that this one dials.
+//! Checks the certificate of a dialled server.
 //!
-//! Owns      the check of chain, host and subject. If members make their own certificates, only the check remains
-//!           that the other end has the certificate's key.
+//! Owns      the check of chain and host. Without authorities, only the check remains that the other end has the
+//!           certificate's key.
 //! Never     reads a file.
 
+use super::{
+    authorities::{Authorities, check_host},
+    chain::End,
+    signatures::{check_tls12, check_tls13},
+};
 use rustls::{
     DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
-/// Accepts any certificate, for members that make their own (TL-8).
+/// Accepts a certificate for the dialled host that is trusted itself, or comes from a trusted authority.
+impl ServerCertVerifier for Authorities {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.check(end_entity, intermediates, End::Server, now)?;
+        check_host(end_entity, host)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        check_tls12(message, cert, dss, self.algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        check_tls13(message, cert, dss, self.algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.schemes()
+    }
+}
+
+/// Accepts any certificate: for members that make their own (TL-8), and for `--insecure-skip-tls-verify`.
 #[derive(Debug)]
 pub struct Anyone(pub WebPkiSupportedAlgorithms);
 
@@ -34,7 +77,7 @@ impl ServerCertVerifier for Anyone {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.0)
+        check_tls12(message, cert, dss, &self.0)
     }
 
     fn verify_tls13_signature(
@@ -43,7 +86,7 @@ impl ServerCertVerifier for Anyone {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.0)
+        check_tls13(message, cert, dss, &self.0)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -10,7 +10,7 @@ use super::{
     judge::{Judge, NotAllowed},
     x509,
 };
-use cairn_tls::{Authorities, End};
+use cairn_tls::{Authorities, End, check_tls12, check_tls13};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -53,7 +53,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.check_tls12(message, cert, dss)
+        check_tls12(message, cert, dss, self.authorities.algorithms())
     }
 
     fn verify_tls13_signature(
@@ -62,7 +62,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.check_tls13(message, cert, dss)
+        check_tls13(message, cert, dss, self.authorities.algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -14,12 +14,12 @@ use super::{
     settings::{self, Allowed, Dialled, Protocol, Settings, Trust},
     x509::{self, Facts},
 };
-use cairn_tls::{Anyone, Authorities, End, Link, why_not_private};
+use cairn_tls::{Anyone, Authorities, End, IdentityError, Link, certified_key};
 use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
     crypto::{CryptoProvider, aws_lc_rs},
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, pem::PemObject},
     server::NoServerSessionStorage,
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -184,21 +184,15 @@ fn provider(protocol: &Protocol) -> CryptoProvider {
 fn shown(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<(CertifiedKey, Facts), TlsError> {
     let chain = certificates(cert)?;
     let pem = Zeroizing::new(read(key)?);
-    let private = PrivateKeyDer::from_pem_slice(&pem).ok();
-    let private = private.and_then(|private| provider.key_provider.load_private_key(private).ok());
-    let private = private.ok_or_else(|| content(key, why_not_private(&pem)))?;
-    let leaf = chain.first().expect("there is one at least");
-    let unreadable = || content(cert, "the certificate cannot be read");
-    let own = x509::read(leaf).ok_or_else(unreadable)?;
-    let public = x509::public_key(leaf).ok_or_else(unreadable)?;
-    if private.public_key().is_some_and(|key| key.as_ref() != public) {
-        return Err(TlsError::Unusable(format!(
-            "tls: private key does not match public key: {} is not the key of {}",
-            key.display(),
-            cert.display()
-        )));
-    }
-    Ok((CertifiedKey::new(chain, private), own))
+    let shown = certified_key(chain, &pem, provider).map_err(|why| match why {
+        IdentityError::Key(_) => content(key, why),
+        IdentityError::Certificate => content(cert, why),
+        IdentityError::Mismatch => {
+            TlsError::Unusable(format!("{why}: {} is not the key of {}", key.display(), cert.display()))
+        }
+    })?;
+    let own = shown.cert.first().and_then(|leaf| x509::read(leaf));
+    Ok((shown, own.ok_or_else(|| content(cert, IdentityError::Certificate))?))
 }
 
 fn clients(settings: &Settings, file: &Path, provider: Arc<CryptoProvider>) -> Result<Clients, TlsError> {

@@ -5,7 +5,7 @@
 //! Never     reads a file.
 
 use super::judge::Judge;
-use cairn_tls::{Authorities, End, check_host};
+use cairn_tls::{Authorities, check_tls12, check_tls13};
 use rustls::{
     DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -25,13 +25,12 @@ impl ServerCertVerifier for Servers {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         host: &ServerName<'_>,
-        _: &[u8],
+        ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.authorities.check(end_entity, intermediates, End::Server, now)?;
-        check_host(end_entity, host)?;
+        let verified = self.authorities.verify_server_cert(end_entity, intermediates, host, ocsp, now)?;
         self.judge.judge(end_entity, intermediates)?;
-        Ok(ServerCertVerified::assertion())
+        Ok(verified)
     }
 
     fn verify_tls12_signature(
@@ -40,7 +39,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.check_tls12(message, cert, dss)
+        check_tls12(message, cert, dss, self.authorities.algorithms())
     }
 
     fn verify_tls13_signature(
@@ -49,7 +48,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.check_tls13(message, cert, dss)
+        check_tls13(message, cert, dss, self.authorities.algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

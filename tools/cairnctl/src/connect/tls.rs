@@ -11,13 +11,13 @@ use crate::{
     flags::Values,
     program::stands_in,
 };
+use cairn_tls::{Anyone, Authorities, IdentityError, certified_key};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
-    crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
-    server::ParsedCertificate,
+    ClientConfig,
+    client::{Resumption, danger::ServerCertVerifier},
+    crypto::{CryptoProvider, aws_lc_rs},
+    pki_types::{CertificateDer, pem::PemObject as _},
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 use std::{
     fs,
@@ -26,6 +26,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+use zeroize::Zeroizing;
 
 const FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 /// The system's authorities lie in many files, so they are loaded again after this time.
@@ -109,24 +110,20 @@ fn config(values: &Values) -> Outcome<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| Failure::arguments(error.to_string()))?;
-    let trust =
-        (!values.switch("insecure-skip-tls-verify")).then(|| trust(values.text("cacert"))).transpose()?;
-    let builder =
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { provider, trust }));
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier(values, provider.clone())?);
     let (cert, key) = (values.text("cert"), values.text("key"));
     let mut config = match (cert.is_empty(), key.is_empty()) {
         (true, true) => builder.with_no_client_auth(),
-        (false, false) => {
-            let chain = certificates(cert)?;
-            let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, &error))?;
-            builder.with_client_auth_cert(chain, key).map_err(|error| unusable(cert, &error))?
-        }
+        (false, false) => builder
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(cert, key, &provider)?))),
         _ => {
             return Err(Failure::arguments(
                 "KeyFile and CertFile must both be present: give --cert and --key",
             ));
         }
     };
+    // A resumed session would skip the check of the certificates and their dates.
+    config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }
@@ -145,85 +142,23 @@ fn certificates(file: &str) -> Outcome<Vec<CertificateDer<'static>>> {
     }
 }
 
-#[derive(Debug)]
-struct Trust {
-    roots: RootCertStore,
-    /// The certificates of `--cacert`.
-    listed: Vec<CertificateDer<'static>>,
+/// Trusts the certificates of `--cacert`, or else those of the system.
+fn verifier(values: &Values, provider: Arc<CryptoProvider>) -> Outcome<Arc<dyn ServerCertVerifier>> {
+    if values.switch("insecure-skip-tls-verify") {
+        return Ok(Arc::new(Anyone(provider.signature_verification_algorithms)));
+    }
+    Ok(Arc::new(match values.text("cacert") {
+        "" => Authorities::of_system(rustls_native_certs::load_native_certs().certs, provider),
+        file => Authorities::new(certificates(file)?, provider).map_err(|error| unusable(file, &error))?,
+    }))
 }
 
-/// The authorities of a file, or those of the system.
-fn trust(file: &str) -> Outcome<Trust> {
-    let mut roots = RootCertStore::empty();
-    if file.is_empty() {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return Ok(Trust { roots, listed: Vec::new() });
-    }
-    let listed = certificates(file)?;
-    for certificate in &listed {
-        roots.add(certificate.clone()).map_err(|error| unusable(file, &error))?;
-    }
-    Ok(Trust { roots, listed })
-}
-
-#[derive(Debug)]
-struct Verifier {
-    provider: Arc<CryptoProvider>,
-    /// Without it, any certificate is good whose holder has the key.
-    trust: Option<Trust>,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        shown: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(Trust { roots, listed }) = &self.trust {
-            let (parsed, algorithms) =
-                (ParsedCertificate::try_from(shown)?, self.provider.signature_verification_algorithms.all);
-            match verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms) {
-                // As in Go, a server may show the trusted certificate itself. Its dates are checked before this error.
-                Err(error) if listed.contains(shown) && error.to_string().contains("CaUsedAsEndEntity") => {}
-                verdict => verdict?,
-            }
-            verify_server_name(&parsed, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+fn identity(cert: &str, key: &str, provider: &CryptoProvider) -> Outcome<CertifiedKey> {
+    let chain = certificates(cert)?;
+    let pem = Zeroizing::new(fs::read(key).map_err(|error| unusable(key, &error))?);
+    certified_key(chain, &pem, provider).map_err(|error| match error {
+        IdentityError::Key(_) => unusable(key, &error),
+        IdentityError::Certificate => unusable(cert, &error),
+        IdentityError::Mismatch => Failure::arguments(format!("{error}: {key} is not the key of {cert}")),
+    })
 }
