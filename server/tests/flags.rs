@@ -538,3 +538,55 @@ fn an_initial_cluster_may_name_the_own_urls_otherwise() {
     let config = judge(&line).expect("localhost resolves to 127.0.0.1").0;
     assert_eq!(config.advertise_peer, ["http://localhost:2380"]);
 }
+
+#[test]
+fn a_size_counts_in_thousands_only_if_its_unit_ends_in_b_without_an_i() {
+    for (text, bytes) in [
+        ("010", 10),
+        ("0K", 0),
+        ("7B", 7),
+        ("8GB", 8_000_000_000),
+        ("2.1 gb", 2_100_000_000),
+        ("8GiB", 8 << 30),
+        ("8Gi", 8 << 30),
+        ("512M", 512 << 20),
+        ("1.5MiB", 3 << 19),
+        ("0.0009765625k", 1),
+        ("16383P", 16383 << 50),
+    ] {
+        assert_eq!(cairn_syntax::parse_size(text), Some(bytes), "{text}");
+    }
+    for text in ["", "G", ".G", "1.5", "1.5B", "1..5G", "-1G", "1 ", "1Gbit", "1X", "1é", "0.0001K", "16384P"]
+    {
+        assert_eq!(cairn_syntax::parse_size(text), None, "{text}");
+    }
+}
+
+#[test]
+fn sizes_and_days_mean_what_their_form_for_etcd_means() {
+    let mut pairs = vec![
+        ("--quota-backend-bytes=8GB".to_owned(), "--quota-backend-bytes=8000000000".to_owned()),
+        ("--max-request-bytes=2M".into(), "--max-request-bytes=2097152".into()),
+        ("--scrub-rate=1MB".into(), "--scrub-rate=1000000".into()),
+        ("--auth-token-ttl=1d".into(), "--auth-token-ttl=86400".into()),
+        ("--heartbeat-interval=0.2s".into(), "--heartbeat-interval=200".into()),
+        ("--auto-compaction-retention=1d12h".into(), "--auto-compaction-retention=36h0m0s".into()),
+        (
+            "--auth-token=jwt,sign-method=HS256,ttl=1d".into(),
+            "--auth-token=jwt,sign-method=HS256,ttl=24h0m0s".into(),
+        ),
+    ];
+    for flag in FLAGS.iter().filter(|flag| flag.kind == Kind::Duration) {
+        let line = |value| with(flag, value, example(flag).1).join(" ");
+        pairs.push((line("1.5d"), line("36h0m0s")));
+    }
+    let read = |line: &str| judge(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).expect(line);
+    for (ours, of_etcd) in pairs {
+        let (config, mut remarks) = read(&ours);
+        assert_eq!(config, read(&of_etcd).0, "{ours}");
+        remarks.retain(|remark| remark.field == "form-for-etcd");
+        assert!(remarks.len() == 1 && of_etcd.contains(&remarks[0].value), "{ours}: {remarks:?}");
+    }
+    // Go's numbers come first, although this one ends like a size.
+    assert_eq!(read("--quota-backend-bytes=0x1B").0.quota_bytes, 27);
+}

@@ -25,6 +25,8 @@ const QUESTIONS: &[&str] = &[
     "get k --prefix --keys-only --order=DESCEND",
     "get k --prefix --sort-by=MODIFY --limit=2",
     "get k --from-key --rev=3",
+    "get k --prefix --rev=0x5 --limit=0b10",
+    "get k --prefix --rev=010 --command-timeout=+5s",
     "get k1 --hex",
     "get nothing -w json",
     "get k1 -w table",
@@ -139,6 +141,16 @@ async fn cairnctl_prints_what_etcdctl_prints() {
     let (link, question) = (server.data_dir().with_file_name("etcdctl"), "member remove xyz");
     std::os::unix::fs::symlink(&cairnctl, &link).expect("a link");
     assert_eq!(run(&link, &server.url(), question), run(&etcdctl, &server.url(), question));
+    // Both tools follow these errors with their own usage.
+    for flag in
+        ["--rev=08", "--dial-timeout=5", "--dial-timeout=7d", "--dial-timeout=s", "--dial-timeout=-1s"]
+    {
+        let [ours, theirs] = [&link, &etcdctl].map(|program| {
+            let (_, errors, status) = run(program, &server.url(), &format!("get k1 {flag}"));
+            (errors.lines().next().map(str::to_owned), status == Some(0))
+        });
+        assert_eq!(ours, theirs, "{flag}");
+    }
     println!("{} questions", QUESTIONS.len());
 }
 

@@ -175,6 +175,16 @@ async fn mistakes_get_advice_but_not_under_the_name_etcdctl() {
         ("get k --prefx", "Did you mean --prefix?"),
         ("get k --dial-timeout=1w", "such as 90s, 1h30m or 7d"),
         ("member list --dial-timeout=7d", "started"),
+        (
+            "put k v --max-request-bytes=1MiB --max-recv-bytes=1MB",
+            "(1000000 bytes) must be greater than send limit (1048576 bytes)",
+        ),
+        ("get k --max-recv-bytes=1Mbit", "a size such as 512MiB or 8GB"),
+        ("lease grant 7d", "TTL(604800s)"),
+        (
+            "lock --ttl=1m30s l -- sh -c 'cairnctl --endpoints=localhost:2379 lease timetolive ${ETCD_LOCK_KEY#l/}'",
+            "TTL(90s)",
+        ),
         ("member remove typo", "no member has the name"),
         ("move-leader typo", "no member has the name"),
         ("txn <<< $'\\nput k v'", "ends within the success block"),

@@ -1,10 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads and prints values as Go's flag package does.
+//! Reads and prints the values of flags, for the daemon and the tools.
 //!
-//! Owns      the syntax of booleans, numbers, durations and comma-separated lists.
+//! Owns      Go's syntax of booleans, numbers, durations and comma-separated lists, and Cairn's own sizes and days.
+//! Holds     a function that reads Go's syntax accepts sizes or days only if its caller asks for them.
 //! Never     knows which flag a value belongs to.
 
-use std::time::Duration;
+mod duration;
+mod size;
+
+pub use duration::{
+    DurationError, TimeUnits, format_duration, parse_duration_ns, parse_periods, parse_time_ns,
+};
+pub use size::parse_size;
 
 /// Parses as `strconv.ParseBool` does.
 pub fn parse_bool(text: &str) -> Option<bool> {
@@ -72,83 +79,21 @@ pub fn parse_int(text: &str) -> Option<i64> {
     }
 }
 
-/// Parses as `time.ParseDuration` does, into nanoseconds: `1h2m3.5s`, `300ms`, `-1.5h`, `0`.
-pub fn parse_duration_ns(text: &str) -> Option<i64> {
-    let (negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total: u128 = 0;
-    while !rest.is_empty() {
-        let number = rest.find(|c: char| c != '.' && !c.is_ascii_digit()).unwrap_or(rest.len());
-        let (digits, after) = rest.split_at(number);
-        let unit = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
-        let unit_ns: u128 = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        total = total.checked_add(scaled(digits, unit_ns)?)?;
-        rest = after;
-    }
-    let magnitude = i64::try_from(total).ok()?;
-    Some(if negative { -magnitude } else { magnitude })
-}
-
-/// Returns `digits` (with at most one point) times `unit_ns`, rounded down.
-fn scaled(digits: &str, unit_ns: u128) -> Option<u128> {
+/// Returns `digits` (with at most one point) times `unit`, rounded down.
+fn scaled(digits: &str, unit: u64) -> Option<u128> {
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
     }
     let whole: u128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let mut part = 0;
-    let mut scale = unit_ns;
-    for digit in fraction.bytes() {
-        scale /= 10;
-        part += u128::from(digit - b'0') * scale;
-    }
-    whole.checked_mul(unit_ns)?.checked_add(part)
+    let unit = u128::from(unit);
+    let part = fraction.bytes().rev().fold(0, |part, digit| (part + u128::from(digit - b'0') * unit) / 10);
+    whole.checked_mul(unit)?.checked_add(part)
 }
 
-/// Prints a duration as Go does: `1h0m0s`, `1.5s`, `300ms`, `0s`.
-pub fn format_duration(duration: Duration) -> String {
-    let ns = duration.as_nanos();
-    let with_fraction = |unit_ns: u128, unit: &str| {
-        let fraction = format!("{:0width$}", ns % unit_ns, width = unit_ns.ilog10() as usize);
-        let fraction = fraction.trim_end_matches('0');
-        let point = if fraction.is_empty() || unit_ns == 1 { "" } else { "." };
-        let fraction = if unit_ns == 1 { "" } else { fraction };
-        format!("{}{point}{fraction}{unit}", ns / unit_ns)
-    };
-    match ns {
-        0 => "0s".into(),
-        1..1_000 => with_fraction(1, "ns"),
-        1_000..1_000_000 => with_fraction(1_000, "µs"),
-        1_000_000..1_000_000_000 => with_fraction(1_000_000, "ms"),
-        _ => {
-            let minutes = duration.as_secs() / 60;
-            let rest = Duration::from_nanos((ns % 60_000_000_000) as u64);
-            let seconds = format!("{}.{:09}", rest.as_secs(), rest.subsec_nanos());
-            let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => format!("{seconds}s"),
-                (0, m) => format!("{m}m{seconds}s"),
-                (h, m) => format!("{h}h{m}m{seconds}s"),
-            }
-        }
-    }
+/// Splits a text after its first digits and points.
+fn split_number(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| c != '.' && !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
 /// Splits a comma-separated list. Skips empty parts, because templates often leave a comma at the end.
@@ -199,6 +144,7 @@ fn edits(a: &str, b: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     // rule: FL-1
     #[test]

@@ -104,7 +104,7 @@ impl Options {
         };
         let days = |value: Option<String>, name: &str, default: u32| match value {
             None => Ok(default),
-            Some(text) => match text.parse() {
+            Some(text) => match text.strip_suffix('d').unwrap_or(&text).parse() {
                 Ok(days @ 1..=36_500) => Ok(days),
                 _ => Err(format!("--{name} must be days from 1 to 36500, not {text:?}")),
             },

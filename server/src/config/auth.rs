@@ -58,7 +58,9 @@ fn jwt_config<'a>(
     }
     let mut take = |name: &str| given.remove(name).filter(|value| !value.is_empty());
     let ttl = take("ttl").unwrap_or("5m");
-    let ttl_s = value::parse_duration_ns(ttl)
+    let converted = super::units::days_as_hours(ttl);
+    remarks.extend(converted.iter().map(|text| Remark::etcd_form("ttl", text)));
+    let ttl_s = value::parse_duration_ns(converted.as_deref().unwrap_or(ttl))
         .and_then(|ns| u64::try_from(ns).ok())
         .map(|ns| ns.div_ceil(1_000_000_000))
         .ok_or_else(|| refused("ttl must be a duration, and not negative"))?;

@@ -52,6 +52,14 @@ pub struct Remark {
     pub value: String,
 }
 
+impl Remark {
+    /// Tells how to write a value that has a unit of Cairn's for etcd.
+    pub(super) fn etcd_form(name: &str, text: &str) -> Remark {
+        let (message, value) = ("etcd would refuse the unit of a value", format!("{name}={text}"));
+        Remark { warning: false, message, field: "form-for-etcd", value }
+    }
+}
+
 /// Why the command line, the environment or the file is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GivenError {
@@ -83,7 +91,19 @@ impl Given {
             Some(path) => given.replace_by_file(&path)?,
             None => given.add_environment(environment)?,
         }
+        given.convert_units();
         Ok(Asked::Serve(given))
+    }
+
+    /// Replaces sizes and days by the form that etcd reads.
+    fn convert_units(&mut self) {
+        for flag in FLAGS {
+            let Some((text, _)) = self.values.get_mut(flag.name) else { continue };
+            if let Some(converted) = units::in_etcd_form(flag, text) {
+                self.remarks.push(Remark::etcd_form(&format!("--{}", flag.name), &converted));
+                *text = converted;
+            }
+        }
     }
 
     fn from_arguments(arguments: &[String]) -> Result<Asked, GivenError> {
@@ -306,13 +326,15 @@ fn well_formed(flag: &Flag, text: &str) -> Result<(), String> {
     {
         return Err(format!("invalid value {word:?}"));
     }
+    let converted = units::in_etcd_form(flag, text);
+    let plain = converted.as_deref().unwrap_or(text);
     let good = match flag.kind {
         Kind::Text | Kind::Urls | Kind::List | Kind::Gates => true,
-        Kind::Bool => value::parse_bool(text).is_some(),
-        Kind::Uint => value::parse_uint(text).is_some(),
-        Kind::Uint32 => value::parse_uint(text).is_some_and(|n| u32::try_from(n).is_ok()),
-        Kind::Int => value::parse_int(text).is_some(),
-        Kind::Duration => value::parse_duration_ns(text).is_some(),
+        Kind::Bool => value::parse_bool(plain).is_some(),
+        Kind::Uint => value::parse_uint(plain).is_some(),
+        Kind::Uint32 => value::parse_uint(plain).is_some_and(|n| u32::try_from(n).is_ok()),
+        Kind::Int => value::parse_int(plain).is_some(),
+        Kind::Duration => value::parse_duration_ns(plain).is_some(),
     };
     if good {
         return Ok(());
@@ -380,7 +402,7 @@ mod tests {
             ("--max-txn-ops=-1", "invalid value \"-1\" for flag -max-txn-ops: parse error"),
             (
                 "--corrupt-check-time 5",
-                "invalid value \"5\" for flag -corrupt-check-time: parse error: write a number with the unit ms, s, m or h, such as 90s",
+                "invalid value \"5\" for flag -corrupt-check-time: parse error: write a number with the unit ms, s, m, h or d, such as 90s",
             ),
             (
                 "--max-concurrent-streams=4294967296",

@@ -49,7 +49,7 @@ pub(super) fn member_config(
         learners_max: u32::try_from(read.int("max-learners"))
             .map_err(|_| ConfigError("--max-learners must not be negative, nor above 2^32".to_owned()))?,
         downgrade_check: read.duration("downgrade-check-time")?,
-        auto_compaction: auto_compaction(read)?,
+        auto_compaction: auto_compaction(read, remarks)?,
         progress_interval: match read.duration("watch-progress-notify-interval")? {
             Duration::ZERO => PROGRESS_DEFAULT,
             interval => interval.max(PROGRESS_MIN),
@@ -132,7 +132,7 @@ fn compare_config(read: &Reader<'_>, gates: Gates) -> Result<CompareConfig, Conf
 }
 
 /// Reads the settings of automatic compaction (AUTOC-1, AUTOC-2, FL-10).
-fn auto_compaction(read: &Reader<'_>) -> Result<AutoCompaction, ConfigError> {
+fn auto_compaction(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<AutoCompaction, ConfigError> {
     let retention = read.text("auto-compaction-retention");
     let mode = read.text("auto-compaction-mode");
     let bad = || {
@@ -155,10 +155,15 @@ fn auto_compaction(read: &Reader<'_>) -> Result<AutoCompaction, ConfigError> {
             retention => Ok(AutoCompaction::Revision { retention }),
         },
         "periodic" => {
+            let converted = units::days_as_hours(retention);
+            remarks
+                .extend(converted.iter().map(|text| Remark::etcd_form("--auto-compaction-retention", text)));
             let ns = match value::parse_int(retention) {
                 Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or_else(bad)?,
                 None if retention.is_empty() => 0,
-                None => value::parse_duration_ns(retention).ok_or_else(bad)?,
+                None => {
+                    value::parse_duration_ns(converted.as_deref().unwrap_or(retention)).ok_or_else(bad)?
+                }
             };
             match ns {
                 0 => Ok(AutoCompaction::Off),

@@ -1,31 +1,70 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Advice for a value with a unit that its flag does not take, such as `8GB` or `1d`.
+//! Values with a unit that etcd does not take, such as `8GB` or `1d`.
 //!
-//! Owns      the units that people write, and the form that works instead.
-//! Never     accepts such a value: etcd refuses it too, and a configuration must also work on the way back.
+//! Owns      which flags count bytes or time, the form of such a value for etcd, and the advice for a wrong one.
+//! Holds     the log names that form, because a configuration must also work on the way back to etcd.
+//! Never     changes a value that etcd reads.
 
 use super::flags::{Flag, Kind};
-use crate::value;
+use cairn_syntax::{
+    TimeUnits, format_duration, parse_duration_ns, parse_int, parse_periods, parse_size, parse_time_ns,
+    parse_uint,
+};
+use std::time::Duration;
 
-const BYTES: [(&str, u32); 4] = [("k", 1), ("m", 2), ("g", 3), ("t", 4)];
-const HOURS: [(&str, f64); 6] =
-    [("d", 24.0), ("day", 24.0), ("days", 24.0), ("w", 168.0), ("week", 168.0), ("weeks", 168.0)];
+const HOURS: [(&str, f64); 5] =
+    [("day", 24.0), ("days", 24.0), ("w", 168.0), ("week", 168.0), ("weeks", 168.0)];
+
+/// What a flag that takes a number counts.
+enum Quantity {
+    Bytes,
+    Periods(Duration),
+    Other,
+}
+
+fn quantity(flag: &Flag) -> Quantity {
+    match flag.name {
+        name if name.ends_with("-bytes") || name == "scrub-rate" => Quantity::Bytes,
+        "heartbeat-interval" | "election-timeout" => Quantity::Periods(Duration::from_millis(1)),
+        "auth-token-ttl" => Quantity::Periods(Duration::from_secs(1)),
+        _ => Quantity::Other,
+    }
+}
+
+/// Returns etcd's form of a value that only Cairn reads, and `None` for any other value.
+pub(super) fn in_etcd_form(flag: &Flag, text: &str) -> Option<String> {
+    match flag.kind {
+        Kind::Duration => days_as_hours(text),
+        Kind::Uint | Kind::Uint32 | Kind::Int if parse_int(text).is_none() && parse_uint(text).is_none() => {
+            let number = match quantity(flag) {
+                Quantity::Bytes => parse_size(text),
+                Quantity::Periods(period) => parse_periods(text, period),
+                Quantity::Other => None,
+            };
+            number.map(|number| number.to_string())
+        }
+        _ => None,
+    }
+}
+
+/// Returns Go's form of a duration with days, and `None` for any other text.
+pub(super) fn days_as_hours(text: &str) -> Option<String> {
+    let ns = parse_time_ns(text, TimeUnits::WithDays).ok().filter(|_| parse_duration_ns(text).is_none())?;
+    let sign = if ns < 0 { "-" } else { "" };
+    Some(format!("{sign}{}", format_duration(Duration::from_nanos(ns.unsigned_abs()))))
+}
 
 /// Returns the advice for a value that the flag cannot read, if the value begins with a number.
 pub(super) fn advice(flag: &Flag, text: &str) -> Option<String> {
-    let (number, unit) = split(text)?;
+    let (_, unit) = split(text)?;
     match flag.kind {
         Kind::Duration => Some(duration_advice(text)),
-        Kind::Uint | Kind::Uint32 | Kind::Int if !unit.is_empty() => Some(match flag.name {
-            name if name.ends_with("-bytes") || name == "scrub-rate" => match unit_bytes(&unit) {
-                Some(bytes) => format!("write it in bytes, as {:.0}", number * bytes),
-                None => "write it in bytes, without a unit".to_owned(),
-            },
-            "heartbeat-interval" | "election-timeout" => match value::parse_duration_ns(text) {
-                Some(ns) => format!("write it in milliseconds, as {}", ns / 1_000_000),
-                None => "write it in milliseconds, without a unit".to_owned(),
-            },
-            _ => "write a whole number without a unit".to_owned(),
+        Kind::Uint | Kind::Uint32 | Kind::Int if !unit.is_empty() => Some(match quantity(flag) {
+            Quantity::Bytes => "write a number of bytes, or a size such as 512MiB or 8GB".to_owned(),
+            Quantity::Periods(period) => {
+                format!("write a multiple of {}, such as 90s", format_duration(period))
+            }
+            Quantity::Other => "write a whole number without a unit".to_owned(),
         }),
         _ => None,
     }
@@ -38,7 +77,7 @@ pub(super) fn duration_advice(text: &str) -> String {
     });
     match hours {
         Some(hours) => format!("write it in hours, as {hours}h"),
-        None => "write a number with the unit ms, s, m or h, such as 90s".to_owned(),
+        None => "write a number with the unit ms, s, m, h or d, such as 90s".to_owned(),
     }
 }
 
@@ -46,11 +85,4 @@ pub(super) fn duration_advice(text: &str) -> String {
 fn split(text: &str) -> Option<(f64, String)> {
     let end = text.find(|c: char| c != '.' && !c.is_ascii_digit()).unwrap_or(text.len());
     Some((text[..end].parse().ok()?, text[end..].trim().to_ascii_lowercase()))
-}
-
-/// Returns the bytes in a unit such as `g`, `gb`, `gi` or `gib`.
-fn unit_bytes(unit: &str) -> Option<f64> {
-    let unit = unit.strip_suffix('b').unwrap_or(unit);
-    let (prefix, base) = unit.strip_suffix('i').map_or((unit, 1000u64), |prefix| (prefix, 1024));
-    BYTES.iter().find(|(known, _)| *known == prefix).map(|(_, power)| base.pow(*power) as f64)
 }

@@ -10,10 +10,11 @@
 
 use crate::{
     failure::{Code, Failure, Outcome},
-    program::stands_in,
+    program::{Program, stands_in},
     suggest::did_you_mean,
     text::quoted,
 };
+use cairn_syntax::{TimeUnits, parse_bool, parse_int, parse_list, parse_periods, parse_size, parse_time_ns};
 use std::{collections::BTreeMap, time::Duration};
 
 /// What a flag takes.
@@ -28,6 +29,14 @@ pub enum Kind {
     Duration,
 }
 
+/// What a flag of [`Kind::Number`] counts. `cairnctl` also takes such a number with a unit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Quantity {
+    Other,
+    Bytes,
+    Seconds,
+}
+
 /// A row in a table of flags.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
@@ -37,11 +46,12 @@ pub struct Flag {
     pub default: &'static str,
     pub help: &'static str,
     own: bool,
+    quantity: Quantity,
 }
 
 impl Flag {
     pub const fn new(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-        Flag { name, short: None, kind, default, help, own: false }
+        Flag { name, short: None, kind, default, help, own: false, quantity: Quantity::Other }
     }
 
     /// Marks a flag that etcd's tools lack.
@@ -60,6 +70,65 @@ impl Flag {
 
     pub const fn short(self, short: char) -> Flag {
         Flag { short: Some(short), ..self }
+    }
+
+    /// Marks a number as bytes.
+    pub const fn in_bytes(self) -> Flag {
+        Flag { quantity: Quantity::Bytes, ..self }
+    }
+
+    /// Marks a number as seconds.
+    pub const fn in_seconds(self) -> Flag {
+        Flag { quantity: Quantity::Seconds, ..self }
+    }
+
+    /// Returns what the help shows for the value of a number.
+    pub fn number_placeholder(&self) -> &'static str {
+        match self.offered_quantity() {
+            Quantity::Other => "=N",
+            Quantity::Bytes => "=SIZE",
+            Quantity::Seconds => "=TIME",
+        }
+    }
+
+    fn offered_quantity(&self) -> Quantity {
+        if stands_in() { Quantity::Other } else { self.quantity }
+    }
+
+    fn parse_number(&self, text: &str) -> Option<i64> {
+        parse_int(text).or_else(|| match self.offered_quantity() {
+            Quantity::Other => None,
+            Quantity::Bytes => parse_size(text)?.try_into().ok(),
+            Quantity::Seconds => parse_time_as_seconds(text),
+        })
+    }
+
+    /// Says in Go's words why the flag cannot take a value. `cairnctl` adds a line with the right form.
+    fn refusal(&self, value: &str) -> Option<String> {
+        let shown = quoted(value.as_bytes());
+        let (cause, advice) = match self.kind {
+            Kind::Switch if parse_bool(value).is_none() => {
+                (format!("strconv.ParseBool: parsing {shown}: invalid syntax"), "")
+            }
+            Kind::Number if self.parse_number(value).is_none() => {
+                let advice = match self.quantity {
+                    Quantity::Other => "",
+                    Quantity::Bytes => "\nWrite a number of bytes, or a size such as 512MiB or 8GB.",
+                    Quantity::Seconds => "\nWrite a number of seconds, or a time such as 90s, 1h30m or 7d.",
+                };
+                (format!("strconv.ParseInt: parsing {shown}: invalid syntax"), advice)
+            }
+            Kind::Duration => match parse_time_ns(value, time_units()) {
+                Err(why) => {
+                    (format!("{why} {shown}"), "\nWrite a number and a unit, such as 90s, 1h30m or 7d.")
+                }
+                // etcdctl treats a negative time as 0. For other flags, such as `--keep-for`, 0 means "for ever".
+                Ok(..0) if Program::called() != Program::Etcdctl => ("the time is negative".to_owned(), ""),
+                Ok(_) => return None,
+            },
+            _ => return None,
+        };
+        Some(if stands_in() { cause } else { cause + advice })
     }
 }
 
@@ -177,25 +246,14 @@ impl Values {
     }
 
     fn set(&mut self, flag: Flag, value: String) -> Outcome<()> {
-        let wrong = match flag.kind {
-            Kind::Switch => parse_switch(&value).is_none().then_some("strconv.ParseBool: parsing"),
-            Kind::Number => value.parse::<i64>().is_err().then_some("strconv.ParseInt: parsing"),
-            Kind::Duration => parse_duration(&value).is_none().then_some("time: invalid duration"),
-            Kind::Text | Kind::List => None,
-        };
-        if let Some(wrong) = wrong {
-            let syntax = match flag.kind {
-                Kind::Duration if stands_in() => "",
-                Kind::Duration => "\nWrite a number and a unit, such as 90s, 1h30m or 7d.",
-                _ => ": invalid syntax",
-            };
+        if let Some(refusal) = flag.refusal(&value) {
             let shown = quoted(value.as_bytes());
             let name = match flag.short {
                 Some(short) => format!("-{short}, --{}", flag.name),
                 None => format!("--{}", flag.name),
             };
             return Err(Failure::usage(format!(
-                "invalid argument {shown} for {} flag: {wrong} {shown}{syntax}",
+                "invalid argument {shown} for {} flag: {refusal}",
                 quoted(name.as_bytes())
             )));
         }
@@ -263,63 +321,39 @@ impl Values {
         self.given.contains_key(name)
     }
 
+    fn flag(&self, name: &str) -> &Flag {
+        self.known.iter().find(|flag| flag.name == name).expect("the command has this flag")
+    }
+
     pub fn text(&self, name: &str) -> &str {
-        let flag = || self.known.iter().find(|flag| flag.name == name).expect("the command has this flag");
-        self.given.get(name).map_or_else(|| flag().default, String::as_str)
+        self.given.get(name).map_or_else(|| self.flag(name).default, String::as_str)
     }
 
     pub fn switch(&self, name: &str) -> bool {
-        parse_switch(self.text(name)).unwrap_or_default()
+        parse_bool(self.text(name)).unwrap_or_default()
     }
 
     pub fn number(&self, name: &str) -> i64 {
-        self.text(name).parse().unwrap_or_default()
+        self.flag(name).parse_number(self.text(name)).unwrap_or_default()
     }
 
     pub fn duration(&self, name: &str) -> Duration {
-        parse_duration(self.text(name)).unwrap_or_default()
+        let ns = parse_time_ns(self.text(name), time_units()).unwrap_or_default();
+        Duration::from_nanos(ns.max(0).unsigned_abs())
     }
 
     pub fn list(&self, name: &str) -> Vec<String> {
-        let text = self.text(name);
-        text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
+        parse_list(self.text(name))
     }
 }
 
-fn parse_switch(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
+fn time_units() -> TimeUnits {
+    if stands_in() { TimeUnits::Go } else { TimeUnits::WithDays }
 }
 
-/// A duration as Go writes it: numbers with units, `1m30s`, `1.5h`, `200ms`. `cairnctl` also takes days: `7d`.
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let (mut rest, mut sum) = (text, 0.0);
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, after) = rest.split_at(digits);
-        let unit = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit);
-        let seconds = match unit {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            "d" if !stands_in() => 24.0 * 3600.0,
-            _ => return None,
-        };
-        sum += number.parse::<f64>().ok()? * seconds;
-        rest = after;
-    }
-    // Go counts nanoseconds in 63 bits.
-    (!text.is_empty() && sum < i64::MAX as f64 / 1e9).then(|| Duration::from_secs_f64(sum))
+/// Reads a time such as `7d` where etcd's tools take only a number of seconds. Under their names it reads nothing.
+pub fn parse_time_as_seconds(text: &str) -> Option<i64> {
+    parse_periods(text, Duration::from_secs(1)).filter(|_| !stands_in())?.try_into().ok()
 }
 
 #[cfg(test)]
@@ -371,7 +405,7 @@ mod tests {
             ),
             (
                 "--dial-timeout=5",
-                "invalid argument \"5\" for \"--dial-timeout\" flag: time: invalid duration \"5\"\n\
+                "invalid argument \"5\" for \"--dial-timeout\" flag: time: missing unit in duration \"5\"\n\
                  Write a number and a unit, such as 90s, 1h30m or 7d.",
             ),
         ] {

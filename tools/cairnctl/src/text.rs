@@ -3,7 +3,9 @@
 //!
 //! Owns      Go's quoting, SI sizes and durations (CV-6, OF-3, OF-4).
 
-use std::{fmt::Write as _, time::Duration};
+use std::fmt::Write as _;
+
+pub use cairn_syntax::format_duration as duration;
 
 /// Go's `%q`.
 pub fn quoted(bytes: &[u8]) -> String {
@@ -123,35 +125,10 @@ pub fn size(bytes: u64) -> String {
     if value < 10.0 { format!("{value:.1} {}", UNITS[unit]) } else { format!("{value:.0} {}", UNITS[unit]) }
 }
 
-/// A duration as Go prints it: `1.234567ms`, `1m2.5s`.
-pub fn duration(time: Duration) -> String {
-    let trimmed = |value: u128, scale: u128, unit: &str| {
-        let (whole, part) = (value / scale, value % scale);
-        let digits = scale.ilog10() as usize;
-        let part = if digits == 0 { String::new() } else { format!("{part:0digits$}") };
-        let part = part.trim_end_matches('0');
-        if part.is_empty() { format!("{whole}{unit}") } else { format!("{whole}.{part}{unit}") }
-    };
-    match time.as_nanos() {
-        0 => "0s".to_owned(),
-        ns @ ..1_000 => format!("{ns}ns"),
-        ns @ ..1_000_000 => trimmed(ns, 1_000, "µs"),
-        ns @ ..1_000_000_000 => trimmed(ns, 1_000_000, "ms"),
-        ns => {
-            let minutes = ns / 60_000_000_000;
-            let seconds = trimmed(ns % 60_000_000_000, 1_000_000_000, "s");
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => seconds,
-                (0, minutes) => format!("{minutes}m{seconds}"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn a_quoted_text_comes_back() {

@@ -276,15 +276,10 @@ pub struct Bench {
 
 /// Parses a number of bytes above zero.
 fn bytes(text: &str) -> Result<u64, String> {
-    let (digits, unit) = match text.strip_suffix(['K', 'M', 'G']) {
-        Some(digits) => (digits, text.as_bytes()[digits.len()]),
-        None => (text, b' '),
-    };
-    let shift = [(b'K', 10), (b'M', 20), (b'G', 30)].iter().find(|(name, _)| *name == unit);
-    let number: u64 =
-        digits.parse().map_err(|_| "expected a number such as 4096, 64K, 10M or 1G".to_owned())?;
-    let bytes = number.checked_mul(1 << shift.map_or(0, |(_, shift)| *shift));
-    bytes.filter(|bytes| *bytes > 0).ok_or_else(|| "expected a number above zero and below 2^64".to_owned())
+    let bytes = cairn_syntax::parse_size(text).filter(|bytes| *bytes > 0);
+    bytes.ok_or_else(|| {
+        "expected a size above zero and below 2^64, such as 4096, 64K, 10MB or 1GiB".to_owned()
+    })
 }
 
 /// The store to repair, and the directory for the repaired copy.

@@ -55,7 +55,7 @@ fn a_rate_is_kept() {
     let scrub = &json(&engine(temp.path(), &["scrub", "--json", "store", "--rate", "1M"]).with(0))[0];
     let bytes = scrub["pages"].as_u64().expect("a number") * PAGE;
     assert!(begin.elapsed().as_secs_f64() >= bytes as f64 / f64::from(1 << 20));
-    for wrong in ["0", "x", "1T", "", "99999999999G"] {
+    for wrong in ["0", "x", "1X", "", "99999999999G"] {
         assert_eq!(engine(temp.path(), &["scrub", "store", "--rate", wrong]).code, 64, "{wrong}");
     }
 }
