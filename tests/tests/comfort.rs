@@ -215,3 +215,16 @@ async fn a_terminal_gets_names_and_lines_of_80_columns() {
     }
     assert!(typed(&server, "cairnctl history large").len() > 1_000_000, "a pipe gets every value");
 }
+
+#[tokio::test]
+async fn a_new_file_takes_neither_the_mode_nor_the_target_of_what_had_its_temporary_name() {
+    let server = Server::start(Program::cairn()).await;
+    let script = "mkdir ~; cd; umask 022; export ETCDCTL_ENDPOINTS=localhost:2379
+        echo old | tee other >a.part; chmod 666 other a.part; ln -s other b.part; ln other c.part; mkfifo d.part
+        ln -s other metrics.part
+        for file in a b c d; do cairnctl snapshot save $file &>/dev/null; done
+        cairnctl backup backups --metrics-file=metrics &>/dev/null
+        cairnctl ctx set local &>/dev/null
+        stat -c '%n %a' a b c d metrics .config/cairn; cat other; find . -name '*.part'";
+    assert_eq!(typed(&server, script), "a 600\nb 600\nc 600\nd 600\nmetrics 644\n.config/cairn 700\nold\n");
+}

@@ -15,7 +15,9 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -48,12 +50,12 @@ impl Contexts {
         })
     }
 
-    /// Replaces the file in one step. Only its owner may read it.
+    /// Replaces the file in one step. Only its owner may read it, or enter a directory that is made for it.
     pub fn store(&self) -> Outcome {
         let file =
             std::path::absolute(file().ok_or_else(|| Failure::error("set HOME or CAIRNCTL_CONTEXTS"))?)?;
         let write = |dir: &Path| -> io::Result<()> {
-            fs::create_dir_all(dir)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
             let new = tempfile::NamedTempFile::new_in(dir)?;
             fs::write(&new, serde_json::to_string_pretty(self)? + "\n")?;
             new.as_file().sync_all()?;

@@ -7,7 +7,8 @@
 
 mod part;
 
-pub use part::{Part, dir_of, guarded};
+pub use cairn_engine_tool::new_file::parent_of as dir_of;
+pub use part::{Part, guarded};
 
 use crate::{
     connect::{Client, PATIENCE},

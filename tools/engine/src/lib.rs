@@ -14,6 +14,7 @@ mod copy;
 mod interrupt;
 mod kind;
 mod load;
+pub mod new_file;
 mod outcome;
 mod output;
 mod partial;

@@ -22,8 +22,8 @@ use cairn_engine::wal::WalOptions;
 
 use crate::commands::vfs;
 use crate::interrupt::{self, Stage};
+use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome};
-use crate::partial::parent_of;
 use crate::shell;
 
 /// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the log does,

@@ -1,25 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A file that is written under another name, and the end of a command that is interrupted meanwhile.
 //!
-//! Owns      `FILE.part`, its lock, and the last line of a guarded command that fails.
+//! Owns      `FILE.part`, and the last line of a guarded command that fails.
 //! Holds     1. a file has its name once it is whole and durable, and not before;
-//!           2. one command at a time writes a part. It takes over what a killed command has left;
+//!           2. one command at a time writes a part. It replaces what a killed command has left;
 //!           3. after a failure, SIGINT or SIGTERM, a guarded command leaves no part.
 //! Never     knows what the file contains.
 
-use super::failed;
+use super::{dir_of, failed};
 use crate::{
     failure::{Code, Failure, Outcome},
     program::stands_in,
 };
+use cairn_engine_tool::new_file::{self, CreateError, Leftover, PRIVATE_MODE};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     iterator::Signals,
 };
 use std::{
-    fs::{self, File, OpenOptions, TryLockError},
+    fs::{self, File},
     io::{self, IsTerminal as _, Write as _},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
@@ -71,22 +72,14 @@ impl Part {
 
     pub fn begin(to: &Path) -> Outcome<Part> {
         let (path, mut stage) = (Part::path_of(to), stage());
-        let cannot_open = |error: io::Error| failed(&format!("could not open {}", path.display()), &error);
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let file = options.open(&path).map_err(cannot_open)?;
-        let is_ours = match file.try_lock() {
-            // Another command may have renamed the file between the opening and the lock.
-            Ok(()) => is_same_file(file.metadata(), &path),
-            Err(TryLockError::WouldBlock) => false,
-            // Some network file systems have no locks. One command at a time works there too.
-            Err(TryLockError::Error(_)) => true,
-        };
-        if !is_ours {
-            let why = format!("another command writes {}: wait for its end, and {RUN_AGAIN}", path.display());
-            return Err(Failure::new(Code::Interrupted, why));
-        }
-        file.set_len(0).map_err(cannot_open)?;
+        let file = new_file::create(&path, PRIVATE_MODE, Leftover::Any).map_err(|error| match error {
+            CreateError::Busy => {
+                let why =
+                    format!("another command writes {}: wait for its end, and {RUN_AGAIN}", path.display());
+                Failure::new(Code::Interrupted, why)
+            }
+            error => failed(&format!("could not open {}", path.display()), &error),
+        })?;
         *stage = Stage::Writing(path.clone());
         Ok(Part { path, file, named: false })
     }
@@ -94,7 +87,7 @@ impl Part {
     pub fn finish(mut self, to: &Path) -> Outcome {
         self.file.sync_all().map_err(|error| failed("could not fsync snapshot", &error))?;
         let mut stage = stage();
-        fs::rename(&self.path, to).map_err(|error| {
+        new_file::rename(&self.file, &self.path, to).map_err(|error| {
             failed(&format!("could not rename {} to {}", self.path.display(), to.display()), &error)
         })?;
         (self.named, *stage) = (true, Stage::Named(to.to_owned()));
@@ -108,16 +101,10 @@ impl Drop for Part {
     fn drop(&mut self) {
         if !self.named {
             let mut stage = stage();
-            // The caller reports the failure that led here.
-            fs::remove_file(&self.path).ok();
+            new_file::discard(&self.file, &self.path);
             *stage = Stage::NoFile;
         }
     }
-}
-
-/// Returns the directory that a file is in.
-pub fn dir_of(file: &Path) -> &Path {
-    file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn is_same_file(file: io::Result<fs::Metadata>, path: &Path) -> bool {
@@ -148,7 +135,7 @@ fn exit_on_signal(unfinished: String) -> io::Result<()> {
         // Both locks are held to the end, so the work can neither name its file nor print a later line.
         let (stage, mut stderr) = (stage(), io::stderr().lock());
         if let Stage::Writing(path) = &*stage {
-            // The next run takes over a part that stays.
+            // The next run replaces a part that stays.
             fs::remove_file(path).ok();
         }
         let erase_progress = if stderr.is_terminal() { "\r\x1b[K" } else { "" };

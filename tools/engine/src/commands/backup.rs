@@ -23,9 +23,10 @@ use super::{CheckpointReport, PAGE};
 use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::interrupt::{self, Stage};
+use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome, Verdict};
 use crate::output::{Facts, Output};
-use crate::partial::{PartialFile, parent_of};
+use crate::partial::PartialFile;
 use crate::place::Place;
 use crate::progress::{Progress, Unit};
 

@@ -175,6 +175,10 @@ fn the_half_file_of_a_killed_command_is_refused_and_then_replaced() {
         let refusal = || engine(dir, &[command, "store", command]).err;
         fs::write(dir.join(&half), "somebody's notes").expect("writes");
         assert!(refusal().contains("is in the way"), "{command}");
+        fs::remove_file(dir.join(&half)).expect("removes");
+        std::os::unix::fs::symlink("elsewhere", dir.join(&half)).expect("links");
+        assert!(refusal().contains("is in the way") && !dir.join("elsewhere").exists(), "{command}");
+        fs::remove_file(dir.join(&half)).expect("removes");
 
         fs::write(dir.join(&half), &bytes[..bytes.len() - 2]).expect("writes");
         engine(dir, &[reader, &half, "made"]).with(1);

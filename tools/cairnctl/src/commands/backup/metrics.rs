@@ -7,10 +7,12 @@
 
 use super::shelf::Backup;
 use crate::failure::{Failure, Outcome};
+use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
 use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use std::{
-    fs, io,
+    io::{self, Write as _},
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -59,9 +61,10 @@ impl Metrics {
 
     /// Replaces the file in one step.
     pub fn write(&self, file: &str) -> io::Result<()> {
-        let part = format!("{file}.part");
-        fs::write(&part, self.text())?;
-        fs::rename(part, file)
+        let part = PathBuf::from(format!("{file}.part"));
+        let mut new = new_file::create(&part, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
+        new.write_all(self.text().as_bytes())?;
+        new_file::rename(&new, &part, Path::new(file))
     }
 
     fn response(&self, path: &str) -> hyper::http::Result<Response<String>> {
