@@ -60,7 +60,9 @@ async fn the_page_holds_for_cairn_and_for_etcd_and_a_history_begins_at_the_compa
 async fn bash_completes_commands_flags_contexts_and_harmless_keys() {
     let server = after_the_page(Program::cairn()).await;
     typed(&server, "cairnctl put '/app/$(true)' 1; for n in {1..210}; do cairnctl put /app/a:b/$n 1; done");
+    typed(&server, "cairnctl put -- --from-key 1");
     for (line, wanted) in [
+        ("del ", "/ k"),
         ("member re", "remove replace"),
         ("get --tr", "--tree"),
         ("--context ", "local"),
@@ -227,4 +229,23 @@ async fn a_new_file_takes_neither_the_mode_nor_the_target_of_what_had_its_tempor
         cairnctl ctx set local &>/dev/null
         stat -c '%n %a' a b c d metrics .config/cairn; cat other; find . -name '*.part'";
     assert_eq!(typed(&server, script), "a 600\nb 600\nc 600\nd 600\nmetrics 644\n.config/cairn 700\nold\n");
+}
+
+#[tokio::test]
+async fn characters_that_a_reader_cannot_see_are_printed_as_escapes() {
+    let server = Server::start(Program::cairn()).await;
+    let (name, escaped) = ("ä\u{202e}\u{9b}\u{e0001}", r"ä\u202e\u009b\U000e0001");
+    let run = |line: &str| typed(&server, &format!("cairnctl --endpoints=localhost:2379 {line}"));
+    run(&format!("put {name} {name}"));
+    run(&format!("role add {name}"));
+    let history = format!("history {name}");
+    for line in
+        ["get '' --prefix --tree", "get '' --prefix -w fields", "diff 1 0", &history, "role list -w yaml"]
+    {
+        let said = run(line);
+        assert!(
+            said.contains(escaped) && said.replace('ä', "").chars().all(|c| !name.contains(c)),
+            "{line}: {said:?}"
+        );
+    }
 }

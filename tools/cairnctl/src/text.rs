@@ -3,11 +3,13 @@
 //!
 //! Owns      Go's quoting, SI sizes and durations (CV-6, OF-3, OF-4).
 
+use cairn_engine_tool::bytes::is_hidden;
 use std::fmt::Write as _;
+use yaml_rust2::Yaml;
 
 pub use cairn_syntax::format_duration as duration;
 
-/// Go's `%q`.
+/// Go's `%q`. It escapes every character that a terminal may obey or a reader cannot see.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
@@ -26,7 +28,8 @@ pub fn quoted(bytes: &[u8]) -> String {
                 c if (c as u32) < 0x20 || c as u32 == 0x7f => {
                     write!(out, "\\x{:02x}", c as u32).expect("memory")
                 }
-                c if c.is_control() => write!(out, "\\u{:04x}", c as u32).expect("memory"),
+                '\u{10000}'.. if is_hidden(c) => write!(out, "\\U{:08x}", c as u32).expect("memory"),
+                c if is_hidden(c) => write!(out, "\\u{:04x}", c as u32).expect("memory"),
                 c => out.push(c),
             }
         }
@@ -36,6 +39,19 @@ pub fn quoted(bytes: &[u8]) -> String {
     }
     out.push('"');
     out
+}
+
+/// Quotes the texts with hidden characters in a document. YAML has all of Go's escapes.
+pub fn visible_yaml(node: Yaml) -> Yaml {
+    match node {
+        // The emitter escapes only ASCII, and writes the text of a `Real` as it is.
+        Yaml::String(text) if text.contains(is_hidden) => Yaml::Real(quoted(text.as_bytes())),
+        Yaml::Array(items) => Yaml::Array(items.into_iter().map(visible_yaml).collect()),
+        Yaml::Hash(pairs) => Yaml::Hash(
+            pairs.into_iter().map(|(key, value)| (visible_yaml(key), visible_yaml(value))).collect(),
+        ),
+        other => other,
+    }
 }
 
 /// Reads a text in Go's double quotes; `None` if it is none.

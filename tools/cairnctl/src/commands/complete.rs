@@ -2,7 +2,8 @@
 //! `completion`: lets a shell complete commands, flags, contexts, and the keys of the cluster.
 //!
 //! Owns      the scripts, and the hidden command that they call with the line up to the cursor.
-//! Holds     a completion ends within [`PATIENCE`], and offers only keys that need no quotes in a shell.
+//! Holds     a completion ends within [`PATIENCE`], and offers only keys that need no quotes in a shell,
+//!           and that no command takes for a flag.
 //! Never     asks for a password, or prints an error.
 
 use super::{Call, Command, Found, Run, end_of_prefix, global, settings};
@@ -128,5 +129,7 @@ async fn keys(mut values: Values, begun: &str) -> Outcome<Vec<String>> {
         let Some(last) = answer.kvs.last().filter(|_| answer.more) else { break };
         from = cut(&last.key).map_or_else(|| [&last.key[..], &[0]].concat(), |prefix| end_of_prefix(&prefix));
     }
+    // A key such as `--from-key` would become a flag of the command.
+    found.retain(|key| !key.starts_with(b"-"));
     Ok(found.into_iter().filter_map(|key| String::from_utf8(key).ok()).collect())
 }
