@@ -7,12 +7,14 @@
 pub mod dist;
 pub mod full;
 pub mod parts;
+mod prefetch;
 mod programs;
 pub mod rules;
 pub mod runner;
 pub mod sabotage;
 pub mod sources;
 pub mod supply;
+mod timings;
 
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 //! `cargo xtask test`: runs every check of the repository, and prints one line that sums them up.
 //!
 //! Owns      the list of parts, and when each runs. Tests of servers mostly wait, so the parts that only compute
-//!           run at the same time with a low priority.
+//!           run at the same time with a low priority, and so does the build of the release daemon.
 //! Holds     1. all parts run, even after one has failed, unless the code does not compile;
 //!           2. the output of each failed test is repeated at the end, where a truncated log still has it;
 //!           3. the scorecard figures that tests print stand together, above the results of the parts;
@@ -11,12 +11,14 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::programs::{Program, Programs};
+use crate::programs::{self, Profile, Program, Programs, Variables};
 use crate::runner::Failure;
 use crate::runner::{self, Ran, Tally, cargo};
-use crate::{Outcome, root, sources, supply};
+use crate::timings::{Timing, Timings};
+use crate::{Outcome, prefetch, root, sources, supply};
 
 struct Part {
     name: &'static str,
@@ -31,11 +33,14 @@ enum Lane {
     /// Before anything is compiled.
     First,
     Foreground,
+    /// Two of these run at a time. Those that keep only one core busy start first.
     Background,
 }
 
 enum Work {
     Check(fn(&Path) -> Outcome<Ran>),
+    /// A check that compiles the code.
+    Cargo(fn(&Path, Profile) -> Outcome<(Ran, Timing)>),
     /// The test programs that [`part_of`] gives to this part.
     Tests,
 }
@@ -48,11 +53,11 @@ const PARTS: &[Part] = &[
     Part { name: "unit",    lane: Lane::Foreground, minutes: 3, work: Work::Tests },
     Part { name: "daemon",  lane: Lane::Foreground, minutes: 4, work: Work::Tests },
     Part { name: "process", lane: Lane::Foreground, minutes: 9, work: Work::Tests },
-    Part { name: "lint",    lane: Lane::Background, minutes: 2, work: Work::Check(lint) },
-    Part { name: "sim",     lane: Lane::Background, minutes: 5, work: Work::Tests },
     Part { name: "fuzz",    lane: Lane::Background, minutes: 2, work: Work::Tests },
-    Part { name: "loom",    lane: Lane::Background, minutes: 1, work: Work::Check(loom) },
-    Part { name: "doc",     lane: Lane::Background, minutes: 0, work: Work::Check(doc) },
+    Part { name: "loom",    lane: Lane::Background, minutes: 1, work: Work::Cargo(loom) },
+    Part { name: "lint",    lane: Lane::Background, minutes: 2, work: Work::Cargo(lint) },
+    Part { name: "sim",     lane: Lane::Background, minutes: 5, work: Work::Tests },
+    Part { name: "doc",     lane: Lane::Background, minutes: 0, work: Work::Cargo(doc) },
 ];
 
 /// The parts of `cargo xtask test quick`.
@@ -87,25 +92,33 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
         let names: Vec<&str> = PARTS.iter().map(|p| p.name).collect();
         return Err(format!("no part {:?}; there are: quick {}", only.unwrap_or_default(), names.join(" ")));
     }
-    let mut run = Run { root: root(), chosen, programs: Programs::default() };
+    let begin = Instant::now();
+    let mut run = Run {
+        root: root(),
+        chosen,
+        profile: if only.is_none() { Profile::Ci } else { Profile::Dev },
+        programs: Programs::default(),
+        daemons: OnceLock::new(),
+        timings: Timings::default(),
+    };
     let mut done = run.lane(Lane::First)?;
     done.extend(run.build()?);
     let (foreground, background) = std::thread::scope(|scope| {
-        let background = scope.spawn(|| {
-            // On Linux this concerns only this thread, and the programs that it starts.
-            rustix::process::setpriority_process(None, NICEST).map_err(|e| format!("setpriority: {e}"))?;
-            run.lane(Lane::Background)
-        });
+        let background = scope.spawn(|| run.background());
         (run.lane(Lane::Foreground), background.join().expect("a part does not panic"))
     });
     done.extend(foreground?.into_iter().chain(background?));
+    println!("==== the slowest steps\n{}", run.timings.table(begin.elapsed()));
     Ok(sum_up(done))
 }
 
 struct Run {
     root: PathBuf,
     chosen: Vec<&'static Part>,
+    profile: Profile,
     programs: Programs,
+    daemons: OnceLock<Outcome<Variables>>,
+    timings: Timings,
 }
 
 impl Run {
@@ -121,8 +134,13 @@ impl Run {
             minutes(Lane::Foreground).max(minutes(Lane::Background))
         );
         let begin = Instant::now();
-        self.programs = Programs::build(&self.root, self.chosen.iter().any(|part| part.name == "process"))?;
+        self.programs = Programs::build(&self.root, self.profile, &self.timings)?;
         Ok(Some(("build", begin.elapsed(), Ran { tally: Tally::one(true), ..Ran::default() })))
+    }
+
+    /// Returns the daemons for the process tests. The first call builds them, and other calls wait for it.
+    fn daemons(&self) -> Outcome<Variables> {
+        self.daemons.get_or_init(|| programs::daemons(&self.root, self.profile, &self.timings)).clone()
     }
 
     /// Runs the chosen parts of one lane, one after the other.
@@ -132,39 +150,80 @@ impl Run {
         let mut done = Vec::new();
         for part in parts() {
             minutes_after -= part.minutes;
-            let begin = Instant::now();
-            let announce = |step: &str| {
-                let left = minutes_after + part.minutes.saturating_sub(begin.elapsed().as_secs() / 60);
-                match lane {
-                    Lane::First => println!("==== {}{step}", part.name),
-                    Lane::Foreground => println!("==== {}{step}; about {} min left", part.name, left.max(1)),
-                    Lane::Background => println!("==== {}{step}, in the background", part.name),
-                }
-            };
-            let ran = match part.work {
-                Work::Check(check) => {
-                    announce("");
-                    check(&self.root)?
-                }
-                Work::Tests => self.tests(part, announce)?,
-            };
-            done.push((part.name, begin.elapsed(), ran));
+            done.push(self.part(part, minutes_after)?);
         }
         Ok(done)
     }
 
-    fn tests(&self, part: &Part, announce: impl Fn(&str)) -> Outcome<Ran> {
-        let tests: Vec<&Program> =
+    /// Builds what the process tests need, and runs the chosen parts of the background, all with a low priority.
+    fn background(&self) -> Outcome<Vec<Done>> {
+        // On Linux this concerns only this thread, and the threads and programs that it starts.
+        rustix::process::setpriority_process(None, NICEST).map_err(|e| format!("setpriority: {e}"))?;
+        let has_process_tests = self.chosen.iter().any(|part| part.name == "process");
+        if has_process_tests {
+            // The foreground waits for the daemons, so no other work competes with their build.
+            self.daemons()?;
+        }
+        let queue = Mutex::new(self.chosen.iter().filter(|part| part.lane == Lane::Background));
+        let next = || queue.lock().expect("nothing panics under this lock").next();
+        let work = || std::iter::from_fn(next).map(|part| self.part(part, 0)).collect::<Outcome<Vec<_>>>();
+        let (first, second) = std::thread::scope(|scope| {
+            let second = scope.spawn(work);
+            if has_process_tests {
+                prefetch::run(&self.root, &self.timings);
+            }
+            (work(), second.join().expect("a part does not panic"))
+        });
+        let mut done: Vec<Done> = first?.into_iter().chain(second?).collect();
+        done.sort_by_key(|(name, ..)| PARTS.iter().position(|part| part.name == *name));
+        Ok(done)
+    }
+
+    /// Runs one part. The parts after it in its lane take `minutes_after`.
+    fn part(&self, part: &Part, minutes_after: u64) -> Outcome<Done> {
+        let daemons = if part.name == "process" { self.daemons()? } else { Variables::new() };
+        let begin = Instant::now();
+        let announce = |step: &str| {
+            let left = minutes_after + part.minutes.saturating_sub(begin.elapsed().as_secs() / 60);
+            match part.lane {
+                Lane::First => println!("==== {}{step}", part.name),
+                Lane::Foreground => println!("==== {}{step}; about {} min left", part.name, left.max(1)),
+                Lane::Background => println!("==== {}{step}, in the background", part.name),
+            }
+        };
+        let ran = match part.work {
+            Work::Check(check) => {
+                announce("");
+                check(&self.root)?
+            }
+            Work::Cargo(check) => {
+                announce("");
+                let (ran, timing) = check(&self.root, self.profile)?;
+                self.timings.record(part.name, timing);
+                ran
+            }
+            Work::Tests => self.tests(part, &daemons, announce)?,
+        };
+        Ok((part.name, begin.elapsed(), ran))
+    }
+
+    fn tests(&self, part: &Part, daemons: &Variables, announce: impl Fn(&str)) -> Outcome<Ran> {
+        let mut tests: Vec<&Program> =
             self.programs.tests.iter().filter(|test| part_of(test) == part.name).collect();
         if tests.is_empty() {
             return Err(format!("the part {} has no tests: see `part_of`", part.name));
         }
-        let run = if part.lane == Lane::Background { runner::tests_in_background } else { runner::tests };
+        tests.sort_by_key(|test| prefetch::USERS.contains(&test.name.as_str()));
+        let run =
+            if part.lane == Lane::Background { runner::tests_in_background } else { runner::timed_tests };
         let mut sum = Ran::default();
         for (test, number) in tests.iter().zip(1..) {
             let name = format!("{} in {}", test.name, test.folder);
             announce(&format!(" {number} of {}: {name}", tests.len()));
-            let mut ran = run(&self.root, self.programs.command(&self.root, test))?;
+            let mut command = self.programs.command(&self.root, test);
+            command.envs(daemons.clone());
+            let (mut ran, timing) = run(&self.root, command)?;
+            self.timings.record(&format!("{}: {name}", part.name), timing);
             if ran.tally.failed > 0 && ran.failures.is_empty() {
                 // The program crashed before it could name a test.
                 ran.failures.push(Failure { name, panicked: Vec::new(), said: VecDeque::new() });
@@ -240,37 +299,27 @@ fn fmt(root: &Path) -> Outcome<Ran> {
 }
 
 /// Runs the examples in comments.
-fn doc(root: &Path) -> Outcome<Ran> {
-    runner::tests_in_background(root, cargo(root, &["test", "--quiet", "--workspace", "--doc"]))
+fn doc(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
+    runner::tests_in_background(root, profile.cargo(root, &["test", "--quiet", "--workspace", "--doc"]))
 }
 
-fn lint(root: &Path) -> Outcome<Ran> {
-    runner::check(cargo(root, &["clippy", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"]))
+fn lint(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
+    let mut command = profile.cargo(root, &["clippy", "--workspace", "--all-targets", "--quiet"]);
+    command.args(["--", "-D", "warnings"]);
+    runner::timed_check(command)
 }
 
 /// Tests the lock-free parts of the engine in every order of events. This needs a build of its own, because its
 /// configuration differs.
-fn loom(root: &Path) -> Outcome<Ran> {
-    let mut command = cargo(
-        root,
-        &[
-            "test",
-            "--quiet",
-            "--package",
-            "cairn-engine",
-            "--lib",
-            "--target-dir",
-            "target/loom",
-            "loom_tests",
-        ],
-    );
-    command.env("RUSTFLAGS", "--cfg loom");
-    let mut ran = runner::tests_in_background(root, command)?;
+fn loom(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
+    let mut command = profile.cargo(root, &["test", "--quiet", "--package=cairn-engine", "--lib"]);
+    command.args(["--target-dir=target/loom", "loom_tests"]).env("RUSTFLAGS", "--cfg loom");
+    let (mut ran, timing) = runner::tests_in_background(root, command)?;
     if ran.tally == Tally::default() {
         println!("no test is called loom_tests");
         ran.tally.failed = 1;
     }
-    Ok(ran)
+    Ok((ran, timing))
 }
 
 /// Builds the release daemon for the process tests.

@@ -1,19 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Builds the programs that `cargo xtask test` runs.
 //!
-//! Owns      the commands that build them, and the list of test programs that Cargo reports.
-//! Holds     every debug build selects the whole workspace. Cargo chooses the features of a dependency by the selected
-//!           packages, so any other selection would compile most dependencies again.
+//! Owns      the commands that build them, their profile, and the list of test programs that Cargo reports.
+//! Holds     1. every build of tests selects the whole workspace. Cargo chooses the features of a dependency by the
+//!              selected packages, so any other selection would compile most dependencies again;
+//!           2. the release daemon has the profile `release` of `Cargo.toml`, whatever the profile of the tests is;
+//!           3. a build of a daemon replaces no program of the tests, so it may run while they do.
 //! Never     runs a test.
 
-use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use serde_json::Value;
 
 use crate::Outcome;
-use crate::runner::{at, cargo};
+use crate::runner::cargo;
+use crate::timings::{self, Timings};
 
 /// The variables through which the process tests take the tools. Without them each test would build its own.
 const TOOLS: [(&str, &str); 3] =
@@ -28,29 +32,62 @@ pub struct Program {
     file: PathBuf,
 }
 
+/// Environment variables that name programs.
+pub type Variables = Vec<(&'static str, PathBuf)>;
+
+/// How a run compiles the tests.
+#[derive(Clone, Copy)]
+pub enum Profile {
+    /// As `cargo test` does, which then finds the work done. A build after a small change is quick.
+    Dev,
+    /// With `.ci/profile.toml`. A build from nothing is quick, and the tests that compute run faster.
+    Ci,
+}
+
+impl Profile {
+    /// Makes a `cargo` command with this profile. `args` must not contain `--`.
+    pub fn cargo(self, root: &Path, args: &[&str]) -> Command {
+        let mut command = cargo(root, args);
+        command.env("CARGO_TARGET_DIR", root.join(self.dir()));
+        if let Profile::Ci = self {
+            command.args(["--release", "--config=.ci/profile.toml"]);
+            // Clippy replaces this variable with its own compiler.
+            command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/rustc"));
+        }
+        command
+    }
+
+    /// Makes a command put its programs into a directory `name` of their own. It still shares all compiled crates.
+    fn set_output(self, command: &mut Command, name: &str) {
+        command.env("CARGO_BUILD_BUILD_DIR", self.dir()).arg(format!("--target-dir={}/{name}", self.dir()));
+    }
+
+    fn dir(self) -> &'static str {
+        match self {
+            Profile::Dev => "target",
+            Profile::Ci => "target/ci",
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct Programs {
     pub tests: Vec<Program>,
-    variables: Vec<(&'static str, PathBuf)>,
+    variables: Variables,
 }
 
 impl Programs {
-    /// Builds all tests and tools. `daemons` adds the release daemon, and the one with failpoints and the next version.
-    pub fn build(root: &Path, daemons: bool) -> Outcome<Programs> {
+    /// Builds all tests and tools.
+    pub fn build(root: &Path, profile: Profile, timings: &Timings) -> Outcome<Programs> {
+        let command = profile.cargo(root, &["build", "--workspace", "--bins", "--tests"]);
+        let mut tests = build(root, "the tests and tools", command, timings)?;
         let mut variables = Vec::new();
-        if daemons {
-            let released = build(root, &["--release", "--package=cairn", "--bin=cairn"])?;
-            variables.push(("CAIRN_BIN", file_of(&released, "cairn")?));
-            variables.push(("CAIRN_NEXT_BIN", next_daemon(root)?));
-        }
-        let mut tests = build(root, &["--workspace", "--bins", "--tests"])?;
         for (variable, name) in TOOLS {
             variables.push((variable, file_of(&tests, name)?));
         }
-        variables.retain(|(variable, _)| std::env::var_os(variable).is_none());
         tests.retain(|program| program.is_test);
         tests.sort_by(|a, b| (&a.folder, &a.name).cmp(&(&b.folder, &b.name)));
-        Ok(Programs { tests, variables })
+        Ok(Programs { tests, variables: unless_set(variables) })
     }
 
     /// Returns the command that runs a test program as `cargo test` would.
@@ -65,28 +102,40 @@ impl Programs {
     }
 }
 
-fn next_daemon(root: &Path) -> Outcome<PathBuf> {
+/// Builds the release daemon, and the one with failpoints and the next version.
+pub fn daemons(root: &Path, profile: Profile, timings: &Timings) -> Outcome<Variables> {
+    let mut release = cargo(root, &["build", "--release", "--package=cairn", "--bin=cairn"]);
+    profile.set_output(&mut release, "daemon");
+    let release = build(root, "the release daemon", release, timings)?;
     // With an example among the targets, the dependencies have the same features as for the tests.
-    let built = build(
-        root,
-        &["--workspace", "--bin=cairn", "--example=store", "--features=cairn/next,cairn/failpoints"],
-    )?;
-    // The build of the tests replaces this file.
-    let file = file_of(&built, "cairn")?;
-    let kept = file.with_file_name("cairn-next");
-    fs::copy(&file, &kept).map_err(|e| at(&kept, &e))?;
-    Ok(kept)
+    let mut next = profile.cargo(root, &["build", "--workspace", "--bin=cairn", "--example=store"]);
+    profile.set_output(next.arg("--features=cairn/next,cairn/failpoints"), "next");
+    let next = build(root, "the daemon with failpoints", next, timings)?;
+    Ok(unless_set(vec![
+        ("CAIRN_BIN", file_of(&release, "cairn")?),
+        ("CAIRN_NEXT_BIN", file_of(&next, "cairn")?),
+    ]))
 }
 
-fn build(root: &Path, targets: &[&str]) -> Outcome<Vec<Program>> {
-    let mut command = cargo(root, &["build", "--message-format=json-render-diagnostics"]);
-    let output =
-        command.args(targets).stderr(Stdio::inherit()).output().map_err(|e| format!("cargo: {e}"))?;
-    if !output.status.success() {
-        return Err(format!("cargo build {} failed", targets.join(" ")));
+/// Leaves out the variables that the user has set.
+fn unless_set(mut variables: Variables) -> Variables {
+    variables.retain(|(variable, _)| std::env::var_os(variable).is_none());
+    variables
+}
+
+fn build(root: &Path, what: &str, mut command: Command, timings: &Timings) -> Outcome<Vec<Program>> {
+    let begin = Instant::now();
+    command.arg("--message-format=json-render-diagnostics").stdout(Stdio::piped());
+    let mut child = command.spawn().map_err(|e| format!("cargo: {e}"))?;
+    let messages = io::read_to_string(child.stdout.take().expect("stdout is piped"));
+    let (status, timing) = timings::wait(child, begin).map_err(|e| format!("cargo: {e}"))?;
+    timings.record(&format!("build: {what}"), timing);
+    if !status.success() {
+        return Err(format!("cargo could not build {what}"));
     }
+    let messages = messages.map_err(|e| format!("the output of cargo: {e}"))?;
     let mut programs = Vec::new();
-    for message in serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>() {
+    for message in serde_json::Deserializer::from_str(&messages).into_iter::<Value>() {
         let message = message.map_err(|e| format!("a message of cargo: {e}"))?;
         if !message["executable"].is_null() {
             programs.push(program(root, &message).ok_or_else(|| format!("cannot read {message}"))?);

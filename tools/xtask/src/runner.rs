@@ -13,8 +13,10 @@ use std::ops::AddAssign;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use crate::Outcome;
+use crate::timings::{self, Timing};
 
 /// A test that cannot run appends a line to this file. libtest counts such a test as passed.
 pub const SKIP_LOG: &str = "CAIRN_SKIP_LOG";
@@ -148,18 +150,30 @@ pub fn cargo(root: &Path, args: &[&str]) -> Command {
 }
 
 /// Runs a command that is one check. It passes if the command succeeds.
-pub fn check(mut command: Command) -> Outcome<Ran> {
-    let status = command.status().map_err(|e| format!("{command:?}: {e}"))?;
-    Ok(Ran { tally: Tally::one(status.success()), ..Ran::default() })
+pub fn check(command: Command) -> Outcome<Ran> {
+    timed_check(command).map(|(ran, _)| ran)
+}
+
+/// Does the same, and returns its time too.
+pub(crate) fn timed_check(mut command: Command) -> Outcome<(Ran, Timing)> {
+    let begin = Instant::now();
+    let ended = command.spawn().and_then(|child| timings::wait(child, begin));
+    let (status, timing) = ended.map_err(|e| format!("{command:?}: {e}"))?;
+    Ok((Ran { tally: Tally::one(status.success()), ..Ran::default() }, timing))
 }
 
 /// Runs a `cargo test` command, shows its output, and counts its tests.
 pub fn tests(root: &Path, command: Command) -> Outcome<Ran> {
+    timed_tests(root, command).map(|(ran, _)| ran)
+}
+
+/// Does the same, and returns its time too.
+pub(crate) fn timed_tests(root: &Path, command: Command) -> Outcome<(Ran, Timing)> {
     count(root, command, |line| println!("{line}"))
 }
 
 /// Does the same, but shows the output in one piece at the end, because another command prints meanwhile.
-pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<Ran> {
+pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<(Ran, Timing)> {
     let mut output = String::new();
     let ran = count(root, command, |line| output.extend([line, "\n"]));
     print!("{output}");
@@ -167,7 +181,8 @@ pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<Ran>
 }
 
 /// Does the same, and passes each line to `show`.
-fn count(root: &Path, mut command: Command, mut show: impl FnMut(&str)) -> Outcome<Ran> {
+fn count(root: &Path, mut command: Command, mut show: impl FnMut(&str)) -> Outcome<(Ran, Timing)> {
+    let begin = Instant::now();
     let skip_log = SkipLog::begin(root)?;
     command.env(SKIP_LOG, &skip_log.path).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|e| format!("{command:?}: {e}"))?;
@@ -186,7 +201,7 @@ fn count(root: &Path, mut command: Command, mut show: impl FnMut(&str)) -> Outco
             ran.sabotage.push(hunt.to_owned());
         }
     }
-    let status = child.wait().map_err(|e| format!("{command:?}: {e}"))?;
+    let (status, timing) = timings::wait(child, begin).map_err(|e| format!("{command:?}: {e}"))?;
     if !status.success() && ran.tally.failed == 0 {
         ran.tally.failed = 1;
     }
@@ -195,7 +210,7 @@ fn count(root: &Path, mut command: Command, mut show: impl FnMut(&str)) -> Outco
     let skipped = ran.skips.len() as u64;
     ran.tally.passed = ran.tally.passed.saturating_sub(skipped);
     ran.tally.skipped += skipped;
-    Ok(ran)
+    Ok((ran, timing))
 }
 
 struct SkipLog {
@@ -247,7 +262,7 @@ mod tests {
             "-c",
             "echo 'test result: ok. 2 passed; 0 failed; 0 ignored'; echo 'score: x 1 2 miss'; exit 1",
         ]);
-        let ran = count(&dir, command, |_| ()).expect("sh runs");
+        let (ran, _) = count(&dir, command, |_| ()).expect("sh runs");
         fs::remove_dir_all(&dir).expect("the test made it");
         assert_eq!(ran.tally, Tally { passed: 2, failed: 1, skipped: 0 });
         assert_eq!(ran.scores, ["x 1 2 miss"]);
@@ -260,7 +275,7 @@ mod tests {
         let script =
             format!("echo no etcd >> \"${SKIP_LOG}\"; echo 'test result: ok. 2 passed; 0 failed; 0 ignored'");
         command.args(["-c", &script]);
-        let ran = count(&dir, command, |_| ()).expect("sh runs");
+        let (ran, _) = count(&dir, command, |_| ()).expect("sh runs");
         fs::remove_dir_all(&dir).expect("the test made it");
         assert_eq!(ran.tally, Tally { passed: 1, failed: 0, skipped: 1 });
         assert_eq!(ran.skips, ["no etcd"]);

@@ -14,15 +14,29 @@ use crate::{Outcome, root};
 const CARGO_DEB: &str = "cargo-deb@3.6.2";
 
 pub fn cargo_deb() -> Outcome<PathBuf> {
-    let home = root().join("target").join(CARGO_DEB);
-    let program = home.join("bin/cargo-deb");
-    if !program.exists() {
-        // The system's gzip does the heavy work, so the quickest build is enough.
-        let mut install =
-            cargo(&root(), &["install", "--locked", "--debug", "--no-default-features", CARGO_DEB, "--root"]);
-        output(install.arg(home).env("CARGO_PROFILE_DEV_DEBUG", "false"))?;
+    if let Some(mut install) = cargo_deb_install() {
+        output(&mut install)?;
     }
-    Ok(program)
+    Ok(cargo_deb_home().join("bin/cargo-deb"))
+}
+
+/// Returns the command that installs `cargo deb`, unless it is installed.
+pub fn cargo_deb_install() -> Option<Command> {
+    let home = cargo_deb_home();
+    if home.join("bin/cargo-deb").exists() {
+        return None;
+    }
+    // The system's gzip does the heavy work, so the quickest build is enough.
+    let mut install = cargo(
+        &root(),
+        &["install", "--quiet", "--locked", "--debug", "--no-default-features", CARGO_DEB, "--root"],
+    );
+    install.arg(home).env("CARGO_PROFILE_DEV_DEBUG", "false");
+    Some(install)
+}
+
+fn cargo_deb_home() -> PathBuf {
+    root().join("target").join(CARGO_DEB)
 }
 
 impl Release {

@@ -16,6 +16,8 @@ use std::process::{Command, Stdio};
 use crate::runner::{at, cargo};
 use crate::{Outcome, root};
 
+pub(crate) use debian::cargo_deb_install;
+
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const PROGRAMS: [&str; 4] = ["cairn", "cairnctl", "engine", "cairn-bench"];
 const PACKAGES: [&str; 4] = ["cairn", "cairnctl", "cairn-engine-tool", "cairn-bench"];
