@@ -5,7 +5,8 @@
 //! Holds     a flag may stand before or after `start`, and a switch takes `=true` or `=false`, as in etcd.
 //! Never     reads a file.
 
-use crate::{config::CONCURRENT_STREAMS_DEFAULT, value};
+use crate::config::CONCURRENT_STREAMS_DEFAULT;
+use cairn_syntax::{TimeUnits, parse_size, parse_time_ns};
 use clap::{
     Arg, ArgAction, Args, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum,
     builder::BoolishValueParser,
@@ -134,10 +135,10 @@ pub struct ToMembers {
     #[arg(long)]
     pub permit_without_stream: bool,
     /// The largest request
-    #[arg(long, value_name = "BYTES", default_value = "1572864")]
+    #[arg(long, value_name = "BYTES", default_value = "1572864", value_parser = size)]
     pub max_send_bytes: std::num::NonZeroUsize,
     /// The largest response
-    #[arg(long, value_name = "BYTES", default_value = "2147483647")]
+    #[arg(long, value_name = "BYTES", default_value = "2147483647", value_parser = size)]
     pub max_recv_bytes: std::num::NonZeroUsize,
 }
 
@@ -206,6 +207,11 @@ pub fn read(arguments: &[String]) -> Result<Command, clap::Error> {
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    let ns = value::parse_duration_ns(text).and_then(|ns| u64::try_from(ns).ok());
+    let ns = parse_time_ns(text, TimeUnits::WithDays).ok().and_then(|ns| u64::try_from(ns).ok());
     ns.map(Duration::from_nanos).ok_or("give a time such as 500ms, 30s or 1m")
+}
+
+fn size(text: &str) -> Result<std::num::NonZeroUsize, &'static str> {
+    let bytes = parse_size(text).and_then(|bytes| usize::try_from(bytes).ok()?.try_into().ok());
+    bytes.ok_or("give a size above zero, such as 4096, 2MiB or 1GB")
 }

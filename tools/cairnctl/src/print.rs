@@ -9,7 +9,7 @@ use crate::{
     flags::Values,
     json::Object,
     program::stands_in,
-    text::{hex_escaped, quoted},
+    text::{hex_escaped, quoted, visible_yaml},
 };
 use cairn_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
 use prost::Message;
@@ -43,7 +43,7 @@ pub fn show_json_as_yaml() {
 fn yaml(json: &str) -> Option<String> {
     let documents = json.starts_with(['{', '[']).then(|| YamlLoader::load_from_str(json).ok())??;
     let mut text = String::new();
-    YamlEmitter::new(&mut text).dump(documents.first()?).ok()?;
+    YamlEmitter::new(&mut text).dump(&visible_yaml(documents.into_iter().next()?)).ok()?;
     Some(text)
 }
 

@@ -63,7 +63,7 @@ fn flags(flags: &[Flag]) -> String {
             Kind::Switch => "",
             Kind::Text => "=TEXT",
             Kind::List => "=LIST",
-            Kind::Number => "=N",
+            Kind::Number => flag.number_placeholder(),
             Kind::Duration => "=TIME",
         };
         format!("  {short}--{}{value}", flag.name)

@@ -21,7 +21,7 @@ use cairn_client::{
 use cairn_proto::etcdserverpb as pb;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub const LOCK: &[Flag] = &[number("ttl", "10", "timeout for session")];
+pub const LOCK: &[Flag] = &[number("ttl", "10", "timeout for session").in_seconds()];
 pub const ELECT: &[Flag] = &[switch("listen", "observation mode").short('l')];
 /// The time to live of a candidate's session, and of a lock's if `--ttl` is not positive.
 const DEFAULT_TTL_S: i64 = 60;

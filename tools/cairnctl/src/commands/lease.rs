@@ -7,7 +7,7 @@ use super::{Call, Command, Run, kv::beside_header};
 use crate::{
     connect::PATIENCE,
     failure::{Code, Failure, Outcome},
-    flags::switch,
+    flags::{parse_time_as_seconds, switch},
     json::{Object, bytes, list},
     print::{self, Fields, Format},
     text::quoted,
@@ -55,10 +55,12 @@ pub const COMMANDS: &[Command] = &[
 
 fn lease_id(call: &Call, command: &str) -> Outcome<i64> {
     match call.arguments.as_slice() {
-        [id] => u64::from_str_radix(id, 16).map(|id| id as i64).map_err(|_| {
-            let why = format!("strconv.ParseInt: parsing {id:?}: invalid syntax");
-            Failure::arguments(format!("bad lease ID arg ({why}), expecting ID in Hex"))
-        }),
+        [id] => i64::from_str_radix(id, 16)
+            .or_else(|_| u64::from_str_radix(id, 16).map(|id| id as i64))
+            .map_err(|_| {
+                let why = format!("strconv.ParseInt: parsing {id:?}: invalid syntax");
+                Failure::arguments(format!("bad lease ID arg ({why}), expecting ID in Hex"))
+            }),
         _ if command == "revoke" => Err(Failure::arguments("lease revoke command needs 1 argument")),
         _ => Err(Failure::arguments(format!("lease {command} command needs lease ID as argument"))),
     }
@@ -68,7 +70,7 @@ async fn grant(call: Call) -> Outcome {
     let [ttl] = call.arguments.as_slice() else {
         return Err(Failure::arguments("lease grant command needs TTL argument"));
     };
-    let ttl = ttl.parse().map_err(|_| {
+    let ttl = ttl.parse().ok().or_else(|| parse_time_as_seconds(ttl)).ok_or_else(|| {
         let shown = quoted(ttl.as_bytes());
         Failure::arguments(format!("bad TTL (strconv.ParseInt: parsing {shown}: invalid syntax)"))
     })?;

@@ -37,7 +37,8 @@ const SKIP_HASH_CHECK: Flag = switch(
     "Ignore snapshot integrity hash value (required if copied from data directory)",
 );
 const MAP_SIZE: Flag =
-    number("initial-memory-map-size", "0", "No effect here, and a warning: a store sizes its own mapping");
+    number("initial-memory-map-size", "0", "No effect here, and a warning: a store sizes its own mapping")
+        .in_bytes();
 
 pub const SNAPSHOT: Command = Command {
     name: "restore",

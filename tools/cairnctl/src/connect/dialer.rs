@@ -9,7 +9,7 @@ use super::tls::Credentials;
 use crate::{failure::Outcome, flags::Values};
 use cairn_client::{Dialer, Endpoint, Event, Io, open_socket};
 use futures_util::future::BoxFuture;
-use rustls::pki_types::ServerName;
+use rustls::{CertificateError, pki_types::ServerName};
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio_rustls::TlsConnector;
 
@@ -57,7 +57,7 @@ impl TlsDialer {
         }
         let name = self.server_name.as_deref().unwrap_or(endpoint.host());
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-        Ok(Box::new(TlsConnector::from(config).connect(name, socket).await?))
+        Ok(Box::new(TlsConnector::from(config).connect(name, socket).await.map_err(in_plain_words)?))
     }
 }
 
@@ -83,6 +83,16 @@ impl Dialer for TlsDialer {
     }
 }
 
+/// rustls prints the reasons of `cairn-tls` in their debug form.
+fn in_plain_words(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(why @ CertificateError::Other(_))) => {
+            io::Error::other(format!("invalid peer certificate: {}", cairn_tls::reason(why)))
+        }
+        _ => error,
+    }
+}
+
 /// Says what to do about a connection that failed for this reason. The first row that fits counts.
 pub fn diagnosis(why: &str) -> Option<&'static str> {
     let steps = [
@@ -94,7 +104,11 @@ pub fn diagnosis(why: &str) -> Option<&'static str> {
         ("alert: ProtocolVersion", "the member speaks neither TLS 1.2 nor 1.3"),
         ("received fatal alert", "the member refuses --cert, perhaps as revoked: see its log"),
         ("UnknownIssuer", "name the server's authority with --cacert"),
+        ("that of its authority", "the server's authority has expired: issue its certificate with a new one"),
+        ("not safe, or not known", "issue the server's certificate again, signed with SHA-256"),
+        ("signed by unknown authority", "the server has signed its own certificate: name it with --cacert"),
         ("BadSignature", "another authority of the same name signed it: check --cacert"),
+        ("not valid for any names", "issue the server's certificate with its hosts: cairn cert issue server"),
         ("not valid for name", "use a name or address that the server's certificate has"),
         ("certificate expired", "renew the server's certificate, or check this machine's clock"),
         ("certificate not valid yet", "check the clocks of this machine and of the issuer"),

@@ -6,6 +6,7 @@
 //! Never     decides which backup goes.
 
 use crate::failure::{Failure, Outcome};
+use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File, TryLockError},
@@ -109,7 +110,8 @@ impl Shelf {
 
     /// Writes a durable note that keeps a backup.
     pub fn hold(&self, name: &str, reason: &str) -> io::Result<()> {
-        let mut note = File::create(self.dir.join(format!("{name}{HOLD_ENDING}")))?;
+        let path = self.dir.join(format!("{name}{HOLD_ENDING}"));
+        let mut note = new_file::create(&path, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
         note.write_all(format!("{reason}\n").as_bytes())?;
         note.sync_all()?;
         self.lock.sync_all()
