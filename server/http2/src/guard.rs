@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Ends a connection that sends too many pings, settings, resets or empty frames.
+//! Ends a connection that sends too many pings, settings or empty frames.
 //!
 //! Owns      the policy for pings, which is grpc-go's for clients (LIMIT-15), and the counts of frames that cost the
 //!           server more than the client (S23).
 //! Holds     a client that is receiving an answer may ping as often as pieces of it arrive.
-//! Never     slows a connection down: `budget` does.
+//! Never     slows a connection down: `budget` and `resets` do. Only the deprecated `Meter` lets it count resets.
 
 use crate::{
     error::{Code, Error},

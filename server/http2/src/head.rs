@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The headers of a request.
 //!
-//! Owns      the rules for a well-formed request (RFC 9113, sections 8.2 and 8.3).
+//! Owns      the rules for a well-formed request (RFC 9113, sections 8.2 and 8.3). A gRPC call follows the looser
+//!           rules of grpc-go: it needs no `:scheme`, its `content-length` is ignored, and of the headers of HTTP/1
+//!           only `connection` is refused.
 //! Holds     no field has a control character other than a tab, so none can forge a line in a log.
 //! Never     parses `:authority`. Clients put paths of sockets and whole lists of members there.
 
@@ -17,14 +19,15 @@ pub struct Head {
     fields: Fields,
     /// The number of pseudo-headers. They come first.
     pseudo: usize,
-    /// The length of the body, if the client has named it.
+    is_grpc_call: bool,
+    /// The length of the body, if the client has named it. `None` for a gRPC call.
     pub content_length: Option<u64>,
 }
 
 impl Head {
     /// Returns `None` if the request is malformed.
     pub(crate) fn new(fields: Fields) -> Option<Head> {
-        let (mut seen, mut pseudo) = ([false; 4], 0);
+        let (mut seen, mut pseudo, mut is_post) = ([false; 4], 0, false);
         for (name, value) in fields.iter().take_while(|(name, _)| name.starts_with(b":")) {
             let place = match name {
                 AUTHORITY => 3,
@@ -37,20 +40,26 @@ impl Head {
             if std::mem::replace(&mut seen[place], true) {
                 return None;
             }
+            is_post |= name == METHOD && value == b"POST";
             pseudo += 1;
         }
+        let is_grpc_call =
+            is_post && fields.iter().any(|(name, value)| name == b"content-type" && is_grpc_type(value));
         let mut content_length = None;
-        for (_, value) in fields.iter().filter(|(name, _)| *name == b"content-length") {
+        for (_, value) in fields.iter().filter(|(name, _)| !is_grpc_call && *name == b"content-length") {
             let length = str::from_utf8(value).ok().filter(|text| !text.starts_with('+'))?.parse().ok()?;
             if *content_length.get_or_insert(length) != length {
                 return None;
             }
         }
-        (seen[..3] == [true; 3] && are_regular(&fields, pseudo)).then_some(Head {
-            fields,
-            pseudo,
-            content_length,
-        })
+        let [has_method, has_path, has_scheme, _] = seen;
+        (has_method && has_path && (has_scheme || is_grpc_call) && are_regular(&fields, pseudo, is_grpc_call))
+            .then_some(Head { fields, pseudo, is_grpc_call, content_length })
+    }
+
+    /// Returns true for a POST with a content type of gRPC.
+    pub fn is_grpc_call(&self) -> bool {
+        self.is_grpc_call
     }
 
     pub fn method(&self) -> &[u8] {
@@ -77,14 +86,17 @@ impl Head {
     }
 }
 
+fn is_grpc_type(content_type: &[u8]) -> bool {
+    matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
+}
+
 /// Returns true if no field has a control character, and HTTP/2 allows those from `first` on as ordinary headers.
-pub(crate) fn are_regular(fields: &Fields, first: usize) -> bool {
+pub(crate) fn are_regular(fields: &Fields, first: usize, is_grpc_call: bool) -> bool {
     every(fields.text(), |byte| !byte.is_ascii_control() | (byte == b'\t'))
         && fields.iter().skip(first).all(|(name, value)| match name {
-            b"" | b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding" | b"upgrade" => {
-                false
-            }
-            b"te" => value.eq_ignore_ascii_case(b"trailers"),
+            b"" | b"connection" => false,
+            b"keep-alive" | b"proxy-connection" | b"transfer-encoding" | b"upgrade" => is_grpc_call,
+            b"te" => is_grpc_call || value.eq_ignore_ascii_case(b"trailers"),
             _ => every(name, |byte| byte.is_ascii_graphic() & !byte.is_ascii_uppercase() & (byte != b':')),
         })
 }

@@ -15,6 +15,7 @@ mod head;
 pub mod hpack;
 pub mod limits;
 mod output;
+mod resets;
 mod window;
 
 pub use connection::{Connection, Event, Next, Patience, StreamMap, Then};

@@ -37,15 +37,18 @@ pub const RESETS_KEPT: usize = 1024;
 /// A client may make the server reset this many streams for its errors (CVE-2025-8671).
 pub const STREAM_ERRORS_MAX: u32 = 1024;
 
-/// The frames below are counted over this time.
+/// The two kinds of frames below are counted over this time.
 pub const COUNT_PERIOD: Duration = Duration::from_secs(10);
 pub const SETTINGS_MAX: u32 = 100;
-/// Streams that a client may reset (CVE-2023-44487). Each DATA frame of an answer allows one more.
+pub const EMPTY_DATA_MAX: u32 = 1_000;
+
+/// Streams that a client may reset in a burst (CVE-2023-44487). Each DATA frame of an answer allows one more.
 pub const RESETS_MAX: u32 = 2_000;
+/// After the burst, the connection is read no faster than this. The budget of a proxy's listener lets as many through.
+pub const RESETS_PER_SECOND: u32 = 4_000;
 /// The reset of an older stream does not count, nor that of one that has had data. Clients cancel thousands of watches
 /// at once, and the deadlines of thousands of calls pass in one election.
 pub const RAPID_RESET: Duration = Duration::from_secs(1);
-pub const EMPTY_DATA_MAX: u32 = 1_000;
 
 /// A client may send this many early pings, as in grpc-go.
 pub const STRIKES_MAX: u32 = 2;

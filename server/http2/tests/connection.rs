@@ -13,6 +13,7 @@ use std::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+const GRPC: (&str, &str) = ("content-type", "application/grpc");
 
 fn ping() -> Vec<u8> {
     frame(PING, 0, 0, &[0; 8])
@@ -159,7 +160,6 @@ fn s23_each_flood_ends_at_its_bound() {
         flood(&mut client, step)
     };
     assert_eq!(after(&[], |_| setting(ENABLE_PUSH, 0)), (100, "too_many_settings"));
-    assert_eq!(after(&[], |id| [request(id, 0, &[]), reset(id)].concat()), (2_000, "too_many_resets"));
     assert_eq!(
         after(&[], |id| [request(id, 0, &[]), window(id, 0)].concat()),
         (1_024, "too_many_internal_resets")
@@ -172,6 +172,74 @@ fn s23_each_flood_ends_at_its_bound() {
         after(&[], |id| frame(HEADERS, END_HEADERS, id, &[0x90; 5_000])),
         (0, "header_list_too_large")
     );
+}
+
+#[test]
+fn s23_rapid_resets_slow_a_connection_down_and_never_end_it() {
+    let seconds = |debts, has_answers: bool| {
+        let begin = Instant::now();
+        let mut client = Client::with(USUAL, debts, begin);
+        client.say(&[setting(INITIAL_WINDOW_SIZE, 1 << 30), window(0, 1 << 30), request(1, 0, &[])].concat());
+        for round in 0..44 {
+            let ids = (0..1_000).map(|n| 2 * (1_000 * round + n) + 3);
+            client.say(&ids.flat_map(|id| [request(id, 0, &[]), reset(id)].concat()).collect::<Vec<_>>());
+            if has_answers {
+                // These four frames pay the whole debt.
+                client.server.send(1, vec![0; 64 << 10].into(), cairn_http2::Then::More, Patience::Endless);
+                client.read();
+            }
+        }
+        (client.now - begin).as_secs()
+    };
+    assert_eq!(seconds(None, false), 10, "a peer has no budget");
+    assert_eq!(seconds(Some(Arc::default()), true), 10);
+    assert_eq!(seconds(Some(Arc::default()), false), 21, "the budget is stricter");
+}
+
+#[test]
+fn a_reset_of_a_stream_without_headers_is_ignored() {
+    let mut client = Client::usual();
+    client.say(&[reset(1), reset(2), reset(7), request(3, 0, &[]), reset(5), reset(1)].concat());
+    assert_eq!(client.seen, [(3, Seen::Head)]);
+    assert_eq!(client.read(), []);
+}
+
+#[test]
+fn after_a_grpc_call_a_connection_forgives_the_frames_that_grpc_go_forgives() {
+    let strays = [frame(DATA, 0, 5, b"x"), frame(DATA, 0, 2, b"x"), window(5, 1), window(0, U31_MAX)];
+    for stray in strays {
+        let mut client = Client::usual();
+        client.say(&request(1, 0, &[]));
+        assert!(client.try_say(&stray).is_err(), "{stray:?}");
+
+        let mut client = Client::usual();
+        client.say(&[request(1, 0, &[GRPC]), stray, window(1, U31_MAX), request(5, 0, &[GRPC])].concat());
+        assert_eq!(client.seen, [(1, Seen::Head), (5, Seen::Head)]);
+        assert_eq!(client.read(), []);
+        client.answer(1, 5, Patience::Endless);
+        assert_eq!(client.numbers(DATA).len(), 1);
+    }
+}
+
+#[test]
+fn a_grpc_call_may_have_the_headers_that_grpc_go_forgives() {
+    let is_served = |fields: &[(&str, &str)]| {
+        let mut client = Client::usual();
+        client.say(&request(1, END_STREAM, fields));
+        client.seen == [(1, Seen::Head), (1, Seen::End)]
+    };
+    for field in [
+        ("te", "gzip"),
+        ("keep-alive", "timeout=5"),
+        ("proxy-connection", "keep-alive"),
+        ("transfer-encoding", "chunked"),
+        ("upgrade", "h2c"),
+        ("content-length", "7"),
+        ("content-length", "-1"),
+    ] {
+        assert_eq!((is_served(&[field, GRPC]), is_served(&[field])), (true, false), "{field:?}");
+    }
+    assert!(!is_served(&[GRPC, ("connection", "close")]));
 }
 
 #[test]
@@ -294,6 +362,8 @@ fn a_client_may_cancel_any_number_of_watches_or_late_calls_at_once() {
             }
         }
         client.now += if are_watches { Duration::ZERO } else { RAPID_RESET };
+        let begin = client.now;
         client.say(&ids.flat_map(reset).collect::<Vec<_>>());
+        assert_eq!(client.now, begin, "nothing was slowed down");
     }
 }

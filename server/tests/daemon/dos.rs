@@ -60,7 +60,7 @@ struct Attack {
     first: fn() -> Vec<u8>,
     /// Makes the n-th step.
     step: fn(u32) -> Vec<u8>,
-    /// True if the server must end the connection, and not only the wrong stream.
+    /// True if the server must end the connection. Otherwise it may slow it down, or end only the wrong stream.
     ends: bool,
 }
 
@@ -82,7 +82,7 @@ const ATTACKS: &[Attack] = &[
             let head = frame(HEADERS, END_HEADERS, stream(n), &call(PUT));
             [head, frame(RST_STREAM, 0, stream(n), &8u32.to_be_bytes())].concat()
         },
-        ends: true,
+        ends: false,
     },
     // CVE-2025-8671: a window update of zero makes the server reset the stream.
     Attack {
@@ -150,6 +150,9 @@ impl Attack {
             ended = out.write_all(&step).await.is_err();
         }
         if !self.ends {
+            // The run lasts until the server has read all of it.
+            drop(out);
+            tokio::time::timeout(HANGS, drain).await.expect("the server reads on").expect("no panic");
             return None;
         }
         let over = ended || tokio::time::timeout(RECOVERY, drain).await.is_ok();
@@ -228,7 +231,7 @@ fn s23_dos_floods_of_frames_end_their_connection_and_nobody_elses() {
     let daemon = Daemon::start(&[]);
     let before = memory_of_calm(&daemon);
     for flood in ATTACKS {
-        let steps = if flood.ends { 200_000 } else { 200 };
+        let steps = if flood.ends { 200_000 } else { 1_000 };
         let runs = async |address: &str| flood.run(address, steps).await;
         // If the daemon does not end the connection, the sink does not either.
         let bytes = |sent: &Option<usize>| sent.unwrap_or(usize::MAX);

@@ -23,6 +23,7 @@ use crate::{
         CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, RESETS_KEPT, STREAM_WINDOW_BYTES, Settings,
     },
     output::Output,
+    resets::ResetLimiter,
     window::Window,
 };
 use bytes::Bytes;
@@ -120,7 +121,10 @@ pub struct Connection {
     now: Instant,
     life: Life,
     guard: Guard,
+    resets: ResetLimiter,
     budget: Option<Budget>,
+    /// True once the client has begun a gRPC call. The connection then forgives the frames that grpc-go forgives.
+    has_grpc: bool,
 
     /// The part of the preface that has not arrived.
     preface: &'static [u8],
@@ -163,7 +167,9 @@ impl Connection {
             now,
             life: Life::new(now),
             guard: Guard::new(settings.pings, now),
+            resets: ResetLimiter::new(now),
             budget: debts.map(|debts| Budget::new(debts, now)),
+            has_grpc: false,
             preface: PREFACE,
             input: Vec::new(),
             is_behind: false,

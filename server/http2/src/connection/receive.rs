@@ -34,6 +34,9 @@ impl Connection {
         if self.output().len() >= OUTPUT_BYTES_MAX {
             return Err(Next::Write);
         }
+        if let Some(time) = self.resets.pause(self.now) {
+            return Err(Next::WaitUntil(time));
+        }
         match self.budget.as_mut().map_or(Allowance::Plenty, |budget| budget.allowance(self.now)) {
             Allowance::Plenty => Ok(PLENTY_UNITS),
             Allowance::Little => Ok(LITTLE_UNITS),
@@ -74,8 +77,10 @@ impl Connection {
         let units = self.units_of_turn().unwrap_or(0.0);
         while self.spent < units {
             let Some((header, frame)) = frame::read(input)? else { return Ok(false) };
-            if !(matches!(frame, Frame::Reset) && self.may_cancel(header.stream)) {
+            if !matches!(frame, Frame::Reset) {
                 self.guard.count(header, self.streams.is_empty(), self.now)?;
+            } else if !self.may_cancel(header.stream) {
+                self.resets.count(self.now);
             }
             self.on_frame(header, frame, events)?;
         }
@@ -107,8 +112,8 @@ impl Connection {
             Frame::Headers(fragment) => return self.on_headers(header, fragment, events),
             Frame::Continuation(_) => return Err(Code::Protocol.because("a CONTINUATION follows no headers")),
             Frame::WindowUpdate(bytes) if id == 0 => self.on_connection_window(bytes)?,
-            Frame::Data(_) | Frame::Reset | Frame::WindowUpdate(_)
-                if id > self.last_stream || id.is_multiple_of(2) =>
+            Frame::Data(_) | Frame::WindowUpdate(_)
+                if !self.has_grpc && (id > self.last_stream || id.is_multiple_of(2)) =>
             {
                 return Err(Code::Protocol.because("a frame names a stream that was never opened"));
             }
@@ -116,6 +121,7 @@ impl Connection {
                 self.charge(Came::Data(bytes.len(), header.has(END_STREAM)));
                 return self.on_data(header, bytes, events);
             }
+            // gRPC's C core resets a call that was cancelled before its headers went out, even its first one.
             Frame::Reset => {
                 if self.close(id).is_some() {
                     events(id, Event::Reset);
@@ -144,7 +150,7 @@ impl Connection {
         if bytes == 0 {
             return Err(Code::Protocol.because("a window update adds nothing"));
         }
-        grow(&mut self.send_window, bytes.into())
+        grow(&mut self.send_window, bytes.into(), self.has_grpc)
     }
 
     fn on_stream_window(&mut self, id: StreamId, bytes: u32, events: Events<'_>) -> Result<(), Error> {
@@ -152,7 +158,7 @@ impl Connection {
         if bytes == 0 {
             return self.reject(id, Code::Protocol, events);
         }
-        if grow(&mut stream.send_window, bytes.into()).is_err() {
+        if grow(&mut stream.send_window, bytes.into(), self.has_grpc).is_err() {
             return self.reject(id, Code::FlowControl, events);
         }
         stream.join(id, &mut self.queue);
@@ -179,7 +185,7 @@ impl Connection {
         if self.first_send_window != window_before {
             let queued = self.queue.len();
             for (&id, stream) in &mut self.streams {
-                grow(&mut stream.send_window, self.first_send_window - window_before)?;
+                grow(&mut stream.send_window, self.first_send_window - window_before, self.has_grpc)?;
                 stream.join(id, &mut self.queue);
             }
             // The order of the map is random, and the same input must give the same output.
@@ -189,7 +195,7 @@ impl Connection {
     }
 }
 
-fn grow(window: &mut i64, bytes: i64) -> Result<(), Error> {
-    *window += bytes;
-    if *window > U31_MAX.into() { Err(OVERFLOW) } else { Ok(()) }
+fn grow(window: &mut i64, bytes: i64, may_overflow: bool) -> Result<(), Error> {
+    *window = window.saturating_add(bytes);
+    if *window > U31_MAX.into() && !may_overflow { Err(OVERFLOW) } else { Ok(()) }
 }

@@ -78,7 +78,9 @@ impl Connection {
         }
         match self.streams.get(&id) {
             Some(stream) if stream.receiving.is_none() => self.reject(id, Code::StreamClosed, events),
-            Some(_) if header.has(END_STREAM) && are_regular(&fields, 0) => self.end_request(id, events),
+            Some(_) if header.has(END_STREAM) && are_regular(&fields, 0, false) => {
+                self.end_request(id, events)
+            }
             Some(_) => self.reject(id, Code::Protocol, events),
             None if self.were_reset.contains(&id) => Ok(()),
             None if id == self.last_stream => Err(Code::StreamClosed.because("headers name a closed stream")),
@@ -114,6 +116,7 @@ impl Connection {
             waits_since: self.now,
         };
         self.head_bytes += head_bytes;
+        self.has_grpc |= head.is_grpc_call();
         self.streams.insert(id, stream);
         events(id, Event::Head(head));
         if ends { self.end_request(id, events) } else { Ok(()) }
@@ -136,7 +139,7 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&id) else {
             self.charge(Came::Other);
             self.output.window_update(0, self.receive_window.free(header.len));
-            if !self.were_reset.contains(&id) {
+            if !self.has_grpc && !self.were_reset.contains(&id) {
                 self.write_reset(id, Code::StreamClosed);
             }
             return Ok(());

@@ -94,7 +94,7 @@ impl Connection {
         self.send_window -= len as i64;
         self.unsent_bytes -= len;
         (self.answer_bytes, self.has_answered) = (self.output().len(), true);
-        self.guard.allow_reset();
+        self.resets.forgive_one(self.now);
         if let Some(budget) = &mut self.budget {
             budget.pay(len);
         }
