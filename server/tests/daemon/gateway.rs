@@ -114,7 +114,7 @@ fn a_stream_ends_with_its_client_and_tells_its_client_of_a_stop() {
         metric_becomes(&daemon, "etcd_debugging_mvcc_watcher_total", 4).await;
         drop(leaving);
         metric_becomes(&daemon, "etcd_debugging_mvcc_watcher_total", 2).await;
-        assert_eq!(heard(&mut socket(&daemon, "/v3/watch", &[], "{").0)["error"]["code"], 3);
+        assert_eq!(heard(&mut socket(&daemon, "/v3/watch", &[], "{]}").0)["error"]["code"], 3);
         assert_eq!(plain.json().await, heard(&mut web));
         quiet_end(daemon);
         for last in [plain.json().await, heard(&mut web)] {
@@ -122,6 +122,41 @@ fn a_stream_ends_with_its_client_and_tells_its_client_of_a_stop() {
         }
         assert!(web.read().expect("a last frame").is_close());
     });
+}
+
+#[test]
+fn a_websocket_message_may_hold_several_requests_or_a_part_of_one() {
+    let daemon = Daemon::start(&[]);
+    let (mut web, _) = socket(&daemon, "/v3/lease/keepalive", &[], "{\"ID\":1}\n{\"ID\":2} {\"ID\"");
+    for part in ["", ":3", "}{\"ID\":4}"] {
+        web.send(part.into()).expect("sent");
+    }
+    for id in ["1", "2", "3", "4"] {
+        assert_eq!(heard(&mut web)["result"]["ID"], id);
+    }
+}
+
+#[test]
+fn a_later_websocket_request_that_is_unreadable_leaves_the_watchers_alone() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let (mut web, _) = socket(&daemon, "/v3/watch", &[], &format!("{WATCH} nonsense {WATCH}"));
+        assert_eq!(heard(&mut web)["result"]["created"], true);
+        web.send(tungstenite::Message::Ping("there?".into())).expect("sent");
+        assert!(web.read().expect("an answer").is_pong());
+        assert_eq!(send(&daemon, "POST /v3/kv/put", &[], KEY).await.status, 200);
+        assert_eq!(heard(&mut web)["result"]["events"][0]["kv"]["key"], "aw==");
+    });
+}
+
+#[test]
+fn a_request_in_many_websocket_messages_has_the_bound_of_one() {
+    let daemon = Daemon::start(&["--max-request-bytes=1024"]);
+    let (mut web, _) = socket(&daemon, "/v3/watch", &[], "{");
+    for _ in 0..2 {
+        web.send(" ".repeat(600 << 10).into()).expect("sent");
+    }
+    assert_eq!(heard(&mut web)["error"]["code"], 8);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The streams of the JSON gateway over WebSocket: one message for each request, and one for each answer.
+//! The streams of the JSON gateway over WebSocket. Each answer is one message. A client's message may hold several
+//! requests, or a part of one.
 //!
 //! Owns      the handshake, the places where a browser can put a token (S26), and the session.
 //! Holds     1. a session runs in its connection's task, so it counts as that connection and ends with the listener;
@@ -14,8 +15,9 @@ use crate::transport::upload::Upload;
 use crate::transport::{body::Body, connection::Connection};
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::{Buf as _, Bytes};
 use cairn_json::{
-    Printer,
+    Printer, Values,
     routes::{self, Route},
 };
 use cairn_proto::methods::Kind;
@@ -118,7 +120,8 @@ impl Session {
 
     /// Runs the call until it or the client ends.
     async fn talk(&mut self, caller: &Caller, route: &'static Route) -> Result<(), Status> {
-        let (requests, mut queue) = mpsc::channel(1);
+        let (sender, mut queue) = mpsc::channel(1);
+        let mut requests = Requests::new(route, request_bytes_max(&caller.front.config), sender);
         let call =
             caller.call(route.method.path, body_of(stream::poll_fn(move |context| queue.poll_recv(context))));
         let answers = stream::once(call).map_ok(|reply| {
@@ -129,15 +132,17 @@ impl Session {
         let mut answers = pin!(answers.try_flatten());
         let (mut printer, mut lines, mut waiting) = (Printer::stream(route.response), String::new(), None);
         loop {
+            if waiting.is_none() {
+                waiting = requests.take()?;
+            }
             tokio::select! {
                 message = self.receive(), if waiting.is_none() => match message? {
                     Message::Close(_) => return Ok(()),
-                    data @ (Message::Text(_) | Message::Binary(_)) => waiting = Some(frame(route, &data.into_data())?),
+                    data @ (Message::Text(_) | Message::Binary(_)) => requests.push(data.into_data()),
                     _ => {}
                 },
-                // A call that takes only one request closes the queue after it.
                 place = requests.reserve(), if waiting.is_some() => {
-                    if let (Ok(place), Some(request)) = (place, waiting.take()) {
+                    if let (Some(place), Some(request)) = (place, waiting.take()) {
                         place.send(Ok(request));
                     }
                 }
@@ -184,6 +189,60 @@ impl Session {
         self.send().await?;
         self.io.shutdown().await?;
         tokio::io::copy(&mut self.io, &mut tokio::io::sink()).await
+    }
+}
+
+/// Finds the requests in the client's messages, and owns the queue to the call.
+struct Requests {
+    route: &'static Route,
+    values: Values,
+    /// The rest of the last message.
+    unread: Bytes,
+    is_first: bool,
+    /// `None` after a request that could not be read.
+    sender: Option<mpsc::Sender<Result<Bytes, Status>>>,
+}
+
+impl Requests {
+    fn new(route: &'static Route, bytes_max: usize, sender: mpsc::Sender<Result<Bytes, Status>>) -> Requests {
+        let values = Values::new(bytes_max);
+        Requests { route, values, unread: Bytes::new(), is_first: true, sender: Some(sender) }
+    }
+
+    /// Adds a message, after [`Requests::take`] has used up the last one.
+    fn push(&mut self, message: Bytes) {
+        // A call with only one request takes an empty message for `{}`, as it takes an empty body.
+        let is_blank = self.route.method.kind != Kind::BidiStream && message.trim_ascii().is_empty();
+        self.unread = if is_blank { Bytes::from_static(b"{}") } else { message };
+    }
+
+    /// Returns the frame of the next request, or `None` if that needs another message.
+    fn take(&mut self) -> Result<Option<Bytes>, Status> {
+        if self.sender.is_none() {
+            self.unread = Bytes::new();
+        }
+        let mut rest = &self.unread[..];
+        let json =
+            self.values.take(&mut rest).map_err(|error| Status::resource_exhausted(error.to_string()))?;
+        self.unread.advance(self.unread.len() - rest.len());
+        let Some(json) = json else {
+            // Even an empty view would keep the memory of the message.
+            self.unread = Bytes::new();
+            return Ok(None);
+        };
+        match (frame(self.route, &json), std::mem::take(&mut self.is_first)) {
+            // As in etcd, a later request that cannot be read ends the requests, and watchers continue.
+            (Err(_), false) => {
+                self.sender = None;
+                Ok(None)
+            }
+            (request, _) => request.map(Some),
+        }
+    }
+
+    /// Waits for a place in the queue. A call that takes only one request closes the queue after it.
+    async fn reserve(&self) -> Option<mpsc::OwnedPermit<Result<Bytes, Status>>> {
+        self.sender.clone()?.reserve_owned().await.ok()
     }
 }
 
