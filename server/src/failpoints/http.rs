@@ -51,8 +51,10 @@ async fn answer_all(listener: TcpListener) {
         // The caller has already disconnected, which is no failure.
         let Ok((stream, _)) = listener.accept().await else { continue };
         let service = service_fn(async |request| Ok::<_, Infallible>(answer(request).await));
-        let connection =
-            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .half_close(true)
+            .serve_connection(TokioIo::new(stream), service);
         let held = failpoints::ends_wait();
         // A caller that is too slow or disconnects gets no answer.
         timeout(PATIENCE, connection).await.ok();

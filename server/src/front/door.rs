@@ -33,8 +33,7 @@ impl Door {
     /// Answers a request of HTTP/2. A gRPC call begins straight from its headers.
     #[inline]
     pub fn answer_http2(&self, head: &Head, upload: Upload) -> impl Future<Output = Reply> + Send + use<> {
-        let way = if self.role.serves_grpc() && head.method() == b"POST" && is_grpc(head.get(b"content-type"))
-        {
+        let way = if self.role.serves_grpc() && head.is_grpc_call() {
             let metadata = head.fields().collect();
             Either::Left((
                 grpc::begin(self.front.clone(), self.remote.clone(), head.path(), &metadata),
@@ -58,15 +57,17 @@ impl Door {
     }
 
     /// Answers any request.
-    pub fn answer(self, request: Request<Upload>) -> BoxFuture<'static, Response<Body>> {
+    pub fn answer(self, mut request: Request<Upload>) -> BoxFuture<'static, Response<Body>> {
         let Door { front, role, remote, connection } = self;
+        let is_grpc = is_grpc(request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes));
+        if !is_grpc {
+            web::decode_path(&front, &mut request);
+        }
         if role == Role::Peer && peers::is_ours(request.uri().path()) {
             Box::pin(
                 async move { answer_peer(&front, &remote.address, connection.is_certified(), request).await },
             )
-        } else if role.serves_grpc()
-            && is_grpc(request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes))
-        {
+        } else if role.serves_grpc() && is_grpc {
             grpc::serve(front, remote, request)
         } else if role == Role::ClientGrpc {
             Box::pin(ready(grpc::not_grpc(&request)))

@@ -1,15 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 //! State that the requests of a connection share with its handshake and its task: whether requests are active,
-//! whether the other end has shown a certificate, and whether the connection was abused.
+//! whether the other end has shown a certificate or has stopped sending, and whether the connection was abused.
 //!
-//! Owns      a counter, three flags, and the work that continues the connection after an upgrade.
+//! Owns      a counter, four flags, and the work that continues the connection after an upgrade.
 //! Never     judges a ping or a flood: `cairn-http2` does.
 
 use futures_util::future::BoxFuture;
 use std::sync::{
     Arc, Mutex,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    atomic::{
+        AtomicBool, AtomicU64,
+        Ordering::{Relaxed, SeqCst},
+    },
 };
+use tokio::sync::Notify;
 
 /// One request in the upper and in the lower half of [`Connection::requests`].
 const BEGUN: u64 = 1 << 32;
@@ -25,6 +29,9 @@ pub struct Connection {
     condemned: AtomicBool,
     /// True if the other end has shown an accepted certificate.
     certified: AtomicBool,
+    /// Set once a client of HTTP/1 has closed its sending side. It may still read, or it may be gone.
+    half_closed: AtomicBool,
+    on_half_close: Notify,
     sequel: Mutex<Option<BoxFuture<'static, ()>>>,
     /// Only the deprecated functions use this.
     answered: AtomicBool,
@@ -69,6 +76,19 @@ impl Connection {
     pub fn answered_with_message(&self) {
         if !self.served.load(Relaxed) {
             self.served.store(true, Relaxed);
+        }
+    }
+
+    pub(super) fn set_half_closed(&self) {
+        self.half_closed.store(true, SeqCst);
+        self.on_half_close.notify_waiters();
+    }
+
+    /// Waits until a client of HTTP/1 has closed its sending side. Work without a time limit must then give up.
+    pub(crate) async fn until_half_closed(&self) {
+        let notified = self.on_half_close.notified();
+        if !self.half_closed.load(SeqCst) {
+            notified.await;
         }
     }
 

@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Serves a connection of HTTP/1.1 with hyper.
 //!
-//! Owns      the time for the head of a request, and the end of the connection when its listener closes.
+//! Owns      the time and the size of the head of a request, and the end of the connection when its listener closes or
+//!           its client stops sending.
 //! Holds     1. a connection ends if a head takes too long (S19). Between requests it may be idle;
-//!           2. no gRPC call reaches a handler. A browser could send one, and gRPC has no check of origin or host.
+//!           2. no gRPC call reaches a handler. A browser could send one, and gRPC has no check of origin or host;
+//!           3. a client that closes its sending side gets its answer, unless it waits too long for it.
 //! Never     parses a request.
 
-use super::{body::Body, connection::Connection, upload::Upload};
+use super::{body::Body, connection::Connection, half_close::SharedStream, upload::Upload};
+use cairn_http2::limits::HEAD_BYTES_MAX;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use http::{Request, Response, StatusCode, header::CONTENT_TYPE};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -37,7 +40,8 @@ pub async fn serve(
     handler: Handler,
     closing: BoxFuture<'static, ()>,
 ) -> io::Result<()> {
-    let io = TokioIo::new(Timed::new(stream, first, connection.clone()));
+    let stream = SharedStream::new(stream, connection.clone());
+    let io = TokioIo::new(Timed::new(stream.clone(), first, connection.clone()));
     let service = service_fn(move |request: Request<Incoming>| {
         let active = connection.begin();
         let response =
@@ -45,16 +49,28 @@ pub async fn serve(
         response.map(|response| Ok::<_, Infallible>(response.map(|body| body.counted(active))))
     });
     // hyper's own limit for a head begins at the end of the previous request, so it would end idle connections.
-    let mut served =
-        pin!(http1::Builder::new().header_read_timeout(None).serve_connection(io, service).with_upgrades());
+    let served = http1::Builder::new()
+        .header_read_timeout(None)
+        .max_header_size(HEAD_BYTES_MAX)
+        .half_close(true)
+        .serve_connection(io, service);
+    let served = async {
+        let mut served = pin!(served.with_upgrades());
+        tokio::select! {
+            result = served.as_mut() => return result,
+            () = closing => served.as_mut().graceful_shutdown(),
+        }
+        served.await
+    };
+    // hyper comes first, so that the stream is watched from the turn in which a request begins.
     tokio::select! {
-        result = served.as_mut() => return result.map_err(io::Error::other),
-        () = closing => served.as_mut().graceful_shutdown(),
+        biased;
+        result = served => result.map_err(io::Error::other),
+        error = stream.until_client_is_gone() => Err(error),
     }
-    served.await.map_err(io::Error::other)
 }
 
-fn is_grpc<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     request.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 

@@ -9,8 +9,10 @@
 pub mod body;
 pub mod buckets;
 pub mod connection;
+mod half_close;
 pub mod http1;
 pub mod http2;
+pub(crate) mod path;
 pub mod protocol;
 pub mod reply;
 pub mod room;

@@ -39,6 +39,7 @@ mod support;
 mod tls;
 #[cfg(feature = "traces")]
 mod traces;
+mod transport;
 mod versions;
 mod volume;
 mod web;

@@ -52,7 +52,7 @@ impl Encoding {
 
     pub(super) fn named(name: Option<&[u8]>) -> Result<Encoding, Status> {
         match name {
-            None | Some(b"identity") => Ok(Encoding::Identity),
+            None | Some(b"" | b"identity") => Ok(Encoding::Identity),
             Some(b"gzip") => Ok(Encoding::Gzip),
             Some(other) => Err(Status::new(
                 UNIMPLEMENTED,

@@ -52,13 +52,12 @@ impl Metadata<'_> {
             .is_some_and(|list| list.split(|&byte| byte == b',').any(|name| name.trim_ascii() == b"gzip"))
     }
 
-    /// Parses `grpc-timeout`: at most eight digits and a unit.
+    /// Parses `grpc-timeout`: at most eight digits and a unit. An empty one is absent, as in etcd under TLS.
     pub fn timeout(&self) -> Result<Option<Duration>, Status> {
-        let Some(value) = self.timeout else {
+        let Some((unit, digits)) = self.timeout.and_then(<[u8]>::split_last) else {
             return Ok(None);
         };
         let malformed = || Status::new(INTERNAL, "malformed grpc-timeout");
-        let (unit, digits) = value.split_last().ok_or_else(malformed)?;
         if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
             return Err(malformed());
         }
@@ -85,7 +84,8 @@ mod tests {
         assert_eq!(Metadata::default().timeout(), Ok(None));
         assert_eq!(timeout("7S"), Ok(Some(Duration::from_secs(7))));
         assert_eq!(timeout("99999999m"), Ok(Some(Duration::from_millis(99_999_999))));
-        for text in ["", "S", "1", "1x", "-1S", "123456789n"] {
+        assert_eq!(timeout(""), Ok(None));
+        for text in ["S", "1", "1x", "-1S", "123456789n"] {
             assert!(timeout(text).is_err(), "{text}");
         }
     }

@@ -9,7 +9,7 @@ use super::{add_cors, check_host, error, gateway, host_of, inner::Caller, level,
 use crate::transport::upload::Upload;
 use crate::{
     front::{Front, Remote},
-    transport::{body::Body, connection::Connection, taking::waits_for_client},
+    transport::{body::Body, connection::Connection, path::cleaned, taking::waits_for_client},
 };
 use http::{Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl Api {
             _ if request.method() == Method::OPTIONS => None,
             level::PATH => Some(Api::Level),
             path if front.config.gateway && cairn_json::routes::below_version(path).is_some() => {
-                Some(Api::Gateway)
+                cleaned(path).is_none().then_some(Api::Gateway)
             }
             path => plain::key_in(front, path).map(|_| Api::Plain),
         }
@@ -53,7 +53,7 @@ impl Api {
             return refused;
         }
         let origin = request.headers().get(header::ORIGIN).cloned();
-        let caller = Caller::new(front.clone(), remote.clone(), request.headers());
+        let caller = Caller::new(front.clone(), remote.clone(), connection.clone(), request.headers());
         let mut response = match self {
             Api::Gateway if socket::is_asked(&request) => socket::accept(caller, &connection, request),
             Api::Gateway => gateway::serve(&caller, request).await,

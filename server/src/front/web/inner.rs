@@ -4,12 +4,13 @@
 //! Owns      the headers that reach the call, and the reading of its frames and its status.
 //! Holds     1. the call takes the same way as one from the network: same rights, limits and metrics;
 //!           2. only a token names its user, never a certificate (AU-32, S03);
-//!           3. text that is made from an answer keeps that answer's share of the room until it is sent.
+//!           3. text that is made from an answer keeps that answer's share of the room until it is sent;
+//!           4. a call without a time limit ends when its client stops sending, because that client may be gone.
 //! Never     opens a connection.
 
 use crate::{
     front::{Front, Remote, grpc},
-    transport::body::Body,
+    transport::{body::Body, connection::Connection},
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 use cairn_json::HEAD_BYTES;
@@ -34,10 +35,19 @@ const METADATA: [(&str, &str); 8] = [
     ("traceparent", "traceparent"),
 ];
 
+/// The calls that wait for other clients, without a time limit.
+const OPEN_ENDED: [&str; 4] = [
+    "/etcdserverpb.Watch/Watch",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+    "/v3lockpb.Lock/Lock",
+];
+
 /// The client that makes calls.
 pub struct Caller {
     pub front: Arc<Front>,
     remote: Remote,
+    connection: Arc<Connection>,
     pub metadata: HeaderMap,
 }
 
@@ -46,18 +56,25 @@ pub struct Reply {
     body: Body,
     /// The beginning of the next message.
     unread: BytesMut,
+    /// The client's connection, if the call is open-ended.
+    watched: Option<Arc<Connection>>,
     _place: OwnedSemaphorePermit,
 }
 
 impl Caller {
-    pub fn new(front: Arc<Front>, remote: Remote, headers: &HeaderMap) -> Caller {
+    pub fn new(
+        front: Arc<Front>,
+        remote: Remote,
+        connection: Arc<Connection>,
+        headers: &HeaderMap,
+    ) -> Caller {
         let mut metadata = HeaderMap::new();
         for (outer, inner) in METADATA {
             if let Some(value) = headers.get(outer) {
                 metadata.insert(inner, value.clone());
             }
         }
-        Caller { front, remote: Remote { user: None, ..remote }, metadata }
+        Caller { front, remote: Remote { user: None, ..remote }, connection, metadata }
     }
 
     pub fn check_timeout(&self) -> Result<(), Status> {
@@ -68,14 +85,17 @@ impl Caller {
     }
 
     pub async fn call(&self, method: &'static str, frames: Body) -> Result<Reply, Status> {
-        let place = self.front.http_calls.clone().acquire_owned().await.expect("it is never closed");
+        let watched = OPEN_ENDED.contains(&method).then(|| self.connection.clone());
+        let place = self.front.http_calls.clone().acquire_owned();
+        let place = unless_half_closed(watched.as_deref(), place).await?.expect("it is never closed");
         let mut request = Request::new(tonic::body::Body::new(frames));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(method);
         *request.headers_mut() = self.metadata.clone();
-        let (head, body) = grpc::serve(self.front.clone(), self.remote.clone(), request).await.into_parts();
+        let response = grpc::serve(self.front.clone(), self.remote.clone(), request);
+        let (head, body) = unless_half_closed(watched.as_deref(), response).await?.into_parts();
         status_in(&head.headers)?;
-        Ok(Reply { body, unread: BytesMut::new(), _place: place })
+        Ok(Reply { body, unread: BytesMut::new(), watched, _place: place })
     }
 
     /// Makes a call with one message.
@@ -101,7 +121,8 @@ impl Reply {
     /// Returns the next bytes of frames, or `None` after a good end. The last ones must have been dropped or handed
     /// to the client. The future may be dropped without losing any.
     pub async fn bytes(&mut self) -> Result<Option<Bytes>, Status> {
-        match self.body.frame().await.transpose()?.map(Frame::into_data) {
+        let frame = unless_half_closed(self.watched.as_deref(), self.body.frame()).await?;
+        match frame.transpose()?.map(Frame::into_data) {
             Some(Ok(bytes)) => Ok(Some(bytes)),
             Some(Err(frame)) => frame.trailers_ref().map_or(Ok(()), status_in).map(|()| None),
             None => Ok(None),
@@ -120,6 +141,19 @@ impl Reply {
             let Some(bytes) = self.bytes().await? else { return Ok(None) };
             self.unread.extend_from_slice(&bytes);
         }
+    }
+}
+
+/// Gives up, as etcd does, if the work has to wait and the client of this connection has stopped sending.
+async fn unless_half_closed<T>(
+    connection: Option<&Connection>,
+    work: impl Future<Output = T>,
+) -> Result<T, Status> {
+    let Some(connection) = connection else { return Ok(work.await) };
+    tokio::select! {
+        biased;
+        result = work => Ok(result),
+        () = connection.until_half_closed() => Err(Status::cancelled("context canceled")),
     }
 }
 

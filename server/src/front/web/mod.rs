@@ -2,7 +2,8 @@
 //! The plain HTTP paths of the client, metrics and peer listeners.
 //!
 //! Owns      the paths of each listener (`tests/rules/http.md`), the host check, CORS, and the form of errors.
-//! Holds     1. paths must match exactly, and the checks before the client's paths cover all of them;
+//! Holds     1. paths must match exactly once they are decoded, and the checks before the client's paths cover
+//!              all of them;
 //!           2. a short body is read to its end before the response, because a client that is still sending may lose
 //!              the response.
 //! Never     interprets the body of a request: the paths behind `api` do.
@@ -20,7 +21,7 @@ use super::{Front, Role};
 use crate::{
     ETCD_VERSION, log,
     member::peers::members::{CLUSTER_ID, MEMBERS, records},
-    transport::body::Body,
+    transport::{body::Body, path},
 };
 use cairn_core::Version;
 use cairn_proto::etcdserverpb::MemberListRequest;
@@ -55,6 +56,13 @@ pub async fn serve<B>(front: &Front, role: Role, request: Request<B>) -> Respons
     answer_to(front, role, false, request).await
 }
 
+/// Decodes the path of a request, unless it names a plain value. Those decode their keys themselves.
+pub(super) fn decode_path<B>(front: &Front, request: &mut Request<B>) {
+    if let Some(uri) = path::decoded(request.uri()).filter(|uri| plain::key_in(front, uri.path()).is_none()) {
+        *request.uri_mut() = uri;
+    }
+}
+
 async fn answer_to<B>(front: &Front, role: Role, secure: bool, request: Request<B>) -> Response<Body> {
     if !role.serves_client_http() {
         return route(front, role, &request).await;
@@ -77,6 +85,10 @@ async fn route<B>(front: &Front, role: Role, request: &Request<B>) -> Response<B
     let (health, version, peer) =
         (client || role == Role::Metrics, client || role == Role::Peer, role == Role::Peer);
     let path = request.uri().path();
+    // The clean path of a plain value could name another key.
+    if let Some(clean) = path::cleaned(path).filter(|clean| plain::key_in(front, clean).is_none()) {
+        return path::redirect(request.uri(), &clean);
+    }
     match path {
         "/health" if health => match only_get(request) {
             Some(refused) => refused,

@@ -2,7 +2,9 @@
 //! Lets a `tower` service answer on an HTTP/2 connection.
 //!
 //! Owns      the translation between header blocks and the types of the crate `http`.
-//! Holds     `:authority` reaches the service as the header `host`, because a URI cannot hold what clients send there.
+//! Holds     1. `:authority` reaches the service as the header `host`, because a URI cannot hold what clients send
+//!              there;
+//!           2. `grpc-message` leaves with the bytes that grpc-go would send, also from the member's gRPC calls.
 //! Never     serves the member's gRPC calls: they need neither a `Request` nor a `Response`.
 
 use crate::transport::{body::Body, reply::Reply, upload::Upload};
@@ -10,11 +12,15 @@ use cairn_http2::{Block, Head, hpack::literal};
 use futures_util::future::BoxFuture;
 use http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode, Version,
-    header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING, UPGRADE},
+    header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, DATE, HOST, TRANSFER_ENCODING, UPGRADE},
 };
 use http_body::Body as _;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use std::{convert::Infallible, time::SystemTime};
 use tower::{Service, ServiceExt as _};
+
+/// The bytes of ASCII that gRPC's protocol escapes in `grpc-message`.
+const ESCAPED_IN_MESSAGE: &AsciiSet = &CONTROLS.add(b'%');
 
 pub fn adapt<S>(service: S, head: &Head, upload: Upload) -> BoxFuture<'static, Reply>
 where
@@ -33,8 +39,14 @@ where
 
 fn request_of(head: &Head, upload: Upload) -> http::Result<Request<Upload>> {
     let request = Request::builder().version(Version::HTTP_2).method(head.method()).uri(head.path());
+    // grpc-go takes these two for absent if they are empty. tonic does not.
+    let fields = head.fields().filter(|field| !matches!(field, (b"grpc-encoding" | b"grpc-timeout", [])));
     let mut request =
-        head.fields().fold(request, |request, (name, value)| request.header(name, value)).body(upload)?;
+        fields.fold(request, |request, (name, value)| request.header(name, value)).body(upload)?;
+    if head.is_grpc_call() {
+        // The call may have named other content types before this one.
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    }
     if let Some(authority) = head.authority() {
         request.headers_mut().entry(HOST).or_insert(HeaderValue::from_bytes(authority)?);
     }
@@ -70,7 +82,25 @@ fn with_fields(mut block: Vec<u8>, fields: &HeaderMap) -> Block {
     for (name, value) in
         fields.iter().filter(|(name, _)| ![CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(name))
     {
-        literal(&mut block, name.as_ref(), value.as_bytes());
+        if name == tonic::Status::GRPC_MESSAGE {
+            literal(&mut block, name.as_ref(), escape_less(value.as_bytes()).as_bytes());
+        } else {
+            literal(&mut block, name.as_ref(), value.as_bytes());
+        }
     }
     Block::Literal(block)
+}
+
+/// Undoes the needless escapes that tonic has put into `grpc-message`. Erlang's client compares the raw header.
+fn escape_less(message: &[u8]) -> String {
+    let text: Vec<u8> = percent_decode(message).collect();
+    let mut escaped = percent_encode(&text, ESCAPED_IN_MESSAGE).to_string();
+    // HTTP/2 allows no space at either end of a value.
+    if escaped.ends_with(' ') {
+        escaped.replace_range(escaped.len() - 1.., "%20");
+    }
+    if escaped.starts_with(' ') {
+        escaped.replace_range(..1, "%20");
+    }
+    escaped
 }
