@@ -444,7 +444,11 @@ async fn serve_http(
     let closing = Box::pin(async move { until_true(&mut closing).await });
     let (room, traffic) = (door.front.room.clone(), door.connection.clone());
     if first == PREFACE || door.role == Role::ClientGrpc {
-        let server = http2::Server { settings: settings(&door.front.config, door.role), debts, room };
+        let server = http2::Server {
+            settings: settings(&door.front.config, door.role, door.remote.secure),
+            debts,
+            room,
+        };
         let handler = |head: &Head, upload| door.answer_http2(head, upload);
         return server.serve(stream, &first, &traffic, handler, closing).await;
     }
@@ -453,13 +457,14 @@ async fn serve_http(
     until_abandoned(served, room).await.unwrap_or(Ok(()))
 }
 
-fn settings(config: &Config, role: Role) -> Settings {
+fn settings(config: &Config, role: Role, is_secure: bool) -> Settings {
     Settings {
         streams_max: config.max_concurrent_streams,
-        pings: if role == Role::Peer {
-            Pings::Counted(PEER_PINGS_MAX)
-        } else {
-            Pings::Apart(config.ping_min)
+        pings: match role {
+            Role::Peer => Pings::Counted(PEER_PINGS_MAX),
+            // etcd serves these through Go's HTTP server, which has no policy for pings. The budget slows a flood.
+            Role::Client | Role::ClientHttp | Role::Metrics if is_secure => Pings::Counted(u32::MAX),
+            _ => Pings::Apart(config.ping_min),
         },
         keep_alive: config.ping_interval.map(|after| KeepAlive { after, timeout: config.ping_timeout }),
     }

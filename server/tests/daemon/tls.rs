@@ -7,6 +7,7 @@
 
 use crate::{
     certs::{Ask, Authority, Client, Issued, files},
+    frames::{self, PING},
     gateway::KEY,
     support::{Daemon, PATIENCE, run, run_to_end, until},
     web::{self, Headers, Reply, UPGRADE},
@@ -124,6 +125,45 @@ fn http_and_https_urls_of_one_address_are_told_apart_by_the_first_byte() {
     run(async {
         assert!(enters(&secured.client(None), secured.address()).await);
         assert_eq!(put(secured.daemon.channel().await, "plain").await.expect("put"), 3);
+    });
+}
+
+// rule: LIMIT-15
+#[test]
+fn under_tls_pings_have_a_policy_only_on_a_port_that_serves_nothing_but_grpc() {
+    const PINGS: usize = 200;
+    for (flags, answered) in [(&[][..], PINGS), (&["--listen-client-http-urls=https://127.0.0.1:0"], 3)] {
+        let secured = Secured::start(flags);
+        let said = frames::frame(PING, 0, 0, &[0; 8]).repeat(PINGS);
+        let pongs = run(async {
+            let stream = secured.client(None).connect(secured.address(), &["h2"]).await;
+            let mut peer = frames::RawClient::open(stream.expect("it shakes hands"), &said).await;
+            let mut pongs = 0;
+            while pongs < PINGS && peer.next_of(PING).await.is_some() {
+                pongs += 1;
+            }
+            pongs
+        });
+        assert_eq!(pongs, answered, "{flags:?}");
+    }
+}
+
+#[test]
+fn a_client_that_stops_sending_under_tls_gets_its_answer() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let secured = Secured::start(&[]);
+    run(async {
+        for closes_tls in [true, false] {
+            let mut stream = secured.client(None).connect(secured.address(), &[]).await.expect("a stream");
+            stream.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("sent");
+            stream.flush().await.expect("sent");
+            let closed =
+                if closes_tls { stream.shutdown().await } else { stream.get_mut().0.shutdown().await };
+            closed.expect("half closed");
+            let mut status = [0; 12];
+            stream.read_exact(&mut status).await.expect("an answer");
+            assert_eq!(&status, b"HTTP/1.1 200");
+        }
     });
 }
 
