@@ -3,7 +3,7 @@
 //!
 //! Owns      the servers for the programs of `tests/http`, and their Python packages under `target`.
 //! Holds     each program must print `ok` for each of its parts. The heavy ones run under `CAIRN_FULL=1`.
-//! Never     leaves a package outside `target`. PostgreSQL, Prometheus and jsonnet are Debian's packages.
+//! Never     leaves a package outside `target`. PostgreSQL, Prometheus, jsonnet and Chromium are Debian's packages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -92,6 +92,37 @@ async fn the_json_gateway_answers_as_that_of_etcd() {
         |program: Program| Server::start(program.arg("--bcrypt-cost=4").arg("--strict-reconfig-check=false"));
     let (etcd, cairn) = (start(etcd).await, start(Program::cairn()).await);
     check("compare.py", None, &[address(&etcd), address(&cairn)], &["compared"]);
+}
+
+#[tokio::test]
+async fn a_page_in_chromium_writes_only_where_cors_names_its_origin() {
+    if !runs_in_full() {
+        return;
+    }
+    if output_of(Command::new("chromium").arg("--version")).is_err() {
+        return tools::skip("Debian's package chromium is missing");
+    }
+    let page = format!("127.0.0.1:{}", free_ports().0);
+    // Chromium does not take the curve of `--auto-tls`.
+    let certs = tempfile::tempdir().expect("a directory");
+    for args in [&["init"][..], &["issue", "server", "server", "--hosts=127.0.0.1"]] {
+        output_of(Command::new(tools::cairn()).arg("cert").args(args).arg("--dir").arg(certs.path()))
+            .expect("the daemon makes certificates");
+    }
+    let program = Program::cairn()
+        .secure()
+        .arg(format!("--cert-file={}", certs.path().join("server.pem").display()))
+        .arg(format!("--key-file={}", certs.path().join("server.key").display()))
+        .arg("--rest-prefix=/kv");
+    let (guarded, open) = (program.clone(), program.arg(format!("--cors=http://{page}")));
+    let mut arguments = vec![page];
+    let mut servers = Vec::new();
+    for program in [guarded, open] {
+        let server = Server::start(program).await;
+        arguments.push(format!("{},{}", server.url(), server.secure_url()));
+        servers.push(server);
+    }
+    check("browser.py", None, &arguments, &["refused", "allowed"]);
 }
 
 #[tokio::test]
