@@ -20,7 +20,7 @@ use crate::tls::{Dial, Source as _, Tls, made, settings};
 use crate::transport::body::Body;
 use crate::transport::connection::Connection;
 use crate::transport::upload::Upload;
-use crate::transport::{http1, http2, protocol};
+use crate::transport::{http1, http2, path, protocol};
 use crate::urls::parse_peer;
 use crate::{config, tls};
 use cairn_http2::{Head, KeepAlive, PREFACE, Pings};
@@ -231,7 +231,15 @@ impl Port {
         self.http2.serve(stream, &first, &Connection::default(), handler, never).await
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Upload>) -> Response<Body> {
+    async fn answer(self: Arc<Self>, mut request: Request<Upload>) -> Response<Body> {
+        if !http1::is_grpc(&request) {
+            if let Some(uri) = path::decoded(request.uri()) {
+                *request.uri_mut() = uri;
+            }
+            if let Some(clean) = path::cleaned(request.uri().path()) {
+                return path::redirect(request.uri(), &clean);
+            }
+        }
         let response = if self.serves_calls {
             self.proxy.serve(request.map(tonic::body::Body::new)).await
         } else {

@@ -124,6 +124,17 @@ fn s01_neither_a_member_nor_a_proxy_takes_a_grpc_call_over_http_1() {
 }
 
 #[test]
+fn the_proxy_cleans_and_decodes_the_paths_of_its_pages() {
+    run(async {
+        let member = Daemon::start(&[]);
+        let proxy = start("grpc-proxy", &[&format!("--endpoints={}", member.clients[0])]);
+        let moved = send(&proxy, "GET //health", &[], "").await;
+        assert_eq!((moved.status, moved.headers["location"].as_bytes()), (307, &b"/health"[..]));
+        assert_eq!(send(&proxy, "GET /%68ealth", &[], "").await.status, 200);
+    });
+}
+
+#[test]
 fn watchers_of_one_range_cost_the_member_one_watcher() {
     run(async {
         let member = Daemon::start(&[]);

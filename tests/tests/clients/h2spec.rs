@@ -2,7 +2,7 @@
 //! The daemon passes h2spec, the conformance suite for HTTP/2 and HPACK, with its strict cases.
 //!
 //! Owns      the list of excepted cases.
-//! Holds     every case runs once, and h2spec skips none.
+//! Holds     every case of [`SECTIONS`] runs once, and h2spec skips none.
 //! Never     depends on whether a frame arrives before the daemon's answer: see [`PATH`].
 
 use std::collections::BTreeSet;
@@ -15,7 +15,13 @@ use cairn_tests::tools;
 use crate::build::{self, Built};
 use crate::listening::{Listening, Transport};
 
-const CASES: usize = 146;
+/// All cases but http2/5.1/2 and http2/6.4/2. Those two wait for the connection to end after a reset of a stream
+/// without headers. The daemon ignores such a reset as etcd does, because gRPC's C core sends it.
+const SECTIONS: &str = "generic hpack http2/3 http2/4 http2/5.1/1 http2/5.1/3 http2/5.1/4 http2/5.1/5 http2/5.1/6 \
+    http2/5.1/7 http2/5.1/8 http2/5.1/9 http2/5.1/10 http2/5.1/11 http2/5.1/12 http2/5.1/13 http2/5.1.1 http2/5.1.2 \
+    http2/5.3 http2/5.4 http2/5.5 http2/6.1 http2/6.2 http2/6.3 http2/6.4/1 http2/6.4/3 http2/6.5 http2/6.7 \
+    http2/6.8 http2/6.9 http2/6.10 http2/7 http2/8";
+const CASES: usize = 144;
 /// The cases that may fail, each with its reason.
 const EXCEPTED: &[(&str, &str)] = &[(
     "Sends invalid connection preface",
@@ -38,7 +44,8 @@ async fn check(transport: Transport, flags: &[&str]) {
     let daemon = Listening::start(transport, Program::cairn().arg("--max-concurrent-streams=100")).await;
     let (_, port) = daemon.urls.rsplit_once(':').expect("the URL has a port");
     let args = ["--strict", "--host", "127.0.0.1", "--port", port, "--path", PATH, "--timeout", LIMIT_S];
-    let output = Command::new(program).args(args).args(flags).output().expect("h2spec starts");
+    let output = Command::new(program).args(args).args(flags).args(SECTIONS.split(' ')).output();
+    let output = output.expect("h2spec starts");
     let report = String::from_utf8_lossy(&output.stdout);
     let failed: BTreeSet<&str> =
         report.lines().filter_map(|line| Some(line.split_once('×')?.1.split_once(": ")?.1)).collect();

@@ -93,8 +93,10 @@ pub async fn serve(address: &str, metrics: watch::Receiver<Metrics>) -> Outcome 
             let answer = service_fn(move |request| {
                 std::future::ready(metrics.borrow().response(request.uri().path()))
             });
-            let connection =
-                http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), answer);
+            let connection = http1::Builder::new()
+                .keep_alive(false)
+                .half_close(true)
+                .serve_connection(TokioIo::new(socket), answer);
             // A scraper notices its own broken connection.
             tokio::spawn(
                 async move { drop((tokio::time::timeout(CONNECTION_LIFE, connection).await, place)) },
