@@ -7,7 +7,7 @@
 use cairn::{
     cert,
     config::{
-        Config,
+        Config, ExtraConfig,
         given::{Asked, Given, GivenError},
         help,
     },
@@ -109,7 +109,7 @@ fn serve(given: &Given) -> End {
         Err(error) => return not_configured(&Log::fallback(), &error.to_string()),
     };
     match Log::open(&config.log) {
-        Ok(log) => daemon::run(config, &remarks, log),
+        Ok(log) => daemon::run_with(config, &ExtraConfig::new(given), &remarks, log),
         Err(text) => not_configured(&Log::fallback(), &text),
     }
 }

@@ -318,6 +318,8 @@ pub const FLAGS: &[Flag] = &[
         "pause between compaction batches"),
     flag("watch-progress-notify-interval", History, Duration, "0s", "watch-progress-notify-interval", AsEtcd,
         "period of progress replies to watchers that asked; at least 100ms"),
+    flag("watch-gather-revisions", History, Bool, "true", "watch-gather-revisions", Own,
+        "let a busy watch stream send several revisions in one response, with the newest in its header; false is etcd's way"),
     flag("cert-file", Security, Text, "", "client-transport-security.cert-file", AsEtcd,
         "server certificate of client listeners"),
     flag("key-file", Security, Text, "", "client-transport-security.key-file", AsEtcd,

@@ -10,6 +10,7 @@ mod addresses;
 mod auth;
 mod cluster;
 pub(crate) mod discovery;
+mod extra;
 pub mod file;
 pub mod flags;
 mod gates;
@@ -29,6 +30,7 @@ pub use crate::{
     urls, value,
 };
 pub use cluster::{DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url};
+pub use extra::ExtraConfig;
 pub use gates::Gates;
 
 use crate::{member::config::MemberConfig, tls::settings::Dialled, urls::ListenUrl};

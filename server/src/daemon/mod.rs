@@ -17,7 +17,7 @@ pub use serve::{watch_log, watch_room};
 pub use stop::STOP_LIMIT;
 
 use crate::{
-    config::{Config, given::Remark},
+    config::{Config, ExtraConfig, given::Remark},
     exit::ExitStatus,
     failed::failed,
     front::Front,
@@ -44,8 +44,13 @@ struct Running {
     tasks: JoinSet<()>,
 }
 
-/// Runs a member until it ends.
+/// Runs a member until it ends, with the defaults of [`ExtraConfig`].
 pub fn run(config: Config, remarks: &[Remark], log: Log) -> End {
+    run_with(config, &ExtraConfig::default(), remarks, log)
+}
+
+/// Runs a member until it ends.
+pub fn run_with(config: Config, extra: &ExtraConfig, remarks: &[Remark], log: Log) -> End {
     install_panic_hook(log.clone());
     if let Err(error) = install_sigbus_handler() {
         return failed(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}"));
@@ -86,14 +91,15 @@ pub fn run(config: Config, remarks: &[Remark], log: Log) -> End {
         Ok(runtime) => runtime,
         Err(error) => return failed(&log, ExitStatus::Descriptors, &format!("cannot start: {error}")),
     };
-    runtime.block_on(live(config, log, connections_max))
+    runtime.block_on(live(config, extra, log, connections_max))
 }
 
-async fn live(config: Config, log: Log, connections_max: usize) -> End {
+async fn live(config: Config, extra: &ExtraConfig, log: Log, connections_max: usize) -> End {
     let (mut running, clients) = match start::start(config, &log, connections_max).await {
         Ok(started) => started,
         Err(end) => return end,
     };
+    running.member.set_watch_gathering(extra.gather_revisions);
     let cause = serve::serve(&mut running, clients).await;
     stop::stop(&mut running).await;
     match cause {

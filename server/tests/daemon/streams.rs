@@ -1,9 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests calls with many messages: watches, renewals, large ranges.
 
-use crate::support::{Daemon, run};
+use crate::{
+    support::{Daemon, run},
+    web::send,
+};
+use cairn_core::watch::outbox::BUSY_RESPONSES;
 use cairn_proto::{etcdserverpb as pb, mvccpb};
-use futures_util::stream;
+use futures_util::{future::join_all, stream};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tonic::{Code, Streaming};
@@ -222,6 +226,77 @@ fn a_range_in_chunks_joins_to_the_whole() {
                 Ok(stream) => stream.into_inner().message().await.expect_err(text),
             };
             assert_eq!((error.code(), error.message()), (code, text));
+        }
+    });
+}
+
+/// Makes this many puts at once.
+async fn put_at_once(daemon: &Daemon, puts: usize) {
+    let kv = daemon.kv().await;
+    let one = async |_| kv.clone().put(put("k".into(), "v")).await.expect("put");
+    join_all((0..puts).map(one)).await;
+}
+
+/// Reads this many events. Returns the responses that have one revision, with that revision in the header.
+async fn count_separate(responses: &mut Streaming<pb::WatchResponse>, events: usize) -> usize {
+    let (mut seen, mut separate) = (0, 0);
+    while seen < events {
+        let response = next(responses).await;
+        let revision = response.header.expect("a header").revision;
+        let is_of_header =
+            |event: &mvccpb::Event| event.kv.as_ref().expect("a pair").mod_revision == revision;
+        separate += usize::from(response.events.iter().all(is_of_header));
+        seen += response.events.len();
+    }
+    separate
+}
+
+// rule: WATCH-25
+#[test]
+fn thirty_simultaneous_puts_make_thirty_responses_over_grpc_and_json() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let (requests, mut responses) = open(&daemon).await;
+        requests.send(create("k", "")).expect("open");
+        assert!(next(&mut responses).await.created);
+        let mut lines = send(&daemon, "POST /v3/watch", &[], r#"{"create_request":{"key":"aw=="}}"#).await;
+        assert_eq!(lines.json().await["result"]["created"], true);
+        put_at_once(&daemon, 30).await;
+        assert_eq!(count_separate(&mut responses, 30).await, 30);
+        for revision in 2..32 {
+            let line = &lines.json().await["result"];
+            assert_eq!(line["events"].as_array().expect("events").len(), 1);
+            assert_eq!(line["header"]["revision"], revision.to_string());
+            assert_eq!(line["events"][0]["kv"]["mod_revision"], revision.to_string());
+        }
+    });
+}
+
+// rule: WATCH-25
+#[test]
+fn a_busy_stream_gathers_revisions_unless_the_flag_forbids_it() {
+    const WATCHERS: usize = 2 * BUSY_RESPONSES;
+    /// The outbox has two places for each watcher, so none lags.
+    const PUTS: usize = 2;
+    run(async {
+        for gathers in [true, false] {
+            let daemon = Daemon::start(if gathers { &[] } else { &["--watch-gather-revisions=false"] });
+            let (requests, mut responses) = open(&daemon).await;
+            (0..WATCHERS).for_each(|_| requests.send(create("k", "")).expect("open"));
+            for _ in 0..WATCHERS {
+                assert!(next(&mut responses).await.created);
+            }
+            let mut round_is_separate = async || {
+                put_at_once(&daemon, PUTS).await;
+                count_separate(&mut responses, WATCHERS * PUTS).await == WATCHERS * PUTS
+            };
+            if gathers {
+                while round_is_separate().await {}
+            } else {
+                for round in 0..4 {
+                    assert!(round_is_separate().await, "round {round}");
+                }
+            }
         }
     });
 }

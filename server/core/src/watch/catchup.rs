@@ -109,16 +109,20 @@ struct Group {
 struct Response {
     events: Events,
     /// Each revision in the response, with the index of its first event.
-    revisions: Vec<(i64, usize)>,
+    revisions: Arc<[(i64, usize)]>,
 }
 
 impl Response {
     /// Returns the events from revision `next` on, if any.
     fn from(&self, next: i64) -> Option<Events> {
-        match self.revisions.partition_point(|(main, _)| *main < next) {
-            0 => Some(self.events.clone()),
-            at => self.revisions.get(at).map(|(_, first)| self.events[*first..].to_vec().into()),
+        let at = self.revisions.partition_point(|(main, _)| *main < next);
+        if at == 0 {
+            return Some(self.events.clone());
         }
+        let &(_, skipped) = self.revisions.get(at)?;
+        let revisions: Vec<_> =
+            self.revisions[at..].iter().map(|(main, first)| (*main, first - skipped)).collect();
+        Some(Events::from(self.events[skipped..].to_vec()).with_revisions(revisions))
     }
 
     fn last(&self) -> i64 {
@@ -256,7 +260,8 @@ fn cut(events: &[(i64, Bytes)], bytes_max: usize) -> Vec<Response> {
     let mut responses = Vec::new();
     let (mut list, mut revisions, mut bytes) = (Vec::new(), Vec::new(), 0);
     let mut end = |list: &mut Vec<Bytes>, revisions: &mut Vec<(i64, usize)>| {
-        let (events, revisions) = (std::mem::take(list).into(), std::mem::take(revisions));
+        let revisions: Arc<[_]> = std::mem::take(revisions).into();
+        let events = Events::from(std::mem::take(list)).with_revisions(revisions.clone());
         responses.push(Response { events, revisions });
     };
     for revision in events.chunk_by(|a, b| a.0 == b.0) {
@@ -423,8 +428,9 @@ impl Hub {
 
 /// Returns the events of a few revisions that a group wants. Returns `None` if an old value is missing.
 fn rest_for(rest: &VecDeque<Arc<Encoded>>, wish: &Wish, compacted: i64) -> Option<Events> {
-    let mut events = Vec::new();
+    let (mut events, mut revisions) = (Vec::new(), Vec::new());
     for revision in rest {
+        let first = events.len();
         for (at, event) in revision.events().iter().enumerate() {
             if !wish.wants(event) || !wish.interest.contains(&event.key) {
                 continue;
@@ -432,6 +438,7 @@ fn rest_for(rest: &VecDeque<Arc<Encoded>>, wish: &Wish, compacted: i64) -> Optio
             let with_before = wish.prev_kv && revision.main() > compacted;
             events.push(if with_before { revision.with_before(at)? } else { revision.plain(at) });
         }
+        revisions.extend((events.len() > first).then_some((revision.main(), first)));
     }
-    Some(events.into())
+    Some(Events::from(events).with_revisions(revisions))
 }

@@ -116,6 +116,8 @@ pub(super) struct Watcher {
     pub progress_notify: bool,
     /// The watcher got events since the last progress tick (WATCH-36).
     pub had_events: Cell<bool>,
+    /// The watcher kept up, and lags only because the hub left a revision to the catch-up thread.
+    pub postponed: bool,
     pub state: State,
 }
 
@@ -204,6 +206,11 @@ impl Hub {
     /// Sets the bound on the bytes in all outboxes together. The default is `outbox::ALL_BYTES_MAX`.
     pub fn bound_outboxes(&mut self, bytes_max: usize) {
         self.outboxes.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    /// Sets whether a busy stream may send several revisions of a synced watcher in one response. By default it may.
+    pub fn set_gathering(&mut self, gathering: bool) {
+        self.outboxes.gathering.store(gathering, Ordering::Relaxed);
     }
 
     pub fn revision(&self) -> i64 {
@@ -326,6 +333,7 @@ impl Hub {
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             had_events: Cell::new(false),
+            postponed: false,
             state: State::Ended,
         });
         stream.watchers.insert(watch_id, key);
@@ -402,6 +410,8 @@ impl Hub {
         let watcher = self.watchers.get(key).expect("the caller checked that it lives");
         let Some(stream) = self.streams.get_mut(watcher.stream.0) else { return true };
         let delivered = events.len() as u64;
+        // As in etcd, a watcher that is behind gets many revisions in a response (WATCH-24).
+        let events = if watcher.postponed { events } else { events.whole() };
         let out = Out::Events { watch_id: watcher.watch_id, revision, fragment: watcher.fragment, events };
         let taken = stream.outbox.offer(out, stream.watchers.len(), &mut self.wakers);
         if taken {
@@ -418,6 +428,7 @@ impl Hub {
     pub(super) fn set_state(&mut self, key: WatcherKey, state: State, next: i64) {
         let watcher = self.watchers.get_mut(key).expect("the caller checked that it lives");
         let was = (std::mem::replace(&mut watcher.state, state), std::mem::replace(&mut watcher.next, next));
+        watcher.postponed &= state != State::Synced;
         let ranges = &mut self.ranges[usize::from(watcher.prev_kv)];
         let slow = |state| matches!(state, State::Lagging | State::Reading);
         self.slow = self.slow + usize::from(slow(state)) - usize::from(slow(was.0));

@@ -17,7 +17,8 @@
 //! | [`ring`] | the newest revisions, with their events encoded |
 //! | [`history`] | the past, as the store's reader gives it |
 //! | [`outbox`] | the queue of one stream, and the bounds of all |
-//! | [`out`] | a response in that queue, and the joining of several |
+//! | [`out`] | a response in that queue, the joining of several, and the splitting of one |
+//! | [`load`] | whether a stream is busy |
 //! | [`pace`] | when a busy stream pauses, so that its responses can be joined |
 //! | [`ranges`] | the watchers by key |
 //! | [`interest`] | a key or interval that is watched |
@@ -28,6 +29,7 @@ pub mod catchup;
 pub mod history;
 pub mod hub;
 pub mod interest;
+mod load;
 mod out;
 pub mod outbox;
 mod pace;

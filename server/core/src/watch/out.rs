@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A response that waits in an outbox.
 //!
-//! Owns      its kinds, its size, and the joining of several into one.
+//! Owns      its kinds, its size, the joining of several into one, and the splitting of one into its revisions.
 //! Holds     1. joining keeps the order of each watcher's events, and moves no event past a response of another kind;
 //!           2. a joined response is no larger than one of a watcher that catches up (WATCH-24).
 //! Never     encodes a response.
@@ -21,12 +21,26 @@ const EVENT_BYTES: usize = size_of::<Bytes>();
 pub struct Events {
     list: Arc<[Bytes]>,
     bytes: usize,
+    /// Each revision with the index of its first event, if the response may be split into them.
+    revisions: Option<Arc<[(i64, usize)]>>,
+}
+
+impl Events {
+    /// Lets the response be split. `revisions` has each revision with the index of its first event.
+    pub(super) fn with_revisions(self, revisions: impl Into<Arc<[(i64, usize)]>>) -> Events {
+        Events { revisions: Some(revisions.into()), ..self }
+    }
+
+    /// Keeps the response from being split.
+    pub(super) fn whole(self) -> Events {
+        Events { revisions: None, ..self }
+    }
 }
 
 impl From<Vec<Bytes>> for Events {
     fn from(list: Vec<Bytes>) -> Events {
         let bytes = list.iter().map(|event| event.len() + EVENT_BYTES).sum();
-        Events { list: list.into(), bytes }
+        Events { list: list.into(), bytes, revisions: None }
     }
 }
 
@@ -101,6 +115,30 @@ impl Out {
 }
 
 impl Out {
+    /// Returns how many responses with events [`Out::split`] makes of this one.
+    pub(super) fn split_count(&self) -> usize {
+        self.events().map_or(0, |events| events.revisions.as_ref().map_or(1, |revisions| revisions.len()))
+    }
+
+    pub(super) fn can_split(&self) -> bool {
+        self.events().is_some_and(|events| events.revisions.is_some())
+    }
+
+    /// Calls `send` with a response for each revision, which has that revision in its header (WATCH-25).
+    pub(super) fn split(self, mut send: impl FnMut(Out)) {
+        let Out::Events {
+            watch_id, fragment, events: Events { list, revisions: Some(revisions), .. }, ..
+        } = &self
+        else {
+            return send(self);
+        };
+        let ends = revisions.iter().skip(1).map(|(_, first)| *first).chain([list.len()]);
+        for (&(revision, first), end) in revisions.iter().zip(ends) {
+            let events = list[first..end].to_vec().into();
+            send(Out::Events { watch_id: *watch_id, revision, fragment: *fragment, events });
+        }
+    }
+
     /// Returns the watcher of a response with events.
     fn receiver(&self) -> Option<i64> {
         if let Out::Events { watch_id, .. } = self { Some(*watch_id) } else { None }

@@ -7,21 +7,26 @@
 //!              the stream stays within [`BYTES_MAX`], and within the rest of [`ALL_BYTES_MAX`], which all streams
 //!              share;
 //!           3. a client that has taken everything and asks for more always gets one response;
-//!           4. a pause holds back only events that fit. Anything else ends it.
+//!           4. only a busy stream pauses, or sends the revisions of a synced watcher together (WATCH-25);
+//!           5. a pause holds back only events that fit. Anything else ends it.
 //! Never     takes the hub's lock: the stream's task drains the outbox while writers use the hub.
 
-pub use super::out::{Events, Out};
 use super::{
     hub::StreamId,
+    load::Load,
     out::{OUT_BYTES, join},
     pace::Pace,
+};
+pub use super::{
+    load::BUSY_RESPONSES,
+    out::{Events, Out},
 };
 use std::{
     collections::VecDeque,
     fmt,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
 };
@@ -47,6 +52,8 @@ pub(super) struct Outboxes {
     pub events: Arc<AtomicUsize>,
     pub bytes: AtomicUsize,
     pub bytes_max: AtomicUsize,
+    /// Whether busy streams gather revisions.
+    pub gathering: AtomicBool,
     /// The sum of `Inner::taken` over all streams.
     taken_bytes: AtomicUsize,
     drained: Mutex<Vec<StreamId>>,
@@ -58,6 +65,7 @@ impl Default for Outboxes {
             events: Arc::default(),
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(ALL_BYTES_MAX),
+            gathering: AtomicBool::new(true),
             taken_bytes: AtomicUsize::new(0),
             drained: Mutex::default(),
         }
@@ -133,6 +141,7 @@ struct Inner {
     /// The outbox refused events, and the hub waits for room.
     refused: bool,
     closed: bool,
+    load: Load,
     pace: Pace,
     /// Set while the stream pauses.
     pause_ends_ms: Option<u64>,
@@ -187,6 +196,7 @@ impl Outbox {
                 let count = if out.events().is_some() { &mut inner.responses } else { &mut inner.answers };
                 *count -= 1;
                 if out.events().is_some() {
+                    inner.load.count(out.split_count());
                     inner.pace.count_response();
                 }
                 let [older, newer] = inner.taken;
@@ -215,12 +225,23 @@ impl Outbox {
         (out, closed)
     }
 
+    /// Calls `send` with each revision of a response that was just taken, or with the whole response if the stream is
+    /// busy. `now_ms` is called only for a response that can be split.
+    pub fn split(&self, out: Out, now_ms: impl FnOnce() -> u64, mut send: impl FnMut(Out)) {
+        if out.can_split() && !self.gathers(&mut self.lock(), now_ms()) { out.split(send) } else { send(out) }
+    }
+
+    fn gathers(&self, inner: &mut Inner, now_ms: u64) -> bool {
+        inner.load.is_busy(now_ms) && self.all.gathering.load(Ordering::Relaxed)
+    }
+
     /// Begins a pause if a busy stream has sent everything, and returns the end of the stream's pause. The caller waits
     /// for that time or for [`Outbox::poll_urgent`], and then calls [`Outbox::join`].
     pub fn pause(&self, now_ms: u64) -> Option<u64> {
         let mut inner = self.lock();
+        let gathers = self.gathers(&mut inner, now_ms);
         if inner.pause_ends_ms.is_none() && inner.queue.is_empty() && !inner.is_urgent() {
-            (inner.pause_ends_ms, inner.hungry) = (inner.pace.pause(now_ms), true);
+            (inner.pause_ends_ms, inner.hungry) = (inner.pace.pause(now_ms).filter(|_| gathers), true);
         }
         inner.pause_ends_ms
     }
@@ -238,7 +259,10 @@ impl Outbox {
     /// Ends a pause, and joins the waiting responses of each watcher.
     pub fn join(&self) {
         let inner = &mut *self.lock();
+        let split_count = |queue: &VecDeque<Out>| queue.iter().map(Out::split_count).sum::<usize>();
+        let separate = split_count(&inner.queue);
         inner.queue = join(std::mem::take(&mut inner.queue));
+        inner.load.count(separate - split_count(&inner.queue));
         let after = inner.queue.len() - inner.answers;
         let before = std::mem::replace(&mut inner.responses, after);
         inner.bytes -= (before - after) * OUT_BYTES;
@@ -371,7 +395,7 @@ mod tests {
     /// Returns an outbox whose task waits in a pause, and that has taken 200 responses meanwhile.
     fn paused(all: &Arc<Outboxes>) -> Outbox {
         let (outbox, mut wakers) = (outbox(all), Vec::new());
-        for _ in 0..200 {
+        for _ in 0..=BUSY_RESPONSES {
             outbox.push(events(&[1]));
             assert_eq!(outbox.pause(100), None, "a stream that has something to send does not pause");
             outbox.pop();

@@ -9,7 +9,7 @@
 //!           3. a stream whose pauses join nothing seldom has one.
 //! Never     limits the number of events.
 
-const RESPONSES_PER_MS: i64 = 2;
+pub(super) const RESPONSES_PER_MS: i64 = 2;
 const BURST_RESPONSES: i64 = 128;
 const PAUSE_MAX_MS: i64 = 5;
 /// After this many pauses in a row that saved few responses, the stream sends `FREE_RESPONSES` more without one.

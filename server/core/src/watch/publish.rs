@@ -3,8 +3,8 @@
 //!
 //! Owns      the three steps: [`Hub::prepare`] under the hub's lock, [`News::read`] without it, [`Hub::announce`]
 //!           under it again.
-//! Holds     1. a watcher gets all its events of one revision in one response, together with those of other revisions
-//!              that are announced at the same time (WATCH-23);
+//! Holds     1. a watcher gets all its events of one revision in one response (WATCH-23). Revisions that are
+//!              announced together take one place in its outbox, which splits them when they leave;
 //!           2. watchers of the same keys share one list of encoded events;
 //!           3. one revision makes at most about [`HITS_MAX`] pairs of an event and a matching range. Beyond that,
 //!              the watchers of these ranges lag, and the catch-up thread serves them.
@@ -178,6 +178,7 @@ impl Hub {
             if let Some(stream) = full.and_then(|id| self.stream_mut(id)) {
                 stream.full = true;
             }
+            self.watchers.get_mut(key).expect("the ranges have living watchers").postponed = full.is_none();
             self.set_state(key, State::Lagging, next);
         }
         for revision in news.revisions.range(begin..end) {
@@ -208,7 +209,8 @@ impl Hub {
             }
             // Lagging watchers leave the ranges, so the loop meets each of them once.
             for key in watchers.drain(..) {
-                let watcher = self.watchers.get(key).expect("the ranges have living watchers");
+                let watcher = self.watchers.get_mut(key).expect("the ranges have living watchers");
+                watcher.postponed = true;
                 let (id, next) = (watcher.stream, watcher.next.max(main));
                 let state = if self.stream(id).is_some() { State::Lagging } else { State::Ended };
                 self.set_state(key, state, next);
@@ -288,10 +290,17 @@ fn list(hits: &[Hit<'_>], news: &News, watcher: &Watcher) -> List {
     let wanted = wanted.filter(|(revision, at)| watcher.wants(revision.main(), &revision.events()[*at]));
     let mut ends = None;
     let mut events = Vec::new();
+    // This stays empty for a single revision, which is the usual case.
+    let mut revisions = Vec::new();
     let mut missing = false;
     for (revision, at) in wanted {
-        let (first, _) = ends.unwrap_or((revision.main(), 0));
-        ends = Some((first, revision.main()));
+        let main = revision.main();
+        let (first, last) = ends.unwrap_or((main, main));
+        if main != last {
+            revisions.extend((last == first).then_some((first, 0)));
+            revisions.push((main, events.len()));
+        }
+        ends = Some((first, main));
         match if watcher.prev_kv { revision.with_before(at) } else { Some(revision.plain(at)) } {
             Some(event) => events.push(event),
             None => missing = true,
@@ -300,6 +309,9 @@ fn list(hits: &[Hit<'_>], news: &News, watcher: &Watcher) -> List {
     match ends {
         None => List::Nothing,
         Some((first, _)) if missing => List::Unread { first },
-        Some((first, last)) => List::Events { events: events.into(), first, last },
+        Some((first, last)) if first == last => List::Events { events: events.into(), first, last },
+        Some((first, last)) => {
+            List::Events { events: Events::from(events).with_revisions(revisions), first, last }
+        }
     }
 }

@@ -2,6 +2,7 @@
 //! Tests of the rules of Watch, with scripts.
 
 mod cost;
+mod gathering;
 mod past;
 mod script;
 mod watchers;

@@ -6,7 +6,7 @@
 //! Never     looks inside the hub.
 
 use bytes::Bytes;
-use cairn_core::watch::{Chunk, History, HistoryError, Hub, HubOptions, Outbox, Step, StreamId};
+use cairn_core::watch::{Chunk, History, HistoryError, Hub, HubOptions, Out, Outbox, Step, StreamId};
 use cairn_mvcc::{Event, EventKind, KeyRange, Revision, RevisionEvents};
 use cairn_proto::{
     etcdserverpb::{ResponseHeader, WatchCreateRequest},
@@ -158,6 +158,12 @@ impl World {
                     self.run(&format!("put {key} {n}"), out);
                 }
             }
+            // The hub learns of these revisions at once.
+            ["batch", key, count] => {
+                let put = |n: u32| self.store.apply(&["put", key, &n.to_string()]);
+                let revisions: Vec<_> = (0..count.parse().expect("a count")).map(put).collect();
+                self.hub.publish(&revisions, &self.store).expect("the model never fails");
+            }
             // The hub learns of the revision only after the watcher was created.
             ["late", ref rest @ ..] => {
                 let (split, publish) = (rest.len(), self.store.apply(&rest[1..]));
@@ -261,7 +267,10 @@ impl World {
         let (_, outbox) = self.stream(name);
         for _ in 0..count {
             let Some(entry) = outbox.pop() else { break };
-            for r in entry.into_responses(ResponseHeader::default(), 2_097_152) {
+            let mut responses = Vec::new();
+            let send = |out: Out| responses.extend(out.into_responses(ResponseHeader::default(), 2_097_152));
+            outbox.split(entry, || self.now_ms, send);
+            for r in responses {
                 let revision = r.header.as_ref().map_or(-1, |h| h.revision);
                 write!(out, "{name}: #{} @{revision}", r.watch_id).expect("a string takes all");
                 for (set, word) in

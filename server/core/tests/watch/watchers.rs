@@ -393,7 +393,8 @@ fn a_watcher_that_joins_while_old_pairs_are_read_gets_its_own_too() {
     expect![[r#"
         s: #0 @3 created
         s: #1 @4 created
-        s: #1 @5 a=2@4(was 1@2) a=3@5(was 2@4)
+        s: #1 @4 a=2@4(was 1@2)
+        s: #1 @5 a=3@5(was 2@4)
         s: #0 @6 b=2@6
     "#]]
     .assert_eq(&out);

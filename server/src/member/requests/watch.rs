@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One Watch stream, as the gRPC service uses it.
 //!
-//! Owns      the stream's place in the hub, and the fragments that are not sent yet.
+//! Owns      the stream's place in the hub, and the messages of a response that are not sent yet.
 //! Holds     1. requests are answered in their order (WATCH-2), and no more are read while the client leaves too many
 //!              answers unread;
 //!           2. dropping a stream ends its watchers.
@@ -31,10 +31,15 @@ pub struct WatchStream {
     member: Member,
     id: StreamId,
     outbox: Arc<Outbox>,
-    fragments: Mutex<VecDeque<serve::WatchResponse>>,
+    unsent: Mutex<VecDeque<serve::WatchResponse>>,
 }
 
 impl Member {
+    /// Sets whether a busy stream may send several revisions of a synced watcher in one response (WATCH-25).
+    pub(crate) fn set_watch_gathering(&self, gathering: bool) {
+        self.shared.hub().set_gathering(gathering);
+    }
+
     /// Opens a stream without watchers.
     pub fn watch_stream(&self) -> WatchStream {
         let catchup = self.shared.queues.catchup.clone();
@@ -45,7 +50,7 @@ impl Member {
         if self.shared.is_ended() {
             outbox.close();
         }
-        WatchStream { member: self.clone(), id, outbox, fragments: Mutex::default() }
+        WatchStream { member: self.clone(), id, outbox, unsent: Mutex::default() }
     }
 }
 
@@ -86,8 +91,8 @@ impl WatchStream {
     /// Waits for the next response. Returns `None` once the member has stopped. The caller may drop this future while
     /// it waits.
     pub async fn next(&self) -> Option<serve::WatchResponse> {
-        if let Some(fragment) = self.fragments().pop_front() {
-            return Some(fragment);
+        if let Some(message) = self.unsent().pop_front() {
+            return Some(message);
         }
         if let Some(end_ms) = self.outbox.pause(self.shared().now_ms()) {
             let end = self.shared().started + Duration::from_millis(end_ms);
@@ -99,21 +104,22 @@ impl WatchStream {
 
     /// Returns the next response, if there is one already.
     pub fn ready(&self) -> Option<serve::WatchResponse> {
-        if let Some(fragment) = self.fragments().pop_front() {
-            return Some(fragment);
+        if let Some(message) = self.unsent().pop_front() {
+            return Some(message);
         }
         self.outbox.pop_ready().and_then(|out| self.respond(out))
     }
 
     /// Returns the first message of a response, and keeps the others for later.
     fn respond(&self, out: Out) -> Option<serve::WatchResponse> {
-        let mut fragments = self.fragments();
-        out.respond(self.member.header_at(0), self.shared().config.fragment_bytes(), &mut fragments);
-        fragments.pop_front()
+        let (shared, header, mut unsent) = (self.shared(), self.member.header_at(0), self.unsent());
+        let send = |out: Out| out.respond(header, shared.config.fragment_bytes(), &mut unsent);
+        self.outbox.split(out, || shared.now_ms(), send);
+        unsent.pop_front()
     }
 
-    fn fragments(&self) -> MutexGuard<'_, VecDeque<serve::WatchResponse>> {
-        self.fragments.lock().expect("nothing fails under this lock")
+    fn unsent(&self) -> MutexGuard<'_, VecDeque<serve::WatchResponse>> {
+        self.unsent.lock().expect("nothing fails under this lock")
     }
 
     fn shared(&self) -> &Shared {
