@@ -51,7 +51,7 @@ pub enum Kind {
     Transport,
     /// Made by the Go client. No server sends it.
     ClientOnly,
-    /// Texts that make the Go client repeat a write. No server may send them.
+    /// Texts that make the Go client repeat a write. A server sends one only if the repeat is safe.
     ClientRetry,
 }
 

@@ -2,7 +2,7 @@
 //! Compares the table of flags with the page of rules, and checks that every flag does what its class says.
 
 use cairn::config::{
-    Config, ConfigError, file,
+    Config, ConfigError, ExtraConfig, file,
     flags::{Class, FILE_ONLY, FLAGS, Flag, GATES, Kind},
     given::{Asked, Given, GivenError, Remark},
     old::{Heir, OLD},
@@ -157,6 +157,13 @@ fn judge(arguments: &[String]) -> Result<(Config, Vec<Remark>), ConfigError> {
     }
 }
 
+fn extra(arguments: &[String]) -> ExtraConfig {
+    match Given::read(arguments, std::iter::empty()) {
+        Ok(Asked::Serve(given)) => ExtraConfig::new(&given),
+        other => panic!("{arguments:?}: {other:?}"),
+    }
+}
+
 fn with(flag: &Flag, value: &str, more: &[&str]) -> Vec<String> {
     let first = format!("--{}={value}", flag.name);
     std::iter::once(first).chain(more.iter().map(|argument| (*argument).to_owned())).collect()
@@ -234,7 +241,7 @@ fn every_flag_does_what_its_class_says() {
                 let (config, remarks) = judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
                 assert!(!warned(&remarks), "--{}: {remarks:?}", flag.name);
                 // `--logger` has only one valid value, so it cannot change the configuration.
-                if flag.name != "logger" {
+                if flag.name != "logger" && extra(&with(flag, value, more)) == extra(&[]) {
                     let more: Vec<String> = more.iter().map(|argument| (*argument).to_owned()).collect();
                     let without = judge(&more).map_or_else(|_| defaults(), |(config, _)| config);
                     assert_ne!(config, without, "--{}={value} changes nothing", flag.name);

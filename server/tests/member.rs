@@ -82,7 +82,10 @@ fn writes_are_read_back_and_survive_a_restart() {
         assert_eq!(pairs(&found), [("b".to_owned(), "2".to_owned())]);
         member.stop().await;
         assert_eq!(member.ended().await, Ended::Stopped);
-        assert_eq!(member.put(put("c", "3")).await.expect_err("stopped").text, "etcdserver: server stopped");
+        assert_eq!(
+            member.put(put("c", "3")).await.expect_err("stopped").text,
+            "there is no connection available"
+        );
         drop(member);
 
         let again = start(config(dir.path())).await;

@@ -47,3 +47,11 @@ pub use command::Command;
 pub use compactor::AutoCompaction;
 pub use ids::{ClusterId, EntryId, LogIndex, MemberId, Term};
 pub use version::Version;
+
+/// Refuses a request because this member stops or restarts. Its code and text are the only ones after which etcd's Go
+/// client repeats a write. So a write that may have been executed must never get it.
+pub const RETRY_ELSEWHERE: Refusal = Refusal {
+    symbol: "retry elsewhere",
+    code: cairn_proto::errors::STOPPED.code,
+    text: cairn_proto::errors::RETRY_NO_CONNECTION.text,
+};

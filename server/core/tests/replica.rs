@@ -54,8 +54,8 @@ impl Host {
         host
     }
 
-    /// Makes a new cluster of one member, and runs it until it leads.
-    fn fresh() -> Host {
+    /// Makes a new cluster of one member, which does not lead yet.
+    fn founded() -> Host {
         let log = Arc::new(MemLog::default());
         let change = ConfChange {
             request_id: 0,
@@ -67,7 +67,12 @@ impl Host {
         };
         let (entries, promise) = bootstrap_entries(&[change]);
         log.append(&entries, Some(promise)).expect("memory");
-        let mut host = Host::open(log, 0);
+        Host::open(log, 0)
+    }
+
+    /// Makes a new cluster of one member, and runs it until it leads.
+    fn fresh() -> Host {
+        let mut host = Host::founded();
         host.apply();
         host.sync();
         host.apply();
@@ -218,4 +223,14 @@ fn stopping_refuses_what_waits() {
     host.replica.drain(&mut effects);
     assert_eq!(effects.refused.len(), 1);
     assert_eq!(effects.refused[0].1.text, "etcdserver: server stopped");
+}
+
+// rule: RT-10
+#[test]
+fn stopping_lets_clients_repeat_a_proposal_that_reached_no_log() {
+    let mut host = Host::founded();
+    host.propose(&["a"]);
+    let mut effects = Effects::default();
+    host.replica.drain(&mut effects);
+    assert_eq!(effects.refused, [("a", cairn_core::RETRY_ELSEWHERE)]);
 }

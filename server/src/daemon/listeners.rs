@@ -52,12 +52,13 @@ impl Listeners {
 }
 
 impl Group {
-    /// Closes the listeners, and waits until their connections have ended.
+    /// Closes the listeners, and waits until their connections have ended. A second call waits for those that are left.
     pub async fn close(&mut self) {
         self.closing.send_replace(true);
-        for task in self.tasks.drain(..) {
+        while let Some(task) = self.tasks.last_mut() {
             // A listener that panicked has already logged it.
             drop(task.await);
+            self.tasks.pop();
         }
     }
 }

@@ -9,9 +9,11 @@ use super::Running;
 use crate::{
     exit::{End, ExitStatus},
     failed::{failed, status_of_failure},
+    front::Unhealthy,
     log::Log,
     member::{Ended, Failure, FailureKind, Member},
 };
+use futures_util::FutureExt as _;
 use std::{path::Path, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -19,6 +21,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 pub const STOP_LIMIT: Duration = Duration::from_secs(7);
 /// The part of it that is reserved for the member to seal its log.
 const SEAL_LIMIT: Duration = Duration::from_secs(2);
+/// Clients stay this long for a hand-over of the leadership. A watcher that moves during the election finds no leader.
+const HAND_OVER_LIMIT: Duration = Duration::from_secs(1);
+/// The time for the refusals of the calls that still waited when the member ended.
+const REFUSALS_LIMIT: Duration = Duration::from_millis(250);
 /// The time for the connections of peers to end.
 const PEERS_LIMIT: Duration = Duration::from_secs(1);
 /// The time for the last spans, which are sent meanwhile.
@@ -31,20 +37,23 @@ pub(super) async fn stop(running: &mut Running) {
     tasks.abort_all();
     let deadline = Instant::now() + STOP_LIMIT;
     log.info("closing etcd server", &[("name", front.config.name.as_str().into())]);
-    front.stop();
-    match timeout_at(deadline - SEAL_LIMIT, member.hand_over()).await {
-        // The member has logged how.
-        Ok(Ok(())) => {}
-        Ok(Err(why)) => log.info(why, &[]),
-        Err(_) => log.warn("leadership transfer failed", &[("error", "it took too long".into())]),
-    }
-    if timeout_at(deadline - SEAL_LIMIT, listeners.others.close()).await.is_err() {
+    front.set_unhealthy(Unhealthy::Stopping, true);
+    let handed_over = hand_over(member, log, deadline - SEAL_LIMIT).shared();
+    let clients = async {
+        // After the limit, the hand-over goes on beside the end of the calls.
+        timeout(HAND_OVER_LIMIT, handed_over.clone()).await.ok();
+        front.stop();
+        timeout_at(deadline - SEAL_LIMIT, listeners.others.close()).await
+    };
+    if tokio::join!(handed_over.clone(), clients).1.is_err() {
         log.warn("connections did not end in time and are closed", &[]);
     }
     if timeout_at(deadline, member.stop_by(deadline.into_std())).await.is_err() {
         log.warn("the log could not be sealed in time; the next start recovers from it", &[]);
     }
-    let (peers, traces) = tokio::join!(
+    // The log has the warning about connections of clients already.
+    let (_clients, peers, traces) = tokio::join!(
+        timeout(REFUSALS_LIMIT, listeners.others.close()),
         timeout(PEERS_LIMIT, listeners.peers.close()),
         timeout(TRACES_LIMIT, front.flush_traces())
     );
@@ -55,6 +64,15 @@ pub(super) async fn stop(running: &mut Running) {
         log.warn("the collector did not take the last spans in time: they are lost", &[]);
     }
     log.info("closed etcd server", &[("name", front.config.name.as_str().into())]);
+}
+
+async fn hand_over(member: &Member, log: &Log, deadline: Instant) {
+    match timeout_at(deadline, member.hand_over()).await {
+        // The member has logged how.
+        Ok(Ok(())) => {}
+        Ok(Err(why)) => log.info(why, &[]),
+        Err(_) => log.warn("leadership transfer failed", &[("error", "it took too long".into())]),
+    }
 }
 
 pub(super) async fn ended_by_itself(log: &Log, member: Member, ended: &Ended) -> End {

@@ -39,7 +39,7 @@ use crate::{
 };
 use auth::passwords::Passwords;
 use cairn_core::{
-    EntryId, LogIndex, Term,
+    EntryId, LogIndex, RETRY_ELSEWHERE, Term,
     boot::{BootConfig, BootError, Booted, boot, draw},
     ids::RequestIds,
     repair,
@@ -437,10 +437,9 @@ impl Member {
         stages::enter(Stage::Raft);
         let (waiter, answer) = oneshot::channel();
         if shared.queues.replica.push(Input::Read(vec![waiter]).into()).is_err() {
-            return Err(errors::STOPPED);
+            return Err(RETRY_ELSEWHERE);
         }
-        let patience = Duration::from_millis(shared.config.request_timeout_ms());
-        let answered = match tokio::time::timeout(patience, answer).await {
+        let answered = match tokio::time::timeout(self.read_timeout(), answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(errors::STOPPED),
             Err(_) => Err(errors::TIMEOUT),
@@ -449,7 +448,7 @@ impl Member {
         if answered.is_err() {
             shared.raft.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
         }
-        answered
+        answered.map_err(|refusal| self.read_refusal(refusal))
     }
 
     /// Returns the full header for an answer that is given now (HDR-3).

@@ -20,6 +20,10 @@ pub enum Reply {
     Http(Box<Response<Body>>),
 }
 
+/// As an extension of a response: HTTP/2 refuses the stream instead, so that the client sends the request again.
+#[derive(Clone)]
+pub(crate) struct Unprocessed;
+
 impl From<Response<Body>> for Reply {
     fn from(response: Response<Body>) -> Reply {
         Reply::Http(Box::new(response))

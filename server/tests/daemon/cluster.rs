@@ -6,6 +6,7 @@
 
 use crate::{
     members::{Members, Place, run},
+    restarts::{assert_asks_for_a_login, is_repeated},
     support::{Daemon, raw_call, until},
 };
 use bytes::Bytes;
@@ -406,6 +407,9 @@ fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
         let leader = trio.leader().await;
         let (behind, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
         close_to_strangers(&trio.place(leader)).await;
+        let (place, token) = (trio.place(behind), log_in(&trio.place(leader)).await);
+        let mut kv = place.kv().await;
+        kv.range(by(get("k", false), &token)).await.expect("it knows the token");
         trio.member(behind).signal(Signal::STOP);
         // Messages on their way to the member are lost when the others close their connections.
         let url = trio.place(behind).peer;
@@ -417,7 +421,16 @@ fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
         });
         let last = write_past_the_log(&trio, &[leader, other]).await;
         trio.member(behind).signal(Signal::CONT);
+        tokio::task::block_in_place(|| trio.member(behind).wait_for("receiving database snapshot"));
+        // The member could not answer this write before its restart, so it must not propose it.
+        let refused = kv.put(by(put("meanwhile", "v"), &token)).await.expect_err("the member is behind");
+        let has_restarted =
+            refused.code() == Code::Unauthenticated || std::error::Error::source(&refused).is_some();
+        assert!(is_repeated(&refused) || has_restarted, "{refused:?}");
         tokio::task::block_in_place(|| trio.member(behind).wait_for("starts anew from it"));
+        assert_asks_for_a_login(&place, &token).await;
+        let found = trio.place(leader).kv().await.range(by(get("meanwhile", false), &token)).await;
+        assert_eq!(found.expect("read").into_inner().count, 0);
         check_follows(&mut trio, behind, last).await;
     });
 }

@@ -32,6 +32,7 @@ mod peers;
 mod plain;
 mod proxies;
 mod repair;
+mod restarts;
 mod rpc;
 mod secure;
 mod streams;

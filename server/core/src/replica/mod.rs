@@ -256,10 +256,9 @@ impl<W, R> Replica<W, R> {
 
     /// Refuses everything that waits, because the member stops.
     pub fn drain(&mut self, effects: &mut Effects<W, R>) {
-        let waiting = self.proposals.drain().into_iter();
-        effects.refused.extend(waiting.map(|carried| (carried, errors::STOPPED)));
+        self.proposals.drain(&mut effects.refused);
         let gathered = std::mem::take(&mut self.gathered).own.into_iter();
-        effects.refused.extend(gathered.map(|proposal| (proposal.carried, errors::STOPPED)));
+        effects.refused.extend(gathered.map(|proposal| (proposal.carried, crate::RETRY_ELSEWHERE)));
         let reads = self.reads.drain().into_iter();
         effects.refused_reads.extend(reads.map(|read| (read, errors::STOPPED)));
     }

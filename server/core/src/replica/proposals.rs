@@ -14,7 +14,7 @@ use super::{
     message::PeerEntry,
 };
 use crate::{
-    Refusal, command,
+    RETRY_ELSEWHERE, Refusal, command,
     mutants::planted,
     replica::{
         Proposal,
@@ -270,12 +270,13 @@ impl<W> Proposals<W> {
         }
     }
 
-    /// Returns everything, because the member stops.
-    pub fn drain(&mut self) -> Vec<W> {
-        let mut all: Vec<W> = self.leaderless.drain(..).map(|(_, proposal)| proposal.carried).collect();
-        all.extend(self.proposed.drain(..).map(|(.., carried)| carried));
-        all.extend(std::mem::take(&mut self.forwarded).into_values().map(|forwarded| forwarded.carried));
-        all.extend(self.changes.drain(..).filter_map(|(_, ours)| ours.map(|(_, carried)| carried)));
-        all
+    /// Refuses everything, because the member stops. Clients may repeat only what reached no log and no leader.
+    pub fn drain(&mut self, refused: &mut Vec<(W, Refusal)>) {
+        refused.extend(self.leaderless.drain(..).map(|(_, proposal)| (proposal.carried, RETRY_ELSEWHERE)));
+        refused.extend(self.proposed.drain(..).map(|(.., carried)| (carried, errors::STOPPED)));
+        let forwarded = std::mem::take(&mut self.forwarded).into_values();
+        refused.extend(forwarded.map(|forwarded| (forwarded.carried, errors::STOPPED)));
+        let changes = self.changes.drain(..).filter_map(|(_, ours)| ours);
+        refused.extend(changes.map(|(_, carried)| (carried, RETRY_ELSEWHERE)));
     }
 }

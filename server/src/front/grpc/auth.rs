@@ -9,6 +9,7 @@
 use super::status::Status;
 use super::{Call, Metadata};
 use crate::member::Caller;
+use cairn_core::RETRY_ELSEWHERE;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http::HeaderMap;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ pub async fn authenticate(
     mut r: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Status> {
     let password = Zeroizing::new(std::mem::take(&mut r.password));
-    let login = call.front.logins.begin(&call.remote.address).ok_or(errors::REQUEST_TOO_MANY_REQUESTS)?;
+    let login = call.front.logins.begin(&call.remote.address).ok_or(RETRY_ELSEWHERE)?;
     login.turn().await;
     let result = call.member.authenticate(r.name.clone(), password).await;
     if let Err(refusal @ (errors::AUTH_FAILED | errors::NO_PASSWORD_USER)) = &result {
@@ -52,16 +53,19 @@ pub async fn authenticate(
     } else {
         login.give_back();
     }
-    result.map_err(login_error)
+    match result {
+        // The member forgets a simple token when it restarts. A watcher that brings that token back ends for good.
+        Ok(_) if call.is_stopping() => Err(RETRY_ELSEWHERE.into()),
+        result => result.map_err(login_error),
+    }
 }
 
 /// etcd's Go client strips the code from an error whose text it knows. A watcher that logs in again then ends for good.
-/// With another text the code Unavailable stays, and the watcher tries again.
+/// A second login does no harm, so the client may repeat one that failed because the member was unavailable or
+/// had too many. After a restart, all its clients log in at once.
 fn login_error(error: errors::WireError) -> Status {
-    match error {
-        errors::STOPPED => Status::new(error.code, format!("{}; log in again", error.text)),
-        _ => error.into(),
-    }
+    let is_transient = error.code == RETRY_ELSEWHERE.code || error == errors::REQUEST_TOO_MANY_REQUESTS;
+    if is_transient { RETRY_ELSEWHERE.into() } else { error.into() }
 }
 
 /// An audit line shows this many characters of a name.
@@ -100,10 +104,12 @@ mod tests {
     }
 
     #[test]
-    fn a_login_to_a_member_that_stops_is_unavailable_in_words_that_no_client_knows() {
-        let status = login_error(errors::STOPPED);
-        assert_eq!(status.code, tonic::Code::Unavailable as u32);
-        assert!(errors::ALL.iter().all(|(_, known)| known.text != status.message), "{status:?}");
+    fn a_login_that_the_cluster_is_unavailable_for_may_be_repeated() {
+        for error in
+            [errors::STOPPED, errors::LEADER_CHANGED, errors::TIMEOUT, errors::TIMEOUT_DUE_TO_LEADER_FAIL]
+        {
+            assert_eq!(login_error(error), Status::new(14, "there is no connection available"));
+        }
         assert_eq!(login_error(errors::AUTH_FAILED), errors::AUTH_FAILED.into());
     }
 

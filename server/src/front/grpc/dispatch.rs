@@ -14,7 +14,6 @@ use super::{
     watch,
 };
 use crate::{
-    front::until_true,
     metrics::StreamApi,
     transport::{body::Body, upload::Upload},
 };
@@ -80,8 +79,8 @@ impl Call {
                 member.move_leader(asked.decode::<pb::MoveLeaderRequest>()?.target_id).await?;
                 whole(pb::MoveLeaderResponse::default())
             }
-            Rpc::Lock => whole(self.until_stopped(lock::lock(member, asked.decode()?)).await?),
-            Rpc::Campaign => whole(self.until_stopped(election::campaign(member, asked.decode()?)).await?),
+            Rpc::Lock => whole(lock::lock(front, member, asked.decode()?).await?),
+            Rpc::Campaign => whole(election::campaign(front, member, asked.decode()?).await?),
             Rpc::Unlock => whole(lock::unlock(member, asked.decode()?).await?),
             Rpc::Proclaim => whole(election::proclaim(member, asked.decode()?).await?),
             Rpc::Leader => whole(election::leader(member, asked.decode()?).await?),
@@ -124,15 +123,6 @@ impl Call {
                 asked.decode::<pb::AuthRoleListRequest>()?;
                 whole(member.role_list().await?)
             }
-        }
-    }
-
-    /// Does work that may wait without a limit. Gives up when the process stops.
-    async fn until_stopped<M>(&self, work: impl Future<Output = Result<M, Status>>) -> Result<M, Status> {
-        let mut stopping = self.front.stopping();
-        tokio::select! {
-            answer = work => answer,
-            () = until_true(&mut stopping) => Err(errors::STOPPED.into()),
         }
     }
 

@@ -12,7 +12,10 @@ use super::{
     },
     status::Status,
 };
-use crate::member::{Member, WatchStream};
+use crate::{
+    front::Front,
+    member::{Member, WatchStream},
+};
 use bytes::Bytes;
 use cairn_proto::{
     errors,
@@ -28,11 +31,15 @@ use futures_util::{Stream, stream};
 use prost::Message as _;
 use std::collections::VecDeque;
 
-pub async fn campaign(member: &Member, request: CampaignRequest) -> Result<CampaignResponse, Status> {
-    win(member, request).await.map_err(Status::without_code)
+pub async fn campaign(
+    front: &Front,
+    member: &Member,
+    request: CampaignRequest,
+) -> Result<CampaignResponse, Status> {
+    win(front, member, request).await.map_err(Status::without_code)
 }
 
-async fn win(member: &Member, request: CampaignRequest) -> Result<CampaignResponse, Status> {
+async fn win(front: &Front, member: &Member, request: CampaignRequest) -> Result<CampaignResponse, Status> {
     let lease = lease_of(member, request.lease).await?;
     let prefix = prefix_of(&request.name);
     let key = key_of(&prefix, lease);
@@ -48,7 +55,7 @@ async fn win(member: &Member, request: CampaignRequest) -> Result<CampaignRespon
     if !response.succeeded && pair_of(&response, 0).is_none_or(|own| own.value != value) {
         replace(member, &leader, value).await?;
     }
-    place.first().await?;
+    place.first(front, request.lease != 0).await?;
     match place.reread().await? {
         // The header comes from the first transaction (ELECT-2).
         (Some(_), _) => Ok(CampaignResponse { header: response.header, leader: Some(leader) }),

@@ -91,6 +91,7 @@ fn silent(front: &Arc<Front>, asks: bool) -> impl Stream<Item = Result<(), tonic
     let watch = routes::find("/etcdserverpb.Watch/Watch").expect("a method");
     let end = StreamEnd {
         stopping: front.stopping(),
+        error_at_stop: Some(errors::STOPPED),
         leaderless: asks.then(|| front.leaderless()),
         deadline: None,
     };

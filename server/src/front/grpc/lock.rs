@@ -9,18 +9,18 @@ use super::{
     session::{Place, created_at, first_created, get, key_of, lease_of, op, pair_of, prefix_of},
     status::Status,
 };
-use crate::member::Member;
+use crate::{front::Front, member::Member};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request},
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 
-pub async fn lock(member: &Member, request: LockRequest) -> Result<LockResponse, Status> {
-    acquire(member, request).await.map_err(Status::without_code)
+pub async fn lock(front: &Front, member: &Member, request: LockRequest) -> Result<LockResponse, Status> {
+    acquire(front, member, request).await.map_err(Status::without_code)
 }
 
-async fn acquire(member: &Member, request: LockRequest) -> Result<LockResponse, Status> {
+async fn acquire(front: &Front, member: &Member, request: LockRequest) -> Result<LockResponse, Status> {
     let lease = lease_of(member, request.lease).await?;
     let prefix = prefix_of(&request.name);
     let key = key_of(&prefix, lease);
@@ -36,7 +36,7 @@ async fn acquire(member: &Member, request: LockRequest) -> Result<LockResponse, 
     if pair_of(&response, 1).is_none_or(|owner| owner.create_revision == place.created) {
         return Ok(LockResponse { header: response.header, key });
     }
-    place.first().await?;
+    place.first(front, request.lease != 0).await?;
     // The lease may have expired during the wait (LOCK-8).
     match place.reread().await? {
         (Some(_), header) => Ok(LockResponse { header, key }),

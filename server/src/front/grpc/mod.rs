@@ -30,6 +30,7 @@ mod sending;
 mod session;
 mod slow;
 pub mod status;
+mod stopping;
 mod streams;
 mod unary;
 mod watch;
@@ -108,6 +109,10 @@ pub(super) fn begin(
 /// Serves a call, or refuses one that could not begin.
 pub(super) async fn answer(call: &Result<Call, Status>, upload: Upload) -> Reply {
     let answered = match call {
+        Ok(call) if call.is_too_late() => {
+            wait_for_first_frame(upload).await;
+            Err(cairn_core::RETRY_ELSEWHERE.into())
+        }
         Ok(call) if call.route.method.kind == Kind::Unary => call.unary(upload).await,
         Ok(call) => call.answer_stream(upload).await.map(|body| call.reply(body)),
         Err(status) => {
@@ -115,7 +120,7 @@ pub(super) async fn answer(call: &Result<Call, Status>, upload: Upload) -> Reply
             Err(status.clone())
         }
     };
-    answered.unwrap_or_else(|status| status.response().into())
+    answered.unwrap_or_else(|status| stopping::failure(call.as_ref().ok(), status).into())
 }
 
 /// Lets a refused call send the frame that follows its headers. Some clients lose an answer that comes before that.
@@ -173,7 +178,7 @@ impl Call {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
         }
         let requires_leader = metadata.has_leader == Some(b"true");
-        if requires_leader && !member.has_leader() {
+        if requires_leader && member.lacks_leader() {
             return Err(errors::NO_LEADER.into());
         }
         Ok(Call {

@@ -3,11 +3,15 @@
 //!
 //! Owns      a caller's place in such a queue: taking it, waiting for the older ones, leaving it.
 //! Holds     1. a caller that leaves while it waits leaves no key behind (LOCK-7, ELECT-4);
-//!           2. a caller never gets a place whose key was removed.
+//!           2. a caller never gets a place whose key was removed;
+//!           3. a caller with its own lease keeps its place if the member stops, and finds it through another one.
 //! Never     polls while it waits: it watches the key before its own.
 
 use super::status::Status;
-use crate::member::Member;
+use crate::{
+    front::{Front, until_true},
+    member::Member,
+};
 use bytes::Bytes;
 use cairn_proto::{
     errors,
@@ -143,9 +147,24 @@ impl Place {
         Ok((Place { member: member.clone(), prefix, key, created, waiting: false }, response))
     }
 
-    /// Waits until every older key of the queue is gone.
-    pub async fn first(&mut self) -> Result<(), Status> {
+    /// Waits until every older key of the queue is gone, or the process stops.
+    pub async fn first(&mut self, front: &Front, is_callers_lease: bool) -> Result<(), Status> {
         self.waiting = true;
+        let mut stopping = front.stopping();
+        let waited = tokio::select! {
+            waited = self.wait_for_older() => waited,
+            () = until_true(&mut stopping) => Err(errors::STOPPED.into()),
+        };
+        let is_stop = waited.as_ref().is_err_and(Status::is_of_stop);
+        if is_stop && !is_callers_lease {
+            // The caller's next attempt gets a new lease, and would wait behind this key.
+            leave(self.member.clone(), self.key.clone(), self.created).await;
+        }
+        self.waiting = waited.is_err() && !is_stop;
+        waited
+    }
+
+    async fn wait_for_older(&self) -> Result<(), Status> {
         loop {
             let before = pb::RangeRequest {
                 sort_order: SortOrder::Descend.into(),
@@ -154,7 +173,6 @@ impl Place {
             };
             let response = self.member.range(before).await?;
             let Some(predecessor) = response.kvs.first().and_then(pair) else {
-                self.waiting = false;
                 return Ok(());
             };
             let revision = response.header.map_or(0, |header| header.revision);
@@ -209,7 +227,7 @@ async fn wait_for_delete(member: &Member, key: Bytes, revision: i64) -> Result<(
     };
     stream.request(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await;
     loop {
-        let response = stream.next().await.ok_or(errors::LOST_WATCHER)?;
+        let response = stream.next().await.ok_or(errors::STOPPED)?;
         if !response.events.is_empty() || response.compact_revision != 0 {
             return Ok(());
         }

@@ -41,10 +41,11 @@ impl Status {
         Status { code, message: message.into() }
     }
 
-    /// Removes the code and keeps the text, as lock and election do (LOCK-11).
+    /// Removes the code and keeps the text, as lock and election do (LOCK-11). A stop stays Unavailable.
     pub fn without_code(self) -> Status {
         match self.code {
             CANCELED | DEADLINE_EXCEEDED => self,
+            _ if self.is_of_stop() => self,
             _ => Status { code: UNKNOWN, message: self.message },
         }
     }

@@ -2,8 +2,8 @@
 //! Calls whose response has many messages.
 //!
 //! Owns      the events that end a stream from outside.
-//! Holds     a stream ends when the process stops or its deadline passes. If it requires a leader, it also ends after
-//!           three election timeouts without one.
+//! Holds     a stream ends when its deadline passes, and an endless one when the process stops. If it requires a
+//!           leader, it also ends after three election timeouts without one.
 //! Never     knows a service.
 
 use super::{
@@ -46,6 +46,7 @@ impl Call {
                 (self.count(), Wire::<Q, M>::new(self.front.metrics.clone(), self.route.index));
             let mut end = StreamEnd {
                 stopping: self.front.stopping(),
+                error_at_stop: self.stream_error_at_stop(),
                 leaderless: self.requires_leader.then(|| self.front.leaderless()),
                 deadline: self.deadline,
             };
@@ -106,6 +107,8 @@ pub fn bounded<M>(
 /// The events that end a stream from outside.
 pub struct StreamEnd {
     pub stopping: channel::Receiver<bool>,
+    /// `None` if the stream may finish while the process stops.
+    pub error_at_stop: Option<errors::WireError>,
     pub leaderless: Option<channel::Receiver<bool>>,
     pub deadline: Option<Instant>,
 }
@@ -125,7 +128,7 @@ impl StreamEnd {
             }
         };
         tokio::select! {
-            () = until_true(&mut self.stopping) => errors::STOPPED.into(),
+            Some(error) = until_true(&mut self.stopping).map(|()| self.error_at_stop) => error.into(),
             () = leaderless => errors::NO_LEADER.into(),
             () = deadline => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
         }

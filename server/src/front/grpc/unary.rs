@@ -108,6 +108,7 @@ impl Call {
         match self.timed(upload, &mut ended).await {
             Ok(answer) => Ok(self.reply_with(answer, ended)),
             Err(status) => {
+                let status = self.repeatable_if_safe(status);
                 ended.with(status.code);
                 Err(status)
             }

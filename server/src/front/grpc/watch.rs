@@ -7,7 +7,7 @@
 
 use super::{message::Messages, status::Status};
 use crate::{failpoints::pass, member::WatchStream};
-use cairn_proto::{errors, etcdserverpb::WatchRequest, serve::WatchResponse};
+use cairn_proto::{etcdserverpb::WatchRequest, serve::WatchResponse};
 use futures_util::{Stream, stream};
 
 /// After this many responses in a row, a request of the client is read.
@@ -74,7 +74,7 @@ impl Watching {
                         tokio::task::yield_now().await;
                     }
                 }
-                Turn::Response(response) => return Ok(response.ok_or(errors::STOPPED)?),
+                Turn::Response(response) => return Ok(response.ok_or_else(|| self.watchers.end_reason())?),
             }
         }
     }

@@ -181,7 +181,7 @@ impl Member {
     async fn late_user_of(&self, token: &str) -> Result<Arc<str>, Refusal> {
         let index = tokens::index_of(token).ok_or(errors::INVALID_AUTH_TOKEN)?;
         if index > self.shared.raft.applied_index.load(Ordering::Acquire) {
-            self.linearize().await?;
+            self.catch_up().await?;
         }
         self.user_of(token).ok_or(errors::INVALID_AUTH_TOKEN)
     }
@@ -213,7 +213,7 @@ impl Member {
         if judge(&standing.auth, standing.by.as_ref()).is_ok() {
             return Ok(());
         }
-        self.linearize().await?;
+        self.catch_up().await?;
         let Some(standing) = self.standing().await? else { return Ok(()) };
         judge(&standing.auth, standing.by.as_ref())
     }
@@ -240,7 +240,7 @@ impl Member {
         if !self.shared.auth.users.enabled() {
             return Ok(());
         }
-        self.linearize().await?;
+        self.catch_up().await?;
         self.check_root().await
     }
 
@@ -316,7 +316,7 @@ impl Member {
 
     pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, Refusal> {
         self.identity().await?;
-        self.linearize().await?;
+        self.catch_up().await?;
         let auth = self.shared.auth.users.auth();
         Ok(pb::AuthStatusResponse {
             header: Some(self.header()),
@@ -332,7 +332,7 @@ impl Member {
         name: String,
         password: Zeroizing<String>,
     ) -> Result<pb::AuthenticateResponse, Refusal> {
-        self.linearize().await?;
+        self.catch_up().await?;
         for _ in 0..LOGIN_ATTEMPTS {
             let auth = self.shared.auth.users.auth();
             self.shared.auth.passwords.check(&auth, &name, password.clone()).await?;
@@ -488,7 +488,7 @@ impl Member {
         ask: impl FnOnce(&Auth, Option<&Identity>) -> Result<T, Refusal>,
     ) -> Result<(Option<pb::ResponseHeader>, T), Refusal> {
         let by = self.identity().await?;
-        self.linearize().await?;
+        self.catch_up().await?;
         let told = ask(&self.shared.auth.users.auth(), by.as_ref())?;
         Ok((Some(self.header()), told))
     }
@@ -530,7 +530,6 @@ pub(super) fn cancel_reason(refusal: Refusal) -> &'static str {
         errors::PERMISSION_DENIED => errors::CANCEL_PERMISSION_DENIED.text,
         errors::USER_EMPTY => errors::CANCEL_USER_EMPTY.text,
         errors::AUTH_OLD_REVISION => errors::CANCEL_AUTH_OLD_REVISION.text,
-        // Also if the token could not be looked up this time.
         _ => errors::CANCEL_INVALID_AUTH_TOKEN.text,
     }
 }

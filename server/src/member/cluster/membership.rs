@@ -21,7 +21,7 @@ use crate::{
 };
 use ::http::StatusCode;
 use cairn_core::{
-    MemberId,
+    MemberId, RETRY_ELSEWHERE,
     replica::{
         Input, Proposal,
         conf::{ConfChange, Kind},
@@ -60,6 +60,7 @@ impl Member {
         urls.sort_unstable();
         let id = MemberId::when_added(&urls, wall_s()).0;
         let kind = if r.is_learner { Kind::AddLearner } else { Kind::AddVoter };
+        self.check_can_answer().await?;
         self.check_quorum("add", kind, id)?;
         let members = self.change(kind, id, Some(urls)).await?;
         let member = members.iter().find(|member| member.id == id).cloned();
@@ -70,6 +71,7 @@ impl Member {
         &self,
         r: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, Refusal> {
+        self.check_can_answer().await?;
         self.check_quorum("remove", Kind::Remove, r.id)?;
         let members = self.change(Kind::Remove, r.id, None).await?;
         Ok(pb::MemberRemoveResponse { header: Some(self.cluster_header()), members })
@@ -80,6 +82,7 @@ impl Member {
         &self,
         r: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, Refusal> {
+        self.check_can_answer().await?;
         let members = self.change(Kind::Update, r.id, Some(r.peer_urls)).await?;
         Ok(pb::MemberUpdateResponse { header: Some(self.cluster_header()), members })
     }
@@ -89,6 +92,7 @@ impl Member {
         &self,
         r: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, Refusal> {
+        self.check_can_answer().await?;
         let promoting = async {
             loop {
                 let alone = !self.has_peers();
@@ -195,9 +199,9 @@ impl Member {
     pub(crate) async fn progress(&self) -> Result<Vec<(u64, u64)>, Refusal> {
         let (to, answer) = oneshot::channel();
         if self.shared.queues.replica.push(ReplicaMessage::AskProgress(to)).is_err() {
-            return Err(errors::STOPPED);
+            return Err(RETRY_ELSEWHERE);
         }
-        answer.await.map_err(|_| errors::STOPPED)
+        answer.await.map_err(|_| RETRY_ELSEWHERE)
     }
 
     fn check_quorum(&self, what: &str, kind: Kind, id: u64) -> Result<(), Refusal> {
@@ -230,7 +234,7 @@ impl Member {
         self.check_root_now().await?;
         let shared = &self.shared;
         if shared.life.stopping.load(Ordering::Acquire) {
-            return Err(errors::STOPPED);
+            return Err(RETRY_ELSEWHERE);
         }
         let member = urls.map(|peer_urls| {
             let attributes = RaftAttributes { peer_urls, is_learner: kind == Kind::AddLearner };
@@ -251,7 +255,7 @@ impl Member {
         let kind = EntryKind::ConfChangeV2;
         let proposal = Proposal { id: request_id, kind, leader_only: false, data, carried };
         if shared.queues.replica.push(Input::Propose(vec![proposal]).into()).is_err() {
-            return Err(errors::STOPPED);
+            return Err(RETRY_ELSEWHERE);
         }
         let started = Instant::now();
         // The sender was dropped without an answer: the member ended.

@@ -114,6 +114,10 @@ impl Member {
                 if let Err(refusal) = self.set_downgrade(None).await {
                     let fields = [("error", refusal.text.to_owned())];
                     self.shared.log(Level::Error, "failed to cancel downgrade", &fields);
+                    // The caller must not take a downgrade for cancelled because this member stops.
+                    if matches!(refusal, errors::STOPPED | cairn_core::RETRY_ELSEWHERE) {
+                        return Err(refusal);
+                    }
                 }
             }
         }
@@ -126,7 +130,7 @@ impl Member {
         if self.shared.cluster().version.is_none() {
             return Err(errors::CLUSTER_VERSION_UNAVAILABLE);
         }
-        self.linearize().await?;
+        self.catch_up().await?;
         self.shared.cluster().admits_downgrade(target)?;
         Ok(target)
     }

@@ -243,6 +243,7 @@ pub(super) async fn receive(shared: &Arc<Shared>, hello: &Hello, frames: Frames<
     let (shared, from) = (shared.clone(), hello.from);
     tokio::spawn(async move {
         let fields = [("from", format!("{from:x}"))];
+        shared.life.snapshots_arriving.fetch_add(1, Relaxed);
         shared.log(Level::Info, "receiving database snapshot", &fields);
         let figures = shared.peers.figures_of(from);
         let under_way = UnderWay::begin(&figures.snapshots_receiving);
@@ -267,6 +268,7 @@ pub(super) async fn receive(shared: &Arc<Shared>, hello: &Hello, frames: Frames<
                 shared.log(Level::Warn, "failed to receive database snapshot", &fields);
             }
         }
+        shared.life.snapshots_arriving.fetch_sub(1, Relaxed);
     });
     answer(body)
 }

@@ -8,7 +8,7 @@
 //!              after the proposal.
 //! Never     counts the member's own few proposals.
 
-use cairn_core::Refusal;
+use cairn_core::{RETRY_ELSEWHERE, Refusal};
 use cairn_proto::errors;
 use tokio::sync::Semaphore;
 
@@ -42,7 +42,7 @@ impl Admission {
                 permit.forget();
                 Ok(units)
             }
-            Err(_) => Err(errors::STOPPED),
+            Err(_) => Err(RETRY_ELSEWHERE),
         }
     }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::{
-    Command,
+    Command, RETRY_ELSEWHERE,
     auth::{Identity, needs},
     convert,
     door::{self, TxnPath},
@@ -50,7 +50,7 @@ impl Member {
         door::check_range(&r)?;
         self.timed(RequestKind::Range, async {
             if !r.serializable {
-                self.linearize().await?;
+                self.catch_up().await?;
             }
             let read = |r| self.read_range(convert::range_op(r), first_bytes_max);
             let parts = self.guarded(r, needs::range, read).await?;
@@ -75,7 +75,7 @@ impl Member {
     pub async fn range_stream(&self, r: pb::RangeRequest) -> Result<RangeChunks, Refusal> {
         door::check_range_stream(&r)?;
         if !r.serializable {
-            self.linearize().await?;
+            self.catch_up().await?;
         }
         let standing = self.standing().await?;
         if let Some(standing) = &standing {
@@ -130,7 +130,7 @@ impl Member {
             path => {
                 self.timed(RequestKind::ReadonlyTxn, async {
                     if path == TxnPath::Linearizable {
-                        self.linearize().await?;
+                        self.catch_up().await?;
                     }
                     // etcd sends a nested transaction through its log, where the alarm CORRUPT refuses it (ALARM-6).
                     if door::has_nested(&r) {
@@ -140,7 +140,7 @@ impl Member {
                         let op = convert::txn_op(r);
                         self.read_of(Length::of_compares(&op), move |reader| reader.txn(&op))
                     };
-                    self.guarded(r, needs::read_only_txn, read).await
+                    self.guarded(r, needs::read_only_txn, read).await.map_err(|why| self.read_refusal(why))
                 })
                 .await
             }
@@ -190,6 +190,7 @@ impl Member {
 
     /// Sends a request through the log and waits until it is applied here.
     pub(in crate::member) async fn propose(&self, command: Command) -> Result<Applied, Refusal> {
+        self.check_can_answer().await?;
         let by = self.identity().await?;
         let encoded = self.encoded(&command, by.as_ref())?;
         if self.shared.auth.users.enabled() {
@@ -211,7 +212,7 @@ impl Member {
     /// Returns the id and the bytes of a request, or the reason why the member does not take it.
     fn encoded(&self, command: &Command, by: Option<&Identity>) -> Result<(u64, Bytes), Refusal> {
         if self.shared.life.stopping.load(Ordering::Acquire) {
-            return Err(errors::STOPPED);
+            return Err(RETRY_ELSEWHERE);
         }
         let id = self.shared.writes.ids.draw();
         let data = command.encode_by(id, by);
@@ -249,7 +250,7 @@ impl Member {
         let shared = &self.shared;
         let started = Instant::now();
         let Ok(wake) = shared.queues.replica.put(Input::Propose(vec![proposal]).into()) else {
-            return Err(errors::STOPPED);
+            return Err(RETRY_ELSEWHERE);
         };
         // Other tasks that are ready on this thread propose first: one wake-up and one sync then serve all of them.
         tokio::task::yield_now().await;

@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::{
-    Command,
+    Command, RETRY_ELSEWHERE,
     auth::{needs, needs::Judge},
     door,
     lessor::{KeepAlive, TimeLeft},
@@ -80,7 +80,7 @@ impl Member {
         let patience = Duration::from_millis(self.shared.config.request_timeout_ms());
         let ttl = tokio::select! {
             ttl = tokio::time::timeout(patience, self.renew(id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
-            _ = self.shared.wait_ended() => return Err(errors::STOPPED),
+            _ = self.shared.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })
     }
@@ -101,7 +101,9 @@ impl Member {
             if self.leads() || !self.has_peers() {
                 match self.renew_here(id).await {
                     // Another member may lead by now.
-                    Err(errors::NOT_PRIMARY) if self.has_peers() => tokio::time::sleep(RETRY).await,
+                    Err(errors::NOT_PRIMARY | errors::LEADER_CHANGED) if self.has_peers() => {
+                        tokio::time::sleep(RETRY).await
+                    }
                     result => return result,
                 }
             } else if let Some(ttl) = self.renew_at_leader(id).await {
@@ -145,7 +147,7 @@ impl Member {
         r: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Refusal> {
         self.check_known().await?;
-        self.linearize().await?;
+        self.catch_up().await?;
         if self.leads() || !self.has_peers() {
             pass!("beforeLookupWhenLeaseTimeToLive");
             return self.time_to_live_here(r).await;
@@ -158,7 +160,10 @@ impl Member {
                 }
             }
         };
-        let answer = tokio::time::timeout(patience, asking).await.map_err(|_| errors::TIMEOUT)?;
+        let answer = tokio::select! {
+            answer = tokio::time::timeout(patience, asking) => answer.map_err(|_| errors::TIMEOUT)?,
+            _ = self.shared.wait_ended() => return Err(RETRY_ELSEWHERE),
+        };
         let none = || pb::LeaseTimeToLiveResponse { id: r.id, ttl: -1, ..Default::default() };
         let answer = answer.unwrap_or_else(none);
         // The leader does not know the client, so its rights are checked here.

@@ -28,7 +28,7 @@ const STORE_BYTES_MIN: u64 = 4096;
 impl Member {
     pub async fn member_list(&self, r: pb::MemberListRequest) -> Result<pb::MemberListResponse, Refusal> {
         if r.linearizable {
-            self.linearize().await?;
+            self.catch_up().await?;
         }
         let members = self.shared.cluster().members.iter().map(record).collect();
         Ok(pb::MemberListResponse { header: Some(self.cluster_header()), members })
@@ -142,7 +142,7 @@ impl Member {
         let fields = [("transferee-member-id", format!("{to:x}"))];
         shared.log(Level::Info, "leadership transfer starting", &fields);
         if shared.queues.replica.push(Input::Transfer { to }.into()).is_err() {
-            return Err(errors::STOPPED);
+            return Err(cairn_core::RETRY_ELSEWHERE);
         }
         let moved = async {
             while shared.raft.leader.load(Ordering::Acquire) != to {

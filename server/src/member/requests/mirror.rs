@@ -21,7 +21,7 @@ impl Member {
         if request.step.is_some() {
             self.propose(Command::Mirror(Box::new(request))).await?;
         } else {
-            self.linearize().await?;
+            self.catch_up().await?;
         }
         let stored = self.shared.reads.reader.stored().map_err(|error| self.refusal(error.into()))?;
         let auth = self.shared.auth.users.auth();

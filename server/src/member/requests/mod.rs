@@ -13,6 +13,7 @@ pub(super) mod lease;
 pub(super) mod maintenance;
 mod mirror;
 pub(super) mod reads;
+mod restarts;
 pub(super) mod timeouts;
 pub(super) mod walks;
 pub(super) mod watch;

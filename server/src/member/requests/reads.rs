@@ -110,6 +110,7 @@ impl Member {
         r: pb::TxnRequest,
         first_bytes_max: usize,
     ) -> Result<TxnAnswer, Refusal> {
+        let writes = cairn_core::door::txn_path(&r) == cairn_core::door::TxnPath::Propose;
         let done = self.txn_done(r).await?;
         let (header, length) = (self.header_at(done.revision), Length::of_answers(&done));
         let read = move |reader: &Reader| {
@@ -117,8 +118,8 @@ impl Member {
             let complete = reading.read(&done)?;
             Ok(complete.then_some(TxnAnswer { header, ranges: reading.ranges, done }))
         };
-        let answer = self.read_of(length, read).await?;
-        answer.ok_or(TXN_LOOKS_TOO_MUCH)
+        let answer = self.read_of(length, read).await;
+        answer.map_err(|why| if writes { why } else { self.read_refusal(why) })?.ok_or(TXN_LOOKS_TOO_MUCH)
     }
 
     /// Reads from a view. A long read runs outside the runtime's own threads.

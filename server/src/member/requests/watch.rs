@@ -8,7 +8,7 @@
 //! Never     holds the hub's lock while it waits.
 
 use crate::member::{
-    Member,
+    Member, Refusal,
     auth::cancel_reason,
     shared::{Shared, StateMessage, wake_all},
 };
@@ -16,12 +16,12 @@ use cairn_core::{
     auth::needs,
     watch::{Hub, Out, Outbox, StreamId},
 };
-use cairn_proto::{etcdserverpb as pb, serve};
+use cairn_proto::{errors, etcdserverpb as pb, serve};
 use pb::watch_request::RequestUnion;
 use std::{
     collections::VecDeque,
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
 use tokio::time::timeout_at;
@@ -32,6 +32,8 @@ pub struct WatchStream {
     id: StreamId,
     outbox: Arc<Outbox>,
     unsent: Mutex<VecDeque<serve::WatchResponse>>,
+    /// Why the stream ended, unless the member stopped.
+    failure: OnceLock<Refusal>,
 }
 
 impl Member {
@@ -50,7 +52,7 @@ impl Member {
         if self.shared.is_ended() {
             outbox.close();
         }
-        WatchStream { member: self.clone(), id, outbox, unsent: Mutex::default() }
+        WatchStream { member: self.clone(), id, outbox, unsent: Mutex::default(), failure: OnceLock::new() }
     }
 }
 
@@ -74,6 +76,14 @@ impl WatchStream {
     async fn create(&self, create: &pb::WatchCreateRequest) {
         let auth = &self.shared().auth.users;
         let by = if create.start_revision < 0 { Ok(None) } else { self.member.identity().await };
+        // The token may be good, but the member could not catch up to find it. Clients give up a watcher that is
+        // refused, and resume those of a stream that ends as unavailable.
+        if let Err(refusal) = by
+            && refusal.code == errors::STOPPED.code
+        {
+            self.failure.get_or_init(|| refusal);
+            return self.outbox.close();
+        }
         self.with_hub(|hub, now| {
             let judged = by.and_then(|by| {
                 if auth.enabled() && create.start_revision >= 0 {
@@ -88,8 +98,8 @@ impl WatchStream {
         });
     }
 
-    /// Waits for the next response. Returns `None` once the member has stopped. The caller may drop this future while
-    /// it waits.
+    /// Waits for the next response. Returns `None` once the member has stopped, or could not look up the caller's
+    /// token. The caller may drop this future while it waits.
     pub async fn next(&self) -> Option<serve::WatchResponse> {
         if let Some(message) = self.unsent().pop_front() {
             return Some(message);
@@ -100,6 +110,11 @@ impl WatchStream {
             self.outbox.join();
         }
         poll_fn(|cx| self.outbox.poll_pop(cx)).await.and_then(|out| self.respond(out))
+    }
+
+    /// Returns why [`WatchStream::next`] has returned `None`.
+    pub(crate) fn end_reason(&self) -> Refusal {
+        self.failure.get().copied().unwrap_or(errors::STOPPED)
     }
 
     /// Returns the next response, if there is one already.

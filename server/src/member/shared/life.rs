@@ -11,7 +11,7 @@ use cairn_engine::Error;
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Instant,
 };
@@ -28,6 +28,8 @@ pub(in crate::member) struct Life {
     pub stop_by: OnceLock<Instant>,
     /// The member is stopping, and takes no more requests.
     pub stopping: AtomicBool,
+    /// The snapshots that are being received or checked. The member restarts if it takes one.
+    pub snapshots_arriving: AtomicUsize,
     pub ended: OnceLock<Ended>,
     pub ended_notify: Notify,
 }

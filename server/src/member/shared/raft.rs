@@ -23,6 +23,8 @@ pub(in crate::member) struct RaftFigures {
     pub leader: AtomicU64,
     /// When this member learned of the current leader, or of the last one.
     pub elected: Mutex<Option<Instant>>,
+    /// The election that replaces the last leader should be over by this time of the member's clock.
+    pub election_due_ms: AtomicU64,
     pub leads: AtomicBool,
     /// This member is a learner.
     pub learns: AtomicBool,

@@ -15,8 +15,8 @@ use crate::{
     stages::Stage,
 };
 use cairn_core::{
-    EntryId, LogIndex, Term,
-    replica::{Effects, Input, Proposal, Replica},
+    EntryId, LogIndex, RETRY_ELSEWHERE, Term,
+    replica::{Effects, Input, Leadership, Proposal, Replica},
 };
 use cairn_engine::failpoints::{self, failpoint};
 use std::{
@@ -109,7 +109,10 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
             break;
         }
     }
-    shared.queues.replica.abandon();
+    shared.queues.replica.close();
+    shared.queues.replica.drain(&mut messages, Duration::ZERO);
+    let unseen = sort(&mut messages).proposals;
+    effects.refused.extend(unseen.into_iter().map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
     replica.drain(&mut effects);
     perform(shared, &mut effects);
     shared.queues.state.close();
@@ -158,6 +161,17 @@ fn time_commits(shared: &Shared, effects: &Effects<Kept, ReadWaiter>) {
     }
 }
 
+/// Notes when an election should be over, if it began while this member still had a leader. A hand-over makes such
+/// an election. A member that is cut off loses its leader within the same term.
+fn time_election(shared: &Shared, now: Leadership) {
+    let raft = &shared.raft;
+    if now.leader == 0 && raft.leader.load(Ordering::Relaxed) != 0 {
+        let is_election = now.term > raft.term.load(Ordering::Relaxed);
+        let due_ms = if is_election { shared.now_ms() + shared.config.election_ms } else { 0 };
+        raft.election_due_ms.store(due_ms, Ordering::Release);
+    }
+}
+
 fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     if let Some(why) = effects.failed.take() {
         shared.fail(why);
@@ -182,6 +196,7 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     }
     let mut messages = Vec::new();
     if let Some(leadership) = effects.leadership.take() {
+        time_election(shared, leadership);
         shared.raft.term.store(leadership.term, Ordering::Release);
         let before = shared.raft.leader.swap(leadership.leader, Ordering::AcqRel);
         if leadership.leader != 0 && leadership.leader != before {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::transport::{
     body::Body,
-    reply::Reply,
+    reply::{Reply, Unprocessed},
     taking::with_report,
     upload::{Feed, Upload},
 };
@@ -263,6 +263,10 @@ fn respond(machine: &mut Connection, id: StreamId, reply: Reply) -> Option<Body>
         Reply::Messages(body) => {
             machine.respond(id, &Block::GrpcHead, false);
             Some(body)
+        }
+        Reply::Http(response) if response.extensions().get::<Unprocessed>().is_some() => {
+            machine.reset(id, Code::RefusedStream);
+            None
         }
         Reply::Http(response) => {
             let ends = response.body().is_end_stream();
