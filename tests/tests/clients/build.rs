@@ -16,17 +16,23 @@ use cairn_tests::tools;
 pub type Built = Result<(PathBuf, Vec<String>), String>;
 
 /// A Python that has `aetcd`, and with it gRPC.
-static PYTHON: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
-    let to = folder("python");
-    let python = to.join("bin/python");
-    if !python.exists() {
-        step(&to, "python3", &["-m", "venv", "."])?;
-    }
-    let requirements = source("python/requirements.txt");
-    let pip =
-        ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--requirement", &requirements];
-    step(&to, &text(&python), &pip)?;
-    Ok(python)
+static PYTHON: LazyLock<Result<PathBuf, String>> =
+    LazyLock::new(|| venv("python", "python/requirements.txt"));
+
+/// The same with grpcio 1.66.
+static PYTHON_GRPCIO_1_66: LazyLock<Result<PathBuf, String>> =
+    LazyLock::new(|| venv("python-grpcio-1.66", "restarts/grpcio-1.66.txt"));
+
+/// The class path with jetcd and the programs that use it.
+static JAVA: LazyLock<Result<String, String>> = LazyLock::new(|| {
+    const FETCH: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
+    let to = folder("java");
+    copy("transports/pom.xml", &to.join("pom.xml"))?;
+    step(&to, "mvn", &["--batch-mode", "--quiet", FETCH, "-DoutputDirectory=."])?;
+    let classes = format!("{0}:{0}/*", to.display());
+    let (transports, restarts) = (source("transports/Main.java"), source("restarts/Restarts.java"));
+    step(&to, "javac", &["-cp", &classes, "-d", ".", &transports, &restarts])?;
+    Ok(classes)
 });
 
 /// A folder whose scripts find `etcd3`, and with it grpc-js.
@@ -43,6 +49,14 @@ pub fn python() -> Built {
 
 pub fn python_transports(client: &str) -> Built {
     Ok((PYTHON.clone()?, vec![source("transports/main.py"), client.to_owned()]))
+}
+
+pub fn python_restarts() -> Built {
+    Ok((PYTHON.clone()?, vec![source("restarts/main.py")]))
+}
+
+pub fn python_restarts_on_grpcio_1_66() -> Built {
+    Ok((PYTHON_GRPCIO_1_66.clone()?, vec![source("restarts/main.py")]))
 }
 
 /// Returns the script that drives `program`, if the system has that program.
@@ -77,6 +91,10 @@ pub fn go_transports(version: &str, module: &str) -> Built {
     go_build(&text(&to), ".", to.join("main"))
 }
 
+pub fn go_restarts() -> Built {
+    go_build(&source("go"), &source("restarts/main.go"), folder("go").join("restarts"))
+}
+
 pub fn h2spec() -> Built {
     go_build(&source("h2spec"), "github.com/summerwind/h2spec/cmd/h2spec", folder("h2spec").join("h2spec"))
 }
@@ -94,14 +112,8 @@ pub fn cpp() -> Built {
     Ok((to.join("main"), Vec::new()))
 }
 
-pub fn java() -> Built {
-    const FETCH: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
-    let to = folder("java");
-    copy("transports/pom.xml", &to.join("pom.xml"))?;
-    step(&to, "mvn", &["--batch-mode", "--quiet", FETCH, "-DoutputDirectory=."])?;
-    let classes = format!("{0}:{0}/*", to.display());
-    step(&to, "javac", &["-cp", &classes, "-d", ".", &source("transports/Main.java")])?;
-    Ok(("java".into(), ["-XX:TieredStopAtLevel=1", "-cp", &classes, "Main"].map(String::from).into()))
+pub fn java(class: &str) -> Built {
+    Ok(("java".into(), ["-XX:TieredStopAtLevel=1", "-cp", &JAVA.clone()?, class].map(String::from).into()))
 }
 
 /// Runs a step of a build. Keeps its output in case it fails.
@@ -117,6 +129,20 @@ pub fn step(dir: impl AsRef<Path>, program: &str, args: &[&str]) -> Result<(), S
 
 pub fn text(path: &Path) -> String {
     path.display().to_string()
+}
+
+/// Returns the Python of a virtual environment that has the packages of the file `requirements`.
+fn venv(name: &str, requirements: &str) -> Result<PathBuf, String> {
+    let to = folder(name);
+    let python = to.join("bin/python");
+    if !python.exists() {
+        step(&to, "python3", &["-m", "venv", "."])?;
+    }
+    let requirements = source(requirements);
+    let pip =
+        ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--requirement", &requirements];
+    step(&to, &text(&python), &pip)?;
+    Ok(python)
 }
 
 fn go_build(module: &str, package: &str, program: PathBuf) -> Built {

@@ -2,6 +2,7 @@
 //! Clients by other authors get the same answers from Cairn as from etcd.
 //!
 //! Owns      the runs of the four programs that use the whole API. `transports` and `h2spec` test HTTP/2.
+//!           `restarts` tests clients of members that restart.
 //! Holds     1. each program also runs against etcd 3.5.1, as a control;
 //!           2. each must print every part: puts, transactions, watches, leases, locks.
 //! Never     installs anything outside `target`. A client that cannot be built counts as a skip, and as a failure
@@ -10,6 +11,7 @@
 mod build;
 mod h2spec;
 mod listening;
+mod restarts;
 mod tonic_client;
 mod transports;
 

@@ -22,7 +22,7 @@ const ALL: &[Transport] = &[Tcp, Tls, Unix, Members];
 const LIMIT_S: u64 = 180;
 
 /// Counts the test as skipped in a default run.
-fn is_full_run() -> bool {
+pub fn is_full_run() -> bool {
     if !is_full() {
         tools::not_here("only `cargo xtask full` runs it");
     }
@@ -103,6 +103,6 @@ async fn grpc_for_cpp_works_on_each_transport() {
 #[tokio::test]
 async fn jetcd_works_on_each_transport() {
     if is_full_run() {
-        check("jetcd", build::java(), &[Tcp, Tls, Members]).await;
+        check("jetcd", build::java("Main"), &[Tcp, Tls, Members]).await;
     }
 }
