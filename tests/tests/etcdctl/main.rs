@@ -8,7 +8,10 @@
 //!              A rule that is named must be needed.
 //! Never     waits for a fixed time: it waits for lines, and a command that hangs is ended and fails.
 
+mod children;
 mod cluster;
+mod endpoints;
+mod process;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -1,0 +1,110 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a command under `lock` or `watch` sees, and what becomes of its status.
+//!
+//! Holds     etcd's tool and ours, under both of its names, give the result that each test states.
+//! Never     compares the words of errors: `cairnctl.rs` does that.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use cairn_proto::etcdserverpb::PutRequest;
+use cairn_tests::cluster::HUNG;
+use cairn_tests::server::{Program, Server};
+use cairn_tests::tools;
+use tempfile::TempDir;
+
+use crate::process::{Process, link_as_etcdctl};
+
+struct Fixture {
+    server: Server,
+    /// etcd's tool, and then ours under both names.
+    tools: [PathBuf; 3],
+    _dir: TempDir,
+}
+
+impl Fixture {
+    async fn start() -> Option<Fixture> {
+        let dir = tempfile::tempdir().expect("a directory");
+        let tools = [tools::etcd()?.etcdctl, link_as_etcdctl(dir.path()), tools::cairnctl()];
+        Some(Fixture { server: Server::start(Program::cairn()).await, tools, _dir: dir })
+    }
+
+    /// Starts a script in which `ctl` is the tool. Scripts below it find the tool in `$CTL`.
+    fn shell(&self, tool: &Path, script: &str) -> Process {
+        let script = format!("export CTL=$0 ETCDCTL_ENDPOINTS=$1; ctl() {{ \"$CTL\" \"$@\"; }}; {script}");
+        Process::start(Path::new("sh"), ["-c", &script, &tool.to_string_lossy(), &self.server.url()])
+    }
+
+    /// Checks the output of a script with each of the tools.
+    async fn check(&self, tools: &[PathBuf], script: &str, expected: &str) {
+        for tool in tools {
+            let shell = self.shell(tool, script);
+            shell.ended(Instant::now() + HUNG).await.expect("the script ends");
+            assert_eq!(shell.stdout(), expected, "{}: {script}\n{}", tool.display(), shell.stderr());
+        }
+    }
+
+    async fn put(&self, key: &str) -> i64 {
+        let request = PutRequest { key: key.to_owned().into(), ..PutRequest::default() };
+        let response = self.server.client().await.kv.put(request).await.expect("a put");
+        response.into_inner().header.expect("a header").revision
+    }
+}
+
+#[tokio::test]
+async fn a_command_under_lock_or_watch_gets_no_input() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let script = r#"printf 'a\nb\nc\n' | while read x; do ctl lock L -- sh -c "cat; echo $x."; done"#;
+    fixture.check(&fixture.tools, script, "a.\nb.\nc.\n").await;
+    // The command fails, and that ends the watch.
+    let revision = fixture.put("k").await;
+    let script =
+        format!("echo input | {{ ctl watch k --rev={revision} -- sh -c 'cat; exit 3'; echo $?; cat; }}");
+    fixture.check(&fixture.tools, &script, "PUT\nk\n\n1\ninput\n").await;
+}
+
+#[tokio::test]
+async fn the_status_of_lock_is_that_of_its_command() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let revoke = r#""$CTL" lease revoke ${ETCD_LOCK_KEY#L/} >/dev/null"#;
+    for (command, status) in [
+        ("true".to_owned(), 0),
+        ("./missing".to_owned(), 1),
+        ("sh -c 'exit 9'".to_owned(), 9),
+        ("sh -c 'kill -9 $$'".to_owned(), 255),
+        (format!("sh -c '{revoke}; exit 9'"), 9),
+        (format!("sh -c '{revoke}'"), 0),
+    ] {
+        let script = format!("ctl lock L -- {command}; echo $?; ctl get --prefix L/");
+        fixture.check(&fixture.tools, &script, &format!("{status}\n")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_lock_with_a_ttl_of_zero_has_a_lease_of_a_minute() {
+    let Some(fixture) = Fixture::start().await else { return };
+    for (flag, ttl_s) in [("--ttl=0", 60), ("--ttl=-1", 60), ("--ttl=30", 30), ("", 10)] {
+        let command = r#"sh -c '"$CTL" lease timetolive ${ETCD_LOCK_KEY#L/}'"#;
+        let script = format!("ctl lock {flag} L -- {command} | grep -o 'TTL([0-9]*s)'");
+        fixture.check(&fixture.tools, &script, &format!("TTL({ttl_s}s)\n")).await;
+    }
+}
+
+/// Events of the past come in one response. etcd's tool gives them all the revision of its header.
+#[tokio::test]
+async fn a_command_under_watch_gets_the_revision_of_its_own_event() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let mut revisions = BTreeMap::new();
+    for key in ["k1", "k2", "k3"] {
+        revisions.insert(key, fixture.put(key).await);
+    }
+    let (first, last) = (revisions["k1"], revisions["k3"]);
+    let script = |from: i64| {
+        let command = r#"echo $ETCD_WATCH_KEY $ETCD_WATCH_REVISION; [ $ETCD_WATCH_KEY != \"k3\" ]"#;
+        format!("ctl watch --prefix k --rev={from} -- sh -c '{command}' | grep '^\"'")
+    };
+    fixture.check(&fixture.tools, &script(last), &format!("\"k3\" {last}\n")).await;
+    let all: Vec<String> = revisions.iter().map(|(key, revision)| format!("{key:?} {revision}\n")).collect();
+    fixture.check(&fixture.tools[1..], &script(first), &all.concat()).await;
+}

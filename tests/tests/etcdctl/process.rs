@@ -1,0 +1,194 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A command that runs beside a test.
+//!
+//! Owns      the process, its working directory, and the files that take its output.
+//! Holds     the process ends with its handle, and after [`LIFE_S`] seconds at the latest.
+//! Never     waits without a deadline, or lets the command see a variable of the test other than `PATH`.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use cairn_tests::server::free_ports;
+use cairn_tests::tools;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+
+pub const LIFE_S: u32 = 1_800;
+pub const POLL: Duration = Duration::from_millis(25);
+
+/// What a command did wrong.
+#[derive(Debug)]
+pub struct Failure(pub String);
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+pub type Outcome<T = ()> = Result<T, Failure>;
+
+pub fn ensure(holds: bool, otherwise: &str) -> Outcome {
+    if holds { Ok(()) } else { Err(Failure(otherwise.to_owned())) }
+}
+
+/// Links `cairnctl` into `dir` under the name `etcdctl`.
+pub fn link_as_etcdctl(dir: &Path) -> PathBuf {
+    let link = dir.join("etcdctl");
+    std::os::unix::fs::symlink(tools::cairnctl(), &link).expect("the directory takes a link");
+    link
+}
+
+pub struct Process {
+    /// The process `timeout`, which leads the group. Only `drop` reaps it, so the group's id stays ours.
+    keeper: Child,
+    dir: TempDir,
+}
+
+impl Process {
+    pub fn start(program: &Path, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Process {
+        let dir = tempfile::tempdir().expect("a directory for the command");
+        let file = |name| File::create(dir.path().join(name)).expect("a file for output");
+        let keeper = Command::new("timeout")
+            .args(["--foreground", "--signal=KILL", &LIFE_S.to_string()])
+            .arg(program)
+            .args(args)
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .current_dir(dir.path())
+            .stdin(Stdio::piped())
+            .stdout(file("stdout"))
+            .stderr(file("stderr"))
+            .process_group(0)
+            .spawn()
+            .expect("`timeout` of coreutils runs");
+        Process { keeper, dir }
+    }
+
+    /// Starts the gRPC proxy of a server program. Returns it with its address once it listens.
+    pub async fn start_proxy(
+        server: &Path,
+        endpoints: &str,
+        deadline: Instant,
+    ) -> Outcome<(Process, String)> {
+        let address = format!("127.0.0.1:{}", free_ports().0);
+        let flags = [
+            format!("--listen-addr={address}"),
+            format!("--advertise-client-url={address}"),
+            format!("--endpoints={endpoints}"),
+        ];
+        let proxy = Process::start(server, ["grpc-proxy", "start"].map(String::from).iter().chain(&flags));
+        while TcpStream::connect(&address).await.is_err() {
+            proxy.pause_before(deadline, "does not listen").await?;
+        }
+        Ok((proxy, address))
+    }
+
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Writes the whole standard input, and closes it.
+    pub fn input(&mut self, text: &str) {
+        let written = self.keeper.stdin.take().expect("the input is open").write_all(text.as_bytes());
+        // A command that has ended takes no input. Its status then says why.
+        assert!(written.as_ref().err().is_none_or(|e| e.kind() == ErrorKind::BrokenPipe), "{written:?}");
+    }
+
+    pub fn stdout(&self) -> String {
+        self.read("stdout")
+    }
+
+    pub fn stderr(&self) -> String {
+        self.read("stderr")
+    }
+
+    /// Returns the exit status as a shell shows it, or `None` while the command runs.
+    pub fn status(&self) -> Option<i32> {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let status = waitid(WaitId::Pid(self.pid()), options).expect("the keeper is our child")?;
+        status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal))
+    }
+
+    /// Sends SIGTERM to the command, and not to its children.
+    pub fn terminate(&self) {
+        kill_process(self.pid(), Signal::TERM).expect("the keeper is our child");
+    }
+
+    pub fn signal_group(&self, signal: Signal) {
+        kill_process_group(self.pid(), signal).expect("the group is ours");
+    }
+
+    /// Waits for the end of the command, and returns its status.
+    pub async fn ended(&self, deadline: Instant) -> Outcome<i32> {
+        loop {
+            if let Some(status) = self.status() {
+                return Ok(status);
+            }
+            if Instant::now() > deadline {
+                return Err(self.failure("does not end"));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Waits for status 0, and returns the standard output.
+    pub async fn succeeded(&self, deadline: Instant) -> Outcome<String> {
+        match self.ended(deadline).await? {
+            0 => Ok(self.stdout()),
+            _ => Err(self.failure("fails")),
+        }
+    }
+
+    /// Waits until the standard output contains `text`.
+    pub async fn printed(&self, text: &str, deadline: Instant) -> Outcome {
+        while !self.stdout().contains(text) {
+            if let Err(failure) = self.pause_before(deadline, &format!("does not print {text:?}")).await {
+                // The command may have printed the text just before it ended.
+                return if self.stdout().contains(text) { Ok(()) } else { Err(failure) };
+            }
+        }
+        Ok(())
+    }
+
+    /// Pauses between two checks of an effect. Fails with `what` if the command has ended or the deadline has passed.
+    pub async fn pause_before(&self, deadline: Instant, what: &str) -> Outcome {
+        if self.status().is_some() || Instant::now() > deadline {
+            return Err(self.failure(what));
+        }
+        tokio::time::sleep(4 * POLL).await;
+        Ok(())
+    }
+
+    /// Adds the status and the last error line to `what`.
+    pub fn failure(&self, what: &str) -> Failure {
+        let status = self.status().map_or("still runs".to_owned(), |status| format!("status {status}"));
+        let errors = self.stderr();
+        let error = errors.lines().rfind(|line| line.starts_with("Error")).or(errors.lines().last());
+        Failure(format!("{what} ({status}) {}", error.unwrap_or_default()))
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.keeper)
+    }
+
+    fn read(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.dir().join(name)).expect("the output is there")).into_owned()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.signal_group(Signal::KILL);
+        self.keeper.wait().expect("the keeper is our child");
+    }
+}
