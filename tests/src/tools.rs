@@ -47,6 +47,16 @@ pub fn etcd_3_7() -> Option<PathBuf> {
     ETCD.get_or_init(build_etcd_3_7).as_ref().map_err(|reason| skip(reason)).ok().cloned()
 }
 
+/// Returns the directory with `etcdctl` and `etcdutl` 3.7: `ETCD_TOOLS_DIR`, or a build of the Go module in
+/// `tests/etcd-3.7/tools`. The first build takes minutes, so call this in full runs only. `None` after counting a skip.
+///
+/// # Panics
+/// Under `CI=true` if they cannot be built.
+pub fn etcd_3_7_tools() -> Option<PathBuf> {
+    static TOOLS: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    TOOLS.get_or_init(build_etcd_3_7_tools).as_ref().map_err(|reason| skip(reason)).ok().cloned()
+}
+
 /// Returns the release build of the daemon: `CAIRN_BIN`, or a build made now.
 ///
 /// # Panics
@@ -202,6 +212,18 @@ fn build_etcd_3_7() -> Result<PathBuf, String> {
     }
     fs::rename(&built, &program).map_err(|e| format!("{}: {e}", program.display()))?;
     Ok(program)
+}
+
+fn build_etcd_3_7_tools() -> Result<PathBuf, String> {
+    if let Some(path) = std::env::var_os("ETCD_TOOLS_DIR") {
+        return Ok(PathBuf::from(path));
+    }
+    let bin = target().join("etcd-tools/bin");
+    run(Command::new("go")
+        .args(["install", "-trimpath", "tool"])
+        .env("GOBIN", &bin)
+        .current_dir(xtask::root().join("tests/etcd-3.7/tools")))?;
+    Ok(bin)
 }
 
 fn fetch_etcd() -> Result<Etcd, String> {

@@ -12,6 +12,7 @@ mod children;
 mod cluster;
 mod endpoints;
 mod process;
+mod table;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
