@@ -169,12 +169,15 @@ impl Process {
         Ok(())
     }
 
-    /// Adds the status and the last error line to `what`.
+    /// Adds the status and the last two error lines to `what`.
     pub fn failure(&self, what: &str) -> Failure {
         let status = self.status().map_or("still runs".to_owned(), |status| format!("status {status}"));
         let errors = self.stderr();
-        let error = errors.lines().rfind(|line| line.starts_with("Error")).or(errors.lines().last());
-        Failure(format!("{what} ({status}) {}", error.unwrap_or_default()))
+        let mut lines: Vec<&str> = errors.lines().filter(|line| !line.starts_with('{')).collect();
+        if lines.is_empty() {
+            lines.extend(errors.lines().last());
+        }
+        Failure(format!("{what} ({status}) {}", lines[lines.len().saturating_sub(2)..].join("; ")))
     }
 
     fn pid(&self) -> Pid {

@@ -32,7 +32,8 @@ const STARTING_WITH_TOKENS: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// In CI, etcd's tool and proxy get less time, because some of their tries never end.
-const REFERENCE_TIMEOUT_IN_CI: Duration = Duration::from_secs(20);
+const LASTING_REFERENCE_TIMEOUT_IN_CI: Duration = Duration::from_secs(24);
+const SHORT_REFERENCE_TIMEOUT_IN_CI: Duration = Duration::from_secs(8);
 
 pub struct Attempt {
     pub shared: Arc<Shared>,
@@ -96,7 +97,7 @@ impl Attempt {
             }
             login = Some(user);
         }
-        let (admin, deadline) = (view.admin.clone(), deadline(subject));
+        let (admin, deadline) = (view.admin.clone(), deadline(subject, starting.is_some()));
         Attempt {
             shared,
             subject,
@@ -165,7 +166,7 @@ impl Attempt {
         self.fault_begun().await;
         self.reach(Phase::Settled).await;
         self.view = None;
-        self.deadline = deadline(self.subject);
+        self.deadline = deadline(self.subject, true);
     }
 
     /// Stops a command until the fault is imminent, so that it cannot finish before.
@@ -196,7 +197,11 @@ impl Attempt {
     }
 }
 
-fn deadline(subject: Subject) -> Instant {
-    Instant::now()
-        + if subject.is_reference() && !scale::is_full() { REFERENCE_TIMEOUT_IN_CI } else { TIMEOUT }
+fn deadline(subject: Subject, lasting: bool) -> Instant {
+    let timeout = match (subject.is_reference() && !scale::is_full(), lasting) {
+        (true, true) => LASTING_REFERENCE_TIMEOUT_IN_CI,
+        (true, false) => SHORT_REFERENCE_TIMEOUT_IN_CI,
+        (false, _) => TIMEOUT,
+    };
+    Instant::now() + timeout
 }
