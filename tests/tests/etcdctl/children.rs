@@ -74,11 +74,14 @@ async fn the_status_of_lock_is_that_of_its_command() {
         ("sh -c 'exit 9'".to_owned(), 9),
         ("sh -c 'kill -9 $$'".to_owned(), 255),
         (format!("sh -c '{revoke}; exit 9'"), 9),
-        (format!("sh -c '{revoke}'"), 0),
     ] {
         let script = format!("ctl lock L -- {command}; echo $?; ctl get --prefix L/");
         fixture.check(&fixture.tools, &script, &format!("{status}\n")).await;
     }
+    // Under its own name, our tool reports that a good command lost its lock.
+    let script = format!("ctl lock L -- sh -c '{revoke}'; echo $?");
+    fixture.check(&fixture.tools[..2], &script, "0\n").await;
+    fixture.check(&fixture.tools[2..], &script, "1\n").await;
 }
 
 #[tokio::test]
