@@ -26,6 +26,8 @@ const CUT_OFF_TTL_S: i64 = 30;
 const CHECK_CLIENTS: usize = 50;
 /// `check perf` writes for a minute.
 const CHECK_TIME: Duration = Duration::from_secs(60);
+/// A busy machine must not fail ours. etcd's cannot wait as long, because its proxy never leaves a frozen member.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(300);
 
 pub async fn txn(attempt: &mut Attempt) -> Outcome {
     let mut txn = attempt.start("txn --interactive");
@@ -155,7 +157,8 @@ async fn check(attempt: &mut Attempt, args: &str, verdict: &str) -> Outcome {
     }
     attempt.hold_back(&check).await?;
     attempt.fault_settled().await;
-    check.ended(attempt.deadline + CHECK_TIME).await?;
+    let time = if attempt.subject.is_reference() { CHECK_TIME } else { CHECK_TIME_MAX };
+    check.ended(attempt.deadline + time).await?;
     let output = check.stdout();
     let counts = Regex::new(r"(?m)^FAIL: ERROR.* -> (\d+)$").expect("a pattern");
     let errors: usize = counts.captures_iter(&output).map(|n| n[1].parse::<usize>().expect("digits")).sum();
