@@ -66,12 +66,15 @@ impl TokenCache {
         Ok(state.token.insert(token).clone())
     }
 
-    /// Returns true if a new login may mend the error with this text.
+    /// Returns true if an attempt after [`TokenCache::forget`] may mend the error with this text.
     pub fn can_mend(&self, text: &str) -> bool {
-        matches!(self.credentials, Credentials::Password { .. })
-            && [INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, USER_EMPTY]
-                .iter()
-                .any(|error| text.ends_with(error.text))
+        let mendable: &[_] = match self.credentials {
+            Credentials::Password { .. } => &[INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, USER_EMPTY],
+            // The users have changed while a call with a certificate was under way.
+            Credentials::None => &[AUTH_OLD_REVISION],
+            Credentials::Token(_) => &[],
+        };
+        mendable.iter().any(|error| text.ends_with(error.text))
     }
 
     /// Makes the next call log in. With `ended`, it does so only if that is still the present token.

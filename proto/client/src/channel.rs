@@ -246,9 +246,7 @@ impl<'a> Call<'a> {
                         continue;
                     }
                     Err(AttemptError::Unprocessed(status)) => status,
-                    Err(AttemptError::Failed(status))
-                        if tokens.can_mend(status.message()) && self.logins < LOGINS_MAX =>
-                    {
+                    Err(AttemptError::Failed(status)) if self.may_log_in_after(&status) => {
                         self.logins += 1;
                         tokens.forget(Some(&token)).await;
                         continue;
@@ -273,6 +271,11 @@ impl<'a> Call<'a> {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
         headers
+    }
+
+    fn may_log_in_after(&self, status: &Status) -> bool {
+        let has_own_token = ["token", "authorization"].iter().any(|name| self.headers.contains_key(*name));
+        !has_own_token && self.logins < LOGINS_MAX && self.channel.tokens.can_mend(status.message())
     }
 
     fn may_repeat_after(&self, status: &Status) -> bool {

@@ -6,7 +6,7 @@
 //!
 //! Owns      the handshake, the task that drives the connection, the count of its streams, pings and probes.
 //! Holds     1. a connection exists only once the member has sent its SETTINGS;
-//!           2. a connection that has missed a probe takes no new call, and its calls under way may still end well.
+//!           2. a connection that has missed a probe takes no new call, and its writes may still end well for a while.
 //! Never     chooses a member, or repeats a call.
 
 use crate::{
@@ -42,6 +42,8 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How often a silent connection with open streams gets a probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// A connection that has missed a probe is closed once it has been silent this long. Its writes then fail.
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
 /// An empty message of gRPC.
 const PROBE_BODY: &[u8] = &[0; 5];
@@ -253,11 +255,15 @@ impl Shared {
         }
     }
 
+    /// Returns when the member has missed a probe, and has stayed silent.
     async fn probe_open_streams(&self) {
         loop {
             sleep(PROBE_INTERVAL).await;
-            if self.streams.load(Relaxed) > 0 {
-                self.is_responsive().await;
+            if self.streams.load(Relaxed) > 0
+                && !self.is_responsive().await
+                && self.last_read.get().elapsed() >= UNRESPONSIVE_TIMEOUT
+            {
+                return;
             }
         }
     }

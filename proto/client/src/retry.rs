@@ -61,9 +61,11 @@ impl MethodPolicy {
             .is_some_and(|name| REPEATABLE.contains(&name))
     }
 
-    /// Returns true for a unary call that would wait in vain at a member without a leader.
+    /// Returns true for a call that would wait in vain at a member without a leader.
     pub fn needs_leader(self, body: &[Bytes]) -> bool {
-        let (Some(method @ Method { kind: Kind::Unary, .. }), [body]) = (self.0, body) else { return false };
+        let Some(method) = self.0 else { return false };
+        // A watch and a keep-alive need one for as long as they last, and their callers open them again.
+        let (Kind::Unary, [body]) = (method.kind, body) else { return method.kind == Kind::BidiStream };
         match method.route {
             Route::Local => false,
             Route::ReadIndexOrLocal => {

@@ -201,7 +201,8 @@ async fn calls_take_turns_among_the_members() {
 #[tokio::test(start_paused = true)]
 async fn a_member_that_is_sick_from_the_start_delays_no_write() {
     let learner = Health::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
-    let stopping = Health::Failing(errors::RETRY_NO_CONNECTION);
+    let stopping =
+        Health::Failing(WireError { code: Code::Unavailable as u32, ..errors::RETRY_NO_CONNECTION });
     for sick in [Health::Down, Health::Frozen, Health::Leaderless, Health::Refusing, learner, stopping] {
         let (cluster, channel) = Cluster::start(&[sick, Health::Well], 100);
         let began = Instant::now();
@@ -351,4 +352,29 @@ async fn an_attempt_that_hangs_delays_the_next_by_its_head_start() {
     assert_eq!(race::first_ok([Some(Err(1)), None, Some(Ok(2)), Some(Ok(3))].map(attempt)).await, Ok(2));
     assert_eq!(began.elapsed(), race::HEAD_START);
     assert_eq!(race::first_ok([Some(Err(1)), Some(Err(2))].map(attempt)).await, Err(vec![1, 2]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_under_way_at_a_member_that_freezes_fails_without_a_deadline() {
+    let (cluster, channel) = Cluster::connected(2).await;
+    cluster.set(0, Health::Frozen);
+    let writes = timeout(Duration::from_secs(15), join_all([put(&channel), put(&channel)])).await;
+    assert_eq!(writes.expect("both end").iter().filter(|write| write.is_err()).count(), 1);
+    assert_eq!(cluster.count("Put"), [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_pass_over_a_member_without_a_leader() {
+    let (cluster, channel) = Cluster::start(&[Health::Leaderless, Health::Well], 100);
+    timeout(Duration::from_secs(1), join_all((0..4).map(|_| watch(&channel)))).await.expect("all are open");
+    assert_eq!(cluster.count("Watch")[1], 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_meets_a_change_of_the_users_is_repeated_unless_its_token_is_fixed() {
+    for (credentials, puts) in [(Credentials::None, 21), (Credentials::Token("t".into()), 1)] {
+        let (cluster, channel) = Cluster::start(&[Health::Failing(errors::AUTH_OLD_REVISION)], 100);
+        put(&channel.with_credentials(credentials)).await.expect_err("the users never rest");
+        assert_eq!(cluster.count("Put"), [puts]);
+    }
 }

@@ -83,6 +83,8 @@ impl Watcher {
 
     async fn reopen(&mut self, mut why: Status) -> Result<WatchResponse, Status> {
         let mut backoff = Backoff::new(REOPEN_TIMEOUT);
+        // A member ends a watch with this text only after a long time without a leader.
+        let has_lost_leader = why.message() == errors::NO_LEADER.text;
         while why.code() == Code::Unavailable {
             match self.feeds.open(&self.subject, self.next).await {
                 Ok((source, created)) => {
@@ -92,7 +94,7 @@ impl Watcher {
                 Err(status) => why = status,
             }
             // A client that requires a leader wants to hear that no member has one.
-            if why.message() == errors::NO_LEADER.text || !backoff.wait().await {
+            if has_lost_leader && why.message() == errors::NO_LEADER.text || !backoff.wait().await {
                 break;
             }
         }
