@@ -10,6 +10,7 @@
 
 pub mod errors;
 pub mod methods;
+pub mod txn;
 
 /// Generated code does not follow this repository's lints.
 macro_rules! generated {

@@ -17,9 +17,9 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_proto::{
-    etcdserverpb as pb,
+    errors, etcdserverpb as pb,
     methods::{self, Kind, Method},
-    serve,
+    serve, txn,
 };
 use futures_util::{StreamExt as _, stream};
 use http::{Request, Response, header};
@@ -37,6 +37,10 @@ use tonic::{
 /// The metadata that a member gets from the proxy's client.
 const PASSED_ON: [&str; 6] =
     ["token", "authorization", "hasleader", "client-api-version", "grpc-timeout", "traceparent"];
+
+/// The most compares and operations of a transaction that the proxy decodes. It does not know the members' limit, which
+/// by default is a sixteenth of this.
+const TXN_PARTS_MAX: usize = 1 << 16;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -151,8 +155,12 @@ impl Proxy {
             )),
             _ => status,
         })?;
-        self.namespace
-            .request(method, request.ok_or_else(|| Status::internal("grpc: the call carried no message"))?)
+        let request = request.ok_or_else(|| Status::internal("grpc: the call carried no message"))?;
+        let is_decoded = !self.namespace.0.is_empty() || self.settings.ordered_reads;
+        if is_decoded && method.name() == "Txn" && txn::has_too_many_parts(&request, TXN_PARTS_MAX) {
+            return Err(Status::invalid_argument(errors::TOO_MANY_OPS.text));
+        }
+        self.namespace.request(method, request)
     }
 
     async fn unary(&self, method: &Method, metadata: &MetadataMap, request: Bytes) -> Result<Bytes, Status> {

@@ -19,6 +19,17 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+/// What becomes of a streaming body whose client does not read. Each stream must choose.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WhenUnread {
+    /// See [`Body::pausable`].
+    Pause,
+    /// See [`Body::impatient`].
+    End,
+    /// It waits with one message. Its messages must be tiny, and it must hold nothing that other clients need.
+    Wait,
+}
+
 /// The body of every response.
 pub struct Body {
     inner: tonic::body::Body,
@@ -52,6 +63,19 @@ impl Body {
     pub fn pausable(mut self) -> Body {
         self.is_pausable = true;
         self
+    }
+
+    pub(crate) fn when_unread(self, policy: WhenUnread) -> Body {
+        match policy {
+            WhenUnread::Pause => self.pausable(),
+            WhenUnread::End => self.impatient(),
+            WhenUnread::Wait => self,
+        }
+    }
+
+    /// Returns the policy for a body that is made from this one. An impatient body ends any stream that polls it.
+    pub(crate) fn policy_of_copy(&self) -> WhenUnread {
+        if self.is_pausable { WhenUnread::Pause } else { WhenUnread::Wait }
     }
 
     /// Keeps a share of the room for responses until the client has read the body.

@@ -11,3 +11,4 @@ mod memory;
 mod process;
 mod strangers;
 mod support;
+mod unread;

@@ -10,12 +10,15 @@ use super::{
     routes::{AuthRpc, Rpc},
     sending,
     status::Status,
-    unary::{Asked, Framed, whole},
+    unary::{Asked, Framed, whole, within_room},
     watch,
 };
 use crate::{
     metrics::StreamApi,
-    transport::{body::Body, upload::Upload},
+    transport::{
+        body::{Body, WhenUnread},
+        upload::Upload,
+    },
 };
 use cairn_proto::{errors, etcdserverpb as pb, health::HealthListRequest};
 
@@ -31,7 +34,10 @@ impl Call {
                 }
                 kv::range(member, room, self.encoding, r).await?.framed()
             }
-            Rpc::Txn => kv::txn(member, room, self.encoding, asked.decode()?).await?.framed(),
+            Rpc::Txn => {
+                let request = asked.decode_txn(self.front.config.max_txn_ops)?;
+                kv::txn(member, room, self.encoding, request).await?.framed()
+            }
             Rpc::Compact => {
                 let r: pb::CompactionRequest = asked.decode()?;
                 let _asked = member.note_asker(r.revision, &self.remote.address);
@@ -41,10 +47,13 @@ impl Call {
             Rpc::DeleteRange => whole(member.delete_range(asked.decode()?).await?),
             Rpc::LeaseGrant => whole(member.lease_grant(asked.decode()?).await?),
             Rpc::LeaseRevoke => whole(member.lease_revoke(asked.decode()?).await?),
-            Rpc::LeaseTimeToLive => whole(member.lease_time_to_live(asked.decode()?).await?),
+            Rpc::LeaseTimeToLive => {
+                let request: pb::LeaseTimeToLiveRequest = asked.decode()?;
+                Box::pin(within_room(room, || member.lease_time_to_live(request))).await
+            }
             Rpc::LeaseLeases => {
                 asked.decode::<pb::LeaseLeasesRequest>()?;
-                whole(member.leases().await?)
+                Box::pin(within_room(room, || member.leases())).await
             }
             Rpc::Auth(rpc) => Box::pin(self.answer_auth(rpc, asked)).await,
             _ => Box::pin(self.answer_rare(asked)).await,
@@ -128,12 +137,12 @@ impl Call {
 
     pub(super) async fn answer_stream(&self, upload: Upload) -> Result<Body, Status> {
         let (member, front, metrics) = (&self.member, &self.front, self.front.metrics.clone());
-        let opened = match self.route.rpc {
-            Rpc::Watch => self.stream(upload, async move |m| {
+        match self.route.rpc {
+            Rpc::Watch => self.stream(upload, WhenUnread::Pause, async move |m| {
                 let responses = watch::stream(member.watch_stream(), m);
                 Ok(sending::measured(metrics, StreamApi::Watch, sending::of_watch, responses))
             }),
-            Rpc::LeaseKeepAlive => self.stream(upload, async move |m| {
+            Rpc::LeaseKeepAlive => self.stream(upload, WhenUnread::Wait, async move |m| {
                 Ok(sending::measured(
                     metrics,
                     StreamApi::KeepAlive,
@@ -141,18 +150,16 @@ impl Call {
                     lease::keep_alive(member.clone(), m),
                 ))
             }),
-            Rpc::Snapshot => self.stream(upload, async move |m| {
+            Rpc::Snapshot => self.stream(upload, WhenUnread::End, async move |m| {
                 Ok(sending::of_snapshot(metrics, maintenance::snapshot(member, m).await?))
             }),
-            Rpc::RangeStream => self.stream(upload, move |m| kv::range_stream(member, front.room.clone(), m)),
-            Rpc::Observe => self.stream(upload, move |m| election::observe(member, m)),
-            Rpc::HealthWatch => self.stream(upload, move |m| health::watch(front, m)),
+            Rpc::RangeStream => {
+                self.stream(upload, WhenUnread::End, move |m| kv::range_stream(member, front.room.clone(), m))
+            }
+            Rpc::Observe => self.stream(upload, WhenUnread::Pause, move |m| election::observe(member, m)),
+            Rpc::HealthWatch => self.stream(upload, WhenUnread::Wait, move |m| health::watch(front, m)),
             other => unreachable!("{other:?} is a unary call"),
-        };
-        opened.await.map(|body| match self.route.rpc {
-            Rpc::Watch => body.pausable(),
-            Rpc::RangeStream => body.impatient(),
-            _ => body,
-        })
+        }
+        .await
     }
 }

@@ -30,6 +30,7 @@ use cairn_proto::{
 use futures_util::{Stream, stream};
 use prost::Message as _;
 use std::collections::VecDeque;
+use tokio::task::JoinSet;
 
 pub async fn campaign(
     front: &Front,
@@ -188,7 +189,10 @@ impl Observer {
     }
 
     async fn look_up(&mut self) -> Result<(), Status> {
-        let range = self.member.range(first_created(&self.prefix)).await?;
+        // A paused stream is not polled, and must not keep a turn for long reads. The set ends its task when dropped.
+        let (member, request, mut read) = (self.member.clone(), first_created(&self.prefix), JoinSet::new());
+        read.spawn(async move { member.range(request).await });
+        let range = read.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)??;
         let header = range.header.unwrap_or_default();
         match range.kvs.first().and_then(pair) {
             Some(kv) => {

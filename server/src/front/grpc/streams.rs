@@ -14,7 +14,10 @@ use super::{
 };
 use crate::{
     front::until_true,
-    transport::{body::Body, upload::Upload},
+    transport::{
+        body::{Body, WhenUnread},
+        upload::Upload,
+    },
 };
 use cairn_proto::errors;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
@@ -33,6 +36,7 @@ impl Call {
     pub(super) fn stream<'a, Q, M, S, F>(
         &'a self,
         upload: Upload,
+        when_unread: WhenUnread,
         open: impl FnOnce(Messages<Q>) -> F + Send + 'a,
     ) -> BoxFuture<'a, Result<Body, Status>>
     where
@@ -60,7 +64,7 @@ impl Call {
                 status = end.reached() => Err(status),
             };
             match opened {
-                Ok(inner) => Ok(self.body(wire, bounded(inner, end, ended))),
+                Ok(inner) => Ok(self.body(wire, bounded(inner, end, ended)).when_unread(when_unread)),
                 Err(status) => {
                     ended.with(status.code);
                     Err(status)

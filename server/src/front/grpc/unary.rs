@@ -20,16 +20,20 @@ use crate::{
     transport::{
         body::Body,
         reply::{Reply, one_message},
-        room::{FREE_BYTES, Share},
+        room::{FREE_BYTES, Room, Share},
         upload::Upload,
     },
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
-use cairn_proto::{errors, methods::Route as AnswerRoute};
+use cairn_core::{Refusal, door::TXN_TOTAL_FACTOR};
+use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::Route as AnswerRoute, txn};
 use futures_util::stream;
 use prost::Message;
 use std::pin::{Pin, pin};
 use tokio::time::{Instant, timeout_at};
+
+/// A larger request of a caller without the permission is not decoded. It could take many times its size.
+const REFUSED_BYTES_MAX: usize = 16 << 10;
 
 /// The message that answers a call.
 pub enum Answer<M> {
@@ -92,14 +96,45 @@ pub(super) struct Asked {
 }
 
 impl Asked {
-    /// As in etcd, a message that cannot be decoded is reported before a missing permission.
+    /// As in etcd, a message that cannot be decoded is reported before a missing permission, unless it is large.
     pub fn decode<Q: Describe + Default>(&mut self) -> Result<Q, Status> {
         let request_bytes = self.message.len();
+        if request_bytes > REFUSED_BYTES_MAX {
+            self.admitted.clone()?;
+        }
         let request =
             Q::decode(&mut std::mem::take(&mut self.message)).map_err(|error| undecodable(&error))?;
         self.subject = Some(Subject { request_bytes, ..request.subject() });
         self.admitted.clone().map(|()| request)
     }
+
+    /// Decodes a transaction, unless it has more parts than `--max-txn-ops` allows on all levels together.
+    pub fn decode_txn(&mut self, ops_max: usize) -> Result<TxnRequest, Status> {
+        if txn::has_too_many_parts(&self.message, ops_max.saturating_mul(TXN_TOTAL_FACTOR)) {
+            self.admitted.clone()?;
+            return Err(errors::TOO_MANY_OPS.into());
+        }
+        self.decode()
+    }
+}
+
+/// Answers a call that changes nothing, and whose size is known only afterwards. A large answer that finds no room is
+/// dropped, and made again once there is room.
+pub(super) async fn within_room<M: Message, F: Future<Output = Result<M, Refusal>>>(
+    room: &Room,
+    read: impl Fn() -> F,
+) -> Result<Framed, Status> {
+    let message = read().await?;
+    let bytes = HEAD_BYTES + message.encoded_len();
+    if bytes <= FREE_BYTES {
+        return whole(message);
+    }
+    if let Some(share) = room.try_take(bytes) {
+        return Answer::Sharing(message, share).framed();
+    }
+    drop(message);
+    let share = room.take(bytes).await;
+    Answer::Sharing(read().await?, share).framed()
 }
 
 impl Call {

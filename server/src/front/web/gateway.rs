@@ -10,7 +10,7 @@
 
 use super::{
     JSON, answer,
-    inner::{Caller, Reply, body_after, internal, made_from},
+    inner::{Caller, Reply, body_after, body_of, internal, made_from},
     upload,
 };
 use crate::transport::upload::Upload;
@@ -110,7 +110,7 @@ async fn frames(route: &'static Route, body: Upload, bytes_max: usize) -> Result
     // As in etcd, a later request that cannot be read ends the requests, and watchers continue.
     let rest =
         stream::unfold(requests, |mut requests| async { Some((Ok(requests.next().await.ok()??), requests)) });
-    Ok(body_after(first, rest.fuse()))
+    Ok(body_of(stream::iter([Ok(first)]).chain(rest.fuse())))
 }
 
 /// The requests in the body of a stream.
@@ -178,6 +178,7 @@ impl Printing {
             self.next().await?;
             return Ok(Body::plain(whole));
         }
+        let when_unread = self.reply.when_unread();
         let rest = stream::unfold(Some(self), |printing| async {
             let mut printing = printing?;
             match printing.next().await.transpose()? {
@@ -188,6 +189,6 @@ impl Printing {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(body_after(first, rest.fuse()))
+        Ok(body_after(first, rest.fuse(), when_unread))
     }
 }

@@ -10,7 +10,10 @@
 
 use crate::{
     front::{Front, Remote, grpc},
-    transport::{body::Body, connection::Connection},
+    transport::{
+        body::{Body, WhenUnread},
+        connection::Connection,
+    },
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 use cairn_json::HEAD_BYTES;
@@ -118,6 +121,11 @@ impl Caller {
 }
 
 impl Reply {
+    /// Returns what a response that is made from this answer does while its client does not read.
+    pub fn when_unread(&self) -> WhenUnread {
+        self.body.policy_of_copy()
+    }
+
     /// Returns the next bytes of frames, or `None` after a good end. The last ones must have been dropped or handed
     /// to the client. The future may be dropped without losing any.
     pub async fn bytes(&mut self) -> Result<Option<Bytes>, Status> {
@@ -184,6 +192,10 @@ pub fn body_of(parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static
 }
 
 /// Returns a body whose first part is already there.
-pub fn body_after(first: Bytes, rest: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Body {
-    body_of(stream::iter([Ok(first)]).chain(rest))
+pub fn body_after(
+    first: Bytes,
+    rest: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
+    when_unread: WhenUnread,
+) -> Body {
+    body_of(stream::iter([Ok(first)]).chain(rest)).when_unread(when_unread)
 }

@@ -32,10 +32,11 @@ pub async fn list(caller: &Caller, asked: Asked) -> Result<Response<Body>, Statu
     let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
     let mut reply = caller.send("/etcdserverpb.KV/RangeStream", range).await?;
     let first = lines(reply.message().await?.unwrap_or_default());
+    let when_unread = reply.when_unread();
     let rest = stream::try_unfold(reply, |mut reply| async {
         Ok(reply.message().await?.map(|chunk| (lines(chunk), reply)))
     });
-    Ok(typed("application/x-ndjson", body_after(first, rest)))
+    Ok(typed("application/x-ndjson", body_after(first, rest, when_unread)))
 }
 
 fn lines(chunk: pb::RangeStreamResponse) -> Bytes {
@@ -65,6 +66,7 @@ pub async fn watch(caller: &Caller, asked: Asked) -> Result<Response<Body>, Stat
     let mut reply = caller.send("/etcdserverpb.Watch/Watch", request).await?;
     let created = unless_cancelled(reply.message().await?)?;
     let before = if revision == 0 { created.header.unwrap_or_default().revision } else { revision - 1 };
+    let when_unread = reply.when_unread();
     let rest = stream::unfold(Some(reply), |reply| async {
         let mut reply = reply?;
         let (text, reply) =
@@ -77,7 +79,7 @@ pub async fn watch(caller: &Caller, asked: Asked) -> Result<Response<Body>, Stat
             };
         Some((Ok(text.into()), reply))
     });
-    let body = body_after(format!("id: {before}\n\n").into(), rest.fuse());
+    let body = body_after(format!("id: {before}\n\n").into(), rest.fuse(), when_unread);
     Ok(stamped(typed("text/event-stream", body), created.header, None))
 }
 

@@ -18,7 +18,10 @@ use super::{
 use crate::transport::upload::Upload;
 use crate::{
     front::Front,
-    transport::{body::Body, room::FREE_BYTES},
+    transport::{
+        body::{Body, WhenUnread},
+        room::FREE_BYTES,
+    },
 };
 use asked::{Asked, Tag};
 use bytes::Bytes;
@@ -110,7 +113,7 @@ fn value(front: &Front, value: Bytes) -> Result<Response<Body>, Status> {
         (value.len() > FREE_BYTES).then(|| front.room.try_take(value.len()).ok_or_else(full)).transpose()?;
     let body = match share {
         None => Body::plain(value),
-        share => body_after(value, stream::empty()).sharing(share).impatient(),
+        share => body_after(value, stream::empty(), WhenUnread::End).sharing(share),
     };
     Ok(typed("application/octet-stream", body))
 }
