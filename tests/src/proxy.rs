@@ -87,7 +87,7 @@ impl Net {
                     // If the member is down, the connection ends here. That happens often, and then the search for
                     // the dialling member is not needed.
                     let Ok(target) = TcpStream::connect(("127.0.0.1", port)).await else { return };
-                    let Some(from) = net.dialler(from.port()).await else { return };
+                    let Some(from) = net.dialler(from.port(), own).await else { return };
                     net.join(dialler, target, (from, to)).await;
                 });
             }
@@ -133,13 +133,16 @@ impl Net {
         self.shared.lock().expect("no panic under it")
     }
 
-    /// Returns the member whose process owns the connection from `port`. A new process may become known only a moment
-    /// later, so this tries several times. `None` if the process has ended.
-    async fn dialler(&self, port: u16) -> Option<usize> {
-        let inode = tokio::task::spawn_blocking(move || inode_of(port)).await.ok()??;
+    /// Returns the member whose process owns the connection between two ports. A new process may become known only a
+    /// moment later, and a read of a busy table of sockets may skip lines, so this tries several times. `None` if the
+    /// process has ended.
+    async fn dialler(&self, from: u16, to: u16) -> Option<usize> {
         for _ in 0..TRIES {
-            let (pids, inode) = (self.shared().pids.clone(), inode.clone());
-            let look = move || pids.into_iter().find(|(_, pid)| has_socket(*pid, &inode));
+            let pids = self.shared().pids.clone();
+            let look = move || {
+                let inode = inode_of(from, to)?;
+                pids.into_iter().find(|(_, pid)| has_socket(*pid, &inode))
+            };
             if let Some((member, _)) = tokio::task::spawn_blocking(look).await.ok()? {
                 return Some(member);
             }
@@ -198,11 +201,11 @@ impl Net {
     }
 }
 
-/// Returns the inode of the socket that sends from a loopback port of this machine.
-fn inode_of(port: u16) -> Option<String> {
+/// Returns the inode of the socket between two loopback ports. Sockets to other ports may send from the same one.
+fn inode_of(from: u16, to: u16) -> Option<String> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let local = format!("0100007F:{port:04X}");
-    let line = table.lines().find(|line| line.split_whitespace().nth(1) == Some(&local))?;
+    let ends = format!(" 0100007F:{from:04X} 0100007F:{to:04X} ");
+    let line = table.lines().find(|line| line.contains(&ends))?;
     Some(line.split_whitespace().nth(9)?.to_owned())
 }
 
