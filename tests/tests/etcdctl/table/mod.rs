@@ -37,8 +37,8 @@ use crate::process::{Process, link_as_etcdctl};
 /// may not happen, so no client can repeat it.
 const NOTICE: Duration = Duration::from_secs(4);
 
-/// Clusters under the load of `check` at a time.
-const LOADED_CLUSTERS_MAX: usize = 2;
+/// Columns at a time in a full run. With more, two cores are so busy that healthy members lose each other.
+const FULL_COLUMNS_MAX: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
@@ -58,7 +58,7 @@ enum Fault {
 
 impl Fault {
     const ALL: &[Fault] =
-        &[Fault::Frozen, Fault::Killed, Fault::Restart, Fault::Rolling, Fault::CutOff, Fault::Token];
+        &[Fault::Frozen, Fault::CutOff, Fault::Killed, Fault::Restart, Fault::Rolling, Fault::Token];
 
     fn name(self) -> &'static str {
         match self {
@@ -144,9 +144,11 @@ async fn one_sick_member_stops_no_command_with_our_tool_or_through_our_proxy() {
     let Some(programs) = Programs::find(dir.path()).map(Arc::new) else { return };
     let (rows, faults) = (chosen_rows(&programs).await, chosen_faults());
     let (loads, others): (Vec<&Row>, Vec<&Row>) = rows.iter().partition(|row| row.kind == Kind::Load);
-    let mut records = run_columns(&programs, &faults, &others).await;
-    for faults in faults.chunks(LOADED_CLUSTERS_MAX).filter(|_| !loads.is_empty()) {
-        records.extend(run_columns(&programs, faults, &loads).await);
+    let mut records = Vec::new();
+    for rows in [others, loads].iter().filter(|rows| !rows.is_empty()) {
+        for faults in faults.chunks(if scale::is_full() { FULL_COLUMNS_MAX } else { faults.len() }) {
+            records.extend(run_columns(&programs, faults, rows).await);
+        }
     }
 
     let tables = [false, true].map(|proxy| {
