@@ -12,6 +12,7 @@ use cairn_proto::etcdserverpb::PutRequest;
 use cairn_tests::cluster::HUNG;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::process::{Process, link_as_etcdctl};
@@ -110,4 +111,30 @@ async fn a_command_under_watch_gets_the_revision_of_its_own_event() {
     fixture.check(&fixture.tools, &script(last), &format!("\"k3\" {last}\n")).await;
     let all: Vec<String> = revisions.iter().map(|(key, revision)| format!("{key:?} {revision}\n")).collect();
     fixture.check(&fixture.tools[1..], &script(first), &all.concat()).await;
+}
+
+#[tokio::test]
+async fn locks_of_both_tools_exclude_each_other() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let [theirs, ours, _] = fixture.tools.each_ref().map(|tool| tool.display());
+    // `mkdir` fails while another command is inside.
+    let job = "lock L -- sh -c 'mkdir inside && \"$CTL\" get k && rmdir inside && echo alone'";
+    let script = format!("for n in 1 2 3 4 5; do {theirs} {job} & {ours} {job} & done; wait");
+    fixture.check(&fixture.tools[1..2], &script, &"alone\n".repeat(10)).await;
+}
+
+#[tokio::test]
+async fn a_second_signal_ends_a_lock_that_cannot_reach_its_cluster() {
+    let Some(mut fixture) = Fixture::start().await else { return };
+    let deadline = Instant::now() + HUNG;
+    let holder =
+        Process::start(&fixture.tools[2], ["--endpoints", &fixture.server.url(), "lock", "--ttl=600", "L"]);
+    holder.printed("L/", deadline).await.expect("it holds the lock");
+    fixture.server.kill();
+    while holder.status().is_none() {
+        holder.signal_group(Signal::INT);
+        holder.pause_before(deadline, "does not end").await.ok();
+        assert!(Instant::now() < deadline, "it waits for the cluster");
+    }
+    assert!(holder.stderr().contains("the key stays until its lease expires"), "{}", holder.stderr());
 }

@@ -70,9 +70,17 @@ async fn acquire(
         Ok(turn) => Ok((session, turn)),
         Err(failure) => {
             // The lease expires by itself, and the cause of the failure is what the user needs.
-            session.end().await.ok();
+            release(session).await.ok();
             Err(failure)
         }
+    }
+}
+
+/// Ends a session. While no member answers that takes long, so another signal gives up.
+async fn release(session: Session) -> Outcome<SessionEnd> {
+    tokio::select! {
+        ended = session.end() => Ok(ended?),
+        () = interrupted()? => Err(Failure::error("context canceled: the key stays until its lease expires")),
     }
 }
 
@@ -93,8 +101,8 @@ async fn hold(
         () = stop => Ok(()),
         () = session.lost() => return Err(Failure::error(expired)),
     };
-    let released = session.end().await;
-    held.and(released.map(drop).map_err(Failure::from))
+    let released = release(session).await;
+    held.and(released.map(drop))
 }
 
 pub async fn lock(call: Call) -> Outcome {
@@ -111,7 +119,7 @@ pub async fn lock(call: Call) -> Outcome {
     let key = String::from_utf8_lossy(&turn.key).into_owned();
     let ran =
         child::run(command, [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", turn.revision.to_string())]).await;
-    let released = session.end().await;
+    let released = release(session).await;
     let status = ran.map_err(|error| Failure::new(Code::Error, format!("{program}: {error}")))?;
     if !status.success() {
         // The status of the command is that of the lock, so that scripts see it.
