@@ -137,7 +137,10 @@ pub async fn attempt(
             return Err(AttemptError::Failed(status));
         }
         let mut receiver = Receiver { stream, prefetched: VecDeque::new() };
-        receiver.prefetch(kind).await.map_err(AttemptError::Failed)?;
+        // The first message of a stream may be far off, and its caller needs the head now.
+        if kind == Kind::Unary {
+            receiver.prefetch().await.map_err(AttemptError::Failed)?;
+        }
         Ok((head, receiver))
     };
     let watchdog = async {
@@ -178,13 +181,9 @@ struct Receiver {
 }
 
 impl Receiver {
-    /// Reads as far as an error can still be mended by another attempt.
-    async fn prefetch(&mut self, kind: Kind) -> Result<(), Status> {
-        let mut bytes_left = match kind {
-            Kind::Unary => PREFETCH_BYTES_MAX,
-            Kind::ServerStream => 1,
-            Kind::BidiStream => 0,
-        };
+    /// Reads the response of a unary call as far as an error can still be mended by another attempt.
+    async fn prefetch(&mut self) -> Result<(), Status> {
+        let mut bytes_left = PREFETCH_BYTES_MAX;
         while bytes_left > 0
             && let Some(frame) = poll_fn(|cx| self.poll_stream(cx)).await.transpose()?
         {
