@@ -15,7 +15,7 @@ use crate::{
     tls::{Dial, load::TlsError},
 };
 use bytes::Bytes;
-use cairn_client::{Channel, Credentials, Dialer, Endpoint, Io, Options, Watcher};
+use cairn_client::{Channel, Credentials, Dialer, Endpoint, Event, Io, Options, Watcher};
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use futures_util::future::BoxFuture;
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
@@ -86,7 +86,7 @@ struct Entry {
 pub async fn join(config: &Config, service: &Service, log: &Log) -> Result<String, ServiceError> {
     let tls =
         service.tls.clone().map(|dialled| Dial::open(dialled, log.clone()).map(Arc::new)).transpose()?;
-    let register = Register::new(service, Reach { tls });
+    let register = Register::new(service, RegistryDialer { reach: Reach { tls }, log: log.clone() });
     let own = MemberId::at_bootstrap(&config.advertise_peer, &service.token);
     let keys = Keys::new(&service.token, own);
     let value: Vec<String> =
@@ -149,7 +149,10 @@ fn members(entries: &[Entry], size: usize) -> Result<String, ServiceError> {
     Ok(listed.join(","))
 }
 
-struct RegistryDialer(Reach);
+struct RegistryDialer {
+    reach: Reach,
+    log: Log,
+}
 
 impl Dialer for RegistryDialer {
     fn dial<'a>(
@@ -158,9 +161,16 @@ impl Dialer for RegistryDialer {
         address: Option<SocketAddr>,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
-            let connection = self.0.connect_at(endpoint.name(), address, "h2").await;
+            let connection = self.reach.connect_at(endpoint.name(), address, "h2").await;
             Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
         })
+    }
+
+    fn report(&self, endpoint: &Endpoint, event: Event<'_>) {
+        if let Event::Failed(cause) = event {
+            let fields = [("endpoint", endpoint.name().into()), ("error", cause.to_string().into())];
+            self.log.warn("failed to talk to the discovery service", &fields);
+        }
     }
 }
 
@@ -171,7 +181,7 @@ struct Register {
 }
 
 impl Register {
-    fn new(service: &Service, reach: Reach) -> Register {
+    fn new(service: &Service, dialer: RegistryDialer) -> Register {
         let mut options = Options::default();
         (options.dial_timeout, options.handshake_timeout) = (service.dial_timeout, service.dial_timeout);
         options.keep_alive_interval = Some(service.keepalive_time).filter(|time| !time.is_zero());
@@ -181,7 +191,7 @@ impl Register {
             .clone()
             .map_or(Credentials::None, |(user, Password(password))| Credentials::Password { user, password });
         let endpoints = service.endpoints.iter().map(|url| Endpoint::new(url)).collect();
-        let channel = Channel::new(endpoints, Arc::new(RegistryDialer(reach)), options);
+        let channel = Channel::new(endpoints, Arc::new(dialer), options);
         // The only write puts this member's own entry, which stays the same.
         let channel = channel.with_credentials(credentials).repeating_writes();
         Register { channel, request_timeout: service.request_timeout }
