@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who the client is, and its present token.
+//! Keeps the client's credentials and its current token.
 //!
 //! Owns      the token.
 //! Holds     calls that find the same token ended share one login.

@@ -2,7 +2,7 @@
 //! A lease that lives as long as a value: what locks and elections hold on to.
 //!
 //! Owns      the renewals, three in each time to live.
-//! Holds     a renewal that one member does not answer goes to the next while the lease still lives.
+//! Holds     if a member does not answer a renewal, the session asks the next one before the lease ends.
 //! Never     revokes a lease unasked. The lease of a dropped session expires.
 
 use crate::{Backoff, Channel, TransportError, channel::LOGINS_MAX, retry};

@@ -8,7 +8,7 @@
 use crate::limits::{RESETS_MAX, RESETS_PER_SECOND};
 use std::time::{Duration, Instant};
 
-/// The time that one reset uses up.
+/// Each reset moves `clear_at` forward by this.
 const INTERVAL: Duration = Duration::from_nanos(1_000_000_000 / RESETS_PER_SECOND as u64);
 /// The time that a whole burst uses up.
 const BURST: Duration = INTERVAL.saturating_mul(RESETS_MAX);
