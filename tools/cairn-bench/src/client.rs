@@ -201,6 +201,17 @@ impl Caller {
         }
         Ok(answer)
     }
+
+    /// Sends one frame and discards the answer. Reports the size of each piece as it arrives, and returns their sum.
+    pub async fn count_bytes(&mut self, frame: Bytes, arrived: impl Fn(u64)) -> Result<u64, CallError> {
+        let (_, response) = self.begin(frame, true).await?;
+        let (mut body, mut bytes) = (accepted(response).await?, 0);
+        while let Some(chunk) = next_chunk(&mut body).await? {
+            arrived(chunk.len() as u64);
+            bytes += chunk.len() as u64;
+        }
+        Ok(bytes)
+    }
 }
 
 /// A call with many answers. Dropping it cancels the call.

@@ -324,6 +324,13 @@ const MATRIX_FLAGS: &[Flag] = &[
         help: "how long to measure a workload in a round [0.25]",
     },
     Flag { name: "keys", value: "N", default: "", help: "how many keys the group `large` loads [100000]" },
+    Flag {
+        name: "flood-seconds",
+        value: "S",
+        default: "",
+        help: "how long to measure a workload with floods [10]",
+    },
+    Flag { name: "flood-mib", value: "N", default: "", help: "the size of the store under the floods [256]" },
     PINNED,
     DIR,
     JSON,
@@ -333,8 +340,9 @@ const MATRIX_FLAGS: &[Flag] = &[
 const MATRIX_NOTES: &str = "\
 Each group of workloads starts one server in an empty directory, and then the other. The two never run at
 once. Figures are medians over rounds, ± the farthest round. The ratio is --server to --vs, and goals are for
-the ratio, unless they have a unit. A workload that fails is reported, and the run goes on. With its defaults
-a run takes about 7 minutes.";
+the ratio, unless they have a unit. A workload that fails is reported, and the run goes on. The groups
+`floods` and `cluster-floods` run once unless --rounds is given. Their failures, elections and peak memory
+are those of the worst round. With its defaults a run takes about 13 minutes.";
 
 macro_rules! load_command {
     ($name:literal, $about:literal $(, $more:expr)?) => {

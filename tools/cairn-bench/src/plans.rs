@@ -176,7 +176,7 @@ pub fn catch_up(args: &Args) -> Result<catch_up::Plan, Usage> {
 }
 
 pub fn matrix(args: &Args) -> Result<matrix::Plan, Usage> {
-    use matrix::{Form, Size};
+    use matrix::{FloodPlan, Form, Size};
     let size = one_of(args, [("quick", Size::Quick), ("full", Size::Full)])?.unwrap_or(Size::Usual);
     let server = spec(args, "server")?;
     let mut other = args.is_given("vs").then(|| spec(args, "vs")).transpose()?;
@@ -184,6 +184,13 @@ pub fn matrix(args: &Args) -> Result<matrix::Plan, Usage> {
         other.name += " (vs)";
     }
     let seconds = args.number_or("seconds", SECONDS_MIN..=SECONDS_MAX, size.pick(SECONDS_MIN, 0.25, 10.0))?;
+    let flood_seconds =
+        args.number_or("flood-seconds", SECONDS_MIN..=SECONDS_MAX, size.pick(0.2, 10.0, 10.0))?;
+    let floods = FloodPlan {
+        rounds: args.number_or("rounds", 1..=1000, 1)?,
+        length: Duration::from_secs_f64(flood_seconds),
+        store_mib: args.number_or("flood-mib", 1..=32 << 10, size.pick(4, 256, 4096))?,
+    };
     Ok(matrix::Plan {
         sides: other.into_iter().chain([server]).collect(),
         workloads: matrix::select(args.text("only")).map_err(Usage)?,
@@ -191,6 +198,7 @@ pub fn matrix(args: &Args) -> Result<matrix::Plan, Usage> {
         rounds: args.number_or("rounds", 1..=1000, size.pick(1, 5, 5))?,
         length: Duration::from_secs_f64(seconds),
         keys: args.number_or("keys", 1000..=1 << 32, size.pick(2000, 100_000, 1_000_000))?,
+        floods,
         pinned: args.is_given("pinned"),
         dir: dir(args),
         form: one_of(args, [("json", Form::Json), ("markdown", Form::Markdown)])?.unwrap_or(Form::Text),

@@ -20,6 +20,8 @@ pub enum Group {
     Large,
     Disk,
     Cluster,
+    Floods,
+    ClusterFloods,
 }
 
 impl Group {
@@ -34,7 +36,13 @@ impl Group {
             Group::Large => "large",
             Group::Disk => "disk",
             Group::Cluster => "cluster",
+            Group::Floods => "floods",
+            Group::ClusterFloods => "cluster-floods",
         }
+    }
+
+    pub fn has_floods(self) -> bool {
+        matches!(self, Group::Floods | Group::ClusterFloods)
     }
 }
 
@@ -56,6 +64,15 @@ pub enum Metric {
     Growth,
     Bytes,
     Disk,
+    UpdateP99,
+    GetP99,
+    FloodLists,
+    FloodPuts,
+    FloodLarge,
+    Failures,
+    FloodFailures,
+    Elections,
+    PeakMemory,
 }
 
 impl Metric {
@@ -77,11 +94,25 @@ impl Metric {
             Growth => ["memory_growth_mib", "more memory", "MiB"],
             Bytes => ["bytes_each", "memory for each", "B"],
             Disk => ["disk_mib", "on disk", "MiB"],
+            UpdateP99 => ["update_p99_ms", "p99 of updates", "ms"],
+            GetP99 => ["get_p99_ms", "p99 of gets", "ms"],
+            FloodLists => ["flood_lists_mb_per_second", "lists", "MB/s"],
+            FloodPuts => ["flood_puts_per_second", "small puts a second", ""],
+            FloodLarge => ["flood_large_mb_per_second", "large puts", "MB/s"],
+            Failures => ["steady_failures", "steady failures", ""],
+            FloodFailures => ["flood_failures", "flood failures", ""],
+            Elections => ["elections", "elections", ""],
+            PeakMemory => ["peak_anonymous_mib", "peak memory", "MiB"],
         }
     }
 
     pub fn more_is_better(self) -> bool {
-        matches!(self, Rate | Speed | Batch)
+        matches!(self, Rate | Speed | Batch | FloodLists | FloodPuts | FloodLarge)
+    }
+
+    /// Returns true if the worst round stands for all, because a median would hide a rare event.
+    pub fn takes_worst_round(self) -> bool {
+        matches!(self, Failures | FloodFailures | Elections | PeakMemory)
     }
 }
 
@@ -110,6 +141,34 @@ const fn row(
     figures: &'static [(Metric, Aim)],
 ) -> Workload {
     Workload { group, name, what, figures }
+}
+
+const NO_FLOOD: &[(Metric, Aim)] =
+    &[(UpdateP99, Shown), (GetP99, Shown), (Failures, Limit(0.0)), (Elections, Limit(0.0))];
+
+/// The goal for memory is that of a member with a budget of 256 MiB.
+const ALL_FLOODS: &[(Metric, Aim)] = &[
+    (PeakMemory, Limit(512.0)),
+    (Elections, Limit(0.0)),
+    (UpdateP99, Shown),
+    (GetP99, Shown),
+    (FloodLists, Shown),
+    (FloodPuts, Shown),
+    (FloodLarge, Shown),
+    (Failures, Limit(0.0)),
+    (FloodFailures, Shown),
+];
+
+/// Returns the figures of the steady load beside the flood that has this rate.
+const fn beside(rate: Metric) -> [(Metric, Aim); 6] {
+    [
+        (UpdateP99, Ratio(0.03)),
+        (GetP99, Shown),
+        (rate, Ratio(0.5)),
+        (Failures, Limit(0.0)),
+        (FloodFailures, Shown),
+        (Elections, Limit(0.0)),
+    ]
 }
 
 static WORKLOADS: &[Workload] = &[
@@ -292,6 +351,35 @@ static WORKLOADS: &[Workload] = &[
         "the gap in writes after kill -9 of the leader",
         &[(Time, Ratio(1.0))],
     ),
+    row(Group::Floods, "flood-none", "the steady load of 10,000 nodes, alone", NO_FLOOD),
+    row(Group::Floods, "flood-lists", "the same beside 4 lists of 80 MB at a time", &beside(FloodLists)),
+    row(Group::Floods, "flood-puts", "the same beside 2,000 small puts at a time", &beside(FloodPuts)),
+    row(Group::Floods, "flood-large", "the same beside 64 puts of 500 KB at a time", &beside(FloodLarge)),
+    row(Group::Floods, "flood-all", "the same beside all three floods", ALL_FLOODS),
+    row(Group::ClusterFloods, "cluster-flood-none", "`flood-none` on the leader of three members", NO_FLOOD),
+    row(Group::ClusterFloods, "leader-flood-lists", "`flood-lists` on the leader", &beside(FloodLists)),
+    row(
+        Group::ClusterFloods,
+        "follower-flood-lists",
+        "the same, flooded through a follower",
+        &beside(FloodLists),
+    ),
+    row(Group::ClusterFloods, "leader-flood-puts", "`flood-puts` on the leader", &beside(FloodPuts)),
+    row(
+        Group::ClusterFloods,
+        "follower-flood-puts",
+        "the same, flooded through a follower",
+        &beside(FloodPuts),
+    ),
+    row(Group::ClusterFloods, "leader-flood-large", "`flood-large` on the leader", &beside(FloodLarge)),
+    row(
+        Group::ClusterFloods,
+        "follower-flood-large",
+        "the same, flooded through a follower",
+        &beside(FloodLarge),
+    ),
+    row(Group::ClusterFloods, "leader-flood-all", "`flood-all` on the leader", ALL_FLOODS),
+    row(Group::ClusterFloods, "follower-flood-all", "the same, flooded through a follower", ALL_FLOODS),
 ];
 
 /// Returns the workloads that a list of names selects, or all of them.

@@ -10,6 +10,8 @@
 mod catalog;
 mod clusters;
 mod drive;
+mod floods;
+mod greedy;
 mod html;
 mod large;
 mod leases;
@@ -17,6 +19,7 @@ mod lists;
 mod plan;
 mod report;
 mod requests;
+mod steady;
 mod turn;
 mod watches;
 
@@ -28,7 +31,7 @@ use crate::progress::Progress;
 use crate::table::Table;
 use catalog::Group;
 pub use catalog::select;
-pub use plan::{Form, Plan, Size};
+pub use plan::{FloodPlan, Form, Plan, Size};
 use report::Report;
 use turn::{Results, Turn};
 
@@ -53,8 +56,7 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
     let mut groups: Vec<Group> = plan.workloads.iter().map(|workload| workload.group).collect();
     groups.dedup();
     for round in 1..=plan.rounds {
-        // Sizes on disk hardly vary, and take long to reach.
-        for group in groups.iter().filter(|group| round == 1 || **group != Group::Disk) {
+        for group in groups.iter().filter(|group| round <= plan.rounds_of(**group)) {
             for (spec, results) in plan.sides.iter().zip(&mut sides) {
                 progress.stage(format!(
                     "round {round} of {}, {}, {}: ",
@@ -93,6 +95,8 @@ async fn measure(group: Group, turn: &mut Turn<'_>) -> Result<(), String> {
         Group::Large => large::large(turn).await,
         Group::Disk => large::disk(turn).await,
         Group::Cluster => clusters::cluster(turn).await,
+        Group::Floods => floods::single(turn).await,
+        Group::ClusterFloods => floods::cluster(turn).await,
     }
 }
 

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::catalog::Workload;
+use super::catalog::{Group, Workload};
 use crate::server::Spec;
 
 pub struct Plan {
@@ -20,10 +20,32 @@ pub struct Plan {
     pub length: Duration,
     /// The number of keys in the large store.
     pub keys: u64,
+    pub floods: FloodPlan,
     pub pinned: bool,
     pub dir: PathBuf,
     pub form: Form,
     pub html: Option<PathBuf>,
+}
+
+impl Plan {
+    pub fn rounds_of(&self, group: Group) -> usize {
+        match group {
+            // Sizes on disk hardly vary, and take long to reach.
+            Group::Disk => 1,
+            _ if group.has_floods() => self.floods.rounds,
+            _ => self.rounds,
+        }
+    }
+}
+
+/// The groups with floods need longer windows than the others, so they have fewer rounds.
+pub struct FloodPlan {
+    /// At most the rounds of the plan.
+    pub rounds: usize,
+    /// The length of a window.
+    pub length: Duration,
+    /// The size of all values in the store before the first flood.
+    pub store_mib: u64,
 }
 
 #[derive(Clone, Copy)]

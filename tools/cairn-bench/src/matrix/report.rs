@@ -43,7 +43,13 @@ impl Row<'_> {
     }
 
     fn medians(&self) -> Vec<Option<f64>> {
-        self.rounds.iter().map(|rounds| Some(Median::of(rounds)?.median)).collect()
+        self.rounds.iter().map(|rounds| Some(self.summarize(rounds)?.median)).collect()
+    }
+
+    /// Returns the figure that stands for the rounds of one server.
+    pub fn summarize(&self, rounds: &[f64]) -> Option<Median> {
+        let all = Median::of(rounds)?;
+        Some(if self.metric.takes_worst_round() { Median { median: all.max, ..all } } else { all })
     }
 
     pub fn ratio(&self) -> Option<f64> {
@@ -55,7 +61,7 @@ impl Row<'_> {
         match self.aim {
             Aim::Shown => String::new(),
             Aim::Ratio(ratio) => format!("{} {ratio}", if self.metric.more_is_better() { '≥' } else { '≤' }),
-            Aim::Limit(most) => format!("≤ {most} {}", self.metric.names()[2]),
+            Aim::Limit(most) => format!("≤ {most} {}", self.metric.names()[2]).trim_end().to_owned(),
         }
     }
 
@@ -115,6 +121,17 @@ impl<'a> Report<'a> {
                 whole(plan.keys as f64)
             ),
         ];
+        if plan.workloads.iter().any(|workload| workload.group.has_floods()) {
+            setting.push(format!(
+                "Rounds of floods: {}. Windows of {} s, a store of {} MiB.",
+                plan.floods.rounds,
+                plan.floods.length.as_secs_f64(),
+                whole(plan.floods.store_mib as f64)
+            ));
+        }
+        for (name, side) in servers.iter().zip(sides) {
+            setting.extend(side.notes.iter().map(|note| format!("{name} in {note}")));
+        }
         setting.extend(warning(&plan.dir).strip_prefix('\n').map(str::to_owned));
         Report { servers, setting, rows, failures }
     }
@@ -144,7 +161,7 @@ impl<'a> Report<'a> {
             cells.extend(
                 row.rounds
                     .iter()
-                    .map(|rounds| Median::of(rounds).map_or("-".to_owned(), Median::with_spread)),
+                    .map(|rounds| row.summarize(rounds).map_or("-".to_owned(), Median::with_spread)),
             );
             cells.extend([or_dash(row.ratio()), row.goal(), row.verdict()]);
             table.row(cells);
@@ -195,6 +212,14 @@ mod tests {
     use super::*;
     use crate::matrix::select;
     use expect_test::expect;
+
+    #[test]
+    fn one_election_in_any_round_misses_the_goal() {
+        let workload = select(Some("flood-all")).expect("it exists")[0];
+        let (metric, aim) = workload.figures[1];
+        let row = Row { workload, metric, aim, rounds: vec![&[0.0, 1.0, 0.0]] };
+        assert_eq!([row.figure(), row.goal(), row.verdict()], ["elections", "≤ 0", "miss"]);
+    }
 
     #[test]
     fn a_row_is_judged_by_its_medians_and_says_when_the_server_is_behind() {

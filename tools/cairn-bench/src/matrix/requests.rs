@@ -7,6 +7,7 @@
 
 use std::cell::Cell;
 
+use bytes::Bytes;
 use cairn_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use cairn_proto::etcdserverpb::request_op::Request;
 use cairn_proto::etcdserverpb::{
@@ -126,6 +127,22 @@ pub async fn beside_puts(
     Ok([figures, puts.of_puts()].concat())
 }
 
+/// Returns an update as kube-apiserver sends it: a put if the key still has this mod revision, and a get otherwise.
+pub fn update_request(key: Bytes, value: Bytes, revision: i64) -> TxnRequest {
+    let unchanged = Compare {
+        target: CompareTarget::Mod.into(),
+        key: key.clone(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    };
+    let put = PutRequest { key: key.clone(), value, ..Default::default() };
+    TxnRequest {
+        compare: vec![unchanged],
+        success: vec![op(Request::RequestPut(put))],
+        failure: vec![op(Request::RequestRange(RangeRequest { key, ..Default::default() }))],
+    }
+}
+
 fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
@@ -146,18 +163,7 @@ async fn updates(target: &Target, keys_each: u64) -> Done<Figures> {
     let updated = target.drive(CLIENTS, Until::Window, async |client, n| {
         let index = client.number * keys_each + scatter(n) % keys_each;
         let (key, known) = (key(index, 64), &revisions[index as usize]);
-        let unchanged = Compare {
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(known.get())),
-            ..Default::default()
-        };
-        let put = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
-        let txn = TxnRequest {
-            compare: vec![unchanged],
-            success: vec![op(Request::RequestPut(put))],
-            failure: vec![op(Request::RequestRange(RangeRequest { key, ..Default::default() }))],
-        };
+        let txn = update_request(key, value.clone(), known.get());
         let body = client.call(Operation::Txn.path(), frame_of(&txn)).await?;
         known.set(reply::check(Operation::Txn, &body)?.revision as i64);
         Ok(())

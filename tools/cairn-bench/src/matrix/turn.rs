@@ -34,6 +34,8 @@ pub struct Results {
     /// The rounds of each figure of each workload.
     pub rounds: BTreeMap<(&'static str, Metric), Vec<f64>>,
     pub failures: BTreeSet<String>,
+    /// The causes of failed requests that a workload counts as a figure.
+    pub notes: BTreeSet<String>,
 }
 
 impl Results {
