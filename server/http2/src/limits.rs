@@ -12,6 +12,10 @@ pub const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Large enough for a whole request of the default size, so that it does not wait for a window update.
 pub const STREAM_WINDOW_BYTES: usize = 2 << 20;
 pub const CONNECTION_WINDOW_BYTES: usize = 16 << 20;
+/// The size of every window until settings or updates change it.
+pub const FIRST_WINDOW_BYTES: usize = 65_535;
+/// The window of a stream while its connection is throttled. Small requests still need no window update.
+pub const THROTTLED_WINDOW_BYTES: usize = 1 << 10;
 
 /// A request with a larger list of headers gets status 431.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;

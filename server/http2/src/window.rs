@@ -6,28 +6,41 @@
 //! Never     holds data.
 
 pub(crate) struct Window {
-    /// What the client may still send.
-    open: usize,
-    /// Bytes that are free again, which the client does not know yet.
-    freed: usize,
+    /// What the client may still send. New settings can make it negative.
+    open: i64,
 }
 
 impl Window {
     pub fn new(bytes: usize) -> Window {
-        Window { open: bytes, freed: 0 }
+        Window { open: bytes as i64 }
+    }
+
+    pub fn open_bytes(&self) -> usize {
+        self.open.max(0) as usize
     }
 
     /// Returns false if the client has sent too much.
     pub fn take(&mut self, bytes: usize) -> bool {
-        self.open.checked_sub(bytes).map(|rest| self.open = rest).is_some()
+        let fits = bytes <= self.open_bytes();
+        if fits {
+            self.open -= bytes as i64;
+        }
+        fits
     }
 
-    /// Returns the size of a window update, if one is due. Call this after each `take` too, if only with 0.
-    pub fn free(&mut self, bytes: usize) -> Option<usize> {
-        self.freed += bytes;
-        (self.freed > self.open / 2).then(|| {
-            self.open += self.freed;
-            std::mem::take(&mut self.freed)
+    /// Follows a change of the first window of all streams.
+    pub fn shift(&mut self, bytes: i64) {
+        self.open += bytes;
+    }
+
+    /// Returns the size of a window update, if one is due. The owner has memory for `size` bytes, and `held` of them
+    /// are in use. Call this after each `take` too.
+    pub fn refill(&mut self, size: usize, held: usize) -> Option<usize> {
+        let target = size.saturating_sub(held) as i64;
+        let freed = target - self.open;
+        (target > 0 && freed > self.open.max(0) / 2).then(|| {
+            self.open = target;
+            freed as usize
         })
     }
 }

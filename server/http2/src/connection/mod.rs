@@ -2,11 +2,12 @@
 //! One connection of a server.
 //!
 //! Owns      the open streams, and how a stream closes. `receive` handles frames, `requests` opens streams, `send`
-//!           takes answers, and `life` has the timers.
+//!           takes answers, `inflow` has the windows for requests, and `life` has the timers.
 //! Holds     1. a closed stream keeps nothing: its data is dropped, and its part of the window is free again;
 //!           2. a call for a stream that has closed does nothing, so the owner need not ask first.
 //! Never     keeps the body of a request: the owner does, and says when it has used it.
 
+mod inflow;
 mod life;
 mod receive;
 mod requests;
@@ -20,13 +21,15 @@ use crate::{
     head::Head,
     hpack::{Block, Decoder},
     limits::{
-        CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, RESETS_KEPT, STREAM_WINDOW_BYTES, Settings,
+        CONNECTION_WINDOW_BYTES, FIRST_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, RESETS_KEPT,
+        STREAM_WINDOW_BYTES, Settings,
     },
     output::Output,
     resets::ResetLimiter,
     window::Window,
 };
 use bytes::Bytes;
+use inflow::Inflow;
 use life::Life;
 use requests::Fragments;
 use std::{
@@ -35,8 +38,6 @@ use std::{
     time::Instant,
 };
 
-/// The size of every window until settings or updates change it.
-const FIRST_WINDOW_BYTES: usize = 65_535;
 /// A connection without streams keeps room for this many.
 const STREAMS_KEPT: usize = 256;
 
@@ -95,6 +96,8 @@ struct Stream {
     receiving: Option<Window>,
     /// Bytes of the request that the owner has not released.
     held: usize,
+    /// Bytes of the request for which the owner has memory, from the last one that it has released.
+    allowed: usize,
     /// How much of its `content-length` is still to come.
     promised: Option<u64>,
     /// Its share of [`Connection::head_bytes`].
@@ -135,7 +138,7 @@ pub struct Connection {
     spent: f64,
     fragments: Option<Fragments>,
     decoder: Decoder,
-    receive_window: Window,
+    inflow: Inflow,
 
     streams: StreamMap<Stream>,
     last_stream: StreamId,
@@ -162,6 +165,17 @@ impl Connection {
     /// With `debts`, the connection has a budget. Connections between members have none, because most of their
     /// messages get no answer.
     pub fn new(settings: Settings, debts: Option<Arc<Debts>>, now: Instant) -> Connection {
+        Connection::with_window(settings, debts, now, CONNECTION_WINDOW_BYTES)
+    }
+
+    /// As [`Connection::new`], with another size of the connection's window. It has at least [`FIRST_WINDOW_BYTES`].
+    pub fn with_window(
+        settings: Settings,
+        debts: Option<Arc<Debts>>,
+        now: Instant,
+        window_bytes: usize,
+    ) -> Connection {
+        let window_bytes = window_bytes.max(FIRST_WINDOW_BYTES);
         Connection {
             settings,
             now,
@@ -176,13 +190,13 @@ impl Connection {
             spent: 0.0,
             fragments: None,
             decoder: Decoder::default(),
-            receive_window: Window::new(CONNECTION_WINDOW_BYTES),
+            inflow: Inflow::new(window_bytes),
             streams: StreamMap::default(),
             last_stream: 0,
             were_reset: BTreeSet::new(),
             stream_errors: 0,
             head_bytes: 0,
-            output: greeting(settings),
+            output: greeting(settings, window_bytes),
             answer_bytes: 0,
             has_answered: false,
             queue: VecDeque::new(),
@@ -193,12 +207,14 @@ impl Connection {
         }
     }
 
-    /// Lets the client send as many bytes again as the owner has used of a request.
-    pub fn release(&mut self, id: StreamId, bytes: usize) {
-        let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.held = stream.held.checked_sub(bytes).expect("the owner releases only bytes that it got");
-        self.output.window_update(id, stream.receiving.as_mut().and_then(|window| window.free(bytes)));
-        self.output.window_update(0, self.receive_window.free(bytes));
+    /// The number of open streams. That includes those whose last data waits for the client.
+    pub fn open_streams(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// The size of the headers of all open streams, beyond what is free for each.
+    pub fn large_head_bytes(&self) -> usize {
+        self.head_bytes
     }
 
     /// Ends a stream at once.
@@ -220,7 +236,8 @@ impl Connection {
         let stream = self.streams.remove(&id)?;
         self.head_bytes -= stream.head_bytes;
         self.unsent_bytes -= stream.unsent.len();
-        self.output.window_update(0, self.receive_window.free(stream.held));
+        self.inflow.held -= stream.held;
+        self.output.window_update(0, self.inflow.refill());
         // The queue skips closed streams when it moves. It does not move while the client's window is shut.
         if self.queue.len() > 2 * self.streams.len() {
             self.queue.retain(|id| self.streams.contains_key(id));
@@ -233,7 +250,7 @@ impl Connection {
     }
 }
 
-fn greeting(settings: Settings) -> Output {
+fn greeting(settings: Settings, window_bytes: usize) -> Output {
     let mut payload = Vec::new();
     for (name, value) in [
         (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
@@ -245,6 +262,6 @@ fn greeting(settings: Settings) -> Output {
     }
     let mut output = Output::default();
     output.frame(frame::SETTINGS, 0, 0, &payload);
-    output.window_update(0, Some(CONNECTION_WINDOW_BYTES - FIRST_WINDOW_BYTES));
+    output.window_update(0, Some(window_bytes - FIRST_WINDOW_BYTES).filter(|bytes| *bytes > 0));
     output
 }

@@ -131,6 +131,7 @@ impl Connection {
             Frame::Settings(settings) => self.on_settings(settings)?,
             Frame::Ping(payload) if header.has(ACK) => self.on_pong(payload),
             Frame::Ping(payload) => self.output.frame(PING, ACK, 0, &payload),
+            Frame::Ignored if header.kind == SETTINGS => self.on_settings_confirmed(),
             Frame::Ignored => {}
         }
         self.charge(Came::Other);

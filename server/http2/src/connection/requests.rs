@@ -13,10 +13,7 @@ use crate::{
     frame::{END_HEADERS, END_STREAM, Frame, Header, StreamId},
     head::{Head, are_regular},
     hpack::{Block, Fields, literal},
-    limits::{
-        BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, HEAD_BYTES_FREE, HEAD_BYTES_MAX, HEADS_BYTES_MAX,
-        STREAM_WINDOW_BYTES,
-    },
+    limits::{BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, HEAD_BYTES_FREE, HEAD_BYTES_MAX, HEADS_BYTES_MAX},
     window::Window,
 };
 use bytes::Bytes;
@@ -103,8 +100,9 @@ impl Connection {
         }
         let Some(head) = Head::new(fields) else { return self.reject(id, Code::Protocol, events) };
         let stream = Stream {
-            receiving: Some(Window::new(STREAM_WINDOW_BYTES)),
+            receiving: Some(Window::new(self.inflow.stream_window(0))),
             held: 0,
+            allowed: 0,
             promised: head.content_length,
             head_bytes,
             send_window: self.first_send_window,
@@ -133,24 +131,26 @@ impl Connection {
 
     pub(super) fn on_data(&mut self, header: Header, bytes: &[u8], events: Events<'_>) -> Result<(), Error> {
         let id = header.stream;
-        if !self.receive_window.take(header.len) {
+        if !self.inflow.window.take(header.len) {
             return Err(Code::FlowControl.because("the client has sent more than its window allows"));
         }
+        self.inflow.received += header.len as u64;
         let Some(stream) = self.streams.get_mut(&id) else {
             self.charge(Came::Other);
-            self.output.window_update(0, self.receive_window.free(header.len));
+            self.output.window_update(0, self.inflow.refill());
             if !self.has_grpc && !self.were_reset.contains(&id) {
                 self.write_reset(id, Code::StreamClosed);
             }
             return Ok(());
         };
+        self.inflow.held += header.len;
         if let Err(code) = stream.accept(header.len, bytes.len()) {
             return self.reject(id, code, events);
         }
         if !bytes.is_empty() {
             events(id, Event::Data(bytes));
         }
-        self.release(id, header.len - bytes.len());
+        self.free(id, header.len - bytes.len());
         if header.has(END_STREAM) { self.end_request(id, events) } else { Ok(()) }
     }
 

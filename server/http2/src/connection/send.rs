@@ -137,8 +137,17 @@ impl Connection {
         }
     }
 
+    /// Resets the streams that have more than `bytes` unsent, and whose data has not moved for `limit`. gRPC's clients
+    /// take the code for a failure of the server, and resume their watches. It looks at every stream.
+    pub fn evict(&mut self, limit: Duration, bytes: usize, events: Events<'_>) {
+        for id in self.stalled(limit, |stream| stream.unsent.len() > bytes) {
+            self.reset(id, Code::Internal);
+            events(id, Event::Reset);
+        }
+    }
+
     /// Returns chosen streams whose data has not moved for `limit`, those with the most data first.
-    fn stalled(&self, limit: Duration, is_chosen: fn(&Stream) -> bool) -> Vec<StreamId> {
+    fn stalled(&self, limit: Duration, is_chosen: impl Fn(&Stream) -> bool) -> Vec<StreamId> {
         let is_late = |stream: &Stream| !stream.unsent.is_empty() && self.now - stream.waits_since >= limit;
         let late = self.streams.iter().filter(|(_, stream)| is_late(stream) && is_chosen(stream));
         let mut late: Vec<_> = late.map(|(&id, stream)| (stream.unsent.len(), id)).collect();

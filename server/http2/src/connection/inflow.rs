@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+//! How much the client may send.
+//!
+//! A client chooses the stream on which it uses the connection's window. So requests that wait for memory could fill
+//! that window, and starve those that have theirs. A throttled connection prevents that: the window of each stream
+//! shrinks to [`THROTTLED_WINDOW_BYTES`], and only [`Connection::allow`] opens it further.
+//!
+//! Owns      the size of the connection's window, the throttle, and the settings that the server sends later.
+//! Holds     the data that the owner has neither released nor allowed never exceed [`Connection::promised_bytes`],
+//!           plus the small window of each stream.
+//! Never     decides on a size: the owner knows how much memory there is.
+
+use super::{Connection, Stream};
+use crate::{
+    frame::{self, StreamId},
+    limits::{STREAM_WINDOW_BYTES, THROTTLED_WINDOW_BYTES},
+    window::Window,
+};
+
+/// What the first window of each stream loses in a throttle.
+const THROTTLE_STEP: i64 = (STREAM_WINDOW_BYTES - THROTTLED_WINDOW_BYTES) as i64;
+
+pub(super) struct Inflow {
+    pub window: Window,
+    size: usize,
+    /// Bytes of all requests that the owner has not released.
+    pub held: usize,
+    pub received: u64,
+    throttle: Throttle,
+    /// SETTINGS frames of the server that the client has not confirmed.
+    unconfirmed: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Throttle {
+    Off,
+    /// It begins after this many confirmations.
+    Announced(u32),
+    On,
+}
+
+impl Inflow {
+    pub fn new(size: usize) -> Inflow {
+        Inflow {
+            window: Window::new(size),
+            size,
+            held: 0,
+            received: 0,
+            throttle: Throttle::Off,
+            unconfirmed: 1,
+        }
+    }
+
+    /// Returns the size of a stream's window, if the owner has memory for `allowed` bytes of it.
+    pub fn stream_window(&self, allowed: usize) -> usize {
+        match self.throttle {
+            Throttle::On => allowed.clamp(THROTTLED_WINDOW_BYTES, STREAM_WINDOW_BYTES),
+            Throttle::Off | Throttle::Announced(_) => STREAM_WINDOW_BYTES,
+        }
+    }
+
+    /// Returns the size of an update for the connection's window, if one is due.
+    pub fn refill(&mut self) -> Option<usize> {
+        // In a throttle the windows of the streams are the bound.
+        self.window.refill(self.size, if self.throttle == Throttle::On { 0 } else { self.held })
+    }
+}
+
+impl Stream {
+    fn refill(&mut self, inflow: &Inflow) -> Option<usize> {
+        self.receiving.as_mut()?.refill(inflow.stream_window(self.allowed), self.held)
+    }
+}
+
+impl Connection {
+    /// Lets the client send as many bytes again as the owner has used of a request.
+    pub fn release(&mut self, id: StreamId, bytes: usize) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.allowed = stream.allowed.saturating_sub(bytes);
+            self.free(id, bytes);
+        }
+    }
+
+    /// Says that the owner has memory for the next `bytes` of a request, from the last one that it has released.
+    pub fn allow(&mut self, id: StreamId, bytes: usize) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.allowed = bytes;
+            self.free(id, 0);
+        }
+    }
+
+    pub(super) fn free(&mut self, id: StreamId, bytes: usize) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.held = stream.held.checked_sub(bytes).expect("the owner releases only bytes that it got");
+        self.inflow.held -= bytes;
+        self.output.window_update(id, stream.refill(&self.inflow));
+        self.output.window_update(0, self.inflow.refill());
+    }
+
+    /// The size of the connection's window.
+    pub fn window_bytes(&self) -> usize {
+        self.inflow.size
+    }
+
+    /// Changes the size of the connection's window. It shrinks only as the client uses it.
+    pub fn resize_window(&mut self, bytes: usize) {
+        self.inflow.size = bytes;
+        self.output.window_update(0, self.inflow.refill());
+    }
+
+    /// The size of the connection's window, or more while the client has not used up a larger one.
+    pub fn promised_bytes(&self) -> usize {
+        let held = if self.inflow.throttle == Throttle::On { 0 } else { self.inflow.held };
+        self.inflow.size.max(self.inflow.window.open_bytes() + held)
+    }
+
+    /// The bytes of requests that the owner has not released.
+    pub fn held_bytes(&self) -> usize {
+        self.inflow.held
+    }
+
+    /// The bytes of all DATA frames so far.
+    pub fn received_bytes(&self) -> u64 {
+        self.inflow.received
+    }
+
+    pub fn is_throttled(&self) -> bool {
+        self.inflow.throttle != Throttle::Off
+    }
+
+    /// Begins or ends a throttle. It takes effect once the client has confirmed it.
+    pub fn set_throttled(&mut self, is_throttled: bool) {
+        if is_throttled == self.is_throttled() {
+            return;
+        }
+        let bytes = if is_throttled { THROTTLED_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
+        self.send_setting(frame::INITIAL_WINDOW_SIZE, bytes as u32);
+        let next = if is_throttled { Throttle::Announced(self.inflow.unconfirmed) } else { Throttle::Off };
+        if std::mem::replace(&mut self.inflow.throttle, next) == Throttle::On {
+            self.shift_stream_windows(THROTTLE_STEP);
+        }
+    }
+
+    /// Tells the client to keep at most this many streams open. The limit of the settings stays in force.
+    pub fn announce_streams_max(&mut self, streams: u32) {
+        self.send_setting(frame::MAX_CONCURRENT_STREAMS, streams.min(self.settings.streams_max));
+    }
+
+    fn send_setting(&mut self, name: u16, value: u32) {
+        self.output.frame(frame::SETTINGS, 0, 0, &[&name.to_be_bytes()[..], &value.to_be_bytes()].concat());
+        self.inflow.unconfirmed = self.inflow.unconfirmed.saturating_add(1);
+    }
+
+    pub(super) fn on_settings_confirmed(&mut self) {
+        self.inflow.unconfirmed = self.inflow.unconfirmed.saturating_sub(1);
+        match self.inflow.throttle {
+            Throttle::Announced(1) => {
+                self.inflow.throttle = Throttle::On;
+                self.shift_stream_windows(-THROTTLE_STEP);
+            }
+            Throttle::Announced(left) => self.inflow.throttle = Throttle::Announced(left - 1),
+            Throttle::Off | Throttle::On => {}
+        }
+    }
+
+    fn shift_stream_windows(&mut self, bytes: i64) {
+        let mut ids: Vec<StreamId> = self.streams.keys().copied().collect();
+        // The order of the map is random, and the same input must give the same output.
+        ids.sort_unstable();
+        for id in ids {
+            if let Some(window) = self.streams.get_mut(&id).and_then(|stream| stream.receiving.as_mut()) {
+                window.shift(bytes);
+                self.free(id, 0);
+            }
+        }
+        self.output.window_update(0, self.inflow.refill());
+    }
+}
