@@ -6,6 +6,7 @@
 //! Holds     the same inputs have the same effects, so a seed replays a simulated run exactly.
 //! Never     waits. The daemon's threads and the simulator drive the same machines.
 
+pub mod admission;
 pub mod auth;
 pub mod boot;
 pub mod command;
