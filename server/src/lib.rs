@@ -22,6 +22,7 @@ mod limits;
 pub mod listen;
 pub mod log;
 pub mod member;
+mod memory;
 pub mod metrics;
 mod notify;
 mod observe;

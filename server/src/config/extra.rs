@@ -13,16 +13,22 @@ use super::{Reader, given::Given};
 pub struct ExtraConfig {
     /// `--watch-gather-revisions`: a busy Watch stream may send several revisions in one response.
     pub gather_revisions: bool,
+    /// `--memory-budget-bytes`: the memory for all clients together. 0 follows the memory limit.
+    pub memory_budget_bytes: u64,
 }
 
 impl ExtraConfig {
     pub fn new(given: &Given) -> ExtraConfig {
-        ExtraConfig { gather_revisions: Reader { given }.bool("watch-gather-revisions") }
+        let read = Reader { given };
+        ExtraConfig {
+            gather_revisions: read.bool("watch-gather-revisions"),
+            memory_budget_bytes: read.uint("memory-budget-bytes"),
+        }
     }
 }
 
 impl Default for ExtraConfig {
     fn default() -> ExtraConfig {
-        ExtraConfig { gather_revisions: true }
+        ExtraConfig { gather_revisions: true, memory_budget_bytes: 0 }
     }
 }

@@ -218,6 +218,8 @@ pub const FLAGS: &[Flag] = &[
         "largest encoded proposal; the transport accepts 512 KiB more; above 10 MiB a warning"),
     flag("feature-gates", Member, Gates, "", "feature-gates", AsEtcd,
         "NAME=BOOL list, also AllAlpha and AllBeta; gates are the rows of kind gate"),
+    flag("memory-budget-bytes", Member, Uint, "0", "memory-budget-bytes", Own,
+        "memory for the requests, responses and watchers of all clients; at least 64MiB; 0 = a quarter of the memory limit, at most 1GiB"),
     flag("scrub-rate", Member, Uint, "10000000", "scrub-rate", Own,
         "bytes a second at which the store is read from the disk and its checksums verified, in passes an hour apart; damage raises the CORRUPT alarm; 0 = off"),
     flag("bootstrap-defrag-threshold-megabytes", Member, Uint, "0", "bootstrap-defrag-threshold-megabytes", AsEtcd,

@@ -95,11 +95,12 @@ pub fn run_with(config: Config, extra: &ExtraConfig, remarks: &[Remark], log: Lo
 }
 
 async fn live(config: Config, extra: &ExtraConfig, log: Log, connections_max: usize) -> End {
-    let (mut running, clients) = match start::start(config, &log, connections_max).await {
+    let (mut running, clients) = match start::start(config, extra, &log, connections_max).await {
         Ok(started) => started,
         Err(end) => return end,
     };
     running.member.set_watch_gathering(extra.gather_revisions);
+    running.member.set_event_bytes_max(running.front.budget().event_bytes());
     let cause = serve::serve(&mut running, clients).await;
     stop::stop(&mut running).await;
     match cause {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     ETCD_VERSION,
     bootstrap::{self, Beginning},
-    config::{Config, help::go_arch},
+    config::{Config, ExtraConfig, help::go_arch},
     discovery,
     exit::{End, ExitStatus},
     expiry,
@@ -23,6 +23,7 @@ use crate::{
     listen::{self, Listener},
     log::{Log, Value},
     member::{Member, StartError, TokenKind, config::MemberConfig, peers::reach::Reach},
+    memory,
     metrics::{Metrics, Shown},
     observe::Watcher,
     value::format_duration,
@@ -41,10 +42,13 @@ use tokio::task::JoinSet;
 /// Returns the running daemon, and its listeners for clients, which are bound and not served yet.
 pub(super) async fn start(
     config: Config,
+    extra: &ExtraConfig,
     log: &Log,
     connections_max: usize,
 ) -> Result<(Running, Vec<Listener>), End> {
-    say_configuration(log, &config);
+    let budget_bytes = memory::budget_bytes(extra.memory_budget_bytes)
+        .map_err(|error| not_started(log, ExitStatus::Refused, &error.to_string()))?;
+    say_configuration(log, &config, budget_bytes);
     let bound = listen::bind_all(&config)
         .map_err(|error| not_started(log, ExitStatus::Listen, &error.to_string()))?;
     super::adopt::restored(&config.member, log)
@@ -61,7 +65,7 @@ pub(super) async fn start(
     if let Some(dial) = reach.tls.as_ref().filter(|_| config.dials_with_another()) {
         tokio::spawn(expiry::watch(dial.clone(), Shown::Dialled, metrics.clone(), log.clone()));
     }
-    let front = Arc::new(Front::new(config, log.clone(), metrics).with_tls(secure));
+    let front = Arc::new(Front::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes));
     let mut listeners = Listeners::new(front.clone(), connections_max);
     let (early, clients): (Vec<_>, Vec<_>) =
         bound.into_iter().partition(|listener| matches!(listener.role, Role::Peer | Role::Metrics));
@@ -242,7 +246,7 @@ async fn defragment_if_worth_it(log: &Log, config: &Config, member: &Member) {
 }
 
 /// Logs the configuration in the line that tools look for at the start of a log (LG-6).
-fn say_configuration(log: &Log, config: &Config) {
+fn say_configuration(log: &Log, config: &Config, budget_bytes: usize) {
     let urls = |urls: &[crate::urls::ListenUrl]| -> Value {
         urls.iter().map(|url| Value::from(url.text.as_str())).collect()
     };
@@ -273,6 +277,7 @@ fn say_configuration(log: &Log, config: &Config) {
             ("max-txn-ops", config.max_txn_ops.into()),
             // The stage of etcd 3.7. The flag --v2-deprecation does not change it.
             ("v2-deprecation", "write-only".into()),
+            ("memory-budget-bytes", budget_bytes.into()),
             ("scrub-rate", config.scrub_bytes_s.into()),
             ("max-concurrent-streams", config.max_concurrent_streams.into()),
             ("lease-checkpoint", config.gates.lease_checkpoint.into()),

@@ -35,8 +35,9 @@ impl Door {
     pub fn answer_http2(&self, head: &Head, upload: Upload) -> impl Future<Output = Reply> + Send + use<> {
         let way = if self.role.serves_grpc() && head.is_grpc_call() {
             let metadata = head.fields().collect();
+            let account = self.front.account_of(&self.connection, &self.remote);
             Either::Left((
-                grpc::begin(self.front.clone(), self.remote.clone(), head.path(), &metadata),
+                grpc::begin(self.front.clone(), self.remote.clone(), account, head.path(), &metadata),
                 upload,
             ))
         } else {
@@ -68,6 +69,7 @@ impl Door {
                 async move { answer_peer(&front, &remote.address, connection.is_certified(), request).await },
             )
         } else if role.serves_grpc() && is_grpc {
+            request.extensions_mut().insert(front.account_of(&connection, &remote));
             grpc::serve(front, remote, request)
         } else if role == Role::ClientGrpc {
             Box::pin(ready(grpc::not_grpc(&request)))
@@ -125,6 +127,6 @@ mod tests {
         }
         let bytes = size_of_result(Door::answer_http2);
         println!("{bytes} bytes");
-        assert!(bytes <= 6 << 10);
+        assert!(bytes + (1 << 10) <= crate::transport::http2::STREAM_BYTES);
     }
 }

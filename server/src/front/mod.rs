@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::log::Log;
 use crate::member::Member;
 use crate::member::peers::repair::Taker;
+use crate::memory::{Account, Budget, default_budget_bytes};
 use crate::metrics::Metrics;
 use crate::tls::Tls;
 use crate::transport::buckets::Buckets;
@@ -89,7 +90,8 @@ pub struct Front {
     pub logins: Logins,
     /// Counts abusive connections by address.
     pub abuses: Buckets,
-    /// Limits the memory of responses that clients have not read yet.
+    budget: Arc<Budget>,
+    /// The budget's pool for responses, without the share of a client.
     pub room: Arc<Room>,
     /// The places for calls over plain HTTP. Together they count as the streams of one connection, as in etcd.
     http_calls: Arc<Semaphore>,
@@ -123,10 +125,12 @@ pub enum Unhealthy {
 impl Front {
     /// With traces on, this must be called on a runtime, which then sends the spans.
     pub fn new(config: Config, log: Log, metrics: Arc<Metrics>) -> Front {
+        let budget = Budget::new(default_budget_bytes());
         Front {
             logins: Logins::new(config.auth_failures_s),
             abuses: Buckets::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
-            room: Arc::default(),
+            room: Arc::new(Room::new(Account::unlimited(&budget))),
+            budget,
             #[cfg(feature = "traces")]
             tracer: config.traces.as_ref().map(|traces| crate::traces::Tracer::start(traces, log.clone())),
             http_calls: Arc::new(Semaphore::new(config.max_concurrent_streams as usize)),
@@ -142,6 +146,27 @@ impl Front {
             unhealthy: Mutex::new(Unhealthy::Starting as u8),
             healthy: watch::Sender::new(false),
         }
+    }
+
+    /// Sets the size of the memory budget.
+    #[must_use]
+    pub(crate) fn with_budget(self, bytes: usize) -> Front {
+        let budget = Budget::new(bytes);
+        Front { room: Arc::new(Room::new(Account::unlimited(&budget))), budget, ..self }
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Opens the account of a new connection.
+    pub(crate) fn open_account(&self, remote: &Remote) -> Account {
+        Account::new(&self.budget, buckets::address(&remote.address))
+    }
+
+    /// Returns the account of a connection. One that another program runs gets a new account for each request.
+    pub(crate) fn account_of(&self, connection: &connection::Connection, remote: &Remote) -> Account {
+        connection.account().cloned().unwrap_or_else(|| self.open_account(remote))
     }
 
     /// Waits until the spans of all finished calls are sent.

@@ -30,6 +30,7 @@ use crate::tls::accept;
 use crate::tls::accept::HANDSHAKE_LIMIT;
 use crate::tls::gather::Gather;
 use crate::transport::connection::Connection as Traffic;
+use crate::transport::room::Room;
 use crate::transport::taking::until_abandoned;
 use crate::transport::{http1, http2, protocol};
 use crate::urls::{Host, ListenUrl, Place};
@@ -409,7 +410,10 @@ async fn serve_stream(
     debts: Option<Arc<Debts>>,
     closing: watch::Receiver<bool>,
 ) {
-    let traffic = Arc::new(Traffic::default());
+    let traffic = Arc::new(match role {
+        Role::Peer => Traffic::default(),
+        _ => Traffic::with_account(front.open_account(&remote)),
+    });
     if stream.shows_certificate() {
         traffic.certify();
     }
@@ -442,7 +446,10 @@ async fn serve_http(
         () = until_true(&mut closing) => return Ok(()),
     };
     let closing = Box::pin(async move { until_true(&mut closing).await });
-    let (room, traffic) = (door.front.room.clone(), door.connection.clone());
+    let traffic = door.connection.clone();
+    let room = traffic
+        .account()
+        .map_or_else(|| door.front.room.clone(), |account| Room::new(account.clone()).into());
     if first == PREFACE || door.role == Role::ClientGrpc {
         let server = http2::Server {
             settings: settings(&door.front.config, door.role, door.remote.secure),

@@ -29,6 +29,7 @@ pub use disk::space::Shortage;
 #[expect(deprecated, reason = "released")]
 pub use flat::MemberConfig;
 pub use peers::PeerFigures;
+pub(crate) use requests::admission::AdmissionFigures;
 pub use requests::reads::{RangeChunks, TxnAnswer};
 pub use requests::watch::WatchStream;
 
@@ -40,6 +41,7 @@ use crate::{
 use auth::passwords::Passwords;
 use cairn_core::{
     EntryId, LogIndex, RETRY_ELSEWHERE, Term,
+    admission::ClientId,
     boot::{BootConfig, BootError, Booted, boot, draw},
     ids::RequestIds,
     repair,
@@ -162,6 +164,8 @@ pub struct Member {
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// The caller that this handle works for.
     caller: Caller,
+    /// Whose turn its writes and long reads take.
+    client: ClientId,
 }
 
 impl Member {
@@ -320,7 +324,17 @@ impl Member {
             // The member had learned of its removal before it ended (CL-4).
             shared.end(Ended::Removed);
         }
-        Ok(Member { shared, threads: Arc::new(Mutex::new(threads)), caller: Caller::Nobody })
+        Ok(Member {
+            shared,
+            threads: Arc::new(Mutex::new(threads)),
+            caller: Caller::Nobody,
+            client: ClientId::default(),
+        })
+    }
+
+    /// Lets the requests of this handle wait in the queues of a client.
+    pub(crate) fn for_client(self, client: ClientId) -> Member {
+        Member { client, ..self }
     }
 
     /// Replaces the store by the snapshot that was received, after [`Ended::Replaced`]. This member has ended. A

@@ -6,6 +6,7 @@
 //!           missing ones.
 //! Never     takes a lock while it serves a request, except when a client version appears for the first time.
 
+mod clients;
 mod damage;
 mod grpc;
 mod peers;
@@ -15,6 +16,7 @@ mod text;
 mod traffic;
 mod values;
 
+pub(crate) use clients::render_clients;
 pub use damage::carried_variable;
 pub use grpc::GrpcMetrics;
 pub use process::{descriptor_limit, descriptors_used};

@@ -2,9 +2,10 @@
 //! State that the requests of a connection share with its handshake and its task: whether requests are active,
 //! whether the other end has shown a certificate or has stopped sending, and whether the connection was abused.
 //!
-//! Owns      a counter, four flags, and the work that continues the connection after an upgrade.
+//! Owns      its account of memory, a counter, four flags, and the work that continues the connection after an upgrade.
 //! Never     judges a ping or a flood: `cairn-http2` does.
 
+use crate::memory::Account;
 use futures_util::future::BoxFuture;
 use std::sync::{
     Arc, Mutex,
@@ -21,6 +22,8 @@ const UNDER_WAY: u64 = 1;
 
 #[derive(Default)]
 pub struct Connection {
+    /// `None` for a connection between members.
+    account: Option<Account>,
     /// The number of all requests so far in the upper half, and of active ones in the lower half.
     requests: AtomicU64,
     /// True once a request got an answer that is not a refusal.
@@ -38,6 +41,15 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// Returns the state for a client's connection.
+    pub(crate) fn with_account(account: Account) -> Connection {
+        Connection { account: Some(account), ..Connection::default() }
+    }
+
+    pub(crate) fn account(&self) -> Option<&Account> {
+        self.account.as_ref()
+    }
+
     /// Returns whether [`Active::answering`] was called since the last call.
     #[deprecated(note = "a connection sees the frames of answers itself")]
     pub fn take_answered(&self) -> bool {

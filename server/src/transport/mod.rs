@@ -16,5 +16,6 @@ pub(crate) mod path;
 pub mod protocol;
 pub mod reply;
 pub mod room;
+pub(crate) mod stall;
 pub mod taking;
 pub mod upload;

@@ -1,90 +1,93 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The room for responses: a limit on the memory of responses that clients have not read yet.
+//! The room for responses: one client's view of the budget's pool for responses that were not read yet.
 //!
-//! Owns      the number of bytes in responses that were made and not read yet.
-//! Holds     1. all responses above [`FREE_BYTES`] together use at most [`ROOM_BYTES`]. A smaller one costs no more
-//!              than its stream;
-//!           2. a response that finds no room waits in order of arrival, and holds no data meanwhile;
-//!           3. once half of the room is taken, a response only ends after its client has read all of it. Until then
-//!              the stream can be ended, which frees its share.
+//! Owns      the reservation of a response, from before it is made until its last byte is sent.
+//! Holds     1. a response above [`FREE_BYTES`] has a reservation. A smaller one costs no more than its stream;
+//!           2. a response that finds no room waits, and holds no data meanwhile;
+//!           3. once the room is tight, a response only ends after its client has read all of it. Until then the
+//!              stream can be ended, which frees its share.
 //! Never     interprets a response.
 
+use crate::memory::{Account, Budget, Pool, Reservation};
 use bytes::Bytes;
 use std::{
     future::Future as _,
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::Arc,
     task::{Context, Poll, ready},
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-/// The limit for the unread responses of all clients together.
+/// The size of a default room, and of the pool for responses in the largest default budget.
 pub const ROOM_BYTES: usize = 256 << 20;
 /// A response up to this size needs no room.
 pub const FREE_BYTES: usize = 4 << 10;
 /// The room is ample while less than this is taken.
 const AMPLE_BYTES: usize = 4 << 20;
-/// The room is counted in units of this size.
-const UNIT_BYTES: usize = 1 << 10;
+/// The room is tight once all clients together hold the first part of it, or one holds the second.
+const TIGHT_PARTS: (usize, usize) = (2, 8);
 
-/// The room for the responses of all clients.
-pub struct Room {
-    units: Arc<Semaphore>,
-    waiting: AtomicUsize,
-}
+/// The room for the responses of a client. The default one has a budget of its own, and may use all of it.
+#[derive(Clone)]
+pub struct Room(Account);
 
 /// A part of the room. Dropping it frees it.
 #[derive(Debug)]
 pub struct Share {
-    _permit: OwnedSemaphorePermit,
-    /// True if more than half of the room was taken at that time.
+    reservation: Reservation,
+    /// True if the room was tight at that time.
     tight: bool,
 }
 
 impl Default for Room {
     fn default() -> Room {
-        Room { units: Arc::new(Semaphore::new(ROOM_BYTES / UNIT_BYTES)), waiting: AtomicUsize::new(0) }
+        Room(Account::unlimited(&Budget::with_pool_size(Pool::Responses, ROOM_BYTES)))
     }
-}
-
-fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(UNIT_BYTES).clamp(1, ROOM_BYTES / UNIT_BYTES)).expect("the room has fewer")
 }
 
 impl Room {
+    pub(crate) fn new(account: Account) -> Room {
+        Room(account)
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.0
+    }
+
     /// Takes room if it is free now.
     pub fn try_take(&self, bytes: usize) -> Option<Share> {
-        self.units.clone().try_acquire_many_owned(units(bytes)).ok().map(|permit| self.share(permit))
+        self.0.try_reserve(Pool::Responses, self.counted(bytes)).map(|reservation| self.share(reservation))
     }
 
-    fn share(&self, permit: OwnedSemaphorePermit) -> Share {
-        Share { _permit: permit, tight: self.taken() > ROOM_BYTES / 2 }
-    }
-
-    /// Waits for room. A response that is larger than the whole room gets all of it.
+    /// Waits for room. In a default room, a response that is larger than the whole room gets all of it.
     pub async fn take(&self, bytes: usize) -> Share {
-        if let Some(share) = self.try_take(bytes) {
-            return share;
-        }
-        /// Counts a waiting response, and stops counting if it gives up.
-        struct Waiting<'r>(&'r AtomicUsize);
-        impl Drop for Waiting<'_> {
-            fn drop(&mut self) {
-                self.0.fetch_sub(1, Relaxed);
-            }
-        }
-        self.waiting.fetch_add(1, Relaxed);
-        let _waiting = Waiting(&self.waiting);
-        let permit = self.units.clone().acquire_many_owned(units(bytes)).await;
-        self.share(permit.expect("the room is never closed"))
+        self.share(self.0.reserve(Pool::Responses, self.counted(bytes)).await)
     }
 
-    /// Returns true if a response waits for room.
+    /// Counts a response that cannot be made again, even beyond the client's share.
+    pub(crate) fn charge(&self, bytes: usize) -> Share {
+        self.share(self.0.charge(Pool::Responses, bytes))
+    }
+
+    fn counted(&self, bytes: usize) -> usize {
+        if self.0.is_limited() { bytes } else { bytes.min(self.0.budget().size(Pool::Responses)) }
+    }
+
+    fn share(&self, reservation: Reservation) -> Share {
+        let size = self.0.budget().size(Pool::Responses);
+        let tight =
+            self.taken() > size / TIGHT_PARTS.0 || self.0.used(Pool::Responses) > size / TIGHT_PARTS.1;
+        Share { reservation, tight }
+    }
+
+    /// Returns true if a response of another client waits for the room that this one has taken.
     pub fn is_wanted(&self) -> bool {
-        self.waiting.load(Relaxed) > 0
+        self.0.is_contended(Pool::Responses) || !self.0.is_limited() && self.0.has_waiters(Pool::Responses)
+    }
+
+    /// Returns true while this client must make no further response, because it has used up its share.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.0.has_waiters(Pool::Responses) || self.0.is_over_share(Pool::Responses)
     }
 
     /// Returns true while so little is taken that a response may read far ahead of its client.
@@ -92,9 +95,17 @@ impl Room {
         self.taken() < AMPLE_BYTES
     }
 
-    /// The number of bytes that are taken.
+    /// The number of bytes that all clients have taken.
     pub fn taken(&self) -> usize {
-        ROOM_BYTES - self.units.available_permits() * UNIT_BYTES
+        self.0.budget().used(Pool::Responses)
+    }
+}
+
+impl Share {
+    /// Sets the size to that of the response which was made.
+    pub(crate) fn resized(mut self, bytes: usize) -> Share {
+        self.reservation.resize(bytes);
+        self
     }
 }
 

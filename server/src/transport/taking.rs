@@ -3,11 +3,13 @@
 //!
 //! Owns      how long a stream may wait for its client, and the timer for that on HTTP/1.
 //! Holds     1. a stream ends if its client has read nothing of a ready response for [`PATIENCE`], or for
-//!              [`PATIENCE_SHORT`] if other responses wait for room;
-//!           2. a stream without a ready response is left alone, and so are other streams of the connection.
+//!              [`PATIENCE_SHORT`] if other clients wait for room;
+//!           2. a watch that is not read ends only if other clients wait for its room, after [`IDLE_HOLD_TIMEOUT`];
+//!           3. a stream without a ready response is left alone, and so are other streams of the connection.
 //! Never     ends a connection of HTTP/2. One of HTTP/1 is its only stream, and ends like one.
 
 use super::room::Room;
+use crate::memory::Pool;
 use std::{
     cell::Cell,
     future::{Future, poll_fn},
@@ -20,8 +22,10 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// A client may read nothing of a response for this long.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// The same if other responses wait for room.
+/// The same if other clients wait for room.
 pub const PATIENCE_SHORT: Duration = Duration::from_secs(1);
+/// The same if only responses of the same connection wait, and for a watch if other clients wait.
+pub(super) const IDLE_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks.
 pub(super) const LOOK: Duration = Duration::from_secs(1);
 
@@ -44,7 +48,13 @@ pub(super) fn with_report<T>(poll: impl FnOnce() -> T) -> (T, Option<bool>) {
 
 /// Returns how long a client may now read nothing.
 pub(super) fn patience(room: &Room) -> Duration {
-    if room.is_wanted() { PATIENCE_SHORT } else { PATIENCE }
+    if room.is_wanted() {
+        PATIENCE_SHORT
+    } else if room.account().has_waiters(Pool::Responses) {
+        IDLE_HOLD_TIMEOUT
+    } else {
+        PATIENCE
+    }
 }
 
 /// Runs a connection of HTTP/1 until it ends, or until its client has read nothing for too long.
@@ -68,23 +78,34 @@ pub(crate) async fn until_abandoned<F: Future>(stream: F, room: Arc<Room>) -> Op
 #[derive(Default)]
 struct Wait {
     since: Option<Instant>,
+    /// Since when the connection has held room without giving any back, and how often it had done so before.
+    holding: Option<(Instant, u64)>,
     next_look: Option<Pin<Box<Sleep>>>,
 }
 
 impl Wait {
     /// Ready once the client's time is over.
     fn poll_over(&mut self, context: &mut Context<'_>, room: &Room) -> Poll<()> {
-        let Some(since) = self.since else {
+        let releases = room.account().releases(Pool::Responses);
+        self.holding = (room.account().used(Pool::Responses) > 0).then(|| {
+            self.holding
+                .filter(|(_, before)| *before == releases)
+                .unwrap_or_else(|| (Instant::now(), releases))
+        });
+        if self.since.is_none() && self.holding.is_none() {
             self.next_look = None;
             return Poll::Pending;
-        };
+        }
         loop {
             let look = self.next_look.get_or_insert_with(|| Box::pin(sleep(LOOK)));
             if look.as_mut().poll(context).is_pending() {
                 return Poll::Pending;
             }
             self.next_look = None;
-            if since.elapsed() >= patience(room) {
+            let is_idle = self.holding.is_some_and(|(since, _)| since.elapsed() >= IDLE_HOLD_TIMEOUT);
+            if self.since.is_some_and(|since| since.elapsed() >= patience(room))
+                || is_idle && room.account().is_contended(Pool::Responses)
+            {
                 return Poll::Ready(());
             }
         }

@@ -4,34 +4,43 @@
 //! Owns      one type for all of them, and the pipe through which HTTP/2 passes a body that is still arriving.
 //! Holds     1. a pipe is one buffer, so a million tiny frames cost only their bytes;
 //!           2. the client may send more only after the reader has taken what it sent before;
-//!           3. a body that breaks off ends with an error.
+//!           3. a client whose connection is throttled may send only what a reader waits for;
+//!           4. a body that breaks off ends with an error.
 //! Never     interprets the content.
 
-use bytes::{Bytes, BytesMut};
-use http_body::{Frame, SizeHint};
+use bytes::{Buf as _, Bytes};
+use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use std::{
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard},
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
 };
 use tonic::Status;
 
 /// A reader gets at most this much at a time. tonic keeps a buffer of that size for as long as its stream lives.
 const PIECE_BYTES: usize = 4 << 10;
+/// A reader that asks for a frame, and names no size, lets a throttled client send this much.
+const FRAME_WANTED_BYTES: usize = 64 << 10;
 
 pub struct Upload(Source);
 
 enum Source {
     Whole(Bytes),
     Arriving(Arc<Mutex<Pipe>>),
-    Other(tonic::body::Body),
+    /// With the rest of a frame that was read in part.
+    Other(tonic::body::Body, Bytes),
 }
 
 struct Pipe {
-    unread: BytesMut,
+    buffer: Vec<u8>,
+    /// The buffer is read up to here.
+    position: usize,
     /// Bytes that the reader has taken since the connection last asked.
     taken: usize,
+    /// Bytes that the reader waits for, and whether the connection has heard of them.
+    wanted: usize,
+    is_reported: bool,
     /// The rest of the length that the client has named.
     promised: Option<u64>,
     state: State,
@@ -54,9 +63,19 @@ fn lock(pipe: &Mutex<Pipe>) -> MutexGuard<'_, Pipe> {
 }
 
 impl Upload {
-    /// Makes a body that begins with `unread`. It wakes `connection` when bytes were taken.
-    pub(super) fn arriving(unread: BytesMut, promised: Option<u64>, connection: Waker) -> (Upload, Feed) {
-        let pipe = Pipe { unread, taken: 0, promised, state: State::Open, reader: None, connection };
+    /// Makes a body that begins with `buffer`. It wakes `connection` when bytes were taken or are wanted.
+    pub(super) fn arriving(buffer: Vec<u8>, promised: Option<u64>, connection: Waker) -> (Upload, Feed) {
+        let pipe = Pipe {
+            buffer,
+            position: 0,
+            taken: 0,
+            wanted: 0,
+            is_reported: true,
+            promised,
+            state: State::Open,
+            reader: None,
+            connection,
+        };
         let pipe = Arc::new(Mutex::new(pipe));
         (Upload(Source::Arriving(pipe.clone())), Feed(pipe))
     }
@@ -64,6 +83,38 @@ impl Upload {
     /// Returns the bytes, if all of them had arrived when the request began.
     pub(crate) fn whole(&mut self) -> Option<&mut Bytes> {
         if let Source::Whole(bytes) = &mut self.0 { Some(bytes) } else { None }
+    }
+
+    /// Appends to `buffer` until it has `len` bytes, and reads nothing beyond them. Returns false if the body ends
+    /// first. The caller must have memory for all of them.
+    pub(crate) fn poll_fill(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut Vec<u8>,
+        len: usize,
+    ) -> Poll<Result<bool, Status>> {
+        while let missing @ 1.. = len.saturating_sub(buffer.len()) {
+            let rest = match &mut self.0 {
+                Source::Arriving(pipe) => return lock(pipe).poll_fill(context, buffer, missing),
+                Source::Whole(rest) if rest.is_empty() => return Poll::Ready(Ok(false)),
+                Source::Other(body, rest) if rest.is_empty() => {
+                    let Some(frame) = ready!(Pin::new(body).poll_frame(context)) else {
+                        return Poll::Ready(Ok(false));
+                    };
+                    *rest = frame?.into_data().unwrap_or_default();
+                    rest
+                }
+                Source::Whole(rest) | Source::Other(_, rest) => rest,
+            };
+            let part = missing.min(rest.len());
+            buffer.extend_from_slice(&rest[..part]);
+            rest.advance(part);
+            if rest.is_empty() {
+                // Even an empty view would keep the memory.
+                *rest = Bytes::new();
+            }
+        }
+        Poll::Ready(Ok(true))
     }
 }
 
@@ -75,7 +126,7 @@ impl From<Bytes> for Upload {
 
 impl From<tonic::body::Body> for Upload {
     fn from(body: tonic::body::Body) -> Upload {
-        Upload(Source::Other(body))
+        Upload(Source::Other(body, Bytes::new()))
     }
 }
 
@@ -89,11 +140,10 @@ impl Feed {
     pub fn push(&self, bytes: &[u8]) {
         let has_reader = Arc::strong_count(&self.0) > 1;
         self.change(|pipe| {
-            pipe.unread.extend_from_slice(bytes);
+            pipe.buffer.extend_from_slice(bytes);
             if !has_reader {
                 // Otherwise the bytes would keep their part of the connection's window until the answer ends.
-                pipe.taken += std::mem::take(&mut pipe.unread).len();
-                pipe.connection.wake_by_ref();
+                pipe.consume(pipe.unread().len());
             }
         });
     }
@@ -102,9 +152,12 @@ impl Feed {
         self.change(|pipe| pipe.state = State::Complete);
     }
 
-    /// Returns how many bytes the reader has taken since the last call.
-    pub fn taken(&self) -> usize {
-        std::mem::take(&mut lock(&self.0).taken)
+    /// Returns how many bytes the reader has taken since the last call, and how many more it waits for. Returns
+    /// `None` if nothing has changed.
+    pub fn progress(&self) -> Option<(usize, usize)> {
+        let mut pipe = lock(&self.0);
+        let is_reported = std::mem::replace(&mut pipe.is_reported, true);
+        (!is_reported).then(|| (std::mem::take(&mut pipe.taken), pipe.wanted))
     }
 
     fn change(&self, change: impl FnOnce(&mut Pipe)) {
@@ -127,21 +180,64 @@ impl Drop for Feed {
 }
 
 impl Pipe {
-    fn poll_take(&mut self, context: &Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        if !self.unread.is_empty() {
-            let piece = match self.unread.len() {
-                ..=PIECE_BYTES => std::mem::take(&mut self.unread),
-                _ => self.unread.split_to(PIECE_BYTES),
-            };
-            self.taken += piece.len();
-            self.promised = self.promised.map(|rest| rest.saturating_sub(piece.len() as u64));
-            self.connection.wake_by_ref();
-            return Poll::Ready(Some(Ok(piece.freeze())));
+    fn unread(&self) -> &[u8] {
+        &self.buffer[self.position..]
+    }
+
+    fn consume(&mut self, len: usize) {
+        self.position += len;
+        // The rest is moved only when that costs less than the bytes that were read.
+        if self.position >= self.unread().len() {
+            (self.buffer, self.position) = (self.unread().to_vec(), 0);
         }
+        self.taken += len;
+        self.wanted = self.wanted.saturating_sub(len);
+        self.promised = self.promised.map(|rest| rest.saturating_sub(len as u64));
+        self.report();
+    }
+
+    fn report(&mut self) {
+        if std::mem::take(&mut self.is_reported) {
+            self.connection.wake_by_ref();
+        }
+    }
+
+    fn poll_take(&mut self, context: &Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        if let len @ 1.. = self.unread().len().min(PIECE_BYTES) {
+            let piece = Bytes::copy_from_slice(&self.unread()[..len]);
+            self.consume(len);
+            return Poll::Ready(Some(Ok(piece)));
+        }
+        self.poll_end(context, FRAME_WANTED_BYTES).map(|end| end.err().map(Err))
+    }
+
+    fn poll_fill(
+        &mut self,
+        context: &Context<'_>,
+        buffer: &mut Vec<u8>,
+        missing: usize,
+    ) -> Poll<Result<bool, Status>> {
+        let len = self.unread().len().min(missing);
+        if len > 0 {
+            buffer.extend_from_slice(&self.unread()[..len]);
+            self.consume(len);
+        }
+        if len == missing {
+            Poll::Ready(Ok(true))
+        } else {
+            self.poll_end(context, missing - len).map_ok(|()| false)
+        }
+    }
+
+    /// Ready if no more bytes will come. Otherwise asks for `wanted` of them.
+    fn poll_end(&mut self, context: &Context<'_>, wanted: usize) -> Poll<Result<(), Status>> {
         match self.state {
-            State::Complete => Poll::Ready(None),
-            State::Broken => Poll::Ready(Some(Err(Status::cancelled("the request broke off")))),
+            State::Complete => Poll::Ready(Ok(())),
+            State::Broken => Poll::Ready(Err(Status::cancelled("the request broke off"))),
             State::Open => {
+                if std::mem::replace(&mut self.wanted, wanted) != wanted {
+                    self.report();
+                }
                 self.reader = Some(context.waker().clone());
                 Poll::Pending
             }
@@ -162,7 +258,8 @@ impl http_body::Body for Upload {
                 Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
             }
             Source::Arriving(pipe) => lock(pipe).poll_take(context).map_ok(Frame::data),
-            Source::Other(body) => Pin::new(body).poll_frame(context),
+            Source::Other(body, rest) if rest.is_empty() => Pin::new(body).poll_frame(context),
+            Source::Other(_, rest) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(rest))))),
         }
     }
 
@@ -171,17 +268,22 @@ impl http_body::Body for Upload {
             Source::Whole(bytes) => bytes.is_empty(),
             Source::Arriving(pipe) => {
                 let pipe = lock(pipe);
-                pipe.state == State::Complete && pipe.unread.is_empty()
+                pipe.state == State::Complete && pipe.unread().is_empty()
             }
-            Source::Other(body) => body.is_end_stream(),
+            Source::Other(body, rest) => rest.is_empty() && body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
             Source::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Source::Arriving(pipe) => lock(pipe).promised.map(SizeHint::with_exact).unwrap_or_default(),
-            Source::Other(body) => body.size_hint(),
+            Source::Arriving(pipe) => {
+                let pipe = lock(pipe);
+                let arrived = (pipe.state == State::Complete).then(|| pipe.unread().len() as u64);
+                arrived.or(pipe.promised).map(SizeHint::with_exact).unwrap_or_default()
+            }
+            Source::Other(body, rest) if rest.is_empty() => body.size_hint(),
+            Source::Other(..) => SizeHint::default(),
         }
     }
 }

@@ -7,10 +7,11 @@
 
 use super::{
     Call, auth, election, health, kv, lease, lock, maintenance,
+    previous::PreviousPairs,
     routes::{AuthRpc, Rpc},
     sending,
     status::Status,
-    unary::{Asked, Framed, whole, within_room},
+    unary::{Answer, Asked, Framed, whole},
     watch,
 };
 use crate::{
@@ -25,7 +26,7 @@ use cairn_proto::{errors, etcdserverpb as pb, health::HealthListRequest};
 impl Call {
     /// Answers a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
     pub(super) async fn answer(&self, asked: &mut Asked) -> Result<Framed, Status> {
-        let (member, room) = (&self.member, &self.front.room);
+        let (member, room) = (&self.member, &self.room);
         match self.route.rpc {
             Rpc::Range => {
                 let r: pb::RangeRequest = asked.decode()?;
@@ -43,18 +44,18 @@ impl Call {
                 let _asked = member.note_asker(r.revision, &self.remote.address);
                 whole(member.compact(r).await?)
             }
-            Rpc::Put => whole(member.put(asked.decode()?).await?),
-            Rpc::DeleteRange => whole(member.delete_range(asked.decode()?).await?),
+            Rpc::Put => {
+                let request = asked.decode()?;
+                let share = PreviousPairs::default().of_put(&request).reserve(member, room).await;
+                Answer::with(member.put(request).await?, share).framed()
+            }
+            Rpc::DeleteRange => {
+                let request = asked.decode()?;
+                let share = PreviousPairs::default().of_delete(&request).reserve(member, room).await;
+                Answer::with(member.delete_range(request).await?, share).framed()
+            }
             Rpc::LeaseGrant => whole(member.lease_grant(asked.decode()?).await?),
             Rpc::LeaseRevoke => whole(member.lease_revoke(asked.decode()?).await?),
-            Rpc::LeaseTimeToLive => {
-                let request: pb::LeaseTimeToLiveRequest = asked.decode()?;
-                Box::pin(within_room(room, || member.lease_time_to_live(request))).await
-            }
-            Rpc::LeaseLeases => {
-                asked.decode::<pb::LeaseLeasesRequest>()?;
-                Box::pin(within_room(room, || member.leases())).await
-            }
             Rpc::Auth(rpc) => Box::pin(self.answer_auth(rpc, asked)).await,
             _ => Box::pin(self.answer_rare(asked)).await,
         }
@@ -63,6 +64,11 @@ impl Call {
     async fn answer_rare(&self, asked: &mut Asked) -> Result<Framed, Status> {
         let (member, front, metrics) = (&self.member, &self.front, &self.front.metrics);
         match self.route.rpc {
+            Rpc::LeaseTimeToLive => whole(member.lease_time_to_live(asked.decode()?).await?),
+            Rpc::LeaseLeases => {
+                asked.decode::<pb::LeaseLeasesRequest>()?;
+                whole(member.leases().await?)
+            }
             Rpc::MemberList => whole(member.member_list(asked.decode()?).await?),
             Rpc::MemberAdd => whole(member.member_add(asked.decode()?).await?),
             Rpc::MemberRemove => whole(member.member_remove(asked.decode()?).await?),
@@ -139,7 +145,7 @@ impl Call {
         let (member, front, metrics) = (&self.member, &self.front, self.front.metrics.clone());
         match self.route.rpc {
             Rpc::Watch => self.stream(upload, WhenUnread::Pause, async move |m| {
-                let responses = watch::stream(member.watch_stream(), m);
+                let responses = watch::stream(member.watch_stream(), self.room.account(), m);
                 Ok(sending::measured(metrics, StreamApi::Watch, sending::of_watch, responses))
             }),
             Rpc::LeaseKeepAlive => self.stream(upload, WhenUnread::Wait, async move |m| {
@@ -154,7 +160,7 @@ impl Call {
                 Ok(sending::of_snapshot(metrics, maintenance::snapshot(member, m).await?))
             }),
             Rpc::RangeStream => {
-                self.stream(upload, WhenUnread::End, move |m| kv::range_stream(member, front.room.clone(), m))
+                self.stream(upload, WhenUnread::End, move |m| kv::range_stream(member, self.room.clone(), m))
             }
             Rpc::Observe => self.stream(upload, WhenUnread::Pause, move |m| election::observe(member, m)),
             Rpc::HealthWatch => self.stream(upload, WhenUnread::Wait, move |m| health::watch(front, m)),

@@ -5,13 +5,15 @@
 //!           `RangeStream`.
 //! Holds     1. pairs that are read before the client reads anything are few, or have a share of the room for
 //!              responses;
-//!           2. a compressed response is made as a whole. If it is too large for that, it is sent uncompressed.
+//!           2. a compressed response is made as a whole. If it is too large for that, or finds no memory, it is
+//!              sent uncompressed.
 //! Never     reads the store.
 
 use super::{
     Answer,
     message::{Encoding, Messages},
     outgoing::{AMPLE_READ_BYTES, Backwards},
+    previous::PreviousPairs,
     status::Status,
 };
 use crate::{
@@ -26,40 +28,52 @@ use cairn_proto::{
 };
 use futures_util::{Stream, stream};
 use prost::Message as _;
-use std::sync::Arc;
 
 /// This much of the ranges is read at once, if the room for responses allows it.
 const FIRST_BYTES: usize = 64 << 10;
 /// A larger response is not compressed.
 const PACKED_BYTES_MAX: u64 = 16 << 20;
 
-/// Takes room for the first pairs. Returns the share, and how many bytes to read.
-fn first(room: &Room, wanted: usize) -> (Option<Share>, usize) {
-    let share = room.try_take(wanted);
-    let bytes = if share.is_some() { wanted } else { FREE_BYTES };
-    (share, bytes)
+/// Takes room for the first pairs, just before they are read. Returns how many bytes to read.
+fn first(room: &Room, wanted: usize, share: &mut Option<Share>) -> usize {
+    *share = room.try_take(wanted);
+    if share.is_some() { wanted } else { FREE_BYTES }
+}
+
+/// How a response with pairs is made.
+enum Form {
+    Whole(Option<Share>),
+    Pieces,
+}
+
+fn form(room: &Room, encoding: Encoding, bytes: u64) -> Form {
+    if bytes <= FREE_BYTES as u64 {
+        return Form::Whole(None);
+    }
+    let is_packed = encoding == Encoding::Gzip && bytes <= PACKED_BYTES_MAX;
+    is_packed
+        .then(|| room.try_take(bytes as usize))
+        .flatten()
+        .map_or(Form::Pieces, |share| Form::Whole(Some(share)))
 }
 
 /// Returns the response to a Range.
 pub async fn range(
     member: &Member,
-    room: &Arc<Room>,
+    room: &Room,
     encoding: Encoding,
     request: RangeRequest,
 ) -> Result<Answer<RangeResponse>, Status> {
-    let reads_ahead = !request.range_end.is_empty() && room.is_ample();
-    let (share, bytes_max) = first(room, if reads_ahead { AMPLE_READ_BYTES } else { FIRST_BYTES });
-    let (header, parts) = member.range_in_parts(request, bytes_max).await?;
-    let bytes = parts.field_bytes();
-    let packed = encoding == Encoding::Gzip && bytes <= PACKED_BYTES_MAX;
-    if bytes <= FREE_BYTES as u64 || packed {
-        let share = if packed && parts.left() > 0 { Some(room.take(bytes as usize).await) } else { share };
-        let response = convert::range_response(whole(member, parts).await?, header);
-        return Ok(Answer::with(response, share.filter(|_| bytes > FREE_BYTES as u64)));
+    let (is_list, mut share) = (!request.range_end.is_empty(), None);
+    let bytes_max =
+        || first(room, if is_list && room.is_ample() { AMPLE_READ_BYTES } else { FIRST_BYTES }, &mut share);
+    let (header, parts) = member.range_in_parts_with(request, bytes_max).await?;
+    if let Form::Whole(share) = form(room, encoding, parts.field_bytes()) {
+        return Ok(Answer::with(convert::range_response(whole(member, parts).await?, header), share));
     }
     let mut message = Backwards::default();
     range_fields(&mut message, header, parts);
-    Ok(Answer::Pieces(message.finish(member, room, share)?))
+    Ok(Answer::Pieces(message.finish(member, room, share, None)?))
 }
 
 /// Reads all pairs of a range.
@@ -83,17 +97,15 @@ fn range_fields(message: &mut Backwards, header: ResponseHeader, parts: RangePar
 /// Returns the response to a Txn.
 pub async fn txn(
     member: &Member,
-    room: &Arc<Room>,
+    room: &Room,
     encoding: Encoding,
     request: TxnRequest,
 ) -> Result<Answer<TxnResponse>, Status> {
-    let (share, bytes_max) = first(room, FIRST_BYTES);
-    let TxnAnswer { header, done, mut ranges } = member.txn_in_parts(request, bytes_max).await?;
-    let bytes: u64 = ranges.iter().map(RangeParts::field_bytes).sum();
-    let packed = encoding == Encoding::Gzip && bytes <= PACKED_BYTES_MAX;
-    if bytes <= FREE_BYTES as u64 || packed {
-        let left = ranges.iter().any(|parts| parts.left() > 0);
-        let share = if left { Some(room.take(bytes as usize).await) } else { share };
+    let previous = PreviousPairs::default().of_txn(&request).reserve(member, room).await;
+    let mut share = None;
+    let bytes_max = || first(room, FIRST_BYTES, &mut share);
+    let TxnAnswer { header, done, mut ranges } = member.txn_in_parts_with(request, bytes_max).await?;
+    if let Form::Whole(share) = form(room, encoding, ranges.iter().map(RangeParts::field_bytes).sum()) {
         let mut read = Vec::with_capacity(ranges.len());
         for parts in ranges {
             read.push(whole(member, parts).await?);
@@ -101,11 +113,11 @@ pub async fn txn(
         let mut read = read.into_iter();
         let mut next = |_| Ok::<_, Status>(read.next().expect("each range of a transaction was read"));
         let response = convert::txn_response(done, header, &mut next)?;
-        return Ok(Answer::with(response, share.filter(|_| bytes > FREE_BYTES as u64)));
+        return Ok(Answer::with(response, share.or(previous)));
     }
     let mut message = Backwards::default();
     txn_fields(&mut message, header, done, &mut ranges);
-    Ok(Answer::Pieces(message.finish(member, room, share)?))
+    Ok(Answer::Pieces(message.finish(member, room, share, previous)?))
 }
 
 /// Writes the fields of a transaction's response. `ranges` has its ranges in order, and this function takes them from
@@ -137,19 +149,18 @@ fn txn_fields(message: &mut Backwards, header: ResponseHeader, done: TxnDone, ra
 /// Streams the chunks of a range (KV-27 to KV-31). The member decides where to cut them.
 pub async fn range_stream(
     member: &Member,
-    room: Arc<Room>,
+    room: Room,
     mut messages: Messages<RangeRequest>,
 ) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + use<>, Status> {
     let chunks = member.range_stream(messages.only().await?).await?;
-    // A chunk keeps its share until the client asks for the next one.
-    Ok(stream::unfold(Some((chunks, None)), move |state: Option<(RangeChunks, Option<Share>)>| {
+    Ok(stream::unfold(Some(chunks), move |chunks: Option<RangeChunks>| {
         let room = room.clone();
         async move {
-            let (mut chunks, last) = state?;
-            drop(last);
-            let share = room.take(chunks.next_bytes()).await;
+            let mut chunks = chunks?;
+            // This covers the read. The stream's body reserves the chunk again, until the client has read it.
+            let _share = room.take(chunks.next_bytes()).await;
             match chunks.next().await? {
-                Ok(chunk) => Some((Ok(chunk), Some((chunks, Some(share))))),
+                Ok(chunk) => Some((Ok(chunk), Some(chunks))),
                 Err(refusal) => Some((Err(refusal.into()), None)),
             }
         }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Encodes, decodes and counts gRPC messages. tonic does the framing, compression and size limits.
+//! Decodes and counts the messages of gRPC streams, and connects them with tonic's codec.
 //!
 //! Owns      the codec of all calls, and grpc-go's texts for messages that tonic refuses.
 //! Holds     1. the `Bytes` fields of a message are slices of the buffer that received it;
@@ -8,13 +8,19 @@
 //! Never     knows a service.
 
 use super::metadata::Metadata;
+use super::reader::MessageReader;
 use super::status::{INTERNAL, RESOURCE_EXHAUSTED, Status, UNIMPLEMENTED};
-use crate::metrics::Metrics;
+use crate::{memory::Reservation, metrics::Metrics};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use cairn_proto::errors;
 use http::HeaderMap;
 use prost::Message;
-use std::{marker::PhantomData, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    marker::PhantomData,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::time::timeout;
 use tonic::codec::CompressionEncoding;
 use tonic::{
@@ -27,11 +33,14 @@ pub(super) const HEAD_BYTES: usize = 5;
 /// The longest message that gRPC implementations accept (LIMIT-2).
 const MESSAGE_BYTES_MAX: u64 = i32::MAX as u64;
 /// How long a unary call waits for the end of its request after the message.
-const END_PATIENCE: Duration = Duration::from_millis(250);
+pub(super) const END_PATIENCE: Duration = Duration::from_millis(250);
 /// The first size of a call's buffers. It is enough for most requests and responses.
 const BUFFER_BYTES: usize = 1024;
 /// Responses that are ready together are sent together, up to about this size.
-const BATCH_BYTES: usize = 32 * 1024;
+pub(super) const BATCH_BYTES: usize = 32 * 1024;
+
+pub(super) const NO_MESSAGE: Status =
+    Status { code: INTERNAL, message: Cow::Borrowed("grpc: the call carried no message") };
 
 /// The compression of messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,6 +85,20 @@ pub struct Wire<Q, M> {
 impl<Q, M> Wire<Q, M> {
     pub fn new(metrics: Arc<Metrics>, method: usize) -> Wire<Q, M> {
         Wire { metrics, method, messages: PhantomData }
+    }
+
+    fn count_received(&self, bytes: usize) {
+        self.metrics.grpc.received(self.method);
+        self.metrics.client_received_bytes.add(bytes as u64);
+    }
+
+    fn decode_with(
+        &self,
+        decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
+        message: Bytes,
+    ) -> Result<Q, Status> {
+        self.count_received(message.len());
+        decode(message).map_err(|error| undecodable(&error))
     }
 }
 
@@ -123,8 +146,7 @@ impl<Q: Message + Default, M> Decoder for Wire<Q, M> {
     type Error = tonic::Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Q>, tonic::Status> {
-        self.metrics.grpc.received(self.method);
-        self.metrics.client_received_bytes.add(from.remaining() as u64);
+        self.count_received(from.remaining());
         Ok(Some(Q::decode(from).map_err(|error| undecodable(&error))?))
     }
 
@@ -178,34 +200,67 @@ pub(super) fn undecodable(error: &prost::DecodeError) -> Status {
 }
 
 /// The messages in the body of a request.
-pub struct Messages<Q> {
-    stream: Streaming<Q>,
-    message_bytes_max: usize,
+pub struct Messages<Q>(Source<Q>);
+
+enum Source<Q> {
+    Reader {
+        reader: MessageReader,
+        wire: Wire<Q, ()>,
+        decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
+        /// Gets the reservation of the only message, because the response may keep parts of that message.
+        kept: Arc<OnceLock<Reservation>>,
+    },
+    /// With the size of the largest message.
+    Tonic(Box<Streaming<Q>>, usize),
 }
 
 impl<Q> Messages<Q> {
+    /// Takes the messages from tonic. They are outside the memory budget.
     pub fn new(stream: Streaming<Q>, message_bytes_max: usize) -> Messages<Q> {
-        Messages { stream, message_bytes_max }
+        Messages(Source::Tonic(Box::new(stream), message_bytes_max))
+    }
+
+    pub(super) fn from_reader(
+        reader: MessageReader,
+        wire: Wire<Q, ()>,
+        kept: Arc<OnceLock<Reservation>>,
+    ) -> Messages<Q>
+    where
+        Q: Message + Default,
+    {
+        Messages(Source::Reader { reader, wire, decode: |message| Q::decode(message), kept })
     }
 
     /// Returns the next message, or `None` after the client's last one.
     pub async fn next(&mut self) -> Result<Option<Q>, Status> {
-        self.stream.message().await.map_err(|status| refusal(&status, self.message_bytes_max))
+        match &mut self.0 {
+            Source::Reader { reader, wire, decode, .. } => {
+                reader.next().await?.map(|message| wire.decode_with(*decode, message)).transpose()
+            }
+            Source::Tonic(stream, bytes_max) => {
+                stream.message().await.map_err(|status| refusal(&status, *bytes_max))
+            }
+        }
     }
 
-    /// Returns the only message of a unary call, once the request has ended. Some clients send the end in a frame of its
-    /// own. An earlier answer would have to reset the stream, and some clients then lose it.
+    /// Returns the only message of a call, once the request has ended.
     pub async fn only(&mut self) -> Result<Q, Status> {
-        let message =
-            self.next().await?.ok_or_else(|| Status::new(INTERNAL, "grpc: the call carried no message"))?;
+        if let Source::Reader { reader, wire, decode, kept } = &mut self.0 {
+            let (message, reservation) = reader.only().await?;
+            if let Some(reservation) = reservation {
+                kept.get_or_init(|| reservation);
+            }
+            return wire.decode_with(*decode, message);
+        }
+        let message = self.next().await?.ok_or(NO_MESSAGE)?;
         // The call is served even if its request does not end properly.
-        drop(timeout(END_PATIENCE, self.stream.message()).await);
+        drop(timeout(END_PATIENCE, self.next()).await);
         Ok(message)
     }
 }
 
 /// Turns tonic's refusal into grpc-go's code and words (LIMIT-2). tonic only gives the cause in its text.
-fn refusal(status: &tonic::Status, bytes_max: usize) -> Status {
+pub(super) fn refusal(status: &tonic::Status, bytes_max: usize) -> Status {
     let found = status.message().split_once("too large: found ").map(|(_, rest)| rest);
     match (status.code(), found.and_then(|rest| rest.split(' ').next()).and_then(|n| n.parse().ok())) {
         (Code::OutOfRange, Some(len)) => {

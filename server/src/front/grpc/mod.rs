@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! gRPC calls: how one begins, and what unary calls and streams share.
 //!
-//! Owns      the checks before a call, and the use of tonic's codec. The routes are written by hand instead of using
+//! Owns      the checks before a call, and the account that pays for it. The routes are written by hand instead of using
 //!           tonic's generated servers, because etcd's clients compare the texts for unknown paths, versions and
 //!           deadlines.
 //! Holds     a refused call never reaches the member.
@@ -25,6 +25,8 @@ mod outgoing;
 pub use maintenance::effective_quota;
 pub mod message;
 pub(super) mod pieces;
+mod previous;
+mod reader;
 mod routes;
 mod sending;
 mod session;
@@ -34,30 +36,30 @@ mod stopping;
 mod streams;
 mod unary;
 mod watch;
+mod watchers;
+mod writer;
 
 pub(super) use metadata::Metadata;
+pub(crate) use reader::{MessageCost, Prepaid};
 pub use unary::Answer;
 
 use super::{Front, Remote};
 use crate::{
     config::MESSAGE_OVERHEAD_BYTES,
     member::Member,
-    transport::{body::Body, reply::Reply, upload::Upload},
+    memory::Account,
+    transport::{body::Body, reply::Reply, room::Room, upload::Upload},
 };
 use cairn_proto::{errors, methods::Kind};
 use ended::Ended;
-use futures_util::{Stream, future::BoxFuture};
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
-use message::{Encoding, Messages};
+use message::Encoding;
 use routes::{Route, Rpc};
 use status::{INTERNAL, Status, UNIMPLEMENTED};
 use std::{future::ready, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
-use tonic::{
-    Streaming,
-    codec::{Decoder, EncodeBody, Encoder},
-};
 
 /// A refused call may take this long to send its first frame.
 const FIRST_FRAME: Duration = Duration::from_millis(50);
@@ -66,6 +68,9 @@ const FIRST_FRAME: Duration = Duration::from_millis(50);
 pub struct Call {
     front: Arc<Front>,
     member: Member,
+    /// The client's memory, and whether the maker of the request has reserved that of its messages.
+    room: Room,
+    is_prepaid: bool,
     route: &'static Route,
     /// The compression of the request's messages, and of the response's.
     request_encoding: Encoding,
@@ -77,18 +82,40 @@ pub struct Call {
     span: Option<Box<crate::traces::Span>>,
 }
 
-/// Serves a call that comes as a `Request`.
+/// Serves a call that comes as a `Request`. One that names no account in its extensions gets a new one.
 pub fn serve(
     front: Arc<Front>,
     remote: Remote,
     request: Request<impl Into<Upload>>,
 ) -> BoxFuture<'static, Response<Body>> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     if head.method != Method::POST {
         return Box::pin(ready(not_post(&head.method)));
     }
-    let call = begin(front, remote, head.uri.path().as_bytes(), &Metadata::of(&head.headers));
-    respond(call, body.into())
+    let account = head.extensions.remove().unwrap_or_else(|| front.open_account(&remote));
+    let call = begin(front, remote, account, head.uri.path().as_bytes(), &Metadata::of(&head.headers));
+    let is_prepaid = head.extensions.get::<Prepaid>().is_some();
+    respond(call.map(|call| Call { is_prepaid, ..call }), body.into())
+}
+
+/// Returns what the messages of a method cost, for the maker of a [`Prepaid`] request.
+pub(crate) fn message_cost(front: &Front, path: &str) -> Option<MessageCost> {
+    routes::find(path).map(|route| MessageCost::new(route.rpc, front.config.max_txn_ops))
+}
+
+/// Returns the account that pays for a request with these headers.
+pub(crate) fn account_of_caller(front: &Front, account: Account, metadata: &HeaderMap) -> Account {
+    match front.member() {
+        Some(member) => for_caller(account, &member.called_by(auth::caller(metadata, None))),
+        None => account,
+    }
+}
+
+fn for_caller(account: Account, member: &Member) -> Account {
+    match member.caller_name() {
+        Some(user) => account.for_user(user),
+        None => account,
+    }
 }
 
 fn respond(call: Result<Call, Status>, upload: Upload) -> BoxFuture<'static, Response<Body>> {
@@ -99,11 +126,18 @@ fn respond(call: Result<Call, Status>, upload: Upload) -> BoxFuture<'static, Res
 pub(super) fn begin(
     front: Arc<Front>,
     remote: Remote,
+    account: Account,
     path: &[u8],
     metadata: &Metadata<'_>,
 ) -> Result<Call, Status> {
     let route = str::from_utf8(path).ok().and_then(routes::find);
-    Call::begin(front, remote, route.ok_or_else(|| unknown(&String::from_utf8_lossy(path)))?, metadata)
+    Call::begin(
+        front,
+        remote,
+        account,
+        route.ok_or_else(|| unknown(&String::from_utf8_lossy(path)))?,
+        metadata,
+    )
 }
 
 /// Serves a call, or refuses one that could not begin.
@@ -160,6 +194,7 @@ impl Call {
     fn begin(
         front: Arc<Front>,
         remote: Remote,
+        account: Account,
         route: &'static Route,
         metadata: &Metadata<'_>,
     ) -> Result<Call, Status> {
@@ -181,6 +216,7 @@ impl Call {
         if requires_leader && member.lacks_leader() {
             return Err(errors::NO_LEADER.into());
         }
+        let account = for_caller(account, &member);
         Ok(Call {
             #[cfg(feature = "traces")]
             span: front
@@ -188,7 +224,9 @@ impl Call {
                 .as_ref()
                 .and_then(|tracer| tracer.begin(route.method, metadata.traceparent, &remote.address)),
             front,
-            member,
+            member: member.for_client(account.client_id()),
+            room: Room::new(account),
+            is_prepaid: false,
             route,
             request_encoding: encoding,
             encoding: if metadata.accepts_gzip() { encoding } else { Encoding::Identity },
@@ -219,34 +257,7 @@ impl Call {
         self.front.config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
     }
 
-    /// Lets tonic find the messages in a request, and decompress them.
-    fn messages<Q>(
-        &self,
-        decoder: impl Decoder<Item = Q, Error = tonic::Status> + Send + 'static,
-        upload: Upload,
-    ) -> Messages<Q> {
-        let (compression, bytes_max) = (self.request_encoding.compression(), self.message_bytes_max());
-        Messages::new(Streaming::new_request(decoder, upload, compression, Some(bytes_max)), bytes_max)
-    }
-
-    /// Lets tonic make the body of a response from its messages, and compress them.
-    fn body<M>(
-        &self,
-        encoder: impl Encoder<Item = M, Error = tonic::Status> + Send + 'static,
-        messages: impl Stream<Item = Result<M, tonic::Status>> + Send + 'static,
-    ) -> Body {
-        let compression = self.encoding.compression();
-        tonic::body::Body::new(EncodeBody::new_server(
-            encoder,
-            messages,
-            compression,
-            Default::default(),
-            None,
-        ))
-        .into()
-    }
-
-    /// Adds the headers to such a body.
+    /// Adds the headers to a body of messages.
     fn reply(&self, body: Body) -> Reply {
         if self.encoding == Encoding::Identity {
             return Reply::Messages(body);

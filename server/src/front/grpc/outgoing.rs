@@ -71,15 +71,17 @@ impl Backwards {
         self.fields(head);
     }
 
-    /// Returns the message, ready to send. `share` belongs to the pairs that were already read.
+    /// Returns the message, ready to send. `share` belongs to the pairs that were already read, and `previous` to
+    /// the old pairs of writes.
     ///
     /// # Errors
     /// The error of grpc-go, if the message is too long.
     pub fn finish(
         mut self,
         member: &Member,
-        room: &Arc<Room>,
+        room: &Room,
         share: Option<Share>,
+        previous: Option<Share>,
     ) -> Result<Outgoing, Status> {
         self.parts.push(Part::Bytes(head(self.len)?.to_vec().into()));
         let len = self.len as u32;
@@ -93,6 +95,7 @@ impl Backwards {
             member: member.clone(),
             room: room.clone(),
             share: share.map(Arc::new),
+            previous,
         })
     }
 }
@@ -108,9 +111,11 @@ pub struct Outgoing {
     ready: BytesMut,
     pieces: VecDeque<Piece>,
     member: Member,
-    room: Arc<Room>,
+    room: Room,
     /// The share of the pairs that were read last.
     share: Option<Arc<Share>>,
+    /// The share of the old pairs of writes.
+    previous: Option<Share>,
 }
 
 impl Outgoing {
@@ -160,7 +165,10 @@ impl Outgoing {
     async fn read_on(&mut self, range: RangeParts) -> Result<(), Status> {
         self.share = None;
         let bytes = if self.room.is_ample() { AMPLE_READ_BYTES } else { READ_BYTES };
-        let share = self.room.take(range.largest().max(bytes)).await;
+        let wanted = range.largest().max(bytes);
+        // A response that holds a share could wait for itself.
+        let share =
+            if self.previous.is_some() { self.room.charge(wanted) } else { self.room.take(wanted).await };
         let (read, range) = self.member.next_part(range, bytes).await?;
         self.share = Some(Arc::new(share));
         self.parts.push_front(Part::Unread(Box::new(range)));

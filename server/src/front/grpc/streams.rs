@@ -11,6 +11,7 @@ use super::{
     ended::Ended,
     message::{Messages, Wire},
     status::Status,
+    writer::{MessageWriter, WriterSettings},
 };
 use crate::{
     front::until_true,
@@ -22,7 +23,10 @@ use crate::{
 use cairn_proto::errors;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use prost::Message;
-use std::task::{Poll, ready};
+use std::{
+    sync::{Arc, OnceLock},
+    task::{Poll, ready},
+};
 use tokio::{
     sync::watch as channel,
     time::{Instant, sleep_until},
@@ -46,8 +50,8 @@ impl Call {
         F: Future<Output = Result<S, Status>> + Send + 'a,
     {
         Box::pin(async move {
-            let (ended, wire) =
-                (self.count(), Wire::<Q, M>::new(self.front.metrics.clone(), self.route.index));
+            let (ended, metrics, method) = (self.count(), &self.front.metrics, self.route.index);
+            let request_memory = Arc::new(OnceLock::new());
             let mut end = StreamEnd {
                 stopping: self.front.stopping(),
                 error_at_stop: self.stream_error_at_stop(),
@@ -56,7 +60,8 @@ impl Call {
             };
             let opened = async {
                 self.admit().await?;
-                open(self.messages(wire.clone(), upload)).await
+                let wire = Wire::new(metrics.clone(), method);
+                open(Messages::from_reader(self.reader(upload), wire, request_memory.clone())).await
             };
             // The request may never be complete.
             let opened = tokio::select! {
@@ -64,7 +69,15 @@ impl Call {
                 status = end.reached() => Err(status),
             };
             match opened {
-                Ok(inner) => Ok(self.body(wire, bounded(inner, end, ended)).when_unread(when_unread)),
+                Ok(inner) => {
+                    let messages = bounded(inner, end, ended).inspect(move |_| {
+                        let _lives_with_the_stream = &request_memory;
+                    });
+                    let (room, encoding, metrics) = (self.room.clone(), self.encoding, metrics.clone());
+                    let settings = WriterSettings { room, when_unread, encoding, metrics, method };
+                    let body = tonic::body::Body::new(MessageWriter::new(messages.boxed(), settings));
+                    Ok(Body::from(body).when_unread(when_unread))
+                }
                 Err(status) => {
                     ended.with(status.code);
                     Err(status)

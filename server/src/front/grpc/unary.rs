@@ -2,38 +2,47 @@
 //! Calls with one request and one response.
 //!
 //! Owns      the way of such a call: its message, its deadline, its stopwatch, and the form of its reply.
-//! Holds     1. a request that arrived whole and uncompressed is decoded in place. Tonic collects any other;
-//!           2. this code exists once, and not once for each method.
+//! Holds     1. a small request that arrived whole and uncompressed is decoded in place. `reader` collects any other;
+//!           2. a request keeps its reservation until it is done, and a large response leaves only with one;
+//!           3. this code exists once, and not once for each method.
 //! Never     knows a service.
 
 use super::{
     Call,
     ended::Ended,
-    message::{Encoding, HEAD_BYTES, Raw, undecodable},
+    message::{Encoding, HEAD_BYTES, undecodable},
     outgoing::Outgoing,
     pieces::Pieces,
+    reader,
+    routes::{AuthRpc, Rpc},
     slow::{self, Describe, Subject},
-    status::Status,
+    status::{RESOURCE_EXHAUSTED, Status},
+    writer::compress,
 };
 use crate::{
     stages::{self, Stage, Stopwatch},
     transport::{
         body::Body,
         reply::{Reply, one_message},
-        room::{FREE_BYTES, Room, Share},
+        room::{FREE_BYTES, Share},
         upload::Upload,
     },
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
-use cairn_core::{Refusal, door::TXN_TOTAL_FACTOR};
+use cairn_core::door::TXN_TOTAL_FACTOR;
 use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::Route as AnswerRoute, txn};
-use futures_util::stream;
-use prost::Message;
+use futures_util::FutureExt as _;
+use prost::{
+    Message,
+    encoding::{DecodeContext, decode_key, skip_field},
+};
 use std::pin::{Pin, pin};
 use tokio::time::{Instant, timeout_at};
 
 /// A larger request of a caller without the permission is not decoded. It could take many times its size.
 const REFUSED_BYTES_MAX: usize = 16 << 10;
+/// A request with more fields is not decoded, for the same reason. Transactions have a bound of their own.
+const FIELDS_MAX: usize = 4096;
 
 /// The message that answers a call.
 pub enum Answer<M> {
@@ -98,6 +107,17 @@ pub(super) struct Asked {
 impl Asked {
     /// As in etcd, a message that cannot be decoded is reported before a missing permission, unless it is large.
     pub fn decode<Q: Describe + Default>(&mut self) -> Result<Q, Status> {
+        if has_too_many_fields(&self.message) {
+            self.admitted.clone()?;
+            return Err(Status::new(
+                RESOURCE_EXHAUSTED,
+                format!("etcdserver: request has more than {FIELDS_MAX} fields"),
+            ));
+        }
+        self.decode_counted()
+    }
+
+    fn decode_counted<Q: Describe + Default>(&mut self) -> Result<Q, Status> {
         let request_bytes = self.message.len();
         if request_bytes > REFUSED_BYTES_MAX {
             self.admitted.clone()?;
@@ -114,34 +134,26 @@ impl Asked {
             self.admitted.clone()?;
             return Err(errors::TOO_MANY_OPS.into());
         }
-        self.decode()
+        self.decode_counted()
     }
 }
 
-/// Answers a call that changes nothing, and whose size is known only afterwards. A large answer that finds no room is
-/// dropped, and made again once there is room.
-pub(super) async fn within_room<M: Message, F: Future<Output = Result<M, Refusal>>>(
-    room: &Room,
-    read: impl Fn() -> F,
-) -> Result<Framed, Status> {
-    let message = read().await?;
-    let bytes = HEAD_BYTES + message.encoded_len();
-    if bytes <= FREE_BYTES {
-        return whole(message);
-    }
-    if let Some(share) = room.try_take(bytes) {
-        return Answer::Sharing(message, share).framed();
-    }
-    drop(message);
-    let share = room.take(bytes).await;
-    Answer::Sharing(read().await?, share).framed()
+/// Counts the fields of a message, up to the first malformed one.
+fn has_too_many_fields(mut message: &[u8]) -> bool {
+    let message_len = message.len();
+    let skip_one = |_| {
+        let (field, wire_type) = decode_key(&mut message)?;
+        skip_field(wire_type, field, &mut message, DecodeContext::default())
+    };
+    // A field takes at least two bytes.
+    message_len > 2 * FIELDS_MAX && (0..=FIELDS_MAX).try_for_each(skip_one).is_ok()
 }
 
 impl Call {
     pub(super) async fn unary(&self, upload: Upload) -> Result<Reply, Status> {
         let mut ended = self.count();
         match self.timed(upload, &mut ended).await {
-            Ok(answer) => Ok(self.reply_with(answer, ended)),
+            Ok(answer) => self.reply_with(answer, ended),
             Err(status) => {
                 let status = self.repeatable_if_safe(status);
                 ended.with(status.code);
@@ -153,10 +165,18 @@ impl Call {
     /// Returns the answer, or an error once the deadline has passed. Reports where the time went.
     async fn timed(&self, mut upload: Upload, ended: &mut Ended) -> Result<Framed, Status> {
         let since = Instant::from_std(ended.since);
-        let (message, arrived) = match upload.whole().and_then(|body| self.only_message(body)) {
-            Some(message) => (message, since),
-            // The time begins afterwards, because the server is not responsible for a client that sends slowly.
-            None => (self.in_time(since, pin!(self.messages(Raw, upload).only())).await?, Instant::now()),
+        let (message, _reservation, arrived) = match upload.whole().and_then(|body| self.only_message(body)) {
+            Some(message) => {
+                let reserved =
+                    reader::reserve(self.room.account(), self.message_cost(), message.len()).map(Ok);
+                (message, self.in_time(since, pin!(reserved)).await?, since)
+            }
+            None => {
+                let mut reader = self.reader(upload);
+                let (message, reservation) = self.in_time(since, pin!(reader.only())).await?;
+                // The time begins afterwards, because the server is not responsible for a client that sends slowly.
+                (message, reservation, Instant::now())
+            }
         };
         self.front.metrics.grpc.received(self.route.index);
         self.front.metrics.client_received_bytes.add(message.len() as u64);
@@ -184,15 +204,46 @@ impl Call {
 
     async fn work(&self, asked: &mut Asked, stopwatch: &Stopwatch) -> Result<Framed, Status> {
         asked.admitted = self.admit().await;
-        let answer = stages::CURRENT.scope(stopwatch.clone(), pin!(self.answer(asked))).await?;
-        stopwatch.enter(Stage::Send, Instant::now().into_std());
-        Ok(match answer {
-            Answer::Whole(framed) if framed.len() > FREE_BYTES => {
-                let share = self.front.room.take(framed.len()).await;
-                Answer::Sharing(framed, share)
+        let repeatable = self.is_read_only().then(|| asked.message.clone());
+        let mut share = None;
+        loop {
+            let answer = stages::CURRENT.scope(stopwatch.clone(), pin!(self.answer(asked))).await?;
+            stopwatch.enter(Stage::Send, Instant::now().into_std());
+            let framed = match answer {
+                Answer::Whole(framed) if framed.len() > FREE_BYTES => framed,
+                Answer::Sharing(framed, share) => {
+                    let share = share.resized(framed.len());
+                    return Ok(Answer::Sharing(framed, share));
+                }
+                answer => return Ok(answer),
+            };
+            let len = framed.len();
+            match (share.or_else(|| self.room.try_take(len)), &repeatable) {
+                (Some(share), _) => return Ok(Answer::Sharing(framed, Share::resized(share, len))),
+                (None, None) => return Ok(Answer::Sharing(framed, self.room.charge(len))),
+                // A response that finds no memory is dropped, and made again once it has a reservation.
+                (None, Some(message)) => {
+                    drop(framed);
+                    asked.message = message.clone();
+                    share = Some(self.room.take(len).await);
+                }
             }
-            answer => answer,
-        })
+        }
+    }
+
+    /// Returns true if the call changes nothing, and the size of its response is known only once that is made.
+    fn is_read_only(&self) -> bool {
+        use AuthRpc::{RoleGet, RoleList, UserGet, UserList};
+        match (self.route.rpc, self.route.method.route) {
+            (Rpc::Auth(rpc), _) => matches!(rpc, UserGet | UserList | RoleGet | RoleList),
+            (_, route) => matches!(
+                route,
+                AnswerRoute::Local
+                    | AnswerRoute::LocalOrReadIndex
+                    | AnswerRoute::ReadIndex
+                    | AnswerRoute::Leader
+            ),
+        }
     }
 
     async fn in_time<T>(
@@ -215,7 +266,7 @@ impl Call {
         }
     }
 
-    fn reply_with(&self, answer: Framed, ended: Ended) -> Reply {
+    fn reply_with(&self, answer: Framed, ended: Ended) -> Result<Reply, Status> {
         self.front.metrics.grpc.sent(self.route.index);
         self.front.metrics.client_sent_bytes.add(answer.message_bytes() as u64);
         let (framed, share) = match answer {
@@ -223,15 +274,21 @@ impl Call {
             Answer::Sharing(framed, share) => (framed, Some(share)),
             Answer::Pieces(outgoing) => {
                 let pieces = tonic::body::Body::new(Pieces::new(outgoing.into_pieces(), ended));
-                return self.reply(Body::from(pieces).impatient());
+                return Ok(self.reply(Body::from(pieces).impatient()));
             }
         };
         ended.with(0);
         let body = match self.encoding {
-            Encoding::Identity if share.is_none() => return Reply::Message(framed),
+            Encoding::Identity if share.is_none() => return Ok(Reply::Message(framed)),
             Encoding::Identity => one_message(framed),
-            Encoding::Gzip => self.body(Raw, stream::iter([Ok(framed.slice(HEAD_BYTES..))])).impatient(),
+            Encoding::Gzip => {
+                let compressed = compress(framed.slice(HEAD_BYTES..), self.encoding);
+                one_message(
+                    compressed
+                        .map_err(|status| Status::new(status.code() as u32, status.message().to_owned()))?,
+                )
+            }
         };
-        self.reply(body.sharing(share))
+        Ok(self.reply(body.sharing(share)))
     }
 }

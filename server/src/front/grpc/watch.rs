@@ -5,9 +5,16 @@
 //! Holds     if the client closes its direction, its watchers continue (WATCH-6).
 //! Never     orders, joins or drops a response.
 
-use super::{message::Messages, status::Status};
-use crate::{failpoints::pass, member::WatchStream};
-use cairn_proto::{etcdserverpb::WatchRequest, serve::WatchResponse};
+use super::{
+    message::Messages,
+    status::Status,
+    watchers::{NO_MEMORY, WatcherMemory},
+};
+use crate::{failpoints::pass, member::WatchStream, memory::Account};
+use cairn_proto::{
+    etcdserverpb::{WatchRequest, watch_request::RequestUnion},
+    serve::WatchResponse,
+};
 use futures_util::{Stream, stream};
 
 /// After this many responses in a row, a request of the client is read.
@@ -17,6 +24,7 @@ const REQUESTS_PER_TURN: u64 = 16;
 
 struct Watching {
     watchers: WatchStream,
+    memory: WatcherMemory,
     /// Responses sent since the last request was read.
     sent: u32,
     /// Requests that the watchers have accepted.
@@ -24,7 +32,13 @@ struct Watching {
     /// `None` after the client has closed its direction.
     messages: Option<Messages<WatchRequest>>,
     /// A request that the watchers have not accepted yet. They wait while the client does not read responses.
-    request: Option<WatchRequest>,
+    request: Option<Request>,
+}
+
+enum Request {
+    Admitted(WatchRequest),
+    /// A request for a watcher that has no memory.
+    Refused,
 }
 
 enum Turn {
@@ -35,9 +49,11 @@ enum Turn {
 
 pub fn stream(
     watchers: WatchStream,
+    account: &Account,
     messages: Messages<WatchRequest>,
-) -> impl Stream<Item = Result<WatchResponse, Status>> {
-    let watching = Watching { watchers, sent: 0, taken: 0, messages: Some(messages), request: None };
+) -> impl Stream<Item = Result<WatchResponse, Status>> + use<> {
+    let memory = WatcherMemory::new(account);
+    let watching = Watching { watchers, memory, sent: 0, taken: 0, messages: Some(messages), request: None };
     stream::unfold(Some(watching), |watching| async move {
         let mut watching = watching?;
         match watching.next().await {
@@ -55,6 +71,7 @@ impl Watching {
             Some(response) => response,
             None => self.wait().await?,
         };
+        self.memory.observe(&response);
         pass!("beforeSendWatchResponse");
         Ok(response)
     }
@@ -64,7 +81,7 @@ impl Watching {
         loop {
             match self.turn().await {
                 Turn::Received(request) => match request? {
-                    Some(request) => self.request = Some(request),
+                    Some(request) => self.request = Some(self.admit(request)),
                     None => self.messages = None,
                 },
                 Turn::Taken => {
@@ -79,12 +96,23 @@ impl Watching {
         }
     }
 
+    fn admit(&mut self, request: WatchRequest) -> Request {
+        match &request.request_union {
+            Some(RequestUnion::CreateRequest(create)) if !self.memory.reserve(create) => Request::Refused,
+            _ => Request::Admitted(request),
+        }
+    }
+
     async fn turn(&mut self) -> Turn {
         let request = async {
             match (&self.request, &mut self.messages) {
                 // This future may be dropped while it waits. Then the watchers have not seen the request, and it is
                 // sent again.
-                (Some(request), _) => {
+                (Some(Request::Refused), _) => {
+                    self.watchers.refuse(NO_MEMORY).await;
+                    Turn::Taken
+                }
+                (Some(Request::Admitted(request)), _) => {
                     self.watchers.request(request.clone()).await;
                     Turn::Taken
                 }

@@ -18,6 +18,7 @@ mod socket;
 mod upload;
 
 use super::{Front, Role};
+use crate::metrics::render_clients;
 use crate::{
     ETCD_VERSION, log,
     member::peers::members::{CLUSTER_ID, MEMBERS, records},
@@ -100,7 +101,9 @@ async fn route<B>(front: &Front, role: Role, request: &Request<B>) -> Response<B
         },
         "/metrics" if health => {
             let status = front.member().map(|member| member.status());
-            answer(StatusCode::OK, METRICS, front.metrics.render(&front.config, status.as_ref()))
+            let clients =
+                render_clients(front.budget(), front.member().map(|member| member.admission_figures()));
+            answer(StatusCode::OK, METRICS, front.metrics.render(&front.config, status.as_ref()) + &clients)
         }
         "/version" if version => only_get(request).unwrap_or_else(|| version_of(front)),
         "/debug/vars" if client => match only_get(request) {

@@ -128,7 +128,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 impl Member {
     /// Returns a handle of the same member for another caller.
     pub fn called_by(&self, caller: Caller) -> Member {
-        Member { shared: self.shared.clone(), threads: self.threads.clone(), caller }
+        Member { shared: self.shared.clone(), threads: self.threads.clone(), caller, client: self.client }
     }
 
     pub fn auth_enabled(&self) -> bool {
@@ -148,6 +148,19 @@ impl Member {
             (Caller::Token(Token(token)), Some(jwt)) => jwt.verify(token, wall_s()).is_some(),
             (Caller::Token(Token(token)), None) => self.user_of(token).is_some(),
         }
+    }
+
+    /// Returns the user whose share the caller uses. With authentication on, all unknown callers share the empty name.
+    /// Does not wait.
+    pub(crate) fn caller_name(&self) -> Option<Arc<str>> {
+        let user = match (&self.caller, &self.shared.auth.jwt) {
+            (Caller::Certificate(user), _) => return Some(user.clone()),
+            _ if !self.shared.auth.users.enabled() => return None,
+            (Caller::Nobody | Caller::Itself, _) => None,
+            (Caller::Token(Token(token)), Some(jwt)) => jwt.verify(token, wall_s()).map(|claims| claims.user),
+            (Caller::Token(Token(token)), None) => self.user_of(token),
+        };
+        Some(user.unwrap_or_default())
     }
 
     /// Returns the identity of the caller. Returns `None` while authentication is off, and for a caller that does not

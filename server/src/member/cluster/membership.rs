@@ -247,10 +247,10 @@ impl Member {
         if data.len() > shared.config.max_request_bytes {
             return Err(errors::REQUEST_TOO_LARGE);
         }
-        let units = shared.writes.admission.enter(data.len(), 0).await?;
+        let permit = shared.writes.admission.enter(self.client, data.len(), 0).await?;
         let (to, answer) = oneshot::channel();
         let answer_to =
-            ReplyTo::Client { to, units, runtime: Handle::current(), stopwatch: Stopwatch::current() };
+            ReplyTo::Client { to, permit, runtime: Handle::current(), stopwatch: Stopwatch::current() };
         let carried = Carried { command: None, by: None, answer: answer_to };
         let kind = EntryKind::ConfChangeV2;
         let proposal = Proposal { id: request_id, kind, leader_only: false, data, carried };

@@ -1,99 +1,207 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Limits the requests that are on their way through the log.
+//! Lets the writes of clients wait for their turn to enter the log.
 //!
-//! Owns      the bytes of requests that are proposed and not yet answered.
+//! Owns      the core's scheduler with its clock, and the waking of callers.
 //! Holds     1. a request is refused at once while more than [`GAP_MAX`] entries are committed and not applied
 //!              (LIMIT-4): the state does not keep up, and waiting would hide that;
-//!           2. requests beyond [`BYTES_MAX`] wait in the order in which they came, so this limit bounds every queue
-//!              after the proposal.
+//!           2. every permit goes back to the scheduler, also if its caller has gone. So the scheduler bounds every
+//!              queue after the proposal.
 //! Never     counts the member's own few proposals.
 
-use cairn_core::{RETRY_ELSEWHERE, Refusal};
+use cairn_core::{
+    RETRY_ELSEWHERE, Refusal,
+    admission::{AdmissionStats, ClientId, Permit, Scheduler, Ticket},
+};
 use cairn_proto::errors;
-use tokio::sync::Semaphore;
+use std::{
+    sync::{Mutex, MutexGuard},
+    time::Instant,
+};
+use tokio::sync::oneshot;
 
 /// Most entries that may be committed and not applied (LIMIT-4).
 const GAP_MAX: u64 = 5000;
-/// Most bytes of requests between proposal and answer.
-const BYTES_MAX: usize = 64 << 20;
-/// The semaphore counts in units of this size. A request takes one at least.
-const UNIT: usize = 1 << 10;
 
 pub(in crate::member) struct Admission {
-    units: Semaphore,
+    started: Instant,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    scheduler: Scheduler<oneshot::Sender<Permit>>,
+    is_closed: bool,
+    waits: u64,
+    waited_seconds: f64,
+}
+
+/// The figures of admission, for metrics.
+pub(crate) struct AdmissionFigures {
+    pub stats: AdmissionStats,
+    /// Writes that have waited for their turn, and their time together.
+    pub waits: u64,
+    pub waited_seconds: f64,
+}
+
+/// A write in the queue. Dropping it takes the write out.
+struct Waiter<'a> {
+    admission: &'a Admission,
+    ticket: Option<Ticket>,
+    turn: oneshot::Receiver<Permit>,
+    since: Instant,
 }
 
 impl Default for Admission {
     fn default() -> Admission {
-        Admission { units: Semaphore::new(BYTES_MAX / UNIT) }
+        Admission { started: Instant::now(), state: Mutex::default() }
     }
 }
 
 impl Admission {
-    /// Waits for room for a request of `bytes`. `gap` is how many entries the state is behind. Returns the units that
-    /// the caller later gives back with [`Admission::leave`].
-    pub async fn enter(&self, bytes: usize, gap: u64) -> Result<u32, Refusal> {
+    /// Waits for the turn of a write of `bytes`. `gap` is how many entries the state is behind.
+    pub async fn enter(&self, client: ClientId, bytes: usize, gap: u64) -> Result<Permit, Refusal> {
         if gap > GAP_MAX {
             return Err(errors::REQUEST_TOO_MANY_REQUESTS);
         }
-        let units = (bytes / UNIT + 1).min(BYTES_MAX / UNIT) as u32;
-        match self.units.acquire_many(units).await {
-            Ok(permit) => {
-                permit.forget();
-                Ok(units)
+        let mut waiter = {
+            let (now_us, mut state) = (self.now_us(), self.lock());
+            if state.is_closed {
+                return Err(RETRY_ELSEWHERE);
             }
-            Err(_) => Err(RETRY_ELSEWHERE),
-        }
+            if let Some(permit) = state.scheduler.try_admit(now_us, client, bytes as u64) {
+                return Ok(permit);
+            }
+            let (caller, turn) = oneshot::channel();
+            let ticket = Some(state.scheduler.enqueue(client, bytes as u64, caller));
+            state.admit_waiting(now_us);
+            Waiter { admission: self, ticket, turn, since: Instant::now() }
+        };
+        let permit = (&mut waiter.turn).await.map_err(|_| RETRY_ELSEWHERE);
+        waiter.ticket = None;
+        permit
     }
 
-    /// Returns the bytes of the requests that are on their way, in whole units.
+    /// Notes a batch of applied entries, and what the overlay can still take if checkpoints are behind.
+    pub fn applied(&self, entries: usize, bytes: u64, permits: Vec<Permit>, headroom: Option<u64>) {
+        self.change(|scheduler, now_us| {
+            scheduler.applied(now_us, entries, bytes, permits);
+            scheduler.set_headroom(now_us, headroom);
+        });
+    }
+
+    pub fn set_headroom(&self, headroom: Option<u64>) {
+        self.change(|scheduler, now_us| scheduler.set_headroom(now_us, headroom));
+    }
+
+    /// Takes back the permit of a write that was not applied.
+    pub fn release(&self, permit: Permit) {
+        self.change(|scheduler, _| scheduler.release(permit));
+    }
+
+    /// Returns the cost of the writes that are on their way or wait.
     pub fn bytes(&self) -> u64 {
-        (BYTES_MAX - self.units.available_permits().min(BYTES_MAX / UNIT) * UNIT) as u64
+        let stats = self.lock().scheduler.stats();
+        stats.admitted_bytes + stats.queued_bytes
     }
 
-    pub fn leave(&self, units: u32) {
-        self.units.add_permits(units as usize);
+    pub fn figures(&self) -> AdmissionFigures {
+        let state = self.lock();
+        AdmissionFigures {
+            stats: state.scheduler.stats(),
+            waits: state.waits,
+            waited_seconds: state.waited_seconds,
+        }
     }
 
     /// Refuses all callers that wait, and all later ones.
     pub fn close(&self) {
-        self.units.close();
+        let mut state = self.lock();
+        state.is_closed = true;
+        state.scheduler.cancel_all();
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Scheduler<oneshot::Sender<Permit>>, u64)) {
+        let (now_us, mut state) = (self.now_us(), self.lock());
+        change(&mut state.scheduler, now_us);
+        state.admit_waiting(now_us);
+    }
+
+    fn now_us(&self) -> u64 {
+        self.started.elapsed().as_micros() as u64
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("nothing fails under this lock")
+    }
+}
+
+impl State {
+    fn admit_waiting(&mut self, now_us: u64) {
+        while let Some((permit, caller)) = self.scheduler.admit_next(now_us) {
+            if let Err(permit) = caller.send(permit) {
+                self.scheduler.release(permit);
+            }
+        }
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let (now_us, mut state) = (self.admission.now_us(), self.admission.lock());
+        state.waits += 1;
+        state.waited_seconds += self.since.elapsed().as_secs_f64();
+        if let Some(ticket) = self.ticket {
+            state.scheduler.cancel(ticket);
+            // Permits are sent under the lock, so none can come after this.
+            if let Ok(permit) = self.turn.try_recv() {
+                state.scheduler.release(permit);
+            }
+            state.admit_waiting(now_us);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt as _;
+
+    const LARGE: usize = 1 << 20;
 
     // rule: LIMIT-4, RT-6, SR-7
     #[tokio::test]
     async fn a_state_that_is_more_than_five_thousand_entries_behind_refuses() {
         let admission = Admission::default();
-        assert_eq!(admission.enter(1, GAP_MAX).await, Ok(1));
-        assert_eq!(admission.bytes(), UNIT as u64);
-        let refused = admission.enter(1, GAP_MAX + 1).await.expect_err("the gap is too wide");
+        assert!(admission.enter(ClientId::default(), 1, GAP_MAX).await.is_ok());
+        let refused =
+            admission.enter(ClientId::default(), 1, GAP_MAX + 1).await.expect_err("the gap is too wide");
         assert_eq!((refused.code, refused.text), (2, "etcdserver: too many requests"));
     }
 
     #[tokio::test]
-    async fn bytes_beyond_the_bound_wait_until_others_have_left() {
+    async fn a_caller_that_leaves_before_or_after_its_turn_keeps_nothing() {
         let admission = Admission::default();
-        let first = admission.enter(BYTES_MAX, 0).await.expect("all there is");
-        let second = admission.enter(1, 0);
-        tokio::pin!(second);
-        assert!(now(&mut second).await.is_none(), "nothing is left");
-        admission.leave(first);
-        assert_eq!(second.await, Ok(1));
+        let enter = || Box::pin(admission.enter(ClientId::default(), LARGE, 0));
+        let first = enter().await.expect("nothing is on its way");
+        let [mut early, mut late, mut last] = [enter(), enter(), enter()];
+        assert!(
+            [&mut early, &mut late, &mut last].into_iter().all(|waiting| waiting.now_or_never().is_none())
+        );
+        drop(early);
+        admission.release(first);
+        assert!(last.as_mut().now_or_never().is_none(), "it is the turn of `late`");
+        drop(late);
+        admission.release(last.await.expect("its turn"));
+        assert_eq!((admission.bytes(), admission.figures().waits), (0, 3));
     }
 
-    /// Returns the output of a future if it is ready now.
-    async fn now<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
-        std::future::poll_fn(|context| {
-            std::task::Poll::Ready(match std::pin::Pin::new(&mut *future).poll(context) {
-                std::task::Poll::Ready(output) => Some(output),
-                std::task::Poll::Pending => None,
-            })
-        })
-        .await
+    #[tokio::test]
+    async fn a_member_that_ends_sends_the_callers_that_wait_elsewhere() {
+        let admission = Admission::default();
+        let enter = || Box::pin(admission.enter(ClientId::default(), LARGE, 0));
+        let (_first, mut waiting) = (enter().await, enter());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        admission.close();
+        assert_eq!([waiting.await.err(), enter().await.err()], [Some(RETRY_ELSEWHERE); 2]);
     }
 }

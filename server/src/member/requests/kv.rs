@@ -6,7 +6,10 @@
 //!           2. a request is proposed at most once, and stays proposed if its caller stops waiting (LIMIT-8).
 //! Never     reads the store: `reads` does, where a long read holds up no other work.
 
-use super::reads::{Length, RangeChunks};
+use super::{
+    admission::AdmissionFigures,
+    reads::{Length, RangeChunks},
+};
 use crate::{
     member::{
         Member, Refusal,
@@ -25,13 +28,17 @@ use cairn_core::{
     state::{Applied, Carried},
 };
 use cairn_mvcc::{OpError, RangeParts, TxnDone};
-use cairn_proto::{errors, etcdserverpb as pb, serve};
+use cairn_proto::{
+    errors,
+    etcdserverpb::{self as pb, request_op::Request},
+    serve,
+};
 use std::{
     future::Future,
     sync::atomic::Ordering,
     time::{Duration, Instant},
 };
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::{runtime::Handle, sync::oneshot, time::timeout_at};
 
 impl Member {
     /// Answers a whole range at once. This is for callers that expect few pairs.
@@ -47,11 +54,28 @@ impl Member {
         r: pb::RangeRequest,
         first_bytes_max: usize,
     ) -> Result<(pb::ResponseHeader, RangeParts), Refusal> {
+        self.range_in_parts_with(r, || first_bytes_max).await
+    }
+
+    /// Returns the bytes of the pairs in a range as this member has them, if the caller may read them.
+    pub(crate) async fn measure_range(&self, r: pb::RangeRequest) -> Result<usize, Refusal> {
+        door::check_range(&r)?;
+        let parts = self.guarded(r, needs::range, |r| self.read_range(convert::range_op(r), 0)).await?;
+        Ok(usize::try_from(parts.field_bytes()).unwrap_or(usize::MAX))
+    }
+
+    /// As [`Member::range_in_parts`], but asks for the size once the read can begin.
+    pub(crate) async fn range_in_parts_with(
+        &self,
+        r: pb::RangeRequest,
+        first_bytes_max: impl FnOnce() -> usize,
+    ) -> Result<(pb::ResponseHeader, RangeParts), Refusal> {
         door::check_range(&r)?;
         self.timed(RequestKind::Range, async {
             if !r.serializable {
                 self.catch_up().await?;
             }
+            let first_bytes_max = first_bytes_max();
             let read = |r| self.read_range(convert::range_op(r), first_bytes_max);
             let parts = self.guarded(r, needs::range, read).await?;
             Ok((self.header_at(parts.revision()), parts))
@@ -228,44 +252,85 @@ impl Member {
         by: Option<Identity>,
         (id, data): (u64, Bytes),
     ) -> Result<Applied, Refusal> {
-        let shared = &self.shared;
-        let raft = &shared.raft;
-        let committed = raft.committed.load(Ordering::Relaxed);
-        let gap = committed.saturating_sub(raft.applied_index.load(Ordering::Relaxed));
-        let units = shared.writes.admission.enter(data.len(), gap).await?;
+        let started = Instant::now();
+        let deadline = started + Duration::from_millis(self.shared.config.request_timeout_ms());
+        let raft = &self.shared.raft;
+        let gap =
+            raft.committed.load(Ordering::Relaxed).saturating_sub(raft.applied_index.load(Ordering::Relaxed));
+        let turn = self.shared.writes.admission.enter(
+            self.client,
+            data.len() + self.kept_value_bytes(&command),
+            gap,
+        );
+        let permit = timeout_at(deadline.into(), turn).await.map_err(|_| self.timed_out(started))??;
         let (kind, leader_only) = (RequestKind::Proposal(command.kind()), command.is_leaders());
         let (to, answer) = oneshot::channel();
         let answer_to =
-            ReplyTo::Client { to, units, runtime: Handle::current(), stopwatch: Stopwatch::current() };
+            ReplyTo::Client { to, permit, runtime: Handle::current(), stopwatch: Stopwatch::current() };
         let carried = Carried { command: Some(command), by, answer: answer_to };
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
-        self.timed(kind, self.propose_admitted(proposal, answer)).await
+        self.timed(kind, self.propose_admitted(proposal, answer, started, deadline)).await
+    }
+
+    /// Returns the size of the values that a write stores again without carrying them (`ignore_value`).
+    fn kept_value_bytes(&self, command: &Command) -> usize {
+        match command {
+            Command::Put(put) => self.kept_by_put(put),
+            Command::Txn(txn) => self.kept_by_txn(txn),
+            _ => 0,
+        }
+    }
+
+    fn kept_by_put(&self, put: &pb::PutRequest) -> usize {
+        if !put.ignore_value {
+            return 0;
+        }
+        let key = convert::range_op(pb::RangeRequest { key: put.key.clone(), ..Default::default() });
+        // If the key cannot be read, the write finds the same fault.
+        self.shared.reads.reader.range_in_parts(&key, 0).map_or(0, |parts| parts.field_bytes() as usize)
+    }
+
+    fn kept_by_txn(&self, txn: &pb::TxnRequest) -> usize {
+        let kept = txn.success.iter().chain(&txn.failure).map(|operation| match &operation.request {
+            Some(Request::RequestPut(put)) => self.kept_by_put(put),
+            Some(Request::RequestTxn(nested)) => self.kept_by_txn(nested),
+            _ => 0,
+        });
+        kept.sum()
+    }
+
+    pub(crate) fn admission_figures(&self) -> AdmissionFigures {
+        self.shared.writes.admission.figures()
     }
 
     async fn propose_admitted(
         &self,
         proposal: Proposal<Kept>,
         answer: oneshot::Receiver<Result<Applied, Refusal>>,
+        started: Instant,
+        deadline: Instant,
     ) -> Result<Applied, Refusal> {
         let shared = &self.shared;
-        let started = Instant::now();
         let Ok(wake) = shared.queues.replica.put(Input::Propose(vec![proposal]).into()) else {
             return Err(RETRY_ELSEWHERE);
         };
         // Other tasks that are ready on this thread propose first: one wake-up and one sync then serve all of them.
         tokio::task::yield_now().await;
         drop(wake);
-        let patience = Duration::from_millis(shared.config.request_timeout_ms());
-        match tokio::time::timeout(patience, answer).await {
+        match timeout_at(deadline.into(), answer).await {
             Ok(Ok(Err(refusal))) if refusal == errors::TIMEOUT => Err(self.why_late(started)),
             Ok(Ok(result)) => result,
             // The sender was dropped without an answer: the member ended.
             Ok(Err(_)) => Err(errors::STOPPED),
-            Err(_) => {
-                shared.raft.failed_proposals.fetch_add(1, Ordering::Relaxed);
-                let leaderless = shared.raft.leader.load(Ordering::Relaxed) == 0;
-                Err(if leaderless { errors::CONTEXT_DEADLINE_EXCEEDED } else { self.why_late(started) })
-            }
+            Err(_) => Err(self.timed_out(started)),
         }
+    }
+
+    /// Counts a write whose time is over, and returns its refusal.
+    fn timed_out(&self, started: Instant) -> Refusal {
+        let raft = &self.shared.raft;
+        raft.failed_proposals.fetch_add(1, Ordering::Relaxed);
+        let leaderless = raft.leader.load(Ordering::Relaxed) == 0;
+        if leaderless { errors::CONTEXT_DEADLINE_EXCEEDED } else { self.why_late(started) }
     }
 }

@@ -12,6 +12,7 @@ pub(super) mod kv;
 pub(super) mod lease;
 pub(super) mod maintenance;
 mod mirror;
+mod places;
 pub(super) mod reads;
 mod restarts;
 pub(super) mod timeouts;

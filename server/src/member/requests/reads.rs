@@ -110,9 +110,19 @@ impl Member {
         r: pb::TxnRequest,
         first_bytes_max: usize,
     ) -> Result<TxnAnswer, Refusal> {
+        self.txn_in_parts_with(r, || first_bytes_max).await
+    }
+
+    /// As [`Member::txn_in_parts`], but asks for the size once the transaction is done.
+    pub(crate) async fn txn_in_parts_with(
+        &self,
+        r: pb::TxnRequest,
+        first_bytes_max: impl FnOnce() -> usize,
+    ) -> Result<TxnAnswer, Refusal> {
         let writes = cairn_core::door::txn_path(&r) == cairn_core::door::TxnPath::Propose;
         let done = self.txn_done(r).await?;
         let (header, length) = (self.header_at(done.revision), Length::of_answers(&done));
+        let first_bytes_max = first_bytes_max();
         let read = move |reader: &Reader| {
             let mut reading = Reading { reader, first_bytes_max, looked: 0, ranges: Vec::new() };
             let complete = reading.read(&done)?;
@@ -141,8 +151,8 @@ impl Member {
         if length == Length::Short {
             return read(&self.shared.reads.reader).map_err(|error| self.refusal(error));
         }
-        let place = self.shared.reads.walks.place(length == Length::Sorting).await;
-        let (walk, _waiting) = self.shared.reads.walks.begin();
+        let place = self.shared.reads.walks.place(self.client, length == Length::Sorting).await;
+        let (walk, _waiting) = self.shared.reads.walks.begin(self.client);
         let reader = self.shared.reads.reader.in_turns(walk.clone());
         let task = tokio::task::spawn_blocking(move || {
             let _place = place;

@@ -3,30 +3,35 @@
 //!
 //! Owns      the places for long reads outside the runtime's own threads, and the turns in which they share the
 //!           processors.
-//! Holds     1. at most [`PLACES`] long reads have begun, and half of the processors are free for other work;
-//!           2. the reads take turns: a new one waits for one turn of each read before it, and not for its end;
+//! Holds     1. at most [`PLACES`] and [`SPARE_PLACES`] long reads have begun, and half of the processors are free for
+//!              other work;
+//!           2. clients take turns, however many reads each has: a new one waits for a turn, and not for an end;
 //!           3. a read whose caller has gone ends with its turn.
 //! Never     reads anything itself.
 
+use super::places::{Place, Places};
+use cairn_core::admission::{ClientId, FairQueue};
 use cairn_mvcc::Turns;
 use std::{
     sync::{
-        Arc, Condvar, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
+        mpsc,
     },
     thread::available_parallelism,
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Most long reads that have begun. Each has a thread, and may have a list of what it found.
-const PLACES: usize = 32;
+const PLACES: usize = 24;
+/// This many more may begin for clients that have none.
+const SPARE_PLACES: usize = 8;
 /// Most long reads that sort by something else than the key. Each keeps a rank for every key in its interval.
 const SORTS: usize = 2;
 
 /// The places and the turns. See the module.
 pub(in crate::member) struct Walks {
-    places: Arc<Semaphore>,
-    sorts: Arc<Semaphore>,
+    places: Places,
+    sorts: Places,
     round: Arc<Round>,
 }
 
@@ -34,37 +39,34 @@ impl Default for Walks {
     fn default() -> Walks {
         let at_once = available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1));
         Walks {
-            places: Arc::new(Semaphore::new(PLACES)),
-            sorts: Arc::new(Semaphore::new(SORTS)),
-            round: Arc::new(Round::new(at_once as u64)),
+            places: Places::new(PLACES, SPARE_PLACES),
+            sorts: Places::new(SORTS, 0),
+            round: Arc::new(Round::new(at_once)),
         }
     }
 }
 
-/// The permission to begin a read. Dropping it frees the place.
-pub(in crate::member) struct Place {
-    _place: OwnedSemaphorePermit,
-    _sort: Option<OwnedSemaphorePermit>,
+/// The permission to begin a read. Dropping it frees its places.
+pub(in crate::member) struct WalkPermit {
+    _place: Place,
+    _sort: Option<Place>,
 }
 
 impl Walks {
     /// Returns the number of long reads that have begun.
     pub fn under_way(&self) -> u64 {
-        (PLACES - self.places.available_permits()) as u64
+        self.places.taken() as u64
     }
 
     /// Waits for a place.
-    pub async fn place(&self, sorts: bool) -> Place {
-        let take = async |places: &Arc<Semaphore>| {
-            places.clone().acquire_owned().await.expect("places are never closed")
-        };
-        let sort = if sorts { Some(take(&self.sorts).await) } else { None };
-        Place { _sort: sort, _place: take(&self.places).await }
+    pub async fn place(&self, client: ClientId, sorts: bool) -> WalkPermit {
+        let sort = if sorts { Some(self.sorts.take(client).await) } else { None };
+        WalkPermit { _sort: sort, _place: self.places.take(client).await }
     }
 
     /// Prepares a read. The caller keeps the second value while it waits for the result.
-    pub fn begin(&self) -> (Arc<Walk>, Waiting) {
-        let walk = Arc::new(Walk { round: self.round.clone(), abandoned: AtomicBool::new(false) });
+    pub fn begin(&self, client: ClientId) -> (Arc<Walk>, Waiting) {
+        let walk = Arc::new(Walk { round: self.round.clone(), client, abandoned: AtomicBool::new(false) });
         (walk.clone(), Waiting(walk))
     }
 }
@@ -72,6 +74,7 @@ impl Walks {
 /// One long read.
 pub(in crate::member) struct Walk {
     round: Arc<Round>,
+    client: ClientId,
     abandoned: AtomicBool,
 }
 
@@ -85,7 +88,7 @@ impl Walk {
                 self.0.end();
             }
         }
-        self.round.begin();
+        self.round.begin(self.client);
         let _turn = Turn(&self.round);
         work()
     }
@@ -96,7 +99,7 @@ impl Turns for Walk {
         if self.abandoned.load(Ordering::Relaxed) {
             return false;
         }
-        self.round.pass();
+        self.round.pass(self.client);
         true
     }
 }
@@ -110,44 +113,60 @@ impl Drop for Waiting {
     }
 }
 
-/// A lock that a few threads can have at a time, in the order in which they asked for it.
-struct Round {
-    at_once: u64,
-    tickets: Mutex<Tickets>,
-    ended: Condvar,
-}
+/// A lock that a few threads can have at a time. Their clients take turns.
+struct Round(Mutex<RoundState>);
 
-struct Tickets {
-    drawn: u64,
-    ended: u64,
+struct RoundState {
+    free: usize,
+    waiting: FairQueue<mpsc::SyncSender<()>>,
 }
 
 impl Round {
-    fn new(at_once: u64) -> Round {
-        Round { at_once, tickets: Mutex::new(Tickets { drawn: 0, ended: 0 }), ended: Condvar::new() }
+    fn new(at_once: usize) -> Round {
+        Round(Mutex::new(RoundState { free: at_once, waiting: FairQueue::default() }))
     }
 
-    fn begin(&self) {
-        let mut tickets = self.tickets.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = tickets.drawn;
-        tickets.drawn += 1;
-        let waits = |tickets: &mut Tickets| own >= tickets.ended + self.at_once;
-        drop(self.ended.wait_while(tickets, waits).unwrap_or_else(PoisonError::into_inner));
+    fn begin(&self, client: ClientId) {
+        let mut state = self.lock();
+        match state.free.checked_sub(1) {
+            Some(free) => state.free = free,
+            None => Round::wait(state, client, false),
+        }
     }
 
     fn end(&self) {
-        self.tickets.lock().unwrap_or_else(PoisonError::into_inner).ended += 1;
-        self.ended.notify_all();
+        self.lock().hand_on();
     }
 
-    /// Lets the threads go first that wait for a turn.
-    fn pass(&self) {
-        let tickets = self.tickets.lock().unwrap_or_else(PoisonError::into_inner);
-        let others_wait = tickets.drawn > tickets.ended + self.at_once;
-        drop(tickets);
-        if others_wait {
-            self.end();
-            self.begin();
+    /// Lets the threads go first whose turn it is.
+    fn pass(&self, client: ClientId) {
+        let state = self.lock();
+        if !state.waiting.is_empty() {
+            Round::wait(state, client, true);
+        }
+    }
+
+    /// Joins the queue. A thread that has the lock does so before it hands the lock on, because it may be next again.
+    fn wait(mut state: MutexGuard<'_, RoundState>, client: ClientId, has_lock: bool) {
+        let (caller, turn) = mpsc::sync_channel(1);
+        state.waiting.push(client, 1, caller);
+        if has_lock {
+            state.hand_on();
+        }
+        drop(state);
+        turn.recv().expect("the queue lives as long as the round");
+    }
+
+    fn lock(&self) -> MutexGuard<'_, RoundState> {
+        self.0.lock().expect("nothing fails under this lock")
+    }
+}
+
+impl RoundState {
+    fn hand_on(&mut self) {
+        match self.waiting.pop() {
+            Some((.., caller)) => caller.send(()).expect("a thread waits until its turn"),
+            None => self.free += 1,
         }
     }
 }
@@ -155,41 +174,38 @@ impl Round {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::mpsc;
 
     #[test]
-    fn a_later_read_waits_for_a_turn_and_not_for_the_end_of_those_before_it() {
-        let round = Arc::new(Round::new(1));
-        round.begin();
-        let (told, order) = mpsc::channel();
-        let others: Vec<_> = (0..3)
-            .map(|name| {
-                let (theirs, told) = (round.clone(), told.clone());
-                let waiting = round.tickets.lock().expect("nobody panics").drawn;
-                let other = std::thread::spawn(move || {
-                    theirs.begin();
-                    told.send(name).expect("somebody listens");
-                    theirs.end();
-                });
-                // The threads come one after the other.
-                while round.tickets.lock().expect("nobody panics").drawn == waiting {
-                    std::thread::yield_now();
-                }
-                other
-            })
-            .collect();
-        assert!(order.try_recv().is_err(), "it is the first one's turn");
-        round.pass();
-        assert_eq!(order.try_iter().collect::<Vec<_>>(), [0, 1, 2], "each had one before the first goes on");
-        round.pass();
-        round.end();
-        others.into_iter().for_each(|other| other.join().expect("it ended"));
+    fn a_client_with_one_read_gets_as_many_turns_as_one_with_many() {
+        let (round, turns) = (Round::new(1), Mutex::new(String::new()));
+        let read = |name: char| {
+            let client = ClientId::new(1, name.into());
+            round.begin(client);
+            for _ in 0..4 {
+                turns.lock().expect("nobody panics").push(name);
+                round.pass(client);
+            }
+            round.end();
+        };
+        round.begin(ClientId::default());
+        std::thread::scope(|scope| {
+            for name in "gggggm".chars() {
+                scope.spawn(move || read(name));
+            }
+            while round.lock().waiting.len() < 6 {
+                std::thread::yield_now();
+            }
+            assert!(turns.lock().expect("nobody panics").is_empty(), "the lock is taken");
+            round.end();
+        });
+        let turns = turns.into_inner().expect("nobody panics");
+        assert_eq!((turns.len(), &turns[..8]), (24, "gmgmgmgm"));
     }
 
     #[test]
     fn a_read_that_nobody_waits_for_has_no_more_turns() {
         let walks = Walks::default();
-        let (walk, waiting) = walks.begin();
+        let (walk, waiting) = walks.begin(ClientId::default());
         let turns = walk.run(|| {
             assert!(walk.next() && walk.next());
             drop(waiting);

@@ -42,6 +42,11 @@ impl Member {
         self.shared.hub().set_gathering(gathering);
     }
 
+    /// Sets the bound for the events that wait in all streams together.
+    pub(crate) fn set_event_bytes_max(&self, bytes: usize) {
+        self.shared.hub().bound_outboxes(bytes);
+    }
+
     /// Opens a stream without watchers.
     pub fn watch_stream(&self) -> WatchStream {
         let catchup = self.shared.queues.catchup.clone();
@@ -69,6 +74,12 @@ impl WatchStream {
             Some(RequestUnion::ProgressRequest(_)) => self.with_hub(|hub, _| hub.progress(self.id)),
             None => {}
         }
+    }
+
+    /// Answers a request for a watcher with a refusal, in its turn.
+    pub(crate) async fn refuse(&self, reason: &str) {
+        poll_fn(|cx| self.outbox.poll_answerable(cx)).await;
+        self.with_hub(|hub, now| hub.refuse(self.id, reason, now));
     }
 
     /// Creates a watcher, if the caller may read its keys (WATCH-11, WATCH-12). The check runs under the hub's lock,

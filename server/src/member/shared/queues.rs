@@ -9,6 +9,7 @@ use super::inbox::Inbox;
 use crate::stages::Stopwatch;
 use cairn_core::{
     EntryId, Refusal,
+    admission::Permit,
     replica::{Committed, Input, Leadership, message::PeerMessage},
     state::{Applied, Carried},
 };
@@ -34,7 +35,7 @@ pub(in crate::member) struct Queues {
 pub(in crate::member) enum ReplyTo {
     Client {
         to: oneshot::Sender<Result<Applied, Refusal>>,
-        units: u32,
+        permit: Permit,
         /// The runtime of the client's task.
         runtime: Handle,
         stopwatch: Option<Stopwatch>,

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Bounds the overlay when writers are faster than checkpoints.
 //!
-//! Owns      three steps as the overlay fills: the checkpointer stops resting, writers slow down, writers wait.
+//! Owns      three steps as the overlay fills. The checkpointer stops resting, and admission slows heavy writers down.
+//!           Then apply slows down, which hits all writers and is for those of other members. Then apply waits.
 //! Holds     1. the overlay exceeds its bound by at most one batch, unless the disk is full;
 //!           2. a checkpoint of a few seconds delays many batches a little, and none for long.
 //! Never     waits on a full disk. The only writes there are a few deletions, which make room.
@@ -11,10 +12,10 @@ use std::time::Duration;
 
 /// The overlay's bound is this many times the size at which a checkpoint is due.
 const OVERLAY_TIMES_MAX: u64 = 2;
-/// The checkpointer does not rest once less than this part of the bound is free.
+/// The checkpointer does not rest, and admission paces writes, once less than this part of the bound is free.
 const HURRY_PART: u64 = 4;
-/// Writers slow down once less than this part is free. Their pace is the one that would fill the room in `ROOM_LASTS`.
-const SLOW_PART: u64 = 8;
+/// Apply slows down once less than this part is free. Its pace is the one that would fill the room in `ROOM_LASTS`.
+const SLOW_PART: u64 = 16;
 const ROOM_LASTS: Duration = Duration::from_secs(1);
 /// The longest single wait for the checkpointer.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -38,6 +39,11 @@ impl Backlog {
         self.free_bytes() >= self.bytes_max / HURRY_PART
     }
 
+    /// Returns what admission may let in before apply slows down, or `None` while checkpoints keep up.
+    fn headroom(self) -> Option<u64> {
+        (!self.allows_rest()).then(|| self.free_bytes().saturating_sub(self.bytes_max / SLOW_PART))
+    }
+
     fn free_bytes(self) -> u64 {
         self.bytes_max.saturating_sub(self.bytes)
     }
@@ -51,6 +57,11 @@ impl Backlog {
         (added > 0 && free < self.bytes_max / SLOW_PART)
             .then(|| ROOM_LASTS.mul_f64(added as f64 / free as f64).min(PAUSE_MAX))
     }
+}
+
+/// Returns the headroom for admission. On a full disk nothing is paced, because the few deletions must not wait.
+pub(super) fn headroom(shared: &Shared) -> Option<u64> {
+    Backlog::of(shared).headroom().filter(|_| !shared.disk.space.is_short())
 }
 
 /// Waits until the next batch may be applied. The end of a checkpoint ends a pause.
@@ -76,9 +87,17 @@ mod tests {
     }
 
     #[test]
-    fn the_checkpointer_hurries_before_a_writer_waits() {
-        let steps = [96, 97, 112, 113].map(|mib| (at(mib).allows_rest(), at(mib).pause(at(0)).is_some()));
-        assert_eq!(steps, [(true, false), (false, false), (false, false), (false, true)]);
+    fn the_checkpointer_hurries_and_admission_paces_before_apply_waits() {
+        let step = |mib| (at(mib).allows_rest(), at(mib).headroom(), at(mib).pause(at(0)).is_some());
+        assert_eq!(
+            [96, 97, 120, 121].map(step),
+            [
+                (true, None, false),
+                (false, Some(23 << 20), false),
+                (false, Some(0), false),
+                (false, Some(0), true)
+            ]
+        );
     }
 
     #[test]

@@ -225,8 +225,8 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
     shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
     for (kept, refusal) in effects.refused.drain(..) {
-        if let ReplyTo::Client { to, units, .. } = kept.answer {
-            shared.writes.admission.leave(units);
+        if let ReplyTo::Client { to, permit, .. } = kept.answer {
+            shared.writes.admission.release(permit);
             // The caller may be gone.
             to.send(Err(refusal)).ok();
         }

@@ -7,7 +7,7 @@
 //!           answers. So a client that has its answer finds its write wherever it looks.
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
-use super::backlog::{Backlog, wait_for_room};
+use super::backlog::{Backlog, headroom, wait_for_room};
 use crate::{
     member::{
         auth::cancel_reason,
@@ -18,6 +18,7 @@ use crate::{
 };
 use cairn_core::{
     Command, EntryId, LogIndex, Refusal, Term,
+    admission::{PACE_INTERVAL_MS, Permit},
     compactor::Compactor,
     leaders::Leaders,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
@@ -66,6 +67,8 @@ struct Running<'a> {
     leaders: Leaders,
     /// Since when the purge waits for a reader.
     held_since_ms: Option<u64>,
+    /// Checkpoints are behind, so admission paces writes.
+    is_paced: bool,
 }
 
 /// A compaction that is not purged yet.
@@ -104,6 +107,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, state: State) {
         purged: 0,
         leaders: Leaders::new(shared.now_ms(), shared.leaderless_patience_ms()),
         held_since_ms: None,
+        is_paced: false,
     };
     let mut messages = Vec::new();
     loop {
@@ -148,6 +152,7 @@ impl Running<'_> {
             Some(self.next_scan_ms),
             self.compactor.next_ms(),
             self.leaders.next_ms(),
+            self.is_paced.then_some(now_ms + PACE_INTERVAL_MS),
             self.shared.hub().next_tick_ms(),
         ];
         let due_ms = timers.into_iter().flatten().min().unwrap_or(u64::MAX);
@@ -178,6 +183,9 @@ impl Running<'_> {
             self.apply(batch)?;
             wait_for_room(self.shared, before);
         }
+        if self.is_paced {
+            self.shared.writes.admission.set_headroom(self.headroom());
+        }
         self.answer_reads();
         self.timers();
         self.purge()
@@ -185,7 +193,7 @@ impl Running<'_> {
 
     fn apply(&mut self, batch: Vec<Committed<Kept>>) -> Result<(), Fatal> {
         let started = Instant::now();
-        let entries = batch.len();
+        let (entries, bytes) = (batch.len(), batch.iter().map(|one| one.entry.data.len() as u64).sum());
         let mut outcome = Outcome::default();
         let mut since = started;
         self.state.apply(self.shared.now_ms(), batch, &mut outcome, |kind, succeeded| {
@@ -235,7 +243,8 @@ impl Running<'_> {
                 asked_by: self.shared.asker_of(compacted, self.auto_compacts),
             });
         }
-        self.answer(outcome.answers);
+        let permits = self.answer(outcome.answers);
+        self.shared.writes.admission.applied(entries, bytes, permits, self.headroom());
         for change in outcome.conf.iter().filter_map(|(_, change)| change.as_ref()) {
             self.shared.say_change(change, &before);
         }
@@ -302,17 +311,27 @@ impl Running<'_> {
         }
     }
 
-    fn answer(&mut self, answers: Vec<(ReplyTo, Result<Applied, Refusal>)>) {
-        let mut units_left = 0;
+    /// Returns what admission may still let in. Wakes the checkpointer when that becomes little.
+    fn headroom(&mut self) -> Option<u64> {
+        let headroom = headroom(self.shared);
+        if !std::mem::replace(&mut self.is_paced, headroom.is_some()) && self.is_paced {
+            self.shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+        }
+        headroom
+    }
+
+    /// Sends the results to their callers. Returns the permits of these writes.
+    fn answer(&mut self, answers: Vec<(ReplyTo, Result<Applied, Refusal>)>) -> Vec<Permit> {
+        let mut permits = Vec::with_capacity(answers.len());
         let now = Instant::now();
         let mut clients: Vec<(Handle, Vec<_>)> = Vec::new();
         for (answer, result) in answers {
             match answer {
-                ReplyTo::Client { to, units, runtime, stopwatch } => {
+                ReplyTo::Client { to, permit, runtime, stopwatch } => {
                     if let Some(stopwatch) = stopwatch {
                         stopwatch.enter(Stage::Send, now);
                     }
-                    units_left += units;
+                    permits.push(permit);
                     match clients.iter_mut().find(|(known, _)| known.id() == runtime.id()) {
                         Some((_, results)) => results.push((to, result)),
                         None => clients.push((runtime, vec![(to, result)])),
@@ -328,7 +347,6 @@ impl Running<'_> {
                 ReplyTo::Nobody => {}
             }
         }
-        self.shared.writes.admission.leave(units_left);
         // Wakes each thread that serves clients once. That thread passes the answers on.
         for (runtime, results) in clients {
             runtime.spawn(async move {
@@ -338,6 +356,7 @@ impl Running<'_> {
                 }
             });
         }
+        permits
     }
 
     fn answer_reads(&mut self) {

@@ -8,22 +8,20 @@
 //! Never     parses a frame, or knows what a request means.
 
 mod adapter;
+mod intake;
 mod ready;
 mod streams;
 #[cfg(test)]
 mod tests;
 
 pub use adapter::adapt;
+#[cfg(test)]
+pub(crate) use intake::STREAM_BYTES;
 
-use super::{
-    connection::Connection as Traffic,
-    reply::Reply,
-    room::Room,
-    taking::{LOOK, patience},
-    upload::Upload,
-};
-use cairn_http2::{Code, Connection, Head, Next, Settings, budget::Debts};
+use super::{connection::Connection as Traffic, reply::Reply, room::Room, taking::LOOK, upload::Upload};
+use cairn_http2::{Code, Connection, Head, Next, Settings, budget::Debts, limits::FIRST_WINDOW_BYTES};
 use futures_util::future::BoxFuture;
+use intake::Intake;
 use std::{
     cell::RefCell,
     future::poll_fn,
@@ -60,6 +58,7 @@ pub struct Server {
     pub settings: Settings,
     /// `None` for connections between members, which have no budget.
     pub debts: Option<Arc<Debts>>,
+    /// The room of the connection's client. A default one puts no limit on what the client sends.
     pub room: Arc<Room>,
 }
 
@@ -77,10 +76,19 @@ impl Server {
         handler: impl FnMut(&Head, Upload) -> F,
         closing: BoxFuture<'static, ()>,
     ) -> io::Result<()> {
+        let (now, account) = (Instant::now(), self.room.account());
+        let intake = account.is_limited().then(|| Intake::new(account, now));
+        let machine = match intake {
+            Some(_) => {
+                Connection::with_window(self.settings, self.debts.clone(), now.into_std(), FIRST_WINDOW_BYTES)
+            }
+            None => Connection::new(self.settings, self.debts.clone(), now.into_std()),
+        };
         let mut task = Task {
             socket,
-            machine: Connection::new(self.settings, self.debts.clone(), Instant::now().into_std()),
-            streams: Streams::new(handler),
+            machine,
+            streams: Streams::new(handler, intake.is_some()),
+            intake,
             room: &self.room,
             closing: Some(closing),
             timer: Box::pin(sleep(LOOK)),
@@ -90,8 +98,8 @@ impl Server {
             Ok(()) => poll_fn(|context| task.poll(context)).await,
             Err(end) => end,
         };
-        let Task { socket, machine, streams, .. } = task;
-        drop(streams);
+        let Task { socket, machine, streams, intake, .. } = task;
+        drop((streams, intake));
         if machine.has_answered() {
             traffic.answered_with_message();
         }
@@ -130,6 +138,8 @@ struct Task<'s, S, H, F> {
     socket: S,
     machine: Connection,
     streams: Streams<H, F>,
+    /// `None` for a connection between members.
+    intake: Option<Intake>,
     room: &'s Room,
     closing: Option<BoxFuture<'static, ()>>,
     timer: Pin<Box<Sleep>>,
@@ -167,9 +177,13 @@ where
         }
         let waits_for_bytes = self.read(context)?;
         self.machine.expire().map_err(End::Refused)?;
+        self.refuse_excess_streams(now);
         self.streams.run(&mut self.machine, now + TURN);
         if self.next_look.take_if(|look| *look <= now).is_some() {
-            self.streams.end_unread(&mut self.machine, patience(self.room));
+            self.streams.end_unread(&mut self.machine, self.room);
+        }
+        if let Some(intake) = &mut self.intake {
+            intake.adjust(&mut self.machine, now);
         }
         if self.machine.unsent_bytes() > 0 {
             self.next_look.get_or_insert(now + LOOK);
@@ -185,6 +199,14 @@ where
             Next::Write => (false, None),
         };
         Ok(can_read || self.machine.can_fill() || self.is_timer_due(context, now, pause))
+    }
+
+    /// Refuses the newest streams that have not begun, until the others have memory.
+    fn refuse_excess_streams(&mut self, now: Instant) {
+        let Some(intake) = &mut self.intake else { return };
+        while !intake.covers_streams(&self.machine) && self.streams.refuse_newest(&mut self.machine) {
+            intake.refused_stream(&mut self.machine, now);
+        }
     }
 
     fn receive(&mut self, bytes: &[u8]) -> Result<(), End> {
@@ -225,7 +247,8 @@ where
 
     /// Makes sure that the timer wakes the task in time. Returns true if that time has come.
     fn is_timer_due(&mut self, context: &mut Context<'_>, now: Instant, pause: Option<Instant>) -> bool {
-        let times = [self.machine.deadline().map(Instant::from), self.next_look, pause];
+        let intake = self.intake.as_ref().and_then(Intake::deadline);
+        let times = [self.machine.deadline().map(Instant::from), self.next_look, pause, intake];
         let Some(due) = times.into_iter().flatten().min() else { return false };
         // Each read moves the time of the next ping. An early wake-up costs less than moving the timer each time.
         if due < self.timer.deadline() || self.timer.deadline() <= now {

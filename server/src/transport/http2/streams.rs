@@ -16,11 +16,14 @@ use super::{
 use crate::transport::{
     body::Body,
     reply::{Reply, Unprocessed},
-    taking::with_report,
+    room::{FREE_BYTES, Room},
+    taking::{IDLE_HOLD_TIMEOUT, patience, with_report},
     upload::{Feed, Upload},
 };
-use bytes::{Bytes, BytesMut};
-use cairn_http2::{Block, Code, Connection, Event, Head, Patience, StreamId, StreamMap, Then};
+use bytes::Bytes;
+use cairn_http2::{
+    Block, Code, Connection, Event, Head, Patience, StreamId, StreamMap, Then, limits::THROTTLED_WINDOW_BYTES,
+};
 use http_body::{Body as _, Frame};
 use std::{
     collections::VecDeque,
@@ -51,6 +54,8 @@ pub struct Streams<H, F> {
     due: VecDeque<StreamId>,
     paused: VecDeque<StreamId>,
     places: Vec<Place<F>>,
+    /// A larger body keeps its part of the connection's window until its reader has memory for it.
+    whole_bytes_max: usize,
 }
 
 struct Stream<F> {
@@ -62,22 +67,23 @@ struct Stream<F> {
 }
 
 enum Stage<F> {
-    Arriving { head: Head, body: BytesMut, is_whole: bool },
+    Arriving { head: Head, body: Vec<u8>, is_whole: bool },
     Answering(Place<F>),
     Sending { body: Body, is_blocked: bool },
     Done,
 }
 
 impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
-    pub fn new(handler: H) -> Streams<H, F> {
+    pub fn new(handler: H, has_budget: bool) -> Streams<H, F> {
+        let whole_bytes_max = if has_budget { THROTTLED_WINDOW_BYTES } else { usize::MAX };
         let (streams, ready, due, paused, places) = Default::default();
-        Streams { handler, streams, ready, due, paused, places }
+        Streams { handler, streams, ready, due, paused, places, whole_bytes_max }
     }
 
     pub fn on(&mut self, id: StreamId, event: Event<'_>) {
         match event {
             Event::Head(head) => {
-                let stage = Stage::Arriving { head, body: BytesMut::new(), is_whole: false };
+                let stage = Stage::Arriving { head, body: Vec::new(), is_whole: false };
                 let bell = self.ready.bell(id);
                 self.streams.insert(id, Stream { id, stage, bell, feed: None, patience: Patience::Endless });
                 self.due.push_back(id);
@@ -122,11 +128,28 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
         self.resume(machine);
     }
 
+    /// Refuses the newest stream that has not begun, so that its client may send it again. Returns false if there is
+    /// none.
+    pub fn refuse_newest(&mut self, machine: &mut Connection) -> bool {
+        let has_not_begun =
+            |id| matches!(self.streams.get(id), Some(Stream { stage: Stage::Arriving { .. }, .. }));
+        let Some(id) = self.due.iter().rposition(has_not_begun).and_then(|at| self.due.remove(at)) else {
+            return false;
+        };
+        machine.reset(id, Code::RefusedStream);
+        self.remove(id);
+        true
+    }
+
     /// Ends the streams whose client has not read them for too long.
-    pub fn end_unread(&mut self, machine: &mut Connection, patience: Duration) {
-        machine.abandon(patience, &mut |id, event| self.on(id, event));
-        if !self.paused.is_empty() {
-            machine.shed(PAUSE_PATIENCE, UNSENT_BYTES_MAX / 2, &mut |id, event| self.on(id, event));
+    pub fn end_unread(&mut self, machine: &mut Connection, room: &Room) {
+        machine.abandon(patience(room), &mut |id, event| self.on(id, event));
+        if !self.paused.is_empty() || room.is_congested() {
+            let bytes = machine.unsent_bytes().min(UNSENT_BYTES_MAX) / 2;
+            machine.shed(PAUSE_PATIENCE, bytes, &mut |id, event| self.on(id, event));
+        }
+        if room.is_wanted() {
+            machine.evict(IDLE_HOLD_TIMEOUT, FREE_BYTES, &mut |id, event| self.on(id, event));
         }
         self.resume(machine);
     }
@@ -153,16 +176,17 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
         }
         let waker = stream.bell.listen();
         let context = &mut Context::from_waker(&waker);
-        if let Some(feed) = &stream.feed {
-            machine.release(id, feed.taken());
-        }
+        stream.update_window(machine);
         if let Stage::Arriving { head, body, is_whole } = &mut stream.stage {
-            let upload = if *is_whole {
+            let body = std::mem::take(body);
+            let upload = if *is_whole && body.len() <= self.whole_bytes_max {
                 machine.release(id, body.len());
-                std::mem::take(body).freeze().into()
+                Bytes::from(body).into()
             } else {
-                let (upload, feed) =
-                    Upload::arriving(std::mem::take(body), head.content_length, waker.clone());
+                let (upload, feed) = Upload::arriving(body, head.content_length, waker.clone());
+                if *is_whole {
+                    feed.complete();
+                }
                 stream.feed = Some(feed);
                 upload
             };
@@ -197,6 +221,14 @@ impl<F: Future<Output = Reply>> Stream<F> {
                 self.bell.wake_by_ref();
             }
             _ => unreachable!("the machine reports the events of a stream in their order"),
+        }
+    }
+
+    /// Tells the machine how much the reader of the request has taken, and how much it has memory for.
+    fn update_window(&self, machine: &mut Connection) {
+        if let Some((taken, wanted)) = self.feed.as_ref().and_then(Feed::progress) {
+            machine.release(self.id, taken);
+            machine.allow(self.id, wanted);
         }
     }
 

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The metrics of the memory budget and of admission.
+//!
+//! Owns      their names.
+//! Holds     no label names a client, so their number is fixed.
+//! Never     counts anything itself.
+
+use super::text::Text;
+use crate::{
+    member::AdmissionFigures,
+    memory::{Budget, Pool, PoolStats},
+};
+
+type PoolFamily = (&'static str, &'static str, &'static str, fn(&PoolStats) -> u64);
+
+#[rustfmt::skip]
+const POOL_FAMILIES: [PoolFamily; 5] = [
+    ("cairn_memory_pool_bytes", "gauge", "Size of each pool of the memory budget.", |pool| pool.size_bytes as u64),
+    ("cairn_memory_reserved_bytes", "gauge", "Bytes that clients hold of each pool.", |pool| pool.used_bytes as u64),
+    ("cairn_memory_waiting", "gauge", "Requests and responses that wait for memory.", |pool| pool.waiting as u64),
+    ("cairn_memory_waits_total", "counter", "Requests and responses that had to wait for memory.", |pool| pool.waits),
+    ("cairn_memory_refusals_total", "counter", "Streams and watchers refused for lack of memory.", |pool| pool.refusals),
+];
+
+/// Returns the text of these metrics. A proxy has no admission.
+pub(crate) fn render_clients(budget: &Budget, admission: Option<AdmissionFigures>) -> String {
+    let mut text = Text::default();
+    text.gauge("cairn_memory_budget_bytes", "The memory for all clients together.", budget.bytes());
+    for (name, kind, help, value) in POOL_FAMILIES {
+        text.family(name, kind, help);
+        for pool in Pool::ALL {
+            text.sample(name, &[("pool", pool.name())], value(&budget.stats(pool)));
+        }
+    }
+    if let Some(AdmissionFigures { stats, waits, waited_seconds }) = admission {
+        text.gauge("cairn_admission_waiting", "Writes that wait for their turn.", stats.queued_writes);
+        text.counter("cairn_admission_waits_total", "Writes that had to wait for their turn.", waits);
+        text.counter("cairn_admission_wait_seconds_total", "The time that they waited.", waited_seconds);
+        text.gauge(
+            "cairn_admission_window_bytes",
+            "The bound on writes in front of apply.",
+            stats.window_bytes,
+        );
+        text.gauge(
+            "cairn_admission_paced",
+            "1 while checkpoints slow heavy writers down.",
+            u8::from(stats.is_paced),
+        );
+    }
+    text.into_string()
+}

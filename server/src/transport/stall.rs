@@ -1,0 +1,83 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Ends requests whose clients stop sending in the middle.
+//!
+//! Owns      how long a request may make no progress.
+//! Holds     a slow client that keeps sending is left alone, and a trickle does not count as sending.
+//! Never     reads a request.
+
+use super::taking::LOOK;
+use crate::memory::{Pool, Reservation};
+use cairn_http2::limits::PROGRESS_BYTES;
+use std::{
+    future::Future as _,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+use tokio::time::{Instant, Sleep, sleep};
+use tonic::Status;
+
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same for a request that holds memory for which another client waits.
+const CONTENDED_STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct StallTimer {
+    /// When the request last made progress, and how many bytes it had then.
+    progress: (Instant, usize),
+    next_check: Option<Pin<Box<Sleep>>>,
+}
+
+impl StallTimer {
+    pub fn start() -> StallTimer {
+        StallTimer { progress: (Instant::now(), 0), next_check: None }
+    }
+
+    /// Ready with the error for the client once its time is over. `received` is the size of the request so far.
+    pub fn poll_expired(
+        &mut self,
+        context: &mut Context<'_>,
+        received: usize,
+        reservation: Option<&Reservation>,
+    ) -> Poll<Status> {
+        if received >= self.progress.1 + PROGRESS_BYTES as usize {
+            self.progress = (Instant::now(), received);
+        }
+        loop {
+            ready!(self.next_check.get_or_insert_with(|| Box::pin(sleep(LOOK))).as_mut().poll(context));
+            self.next_check = None;
+            let is_wanted = reservation.is_some_and(|held| held.account().is_contended(Pool::Requests));
+            if self.progress.0.elapsed() >= if is_wanted { CONTENDED_STALL_TIMEOUT } else { STALL_TIMEOUT } {
+                return Poll::Ready(Status::deadline_exceeded("the body of the request did not end in time"));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::{Account, Budget};
+    use futures_util::FutureExt as _;
+    use std::future::poll_fn;
+
+    /// Returns the seconds until a request expires that grows by `rate` bytes a second, or 600.
+    async fn lifetime_s(rate: usize, reservation: &Reservation) -> u64 {
+        let (mut timer, start) = (StallTimer::start(), Instant::now());
+        let received = || rate * start.elapsed().as_secs() as usize;
+        let expired = poll_fn(|context| timer.poll_expired(context, received(), Some(reservation)));
+        drop(tokio::time::timeout(Duration::from_secs(600), expired).await);
+        start.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_stalls_or_trickles_ends_and_sooner_if_others_wait() {
+        let budget = Budget::new(64 << 20);
+        let held = Account::new(&budget, "a").charge(Pool::Requests, 64 << 20);
+        assert_eq!([lifetime_s(0, &held).await, lifetime_s(10, &held).await], [60, 60]);
+        assert_eq!(lifetime_s(1000, &held).await, 600, "a slow link is no fault");
+        let other = Account::new(&budget, "b");
+        let mut waiting = Box::pin(other.reserve(Pool::Requests, 1 << 20));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert_eq!(lifetime_s(0, &held).await, 5);
+    }
+}
