@@ -367,3 +367,54 @@ fn a_client_may_cancel_any_number_of_watches_or_late_calls_at_once() {
         assert_eq!(client.now, begin, "nothing was slowed down");
     }
 }
+
+/// Returns a client whose streams 1 and 3 have each sent half of the connection's least window.
+fn with_clogged_window() -> Client {
+    let now = Instant::now();
+    let server = Connection::with_window(USUAL, None, now, 0);
+    let mut client = Client { server, now, seen: Vec::new() };
+    client.say(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &frame(SETTINGS, ACK, 0, &[])].concat());
+    for id in [1, 3] {
+        client.say(&[request(id, 0, &[GRPC]), frame(DATA, 0, id, &[0; 16_383]).repeat(2)].concat());
+    }
+    assert_eq!(client.numbers(WINDOW_UPDATE), []);
+    client
+}
+
+#[test]
+fn a_throttle_frees_the_window_once_the_client_has_confirmed_it_and_only_for_allowed_streams() {
+    let mut client = with_clogged_window();
+    client.server.release(3, 2 * 16_383);
+    client.server.allow(3, 100_000);
+    client.read();
+    client.server.announce_streams_max(10);
+    client.server.set_throttled(true);
+    client.say(&frame(SETTINGS, ACK, 0, &[]));
+    assert_eq!(client.numbers(WINDOW_UPDATE), [], "that confirmed the earlier setting");
+    client.say(&frame(SETTINGS, ACK, 0, &[]));
+    let mut updates = client.numbers(WINDOW_UPDATE);
+    updates.sort_unstable();
+    assert_eq!(updates, [(0, 2 * 16_383), (3, 100_000 + 2 * 16_383 - THROTTLED_WINDOW_BYTES as u32)]);
+
+    client.say(&[request(5, 0, &[GRPC]), frame(DATA, 0, 5, &[0; THROTTLED_WINDOW_BYTES])].concat());
+    client.say(&[1, 3, 5].map(|id| frame(DATA, 0, id, &[0])).concat());
+    let flow_control = Code::FlowControl as u32;
+    assert_eq!(client.numbers(RST_STREAM), [(1, flow_control), (5, flow_control)]);
+    client.server.set_throttled(false);
+    client.say(&[request(7, 0, &[GRPC]), frame(DATA, 0, 7, &[0; FRAME_BYTES_MAX])].concat());
+    assert_eq!(client.numbers(RST_STREAM), []);
+}
+
+#[test]
+fn a_window_grows_at_once_and_shrinks_only_as_the_client_uses_it() {
+    let mut client = with_clogged_window();
+    client.server.resize_window(1 << 20);
+    assert_eq!(client.numbers(WINDOW_UPDATE), [(0, (1 << 20) - FIRST_WINDOW_BYTES as u32)]);
+    client.server.resize_window(FIRST_WINDOW_BYTES);
+    assert_eq!(client.server.promised_bytes(), 1 << 20);
+    client.server.release(1, 2 * 16_383);
+    assert_eq!(
+        (client.numbers(WINDOW_UPDATE), client.server.promised_bytes()),
+        (vec![], (1 << 20) - 2 * 16_383)
+    );
+}

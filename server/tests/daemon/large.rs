@@ -39,8 +39,9 @@ fn a_pair_may_be_as_large_as_a_request_whatever_of_it_is_the_key() {
     run(async {
         for (limit, flags) in [(1_572_864, &[][..]), (16 << 20, &["--max-request-bytes=16777216"][..])] {
             let daemon = Daemon::start(flags);
-            let mut kv = daemon.kv().await;
+            // On a busy machine this takes longer than a connection may stay without its preface.
             let pairs = [0, 2, 1].map(|of| pair(limit - ENVELOPE_BYTES, of));
+            let mut kv = daemon.kv().await;
             for (key, value) in &pairs {
                 let put = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
                 kv.put(put.clone()).await.expect("a request within the limit");

@@ -4,6 +4,7 @@
 mod auth;
 mod beside;
 mod bootstrap;
+mod budget;
 mod certs;
 mod cluster;
 mod crowd;

@@ -37,6 +37,8 @@ const EXPRESS_RATE: u64 = 4 << 20;
 /// The main lane then has the rate that would fill the overlay's headroom in this time, and at least the least rate.
 const HEADROOM_LASTS_MS: u64 = 500;
 const MAIN_RATE_MIN: u64 = 1 << 20;
+/// A client is alone once no other has written for this long, through any member.
+const ALONE_AFTER_US: u64 = 2_000_000;
 /// While checkpoints are behind, the owner calls [`Scheduler::set_headroom`] this often.
 pub const PACE_INTERVAL_MS: u64 = 2;
 
@@ -78,6 +80,9 @@ pub struct Scheduler<T> {
     express_bytes: u64,
     queued_bytes: u64,
     pace: Option<Pace>,
+    /// The client whose write was applied last, and until when that client is not alone.
+    last_client: ClientId,
+    shared_until_us: u64,
 }
 
 struct Pace {
@@ -87,8 +92,18 @@ struct Pace {
 
 impl<T> Default for Scheduler<T> {
     fn default() -> Scheduler<T> {
-        let (queue, loads, window) = Default::default();
-        Scheduler { queue, loads, window, main_bytes: 0, express_bytes: 0, queued_bytes: 0, pace: None }
+        let (queue, loads, window, last_client) = Default::default();
+        Scheduler {
+            queue,
+            loads,
+            window,
+            last_client,
+            shared_until_us: 0,
+            main_bytes: 0,
+            express_bytes: 0,
+            queued_bytes: 0,
+            pace: None,
+        }
     }
 }
 
@@ -144,11 +159,17 @@ impl<T> Scheduler<T> {
         permits: impl IntoIterator<Item = Permit>,
     ) {
         self.window.count_applied(bytes + entries as u64 * ENTRY_COST);
+        let mut of_last_client = 0;
         for permit in permits {
+            of_last_client +=
+                usize::from(std::mem::replace(&mut self.last_client, permit.client) == permit.client);
             self.window.measure(now_us, permit.sample, permit.cost);
             self.release(permit);
         }
-        self.window.adjust(now_us);
+        if of_last_client < entries {
+            self.shared_until_us = now_us + ALONE_AFTER_US;
+        }
+        self.window.adjust(now_us, now_us < self.shared_until_us);
     }
 
     /// Takes back the permit of a write that was not applied.

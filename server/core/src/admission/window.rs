@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How many bytes of writes may be between admission and apply.
 //!
-//! The base is the time that a write takes without a backlog. The window grows while writes take less than twice the
-//! base and [`BACKLOG_US`], and shrinks while they take more. Twice, because a write that just misses a sync waits for
-//! two. So a slow disk or a long link gets a large window, and a slow apply a small one.
+//! The base is the time that a write takes without a backlog. The window grows while writes take less than a target
+//! that follows from the base, and shrinks while they take more. So a slow disk or a long link gets a large window, and
+//! a slow apply a small one.
 //!
 //! Owns      the size of the window, and the base.
 //! Holds     the base comes only from writes that met little backlog, of this member or of any other. If there were
@@ -13,8 +13,11 @@
 /// The least window, and the largest.
 const BYTES_MIN: u64 = 256 << 10;
 const BYTES_MAX: u64 = 64 << 20;
-/// A write may wait this long behind others.
-const BACKLOG_US: u64 = 4_000;
+/// The target is a multiple of the base, and a further time. A write that just misses a sync waits for two, and with
+/// three the next batch is synced while one is applied.
+const SHARED_TARGET: (u64, u64) = (3, 4_000);
+/// The same for a client that is alone. It keeps every stage busy, and a newcomer waits this long once.
+const ALONE_TARGET: (u64, u64) = (5, 50_000);
 /// A write measures the base if no more than this was applied before it, since its admission.
 const LITTLE_BACKLOG_BYTES: u64 = 4 * BYTES_MIN;
 /// The base is the least time of the last two periods. A period also needs this many batches with such writes.
@@ -102,7 +105,7 @@ impl Window {
     }
 
     /// Ends a batch.
-    pub fn adjust(&mut self, now_us: u64) {
+    pub fn adjust(&mut self, now_us: u64, is_shared: bool) {
         let was_probing = self.is_probing;
         self.update_base(now_us);
         let Some(newest_us) = self.newest_us.take().filter(|newest_us| *newest_us >= self.round_us) else {
@@ -113,7 +116,8 @@ impl Window {
         let Some(base_us) = least(self.period.base_us, self.earlier_base_us).filter(|_| !was_probing) else {
             return;
         };
-        let target_us = 2 * base_us + BACKLOG_US;
+        let (times, further_us) = if is_shared { SHARED_TARGET } else { ALONE_TARGET };
+        let target_us = times * base_us + further_us;
         if took_us > target_us {
             self.bytes = (self.bytes * target_us / took_us).max(self.bytes / 2).max(BYTES_MIN);
         } else if was_full {

@@ -194,8 +194,14 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
             place.set(Some((self.handler)(head, upload)));
             stream.stage = Stage::Answering(place);
         }
-        ready!(stream.poll_answer(machine, context, &mut self.places));
-        stream.poll_send(machine, context)
+        if stream.poll_answer(machine, context, &mut self.places).is_ready()
+            && stream.poll_send(machine, context).is_ready()
+        {
+            return Poll::Ready(());
+        }
+        // Otherwise the window would look clogged until the next turn.
+        stream.update_window(machine);
+        Poll::Pending
     }
 
     fn remove(&mut self, id: StreamId) {

@@ -5,6 +5,7 @@ use super::{
     streams::{PAUSE_PATIENCE, UNSENT_BYTES_MAX},
     *,
 };
+use crate::memory::{Account, Budget, Pool};
 use crate::transport::{body::Body, reply::one_message, taking::PATIENCE};
 use bytes::Bytes;
 use cairn_http2::{
@@ -44,11 +45,15 @@ struct Client {
 
 impl Client {
     async fn of(handler: fn(&Head, Upload) -> BoxFuture<'static, Reply>) -> Client {
+        Client::in_room(Room::default(), handler).await
+    }
+
+    async fn in_room(room: Room, handler: fn(&Head, Upload) -> BoxFuture<'static, Reply>) -> Client {
         let ((socket, reader), (writer, writes)) = (tokio::io::duplex(1 << 20), mpsc::unbounded_channel());
         tokio::spawn(async move {
             let settings = Settings { streams_max: 1_000, pings: Pings::Counted(1), keep_alive: None };
             let (server, socket) = (
-                Server { settings, debts: None, room: Arc::default() },
+                Server { settings, debts: None, room: Arc::new(room) },
                 tokio::io::join(reader, Writes(writer)),
             );
             server.serve(socket, PREFACE, &Traffic::default(), handler, Box::pin(pending())).await
@@ -166,5 +171,44 @@ async fn a_large_answer_that_nobody_reads_is_reset_after_a_minute() {
     sleep(PATIENCE - LOOK).await;
     assert_eq!(client.exchange(RST_STREAM).await, [0; 0]);
     sleep(2 * LOOK).await;
+    assert_eq!(client.exchange(RST_STREAM).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_beyond_the_share_are_refused_before_they_begin_and_the_client_hears_of_the_limit() {
+    static BEGUN: AtomicUsize = AtomicUsize::new(0);
+    let budget = Budget::with_pool_size(Pool::Streams, 1200 * STREAM_BYTES);
+    let handler = |_: &Head, _| {
+        BEGUN.fetch_add(1, Relaxed);
+        pending().boxed()
+    };
+    let mut client = Client::in_room(Room::new(Account::new(&budget, "a")), handler).await;
+    client.requests(500, END_STREAM);
+    assert_eq!(client.exchange(SETTINGS).await.iter().sum::<usize>(), 1);
+    assert_eq!((BEGUN.load(Relaxed), budget.stats(Pool::Streams).refusals), (464, 36));
+    (1..1000).step_by(2).for_each(|id| client.frame(RST_STREAM, 0, id, &[0; 4]));
+    client.exchange(SETTINGS).await;
+    sleep(LOOK).await;
+    assert_eq!(client.exchange(SETTINGS).await, [1], "the limit ends");
+    assert_eq!(budget.used(Pool::Streams), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_watch_ends_only_when_another_client_waits_for_its_memory() {
+    let budget = Budget::new(64 << 20);
+    let mut client = Client::in_room(Room::new(Account::new(&budget, "a")), |_, _| {
+        let responses = stream::repeat_with(|| {
+            Ok::<_, tonic::Status>(http_body::Frame::data(Bytes::from(vec![0; 1 << 20])))
+        });
+        ready(Reply::Messages(Body::from(tonic::body::Body::new(StreamBody::new(responses))).pausable()))
+            .boxed()
+    })
+    .await;
+    client.requests(1, END_STREAM);
+    client.exchange(DATA).await;
+    sleep(2 * PATIENCE).await;
+    assert_eq!(client.exchange(RST_STREAM).await, [0; 0]);
+    let _all = Account::new(&budget, "b").charge(Pool::Responses, 64 << 20);
+    drop(timeout(2 * LOOK, Account::new(&budget, "c").reserve(Pool::Responses, 1 << 20)).await);
     assert_eq!(client.exchange(RST_STREAM).await, [1]);
 }
