@@ -21,6 +21,7 @@ use crate::hist;
 use crate::index::{Trees, Writing, cell_of, record_at, small_scan};
 use crate::kv::{KvRef, Stored};
 use crate::meta::Meta;
+use crate::meters::{Meters, Usage};
 use crate::ops::{DeleteOp, KeyRange, PutOp, RangeOp};
 use crate::outcome::{
     Change, Changes, Deferred, DeleteDone, Event, EventKind, OpError, PutDone, Revision, RevisionEvents,
@@ -49,6 +50,7 @@ pub struct Batch<'s> {
     looked: StdCell<u64>,
     compactions: Vec<Compaction>,
     failed: Option<Error>,
+    pub(crate) meters: Meters,
 }
 
 impl<'s> Batch<'s> {
@@ -70,6 +72,7 @@ impl<'s> Batch<'s> {
             looked: StdCell::default(),
             compactions: Vec::new(),
             failed: None,
+            meters: Meters::default(),
         })
     }
 
@@ -437,7 +440,7 @@ impl<'s> Batch<'s> {
         self.events.push(event);
     }
 
-    /// Writes the key's index cell, and updates the count of live bytes.
+    /// Writes the key's index cell, and updates the count of live bytes and the meters.
     fn set_cell(
         &mut self,
         key: &[u8],
@@ -452,6 +455,9 @@ impl<'s> Batch<'s> {
         self.txn.put(&IDX, key, cell.into(), delta);
         let bytes = |life: Option<Life>| life.map_or(0, |life| (life.size + REVISION_BYTES) as i64);
         self.meta.live_bytes += bytes(life) - bytes(was);
+        if !self.meters.is_empty() {
+            self.meters.record(key, Usage::of(key, at.main, life) - Usage::of_cell(key, before));
+        }
         Ok(())
     }
 

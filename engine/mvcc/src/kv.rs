@@ -90,6 +90,14 @@ impl<'a> KvRef<'a> {
         bytes(self.key) + bytes(self.value) + numbers
     }
 
+    /// Returns the length of the value that gives this pair, which has none, a record of `record_bytes`.
+    pub(crate) fn value_len_in_record_of(self, record_bytes: u64) -> usize {
+        // The record's first byte and the value's tag leave the value and its length.
+        let rest = (record_bytes as usize).saturating_sub(self.encoded_len() + 2);
+        let mut candidates = (1..=varint::len(rest as u64)).map(|head| rest.saturating_sub(head));
+        candidates.find(|len| len + varint::len(*len as u64) == rest).unwrap_or(0)
+    }
+
     /// Returns the pair without the value. Includes the lease only if `with_lease` is set.
     #[inline]
     pub(crate) fn without_value(self, with_lease: bool) -> KvRef<'a> {

@@ -24,6 +24,8 @@ mod keyset;
 mod kv;
 mod load;
 mod meta;
+mod metering;
+mod meters;
 mod mirror;
 #[cfg(feature = "mutants")]
 pub mod mutants;
@@ -54,6 +56,7 @@ pub use inspect::{ContentCheck, InspectedStore};
 pub use keyset::KeySet;
 pub use kv::KvRef;
 pub use load::{LoadError, Loader};
+pub use meters::{AdmitExcess, Excess, Meter, Meters, Usage};
 pub use ops::{
     Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, Op, PutOp, RangeEnd, RangeOp, SortOrder,
     SortTarget, TxnOp,

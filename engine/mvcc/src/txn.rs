@@ -6,7 +6,8 @@
 //! Holds     1. a transaction that fails a check has written nothing. After the checks only an engine error can stop
 //!              it;
 //!           2. a transaction looks at each key at most three times, and once more for each put of it, no matter how
-//!              many operations it has.
+//!              many operations it has. Meters add one look for each put under their prefixes, and a walk over
+//!              deleted keys that the size of the puts bounds.
 //! Never     checks or runs a branch that was not chosen.
 
 use cairn_engine::Result;
@@ -15,6 +16,7 @@ use crate::batch::{Batch, NEWEST, lease_is_granted};
 use crate::compares::first_failures;
 use crate::index::{Trees, find};
 use crate::keyset::KeySet;
+use crate::meters::AdmitExcess;
 use crate::mutants::planted;
 use crate::ops::{Compare, Op, PutOp, TxnOp};
 use crate::outcome::{OpDone, OpError, Revision, TxnDone};
@@ -129,11 +131,29 @@ impl Batch<'_> {
     /// The error of the first operation in the chosen branches that fails its check: [`OpError::FutureRevision`] or
     /// [`OpError::Compacted`] for a range, [`OpError::KeyNotFound`] or [`OpError::LeaseNotFound`] for a put.
     pub fn txn(&mut self, op: &TxnOp, leases: &dyn Fn(i64) -> bool) -> Result<TxnDone, OpError> {
+        let done = self.txn_metered(op, leases, &mut |_| true)?;
+        Ok(done.expect("every excess is admitted"))
+    }
+
+    /// Like [`Batch::txn`], but asks `admit` first if the chosen branches together exceed a meter. Returns `None` if
+    /// that refuses them.
+    ///
+    /// # Errors
+    /// As [`Batch::txn`].
+    pub fn txn_metered(
+        &mut self,
+        op: &TxnOp,
+        leases: &dyn Fn(i64) -> bool,
+        admit: AdmitExcess<'_>,
+    ) -> Result<Option<TxnDone>, OpError> {
         let done = self.keeping_failure(|batch| {
             let path = choose(&batch.trees(), op, NEWEST)?;
             batch.end_compares(path.compared());
             batch.check(&path, &mut Checks { leases, deleted: KeySet::default() })?;
-            batch.run(&path, &mut KeySet::default())
+            if !batch.admits(&path, admit)? {
+                return Ok(None);
+            }
+            batch.run(&path, &mut KeySet::default()).map(Some)
         });
         self.end_request();
         done
