@@ -178,9 +178,17 @@ pub const ALL: &[Method] = &[
 pub const MIRROR: Method =
     row("/cairnpb.Mirror/Step", Unary, "StepRequest", "Standing", "", Route::Raft, Permission::Root);
 
+/// The RPC that sets or removes a limit. etcd does not have it. `cairn_core::limits` defines its messages.
+pub const CHANGE_LIMIT: Method =
+    row("/cairnpb.Limits/Change", Unary, "ChangeRequest", "LimitList", "", Route::Raft, Permission::Root);
+
+/// The RPC that lists the limits with their usage. etcd does not have it.
+pub const LIST_LIMITS: Method =
+    row("/cairnpb.Limits/List", Unary, "ListRequest", "LimitList", "", Route::ReadIndex, Permission::Root);
+
 /// Returns the RPCs that a member serves to clients: [`ALL`], and then Cairn's own.
 pub fn served() -> impl Iterator<Item = &'static Method> {
-    ALL.iter().chain([&MIRROR])
+    ALL.iter().chain([&MIRROR, &CHANGE_LIMIT, &LIST_LIMITS])
 }
 
 /// Returns the method for the path of a call. `None` if it does not exist.

@@ -20,6 +20,7 @@ pub mod founders;
 pub mod ids;
 pub mod leaders;
 pub mod lessor;
+pub mod limits;
 pub mod looks;
 #[cfg(not(feature = "mutants"))]
 mod marks;

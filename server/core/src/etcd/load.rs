@@ -2,7 +2,7 @@
 //! Loads an etcd database into a new store.
 //!
 //! Owns      the order in which buckets are read, and which records still count after an interrupted compaction.
-//! Holds     1. revisions, versions, leases, users, roles, alarms and the cluster's version are those of the
+//! Holds     1. revisions, versions, leases, users, roles, limits, alarms and the cluster's version are those of the
 //!              database;
 //!           2. an unreadable record ends the load with an error that names its place;
 //!           3. memory is bounded by one transaction. After an interrupted compaction, it also holds the keys that
@@ -11,13 +11,17 @@
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
-    CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE, MEMBERS, META, MemberRecord, SCHEDULED_COMPACTION,
-    STORAGE_VERSION, revision_key, revision_of, save::LeaseRecord,
+    CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE, LIMITS, MEMBERS, META, MemberRecord,
+    SCHEDULED_COMPACTION, STORAGE_VERSION, revision_key, revision_of, save::LeaseRecord,
 };
 use crate::{
     Version,
     auth::records,
     lessor::StoredLease,
+    limits::{
+        LIMITS_MAX, Limit,
+        records::{MARK, Record, key_of},
+    },
     mirror::{self, Users},
     state::{alarms::Alarms, cluster_version_entry, lease_entry},
 };
@@ -241,6 +245,7 @@ impl<R: ReadAt> Source<R> {
         })?;
         load.small(SmallTree::Alarm, &mut alarms)?;
         self.load_users(load)?;
+        self.load_limits(load)?;
         let version = self.value(CLUSTER, CLUSTER_VERSION)?;
         if let Some(version) = version.and_then(|text| Version::parse(&String::from_utf8_lossy(&text))) {
             if version > Version::OWN {
@@ -256,6 +261,25 @@ impl<R: ReadAt> Source<R> {
         (load.loaded.users, load.loaded.roles) = (users.len() as u64, roles.len() as u64);
         let pairs = records::all(enabled, revision, &users, &roles).into_iter();
         load.small(SmallTree::Auth, &mut pairs.map(|(key, value)| (key.into(), value)).collect())
+    }
+
+    /// Loads the limits of a database that Cairn wrote. Their keys are counted later.
+    fn load_limits(&self, load: &mut Load<'_>) -> Result<()> {
+        let mut pairs = Vec::new();
+        self.records::<LoadError>(LIMITS, |key, value| {
+            let record = Record::checked(decode::<Limit>(LIMITS, key, value)?);
+            let record = record.map_err(|_| bad(LIMITS, key, "it is no valid limit"))?;
+            if pairs.len() == LIMITS_MAX {
+                return Err(bad(LIMITS, key, "there are too many limits"));
+            }
+            pairs.push((key_of(&record.limit.subject), record.encode_to_vec().into()));
+            Ok(())
+        })?;
+        if pairs.is_empty() {
+            return Ok(());
+        }
+        load.small(SmallTree::Auth, &mut vec![(MARK.to_vec(), Bytes::new())])?;
+        load.small(SmallTree::Meta, &mut pairs)
     }
 
     /// Returns all users and roles.

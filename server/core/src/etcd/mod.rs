@@ -31,6 +31,8 @@ const AUTH_USERS: &[u8] = b"authUsers";
 const CLUSTER: &[u8] = b"cluster";
 const KEY: &[u8] = b"key";
 const LEASE: &[u8] = b"lease";
+/// Only Cairn writes this bucket, and only for a store that has limits.
+const LIMITS: &[u8] = b"cairnLimits";
 const MEMBERS: &[u8] = b"members";
 const MEMBERS_REMOVED: &[u8] = b"members_removed";
 const META: &[u8] = b"meta";

@@ -9,7 +9,7 @@
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION, CONF_STATE,
-    CONSISTENT_INDEX, ConfState, DOWNGRADE, Downgrade, FINISHED_COMPACTION, KEY, LEASE, MEMBERS,
+    CONSISTENT_INDEX, ConfState, DOWNGRADE, Downgrade, FINISHED_COMPACTION, KEY, LEASE, LIMITS, MEMBERS,
     MEMBERS_REMOVED, META, MemberRecord, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM, TOMBSTONE,
     revision_key,
 };
@@ -17,7 +17,8 @@ use crate::{
     Version,
     auth::Auth,
     lessor::StoredLease,
-    state::{ClusterView, Fatal, members, stored_auth, stored_lease},
+    limits::{Limit, records::key_of},
+    state::{ClusterView, Fatal, members, stored_auth, stored_lease, stored_limits},
 };
 use cairn_bbolt::{Layout, Pairs, WriteError};
 use cairn_mvcc::{Change, InspectedStore, KvRef, OpError, Revision, SmallTree};
@@ -93,7 +94,8 @@ impl Image {
         let Moment { stored, mut leases, auth } = moment;
         leases.sort_unstable_by_key(|lease| lease.id.to_be_bytes());
         let cluster = ClusterView::restore(|tree| stored.small_scan(tree))?;
-        let content = Content { stored, cluster, leases, auth, version, wanted };
+        let limits = stored_limits(&stored.small_scan(SmallTree::Meta)?)?;
+        let content = Content { stored, cluster, limits, leases, auth, version, wanted };
         let layout = Layout::of(|pairs| content.fill(pairs))?;
         Ok(Image { content, layout })
     }
@@ -115,6 +117,7 @@ impl Image {
 struct Content {
     stored: InspectedStore,
     cluster: ClusterView,
+    limits: Vec<Limit>,
     leases: Vec<StoredLease>,
     auth: Arc<Auth>,
     version: Version,
@@ -125,6 +128,7 @@ impl Content {
     fn fill(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
         self.alarms(pairs)?;
         self.users(pairs)?;
+        self.limits(pairs)?;
         self.cluster(pairs)?;
         self.history(pairs)?;
         self.leases(pairs)?;
@@ -154,6 +158,17 @@ impl Content {
         pairs.bucket(AUTH_USERS)?;
         for user in self.auth.users() {
             pairs.pair(&user.name, &user.encode_to_vec())?;
+        }
+        Ok(())
+    }
+
+    /// Writes the limits without their usage: etcd ignores the bucket, and may change the keys.
+    fn limits(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+        if !self.limits.is_empty() {
+            pairs.bucket(LIMITS)?;
+        }
+        for limit in &self.limits {
+            pairs.pair(&key_of(&limit.subject), &limit.encode_to_vec())?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::{
     conf::ConfChange,
     log::{EntryKind, LogEntry, from_raft, to_raft},
 };
-use crate::Command;
+use crate::{Command, limits::entry::LimitEntry};
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::{self, MessageType};
@@ -337,7 +337,12 @@ fn propose(m: &PeerMessage) -> Result<(), &'static str> {
         must(entry.index == 0 && entry.term == 0, "a proposal that knows its place")?;
         match entry.log_kind() {
             Some(EntryKind::Normal) => {
-                must(Command::decode(entry.data.clone()).is_ok(), "a proposal that is not a request")?;
+                let is_request = if LimitEntry::is_in(&entry.data) {
+                    LimitEntry::decode_by(&entry.data).is_some()
+                } else {
+                    Command::decode(entry.data.clone()).is_ok()
+                };
+                must(is_request, "a proposal that is not a request")?;
             }
             Some(EntryKind::ConfChangeV2) => {
                 let change = ConfChange::decode(&entry.data);

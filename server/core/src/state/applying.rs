@@ -7,7 +7,7 @@
 
 use super::{
     AlarmChange, Applied, CLUSTER_ID, ClusterView, Compacted, Fatal, LeaseChanges, alarms::Alarms,
-    lease_entry, members::REMOVED, mirroring,
+    lease_entry, limiting::Limits, members::REMOVED, mirroring,
 };
 use crate::{
     Command, Refusal,
@@ -47,6 +47,7 @@ pub(super) struct Applying<'a, 'b> {
     pub(super) cluster: &'a mut ClusterView,
     pub(super) auth: &'a mut Auth,
     pub(super) auth_cell: &'a AuthCell,
+    pub(super) limits: &'a mut Limits,
     pub(super) token_index_min: u64,
     /// The sender of the current request.
     pub(super) by: Option<Identity>,
@@ -60,6 +61,17 @@ pub(super) struct Applying<'a, 'b> {
 pub(super) enum Failure {
     Refused(Refusal),
     Fatal(Fatal),
+}
+
+impl Failure {
+    /// Separates the answer to a request from a failure that stops the member.
+    pub(super) fn split(done: Result<Applied, Failure>) -> Result<Result<Applied, Refusal>, Fatal> {
+        match done {
+            Ok(applied) => Ok(Ok(applied)),
+            Err(Failure::Refused(refusal)) => Ok(Err(refusal)),
+            Err(Failure::Fatal(fatal)) => Err(fatal),
+        }
+    }
 }
 
 impl From<Refusal> for Failure {
@@ -125,18 +137,14 @@ impl Applying<'_, '_> {
             Command::Auth(command) => self.change_auth(&command),
             Command::Mirror(request) => self.mirror(*request),
         };
-        match done {
-            Ok(applied) => Ok(Ok(applied)),
-            Err(Failure::Refused(refusal)) => Ok(Err(refusal)),
-            Err(Failure::Fatal(fatal)) => Err(fatal),
-        }
+        Failure::split(done)
     }
 
     fn put(&mut self, r: pb::PutRequest) -> Result<Applied, Failure> {
         let grants = self.auth.grants(self.by.as_ref());
         Judge::new(&grants, &mut next_attached(self.batch)).put(&r)?;
-        let lessor = &*self.lessor;
-        let done = self.batch.put(&convert::put_op(r), &|id| lessor.contains(id))?;
+        let (op, leases) = (convert::put_op(r), |id| self.lessor.contains(id));
+        let done = self.limits.enforce(|admit| self.batch.put_metered(&op, &leases, admit))?;
         Ok(Applied::Put { revision: done.revision, prev_kv: done.prev_kv })
     }
 
@@ -149,8 +157,8 @@ impl Applying<'_, '_> {
     fn txn(&mut self, r: pb::TxnRequest) -> Result<Applied, Failure> {
         let grants = self.auth.grants(self.by.as_ref());
         Judge::new(&grants, &mut next_attached(self.batch)).txn(&r)?;
-        let lessor = &*self.lessor;
-        let done = self.batch.txn(&convert::txn_op(r), &|id| lessor.contains(id))?;
+        let (op, leases) = (convert::txn_op(r), |id| self.lessor.contains(id));
+        let done = self.limits.enforce(|admit| self.batch.txn_metered(&op, &leases, admit))?;
         Ok(Applied::Txn(done))
     }
 

@@ -16,6 +16,7 @@ use crate::{
     Command,
     auth::{Auth, EndedTokens, command::AuthCommand, records},
     lessor::MAX_TTL_S,
+    limits::records::MARK,
     mirror::{
         Change, Leap, Leases, MISFIT, Mirror, NOT_EMPTY, OTHER_SOURCE, OUT_OF_TURN, PART_BYTES, PARTS_MAX,
         Part, Phase, Step, StepRequest, Users,
@@ -129,7 +130,7 @@ impl Applying<'_, '_> {
     fn mirror_users(&mut self, users: &Users) -> Result<(), Failure> {
         let pairs = records::all(users.enabled, users.revision, &users.users, &users.roles);
         let auth = stored_auth(pairs.clone()).map_err(|_| MISFIT)?;
-        for (key, _) in self.batch.small_scan(SmallTree::Auth)? {
+        for (key, _) in self.batch.small_scan(SmallTree::Auth)?.into_iter().filter(|(key, _)| key != MARK) {
             self.batch.small_delete(SmallTree::Auth, &key)?;
         }
         for (key, value) in pairs {

@@ -12,6 +12,7 @@
 
 pub mod alarms;
 mod applying;
+mod limiting;
 pub mod members;
 mod mirroring;
 pub mod reconfig;
@@ -25,6 +26,7 @@ use crate::{
     command::CommandKind,
     ids::{ClusterId, EntryId, LogIndex, Term},
     lessor::{Lessor, StoredLease},
+    limits::{cell::LimitsCell, entry::LimitEntry, records::MARK},
     mirror::Mirror,
     replica::{
         Committed,
@@ -39,6 +41,8 @@ use bytes::Bytes;
 use cairn_engine::failpoints::failpoint;
 use cairn_mvcc::{OpError, Reader, RevisionEvents, SmallTree, Store, TxnDone};
 use cairn_proto::{etcdserverpb as pb, membershippb};
+use limiting::Limits;
+pub use limiting::stored_limits;
 use members::{Members, REMOVED};
 use prost::Message;
 use std::sync::{Arc, Mutex};
@@ -46,7 +50,7 @@ use std::sync::{Arc, Mutex};
 /// What a proposer keeps of a request until it is applied: the decoded request, its sender, and where the answer
 /// goes.
 pub struct Carried<A> {
-    /// `None` for a change of the membership, because every member decodes its entry.
+    /// `None` for a change of the membership or of a limit, because every member decodes its entry.
     pub command: Option<Command>,
     /// The sender, as in the header of the entry.
     pub by: Option<Identity>,
@@ -254,7 +258,7 @@ impl ClusterView {
 /// [`Fatal::Stored`].
 pub fn stored_auth(pairs: Vec<(Bytes, Bytes)>) -> Result<Auth, Fatal> {
     let mut auth = Auth::default();
-    for (key, value) in pairs {
+    for (key, value) in pairs.into_iter().filter(|(key, _)| key != MARK) {
         auth.restore(&key, &value)
             .map_err(|why| Fatal::Stored { what: "user or role", why: why.to_string() })?;
     }
@@ -268,6 +272,7 @@ pub struct State {
     cluster: ClusterView,
     auth: Auth,
     auth_cell: Arc<AuthCell>,
+    limits: Limits,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
     applied_index: u64,
@@ -337,13 +342,29 @@ impl State {
         let auth = stored_auth(reader.small_scan(SmallTree::Auth)?)?;
         let auth_cell = Arc::new(AuthCell::default());
         auth_cell.publish(auth.clone());
+        let limits = Limits::restore(&reader.small_scan(SmallTree::Meta)?)?;
         let EntryId { index: LogIndex(applied_index), term: Term(applied_term) } = applied.into();
-        Ok(State { store, lessor, cluster, auth, auth_cell, token_index_min: 0, applied_index, applied_term })
+        Ok(State {
+            store,
+            lessor,
+            cluster,
+            auth,
+            auth_cell,
+            limits,
+            token_index_min: 0,
+            applied_index,
+            applied_term,
+        })
     }
 
     /// Returns the shared users, roles and tokens, for the threads that take requests.
     pub fn auth_cell(&self) -> Arc<AuthCell> {
         self.auth_cell.clone()
+    }
+
+    /// Returns the shared limits, for the threads that take requests.
+    pub fn limits_cell(&self) -> Arc<LimitsCell> {
+        self.limits.cell.clone()
     }
 
     /// Marks entries up to `index` as older than this run. Replaying them issues no tokens, because the tokens ended
@@ -391,12 +412,14 @@ impl State {
         let Some(last) = entries.last() else { return Ok(()) };
         let (index, term) = (last.entry.index, last.entry.term);
         let mut batch = self.store.batch()?;
+        self.limits.begin(&mut batch);
         let mut applying = Applying {
             batch: &mut batch,
             lessor: &mut self.lessor.lock().expect("no one panics while holding the lessor"),
             cluster: &mut self.cluster,
             auth: &mut self.auth,
             auth_cell: &self.auth_cell,
+            limits: &mut self.limits,
             token_index_min: self.token_index_min,
             by: None,
             now_ms,
@@ -409,6 +432,11 @@ impl State {
             applying.index = entry.index;
             match entry.kind {
                 EntryKind::Normal if entry.data.is_empty() => {}
+                EntryKind::Normal if LimitEntry::is_in(&entry.data) => {
+                    let result = applying.apply_limit_entry(&entry)?;
+                    done(CommandKind::Unknown, result.is_ok());
+                    outcome.answers.extend(carried.map(|carried| (carried.answer, result)));
+                }
                 EntryKind::Normal => {
                     failpoint("beforeApplyOneEntryNormal");
                     let (command, by, answer) = match carried {
@@ -452,6 +480,7 @@ impl State {
         outcome.leases.expired += leases.expired;
         outcome.compacted = compacted.or(outcome.compacted);
         outcome.skipped = skipped.or(outcome.skipped);
+        self.limits.end(&mut batch)?;
         outcome.events.append(&mut batch.commit(index, term)?);
         if compacted.is_some() {
             failpoint("compactAfterCommitScheduledCompact");

@@ -2,7 +2,7 @@
 //! Turns the state of one cluster into that of a new cluster, for a restored backup.
 //!
 //! Owns      everything that belongs to a cluster and not to its data.
-//! Holds     1. keys, revisions, leases and users stay as they are;
+//! Holds     1. keys, revisions, leases, users and limits stay as they are;
 //!           2. the same state and the same founders give the same new state on every member.
 //! Never     touches the log: the code that makes the new members makes their logs.
 
@@ -15,7 +15,8 @@ use prost::Message;
 
 impl State {
     /// Replaces the cluster's id, the members and the removed members. Alarms for lack of space end, because the new
-    /// members raise their own. Alarms for damage stay, because the data is the same.
+    /// members raise their own. Alarms for damage stay, because the data is the same. Limits from a snapshot of
+    /// etcd's format count their keys here, so that they apply from the first request.
     ///
     /// # Errors
     /// As for a batch of entries.
@@ -36,6 +37,9 @@ impl State {
             batch.small_delete(SmallTree::Alarm, &Alarms::key(alarm.member_id, alarm.alarm))?;
             self.cluster.alarms.clear(alarm.member_id, alarm.alarm);
         }
+        self.limits.begin(&mut batch);
+        while self.limits.count_next(&mut batch)? {}
+        self.limits.end(&mut batch)?;
         batch.commit(index, term)?;
         self.cluster.members = members;
         self.cluster.cluster_id = Some(founders.cluster_id);

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use cairn_core::lessor::StoredLease;
 use cairn_core::mirror::HALF_COPIED;
-use cairn_core::state::{ClusterView, stored_auth, stored_lease};
+use cairn_core::state::{ClusterView, stored_auth, stored_lease, stored_limits};
 use cairn_mvcc::{InspectedStore, Revision, SmallTree};
 use serde::{Deserialize, Serialize};
 
@@ -188,6 +188,9 @@ fn begin(args: &cli::Export, stored: &InspectedStore) -> Result<Head, Stop> {
     }
     let revision = args.at.unwrap_or(stored.revision());
     readable(stored, revision)?;
+    if !stored_limits(&stored.small_scan(SmallTree::Meta)?)?.is_empty() {
+        eprintln!("engine: an export has no limits: set them again after an import");
+    }
     // An export of one revision holds no older state, so it counts as compacted up to that revision.
     let compact_revision = if args.history { stored.compact_revision() } else { revision };
     Ok(Head { cairn_export: FORMAT, history: args.history, revision, compact_revision })
