@@ -12,6 +12,7 @@ mod cluster;
 pub mod config;
 mod disk;
 mod flat;
+mod limits;
 pub mod peers;
 mod requests;
 mod shared;
@@ -28,6 +29,7 @@ pub use disk::logwrite::HungWrite;
 pub use disk::space::Shortage;
 #[expect(deprecated, reason = "released")]
 pub use flat::MemberConfig;
+pub(crate) use limits::paced;
 pub use peers::PeerFigures;
 pub(crate) use requests::admission::AdmissionFigures;
 pub use requests::reads::{RangeChunks, TxnAnswer};
@@ -289,6 +291,7 @@ impl Member {
             },
             leases: Leases { lessor, revoked: Notify::new() },
             auth: Access { users: state.auth_cell(), passwords, jwt },
+            limits: state.limits_cell(),
             cluster: Default::default(),
             life: Default::default(),
             disk: Disk::new(dir, db, wal, overlay_bytes, space),

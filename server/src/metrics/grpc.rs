@@ -174,10 +174,12 @@ fn is_api_version(text: &str) -> bool {
     matches!(minor.as_bytes(), [b'0'..=b'9'] | [b'1'..=b'9', b'0'..=b'9'])
 }
 
-/// Lock and Election only appear once they are used.
+/// Lock, Election and Cairn's own services only appear once they are used.
 fn is_shown(method: &Method, row: &Row) -> bool {
-    !matches!(method.service(), "v3lockpb.Lock" | "v3electionpb.Election" | "cairnpb.Mirror")
-        || row.started.get() > 0
+    !matches!(
+        method.service(),
+        "v3lockpb.Lock" | "v3electionpb.Election" | "cairnpb.Mirror" | "cairnpb.Limits"
+    ) || row.started.get() > 0
 }
 
 fn labels(method: &Method) -> [(&'static str, &'static str); 3] {

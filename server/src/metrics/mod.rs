@@ -9,6 +9,7 @@
 mod clients;
 mod damage;
 mod grpc;
+mod limits;
 mod peers;
 mod process;
 mod store;
@@ -19,6 +20,7 @@ mod values;
 pub(crate) use clients::render_clients;
 pub use damage::carried_variable;
 pub use grpc::GrpcMetrics;
+pub(crate) use limits::render_limits;
 pub use process::{descriptor_limit, descriptors_used};
 pub use traffic::{StreamApi, Traffic, WatchSent};
 pub use values::{Counter, Gauge, Histogram, Outcomes};

@@ -24,6 +24,7 @@ mod image;
 mod jwt;
 mod large;
 mod lifecycle;
+mod limits;
 mod lock;
 mod logs;
 mod members;

@@ -77,6 +77,11 @@ impl Call {
             Rpc::Alarm => whole(member.alarm(asked.decode()?).await?),
             Rpc::Downgrade => whole(member.downgrade(asked.decode()?).await?),
             Rpc::Mirror => whole(member.mirror(asked.decode()?).await?),
+            Rpc::ChangeLimit => whole(member.change_limit(asked.decode()?).await?),
+            Rpc::ListLimits => {
+                asked.decode::<cairn_core::limits::ListRequest>()?;
+                whole(member.list_limits().await?)
+            }
             Rpc::HashKv => whole(metrics.hash_rev_seconds.time(member.hash_kv(asked.decode()?)).await?),
             Rpc::Hash => {
                 asked.decode::<pb::HashRequest>()?;

@@ -69,6 +69,8 @@ macro_rules! undescribed {
 }
 
 undescribed!(
+    cairn_core::limits::ChangeRequest,
+    cairn_core::limits::ListRequest,
     cairn_core::mirror::StepRequest,
     pb::CompactionRequest,
     pb::LeaseGrantRequest,

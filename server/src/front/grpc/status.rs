@@ -6,6 +6,7 @@
 
 pub use crate::metrics::CODES;
 use crate::transport::body::Body;
+use cairn_core::limits::rate::RateExceeded;
 use cairn_proto::errors::WireError;
 use http::Response;
 use std::borrow::Cow;
@@ -27,6 +28,12 @@ pub struct Status {
 impl From<WireError> for Status {
     fn from(error: WireError) -> Status {
         Status { code: error.code, message: Cow::Borrowed(error.text) }
+    }
+}
+
+impl From<RateExceeded> for Status {
+    fn from(error: RateExceeded) -> Status {
+        Status::new(RESOURCE_EXHAUSTED, error.to_string())
     }
 }
 

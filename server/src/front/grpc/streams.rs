@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     front::until_true,
+    member::paced,
     transport::{
         body::{Body, WhenUnread},
         upload::Upload,
@@ -59,9 +60,11 @@ impl Call {
                 deadline: self.deadline,
             };
             let opened = async {
+                let rate = self.member.wait_for_rate(self.route.method, 0, self.deadline).await?;
                 self.admit().await?;
                 let wire = Wire::new(metrics.clone(), method);
-                open(Messages::from_reader(self.reader(upload), wire, request_memory.clone())).await
+                let messages = Messages::from_reader(self.reader(upload), wire, request_memory.clone());
+                open(messages).await.map(|inner| paced(rate, inner))
             };
             // The request may never be complete.
             let opened = tokio::select! {

@@ -203,7 +203,16 @@ impl Call {
     }
 
     async fn work(&self, asked: &mut Asked, stopwatch: &Stopwatch) -> Result<Framed, Status> {
+        let rate = self.member.wait_for_rate(self.route.method, asked.message.len(), self.deadline).await?;
         asked.admitted = self.admit().await;
+        let answer = self.answer_within_share(asked, stopwatch).await?;
+        if let Some(rate) = rate {
+            rate.charge(answer.message_bytes());
+        }
+        Ok(answer)
+    }
+
+    async fn answer_within_share(&self, asked: &mut Asked, stopwatch: &Stopwatch) -> Result<Framed, Status> {
         let repeatable = self.is_read_only().then(|| asked.message.clone());
         let mut share = None;
         loop {

@@ -18,7 +18,7 @@ mod socket;
 mod upload;
 
 use super::{Front, Role};
-use crate::metrics::render_clients;
+use crate::metrics::{render_clients, render_limits};
 use crate::{
     ETCD_VERSION, log,
     member::peers::members::{CLUSTER_ID, MEMBERS, records},
@@ -103,7 +103,13 @@ async fn route<B>(front: &Front, role: Role, request: &Request<B>) -> Response<B
             let status = front.member().map(|member| member.status());
             let clients =
                 render_clients(front.budget(), front.member().map(|member| member.admission_figures()));
-            answer(StatusCode::OK, METRICS, front.metrics.render(&front.config, status.as_ref()) + &clients)
+            let limits =
+                render_limits(&front.member().map(|member| member.limit_statuses()).unwrap_or_default());
+            answer(
+                StatusCode::OK,
+                METRICS,
+                front.metrics.render(&front.config, status.as_ref()) + &clients + &limits,
+            )
         }
         "/version" if version => only_get(request).unwrap_or_else(|| version_of(front)),
         "/debug/vars" if client => match only_get(request) {

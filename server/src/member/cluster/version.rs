@@ -141,7 +141,7 @@ impl Member {
         self.propose_by(Command::Downgrade(set), None).await.map(drop)
     }
 
-    /// Looks after versions until the caller drops this future.
+    /// Looks after versions, and after unfinished counts of limits, until the caller drops this future.
     pub async fn watch_versions(self) {
         tokio::join!(self.keep_version(), self.end_downgrades());
     }
@@ -162,6 +162,7 @@ impl Member {
             self.follow_down().await;
             if leads {
                 self.decide_version().await;
+                self.finish_counts().await;
                 #[cfg(feature = "next")]
                 self.use_next().await;
             }

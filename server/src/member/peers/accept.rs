@@ -10,7 +10,7 @@
 //! Never     judges what a message says: the replica does.
 
 use super::{
-    callers::NAMES_ITSELF,
+    callers::{KNOWS_LIMITS, NAMES_ITSELF},
     figures::Figures,
     repair, snapshot, vouch,
     wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame},
@@ -72,6 +72,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<Upload>) -> 
     let shared = &member.shared;
     let path = request.uri().path().to_owned();
     let names_itself = request.headers().contains_key(NAMES_ITSELF);
+    let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
     let mut frames = Frames::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
     let greeted = async {
@@ -88,6 +89,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<Upload>) -> 
         }
     };
     shared.peers.callers.heard(hello.from, names_itself);
+    shared.peers.callers.set_knows_limits(hello.from, knows_limits);
     frames.allow(frame_bytes_max(&shared.config));
     match &path[..] {
         TALK => talk(shared, hello, frames).await,

@@ -14,7 +14,10 @@ use super::{
 use crate::member::{cluster::removed::Standing, shared::Shared};
 use ::http::{HeaderMap, StatusCode};
 use cairn_core::{ClusterId, MemberId, state::members::Members};
-use std::{collections::BTreeSet, sync::Mutex};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+};
 
 /// The headers with the cluster, the member that asks and the member that is asked, in hex.
 const CLUSTER: &str = "x-etcd-cluster-id";
@@ -22,6 +25,8 @@ const FROM: &str = "x-server-from";
 const TO: &str = "x-raft-to";
 /// A header of the handshake. It says that the sender also names itself in plain requests.
 pub(super) const NAMES_ITSELF: &str = "x-cairn-names-itself";
+/// A header of the handshake. It says that the sender can apply the entries about limits.
+pub(super) const KNOWS_LIMITS: &str = "x-cairn-knows-limits";
 
 /// The cluster, the sender and the receiver of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,14 +52,18 @@ pub(super) enum Asker {
     Unnamed,
 }
 
-/// The members whose handshakes said that they name themselves in every request.
+/// What the last handshake of each member said about its build.
 #[derive(Default)]
-pub(super) struct Callers(Mutex<BTreeSet<u64>>);
+pub(super) struct Callers {
+    /// The members that name themselves in every request.
+    named: Mutex<BTreeSet<u64>>,
+    knows_limits: Mutex<BTreeMap<u64, bool>>,
+}
 
 impl Callers {
     /// Remembers whether a member's handshake said that it names itself.
     pub fn heard(&self, from: u64, names_itself: bool) {
-        let mut named = self.0.lock().expect("nothing fails under this lock");
+        let mut named = self.named.lock().expect("nothing fails under this lock");
         if names_itself {
             named.insert(from)
         } else {
@@ -63,7 +72,17 @@ impl Callers {
     }
 
     pub fn names_itself(&self, id: u64) -> bool {
-        self.0.lock().expect("nothing fails under this lock").contains(&id)
+        self.named.lock().expect("nothing fails under this lock").contains(&id)
+    }
+
+    /// Remembers whether a member's handshake said that it knows limits.
+    pub fn set_knows_limits(&self, from: u64, knows_limits: bool) {
+        self.knows_limits.lock().expect("nothing fails under this lock").insert(from, knows_limits);
+    }
+
+    /// Returns `None` for a member that has not called since this one started.
+    pub fn knows_limits(&self, id: u64) -> Option<bool> {
+        self.knows_limits.lock().expect("nothing fails under this lock").get(&id).copied()
     }
 
     /// Returns whether all other members are known to name themselves.

@@ -8,8 +8,9 @@
 use super::{
     Peer, Way,
     accept::REMOVED,
-    callers::{NAMES_ITSELF, Names},
+    callers::{KNOWS_LIMITS, NAMES_ITSELF, Names},
     http::Answer,
+    older::LimitFilter,
     reach::{Connection, Reach, ReachError, Said},
     removal,
     wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, TALK, Welcome, body, frame},
@@ -159,6 +160,7 @@ impl Line {
             .header(header::CONTENT_TYPE, "application/grpc")
             .header(header::TE, "trailers")
             .header(NAMES_ITSELF, "true")
+            .header(KNOWS_LIMITS, "true")
             .body(body(frames).boxed_unsync())
             .map_err(|error| ReachError::Io(io::Error::other(error)))?;
         let response = self.send.send_request(request).await;
@@ -200,6 +202,7 @@ pub(super) async fn welcome(
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, way: Way) {
     let mut turn = 0;
     let mut told = None;
+    let mut filter = LimitFilter::default();
     while !shared.is_ended() {
         let urls = peer.urls();
         let Some(url) = urls.get(turn % urls.len().max(1)) else {
@@ -208,7 +211,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, way: Way) {
             continue;
         };
         turn += 1;
-        let error = match talk(&shared, &peer, way, url).await {
+        let error = match talk(&shared, &peer, way, url, &mut filter).await {
             Ok(never) => match never {},
             Err(error) => error,
         };
@@ -239,7 +242,13 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, way: Way) {
     }
 }
 
-async fn talk(shared: &Shared, peer: &Peer, way: Way, url: &str) -> Result<Infallible, DialError> {
+async fn talk(
+    shared: &Arc<Shared>,
+    peer: &Peer,
+    way: Way,
+    url: &str,
+    filter: &mut LimitFilter,
+) -> Result<Infallible, DialError> {
     let (frames, out) = mpsc::channel(FRAMES_AHEAD);
     let opening = async {
         let mut line = Line::open(&shared.config.reach, url).await?;
@@ -264,7 +273,10 @@ async fn talk(shared: &Shared, peer: &Peer, way: Way, url: &str) -> Result<Infal
     loop {
         tokio::select! {
             never = &mut probes, if way == Way::Urgent => match never {},
-            messages = outbox.next() => {
+            mut messages = outbox.next() => {
+                if way == Way::Data {
+                    filter.apply(shared, peer.id, &mut messages);
+                }
                 let batch = frame(&Batch { messages });
                 peer.figures.sent_bytes.fetch_add(batch.len() as u64, Relaxed);
                 frames.send(batch).await.map_err(|_| DialError::Ended)?;

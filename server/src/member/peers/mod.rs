@@ -18,6 +18,7 @@ pub mod http;
 mod inbound;
 pub mod leases;
 pub mod members;
+mod older;
 pub mod reach;
 mod removal;
 pub mod repair;
@@ -333,6 +334,11 @@ impl Peers {
     /// their clients.
     pub fn names_itself(&self, id: u64) -> bool {
         self.callers.names_itself(id)
+    }
+
+    /// Returns whether a peer's last handshake said that it can apply the entries about limits.
+    pub(super) fn knows_limits(&self, id: u64) -> bool {
+        self.callers.knows_limits(id) == Some(true)
     }
 
     /// Returns the URLs at which a peer answers plain HTTP.

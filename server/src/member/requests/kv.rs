@@ -22,6 +22,7 @@ use bytes::Bytes;
 use cairn_core::{
     Command, RETRY_ELSEWHERE,
     auth::{Identity, needs},
+    command::CommandKind,
     convert,
     door::{self, TxnPath},
     replica::{Input, Proposal, log::EntryKind},
@@ -220,7 +221,7 @@ impl Member {
         if self.shared.auth.users.enabled() {
             Box::pin(self.check_write(&command, by.as_ref())).await?;
         }
-        self.propose_encoded(command, by, encoded).await
+        self.propose_encoded(Some(command), by, encoded).await
     }
 
     /// As [`Member::propose`], for a caller that was identified before, or for the member itself.
@@ -230,7 +231,7 @@ impl Member {
         by: Option<Identity>,
     ) -> Result<Applied, Refusal> {
         let encoded = self.encoded(&command, by.as_ref())?;
-        self.propose_encoded(command, by, encoded).await
+        self.propose_encoded(Some(command), by, encoded).await
     }
 
     /// Returns the id and the bytes of a request, or the reason why the member does not take it.
@@ -246,9 +247,17 @@ impl Member {
         Ok((id, data))
     }
 
+    /// Proposes an entry that is no [`Command`], and that is encoded already.
+    pub(in crate::member) async fn propose_bytes(&self, id: u64, data: Bytes) -> Result<Applied, Refusal> {
+        if self.shared.life.stopping.load(Ordering::Acquire) {
+            return Err(RETRY_ELSEWHERE);
+        }
+        self.propose_encoded(None, None, (id, data)).await
+    }
+
     async fn propose_encoded(
         &self,
-        command: Command,
+        command: Option<Command>,
         by: Option<Identity>,
         (id, data): (u64, Bytes),
     ) -> Result<Applied, Refusal> {
@@ -259,24 +268,25 @@ impl Member {
             raft.committed.load(Ordering::Relaxed).saturating_sub(raft.applied_index.load(Ordering::Relaxed));
         let turn = self.shared.writes.admission.enter(
             self.client,
-            data.len() + self.kept_value_bytes(&command),
+            data.len() + self.kept_value_bytes(command.as_ref()),
             gap,
         );
         let permit = timeout_at(deadline.into(), turn).await.map_err(|_| self.timed_out(started))??;
-        let (kind, leader_only) = (RequestKind::Proposal(command.kind()), command.is_leaders());
+        let kind = RequestKind::Proposal(command.as_ref().map_or(CommandKind::Unknown, Command::kind));
+        let leader_only = command.as_ref().is_some_and(Command::is_leaders);
         let (to, answer) = oneshot::channel();
         let answer_to =
             ReplyTo::Client { to, permit, runtime: Handle::current(), stopwatch: Stopwatch::current() };
-        let carried = Carried { command: Some(command), by, answer: answer_to };
+        let carried = Carried { command, by, answer: answer_to };
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
         self.timed(kind, self.propose_admitted(proposal, answer, started, deadline)).await
     }
 
     /// Returns the size of the values that a write stores again without carrying them (`ignore_value`).
-    fn kept_value_bytes(&self, command: &Command) -> usize {
+    fn kept_value_bytes(&self, command: Option<&Command>) -> usize {
         match command {
-            Command::Put(put) => self.kept_by_put(put),
-            Command::Txn(txn) => self.kept_by_txn(txn),
+            Some(Command::Put(put)) => self.kept_by_put(put),
+            Some(Command::Txn(txn)) => self.kept_by_txn(txn),
             _ => 0,
         }
     }

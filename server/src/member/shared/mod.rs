@@ -33,6 +33,7 @@ use cairn_core::{
     auth::cell::AuthCell,
     ids::RequestIds,
     lessor::Lessor,
+    limits::cell::LimitsCell,
     replica::{Input, Proposal, log::EntryKind},
     state::{Carried, ClusterView, members::is_learner},
     watch::Hub,
@@ -61,6 +62,7 @@ pub(super) struct Shared {
     pub writes: Writes,
     pub leases: Leases,
     pub auth: Access,
+    pub limits: Arc<LimitsCell>,
     pub cluster: Membership,
     pub life: Life,
     /// The last field, so that the directory stays locked until all others are dropped.

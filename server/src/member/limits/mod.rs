@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `cairnpb.Limits`: sets, removes and lists the limits of users and prefixes.
+//!
+//! Owns      the path of a change through the member, and the entries that drive the first count of a prefix.
+//! Holds     1. the first limit is proposed only if every member is connected, and has said that it knows limits;
+//!           2. a change that cannot succeed puts nothing into the log.
+//! Never     judges a write: the state does, when it applies it.
+
+mod rates;
+
+pub(crate) use rates::paced;
+
+use super::{Level, Member, Refusal};
+use cairn_core::{
+    auth::Identity,
+    limits::{ChangeRequest, LimitList, LimitStatus, Subject, entry::LimitEntry, unsupported_by},
+};
+use cairn_proto::errors;
+
+impl Member {
+    /// Sets or removes a limit. Returns once a new limit of a prefix has counted its keys.
+    pub(crate) async fn change_limit(&self, request: ChangeRequest) -> Result<LimitList, Refusal> {
+        self.check_can_answer().await?;
+        self.catch_up().await.map_err(|refusal| self.read_refusal(refusal))?;
+        let (subject, before) = (request.subject.clone(), self.limit_of(&request.subject));
+        request.applied_to(before.as_ref().map(|status| &status.limit))?;
+        if self.shared.limits.is_empty() {
+            self.check_first_limit(&subject)?;
+        }
+        let by = self.identity().await?;
+        self.propose_limit_entry(LimitEntry::Change(request), by.as_ref()).await?;
+        self.log_change(&subject, by.as_ref());
+        while self.limit_of(&subject).is_some_and(|status| status.is_counting) {
+            self.propose_limit_entry(LimitEntry::Count(()), None).await?;
+        }
+        Ok(LimitList::new(self.limit_of(&subject).into_iter().collect(), self.auth_enabled()))
+    }
+
+    /// Lists the limits. The usage of prefixes includes every write that was answered before.
+    pub(crate) async fn list_limits(&self) -> Result<LimitList, Refusal> {
+        self.catch_up().await?;
+        Ok(LimitList::new(self.limit_statuses(), self.auth_enabled()))
+    }
+
+    /// Returns the limits as this member has applied them.
+    pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
+        self.shared.limits.list(self.shared.now_ns())
+    }
+
+    /// Ends the counts whose requests were given up. A leader calls this from time to time.
+    pub(in crate::member) async fn finish_counts(&self) {
+        while self.shared.limits.is_counting() {
+            if let Err(refusal) = self.propose_limit_entry(LimitEntry::Count(()), None).await {
+                let fields = [("error", refusal.text.to_owned())];
+                return self.shared.log(Level::Warn, "failed to count the keys of a limit", &fields);
+            }
+        }
+    }
+
+    fn limit_of(&self, subject: &Subject) -> Option<LimitStatus> {
+        self.limit_statuses().into_iter().find(|status| status.limit.subject == *subject)
+    }
+
+    /// Checks that every member can apply a first limit, and that apply will not refuse it.
+    fn check_first_limit(&self, subject: &Subject) -> Result<(), Refusal> {
+        let shared = &self.shared;
+        if !subject.is_prefix() && !shared.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name))
+        {
+            return Err(errors::USER_NOT_FOUND);
+        }
+        let is_ready = |id: u64| {
+            id == shared.member_id.0
+                || shared.peers.knows_limits(id) && shared.peers.connected_since(id).is_some()
+        };
+        let unready = shared.cluster().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
+        unready.map_or(Ok(()), |id| Err(unsupported_by(id)))
+    }
+
+    async fn propose_limit_entry(&self, entry: LimitEntry, by: Option<&Identity>) -> Result<(), Refusal> {
+        let id = self.shared.writes.ids.draw();
+        self.propose_bytes(id, entry.encode_by(id, by)).await.map(drop)
+    }
+
+    fn log_change(&self, subject: &Subject, by: Option<&Identity>) {
+        let kind = if subject.is_prefix() { "prefix" } else { "user" };
+        let mut fields = vec![(kind, subject.name.escape_ascii().to_string())];
+        fields.extend(by.map(|by| ("changed-by", by.user.to_string())));
+        let Some(LimitStatus { limit, .. }) = self.limit_of(subject) else {
+            return self.shared.log(Level::Info, "removed a limit", &fields);
+        };
+        fields.extend([
+            (if subject.is_prefix() { "keys" } else { "requests" }, limit.count_max.to_string()),
+            ("bytes", limit.bytes_max.to_string()),
+            ("only-reports", limit.only_reports.to_string()),
+        ]);
+        self.shared.log(Level::Info, "set a limit", &fields);
+    }
+}
