@@ -249,3 +249,40 @@ async fn characters_that_a_reader_cannot_see_are_printed_as_escapes() {
         );
     }
 }
+
+#[tokio::test]
+async fn limits_survive_a_backup_and_their_commands_have_stable_statuses() {
+    let mut server = Server::start(Program::cairn()).await;
+    let ctl = |server: &Server, line: &str| {
+        typed(server, &format!("export ETCDCTL_ENDPOINTS=localhost:2379; mkdir -p ~; cd; {line}"))
+    };
+    for (line, status) in [
+        ("set prefix /a/ --keys 1 --bytes 1KiB", 0),
+        ("set prefix /a/", 128),
+        ("set prefix /a/ --keys -1", 128),
+        ("set prefix /a/ --requests-per-second 1", 128),
+        ("set prefix /a/ --mode maybe", 128),
+        ("set /a/ --keys 1", 128),
+        ("set prefix /a/ --keys 0 --bytes 0", 1),
+        ("set user nobody --requests-per-second 1", 1),
+        ("get prefix /b/", 1),
+        ("remove prefix /b/", 1),
+    ] {
+        assert_eq!(
+            ctl(&server, &format!("cairnctl limit {line} &>out; echo $?")),
+            format!("{status}\n"),
+            "{line}"
+        );
+    }
+    assert!(ctl(&server, "cairnctl limit set --help").lines().all(|line| line.len() <= 80));
+    assert!(ctl(&server, &format!("{LINK}; etcdctl limit list")).contains("unknown command"));
+
+    ctl(&server, "cairnctl put /a/1 value; cairnctl backup backups");
+    server.stop().await;
+    let dir = server.data_dir().display().to_string();
+    ctl(&server, &format!("rm -r '{dir}'; cairnctl snapshot restore backups/*.db --data-dir '{dir}'"));
+    server.restart().await;
+    let wanted = r#"{"limits":[{"prefix":"L2Ev","mode":"enforce","max":{"keys":1,"bytes":1024},"usage":{"keys":1,"bytes":9},"refused":0,"reported":0,"counting":false}]}"#;
+    assert_eq!(ctl(&server, "cairnctl limit list --json").trim_end(), wanted);
+    assert!(ctl(&server, "cairnctl put /a/2 value").contains("prefix \"/a/\""));
+}

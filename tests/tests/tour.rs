@@ -96,6 +96,7 @@ async fn every_line_of_the_tour_answers_as_the_page_says() {
     assert!(unpacked.expect("tar runs").success());
     let bin = dir.path().join("bin");
     type_pages(&[TO_REVISION_10, include_str!("../../docs/cairnctl.md")], 9, &bin).await;
+    type_pages(&[include_str!("../../docs/limits.md")], 9, &bin).await;
     type_pages(&PAGES, 53, &bin).await;
 
     // The pages also hold for etcd's own client.

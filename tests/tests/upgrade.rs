@@ -191,3 +191,59 @@ async fn r36_a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_
     assert_eq!(hashes.len(), 1, "{hashes:?}");
     println!("{} writes were acknowledged", written.len());
 }
+
+/// Runs `cairnctl` until its output or its errors have this text.
+async fn until_it_says(server: &Server, line: &str, text: &str) {
+    let begin = Instant::now();
+    loop {
+        let mut command = std::process::Command::new(tools::cairnctl());
+        let output = command.arg(format!("--endpoints={}", server.url())).args(line.split(' ')).output();
+        let output = output.expect("the program runs");
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if said.contains(text) {
+            return;
+        }
+        assert!(begin.elapsed() < PATIENCE, "{line}: {said}\n{}", server.log());
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_members_meet_no_entry_about_limits_and_open_no_store_that_has_them() {
+    const SET: &str = "limit set prefix /a/ --keys 1";
+    let Some(released) = cairn_tests::scale::is_full().then(tools::cairn_released).flatten() else { return };
+    let mut servers = [Server::idle(Program::cairn()), Server::idle(Program::cairn())];
+    servers[1].become_another(&released);
+    Server::found_cluster(&mut servers).await;
+    until_it_says(&servers[0], SET, "its version has no limits").await;
+    replace(&mut servers[1], &tools::cairn()).await;
+    until_it_says(&servers[0], SET, "0 of 1 keys").await;
+    until_it_says(&servers[1], "put /a/kept v", "OK").await;
+    until_it_says(&servers[1], "put /a/refused v", "would exceed").await;
+
+    servers[1].stop().await;
+    servers[1].become_another(&released);
+    servers[1].begin();
+    assert!(!servers[1].ended().await.success() && servers[1].log().contains("this store has limits"));
+    servers[1].become_another(&tools::cairn());
+    servers[1].restart().await;
+
+    // A released learner gets nothing while there is a limit, and a snapshot afterwards.
+    let mut late = Server::idle(Program { path: released.clone(), ..Program::cairn() });
+    let add = format!("member add m2 --learner --peer-urls={}", late.peer_url());
+    until_it_says(&servers[0], &add, "added").await;
+    let [m0, m1, m2] = [&servers[0], &servers[1], &late].map(Server::peer_url);
+    let cluster = format!("--initial-cluster=m0={m0},m1={m1},m2={m2}");
+    late.give(["--name=m2".to_owned(), "--initial-cluster-state=existing".to_owned(), cluster]);
+    late.begin();
+    let begin = Instant::now();
+    while !servers.iter().any(|server| server.log().contains("so it gets no entries")) {
+        assert!(begin.elapsed() < PATIENCE, "the leader never warns\n{}", late.log());
+        tokio::time::sleep(POLL).await;
+    }
+    until_it_says(&servers[0], "limit remove prefix /a/", "removed").await;
+    until_it_says(&late, "get /a/ --prefix --consistency=s --count-only -w fields", "\"Count\" : 1").await;
+
+    replace(&mut servers[1], &released).await;
+    until_it_says(&servers[1], "put /a/later v", "OK").await;
+}

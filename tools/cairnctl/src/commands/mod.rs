@@ -14,6 +14,7 @@ mod help;
 mod hold;
 mod kv;
 mod lease;
+mod limit;
 mod member;
 mod migrate;
 mod mirror;
@@ -129,6 +130,7 @@ const OWN: &[&str] = &[
     "backup",
     "recover",
     "ctx",
+    "limit",
     "hashkv",
     "member replace",
     "snapshot status",
@@ -267,6 +269,7 @@ const COMMANDS: &[Command] = &[
     Command::group("auth", "Enable or disable authentication", auth::AUTH),
     Command::group("user", "User related commands", auth::USER),
     Command::group("role", "Role related commands", auth::ROLE),
+    Command::group("limit", "Limits the size of a prefix, or the rate of a user", limit::COMMANDS),
     Command::group("ctx", "Keeps endpoints, certificates and user under a name", ctx::COMMANDS),
     complete::COMMAND,
     offline::HASH_KV,

@@ -1,0 +1,234 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `limit`: sets, shows and removes the limits of prefixes and users.
+//!
+//! Owns      the calls of `cairnpb.Limits`, and what these commands print.
+//! Holds     `set` changes only what its flags name.
+//! Never     repeats a change.
+
+use super::{Call, Command, Run};
+use crate::{
+    connect::Client,
+    failure::{Failure, Outcome},
+    flags::{Flag, number, text},
+    json::{self, Object},
+    print::{self, Format},
+    raw,
+    report::JSON,
+    table,
+    text::size,
+};
+use cairn_core::limits::{ChangeRequest, Limit, LimitList, LimitStatus, ListRequest, NO_SUCH_LIMIT, Subject};
+use cairn_proto::methods::{CHANGE_LIMIT, LIST_LIMITS, Method};
+use hyper::http::uri::PathAndQuery;
+use prost::Message;
+use tonic::{Code, Request, Response, Status};
+
+const SUBJECT: &str = "{prefix <prefix> | user <name>}";
+
+/// The flags for a count and for bytes.
+const PREFIX_FLAGS: [Flag; 2] = [
+    number("keys", "0", "most keys under a prefix; 0 means any"),
+    number("bytes", "0", "most bytes of its keys and values; 0 means any").in_bytes(),
+];
+const USER_FLAGS: [Flag; 2] = [
+    number("requests-per-second", "0", "most requests of a user at each member"),
+    number("bytes-per-second", "0", "most bytes of its requests and responses").in_bytes(),
+];
+const MODE: Flag = text("mode", "", "enforce (a new limit), or report: only count");
+
+pub const COMMANDS: &[Command] = &[
+    Command {
+        name: "set",
+        arguments: "{prefix <prefix> | user <name>} [options]",
+        about: "Makes a limit, or changes the parts of it that the flags name",
+        flags: &[PREFIX_FLAGS[0], PREFIX_FLAGS[1], USER_FLAGS[0], USER_FLAGS[1], MODE, JSON],
+        run: Run::Leaf(|call| Box::pin(set(call))),
+    },
+    Command {
+        name: "get",
+        arguments: SUBJECT,
+        about: "Shows one limit with its usage",
+        flags: &[JSON],
+        run: Run::Leaf(|call| Box::pin(get(call))),
+    },
+    Command {
+        name: "list",
+        arguments: "",
+        about: "Shows all limits with their usage",
+        flags: &[JSON],
+        run: Run::Leaf(|call| Box::pin(list(call))),
+    },
+    Command {
+        name: "remove",
+        arguments: SUBJECT,
+        about: "Removes a limit",
+        flags: &[JSON],
+        run: Run::Leaf(|call| Box::pin(remove(call))),
+    },
+];
+
+const NO_SERVICE: &str =
+    "cairn: this server has no limits: name a member of Cairn in this version, and not etcd or a gRPC proxy";
+
+async fn set(call: Call) -> Outcome {
+    let (subject, format) = (subject(&call)?, format(&call)?);
+    let request = change_request(&call, subject)?;
+    // A new limit answers after it has counted the keys under its prefix.
+    let client = call.client().await?.patient();
+    show(&call, format, &client.soon(send(&client, &CHANGE_LIMIT, request)).await?)
+}
+
+async fn get(call: Call) -> Outcome {
+    let (subject, format) = (subject(&call)?, format(&call)?);
+    let mut list = fetch(&call).await?;
+    list.limits.retain(|status| status.limit.subject == subject);
+    if list.limits.is_empty() {
+        return Err(Failure::error(NO_SUCH_LIMIT.text));
+    }
+    show(&call, format, &list)
+}
+
+async fn list(call: Call) -> Outcome {
+    if !call.arguments.is_empty() {
+        return Err(Failure::arguments("limit list takes no arguments: `limit get` shows one limit"));
+    }
+    show(&call, format(&call)?, &fetch(&call).await?)
+}
+
+async fn remove(call: Call) -> Outcome {
+    let (subject, format) = (subject(&call)?, format(&call)?);
+    let client = call.client().await?;
+    client.soon(send(&client, &CHANGE_LIMIT, ChangeRequest::removal(subject.clone()))).await?;
+    if format == Format::Json {
+        return print::line(Object::new().raw("removed", subject_json(&subject).end()).end());
+    }
+    print::line(format!("Limit of {} removed", subject_text(&call, &subject)))
+}
+
+fn subject(call: &Call) -> Outcome<Subject> {
+    match call.arguments.as_slice() {
+        [kind, prefix] if kind == "prefix" => Ok(Subject::prefix(raw::bytes(prefix))),
+        [kind, name] if kind == "user" => Ok(Subject::user(raw::bytes(name))),
+        _ => Err(Failure::arguments("name one limit, as in `prefix /app/` or `user alice`")),
+    }
+}
+
+fn format(call: &Call) -> Outcome<Format> {
+    match call.printer.format {
+        Format::Fields | Format::Protobuf => Err(call.printer.unsupported()),
+        _ if call.values.switch("json") => Ok(Format::Json),
+        format => Ok(format),
+    }
+}
+
+fn change_request(Call { values, .. }: &Call, subject: Subject) -> Outcome<ChangeRequest> {
+    let ([count, bytes], others) =
+        if subject.is_prefix() { (PREFIX_FLAGS, USER_FLAGS) } else { (USER_FLAGS, PREFIX_FLAGS) };
+    let offer = format!("a {} takes --{}, --{} and --mode", kind(&subject), count.name, bytes.name);
+    if let Some(flag) = others.iter().find(|flag| values.is_set(flag.name)) {
+        return Err(Failure::arguments(format!("{offer}, not --{}", flag.name)));
+    }
+    let bound = |Flag { name, .. }| {
+        let given = values.is_set(name).then(|| u64::try_from(values.number(name)));
+        given.transpose().map_err(|_| Failure::arguments(format!("--{name} is negative: 0 means no bound")))
+    };
+    let only_reports = match values.given("mode").as_deref() {
+        None => None,
+        Some("enforce") => Some(false),
+        Some("report") => Some(true),
+        Some(_) => return Err(Failure::arguments("--mode is `enforce` or `report`")),
+    };
+    match (bound(count)?, bound(bytes)?, only_reports) {
+        (None, None, None) => Err(Failure::arguments(format!("nothing to set: {offer}"))),
+        (count, bytes, only_reports) => Ok(ChangeRequest::set(subject, count, bytes, only_reports)),
+    }
+}
+
+async fn fetch(call: &Call) -> Outcome<LimitList> {
+    let client = call.client().await?;
+    client.read(async || send(&client, &LIST_LIMITS, ListRequest::default()).await).await
+}
+
+async fn send(
+    client: &Client,
+    method: &Method,
+    request: impl Message + 'static,
+) -> Result<Response<LimitList>, Status> {
+    let mut grpc = client.grpc();
+    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    let (path, codec) = (PathAndQuery::from_static(method.path), tonic_prost::ProstCodec::default());
+    grpc.unary(Request::new(request), path, codec).await.map_err(|status| match status.code() {
+        Code::Unimplemented => Status::unimplemented(NO_SERVICE),
+        _ => status,
+    })
+}
+
+fn show(call: &Call, format: Format, list: &LimitList) -> Outcome {
+    if !list.auth_enabled && list.limits.iter().any(|status| !status.limit.subject.is_prefix()) {
+        eprintln!("Warning: the limits of users apply only after `cairnctl auth enable`");
+    }
+    if format == Format::Json {
+        return print::line(Object::new().raw("limits", json::list(list.limits.iter().map(to_json))).end());
+    }
+    let rows: Vec<_> = list.limits.iter().map(|status| row(call, status)).collect();
+    let head = ["limit", "mode", "count", "bytes", "exceeded"];
+    match format {
+        Format::Table => print::write(table::draw(&head, &rows).as_bytes()),
+        _ if rows.is_empty() => print::line("No limits"),
+        _ => print::write(table::fit(&head, &rows).as_bytes()),
+    }
+}
+
+fn row(call: &Call, status: &LimitStatus) -> Vec<String> {
+    let Limit { subject, count_max, bytes_max, .. } = &status.limit;
+    let (count_unit, bytes_unit) = if subject.is_prefix() { (" keys", "") } else { ("/s", "/s") };
+    let share = |used: u64, max: u64, shown: fn(u64) -> String, unit: &str| match max {
+        0 => format!("{}{unit}", shown(used)),
+        max => format!("{} of {}{unit}", shown(used), shown(max)),
+    };
+    vec![
+        subject_text(call, subject),
+        if status.is_counting { "counting" } else { mode(&status.limit) }.to_owned(),
+        share(status.count, *count_max, |count| count.to_string(), count_unit),
+        share(status.bytes, *bytes_max, size, bytes_unit),
+        (status.delayed + status.refused + status.reported).to_string(),
+    ]
+}
+
+fn to_json(status: &LimitStatus) -> String {
+    let Limit { subject, count_max, bytes_max, .. } = &status.limit;
+    let (count, bytes) =
+        if subject.is_prefix() { ("keys", "bytes") } else { ("requests_per_second", "bytes_per_second") };
+    let object = subject_json(subject)
+        .text("mode", mode(&status.limit))
+        .raw("max", Object::new().number(count, *count_max).number(bytes, *bytes_max).end())
+        .raw("usage", Object::new().raw(count, status.count).raw(bytes, status.bytes).end())
+        .raw("refused", status.refused)
+        .raw("reported", status.reported);
+    if subject.is_prefix() {
+        object.raw("counting", status.is_counting).end()
+    } else {
+        object.raw("delayed", status.delayed).raw("waiting", status.waiting).end()
+    }
+}
+
+/// A prefix is in base64, like every key in JSON.
+fn subject_json(subject: &Subject) -> Object {
+    if subject.is_prefix() {
+        Object::new().raw("prefix", json::bytes(&subject.name))
+    } else {
+        Object::new().raw("user", json::string(&String::from_utf8_lossy(&subject.name)))
+    }
+}
+
+fn subject_text(call: &Call, subject: &Subject) -> String {
+    format!("{} {}", kind(subject), call.printer.shown(&subject.name))
+}
+
+fn kind(subject: &Subject) -> &'static str {
+    if subject.is_prefix() { "prefix" } else { "user" }
+}
+
+fn mode(limit: &Limit) -> &'static str {
+    if limit.only_reports { "report" } else { "enforce" }
+}
