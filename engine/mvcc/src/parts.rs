@@ -70,6 +70,16 @@ impl Reader {
         Ok(RangeParts { range: Deferred { op: op.clone(), at, revision, hold: reading.hold }, measured })
     }
 
+    /// Returns the bytes that the pairs of a range would have in an answer. That does not count as a range.
+    ///
+    /// # Errors
+    /// As [`Reader::range`].
+    pub fn range_bytes(&self, op: &RangeOp) -> Result<u64, OpError> {
+        let reading = self.read_at(op.revision)?;
+        let (at, revision) = (Revision::end_of(reading.hold.main()), reading.meta.revision);
+        Ok(reading.end(measure(&reading.snapshot, op, at, revision, 0))?.field_bytes)
+    }
+
     /// Answers a range of an applied and committed transaction in parts.
     ///
     /// # Errors

@@ -61,8 +61,11 @@ impl Member {
     /// Returns the bytes of the pairs in a range as this member has them, if the caller may read them.
     pub(crate) async fn measure_range(&self, r: pb::RangeRequest) -> Result<usize, Refusal> {
         door::check_range(&r)?;
-        let parts = self.guarded(r, needs::range, |r| self.read_range(convert::range_op(r), 0)).await?;
-        Ok(usize::try_from(parts.field_bytes()).unwrap_or(usize::MAX))
+        let measure = |r: pb::RangeRequest| {
+            let is_long = !r.range_end.is_empty();
+            self.read(is_long, move |reader| reader.range_bytes(&convert::range_op(r)))
+        };
+        Ok(usize::try_from(self.guarded(r, needs::range, measure).await?).unwrap_or(usize::MAX))
     }
 
     /// As [`Member::range_in_parts`], but asks for the size once the read can begin.
@@ -297,7 +300,7 @@ impl Member {
         }
         let key = convert::range_op(pb::RangeRequest { key: put.key.clone(), ..Default::default() });
         // If the key cannot be read, the write finds the same fault.
-        self.shared.reads.reader.range_in_parts(&key, 0).map_or(0, |parts| parts.field_bytes() as usize)
+        self.shared.reads.reader.range_bytes(&key).map_or(0, |bytes| bytes as usize)
     }
 
     fn kept_by_txn(&self, txn: &pb::TxnRequest) -> usize {
