@@ -23,6 +23,8 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true);
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
+/// `serde_json` refuses this depth too, but not in a value that it ignores.
+const DEPTH_REFUSED: usize = 128;
 /// Below this size a float holds every whole number exactly.
 const EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 
@@ -35,10 +37,33 @@ pub fn parse(shape: Shape, json: &[u8]) -> Result<Vec<u8>, Error> {
     if !json.trim_ascii().is_empty() {
         serde_json::Deserializer::from_slice(json).deserialize_any(Object { shape, out: &mut out })?;
     }
+    if is_too_deep(json) {
+        return Err(Error::Json(de::Error::custom("recursion limit exceeded")));
+    }
     let len = u32::try_from(out.len() - HEAD_BYTES)
         .map_err(|_| Error::TooLarge { bytes_max: u32::MAX as usize })?;
     out[1..HEAD_BYTES].copy_from_slice(&len.to_be_bytes());
     Ok(out)
+}
+
+/// Looks at the first value of a text that was parsed.
+fn is_too_deep(json: &[u8]) -> bool {
+    if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() < DEPTH_REFUSED {
+        return false;
+    }
+    let (mut depth, mut in_string, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match (in_string, byte) {
+            (true, b'\\') => _ = bytes.next(),
+            (_, b'"') => in_string = !in_string,
+            (false, b'{' | b'[') if depth + 1 == DEPTH_REFUSED => return true,
+            (false, b'{' | b'[') => depth += 1,
+            (false, b'}' | b']') if depth == 1 => break,
+            (false, b'}' | b']') => depth -= 1,
+            _ => {}
+        }
+    }
+    false
 }
 
 /// Writes the fields of one message.

@@ -41,6 +41,11 @@ impl Values {
         Ok(end.and_then(|_| self.rest()))
     }
 
+    /// Returns the length of the object that is arriving.
+    pub fn unfinished_bytes(&self) -> usize {
+        self.value.len()
+    }
+
     /// Returns the unfinished object at the end of a body.
     pub fn rest(&mut self) -> Option<Vec<u8>> {
         Some(std::mem::take(&mut self.value)).filter(|rest| !rest.is_empty())
