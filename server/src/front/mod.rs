@@ -24,7 +24,7 @@ pub use door::{Door, serve};
 use grpc::logins::Logins;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// How many abusive connections of one address have no consequence, and how many are forgotten in a second.
 const ABUSES_BURST: u32 = 8;
@@ -93,8 +93,7 @@ pub struct Front {
     budget: Arc<Budget>,
     /// The budget's pool for responses, without the share of a client.
     pub room: Arc<Room>,
-    /// The places for calls over plain HTTP. Together they count as the streams of one connection, as in etcd.
-    http_calls: Arc<Semaphore>,
+    http_calls: web::HttpCalls,
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
@@ -133,7 +132,7 @@ impl Front {
             budget,
             #[cfg(feature = "traces")]
             tracer: config.traces.as_ref().map(|traces| crate::traces::Tracer::start(traces, log.clone())),
-            http_calls: Arc::new(Semaphore::new(config.max_concurrent_streams as usize)),
+            http_calls: web::HttpCalls::new(config.max_concurrent_streams as usize),
             config,
             secure: Secure::default(),
             log,

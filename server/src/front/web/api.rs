@@ -5,7 +5,12 @@
 //! Holds     a page of another site cannot make a browser call them, unless `--cors` allows that site.
 //! Never     checks a right: the call behind the path does.
 
-use super::{add_cors, check_host, error, gateway, host_of, inner::Caller, level, plain, socket, upload};
+use super::{
+    add_cors, check_host, error, gateway, host_of,
+    inner::Caller,
+    level, plain, socket, text,
+    upload::{self, RequestBody},
+};
 use crate::transport::upload::Upload;
 use crate::{
     front::{Front, Remote},
@@ -54,6 +59,8 @@ impl Api {
         }
         let origin = request.headers().get(header::ORIGIN).cloned();
         let caller = Caller::new(front.clone(), remote.clone(), connection.clone(), request.headers());
+        let account = caller.account().clone();
+        let request = request.map(|upload| RequestBody::new(upload, account.clone()));
         let mut response = match self {
             Api::Gateway if socket::is_asked(&request) => socket::accept(caller, &connection, request),
             Api::Gateway => gateway::serve(&caller, request).await,
@@ -61,7 +68,7 @@ impl Api {
             Api::Level => level::serve(&front, &remote, request).await,
         };
         add_cors(&front, origin.as_ref(), &mut response);
-        response
+        text::counted(&account, response).await
     }
 
     fn refusal<B>(self, front: &Front, remote: &Remote, request: &Request<B>) -> Option<Response<Body>> {

@@ -10,53 +10,39 @@
 
 use super::{
     JSON, answer,
-    inner::{Caller, Reply, body_after, body_of, internal, made_from},
-    upload,
+    inner::{Caller, Reply, internal},
+    requests::JsonParser,
+    text::{CountedText, body_after},
+    upload::RequestBody,
 };
-use crate::transport::upload::Upload;
-use crate::{
-    config::{Config, MESSAGE_OVERHEAD_BYTES},
-    transport::{body::Body, room::FREE_BYTES},
-};
-use bytes::{Buf as _, Bytes};
+use crate::transport::{body::Body, room::FREE_BYTES};
 use cairn_json::{
-    Printer, Values,
+    Printer,
     routes::{self, Route},
 };
 use cairn_proto::methods::Kind;
-use futures_util::{
-    StreamExt as _,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt as _, stream};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
-use http_body_util::BodyExt as _;
 use tonic::{Code, Status};
 
-/// Returns the largest request in JSON. Base64 and names make it larger than its message.
-pub fn request_bytes_max(config: &Config) -> usize {
-    config.max_request_bytes.saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2)
-}
-
-pub async fn serve(caller: &Caller, request: Request<Upload>) -> Response<Body> {
+pub async fn serve(caller: &Caller, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let refusal = match routes::find(head.uri.path()) {
         Some(route) if head.method == Method::POST => return call(caller, route, body).await,
         Some(_) => Status::unimplemented("Method Not Allowed"),
         None => Status::not_found("Not Found"),
     };
-    upload::pass_over(body).await;
+    body.pass_over().await;
     failure(&refusal)
 }
 
-async fn call(caller: &Caller, route: &'static Route, body: Upload) -> Response<Body> {
-    let frames = frames(route, body, request_bytes_max(&caller.front.config)).await;
-    let frames = match caller.check_timeout().and(frames) {
-        Ok(frames) => frames,
+async fn call(caller: &Caller, route: &'static Route, body: RequestBody) -> Response<Body> {
+    let reply = match begin(caller, route, body).await {
+        Ok(reply) => reply,
         Err(status) => return failure(&status),
     };
-    let answered =
-        async { Printing::new(route, caller.call(route.method.path, frames).await?).into_body().await };
+    let answered = async { Printing::new(route, reply?).into_body().await };
     match answered.await {
         Ok(body) if body.is_end_stream() => Response::new(body),
         Ok(body) => {
@@ -70,6 +56,29 @@ async fn call(caller: &Caller, route: &'static Route, body: Upload) -> Response<
         Err(status) if route.method.kind == Kind::Unary => failure(&status),
         Err(status) => failure(&status).map(|_| Body::plain(error_line(&status))),
     }
+}
+
+/// Makes the call, after its first request has arrived. The outer error is about that request.
+async fn begin(
+    caller: &Caller,
+    route: &'static Route,
+    body: RequestBody,
+) -> Result<Result<Reply, Status>, Status> {
+    let (parser, path) = (JsonParser::new(caller, route), route.method.path);
+    if route.method.kind != Kind::BidiStream {
+        let request = parser.read_one(body).await;
+        return Ok(caller.call(path, caller.check_timeout().and(request)?).await);
+    }
+    let opened = async {
+        let mut requests = parser.read_many(body).await?;
+        Ok((requests.next().await?, requests))
+    };
+    let opened: Result<_, Status> = opened.await;
+    let (first, requests) = caller.check_timeout().and(opened)?;
+    // As in etcd, a later request that cannot be read ends the requests, and watchers continue.
+    let rest =
+        stream::unfold(requests, |mut requests| async { Some((requests.next().await.ok()??, requests)) });
+    Ok(caller.stream(path, stream::iter(first).chain(rest)).await)
 }
 
 pub fn failure(status: &Status) -> Response<Body> {
@@ -89,94 +98,48 @@ pub fn error_line(status: &Status) -> String {
     routes::error_line(status.code() as u32, status.message())
 }
 
-pub fn frame(route: &Route, json: &[u8]) -> Result<Bytes, Status> {
-    cairn_json::parse(route.request, json)
-        .map(Bytes::from)
-        .map_err(|error| Status::invalid_argument(error.to_string()))
-}
-
-/// Turns the body into the frames of the call, after its first request has arrived.
-async fn frames(route: &'static Route, body: Upload, bytes_max: usize) -> Result<Body, Status> {
-    if route.method.kind != Kind::BidiStream {
-        return Ok(Body::plain(frame(route, &upload::read(body, bytes_max).await?)?));
-    }
-    // A client that names the length has all its requests ready. Any other may wait for answers between them.
-    let (arrived, later) = match body.size_hint().exact() {
-        Some(_) => (upload::read(body, bytes_max).await?, stream::empty().boxed()),
-        None => (Bytes::new(), body.into_data_stream().fuse().boxed()),
-    };
-    let mut requests = Requests { route, values: Values::new(bytes_max), arrived, later };
-    let Some(first) = requests.next().await? else { return Ok(Body::empty()) };
-    // As in etcd, a later request that cannot be read ends the requests, and watchers continue.
-    let rest =
-        stream::unfold(requests, |mut requests| async { Some((Ok(requests.next().await.ok()??), requests)) });
-    Ok(body_of(stream::iter([Ok(first)]).chain(rest.fuse())))
-}
-
-/// The requests in the body of a stream.
-struct Requests {
-    route: &'static Route,
-    values: Values,
-    arrived: Bytes,
-    later: BoxStream<'static, Result<Bytes, Status>>,
-}
-
-impl Requests {
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        // A body may hold a million tiny requests. Other connections of this thread get their turns between them.
-        tokio::task::coop::consume_budget().await;
-        loop {
-            let mut rest = &self.arrived[..];
-            let value =
-                self.values.take(&mut rest).map_err(|error| Status::resource_exhausted(error.to_string()))?;
-            self.arrived.advance(self.arrived.len() - rest.len());
-            if let Some(json) = value {
-                return frame(self.route, &json).map(Some);
-            }
-            match self.later.next().await {
-                Some(bytes) => self.arrived = bytes.map_err(|error| Status::cancelled(error.to_string()))?,
-                None => return self.values.rest().map(|json| frame(self.route, &json)).transpose(),
-            }
-        }
-    }
-}
-
 /// An answer on its way from frames to JSON.
-struct Printing {
+pub struct Printing {
     reply: Reply,
     printer: Printer,
     is_stream: bool,
     /// The rest of the lines that were printed together.
-    printed: Bytes,
+    printed: CountedText,
 }
 
 impl Printing {
-    fn new(route: &Route, reply: Reply) -> Printing {
+    pub fn new(route: &Route, reply: Reply) -> Printing {
         let is_stream = route.method.kind != Kind::Unary;
         let printer =
             if is_stream { Printer::stream(route.response) } else { Printer::unary(route.response) };
-        Printing { reply, printer, is_stream, printed: Bytes::new() }
+        Printing { reply, printer, is_stream, printed: CountedText::default() }
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        while self.printed.is_empty() {
+    /// Returns the next text. In a stream it does not go beyond the end of a line.
+    async fn next(&mut self) -> Result<Option<CountedText>, Status> {
+        while self.printed.as_bytes().is_empty() {
             let Some(frames) = self.reply.bytes().await? else { return Ok(None) };
-            let text = self.printer.push(&frames).map_err(internal)?;
-            if !text.is_empty() {
-                self.printed = made_from(frames, text);
-            }
+            self.printed = self.reply.text(self.printer.push(&frames).map_err(internal)?);
         }
-        let line_end = self.is_stream.then(|| self.printed.iter().position(|&byte| byte == b'\n')).flatten();
-        Ok(Some(self.printed.split_to(line_end.map_or(self.printed.len(), |at| at + 1))))
+        let printed = self.printed.as_bytes();
+        let line_end = self.is_stream.then(|| printed.iter().position(|&byte| byte == b'\n')).flatten();
+        let len = line_end.map_or(printed.len(), |at| at + 1);
+        Ok(Some(self.printed.split_to(len)))
+    }
+
+    /// Returns the next message of a stream. A stream's frames always end with a whole message.
+    pub async fn next_line(&mut self) -> Result<Option<CountedText>, Status> {
+        match self.next().await? {
+            Some(text) if !text.as_bytes().ends_with(b"\n") => Err(internal("an answer was cut off")),
+            line => Ok(line),
+        }
     }
 
     async fn into_body(mut self) -> Result<Body, Status> {
         let Some(first) = self.next().await? else { return Ok(Body::empty()) };
-        if !self.is_stream && self.printer.is_between_messages() && first.len() <= FREE_BYTES {
-            // The copy frees the frames, for which the end of the call may wait.
-            let whole = Vec::from(first);
+        if !self.is_stream && self.printer.is_between_messages() && first.as_bytes().len() <= FREE_BYTES {
             self.next().await?;
-            return Ok(Body::plain(whole));
+            return Ok(Body::plain(first.into_bytes()));
         }
         let when_unread = self.reply.when_unread();
         let rest = stream::unfold(Some(self), |printing| async {
@@ -184,7 +147,7 @@ impl Printing {
             match printing.next().await.transpose()? {
                 Ok(text) => Some((Ok(text), Some(printing))),
                 Err(status) if printing.is_stream && printing.printer.is_between_messages() => {
-                    Some((Ok(error_line(&status).into()), None))
+                    Some((Ok(printing.reply.text(error_line(&status))), None))
                 }
                 Err(status) => Some((Err(status), None)),
             }

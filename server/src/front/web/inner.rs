@@ -4,26 +4,37 @@
 //! Owns      the headers that reach the call, and the reading of its frames and its status.
 //! Holds     1. the call takes the same way as one from the network: same rights, limits and metrics;
 //!           2. only a token names its user, never a certificate (AU-32, S03);
-//!           3. text that is made from an answer keeps that answer's share of the room until it is sent;
+//!           3. the connection's account pays for the call, and each request comes with its reservation;
 //!           4. a call without a time limit ends when its client stops sending, because that client may be gone.
 //! Never     opens a connection.
 
+use super::{places::Place, requests::PaidRequest, text::CountedText, upload::reserve};
 use crate::{
-    front::{Front, Remote, grpc},
+    front::{
+        Front, Remote,
+        grpc::{self, MessageCost, Prepaid},
+    },
+    memory::{Account, Pool, Reservation},
     transport::{
         body::{Body, WhenUnread},
+        buckets,
         connection::Connection,
+        room::FREE_BYTES,
+        upload::Upload,
     },
 };
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 use cairn_json::HEAD_BYTES;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use http::{HeaderMap, Method, Request, Uri};
+use cairn_proto::methods::{self, Kind};
+use futures_util::{Stream, StreamExt as _, stream};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use prost::Message;
-use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
+use std::{
+    sync::Arc,
+    task::{Poll, ready},
+};
 use tonic::{Code, Status};
 
 /// The headers that a call reads, each with its name in HTTP first. Of two for one name the later one wins.
@@ -51,17 +62,22 @@ pub struct Caller {
     pub front: Arc<Front>,
     remote: Remote,
     connection: Arc<Connection>,
-    pub metadata: HeaderMap,
+    metadata: HeaderMap,
+    account: Account,
 }
 
 /// The answer of a call.
 pub struct Reply {
     body: Body,
-    /// The beginning of the next message.
-    unread: BytesMut,
+    account: Account,
+    /// The rest of the last frames, and the beginning of the next message with its memory.
+    unread: Bytes,
+    partial: (Vec<u8>, Reservation),
+    /// The memory of a stream's only request, because the stream may keep parts of it.
+    _request_memory: Option<Reservation>,
     /// The client's connection, if the call is open-ended.
     watched: Option<Arc<Connection>>,
-    _place: OwnedSemaphorePermit,
+    _place: Place,
 }
 
 impl Caller {
@@ -77,7 +93,22 @@ impl Caller {
                 metadata.insert(inner, value.clone());
             }
         }
-        Caller { front, remote: Remote { user: None, ..remote }, connection, metadata }
+        let account = grpc::account_of_caller(&front, front.account_of(&connection, &remote), &metadata);
+        Caller { front, remote: Remote { user: None, ..remote }, connection, metadata, account }
+    }
+
+    /// Names the user, unless a header has done so.
+    pub fn set_default_token(&mut self, token: HeaderValue) {
+        self.metadata.entry(header::AUTHORIZATION).or_insert(token);
+        self.account = grpc::account_of_caller(&self.front, self.account.clone(), &self.metadata);
+    }
+
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    pub fn message_cost(&self, method: &str) -> MessageCost {
+        grpc::message_cost(&self.front, method).expect("plain HTTP calls only methods that are served")
     }
 
     pub fn check_timeout(&self) -> Result<(), Status> {
@@ -87,24 +118,63 @@ impl Caller {
         })
     }
 
-    pub async fn call(&self, method: &'static str, frames: Body) -> Result<Reply, Status> {
+    /// Makes a call with one request.
+    pub async fn call(&self, method: &'static str, request: PaidRequest) -> Result<Reply, Status> {
+        let kind = methods::find(method).map(|method| method.kind);
+        if kind == Some(Kind::BidiStream) {
+            return self.stream(method, stream::iter([request])).await;
+        }
+        let (frame, reservation) = request.into_parts();
+        let reply = self.begin(method, frame.into(), OPEN_ENDED.contains(&method)).await?;
+        Ok(Reply { _request_memory: (kind != Some(Kind::Unary)).then_some(reservation), ..reply })
+    }
+
+    /// Makes a call with many requests. Each keeps its reservation until the call asks for the next one.
+    pub async fn stream(
+        &self,
+        method: &'static str,
+        requests: impl Stream<Item = PaidRequest> + Send + 'static,
+    ) -> Result<Reply, Status> {
+        let (mut requests, mut last) = (requests.fuse().boxed(), None);
+        let frames = stream::poll_fn(move |context| {
+            drop(last.take());
+            let (frame, reservation) =
+                ready!(requests.poll_next_unpin(context)).map(PaidRequest::into_parts).unzip();
+            last = reservation;
+            Poll::Ready(frame.map(|frame| Ok::<_, Status>(Frame::data(frame))))
+        });
+        self.begin(method, tonic::body::Body::new(StreamBody::new(frames)).into(), true).await
+    }
+
+    async fn begin(&self, method: &'static str, frames: Upload, is_endless: bool) -> Result<Reply, Status> {
         let watched = OPEN_ENDED.contains(&method).then(|| self.connection.clone());
-        let place = self.front.http_calls.clone().acquire_owned();
-        let place = unless_half_closed(watched.as_deref(), place).await?.expect("it is never closed");
-        let mut request = Request::new(tonic::body::Body::new(frames));
+        let place = self.front.http_calls.enter(buckets::address(&self.remote.address), is_endless);
+        let place = unless_half_closed(watched.as_deref(), place).await??;
+        let mut request = Request::new(frames);
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(method);
         *request.headers_mut() = self.metadata.clone();
+        request.extensions_mut().insert(self.account.clone());
+        request.extensions_mut().insert(Prepaid);
         let response = grpc::serve(self.front.clone(), self.remote.clone(), request);
         let (head, body) = unless_half_closed(watched.as_deref(), response).await?.into_parts();
         status_in(&head.headers)?;
-        Ok(Reply { body, unread: BytesMut::new(), watched, _place: place })
+        Ok(Reply {
+            body,
+            account: self.account.clone(),
+            unread: Bytes::new(),
+            partial: (Vec::new(), self.account.charge(Pool::Responses, 0)),
+            _request_memory: None,
+            watched,
+            _place: place,
+        })
     }
 
-    /// Makes a call with one message.
+    /// Makes a call with a message that was made from the head of a request. The caller must hold no reservation.
     pub async fn send(&self, method: &'static str, message: impl Message) -> Result<Reply, Status> {
-        let len = u32::try_from(message.encoded_len()).unwrap_or(u32::MAX).to_be_bytes();
-        self.call(method, Body::plain([&[0][..], &len, &message.encode_to_vec()].concat())).await
+        let cost = self.message_cost(method);
+        let reservation = reserve(&self.account, cost.of(message.encoded_len())).await;
+        self.call(method, PaidRequest::encode(message, cost, reservation)).await
     }
 
     /// Makes a call whose answer is one message of a bounded size.
@@ -113,10 +183,7 @@ impl Caller {
         method: &'static str,
         message: impl Message,
     ) -> Result<M, Status> {
-        let mut reply = self.send(method, message).await?;
-        let answer = reply.message().await?;
-        reply.bytes().await?;
-        answer.ok_or_else(|| Status::internal("the call gave no answer"))
+        self.send(method, message).await?.only().await
     }
 }
 
@@ -137,17 +204,38 @@ impl Reply {
         }
     }
 
+    /// Counts text that was made from this answer.
+    pub fn text(&self, text: impl Into<Bytes>) -> CountedText {
+        CountedText::new(&self.account, text)
+    }
+
+    /// Returns the only message of an answer.
+    pub async fn only<M: Message + Default>(mut self) -> Result<M, Status> {
+        let answer = self.message().await?;
+        self.bytes().await?;
+        answer.ok_or_else(|| Status::internal("the call gave no answer"))
+    }
+
+    /// Returns a copy of the next message. The caller makes its text before it waits for anything else.
     pub async fn message<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
         loop {
-            if let Some([_, len @ ..]) = self.unread.first_chunk::<HEAD_BYTES>().copied()
-                && let len = u32::from_be_bytes(len) as usize
-                && self.unread.len() >= HEAD_BYTES + len
-            {
-                self.unread.advance(HEAD_BYTES);
-                return M::decode(self.unread.split_to(len).freeze()).map(Some).map_err(internal);
+            let (partial, memory) = &mut self.partial;
+            let len = partial.first_chunk().map_or(0, |&[_, a, b, c, d]| u32::from_be_bytes([a, b, c, d]));
+            let missing = HEAD_BYTES + len as usize - partial.len();
+            if missing == 0 {
+                memory.resize(0);
+                let frame = Bytes::from(std::mem::take(partial));
+                return M::decode(frame.slice(HEAD_BYTES..)).map(Some).map_err(internal);
             }
-            let Some(bytes) = self.bytes().await? else { return Ok(None) };
-            self.unread.extend_from_slice(&bytes);
+            if self.unread.is_empty() {
+                let Some(bytes) = self.bytes().await? else { return Ok(None) };
+                self.unread = bytes;
+                continue;
+            }
+            partial.extend_from_slice(&self.unread.split_to(missing.min(self.unread.len())));
+            if partial.len() > FREE_BYTES {
+                memory.resize(partial.len());
+            }
         }
     }
 }
@@ -171,31 +259,4 @@ fn status_in(headers: &HeaderMap) -> Result<(), Status> {
 
 pub fn internal(error: impl ToString) -> Status {
     Status::internal(error.to_string())
-}
-
-/// Returns the text as bytes that keep `source` alive.
-pub fn made_from(source: Bytes, text: String) -> Bytes {
-    struct Made {
-        text: String,
-        _source: Bytes,
-    }
-    impl AsRef<[u8]> for Made {
-        fn as_ref(&self) -> &[u8] {
-            self.text.as_bytes()
-        }
-    }
-    Bytes::from_owner(Made { text, _source: source })
-}
-
-pub fn body_of(parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Body {
-    tonic::body::Body::new(StreamBody::new(parts.map_ok(Frame::data))).into()
-}
-
-/// Returns a body whose first part is already there.
-pub fn body_after(
-    first: Bytes,
-    rest: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
-    when_unread: WhenUnread,
-) -> Body {
-    body_of(stream::iter([Ok(first)]).chain(rest)).when_unread(when_unread)
 }

@@ -5,8 +5,7 @@
 //! Holds     with authentication on, only root may call it, and the log says who did.
 //! Never     stores the level: the next start takes `--log-level` again.
 
-use super::{error, gateway::http_status, upload, wrong_method};
-use crate::transport::upload::Upload;
+use super::{error, gateway::http_status, upload::RequestBody, wrong_method};
 use crate::{
     front::{
         Front, Remote,
@@ -17,41 +16,47 @@ use crate::{
 };
 use cairn_proto::{errors, methods::Permission};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
+use std::sync::Arc;
 use tonic::Status;
 
 pub const PATH: &str = "/config/local/log";
 const BODY_BYTES_MAX: usize = 1 << 10;
 const USAGE: &str = r#"the body must be {"Level":"NAME"}, with debug, info, warn, error, panic or fatal"#;
 
-pub async fn serve(front: &Front, remote: &Remote, request: Request<Upload>) -> Response<Body> {
+pub async fn serve(front: &Front, remote: &Remote, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let body = upload::read(body, BODY_BYTES_MAX).await;
+    let body = body.read(BODY_BYTES_MAX, |len| len).await;
     if head.method != Method::PUT {
         return wrong_method("PUT");
     }
     let allowed = check_root(front, remote, &head.headers).await.map_err(Status::from);
-    let level = match allowed
-        .and(body)
-        .and_then(|body| level_in(&body).ok_or_else(|| Status::invalid_argument(USAGE)))
-    {
-        Ok(level) => level,
+    let asked = allowed
+        .and_then(|user| Ok((user, level_in(&body?.bytes).ok_or_else(|| Status::invalid_argument(USAGE))?)));
+    let (user, level) = match asked {
+        Ok(asked) => asked,
         Err(status) => return error(http_status(&status), status.message()),
     };
     // The line must appear even if the old or the new level hides warnings.
     front.log.set_level(level.min(Level::Warn));
-    front
-        .log
-        .warn("changed the log level", &[("to", level.name().into()), ("remote", (*remote.address).into())]);
+    let mut fields = vec![("to", level.name().into()), ("remote", (*remote.address).into())];
+    fields.extend(user.map(|user| ("user", (*user).into())));
+    front.log.warn("changed the log level", &fields);
     front.log.set_level(level);
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 
-async fn check_root(front: &Front, remote: &Remote, headers: &HeaderMap) -> Result<(), grpc::status::Status> {
+/// Returns the name of the caller, if it has one.
+async fn check_root(
+    front: &Front,
+    remote: &Remote,
+    headers: &HeaderMap,
+) -> Result<Option<Arc<str>>, grpc::status::Status> {
     let member =
         front.member().ok_or(errors::STOPPED)?.called_by(auth::caller(headers, remote.user.as_ref()));
-    Ok(member.check_method(Permission::Root).await?)
+    member.check_method(Permission::Root).await?;
+    Ok(member.caller_name())
 }
 
 fn level_in(body: &[u8]) -> Option<Level> {

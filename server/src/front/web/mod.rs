@@ -9,19 +9,26 @@
 //! Never     interprets the body of a request: the paths behind `api` do.
 
 pub(super) mod api;
+mod frames;
 mod gateway;
 pub mod health;
 mod inner;
 mod level;
+mod places;
 mod plain;
+mod requests;
 mod socket;
+mod text;
 mod upload;
+
+pub(super) use places::HttpCalls;
 
 use super::{Front, Role};
 use crate::metrics::{render_clients, render_limits};
 use crate::{
     ETCD_VERSION, log,
     member::peers::members::{CLUSTER_ID, MEMBERS, records},
+    memory::Account,
     transport::{body::Body, path},
 };
 use cairn_core::Version;
@@ -64,7 +71,19 @@ pub(super) fn decode_path<B>(front: &Front, request: &mut Request<B>) {
     }
 }
 
-async fn answer_to<B>(front: &Front, role: Role, secure: bool, request: Request<B>) -> Response<Body> {
+/// Answers within the account in the request's extensions. The requests of members have none.
+async fn answer_to<B>(front: &Front, role: Role, secure: bool, mut request: Request<B>) -> Response<Body> {
+    let Some(account) = request.extensions_mut().remove::<Account>() else {
+        return page(front, role, secure, request).await;
+    };
+    let path = request.uri().path();
+    if path != "/health" && !health::is_check(path) {
+        text::wait_for_page(&account).await;
+    }
+    text::counted(&account, page(front, role, secure, request).await).await
+}
+
+async fn page<B>(front: &Front, role: Role, secure: bool, request: Request<B>) -> Response<Body> {
     if !role.serves_client_http() {
         return route(front, role, &request).await;
     }

@@ -4,42 +4,38 @@
 //!
 //! Owns      the handshake, the places where a browser can put a token (S26), and the session.
 //! Holds     1. a session runs in its connection's task, so it counts as that connection and ends with the listener;
-//!           2. it reads no request while one waits, and makes no answer while one is unsent.
-//! Never     parses a frame of WebSocket: `tungstenite` does, between two buffers.
+//!           2. it makes no answer while one is unsent, and ends like any connection of HTTP/1 that is not read.
+//! Never     parses a frame of WebSocket: `frames` does.
 
 use super::{
-    gateway::{error_line, failure, frame, request_bytes_max},
-    inner::{Caller, body_of, internal},
+    frames::{FrameReader, FrameWriter},
+    gateway::{Printing, error_line, failure},
+    inner::Caller,
+    requests::{JsonParser, JsonRequests, PaidRequest, StreamError, request_bytes_max},
+    text::CountedText,
+    upload::RequestBody,
 };
-use crate::transport::upload::Upload;
-use crate::transport::{body::Body, connection::Connection};
+use crate::transport::{body::Body, connection::Connection, room::Room, taking::until_abandoned};
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bytes::{Buf as _, Bytes};
-use cairn_json::{
-    Printer, Values,
-    routes::{self, Route},
-};
+use bytes::Bytes;
+use cairn_json::routes::{self, Route};
 use cairn_proto::methods::Kind;
-use futures_util::{TryStreamExt as _, stream};
+use futures_util::{Stream, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use std::{collections::VecDeque, io, pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{ReadHalf, WriteHalf},
     sync::mpsc,
     time::timeout,
 };
 use tonic::Status;
-use tungstenite::{
-    Message, WebSocket,
-    protocol::{Role, WebSocketConfig},
-};
+use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 /// RFC 6455 adds this to the client's key.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-const READ_BYTES: usize = 4 << 10;
 /// The time for the last messages, and for the client to close its end.
 const FAREWELL: Duration = Duration::from_secs(2);
 
@@ -48,7 +44,7 @@ pub fn is_asked<B>(request: &Request<B>) -> bool {
         && text_of(request.headers(), header::UPGRADE).eq_ignore_ascii_case("websocket")
 }
 
-pub fn accept(mut caller: Caller, connection: &Connection, request: Request<Upload>) -> Response<Body> {
+pub fn accept(mut caller: Caller, connection: &Connection, request: Request<RequestBody>) -> Response<Body> {
     let Some(route) = routes::find(request.uri().path()) else {
         return failure(&Status::not_found("Not Found"));
     };
@@ -74,15 +70,13 @@ pub fn accept(mut caller: Caller, connection: &Connection, request: Request<Uplo
         response = response.header(header::SEC_WEBSOCKET_PROTOCOL, "Bearer");
     }
     if let Some(token) = token_in(headers) {
-        caller.metadata.entry(header::AUTHORIZATION).or_insert(token);
+        caller.set_default_token(token);
     }
     let upgrade = hyper::upgrade::on(request);
     connection.continue_with(Box::pin(async move {
         if let Ok(upgraded) = upgrade.await {
-            let mut session = Session::new(upgraded, request_bytes_max(&caller.front.config));
-            let ended = session.talk(&caller, route).await;
-            // The client may be gone.
-            drop(timeout(FAREWELL, session.close(ended)).await);
+            let room = Arc::new(Room::new(caller.account().clone()));
+            until_abandoned(run(&caller, route, upgraded), room).await;
         }
     }));
     response.body(Body::empty()).expect("the headers are text")
@@ -101,171 +95,93 @@ fn token_in(headers: &HeaderMap) -> Option<HeaderValue> {
     token.parse().ok().filter(|_| !token.is_empty())
 }
 
-struct Session {
-    io: TokioIo<Upgraded>,
-    socket: WebSocket<Buffers>,
+type Reader = FrameReader<ReadHalf<TokioIo<Upgraded>>>;
+type Writer = FrameWriter<WriteHalf<TokioIo<Upgraded>>>;
+
+/// Runs the call until it or the client ends.
+async fn run(caller: &Caller, route: &'static Route, upgraded: Upgraded) {
+    let (input, output) = tokio::io::split(TokioIo::new(upgraded));
+    let ((ping_sender, pings), (request_sender, requests)) = (mpsc::channel(1), mpsc::channel(1));
+    // A call with only one request takes a blank message for `{}`, as it takes an empty body.
+    let blank: &[u8] = if route.method.kind == Kind::BidiStream { b"" } else { b"{}" };
+    let mut reader = FrameReader::new(input, ping_sender, request_bytes_max(&caller.front.config), blank);
+    let mut writer = FrameWriter::new(output);
+    let received = JsonRequests::new(JsonParser::new(caller, route), &mut reader);
+    let ended = tokio::select! {
+        ended = receive(received, route.method.kind, request_sender) => ended,
+        ended = send(&mut writer, lines(caller, route, requests), pings) => ended,
+    };
+    // The client may be gone.
+    drop(timeout(FAREWELL, close(reader, writer, ended)).await);
 }
 
-impl Session {
-    fn new(upgraded: Upgraded, bytes_max: usize) -> Session {
-        let config = WebSocketConfig::default()
-            .read_buffer_size(READ_BYTES)
-            .max_message_size(Some(bytes_max))
-            .max_frame_size(Some(bytes_max));
-        Session {
-            io: TokioIo::new(upgraded),
-            socket: WebSocket::from_raw_socket(Buffers::default(), Role::Server, Some(config)),
-        }
-    }
-
-    /// Runs the call until it or the client ends.
-    async fn talk(&mut self, caller: &Caller, route: &'static Route) -> Result<(), Status> {
-        let (sender, mut queue) = mpsc::channel(1);
-        let mut requests = Requests::new(route, request_bytes_max(&caller.front.config), sender);
-        let call =
-            caller.call(route.method.path, body_of(stream::poll_fn(move |context| queue.poll_recv(context))));
-        let answers = stream::once(call).map_ok(|reply| {
-            stream::try_unfold(reply, |mut reply| async {
-                Ok::<_, Status>(reply.bytes().await?.map(|bytes| (bytes, reply)))
-            })
-        });
-        let mut answers = pin!(answers.try_flatten());
-        let (mut printer, mut lines, mut waiting) = (Printer::stream(route.response), String::new(), None);
-        loop {
-            if waiting.is_none() {
-                waiting = requests.take()?;
-            }
-            tokio::select! {
-                message = self.receive(), if waiting.is_none() => match message? {
-                    Message::Close(_) => return Ok(()),
-                    data @ (Message::Text(_) | Message::Binary(_)) => requests.push(data.into_data()),
-                    _ => {}
-                },
-                place = requests.reserve(), if waiting.is_some() => {
-                    if let (Some(place), Some(request)) = (place, waiting.take()) {
-                        place.send(Ok(request));
-                    }
-                }
-                frames = answers.try_next() => {
-                    let Some(frames) = frames? else { return Ok(()) };
-                    lines += &printer.push(&frames).map_err(internal)?;
-                    let unfinished = lines.split_off(lines.rfind('\n').map_or(0, |end| end + 1));
-                    for line in std::mem::replace(&mut lines, unfinished).lines() {
-                        self.socket.write(Message::text(line)).map_err(internal)?;
-                    }
-                }
-            }
-            self.socket.flush().map_err(internal)?;
-            self.send().await?;
-        }
-    }
-
-    /// Returns the next message. The future may be dropped without losing one.
-    async fn receive(&mut self) -> Result<Message, Status> {
-        loop {
-            match self.socket.read() {
-                Err(tungstenite::Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
-                read => return read.map_err(|error| Status::invalid_argument(error.to_string())),
-            }
-            let mut bytes = [0; READ_BYTES];
-            match self.io.read(&mut bytes).await? {
-                0 => return Ok(Message::Close(None)),
-                len => self.socket.get_mut().incoming.extend(&bytes[..len]),
-            }
-        }
-    }
-
-    async fn send(&mut self) -> io::Result<()> {
-        self.io.write_all(&std::mem::take(&mut self.socket.get_mut().outgoing)).await?;
-        self.io.flush().await
-    }
-
-    async fn close(&mut self, ended: Result<(), Status>) -> io::Result<u64> {
-        // Both calls fail if the client has closed first. The answer to that is in the buffer all the same.
-        if let Err(status) = ended {
-            self.socket.write(Message::text(error_line(&status).trim_end())).ok();
-        }
-        self.socket.close(None).ok();
-        self.send().await?;
-        self.io.shutdown().await?;
-        tokio::io::copy(&mut self.io, &mut tokio::io::sink()).await
-    }
-}
-
-/// Finds the requests in the client's messages, and owns the queue to the call.
-struct Requests {
-    route: &'static Route,
-    values: Values,
-    /// The rest of the last message.
-    unread: Bytes,
-    is_first: bool,
-    /// `None` after a request that could not be read.
-    sender: Option<mpsc::Sender<Result<Bytes, Status>>>,
-}
-
-impl Requests {
-    fn new(route: &'static Route, bytes_max: usize, sender: mpsc::Sender<Result<Bytes, Status>>) -> Requests {
-        let values = Values::new(bytes_max);
-        Requests { route, values, unread: Bytes::new(), is_first: true, sender: Some(sender) }
-    }
-
-    /// Adds a message, after [`Requests::take`] has used up the last one.
-    fn push(&mut self, message: Bytes) {
-        // A call with only one request takes an empty message for `{}`, as it takes an empty body.
-        let is_blank = self.route.method.kind != Kind::BidiStream && message.trim_ascii().is_empty();
-        self.unread = if is_blank { Bytes::from_static(b"{}") } else { message };
-    }
-
-    /// Returns the frame of the next request, or `None` if that needs another message.
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
-        if self.sender.is_none() {
-            self.unread = Bytes::new();
-        }
-        let mut rest = &self.unread[..];
-        let json =
-            self.values.take(&mut rest).map_err(|error| Status::resource_exhausted(error.to_string()))?;
-        self.unread.advance(self.unread.len() - rest.len());
-        let Some(json) = json else {
-            // Even an empty view would keep the memory of the message.
-            self.unread = Bytes::new();
-            return Ok(None);
-        };
-        match (frame(self.route, &json), std::mem::take(&mut self.is_first)) {
+/// Passes requests to the call until the client closes.
+async fn receive(
+    mut requests: JsonRequests<&mut Reader>,
+    kind: Kind,
+    call: mpsc::Sender<PaidRequest>,
+) -> Result<(), Status> {
+    let mut is_first = true;
+    while is_first || kind == Kind::BidiStream {
+        // A request is read only once the queue has a place for it.
+        let Ok(place) = call.reserve().await else { break };
+        match requests.next().await {
+            Ok(Some(request)) => place.send(request),
+            Ok(None) => return Ok(()),
             // As in etcd, a later request that cannot be read ends the requests, and watchers continue.
-            (Err(_), false) => {
-                self.sender = None;
-                Ok(None)
-            }
-            (request, _) => request.map(Some),
+            Err(StreamError::Unreadable(_)) if !is_first => break,
+            Err(error) => return Err(error.into()),
         }
+        is_first = false;
     }
+    drop(call);
+    requests.pass_over().await
+}
 
-    /// Waits for a place in the queue. A call that takes only one request closes the queue after it.
-    async fn reserve(&self) -> Option<mpsc::OwnedPermit<Result<Bytes, Status>>> {
-        self.sender.clone()?.reserve_owned().await.ok()
+/// Makes the call, and returns each answer as a line.
+fn lines(
+    caller: &Caller,
+    route: &'static Route,
+    mut requests: mpsc::Receiver<PaidRequest>,
+) -> impl Stream<Item = Result<CountedText, Status>> {
+    let call = async move {
+        let path = route.method.path;
+        if route.method.kind == Kind::BidiStream {
+            return caller.stream(path, stream::poll_fn(move |context| requests.poll_recv(context))).await;
+        }
+        caller.call(path, requests.recv().await.ok_or_else(|| Status::cancelled("context canceled"))?).await
+    };
+    let lines_of = move |reply| {
+        stream::try_unfold(Printing::new(route, reply), |mut printing| async {
+            Ok::<_, Status>(printing.next_line().await?.map(|line| (line, printing)))
+        })
+    };
+    stream::once(call).map_ok(lines_of).try_flatten()
+}
+
+async fn send(
+    writer: &mut Writer,
+    lines: impl Stream<Item = Result<CountedText, Status>>,
+    mut pings: mpsc::Receiver<Vec<u8>>,
+) -> Result<(), Status> {
+    let mut lines = pin!(lines);
+    loop {
+        let (opcode, content) = tokio::select! {
+            Some(ping) = pings.recv() => (OpCode::Control(Control::Pong), ping.into()),
+            line = lines.try_next() => {
+                let Some(line) = line?.map(CountedText::into_bytes) else { return Ok(()) };
+                (OpCode::Data(Data::Text), line.slice_ref(line.trim_ascii_end()))
+            }
+        };
+        writer.send(opcode, content).await?;
     }
 }
 
-/// The bytes between the connection and `tungstenite`.
-#[derive(Default)]
-struct Buffers {
-    incoming: VecDeque<u8>,
-    outgoing: Vec<u8>,
-}
-
-impl io::Read for Buffers {
-    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        if self.incoming.is_empty() { Err(io::ErrorKind::WouldBlock.into()) } else { self.incoming.read(to) }
+async fn close(mut reader: Reader, mut writer: Writer, ended: Result<(), Status>) -> Result<u64, Status> {
+    if let Err(status) = ended {
+        writer.send(OpCode::Data(Data::Text), error_line(&status).trim_end().to_owned().into()).await?;
     }
-}
-
-impl io::Write for Buffers {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.outgoing.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    writer.send(OpCode::Control(Control::Close), Bytes::copy_from_slice(reader.close_code())).await?;
+    writer.shutdown().await?;
+    Ok(reader.drain().await?)
 }

@@ -7,11 +7,10 @@
 
 use super::{asked::Asked, stamped, typed};
 use crate::{
-    front::web::inner::{Caller, body_after},
+    front::web::{inner::Caller, text::body_after},
     transport::body::Body,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bytes::Bytes;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, watch_request::RequestUnion},
@@ -32,16 +31,16 @@ pub async fn list(caller: &Caller, asked: Asked) -> Result<Response<Body>, Statu
     let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
     let mut reply = caller.send("/etcdserverpb.KV/RangeStream", range).await?;
     let first = lines(reply.message().await?.unwrap_or_default());
-    let when_unread = reply.when_unread();
+    let (first, when_unread) = (reply.text(first), reply.when_unread());
     let rest = stream::try_unfold(reply, |mut reply| async {
-        Ok(reply.message().await?.map(|chunk| (lines(chunk), reply)))
+        Ok(reply.message().await?.map(|chunk| (reply.text(lines(chunk)), reply)))
     });
     Ok(typed("application/x-ndjson", body_after(first, rest, when_unread)))
 }
 
-fn lines(chunk: pb::RangeStreamResponse) -> Bytes {
+fn lines(chunk: pb::RangeStreamResponse) -> String {
     let pairs = chunk.range_response.unwrap_or_default().kvs;
-    pairs.iter().map(|pair| described(pair, true).to_string() + "\n").collect::<String>().into()
+    pairs.iter().map(|pair| described(pair, true).to_string() + "\n").collect()
 }
 
 pub async fn watch(caller: &Caller, asked: Asked) -> Result<Response<Body>, Status> {
@@ -66,20 +65,20 @@ pub async fn watch(caller: &Caller, asked: Asked) -> Result<Response<Body>, Stat
     let mut reply = caller.send("/etcdserverpb.Watch/Watch", request).await?;
     let created = unless_cancelled(reply.message().await?)?;
     let before = if revision == 0 { created.header.unwrap_or_default().revision } else { revision - 1 };
-    let when_unread = reply.when_unread();
+    let (first, when_unread) = (reply.text(format!("id: {before}\n\n")), reply.when_unread());
     let rest = stream::unfold(Some(reply), |reply| async {
         let mut reply = reply?;
-        let (text, reply) =
+        let (text, goes_on) =
             match timeout(QUIET_MAX, reply.message()).await.map(|next| unless_cancelled(next?)) {
-                Ok(Ok(response)) => (events(&response.events), Some(reply)),
+                Ok(Ok(response)) => (events(&response.events), true),
                 Ok(Err(status)) => {
-                    (format!("event: error\ndata: {}\n\n", json!({"message": status.message()})), None)
+                    (format!("event: error\ndata: {}\n\n", json!({"message": status.message()})), false)
                 }
-                Err(_) => (":\n\n".to_owned(), Some(reply)),
+                Err(_) => (":\n\n".to_owned(), true),
             };
-        Some((Ok(text.into()), reply))
+        Some((Ok(reply.text(text)), goes_on.then_some(reply)))
     });
-    let body = body_after(format!("id: {before}\n\n").into(), rest.fuse(), when_unread);
+    let body = body_after(first, rest.fuse(), when_unread);
     Ok(stamped(typed("text/event-stream", body), created.header, None))
 }
 

@@ -12,10 +12,12 @@ mod lines;
 use super::{
     NOSNIFF, error,
     gateway::http_status,
-    inner::{Caller, body_after},
-    upload, wrong_method,
+    inner::Caller,
+    requests::PaidRequest,
+    text::{CountedText, body_after},
+    upload::{Received, RequestBody},
+    wrong_method,
 };
-use crate::transport::upload::Upload;
 use crate::{
     front::Front,
     transport::{
@@ -39,30 +41,36 @@ use tonic::{Code, Status};
 
 /// The header with the revision of the store.
 const REVISION: &str = "cairn-revision";
+const TXN: &str = "/etcdserverpb.KV/Txn";
+/// A write has its key in two conditions, and at both ends of its range.
+const KEY_COPIES: usize = 4;
 
 /// Returns the part of a path that names a key.
 pub fn key_in<'a>(front: &Front, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(front.config.rest_prefix.as_deref()?)
 }
 
-pub async fn serve(caller: &Caller, request: Request<Upload>) -> Response<Body> {
+pub async fn serve(caller: &Caller, request: Request<RequestBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let served = async {
-        let value =
-            upload::read(body, caller.front.config.max_request_bytes).await.map_err(|status| match status
-                .code()
-            {
-                Code::ResourceExhausted => Status::invalid_argument(errors::REQUEST_TOO_LARGE.text),
-                _ => status,
-            })?;
         let key = key_in(&caller.front, head.uri.path()).unwrap_or_default();
+        let cost = |len| caller.message_cost(TXN).of(len + KEY_COPIES * key.len());
+        let is_write = matches!(head.method, Method::PUT | Method::DELETE);
+        let body =
+            body.read(caller.front.config.max_request_bytes, |len| if is_write { cost(len) } else { len });
+        let body = body.await.map_err(|status| match status.code() {
+            Code::ResourceExhausted => Status::invalid_argument(errors::REQUEST_TOO_LARGE.text),
+            _ => status,
+        })?;
         let asked = Asked::read(key, &head).map_err(Status::invalid_argument)?;
+        if is_write {
+            return write(caller, asked, body, head.method == Method::PUT).await;
+        }
+        drop(body);
         match head.method {
             Method::GET | Method::HEAD if asked.watches => lines::watch(caller, asked).await,
             Method::GET | Method::HEAD if asked.is_prefix() => lines::list(caller, asked).await,
             Method::GET | Method::HEAD => get(caller, asked).await,
-            Method::PUT => write(caller, asked, Some(value)).await,
-            Method::DELETE => write(caller, asked, None).await,
             _ => Ok(wrong_method("GET, HEAD, PUT, DELETE")),
         }
     };
@@ -101,25 +109,29 @@ async fn get(caller: &Caller, asked: Asked) -> Result<Response<Body>, Status> {
     } else if asked.if_none_match.is_some_and(|tag| tag.matches(pair.mod_revision)) {
         empty(StatusCode::NOT_MODIFIED)
     } else {
-        value(&caller.front, pair.value)?
+        value(caller, pair.value)
     };
     Ok(stamped(response, found.header, Some(pair.mod_revision)))
 }
 
-/// Sends a value within the room for responses. It cannot wait for room, because it is already in memory.
-fn value(front: &Front, value: Bytes) -> Result<Response<Body>, Status> {
-    let full = || Status::unavailable("too many answers wait for their clients: try again");
-    let share =
-        (value.len() > FREE_BYTES).then(|| front.room.try_take(value.len()).ok_or_else(full)).transpose()?;
-    let body = match share {
-        None => Body::plain(value),
-        share => body_after(value, stream::empty(), WhenUnread::End).sharing(share),
+fn value(caller: &Caller, value: Bytes) -> Response<Body> {
+    let body = if value.len() <= FREE_BYTES {
+        Body::plain(value)
+    } else {
+        body_after(CountedText::new(caller.account(), value), stream::empty(), WhenUnread::End)
     };
-    Ok(typed("application/octet-stream", body))
+    typed("application/octet-stream", body)
 }
 
-/// Puts the value, or deletes without one.
-async fn write(caller: &Caller, asked: Asked, value: Option<Bytes>) -> Result<Response<Body>, Status> {
+/// Puts the body as the value, or deletes.
+async fn write(
+    caller: &Caller,
+    asked: Asked,
+    body: Received,
+    is_put: bool,
+) -> Result<Response<Body>, Status> {
+    let Received { bytes, reservation } = body;
+    let value = is_put.then_some(bytes);
     let conditions = [(asked.if_match, true), (asked.if_none_match, false)].into_iter();
     let compare = conditions.filter_map(|(tag, wanted)| Some(compare(&asked.key, tag?, wanted))).collect();
     let Asked { key, range_end, .. } = asked;
@@ -130,7 +142,8 @@ async fn write(caller: &Caller, asked: Asked, value: Option<Bytes>) -> Result<Re
         }
     });
     let txn = pb::TxnRequest { compare, success: vec![pb::RequestOp { request }], failure: Vec::new() };
-    let mut done: pb::TxnResponse = caller.ask("/etcdserverpb.KV/Txn", txn).await?;
+    let request = PaidRequest::encode(txn, caller.message_cost(TXN), reservation);
+    let mut done: pb::TxnResponse = caller.call(TXN, request).await?.only().await?;
     let (response, tag) = match done.responses.pop().and_then(|op| op.response) {
         None => (not_met(), None),
         Some(response_op::Response::ResponseDeleteRange(gone)) => {
