@@ -181,14 +181,54 @@ fn a_request_in_a_chunked_body_is_answered_before_the_next_one_comes() {
 }
 
 #[test]
-fn a_call_beyond_the_limit_of_streams_waits_for_a_place() {
+fn a_stream_beyond_the_share_of_its_address_waits_and_holds_up_no_other_call() {
     run(async {
-        let daemon = Daemon::start(&["--max-concurrent-streams=1"]);
+        let daemon = Daemon::start(&["--max-concurrent-streams=2"]);
         let watch = send(&daemon, "POST /v3/watch", &[], WATCH).await;
-        let mut range = Box::pin(send(&daemon, "POST /v3/kv/range", &[], KEY));
-        assert!(tokio::time::timeout(Duration::from_millis(200), &mut range).await.is_err());
+        let mut second = Box::pin(send(&daemon, "POST /v3/watch", &[], WATCH));
+        assert!(tokio::time::timeout(Duration::from_millis(200), &mut second).await.is_err());
+        assert_eq!(send(&daemon, "POST /v3/kv/range", &[], KEY).await.status, 200);
         drop(watch);
-        assert_eq!(range.await.status, 200);
+        assert_eq!(second.await.status, 200);
+    });
+}
+
+#[test]
+fn a_websocket_carries_large_messages_in_any_frames_and_refuses_a_wrong_order() {
+    use tungstenite::protocol::frame::{
+        Frame,
+        coding::{Data, OpCode},
+    };
+    run(async {
+        let daemon = Daemon::start(&[]);
+        let (mut web, _) = socket(&daemon, "/v3/watch", &[], "");
+        let (key, value) = ("a2tr".repeat(30_000), "dnZ2".repeat(100_000));
+        let create = format!(r#"{{"é":1,"create_request":{{"key":"{key}"}}}}"#).into_bytes();
+        let mut part = |bytes: &[u8], kind, is_last| {
+            let frame = Frame::message(bytes.to_vec(), OpCode::Data(kind), is_last);
+            web.send(tungstenite::Message::Frame(frame)).expect("sent");
+        };
+        // The first frame ends inside a character.
+        part(&create[..3], Data::Text, false);
+        part(&create[3..], Data::Continue, true);
+        assert_eq!(heard(&mut web)["result"]["created"], true);
+        let put = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
+        assert_eq!(send(&daemon, "POST /v3/kv/put", &[], put).await.status, 200);
+        assert_eq!(heard(&mut web)["result"]["events"][0]["kv"]["value"], value);
+        let stray = Frame::message(Vec::new(), OpCode::Data(Data::Continue), true);
+        web.send(tungstenite::Message::Frame(stray)).expect("sent");
+        assert_eq!(heard(&mut web)["error"]["code"], 3);
+    });
+}
+
+#[test]
+fn the_bound_on_depth_holds_in_fields_that_are_ignored() {
+    run(async {
+        let daemon = Daemon::start(&[]);
+        for (lists, status) in [(126, 200), (127, 400)] {
+            let body = format!(r#"{{"key":"aw==","[\"[":{}{}}}"#, "[".repeat(lists), "]".repeat(lists));
+            assert_eq!(send(&daemon, "POST /v3/kv/range", &[], body).await.status, status, "{lists}");
+        }
     });
 }
 

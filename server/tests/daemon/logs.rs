@@ -66,6 +66,9 @@ fn only_root_changes_the_level_of_a_running_member() {
             assert_eq!(send(&daemon, "PUT /config/local/log", &token, body).await.status, status);
         }
         daemon.wait_for("changed the log level");
+        assert!(
+            daemon.log.iter().any(|line| line["msg"] == "changed the log level" && line["user"] == "root")
+        );
         assert!(daemon.log.iter().all(|line| line["level"] != "debug"));
         // Only the level can cause this line. That of a request is a warning on a slow machine.
         std::io::Write::write_all(

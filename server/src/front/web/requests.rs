@@ -3,8 +3,8 @@
 //!
 //! Owns      what a request in JSON costs, and the search for requests in the text of a stream.
 //! Holds     1. a [`PaidRequest`] can only be made with a reservation, and a call takes nothing else;
-//!           2. a request of a stream has no announced length. So it reserves the largest one once it outgrows
-//!              [`FREE_TEXT_BYTES`], and gives the rest back when it is complete;
+//!           2. a request of a stream has no announced length. So it reserves the longest text once it outgrows
+//!              [`FREE_TEXT_BYTES`], and its real cost when it is complete;
 //!           3. a client may be silent between requests, but not within one.
 //! Never     waits for memory while it holds some.
 
@@ -98,9 +98,10 @@ impl JsonParser {
         )
     }
 
-    /// Only the filters of a watcher are longer in a message than in JSON, and the cost of a watch allows for that.
+    /// The text and its frame exist together, and then the frame and its copies. Only the filters of a watcher are
+    /// longer in a frame than in JSON, and the cost of a watch allows for that.
     fn text_cost(&self, len: usize) -> usize {
-        len + self.cost.of(len)
+        self.cost.of(len.min(self.bytes_max / 2)).max(2 * len)
     }
 
     fn parse(&self, json: &[u8], mut reservation: Reservation) -> Result<PaidRequest, Status> {
@@ -188,7 +189,7 @@ impl<S: TextSource> JsonRequests<S> {
             }
             let received = values.unfinished_bytes();
             if received > FREE_TEXT_BYTES && reservation.is_none() {
-                reservation = Some(reserve(&parser.account, parser.text_cost(parser.bytes_max)).await);
+                reservation = Some(reserve(&parser.account, parser.bytes_max).await);
                 stall = None;
             }
             let expired = poll_fn(|context| {

@@ -66,10 +66,11 @@ impl RequestBody {
         }
         let expected = len.unwrap_or(bytes_max);
         if expected <= bytes_max {
-            let mut reservation = reserve(&self.account, cost(expected)).await;
+            // Without a length only the text is reserved. Its whole cost could take a small pool from all others.
+            let mut reservation = reserve(&self.account, len.map_or(bytes_max, &cost)).await;
             bytes.reserve_exact(len.unwrap_or(0).saturating_sub(bytes.len()));
             if !self.fill(&mut bytes, expected + 1, Some(&reservation)).await? {
-                reservation.resize(cost(bytes.len()).min(reservation.bytes()));
+                reservation.resize(cost(bytes.len()));
                 return Ok(Received { bytes: bytes.into(), reservation });
             }
         }
