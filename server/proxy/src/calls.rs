@@ -2,16 +2,19 @@
 //! Serves the calls of the proxy's clients.
 //!
 //! Owns      which calls are passed on as they are, and the metadata that goes with them.
-//! Holds     a member answers every read and every renewal of a lease.
+//! Holds     1. a member answers every read and every renewal of a lease;
+//!           2. a response is held whole only if the proxy must read it. Any other is passed on as it arrives.
 //! Never     caches an answer: a cache would serve a client whose rights have ended.
 
 use crate::{
     Dialling, Host, Registration,
-    codec::{Answers, Raw, decode, encode},
+    codec::{self, Answers, Raw, decode, head},
     feeds::Feeds,
     members,
+    memory::{Memory, Unlimited},
     namespace::{Namespace, edit},
     pages,
+    responses::{Payer, Responses, no_answer},
     upstream::Upstream,
     watch,
 };
@@ -21,8 +24,11 @@ use cairn_proto::{
     methods::{self, Kind, Method},
     serve, txn,
 };
-use futures_util::{StreamExt as _, stream};
-use http::{Request, Response, header};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use std::{
     sync::{
         Arc,
@@ -30,9 +36,7 @@ use std::{
     },
     time::Duration,
 };
-use tonic::{
-    Code, Status, Streaming, body::Body, codec::CompressionEncoding, metadata::MetadataMap, server::Grpc,
-};
+use tonic::{Code, Status, Streaming, body::Body, codec::CompressionEncoding, metadata::MetadataMap};
 
 /// The metadata that a member gets from the proxy's client.
 const PASSED_ON: [&str; 6] =
@@ -85,6 +89,11 @@ impl Proxy {
 
     /// Serves a gRPC call or a page.
     pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
+        self.serve_within(request, Arc::new(Unlimited)).await
+    }
+
+    /// Does the same within a client's share of the memory.
+    pub async fn serve_within(&self, request: Request<Body>, memory: Arc<dyn Memory>) -> Response<Body> {
         let content_type = request.headers().get(header::CONTENT_TYPE);
         if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
             return self.page(request.uri().path()).await;
@@ -92,21 +101,15 @@ impl Proxy {
         let Some(method) = methods::find(request.uri().path()) else {
             return Status::unimplemented(format!("unknown method {}", request.uri().path())).into_http();
         };
-        let handler = tower::service_fn(|request| async move {
-            let answers = self.answer(method, request).await;
-            if self.settings.logs_calls {
-                let code = answers.as_ref().err().map_or(Code::Ok, Status::code);
-                self.upstream.host.info(
-                    "passed on a call",
-                    &[("method", method.path.into()), ("code", format!("{code:?}").into())],
-                );
-            }
-            answers.map(tonic::Response::new)
-        });
-        let grpc = Grpc::new(Raw).accept_compressed(CompressionEncoding::Gzip);
-        let mut grpc = grpc.max_decoding_message_size(self.settings.request_bytes_max);
-        let served: futures_util::future::BoxFuture<'_, _> = Box::pin(grpc.streaming(handler, request));
-        served.await
+        let answers = self.answer(method, request, memory).await;
+        if self.settings.logs_calls {
+            let code = answers.as_ref().err().map_or(Code::Ok, Status::code);
+            self.upstream.host.info(
+                "passed on a call",
+                &[("method", method.path.into()), ("code", format!("{code:?}").into())],
+            );
+        }
+        answers.map_or_else(Status::into_http, codec::response)
     }
 
     /// Serves health and metrics.
@@ -117,34 +120,64 @@ impl Proxy {
     async fn answer(
         &self,
         method: &'static Method,
-        request: tonic::Request<Streaming<Bytes>>,
+        request: Request<Body>,
+        memory: Arc<dyn Memory>,
     ) -> Result<Answers, Status> {
-        let (given, _, mut requests) = request.into_parts();
+        let (head, body) = request.into_parts();
+        let bytes_max = Some(self.settings.request_bytes_max);
+        let mut requests = Streaming::new_request(Raw, body, compression(&head.headers)?, bytes_max);
+        let given = MetadataMap::from_headers(head.headers);
         let mut metadata = MetadataMap::new();
         for name in PASSED_ON {
             if let Some(value) = given.get(name) {
                 metadata.insert(name, value.clone());
             }
         }
-        let answers = match method.kind {
+        let responses = match method.kind {
             Kind::BidiStream if method.name() == "Watch" => {
-                watch::serve(self.feeds.clone(), self.namespace.clone(), &metadata, requests)
+                return Ok(watch::serve(
+                    self.feeds.clone(),
+                    self.namespace.clone(),
+                    &metadata,
+                    requests,
+                    memory,
+                ));
             }
             Kind::BidiStream => {
                 let requests = tokio_stream::StreamExt::map_while(requests, Result::ok);
-                self.upstream.call(method.path, &metadata, requests.boxed()).await?
+                self.upstream.call(method.path, &metadata, requests.boxed(), &*memory).await?
             }
             Kind::ServerStream => {
                 let request = self.only(method, &mut requests).await?;
-                self.upstream.call(method.path, &metadata, stream::iter([request]).boxed()).await?
+                self.upstream.send(method.path, &metadata, request, &*memory).await?
             }
             Kind::Unary => {
                 let request = self.only(method, &mut requests).await?;
-                stream::iter([Ok(self.unary(method, &metadata, request).await?)]).boxed()
+                return self.unary(method, &metadata, request, &*memory).await;
             }
         };
+        if !self.namespace.rewrites_response(method) {
+            return Ok(pieces(responses));
+        }
+        let messages = stream::try_unfold((responses, memory), |(mut responses, memory)| async move {
+            let message = responses.message(Payer::Client(&*memory)).await?;
+            Ok::<_, Status>(message.map(|message| (message, (responses, memory))))
+        });
+        Ok(self.rewritten(method, messages.boxed()))
+    }
+
+    /// Takes the namespace off whole messages, and gives them their headers.
+    fn rewritten(
+        &self,
+        method: &'static Method,
+        messages: BoxStream<'static, Result<Bytes, Status>>,
+    ) -> Answers {
         let namespace = self.namespace.clone();
-        Ok(answers.map(move |answer| namespace.response(method, answer?)).boxed())
+        let framed = messages.map(move |message| {
+            let message = namespace.response(method, message?)?;
+            Ok::<_, Status>(stream::iter([Ok(Bytes::copy_from_slice(&head(message.len()))), Ok(message)]))
+        });
+        framed.try_flatten().boxed()
     }
 
     async fn only(&self, method: &Method, requests: &mut Streaming<Bytes>) -> Result<Bytes, Status> {
@@ -163,38 +196,41 @@ impl Proxy {
         self.namespace.request(method, request)
     }
 
-    async fn unary(&self, method: &Method, metadata: &MetadataMap, request: Bytes) -> Result<Bytes, Status> {
-        match (method.name(), &self.settings.registration) {
-            ("MemberList", Some(registration)) => {
-                Ok(encode(&registration.list(&self.upstream, &self.namespace).await))
-            }
-            ("Range", _) if self.settings.ordered_reads => {
-                self.ordered_range(method, metadata, request).await
-            }
-            ("Txn", _) if self.settings.ordered_reads => {
-                let answer = self.upstream.unary(method.path, metadata, edit(request, linearize)?).await?;
-                self.note_read(decode::<serve::TxnResponse>(answer.clone())?.header);
-                Ok(answer)
-            }
-            _ => self.upstream.unary(method.path, metadata, request).await,
-        }
-    }
-
-    /// Repeats a range with a quorum if a member that lags has answered it.
-    async fn ordered_range(
+    async fn unary(
         &self,
-        method: &Method,
+        method: &'static Method,
         metadata: &MetadataMap,
         request: Bytes,
-    ) -> Result<Bytes, Status> {
-        let floor = self.newest_read.load(Relaxed);
-        let mut answer = self.upstream.unary(method.path, metadata, request.clone()).await?;
-        if self.note_read(decode::<serve::RangeResponse>(answer.clone())?.header) < floor {
-            let request = edit(request, |r: &mut pb::RangeRequest| r.serializable = false)?;
-            answer = self.upstream.unary(method.path, metadata, request).await?;
-            self.note_read(decode::<serve::RangeResponse>(answer.clone())?.header);
-        }
-        Ok(answer)
+        memory: &dyn Memory,
+    ) -> Result<Answers, Status> {
+        let whole = |request| async move {
+            self.upstream.send(method.path, metadata, request, memory).await?.only(memory).await
+        };
+        let answer = match (method.name(), &self.settings.registration) {
+            ("MemberList", Some(registration)) => {
+                codec::encode(&registration.list(&self.upstream, &self.namespace).await)
+            }
+            ("Range", _) if self.settings.ordered_reads => {
+                let floor = self.newest_read.load(Relaxed);
+                let mut answer = whole(request.clone()).await?;
+                // A member that lags has answered, so the range is repeated with a quorum.
+                if self.note_read(decode::<serve::RangeResponse>(answer.clone())?.header) < floor {
+                    // Its memory must be free before the next answer waits for some.
+                    drop(answer);
+                    answer = whole(edit(request, |r: &mut pb::RangeRequest| r.serializable = false)?).await?;
+                    self.note_read(decode::<serve::RangeResponse>(answer.clone())?.header);
+                }
+                answer
+            }
+            ("Txn", _) if self.settings.ordered_reads => {
+                let answer = whole(edit(request, linearize)?).await?;
+                self.note_read(decode::<serve::TxnResponse>(answer.clone())?.header);
+                answer
+            }
+            _ if self.namespace.rewrites_response(method) => whole(request).await?,
+            _ => return passed_on(self.upstream.send(method.path, metadata, request, memory).await?).await,
+        };
+        Ok(self.rewritten(method, stream::iter([Ok(answer)]).boxed()))
     }
 
     fn note_read(&self, header: Option<pb::ResponseHeader>) -> i64 {
@@ -202,6 +238,38 @@ impl Proxy {
         self.newest_read.fetch_max(revision, Relaxed);
         revision
     }
+}
+
+fn compression(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Status> {
+    match headers.get("grpc-encoding").map(HeaderValue::as_bytes) {
+        None | Some(b"identity") => Ok(None),
+        Some(b"gzip") => Ok(Some(CompressionEncoding::Gzip)),
+        Some(other) => {
+            let name = String::from_utf8_lossy(other);
+            let mut status =
+                Status::unimplemented(format!("Content is compressed with `{name}` which isn't supported"));
+            status
+                .metadata_mut()
+                .insert("grpc-accept-encoding", "gzip,identity".parse().expect("plain text"));
+            Err(status)
+        }
+    }
+}
+
+/// Passes on the only response of a call. A small one waits for its status, so that an error comes alone.
+async fn passed_on(mut responses: Responses) -> Result<Answers, Status> {
+    let first = responses.piece().await?.ok_or_else(no_answer)?;
+    if responses.is_between_messages() {
+        responses.finish().await?;
+    }
+    Ok(stream::iter([Ok(first)]).chain(pieces(responses)).boxed())
+}
+
+fn pieces(responses: Responses) -> Answers {
+    let pieces = stream::try_unfold(responses, |mut responses| async {
+        Ok(responses.piece().await?.map(|piece| (piece, responses)))
+    });
+    pieces.boxed()
 }
 
 /// Makes a transaction ask a quorum at once. It cannot be repeated like a range, because it may write.

@@ -1,20 +1,62 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Messages as bytes, so that the same code passes on every call.
 //!
-//! Owns      the codec for both sides of the proxy.
+//! Owns      the frames that the proxy writes on both of its sides, and the response that carries them.
 //! Holds     a message that nothing decodes keeps the fields that this version does not know.
 //! Never     knows a method.
 
-use bytes::{Buf as _, BufMut as _, Bytes};
-use futures_util::stream::BoxStream;
+use bytes::{Buf as _, Bytes};
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use http::{HeaderMap, HeaderValue, Response, header};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use prost::Message;
 use tonic::{
     Status,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    body::Body,
+    codec::{DecodeBuf, Decoder},
 };
 
-/// The encoded responses of a call.
+/// The header of a message: whether it is compressed, and its length.
+pub const HEAD_BYTES: usize = 5;
+pub const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+
+/// The responses of a call with their headers, in pieces of any size.
 pub type Answers = BoxStream<'static, Result<Bytes, Status>>;
+
+pub fn head(len: usize) -> [u8; HEAD_BYTES] {
+    let [a, b, c, d] = u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes();
+    [0, a, b, c, d]
+}
+
+/// Encodes a message with its header.
+pub fn frame(message: &impl Message) -> Bytes {
+    let len = message.encoded_len();
+    let mut frame = Vec::with_capacity(HEAD_BYTES + len);
+    frame.extend(head(len));
+    message.encode_raw(&mut frame);
+    frame.into()
+}
+
+/// Returns the response of a call that has begun. The first error becomes its status.
+pub fn response(answers: Answers) -> Response<Body> {
+    let frames = stream::unfold(Some(answers), |answers| async {
+        let mut answers = answers?;
+        let status = match answers.next().await {
+            Some(Ok(piece)) => return Some((Ok(Frame::data(piece)), Some(answers))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        let mut trailers = HeaderMap::new();
+        Some((status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)), None))
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    response.headers_mut().insert(header::CONTENT_TYPE, GRPC);
+    response
+}
 
 pub fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
@@ -26,31 +68,6 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
 }
 
 pub struct Raw;
-
-impl Codec for Raw {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Raw;
-    type Decoder = Raw;
-
-    fn encoder(&mut self) -> Raw {
-        Raw
-    }
-
-    fn decoder(&mut self) -> Raw {
-        Raw
-    }
-}
-
-impl Encoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put(message);
-        Ok(())
-    }
-}
 
 impl Decoder for Raw {
     type Item = Bytes;

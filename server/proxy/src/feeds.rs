@@ -4,17 +4,19 @@
 //! Owns      the feeds, by what they watch and with whose token.
 //! Holds     1. a watcher only joins a feed that has not passed the next revision that the watcher needs;
 //!           2. a feed never waits for a watcher. One that falls behind loses its place;
-//!           3. a feed ends with its last watcher.
+//!           3. a feed ends with its last watcher, or when its events find no memory.
 //! Never     shares between different tokens.
 
 use crate::{
-    codec::{Answers, decode, encode},
+    codec::{decode, encode},
     lock,
+    memory::Memory,
+    responses::{self, Payer},
     upstream::{PATIENCE, Upstream},
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{self as pb, WatchResponse, watch_request::RequestUnion};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use std::{
     collections::HashMap,
     sync::{
@@ -56,7 +58,7 @@ pub struct Source {
 }
 
 enum Responses {
-    Own(Answers),
+    Own(responses::Responses),
     Ended,
     Shared(broadcast::Receiver<WatchResponse>),
 }
@@ -72,11 +74,13 @@ pub struct Feeds {
     upstream: Arc<Upstream>,
     all: Mutex<HashMap<Subject, Feed>>,
     events_saved: AtomicUsize,
+    memory: Arc<dyn Memory>,
 }
 
 impl Feeds {
     pub fn new(upstream: Arc<Upstream>) -> Feeds {
-        Feeds { upstream, all: Mutex::default(), events_saved: AtomicUsize::new(0) }
+        let memory = upstream.host.shared_memory();
+        Feeds { upstream, memory, all: Mutex::default(), events_saved: AtomicUsize::new(0) }
     }
 
     /// Returns how many watchers the members are spared now, and how many events so far.
@@ -91,6 +95,7 @@ impl Feeds {
         &self,
         subject: &Subject,
         start_revision: i64,
+        memory: &dyn Memory,
     ) -> Result<(Source, WatchResponse), Status> {
         let mut metadata = MetadataMap::new();
         for (name, value) in &subject.caller {
@@ -100,15 +105,15 @@ impl Feeds {
         let (requests, later) = mpsc::channel(1);
         let all =
             stream::iter([request(RequestUnion::CreateRequest(create))]).chain(ReceiverStream::new(later));
-        let answers = self.upstream.call("/etcdserverpb.Watch/Watch", &metadata, all.boxed()).await?;
+        let answers = self.upstream.call("/etcdserverpb.Watch/Watch", &metadata, all.boxed(), memory).await?;
         let mut source = Source { requests, responses: Responses::Own(answers) };
-        let created = source.next().await?;
+        let created = source.next(Payer::Client(memory)).await?;
         Ok((source, created))
     }
 
     /// Replaces a watcher's own watch by a feed, if one fits. Without a feed, a watch that `is_current` becomes one.
     pub fn share(self: &Arc<Self>, subject: &Subject, source: &mut Source, next: i64, is_current: bool) {
-        if matches!(source.responses, Responses::Shared(_)) {
+        if source.is_shared() {
             return;
         }
         let mut all = lock(&self.all);
@@ -137,7 +142,7 @@ impl Feeds {
     ) {
         loop {
             let response = tokio::select! {
-                response = source.next() => response,
+                response = source.next(Payer::Shared(&*self.memory)) => response,
                 () = watchers.closed() => break,
             };
             let Some(response) = response.ok().filter(|response| !response.canceled) else { break };
@@ -163,12 +168,16 @@ impl Feed {
 }
 
 impl Source {
+    pub fn is_shared(&self) -> bool {
+        matches!(self.responses, Responses::Shared(_))
+    }
+
     /// Returns the next response. The future may be dropped without losing one.
-    pub async fn next(&mut self) -> Result<WatchResponse, Status> {
+    pub async fn next(&mut self, payer: Payer<'_>) -> Result<WatchResponse, Status> {
         let ended = || Status::unavailable("the proxy's watch on a member ended");
         match &mut self.responses {
             Responses::Own(answers) => {
-                let response: WatchResponse = decode(answers.try_next().await?.ok_or_else(ended)?)?;
+                let response: WatchResponse = decode(answers.message(payer).await?.ok_or_else(ended)?)?;
                 if response.canceled {
                     self.responses = Responses::Ended;
                 }
@@ -198,7 +207,7 @@ impl Drop for Source {
                 .send(request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })))
                 .await
                 .ok()?;
-            while !decode::<WatchResponse>(answers.try_next().await.ok()??).ok()?.canceled {}
+            while !decode::<WatchResponse>(answers.small_message().await.ok()??).ok()?.canceled {}
             Some(())
         };
         // Without a runtime the process is ending.

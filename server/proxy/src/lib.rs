@@ -9,8 +9,10 @@ mod calls;
 mod codec;
 mod feeds;
 mod members;
+mod memory;
 mod namespace;
 mod pages;
+mod responses;
 pub mod tcp;
 mod upstream;
 mod watch;
@@ -18,12 +20,13 @@ mod watcher;
 
 pub use calls::{Proxy, Settings};
 pub use members::Registration;
+pub use memory::{Memory, Reserved, STREAM_WINDOW_BYTES};
 pub use upstream::Dialling;
 
 use futures_util::future::BoxFuture;
 use std::{
     net::SocketAddr,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -47,6 +50,10 @@ pub trait Host: Send + Sync {
         protocol: &'a str,
     ) -> BoxFuture<'a, Result<Connected, String>> {
         self.connect(url, protocol)
+    }
+    /// Returns the memory for the events of watches that clients share.
+    fn shared_memory(&self) -> Arc<dyn Memory> {
+        Arc::new(memory::Unlimited)
     }
     fn info(&self, message: &str, fields: &[(&str, serde_json::Value)]);
     fn warn(&self, message: &str, fields: &[(&str, serde_json::Value)]);

@@ -16,6 +16,20 @@ use cairn_proto::{
 use prost::Message;
 use tonic::Status;
 
+/// The methods whose responses have keys, apart from Watch.
+const REWRITTEN: [&str; 10] = [
+    "Range",
+    "RangeStream",
+    "Put",
+    "DeleteRange",
+    "Txn",
+    "LeaseTimeToLive",
+    "Lock",
+    "Campaign",
+    "Leader",
+    "Observe",
+];
+
 #[derive(Clone)]
 pub struct Namespace(pub Bytes);
 
@@ -44,9 +58,14 @@ impl Namespace {
         }
     }
 
+    /// Returns true if [`Namespace::response`] changes the responses of a method.
+    pub fn rewrites_response(&self, method: &Method) -> bool {
+        !self.0.is_empty() && REWRITTEN.contains(&method.name())
+    }
+
     pub fn response(&self, method: &Method, message: Bytes) -> Result<Bytes, Status> {
         match method.name() {
-            _ if self.0.is_empty() => Ok(message),
+            _ if !self.rewrites_response(method) => Ok(message),
             "Range" => edit(message, |r: &mut pb::RangeResponse| self.strip_pairs(&mut r.kvs)),
             "RangeStream" => edit(message, |r: &mut pb::RangeStreamResponse| {
                 self.strip_pairs(r.range_response.iter_mut().flat_map(|r| &mut r.kvs));

@@ -1,31 +1,37 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The calls that the proxy makes to members.
 //!
-//! Owns      the settings of the channel, and the errors that clients get from it.
-//! Holds     a call makes one round of the members. Then its client decides whether to try again.
+//! Owns      the settings of the channel.
+//! Holds     1. a call makes one round of the members. Then its client decides whether to try again;
+//!           2. clients with a backlog have connections of their own. A member gives each connection a share of its
+//!              memory, so their unread responses do not hold up the calls of others.
 //! Never     logs in: each call has its client's token, or none.
 
 use crate::{
     Host,
-    codec::{Answers, Raw, decode, encode},
+    codec::{GRPC, decode, encode, head},
+    memory::{Memory, STREAM_WINDOW_BYTES, Unlimited},
+    responses::Responses,
 };
 use bytes::Bytes;
-use cairn_client::{Channel, Dialer, Endpoint, Event, Options, TransportError};
+use cairn_client::{Channel, Dialer, Endpoint, Event, Options};
 use futures_util::{
-    StreamExt as _, TryStreamExt as _,
+    StreamExt as _,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Request, Uri, Version, header};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use prost::Message;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
-use tonic::{Request, Status, client::Grpc, metadata::MetadataMap};
+use tonic::{Status, body::Body, metadata::MetadataMap};
+use tower::ServiceExt as _;
 
 /// The time for a connection, and for a request that the proxy makes for itself.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 /// The connection's window is far larger than a stream's, so that clients that do not read hold up no others.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 /// The settings of the connections to members.
@@ -40,6 +46,7 @@ pub struct Dialling {
 pub struct Upstream {
     pub host: Arc<dyn Host>,
     channel: Channel,
+    backlog_channel: Channel,
     response_bytes_max: usize,
 }
 
@@ -50,10 +57,11 @@ impl Upstream {
         options.keep_alive_interval = dialling.ping_every;
         options.keep_alive_timeout = dialling.ping_timeout;
         options.keep_alive_while_idle = dialling.pings_while_idle;
-        options.stream_window_bytes = STREAM_WINDOW_BYTES;
+        options.stream_window_bytes = STREAM_WINDOW_BYTES as u32;
         options.connection_window_bytes = CONNECTION_WINDOW_BYTES;
-        let channel = Channel::new(endpoints(urls), Arc::new(HostDialer(host.clone())), options);
-        Upstream { host, channel, response_bytes_max: dialling.response_bytes_max }
+        let open = || Channel::new(endpoints(urls), Arc::new(HostDialer(host.clone())), options);
+        let (channel, backlog_channel) = (open(), open());
+        Upstream { host, channel, backlog_channel, response_bytes_max: dialling.response_bytes_max }
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -63,6 +71,7 @@ impl Upstream {
     /// Replaces the endpoints. Calls under way continue on their connections.
     pub fn set_urls(&self, urls: &[String]) {
         self.channel.set_endpoints(endpoints(urls));
+        self.backlog_channel.set_endpoints(endpoints(urls));
     }
 
     pub async fn call(
@@ -70,35 +79,44 @@ impl Upstream {
         path: &'static str,
         metadata: &MetadataMap,
         requests: BoxStream<'static, Bytes>,
-    ) -> Result<Answers, Status> {
-        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max);
-        let request = Request::from_parts(metadata.clone(), Default::default(), Requests(requests));
-        let response = grpc.streaming(request, PathAndQuery::from_static(path), Raw).await;
-        Ok(response.map_err(for_client)?.into_inner().map_err(for_client).boxed())
+        memory: &dyn Memory,
+    ) -> Result<Responses, Status> {
+        let frames = requests.map(|message| {
+            Ok::<_, Status>(Frame::data(Bytes::from([&head(message.len())[..], &message].concat())))
+        });
+        let mut request = Request::new(Body::new(StreamBody::new(frames)));
+        *request.method_mut() = Method::POST;
+        *request.version_mut() = Version::HTTP_2;
+        *request.uri_mut() = Uri::from_static(path);
+        *request.headers_mut() = metadata.clone().into_headers();
+        request.headers_mut().insert(header::CONTENT_TYPE, GRPC);
+        request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+        let channel = if memory.has_backlog() { &self.backlog_channel } else { &self.channel };
+        let response: BoxFuture<'static, _> = Box::pin(channel.clone().oneshot(request));
+        Responses::new(response.await, self.response_bytes_max)
     }
 
-    /// Makes a call with one request and one response.
-    pub async fn unary(
+    /// Makes a call with one request.
+    pub async fn send(
         &self,
         path: &'static str,
         metadata: &MetadataMap,
         request: Bytes,
-    ) -> Result<Bytes, Status> {
-        let mut answers = self.call(path, metadata, stream::iter([request]).boxed()).await?;
-        let answer =
-            answers.try_next().await?.ok_or_else(|| Status::internal("the member sent no answer"))?;
-        // Without its trailers the member would count the call as cancelled.
-        answers.try_next().await?;
-        Ok(answer)
+        memory: &dyn Memory,
+    ) -> Result<Responses, Status> {
+        self.call(path, metadata, stream::iter([request]).boxed(), memory).await
     }
 
-    /// Makes such a call for the proxy itself, without a token.
+    /// Makes a call with one response for the proxy itself, without a token.
     pub async fn ask<M: Message + Default>(
         &self,
         path: &'static str,
         request: impl Message,
     ) -> Result<M, Status> {
-        let answer = timeout(PATIENCE, self.unary(path, &MetadataMap::new(), encode(&request))).await;
+        let request = encode(&request);
+        let answer =
+            async { self.send(path, &MetadataMap::new(), request, &Unlimited).await?.only(&Unlimited).await };
+        let answer = timeout(PATIENCE, answer).await;
         decode(answer.map_err(|_| Status::deadline_exceeded("the member did not answer in time"))??)
     }
 }
@@ -106,20 +124,6 @@ impl Upstream {
 fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     assert!(!urls.is_empty(), "a proxy has an endpoint");
     urls.iter().map(|url| Endpoint::new(url)).collect()
-}
-
-/// Hides the lifetime of the boxed stream. With it the compiler cannot prove that a call may change threads.
-struct Requests(BoxStream<'static, Bytes>);
-
-impl futures_util::Stream for Requests {
-    type Item = Bytes;
-
-    fn poll_next(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Option<Bytes>> {
-        self.0.poll_next_unpin(context)
-    }
 }
 
 struct HostDialer(Arc<dyn Host>);
@@ -144,16 +148,5 @@ impl Dialer for HostDialer {
             let fields = [("endpoint", endpoint.name().into()), ("error", cause.to_string().into())];
             self.0.warn("cannot reach an endpoint", &fields);
         }
-    }
-}
-
-/// Keeps a member's own error. A broken connection is Unavailable, the code after which clients try again.
-fn for_client(status: Status) -> Status {
-    match TransportError::of(&status) {
-        Some(TransportError::Connect { cause, .. }) => {
-            Status::unavailable(format!("the proxy reaches no member: {cause}"))
-        }
-        Some(error) => Status::unavailable(format!("the proxy lost its connection to a member: {error}")),
-        None => Status::new(status.code(), status.message()),
     }
 }

@@ -7,8 +7,9 @@
 //! Never     talks to a member: its watchers do.
 
 use crate::{
-    codec::{Answers, decode, encode},
+    codec::{Answers, decode, frame},
     feeds::{Caller, Feeds, Subject, last_event, revision},
+    memory::{Memory, Reserved},
     namespace::Namespace,
     watcher::Watcher,
 };
@@ -32,6 +33,12 @@ use tonic::{Status, Streaming, metadata::MetadataMap};
 /// The id in a refusal, and in the answer to a progress request.
 const NO_ID: i64 = -1;
 const WATCHERS_MAX: usize = 10_000;
+/// The memory of a watcher without its keys: its task, its watch on a member, and its feed.
+const WATCHER_BYTES: usize = 16 << 10;
+/// A watcher and its feed keep the request, and it is encoded for the member.
+const REQUEST_COPIES: usize = 3;
+const NO_MEMORY: &str = "too many watchers: this client has used up its share of the proxy's memory budget; cancel \
+                         watchers, or raise the proxy's --memory-budget-bytes";
 /// Responses of all watchers that wait for the client.
 const QUEUED_MAX: usize = 16;
 const FRAGMENT_BYTES: usize = 1 << 20;
@@ -39,12 +46,13 @@ const FRAGMENT_BYTES: usize = 1 << 20;
 const PROGRESS_ROUNDS_MAX: u32 = 8;
 
 /// A response of a watcher, with the watcher's id and its task. A client may give an id to a later watcher.
-type Heard = (i64, tokio::task::Id, Result<WatchResponse, Status>);
+type Heard = (i64, tokio::task::Id, Result<(WatchResponse, Option<Reserved>), Status>);
 
 struct Watching {
     feeds: Arc<Feeds>,
     namespace: Namespace,
     caller: Caller,
+    memory: Arc<dyn Memory>,
     watchers: HashMap<i64, Running>,
     next_id: i64,
     tell: mpsc::Sender<Heard>,
@@ -60,6 +68,7 @@ struct Running {
     task: JoinHandle<()>,
     progress_wanted: Arc<Notify>,
     fragments: bool,
+    _memory: Reserved,
 }
 
 impl Drop for Running {
@@ -80,6 +89,7 @@ pub fn serve(
     namespace: Namespace,
     metadata: &MetadataMap,
     requests: Streaming<Bytes>,
+    memory: Arc<dyn Memory>,
 ) -> Answers {
     let names = ["token", "authorization", "hasleader"].into_iter();
     let caller = names.filter_map(|name| Some((name, metadata.get(name)?.clone()))).collect();
@@ -88,6 +98,7 @@ pub fn serve(
         feeds,
         namespace,
         caller,
+        memory,
         watchers: HashMap::new(),
         next_id: 0,
         tell,
@@ -101,7 +112,7 @@ pub fn serve(
         stream::try_unfold((watching, requests.fuse()), |(mut watching, mut requests)| async move {
             loop {
                 if let Some(response) = watching.ready.pop_front() {
-                    return Ok(Some((encode(&response), (watching, requests))));
+                    return Ok(Some((frame(&response), (watching, requests))));
                 }
                 tokio::select! {
                     Some(request) = requests.next() => watching.on_request(decode(request?)?).await?,
@@ -134,22 +145,23 @@ impl Watching {
     async fn create(&mut self, mut create: pb::WatchCreateRequest) -> Result<(), Status> {
         let (asked_id, fragments) =
             (std::mem::take(&mut create.watch_id), std::mem::take(&mut create.fragment));
-        if let Some(cancel_reason) = self.refusal(asked_id) {
-            self.ready.push_back(WatchResponse {
-                created: true,
-                canceled: true,
-                cancel_reason,
-                ..self.response(NO_ID)
-            });
-            return Ok(());
-        }
+        let memory = match self.admit(asked_id, &create) {
+            Ok(memory) => memory,
+            Err(cancel_reason) => {
+                let refusal =
+                    WatchResponse { created: true, canceled: true, cancel_reason, ..self.response(NO_ID) };
+                self.ready.push_back(refusal);
+                return Ok(());
+            }
+        };
         if create.key.is_empty() {
             create.key = Bytes::from_static(&[0]);
         }
         self.namespace.range(&mut create.key, &mut create.range_end);
         let start_revision = std::mem::take(&mut create.start_revision);
         let subject = Subject { caller: self.caller.clone(), create };
-        let (mut created, watcher) = Watcher::open(self.feeds.clone(), subject, start_revision).await?;
+        let (mut created, watcher) =
+            Watcher::open(self.feeds.clone(), subject, start_revision, self.memory.clone()).await?;
         if let Some(watcher) = watcher {
             created.watch_id = if asked_id == 0 { self.free_id() } else { asked_id };
             self.header = created.header.unwrap_or_default();
@@ -161,18 +173,24 @@ impl Watching {
                 progress.missing.insert(created.watch_id);
                 progress_wanted.notify_one();
             }
-            self.watchers.insert(created.watch_id, Running { task, progress_wanted, fragments });
+            self.watchers
+                .insert(created.watch_id, Running { task, progress_wanted, fragments, _memory: memory });
         }
         self.ready.push_back(created);
         Ok(())
     }
 
-    fn refusal(&self, asked_id: i64) -> Option<String> {
+    /// Returns the memory of a new watcher, or the `cancel_reason` of its refusal.
+    fn admit(&self, asked_id: i64, create: &pb::WatchCreateRequest) -> Result<Reserved, String> {
         if asked_id != 0 && self.watchers.contains_key(&asked_id) {
-            return Some(errors::CANCEL_WATCHER_DUPLICATE_ID.text.to_owned());
+            return Err(errors::CANCEL_WATCHER_DUPLICATE_ID.text.to_owned());
         }
-        (self.watchers.len() >= WATCHERS_MAX)
-            .then(|| format!("a stream through the proxy has at most {WATCHERS_MAX} watchers"))
+        if self.watchers.len() >= WATCHERS_MAX {
+            return Err(format!("a stream through the proxy has at most {WATCHERS_MAX} watchers"));
+        }
+        let request_bytes = create.key.len() + create.range_end.len() + size_of_val(&create.filters[..]);
+        let memory = self.memory.try_reserve_watcher(WATCHER_BYTES + REQUEST_COPIES * request_bytes);
+        memory.ok_or_else(|| NO_MEMORY.to_owned())
     }
 
     fn free_id(&mut self) -> i64 {
@@ -187,7 +205,7 @@ impl Watching {
         let Some(running) = self.watchers.get(&watch_id).filter(|running| running.task.id() == task) else {
             return Ok(());
         };
-        let mut response = response?;
+        let (mut response, _memory) = response?;
         self.header = response.header.unwrap_or(self.header);
         if response.canceled {
             self.end(WatchResponse { watch_id, ..response });
@@ -252,7 +270,7 @@ impl Watching {
 async fn run(mut watcher: Watcher, id: i64, progress_wanted: Arc<Notify>, tell: mpsc::Sender<Heard>) {
     loop {
         let response = watcher.next(&progress_wanted).await;
-        let goes_on = response.as_ref().is_ok_and(|response| !response.canceled);
+        let goes_on = response.as_ref().is_ok_and(|(response, _)| !response.canceled);
         if tell.send((id, tokio::task::id(), response)).await.is_err() || !goes_on {
             return;
         }

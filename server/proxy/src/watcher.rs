@@ -6,9 +6,14 @@
 //!           2. the client gets each event once and in order, also when the watcher changes its source.
 //! Never     keeps events for a slow client: it reads them from a member again.
 
-use crate::feeds::{Feeds, Source, Subject, last_event, revision};
+use crate::{
+    feeds::{Feeds, Source, Subject, last_event, revision},
+    memory::{Memory, Reserved},
+    responses::{FREE_BYTES, Payer},
+};
 use cairn_client::Backoff;
 use cairn_proto::{errors, etcdserverpb::WatchResponse};
+use prost::Message as _;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
 use tonic::{Code, Status};
@@ -21,6 +26,7 @@ pub struct Watcher {
     subject: Subject,
     source: Source,
     next: i64,
+    memory: Arc<dyn Memory>,
 }
 
 impl Watcher {
@@ -29,22 +35,27 @@ impl Watcher {
         feeds: Arc<Feeds>,
         subject: Subject,
         start_revision: i64,
+        memory: Arc<dyn Memory>,
     ) -> Result<(WatchResponse, Option<Watcher>), Status> {
-        let (source, created) = feeds.open(&subject, start_revision).await?;
+        let (source, created) = feeds.open(&subject, start_revision, &*memory).await?;
         if created.canceled {
             return Ok((created, None));
         }
         let next = if start_revision == 0 { revision(&created) + 1 } else { start_revision };
-        let mut watcher = Watcher { feeds, subject, source, next };
+        let mut watcher = Watcher { feeds, subject, source, next, memory };
         watcher.share(&created);
         Ok((created, Some(watcher)))
     }
 
-    /// Returns the next response for the client. Meanwhile it asks the member for progress if the client does.
-    pub async fn next(&mut self, progress_wanted: &Notify) -> Result<WatchResponse, Status> {
+    /// Returns the next response for the client. Meanwhile it asks the member for progress if the client does. A
+    /// large response of a feed comes with the memory for the client's copy. Any other has that in its bytes.
+    pub async fn next(
+        &mut self,
+        progress_wanted: &Notify,
+    ) -> Result<(WatchResponse, Option<Reserved>), Status> {
         loop {
             let response = tokio::select! {
-                response = self.source.next() => response,
+                response = self.source.next(Payer::Client(&*self.memory)) => response,
                 () = progress_wanted.notified() => {
                     self.source.ask_progress();
                     continue;
@@ -55,12 +66,15 @@ impl Watcher {
                 Err(status) => self.reopen(status).await?,
             };
             if response.canceled {
-                return Ok(WatchResponse { created: false, ..response });
+                return Ok((WatchResponse { created: false, ..response }, None));
             }
             let is_news = !response.created && self.advance(&mut response);
+            let copy_bytes = if self.source.is_shared() { response.encoded_len() } else { 0 };
             self.share(&response);
-            if is_news {
-                return Ok(response);
+            if is_news && copy_bytes > FREE_BYTES {
+                return Ok((response, Some(self.memory.reserve_response(copy_bytes).await)));
+            } else if is_news {
+                return Ok((response, None));
             }
         }
     }
@@ -86,7 +100,7 @@ impl Watcher {
         // A member ends a watch with this text only after a long time without a leader.
         let has_lost_leader = why.message() == errors::NO_LEADER.text;
         while why.code() == Code::Unavailable {
-            match self.feeds.open(&self.subject, self.next).await {
+            match self.feeds.open(&self.subject, self.next, &*self.memory).await {
                 Ok((source, created)) => {
                     self.source = source;
                     return Ok(created);

@@ -186,6 +186,9 @@ pub struct OfClients {
     /// The most calls of one connection at a time
     #[arg(long, value_name = "COUNT", default_value_t = CONCURRENT_STREAMS_DEFAULT)]
     pub max_concurrent_streams: u32,
+    /// The memory for the requests, responses and watchers of all clients; 0 follows the memory limit
+    #[arg(long, value_name = "BYTES", default_value = "0", value_parser = size_or_zero)]
+    pub memory_budget_bytes: u64,
 }
 
 pub fn read(arguments: &[String]) -> Result<Command, clap::Error> {
@@ -209,6 +212,10 @@ pub fn read(arguments: &[String]) -> Result<Command, clap::Error> {
 fn duration(text: &str) -> Result<Duration, &'static str> {
     let ns = parse_time_ns(text, TimeUnits::WithDays).ok().and_then(|ns| u64::try_from(ns).ok());
     ns.map(Duration::from_nanos).ok_or("give a time such as 500ms, 30s or 1m")
+}
+
+fn size_or_zero(text: &str) -> Result<u64, &'static str> {
+    parse_size(text).ok_or("give a size such as 256MiB or 1GB")
 }
 
 fn size(text: &str) -> Result<std::num::NonZeroUsize, &'static str> {

@@ -3,30 +3,36 @@
 //!
 //! Owns      the way from its flags to its settings, and TLS on both of its sides.
 //! Holds     1. it does not start with a certificate that names a user: all its clients would be that user (AU-32);
-//!           2. its listeners have the same bounds on frames as a member's.
+//!           2. its listeners have the same bounds on frames and on memory as a member's.
 //! Never     starts without the protection that a flag asks for.
 
 use super::{
     Around, Refused, accept, bind, endpoints,
     flags::{GrpcProxy, OfClients, ToMembers},
-    refused,
+    metered, refused,
 };
 use crate::log::{Level, Log};
 use crate::member::peers::reach::{Reach, ReachError};
+use crate::memory::{self, Account, Budget};
+use crate::metrics::render_clients;
 use crate::stream::{Socket, Stream};
 use crate::tls::gather::Gather;
 use crate::tls::settings::{Allowed, Dialled, Trust};
 use crate::tls::{Dial, Source as _, Tls, made, settings};
 use crate::transport::body::Body;
 use crate::transport::connection::Connection;
+use crate::transport::room::Room;
+use crate::transport::taking::until_abandoned;
 use crate::transport::upload::Upload;
 use crate::transport::{http1, http2, path, protocol};
 use crate::urls::parse_peer;
 use crate::{config, tls};
 use cairn_http2::{Head, KeepAlive, PREFACE, Pings};
+use cairn_proto::methods;
 use cairn_proxy::{Dialling, Proxy, Registration, Settings};
 use futures_util::FutureExt as _;
 use http::{Request, Response};
+use http_body_util::BodyExt as _;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -42,11 +48,14 @@ struct Port {
     tls: Option<Arc<Tls>>,
     serves_calls: bool,
     http2: http2::Server,
+    budget: Arc<Budget>,
+    request_bytes_max: usize,
     log: Log,
 }
 
 pub async fn start(flags: &GrpcProxy, log: &Log) -> Result<(), Refused> {
     check(flags)?;
+    let budget = Budget::new(memory::budget_bytes(flags.clients.memory_budget_bytes).map_err(refused)?);
     log.set_level(if flags.debug { Level::Debug } else { Level::Info });
     let (listener, address) = bind(&flags.common.listen_addr).await?;
     let (dial, tls) = (to_members(&flags.members, log)?, of_clients(&flags.clients, address, log)?);
@@ -55,12 +64,14 @@ pub async fn start(flags: &GrpcProxy, log: &Log) -> Result<(), Refused> {
     if let Some(url) = urls.iter().find(|url| dial.is_none() && parse_peer(url).is_ok_and(|url| url.secure)) {
         return Err(refused(endpoints::explain(ReachError::Untrusted(url.clone()))));
     }
-    let host = Arc::new(Around { reach: Reach { tls: dial }, log: log.clone() });
+    let host = Arc::new(Around { reach: Reach { tls: dial }, log: log.clone(), budget: budget.clone() });
     let port = Port {
         proxy: Proxy::start(settings(flags, address, urls.clone()), host),
         tls,
         serves_calls: true,
         http2: http2_server(&flags.clients),
+        budget,
+        request_bytes_max: flags.members.max_send_bytes.get(),
         log: log.clone(),
     };
     if let Some(url) = &flags.metrics_addr {
@@ -211,7 +222,8 @@ impl Port {
                 Err(refused) => return refused.log(&self.log, false, &remote.to_string()),
             },
         };
-        if let Err(error) = self.clone().serve_http(stream).await {
+        let account = Account::new(&self.budget, &remote.ip().to_string());
+        if let Err(error) = self.clone().serve_http(stream, account).await {
             self.log.debug(
                 "a connection ended early",
                 &[("remote", remote.to_string().into()), ("error", error.to_string().into())],
@@ -219,19 +231,22 @@ impl Port {
         }
     }
 
-    async fn serve_http(self: Arc<Self>, mut stream: Stream) -> io::Result<()> {
+    async fn serve_http(self: Arc<Self>, mut stream: Stream, account: Account) -> io::Result<()> {
         let first = protocol::first_bytes(&mut stream).await?;
-        let (port, never) = (self.clone(), Box::pin(pending()));
+        let (room, never) = (Arc::new(Room::new(account.clone())), Box::pin(pending()));
+        let server = http2::Server { room: room.clone(), ..self.http2.clone() };
+        let answer = move |request: Request<Upload>| self.clone().answer(account.clone(), request);
         if first != PREFACE {
-            let handler = Box::new(move |request| port.clone().answer(request).boxed());
-            return http1::serve(stream, first, Arc::default(), handler, never).await;
+            let handler = Box::new(move |request| answer(request).boxed());
+            let served = http1::serve(stream, first, Arc::default(), handler, never);
+            return until_abandoned(served, room).await.unwrap_or(Ok(()));
         }
-        let service = service_fn(move |request| port.clone().answer(request).map(Ok));
+        let service = service_fn(move |request| answer(request).map(Ok));
         let handler = |head: &Head, upload| http2::adapt(service.clone(), head, upload);
-        self.http2.serve(stream, &first, &Connection::default(), handler, never).await
+        server.serve(stream, &first, &Connection::default(), handler, never).await
     }
 
-    async fn answer(self: Arc<Self>, mut request: Request<Upload>) -> Response<Body> {
+    async fn answer(self: Arc<Self>, account: Account, mut request: Request<Upload>) -> Response<Body> {
         if !http1::is_grpc(&request) {
             if let Some(uri) = path::decoded(request.uri()) {
                 *request.uri_mut() = uri;
@@ -240,11 +255,29 @@ impl Port {
                 return path::redirect(request.uri(), &clean);
             }
         }
-        let response = if self.serves_calls {
-            self.proxy.serve(request.map(tonic::body::Body::new)).await
-        } else {
-            self.proxy.page(request.uri().path()).await
+        if !(self.serves_calls && http1::is_grpc(&request)) {
+            return self.page(account, request.uri().path()).await;
+        }
+        let Some(method) = methods::find(request.uri().path()) else {
+            // The proxy refuses the call without reading it.
+            return self.proxy.serve(request.map(|_| tonic::body::Body::empty())).await.map(Body::from);
         };
-        response.map(Body::from)
+        let served = metered::call(&self.proxy, account, method, self.request_bytes_max, request).await;
+        served.unwrap_or_else(|status| status.into_http::<tonic::body::Body>().map(Body::from))
+    }
+
+    async fn page(&self, account: Account, path: &str) -> Response<Body> {
+        match path {
+            "/metrics" => metered::member_page(&self.proxy, account, path).await,
+            "/proxy/metrics" => {
+                let (head, own) = self.proxy.page(path).await.into_parts();
+                let own = own.collect().await.expect("the page is in memory").to_bytes();
+                Response::from_parts(
+                    head,
+                    Body::plain([&own, render_clients(&self.budget, None).as_bytes()].concat()),
+                )
+            }
+            _ => self.proxy.page(path).await.map(Body::from),
+        }
     }
 }

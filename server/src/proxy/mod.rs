@@ -8,6 +8,7 @@
 mod endpoints;
 mod flags;
 mod grpc;
+mod metered;
 
 use crate::{
     exit::{End, ExitStatus},
@@ -15,9 +16,10 @@ use crate::{
     limits, listen,
     log::{Field, Log},
     member::peers::reach::Reach,
+    memory::{Account, Budget, default_budget_bytes},
     metrics, notify, signals,
 };
-use cairn_proxy::{Connected, Host, tcp::Gateway};
+use cairn_proxy::{Connected, Host, Memory, tcp::Gateway};
 use flags::Command;
 use futures_util::future::BoxFuture;
 use std::{net::SocketAddr, sync::Arc};
@@ -83,7 +85,9 @@ async fn start_gateway(flags: &flags::Gateway, log: &Log) -> Result<(), Refused>
     let urls: Vec<String> = targets.iter().map(|target| target.url.clone()).collect();
     // The client makes the handshake, so the gateway itself dials without TLS.
     targets.iter_mut().for_each(|target| target.url = endpoints::without_tls(&target.url));
-    let host = Arc::new(Around { reach: Reach::default(), log: log.clone() });
+    // The gateway only copies bytes, so it never asks the budget.
+    let budget = Budget::new(default_budget_bytes());
+    let host = Arc::new(Around { reach: Reach::default(), log: log.clone(), budget });
     let gateway = Arc::new(Gateway::new(targets, flags.retry_delay, host));
     tokio::spawn(accept(listener, log.clone(), move |client, _| {
         let gateway = gateway.clone();
@@ -132,10 +136,11 @@ where
     }
 }
 
-/// The daemon's connections and log, for a proxy.
+/// The daemon's connections, log and memory, for a proxy.
 struct Around {
     reach: Reach,
     log: Log,
+    budget: Arc<Budget>,
 }
 
 impl Around {
@@ -165,6 +170,11 @@ impl Host for Around {
         protocol: &'a str,
     ) -> BoxFuture<'a, Result<Connected, String>> {
         Box::pin(self.dial(url, Some(address), protocol))
+    }
+
+    /// Shared watches count as one more client, so that no client pays for another that is slow.
+    fn shared_memory(&self) -> Arc<dyn Memory> {
+        metered::ClientMemory::new(Account::new(&self.budget, "shared watches"), None)
     }
 
     fn info(&self, message: &str, fields: &[Field<'_>]) {

@@ -19,7 +19,7 @@ fn spawn(command: &str, flags: &[&str]) -> Daemon {
     Daemon::spawn_command(&[&[command, "start", "--listen-addr=127.0.0.1:0"], flags].concat())
 }
 
-fn start(command: &str, flags: &[&str]) -> Daemon {
+pub fn start(command: &str, flags: &[&str]) -> Daemon {
     let mut proxy = spawn(command, flags);
     proxy.wait_for(if command == "gateway" {
         "ready to proxy client requests"
@@ -229,6 +229,24 @@ fn watchers_beyond_the_streams_of_a_member_hold_up_no_call() {
 }
 
 // rule: GF-1
+#[test]
+fn a_proxy_refuses_watchers_beyond_their_share_and_a_budget_that_is_too_small() {
+    assert_refused("grpc-proxy", &["--memory-budget-bytes=1MiB"], "give at least 64MiB");
+    run(async {
+        let member = Daemon::start(&[]);
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url(), "--memory-budget-bytes=64MiB"]);
+        let (mut greedy, mut reasons) = (Watch::open(&proxy, "").await, Vec::new());
+        for number in 0..40 {
+            let create = pb::WatchCreateRequest { key: vec![number; 200_000].into(), ..Default::default() };
+            reasons.push(greedy.ask(RequestUnion::CreateRequest(create)).await.cancel_reason);
+        }
+        assert!(reasons[0].is_empty() && reasons[39].contains("--memory-budget-bytes"), "{reasons:?}");
+        let mut other = Watch::of_k(&proxy, 0).await;
+        proxy.kv().await.put(put("k")).await.expect("put");
+        other.sees(2..=2).await;
+    });
+}
+
 #[test]
 fn both_proxies_read_endpoints_as_etcd_does() {
     run(async {
