@@ -13,6 +13,7 @@ use super::{
     adapter::{head_block, trailer_block},
     ready::{Bell, Ready},
 };
+use crate::memory::Pool;
 use crate::transport::{
     body::Body,
     reply::{Reply, Unprocessed},
@@ -149,7 +150,11 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
             machine.shed(PAUSE_PATIENCE, bytes, &mut |id, event| self.on(id, event));
         }
         if room.is_wanted() {
-            machine.evict(IDLE_HOLD_TIMEOUT, FREE_BYTES, &mut |id, event| self.on(id, event));
+            // In a proxy, large responses may wait behind a small one that is not read.
+            let has_backlog = room.account().used(Pool::Responses) > 2 * machine.unsent_bytes() + FREE_BYTES;
+            machine.evict(IDLE_HOLD_TIMEOUT, if has_backlog { 0 } else { FREE_BYTES }, &mut |id, event| {
+                self.on(id, event)
+            });
         }
         self.resume(machine);
     }
