@@ -216,6 +216,7 @@ impl<'a> Call<'a> {
     /// Tries each endpoint. The outer error ends the call, and the inner one allows another round.
     async fn round(&mut self) -> Result<Result<Response<Body>, Status>, Status> {
         let (pool, tokens) = (&self.channel.pool, &self.channel.tokens);
+        let (kind, prefetch_bytes) = (self.policy.kind(), pool.options().prefetch_bytes);
         let (mut skipped, mut reconnects) = (Vec::new(), 0);
         let mut failure: Option<Status> = None;
         loop {
@@ -239,7 +240,7 @@ impl<'a> Call<'a> {
                 (permit.endpoint().clone(), permit.connection().request(self.path.clone()));
             *head.headers_mut() = self.headers_with(&token);
             let status =
-                match attempt(permit, head, &mut self.body, self.policy.kind(), self.is_repeatable).await {
+                match attempt(permit, head, &mut self.body, kind, self.is_repeatable, prefetch_bytes).await {
                     Ok(response) => return Ok(Ok(response)),
                     Err(AttemptError::Unprocessed(_)) if reconnects < RECONNECTS_MAX => {
                         reconnects += 1;

@@ -65,6 +65,8 @@ pub struct Options {
     pub stream_window_bytes: u32,
     /// Far more than the window of a stream, so that a stream that is not read holds up no other.
     pub connection_window_bytes: u32,
+    /// A unary call can be repeated until this much of its response has arrived. The channel holds that much.
+    pub prefetch_bytes: usize,
     pub frame_bytes_max: u32,
 }
 
@@ -78,6 +80,7 @@ impl Default for Options {
             keep_alive_while_idle: false,
             stream_window_bytes: 2 << 20,
             connection_window_bytes: 64 << 20,
+            prefetch_bytes: 4 << 20,
             frame_bytes_max: 16 << 10,
         }
     }

@@ -28,8 +28,6 @@ use tonic::{Code, Status, body::Body};
 
 /// A stream of requests waits at this size until the member has accepted the call.
 const REPLAY_BYTES_MAX: usize = 1 << 20;
-/// A unary call can be repeated until this much of its response has arrived.
-const PREFETCH_BYTES_MAX: usize = 4 << 20;
 const UNRESPONSIVE: &str = "the member stopped answering";
 
 /// Why an attempt has failed.
@@ -123,6 +121,7 @@ pub async fn attempt(
     body: &mut RequestBody,
     kind: Kind,
     may_move: bool,
+    prefetch_bytes: usize,
 ) -> Result<Response<Body>, AttemptError> {
     if !may_move && !permit.is_responsive().await {
         return Err(AttemptError::Unprocessed(TransportError::broken(UNRESPONSIVE)));
@@ -139,7 +138,7 @@ pub async fn attempt(
         let mut receiver = Receiver { stream, prefetched: VecDeque::new() };
         // The first message of a stream may be far off, and its caller needs the head now.
         if kind == Kind::Unary {
-            receiver.prefetch().await.map_err(AttemptError::Failed)?;
+            receiver.prefetch(prefetch_bytes).await.map_err(AttemptError::Failed)?;
         }
         Ok((head, receiver))
     };
@@ -182,8 +181,7 @@ struct Receiver {
 
 impl Receiver {
     /// Reads the response of a unary call as far as an error can still be mended by another attempt.
-    async fn prefetch(&mut self) -> Result<(), Status> {
-        let mut bytes_left = PREFETCH_BYTES_MAX;
+    async fn prefetch(&mut self, mut bytes_left: usize) -> Result<(), Status> {
         while bytes_left > 0
             && let Some(frame) = poll_fn(|cx| self.poll_stream(cx)).await.transpose()?
         {

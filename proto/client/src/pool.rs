@@ -62,6 +62,10 @@ impl Pool {
         Pool { dialer, options, state: Mutex::new(state), dial_ended: Notify::new() }
     }
 
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
     pub fn endpoints(&self) -> Vec<Endpoint> {
         lock(&self.state).slots.iter().map(|slot| slot.endpoint.clone()).collect()
     }

@@ -33,6 +33,8 @@ use tower::ServiceExt as _;
 pub const PATIENCE: Duration = Duration::from_secs(5);
 /// The connection's window is far larger than a stream's, so that clients that do not read hold up no others.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// The channel holds this much of a response, whether or not the client reads it.
+const PREFETCH_BYTES: usize = 16 << 10;
 
 /// The settings of the connections to members.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +60,7 @@ impl Upstream {
         options.keep_alive_timeout = dialling.ping_timeout;
         options.keep_alive_while_idle = dialling.pings_while_idle;
         options.stream_window_bytes = STREAM_WINDOW_BYTES as u32;
+        options.prefetch_bytes = PREFETCH_BYTES;
         options.connection_window_bytes = CONNECTION_WINDOW_BYTES;
         let open = || Channel::new(endpoints(urls), Arc::new(HostDialer(host.clone())), options);
         let (channel, backlog_channel) = (open(), open());
