@@ -8,7 +8,8 @@
 use super::{
     message::Messages,
     session::{
-        Place, created_at, end_of_prefix, first_created, get, key_of, lease_of, op, pair, pair_of, prefix_of,
+        Place, created_at, end_of_prefix, first_created, first_key, get, key_of, lease_of, op, pair, pair_of,
+        prefix_of,
     },
     status::Status,
 };
@@ -56,10 +57,12 @@ async fn win(front: &Front, member: &Member, request: CampaignRequest) -> Result
     if !response.succeeded && pair_of(&response, 0).is_none_or(|own| own.value != value) {
         replace(member, &leader, value).await?;
     }
+    let header = response.header;
+    drop(response);
     place.first(front, request.lease != 0).await?;
     match place.reread().await? {
         // The header comes from the first transaction (ELECT-2).
-        (Some(_), _) => Ok(CampaignResponse { header: response.header, leader: Some(leader) }),
+        (Some(_), _) => Ok(CampaignResponse { header, leader: Some(leader) }),
         (None, _) => Err(errors::SESSION_EXPIRED.into()),
     }
 }
@@ -190,7 +193,7 @@ impl Observer {
 
     async fn look_up(&mut self) -> Result<(), Status> {
         // A paused stream is not polled, and must not keep a turn for long reads. The set ends its task when dropped.
-        let (member, request, mut read) = (self.member.clone(), first_created(&self.prefix), JoinSet::new());
+        let (member, request, mut read) = (self.member.clone(), first_key(&self.prefix), JoinSet::new());
         read.spawn(async move { member.range(request).await });
         let range = read.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)??;
         let header = range.header.unwrap_or_default();
@@ -198,7 +201,8 @@ impl Observer {
             Some(kv) => {
                 // The answer keeps the header of this read, and the watch begins right after its revision.
                 let watch = watch(&self.member, kv.key.clone(), Bytes::new(), header.revision + 1).await;
-                self.ready.push_back(LeaderResponse { header: Some(header), kv: kv.encode_to_vec().into() });
+                let Some(kv) = self.pair_at(&kv.key, header.revision).await? else { return Ok(()) };
+                self.ready.push_back(LeaderResponse { header: Some(header), kv });
                 self.following = Following::Leader(watch);
             }
             None => {
@@ -208,6 +212,17 @@ impl Observer {
             }
         }
         Ok(())
+    }
+
+    /// Reads the leader's value. That happens here and not in the task, so that a paused stream holds no value.
+    /// Returns `None` if the revision was compacted meanwhile.
+    async fn pair_at(&self, key: &Bytes, revision: i64) -> Result<Option<Bytes>, Status> {
+        let request = pb::RangeRequest { revision, serializable: true, ..get(key) };
+        match self.member.range(request).await.map_err(Status::from) {
+            Ok(range) => Ok(range.kvs.into_iter().next()),
+            Err(status) if status.message == errors::COMPACTED.text => Ok(None),
+            Err(status) => Err(status),
+        }
     }
 
     /// Reports a new leader, and watches its key from then on.

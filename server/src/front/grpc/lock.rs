@@ -6,7 +6,7 @@
 //! Never     keeps state: the queue is in the store, where every client can see it.
 
 use super::{
-    session::{Place, created_at, first_created, get, key_of, lease_of, op, pair_of, prefix_of},
+    session::{Place, created_at, first_key, get, key_of, lease_of, op, pair_of, prefix_of},
     status::Status,
 };
 use crate::{front::Front, member::Member};
@@ -25,7 +25,7 @@ async fn acquire(front: &Front, member: &Member, request: LockRequest) -> Result
     let prefix = prefix_of(&request.name);
     let key = key_of(&prefix, lease);
     let put = pb::PutRequest { key: key.clone(), lease, ..pb::PutRequest::default() };
-    let owner = op(Request::RequestRange(first_created(&prefix)));
+    let owner = op(Request::RequestRange(first_key(&prefix)));
     let txn = pb::TxnRequest {
         compare: vec![created_at(&key, 0)],
         success: vec![op(Request::RequestPut(put)), owner.clone()],
@@ -36,6 +36,7 @@ async fn acquire(front: &Front, member: &Member, request: LockRequest) -> Result
     if pair_of(&response, 1).is_none_or(|owner| owner.create_revision == place.created) {
         return Ok(LockResponse { header: response.header, key });
     }
+    drop(response);
     place.first(front, request.lease != 0).await?;
     // The lease may have expired during the wait (LOCK-8).
     match place.reread().await? {

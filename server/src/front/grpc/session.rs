@@ -76,6 +76,11 @@ pub fn first_created(prefix: &Bytes) -> pb::RangeRequest {
     }
 }
 
+/// Asks for the owner without its value. A call that waits must not keep a value of another client.
+pub fn first_key(prefix: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest { keys_only: true, ..first_created(prefix) }
+}
+
 /// Compares the key's create revision. 0 means that the key does not exist.
 pub fn created_at(key: &Bytes, revision: i64) -> Compare {
     Compare {
@@ -169,7 +174,7 @@ impl Place {
             let before = pb::RangeRequest {
                 sort_order: SortOrder::Descend.into(),
                 max_create_revision: self.created - 1,
-                ..first_created(&self.prefix)
+                ..first_key(&self.prefix)
             };
             let response = self.member.range(before).await?;
             let Some(predecessor) = response.kvs.first().and_then(pair) else {
