@@ -18,6 +18,7 @@ mod force;
 mod frames;
 mod full;
 mod gateway;
+mod greedy;
 mod hostile;
 mod http;
 mod image;

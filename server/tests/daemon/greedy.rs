@@ -1,0 +1,243 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Floods every method of `methods::served`, by every protocol, with many times the memory budget.
+//!
+//! CI floods all methods at once, which finds a protocol or a kind of call that is outside the budget. A full run also
+//! floods each method alone, which finds a single one.
+
+mod clients;
+mod requests;
+
+use crate::{
+    beside::is_full,
+    http::get,
+    proxies,
+    support::{Daemon, PATIENCE, memory_of, until},
+    web::send_over,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use cairn_proto::{
+    etcdserverpb::{self as pb, kv_client::KvClient},
+    methods::{self, Method},
+};
+use clients::{Call, Greed, Protocol, REQUEST_BYTES, connect};
+use hyper_util::rt::TokioIo;
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+use tokio::time::{interval, timeout};
+use tonic::transport::Endpoint;
+
+const BUDGET: &str = "--memory-budget-bytes=64MiB";
+const BUDGET_MIB: u64 = 64;
+/// What a process may grow by beyond its budget: the buffers of [`CALLS`] connections, and freed memory that the
+/// allocator has not given back yet.
+const OUTSIDE_MIB: u64 = 32;
+/// A member that answers also has 32 long reads under way. Each may have a lease's keys, and their encoded copy.
+const LONG_READS_MIB: u64 = 64;
+/// On each connection to a member, one message of a watch or an observer may wait for memory. The budget does not
+/// count it. Here it has one value.
+const WAITING_MESSAGE_MIB: u64 = 1;
+/// A flood has at least this many large requests, or calls that may have large responses.
+const CALLS: usize = 320;
+const _: () = assert!(CALLS * REQUEST_BYTES > 4 * ((BUDGET_MIB as usize) << 20));
+const MANY_CONNECTIONS: usize = 32;
+/// A process is at rest once it has used at most one tick of CPU in this time.
+const REST: Duration = Duration::from_millis(150);
+
+/// The process under test.
+struct Target {
+    process: Daemon,
+    protocol: Protocol,
+    metrics_path: &'static str,
+    idle_bytes: u64,
+    is_member: bool,
+}
+
+impl Target {
+    async fn new(process: Daemon, protocol: Protocol, is_member: bool) -> Target {
+        let metrics_path = if is_member { "/metrics" } else { "/proxy/metrics" };
+        requests::store_data(&process).await;
+        let idle_bytes = memory_of(process.pid_number());
+        Target { process, protocol, metrics_path, idle_bytes, is_member }
+    }
+
+    async fn flood_every_method(&self, methods: Vec<&'static Method>) {
+        let shapes: &[usize] = if self.protocol.has_streams() { &[1, MANY_CONNECTIONS] } else { &[CALLS] };
+        for greed in [Greed::Unfinished, Greed::Unread] {
+            for &connections in shapes {
+                self.flood(&methods, greed, connections).await;
+                for method in methods.iter().filter(|_| is_full()) {
+                    self.flood(&[method], greed, connections).await;
+                }
+            }
+        }
+    }
+
+    async fn flood(&self, methods: &[&Method], greed: Greed, connections: usize) {
+        let calls = self.calls(methods, greed);
+        if calls.is_empty() {
+            return;
+        }
+        let name = if let [method] = methods { method.path } else { "all methods" };
+        let name = format!("{:?}, {greed:?}, {name}, {connections} connections", self.protocol);
+        let pool = if greed == Greed::Unfinished { "requests" } else { "responses" };
+        let waits = format!("cairn_memory_waits_total{{pool=\"{pool}\"}}");
+        let (waits_before, start, step) = (self.metric(&waits).await, Instant::now(), Cell::new("pressure"));
+        let work = async {
+            let flood =
+                self.protocol.flood(&self.process.clients[0], &calls, connections.min(calls.len())).await;
+            // A single method may have only small responses.
+            if greed == Greed::Unfinished || methods.len() > 1 {
+                until(|| async { (self.metric(&waits).await > waits_before).then_some(()) }).await;
+            }
+            step.set("rest");
+            self.rests().await;
+            step.set("a client of the same address");
+            self.serves([127, 0, 0, 1], 100).await;
+            step.set("a client of another address");
+            self.serves([127, 0, 0, 2], 30_000).await;
+            drop(flood);
+            step.set("the return of all memory");
+            until(|| async { (self.metric("cairn_memory_reserved_bytes").await == 0).then_some(()) }).await;
+        };
+        let mut mib_max = BUDGET_MIB + OUTSIDE_MIB;
+        if self.is_member && greed == Greed::Unread {
+            mib_max += LONG_READS_MIB + WAITING_MESSAGE_MIB * connections as u64;
+        }
+        let peak_mib = self.peak_mib(&name, mib_max, timeout(PATIENCE * 3 / 4, work)).await;
+        let peak_mib = peak_mib.unwrap_or_else(|| panic!("{name}: waited in vain for {}", step.get()));
+        println!("{name}: {} calls, {peak_mib} MiB, {:.1?}", calls.len(), start.elapsed());
+    }
+
+    fn calls(&self, methods: &[&Method], greed: Greed) -> Vec<Call> {
+        let is_large = |method: &Method| greed == Greed::Unfinished || requests::may_answer_much(method);
+        let of_size = |large: bool| -> Vec<Call> {
+            let methods = methods.iter().filter(|method| is_large(method) == large);
+            methods.filter_map(|method| self.protocol.call(method, greed)).collect()
+        };
+        let large = of_size(true);
+        of_size(false).into_iter().chain(large.iter().cycle().take(CALLS.max(large.len())).cloned()).collect()
+    }
+
+    /// Checks the memory of the process while `work` runs. Returns its largest growth, or `None` if `work` fails.
+    async fn peak_mib<E>(
+        &self,
+        name: &str,
+        mib_max: u64,
+        work: impl Future<Output = Result<(), E>>,
+    ) -> Option<u64> {
+        let (mut peak, mut samples, mut work) = (0, interval(Duration::from_millis(10)), Box::pin(work));
+        loop {
+            peak = peak.max(memory_of(self.process.pid_number()).saturating_sub(self.idle_bytes) >> 20);
+            assert!(peak <= mib_max, "{name}: the process has grown by {peak} MiB");
+            tokio::select! {
+                _ = samples.tick() => {}
+                done = &mut work => return done.ok().map(|()| peak),
+            }
+        }
+    }
+
+    /// Waits until the process has taken all that it will take of the flood.
+    async fn rests(&self) {
+        let cpu_ticks = || -> u64 {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.pid_number()))
+                .expect("it runs");
+            let fields = stat.rsplit(')').next().expect("a name").split_whitespace();
+            fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum()
+        };
+        let mut checks = interval(REST);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut before = None;
+        loop {
+            checks.tick().await;
+            let now = cpu_ticks();
+            if before.replace(now).is_some_and(|before| now - before <= 1) {
+                return;
+            }
+        }
+    }
+
+    /// Writes and reads a value of this size, by the protocol of the flood or by its nearest kin.
+    async fn serves(&self, from: [u8; 4], len: usize) {
+        let (address, value) = (self.process.clients[0].clone(), Bytes::from(vec![b'm'; len]));
+        if self.protocol != Protocol::Grpc {
+            let put = format!(r#"{{"key":"bQ==","value":"{}"}}"#, STANDARD.encode(&value));
+            let mut answer = Bytes::new();
+            for (request, body) in
+                [("POST /v3/kv/put", put.as_str()), ("POST /v3/kv/range", r#"{"key":"bQ=="}"#)]
+            {
+                let reply =
+                    send_over(connect(&address, from, None).await, request, &[], body.as_bytes()).await;
+                answer = reply.expect("an answer").bytes().await.expect("a whole body");
+            }
+            let answer: serde_json::Value = serde_json::from_slice(&answer).expect("JSON");
+            return assert_eq!(answer["kvs"][0]["value"], STANDARD.encode(&value));
+        }
+        let dial = tower::service_fn(move |_| {
+            let address = address.clone();
+            async move { Ok::<_, std::io::Error>(TokioIo::new(connect(&address, from, None).await)) }
+        });
+        let channel = Endpoint::from_static("http://localhost").connect_with_connector(dial).await;
+        let mut kv = KvClient::new(channel.expect("connected"));
+        kv.put(pb::PutRequest { key: "m".into(), value: value.clone(), ..Default::default() })
+            .await
+            .expect("put");
+        let found = kv.range(pb::RangeRequest { key: "m".into(), ..Default::default() }).await.expect("read");
+        assert_eq!(found.into_inner().kvs[0].value, value);
+    }
+
+    /// Returns the sum of the samples that begin with this text.
+    async fn metric(&self, start: &str) -> u64 {
+        let page = get(&self.process.clients[0], self.metrics_path).await.body;
+        let samples = page.lines().filter(|line| line.starts_with(start));
+        samples
+            .map(|line| line.rsplit(' ').next().and_then(|value| value.parse::<u64>().ok()).expect("a count"))
+            .sum()
+    }
+}
+
+async fn flood_member(protocol: Protocol) {
+    let target = Target::new(Daemon::start(&[BUDGET]), protocol, true).await;
+    target.flood_every_method(methods::served().collect()).await;
+}
+
+async fn flood_proxy(flags: &[&str]) {
+    let member = Daemon::start(&[]);
+    let proxy = proxies::start("grpc-proxy", &[&[BUDGET, "--endpoints", &member.url()], flags].concat());
+    let target = Target::new(proxy, Protocol::Grpc, false).await;
+    // The proxy refuses the other methods without reading their requests.
+    let passed_on = methods::served().filter(|method| methods::find(method.path).is_some());
+    target.flood_every_method(passed_on.collect()).await;
+}
+
+#[tokio::test]
+async fn greedy_clients_stay_within_the_budget_over_grpc() {
+    flood_member(Protocol::Grpc).await;
+}
+
+#[tokio::test]
+async fn greedy_clients_stay_within_the_budget_over_json_and_http_2() {
+    flood_member(Protocol::JsonOverHttp2).await;
+}
+
+#[tokio::test]
+async fn greedy_clients_stay_within_the_budget_over_json_and_http_1() {
+    flood_member(Protocol::JsonOverHttp1).await;
+}
+
+#[tokio::test]
+async fn greedy_clients_stay_within_the_budget_over_websocket() {
+    flood_member(Protocol::WebSocket).await;
+}
+
+#[tokio::test]
+async fn greedy_clients_stay_within_the_budget_of_a_proxy() {
+    flood_proxy(&[]).await;
+}
+
+#[tokio::test]
+async fn greedy_clients_stay_within_the_budget_of_a_proxy_that_rewrites_keys() {
+    flood_proxy(&["--namespace=n/"]).await;
+}
