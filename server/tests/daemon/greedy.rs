@@ -52,25 +52,23 @@ struct Target {
     protocol: Protocol,
     metrics_path: &'static str,
     idle_bytes: u64,
-    is_member: bool,
+    /// The member behind a proxy.
+    backend: Option<Daemon>,
 }
 
 impl Target {
-    async fn new(process: Daemon, protocol: Protocol, is_member: bool) -> Target {
-        let metrics_path = if is_member { "/metrics" } else { "/proxy/metrics" };
+    async fn new(process: Daemon, protocol: Protocol, backend: Option<Daemon>) -> Target {
+        let metrics_path = if backend.is_none() { "/metrics" } else { "/proxy/metrics" };
         requests::store_data(&process).await;
         let idle_bytes = memory_of(process.pid_number());
-        Target { process, protocol, metrics_path, idle_bytes, is_member }
+        Target { process, protocol, metrics_path, idle_bytes, backend }
     }
 
-    async fn flood_every_method(&self, methods: Vec<&'static Method>) {
+    async fn flood_in_every_way(&self, methods: &[&Method]) {
         let shapes: &[usize] = if self.protocol.has_streams() { &[1, MANY_CONNECTIONS] } else { &[CALLS] };
         for greed in [Greed::Unfinished, Greed::Unread] {
             for &connections in shapes {
-                self.flood(&methods, greed, connections).await;
-                for method in methods.iter().filter(|_| is_full()) {
-                    self.flood(&[method], greed, connections).await;
-                }
+                self.flood(methods, greed, connections).await;
             }
         }
     }
@@ -103,7 +101,7 @@ impl Target {
             until(|| async { (self.metric("cairn_memory_reserved_bytes").await == 0).then_some(()) }).await;
         };
         let mut mib_max = BUDGET_MIB + OUTSIDE_MIB;
-        if self.is_member && greed == Greed::Unread {
+        if self.backend.is_none() && greed == Greed::Unread {
             mib_max += LONG_READS_MIB + WAITING_MESSAGE_MIB * connections as u64;
         }
         let peak_mib = self.peak_mib(&name, mib_max, timeout(PATIENCE * 3 / 4, work)).await;
@@ -198,18 +196,29 @@ impl Target {
     }
 }
 
+/// Floods the methods together. A full run then floods each alone, in a new process.
+async fn flood_methods(methods: Vec<&Method>, start: impl AsyncFn() -> Target) {
+    start().await.flood_in_every_way(&methods).await;
+    for method in methods.into_iter().filter(|_| is_full()) {
+        start().await.flood_in_every_way(&[method]).await;
+    }
+}
+
 async fn flood_member(protocol: Protocol) {
-    let target = Target::new(Daemon::start(&[BUDGET]), protocol, true).await;
-    target.flood_every_method(methods::served().collect()).await;
+    let methods = methods::served().filter(|method| protocol.call(method, Greed::Unfinished).is_some());
+    flood_methods(methods.collect(), async || Target::new(Daemon::start(&[BUDGET]), protocol, None).await)
+        .await;
 }
 
 async fn flood_proxy(flags: &[&str]) {
-    let member = Daemon::start(&[]);
-    let proxy = proxies::start("grpc-proxy", &[&[BUDGET, "--endpoints", &member.url()], flags].concat());
-    let target = Target::new(proxy, Protocol::Grpc, false).await;
     // The proxy refuses the other methods without reading their requests.
     let passed_on = methods::served().filter(|method| methods::find(method.path).is_some());
-    target.flood_every_method(passed_on.collect()).await;
+    let start = async || {
+        let member = Daemon::start(&[]);
+        let proxy = proxies::start("grpc-proxy", &[&[BUDGET, "--endpoints", &member.url()], flags].concat());
+        Target::new(proxy, Protocol::Grpc, Some(member)).await
+    };
+    flood_methods(passed_on.collect(), start).await;
 }
 
 #[tokio::test]
