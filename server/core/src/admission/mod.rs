@@ -26,13 +26,13 @@ use std::collections::BTreeMap;
 use window::{Sample, Window};
 
 /// A write costs its bytes and this many more, for the work that every entry takes.
-const ENTRY_COST: u64 = 512;
+const ENTRY_COST: u64 = 1 << 10;
 /// The bounds of the express lane: for one write, for all that its client has on the way, and for the whole lane.
 const EXPRESS_WRITE_MAX: u64 = 64 << 10;
 const EXPRESS_CLIENT_MAX: u64 = 256 << 10;
 const EXPRESS_LANE_MAX: u64 = 512 << 10;
-/// While checkpoints are behind, the express lane takes this much in a second. That is the load of 15,000 nodes of
-/// Kubernetes.
+/// While checkpoints are behind, the express lane takes this much in a second. The load of 10,000 nodes of
+/// Kubernetes costs three quarters of it.
 const EXPRESS_RATE: u64 = 4 << 20;
 /// The main lane then has the rate that would fill the overlay's headroom in this time, and at least the least rate.
 const HEADROOM_LASTS_MS: u64 = 500;
