@@ -78,6 +78,9 @@ impl Door {
         {
             Box::pin(api.serve(front, remote, connection, request))
         } else {
+            if let Some(account) = connection.account() {
+                request.extensions_mut().insert(account.clone());
+            }
             Box::pin(async move { web::serve_connection(&front, role, remote.secure, request).await })
         }
     }

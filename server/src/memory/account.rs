@@ -156,6 +156,11 @@ impl Account {
         self.queue(pool).waiting.load(Relaxed) > 0
     }
 
+    /// Returns true if the share would allow a reservation of any size now.
+    pub fn allows_large(&self, pool: Pool) -> bool {
+        self.allows(pool, SMALL_BYTES + 1)
+    }
+
     /// Returns true if the connection holds more than its share has become.
     pub fn is_over_share(&self, pool: Pool) -> bool {
         self.used(pool) > 0 && !self.allows(pool, 0)

@@ -29,6 +29,9 @@ use tokio::{
 /// The time for the whole head of a request, from its first byte.
 const HEAD_LIMIT: Duration = Duration::from_secs(10);
 
+/// The buffer of a connection in each direction. The memory budget does not count it.
+const BUFFER_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
+
 pub type Handler = Box<dyn Fn(Request<Upload>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// Serves requests until the client leaves, or until `closing` and the end of the request that is then active.
@@ -52,6 +55,7 @@ pub async fn serve(
     let served = http1::Builder::new()
         .header_read_timeout(None)
         .max_header_size(HEAD_BYTES_MAX)
+        .max_buf_size(BUFFER_BYTES_MAX)
         .half_close(true)
         .serve_connection(io, service);
     let served = async {

@@ -36,9 +36,6 @@ const BUDGET_MIB: u64 = 64;
 const OUTSIDE_MIB: u64 = 32;
 /// A member that answers also has 32 long reads under way. Each may have a lease's keys, and their encoded copy.
 const LONG_READS_MIB: u64 = 64;
-/// On each connection to a member, one message of a watch or an observer may wait for memory. The budget does not
-/// count it. Here it has one value.
-const WAITING_MESSAGE_MIB: u64 = 1;
 /// A flood has at least this many large requests, or calls that may have large responses.
 const CALLS: usize = 320;
 const _: () = assert!(CALLS * REQUEST_BYTES > 4 * ((BUDGET_MIB as usize) << 20));
@@ -102,7 +99,7 @@ impl Target {
         };
         let mut mib_max = BUDGET_MIB + OUTSIDE_MIB;
         if self.backend.is_none() && greed == Greed::Unread {
-            mib_max += LONG_READS_MIB + WAITING_MESSAGE_MIB * connections as u64;
+            mib_max += LONG_READS_MIB;
         }
         let peak_mib = self.peak_mib(&name, mib_max, timeout(PATIENCE * 3 / 4, work)).await;
         let peak_mib = peak_mib.unwrap_or_else(|| panic!("{name}: waited in vain for {}", step.get()));

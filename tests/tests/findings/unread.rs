@@ -12,6 +12,7 @@ use h2::client::ResponseFuture;
 use http::{Method, Request};
 use prost::Message;
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 use crate::process::rests;
 use crate::support::{connect, filled, until, watchers};
@@ -100,8 +101,8 @@ async fn every_route_of_events_pauses_while_its_connection_is_not_read() {
 
 #[tokio::test]
 async fn lists_of_a_lease_wait_for_room_without_their_keys() {
-    /// The room has 256 MiB. All answers together have 800 MB.
-    const MIB_MAX: u64 = 480;
+    /// A connection has at most 80 MiB for its answers. All of them together have 800 MB.
+    const MIB_MAX: u64 = 320;
     let server = Server::start(Program::cairn()).await;
     let mut client = server.client().await;
     let lease = client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.expect("granted");
@@ -115,14 +116,14 @@ async fn lists_of_a_lease_wait_for_room_without_their_keys() {
     let unread =
         ask(&server, "/etcdserverpb.Lease/LeaseTimeToLive", GRPC, framed(&request.encode_to_vec()), 200)
             .await;
-    // The daemon ends unread answers to make room, so each call gets its turn.
-    let each_begins = async {
-        let mut begun = Vec::new();
-        for response in unread {
-            begun.push(response.await);
+    // The share holds 21 answers. The daemon ends unread ones to make room for the next.
+    let more_begin = async {
+        let (mut calls, mut begun) = (JoinSet::from_iter(unread), Vec::new());
+        while begun.len() < 30 {
+            begun.push(calls.join_next().await);
         }
     };
-    let mib = peak_mib(&server, before, each_begins).await;
+    let mib = peak_mib(&server, before, more_begin).await;
     println!("{mib} MiB");
     assert!(mib <= MIB_MAX, "200 unread lists of 4 MB take {mib} MiB");
     assert_eq!(client.lease.lease_time_to_live(request).await.expect("a list").into_inner().keys.len(), 200);

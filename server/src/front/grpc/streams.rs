@@ -10,6 +10,7 @@ use super::{
     Call,
     ended::Ended,
     message::{Messages, Wire},
+    routes::Rpc,
     status::Status,
     writer::{MessageWriter, WriterSettings},
 };
@@ -77,7 +78,14 @@ impl Call {
                         let _lives_with_the_stream = &request_memory;
                     });
                     let (room, encoding, metrics) = (self.room.clone(), self.encoding, metrics.clone());
-                    let settings = WriterSettings { room, when_unread, encoding, metrics, method };
+                    let settings = WriterSettings {
+                        room,
+                        when_unread,
+                        owns_messages: self.route.rpc != Rpc::Watch,
+                        encoding,
+                        metrics,
+                        method,
+                    };
                     let body = tonic::body::Body::new(MessageWriter::new(messages.boxed(), settings));
                     Ok(Body::from(body).when_unread(when_unread))
                 }

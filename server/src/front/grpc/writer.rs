@@ -4,7 +4,7 @@
 //! Owns      the batches in which messages leave, their reservations, and the trailers.
 //! Holds     1. a large message is encoded only after it has a reservation, and a batch keeps its own until it is sent;
 //!           2. while its connection has used up its share, a stream makes no message. So only one message of a
-//!              connection waits for memory;
+//!              connection waits for memory, and that is a watch's, whose events other streams usually share;
 //!           3. each batch has a buffer of its own, so an idle stream keeps nothing of a large one.
 //! Never     knows a service.
 
@@ -51,6 +51,8 @@ pub(super) struct MessageWriter<M> {
 pub(super) struct WriterSettings {
     pub room: Room,
     pub when_unread: WhenUnread,
+    /// The stream reads or copies its messages, so it makes one only while the share allows a large one.
+    pub owns_messages: bool,
     pub encoding: Encoding,
     pub metrics: Arc<Metrics>,
     /// The method, as an index into `methods::served`.
@@ -83,7 +85,11 @@ impl<M: Message + 'static> MessageWriter<M> {
             if let Some(message) = &self.large {
                 let (account, bytes) = (room.account().clone(), message.encoded_len());
                 self.reserving = Some(async move { account.reserve(Pool::Responses, bytes).await }.boxed());
-            } else if self.messages.is_some() && self.may_pause() && room.is_congested() {
+            } else if self.messages.is_some()
+                && self.may_pause()
+                && (room.is_congested()
+                    || self.settings.owns_messages && !room.account().allows_large(Pool::Responses))
+            {
                 let account = room.account().clone();
                 self.reserving = Some(async move { account.reserve_unknown(Pool::Responses).await }.boxed());
             }
