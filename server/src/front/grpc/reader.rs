@@ -95,9 +95,13 @@ impl Call {
     }
 }
 
-/// Waits for the reservation of a message, if it needs one.
+pub(super) fn is_free(cost: Option<MessageCost>, len: usize) -> bool {
+    cost.is_none_or(|cost| cost.of(len) <= FREE_COST_BYTES)
+}
+
+/// Waits for the reservation of a message, unless it is prepaid.
 pub(super) async fn reserve(account: &Account, cost: Option<MessageCost>, len: usize) -> Option<Reservation> {
-    let bytes = cost.map(|cost| cost.of(len)).filter(|bytes| *bytes > FREE_COST_BYTES)?;
+    let bytes = cost?.of(len);
     Some(account.reserve(Pool::Requests, bytes).await)
 }
 
@@ -150,7 +154,7 @@ impl MessageReader {
             1 if self.compression.is_some() => self.bytes_max,
             _ => return Ok(false),
         };
-        if self.reservation.is_none() && self.cost.is_some_and(|cost| cost.of(plain_len) > FREE_COST_BYTES) {
+        if self.reservation.is_none() && !is_free(self.cost, plain_len) {
             self.reservation = reserve(&self.account, self.cost, plain_len).await;
             self.stall = None;
         }

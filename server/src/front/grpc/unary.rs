@@ -166,6 +166,7 @@ impl Call {
     async fn timed(&self, mut upload: Upload, ended: &mut Ended) -> Result<Framed, Status> {
         let since = Instant::from_std(ended.since);
         let (message, _reservation, arrived) = match upload.whole().and_then(|body| self.only_message(body)) {
+            Some(message) if reader::is_free(self.message_cost(), message.len()) => (message, None, since),
             Some(message) => {
                 let reserved =
                     reader::reserve(self.room.account(), self.message_cost(), message.len()).map(Ok);

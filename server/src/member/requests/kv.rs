@@ -34,8 +34,10 @@ use cairn_proto::{
     etcdserverpb::{self as pb, request_op::Request},
     serve,
 };
+use futures_util::future::poll_immediate;
 use std::{
     future::Future,
+    pin::pin,
     sync::atomic::Ordering,
     time::{Duration, Instant},
 };
@@ -274,7 +276,12 @@ impl Member {
             data.len() + self.kept_value_bytes(command.as_ref()),
             gap,
         );
-        let permit = timeout_at(deadline.into(), turn).await.map_err(|_| self.timed_out(started))??;
+        let mut turn = pin!(turn);
+        // Most writes need no timer here.
+        let permit = match poll_immediate(&mut turn).await {
+            Some(permit) => permit?,
+            None => timeout_at(deadline.into(), turn).await.map_err(|_| self.timed_out(started))??,
+        };
         let kind = RequestKind::Proposal(command.as_ref().map_or(CommandKind::Unknown, Command::kind));
         let leader_only = command.as_ref().is_some_and(Command::is_leaders);
         let (to, answer) = oneshot::channel();

@@ -311,12 +311,10 @@ impl Running<'_> {
         }
     }
 
-    /// Returns what admission may still let in. Wakes the checkpointer when that becomes little.
+    /// Returns what admission may still let in, if checkpoints are behind.
     fn headroom(&mut self) -> Option<u64> {
         let headroom = headroom(self.shared);
-        if !std::mem::replace(&mut self.is_paced, headroom.is_some()) && self.is_paced {
-            self.shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-        }
+        self.is_paced = headroom.is_some();
         headroom
     }
 
