@@ -109,6 +109,13 @@ pub fn daemons(root: &Path, profile: Profile, timings: &Timings) -> Outcome<Vari
     let release = build(root, "the release daemon", release, timings)?;
     // With an example among the targets, the dependencies have the same features as for the tests.
     let mut next = profile.cargo(root, &["build", "--workspace", "--bin=cairn", "--example=store"]);
+    if let Profile::Ci = profile {
+        // The features make Cargo compile these crates again, and the tests of this daemon mostly wait.
+        next.args(
+            ["cairn-engine", "cairn-mvcc", "cairn-core"]
+                .map(|name| format!("--config=profile.release.package.{name}.opt-level=0")),
+        );
+    }
     profile.set_output(next.arg("--features=cairn/next,cairn/failpoints"), "next");
     let next = build(root, "the daemon with failpoints", next, timings)?;
     Ok(unless_set(vec![
