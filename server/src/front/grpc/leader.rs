@@ -54,7 +54,8 @@ fn headers(hasleader: Option<&'static str>) -> HeaderMap {
 fn begin(front: &Arc<Front>, path: &str, hasleader: Option<&'static str>) -> Result<(), Status> {
     let route = routes::find(path).expect("a method");
     let remote = Remote { address: "a client".into(), user: None, secure: false };
-    Call::begin(front.clone(), remote, route, &Metadata::of(&headers(hasleader))).map(drop)
+    let account = front.open_account(&remote);
+    Call::begin(front.clone(), remote, account, route, &Metadata::of(&headers(hasleader))).map(drop)
 }
 
 // rule: LIMIT-11, LIMIT-12

@@ -204,7 +204,7 @@ pub struct Messages<Q>(Source<Q>);
 
 enum Source<Q> {
     Reader {
-        reader: MessageReader,
+        reader: Box<MessageReader>,
         wire: Wire<Q, ()>,
         decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
         /// Gets the reservation of the only message, because the response may keep parts of that message.
@@ -228,7 +228,12 @@ impl<Q> Messages<Q> {
     where
         Q: Message + Default,
     {
-        Messages(Source::Reader { reader, wire, decode: |message| Q::decode(message), kept })
+        Messages(Source::Reader {
+            reader: Box::new(reader),
+            wire,
+            decode: |message| Q::decode(message),
+            kept,
+        })
     }
 
     /// Returns the next message, or `None` after the client's last one.

@@ -21,6 +21,7 @@ use crate::{
 use bytes::Bytes;
 use cairn_core::{
     Command, RETRY_ELSEWHERE,
+    admission::Permit,
     auth::{Identity, needs},
     command::CommandKind,
     convert,
@@ -268,20 +269,8 @@ impl Member {
     ) -> Result<Applied, Refusal> {
         let started = Instant::now();
         let deadline = started + Duration::from_millis(self.shared.config.request_timeout_ms());
-        let raft = &self.shared.raft;
-        let gap =
-            raft.committed.load(Ordering::Relaxed).saturating_sub(raft.applied_index.load(Ordering::Relaxed));
-        let turn = self.shared.writes.admission.enter(
-            self.client,
-            data.len() + self.kept_value_bytes(command.as_ref()),
-            gap,
-        );
-        let mut turn = pin!(turn);
-        // Most writes need no timer here.
-        let permit = match poll_immediate(&mut turn).await {
-            Some(permit) => permit?,
-            None => timeout_at(deadline.into(), turn).await.map_err(|_| self.timed_out(started))??,
-        };
+        let bytes = data.len() + self.kept_value_bytes(command.as_ref());
+        let permit = self.wait_for_turn(bytes, started, deadline).await?;
         let kind = RequestKind::Proposal(command.as_ref().map_or(CommandKind::Unknown, Command::kind));
         let leader_only = command.as_ref().is_some_and(Command::is_leaders);
         let (to, answer) = oneshot::channel();
@@ -290,6 +279,23 @@ impl Member {
         let carried = Carried { command, by, answer: answer_to };
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only, data, carried };
         self.timed(kind, self.propose_admitted(proposal, answer, started, deadline)).await
+    }
+
+    async fn wait_for_turn(
+        &self,
+        bytes: usize,
+        started: Instant,
+        deadline: Instant,
+    ) -> Result<Permit, Refusal> {
+        let raft = &self.shared.raft;
+        let gap =
+            raft.committed.load(Ordering::Relaxed).saturating_sub(raft.applied_index.load(Ordering::Relaxed));
+        let mut turn = pin!(self.shared.writes.admission.enter(self.client, bytes, gap));
+        // Most writes need no timer here.
+        match poll_immediate(&mut turn).await {
+            Some(permit) => permit,
+            None => timeout_at(deadline.into(), turn).await.map_err(|_| self.timed_out(started))?,
+        }
     }
 
     /// Returns the size of the values that a write stores again without carrying them (`ignore_value`).

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The memory of an open stream: its headers, its future or its body, and a small request or response.
-pub(crate) const STREAM_BYTES: usize = 6 << 10;
+pub(crate) const STREAM_BYTES: usize = 7 << 10;
 /// Every connection may have this many streams without a reservation.
 const STREAMS_FREE: usize = 16;
 /// The reservation for streams grows in steps of this size.
