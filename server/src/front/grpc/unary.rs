@@ -74,6 +74,13 @@ impl<M: Message> Answer<M> {
 }
 
 impl Framed {
+    /// Gives a whole message a share of its size.
+    fn covered_by(self, share: Share) -> Framed {
+        let Answer::Whole(framed) = self else { return self };
+        let share = share.resized(framed.len());
+        Answer::Sharing(framed, share)
+    }
+
     fn message_bytes(&self) -> usize {
         match self {
             Answer::Whole(framed) | Answer::Sharing(framed, _) => framed.len() - HEAD_BYTES,
@@ -215,30 +222,24 @@ impl Call {
 
     async fn answer_within_share(&self, asked: &mut Asked, stopwatch: &Stopwatch) -> Result<Framed, Status> {
         let repeatable = self.is_read_only().then(|| asked.message.clone());
-        let mut share = None;
-        loop {
-            let answer = stages::CURRENT.scope(stopwatch.clone(), pin!(self.answer(asked))).await?;
-            stopwatch.enter(Stage::Send, Instant::now().into_std());
-            let framed = match answer {
-                Answer::Whole(framed) if framed.len() > FREE_BYTES => framed,
-                Answer::Sharing(framed, share) => {
-                    let share = share.resized(framed.len());
-                    return Ok(Answer::Sharing(framed, share));
-                }
-                answer => return Ok(answer),
-            };
-            let len = framed.len();
-            match (share.or_else(|| self.room.try_take(len)), &repeatable) {
-                (Some(share), _) => return Ok(Answer::Sharing(framed, Share::resized(share, len))),
-                (None, None) => return Ok(Answer::Sharing(framed, self.room.charge(len))),
-                // A response that finds no memory is dropped, and made again once it has a reservation.
-                (None, Some(message)) => {
-                    drop(framed);
-                    asked.message = message.clone();
-                    share = Some(self.room.take(len).await);
-                }
-            }
-        }
+        let answer = stages::CURRENT.scope(stopwatch.clone(), pin!(self.answer(asked))).await?;
+        stopwatch.enter(Stage::Send, Instant::now().into_std());
+        let len = match answer {
+            Answer::Whole(framed) if framed.len() > FREE_BYTES => match self.room.try_take(framed.len()) {
+                Some(share) => return Ok(Answer::Sharing(framed, share)),
+                None if repeatable.is_some() => framed.len(),
+                None => return Ok(Answer::Whole(framed).covered_by(self.room.charge(0))),
+            },
+            Answer::Sharing(framed, share) => return Ok(Answer::Whole(framed).covered_by(share)),
+            answer => return Ok(answer),
+        };
+        // A response that finds no memory is dropped, and made again once it has a reservation.
+        asked.message = repeatable.unwrap_or_default();
+        Box::pin(async {
+            let share = self.room.take(len).await;
+            Ok(self.answer(asked).await?.covered_by(share))
+        })
+        .await
     }
 
     /// Returns true if the call changes nothing, and the size of its response is known only once that is made.
