@@ -57,9 +57,11 @@ const LISTS: usize = 128;
 /// The watchers of one stream that catch up from the first revision.
 const CATCHING_UP: usize = 512;
 
-/// SECURITY.md names this bound, and how much each watcher may add.
+/// SECURITY.md names the bound for the member itself.
 const SECURITY: &str = include_str!("../../../SECURITY.md");
-const MEMORY_MIB_MAX: u64 = 704;
+const MEMBER_MIB_MAX: u64 = 256;
+/// A reader also uses the budget's pools for responses and events, and some memory for each watcher.
+const READER_MIB_MAX: u64 = 256 + 128;
 const WATCHER_BYTES_MAX: u64 = 1 << 10;
 /// The time between two looks at the member's memory.
 const LOOK: Duration = Duration::from_millis(10);
@@ -274,12 +276,13 @@ fn the_worst_requests_of_a_reader_stop_neither_the_member_nor_its_other_clients(
     });
     report(&seen);
     let most = seen.runs.iter().max().expect("it ran") >> 20;
-    let allowed = MEMORY_MIB_MAX + ((watchers as u64 * WATCHER_BYTES_MAX) >> 20);
+    let allowed = MEMBER_MIB_MAX + READER_MIB_MAX + ((watchers as u64 * WATCHER_BYTES_MAX) >> 20);
     println!(
         "score: crowd-memory {most} MiB <={allowed} MiB {}",
         if most <= allowed { "ok" } else { "miss" }
     );
     assert!(most <= allowed, "the member took {most} MiB");
-    assert!(SECURITY.contains(&format!("come to {MEMORY_MIB_MAX} MiB")), "SECURITY.md names another bound");
+    let bound = format!("{MEMBER_MIB_MAX} MiB for the member itself");
+    assert!(SECURITY.contains(&bound), "SECURITY.md names another bound");
     quiet_end(daemon);
 }
