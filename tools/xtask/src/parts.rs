@@ -313,10 +313,6 @@ fn lint(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
 /// configuration differs.
 fn loom(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
     let mut command = profile.cargo(root, &["test", "--quiet", "--package=cairn-engine", "--lib"]);
-    // These tests take far longer to optimise than to run.
-    command.args(
-        ["", "package.cairn-engine."].map(|scope| format!("--config=profile.release.{scope}opt-level=1")),
-    );
     command.args(["--target-dir=target/loom", "loom_tests"]).env("RUSTFLAGS", "--cfg loom");
     let (mut ran, timing) = runner::tests_in_background(root, command)?;
     if ran.tally == Tally::default() {
