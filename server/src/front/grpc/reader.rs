@@ -20,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::door::TXN_TOTAL_FACTOR;
-use cairn_proto::methods::Kind;
+use cairn_proto::{methods::Kind, txn};
 use std::future::poll_fn;
 use tokio::time::timeout;
 use tonic::{Code, Streaming, codec::CompressionEncoding};
@@ -31,6 +31,8 @@ const FREE_COST_BYTES: usize = 2 << 10;
 const TXN_PART_BYTES: usize = 256;
 /// Each part of a transaction that passes its first check has at least this many bytes on the wire.
 const TXN_PART_WIRE_BYTES: usize = 4;
+/// Most transactions have no more parts than this.
+const TXN_FEW_PARTS: usize = 8;
 /// Each byte of a watcher's filters becomes a number of this size.
 const FILTER_BYTES: usize = size_of::<i32>();
 
@@ -57,6 +59,14 @@ impl MessageCost {
 
     pub fn of(self, len: usize) -> usize {
         self.copies * len + TXN_PART_BYTES * self.parts_max.min(len / TXN_PART_WIRE_BYTES)
+    }
+
+    /// Returns the cost of a message that has arrived. By its length alone, a transaction costs up to 66 times that.
+    pub(super) fn of_message(self, message: &[u8]) -> usize {
+        let has_few_parts =
+            self.parts_max > TXN_FEW_PARTS && !txn::has_too_many_parts(message, TXN_FEW_PARTS);
+        let parts_max = if has_few_parts { TXN_FEW_PARTS } else { self.parts_max };
+        MessageCost { parts_max, ..self }.of(message.len())
     }
 }
 
@@ -180,5 +190,23 @@ impl MessageReader {
             }
             filled => filled.map_err(|status| refusal(&status, self.bytes_max)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
+    use prost::Message as _;
+
+    #[test]
+    fn a_transaction_that_has_arrived_costs_little_unless_it_has_many_parts() {
+        let cost = MessageCost::new(Rpc::Txn, 128);
+        let put = Request::RequestPut(PutRequest { value: vec![7; 4000].into(), ..Default::default() });
+        let update = TxnRequest { success: vec![RequestOp { request: Some(put) }], ..Default::default() };
+        let update = update.encode_to_vec();
+        assert_eq!(cost.of_message(&update), 2 * update.len() + TXN_FEW_PARTS * TXN_PART_BYTES);
+        let many = [0x12, 2, 0x0a, 0].repeat(1000);
+        assert_eq!(cost.of_message(&many), 2 * many.len() + 1000 * TXN_PART_BYTES);
     }
 }

@@ -172,7 +172,10 @@ impl Call {
     /// Returns the answer, or an error once the deadline has passed. Reports where the time went.
     async fn timed(&self, mut upload: Upload, ended: &mut Ended) -> Result<Framed, Status> {
         let since = Instant::from_std(ended.since);
-        let (message, _reservation, arrived) = match upload.whole().and_then(|body| self.only_message(body)) {
+        let (message, mut reservation, arrived) = match upload
+            .whole()
+            .and_then(|body| self.only_message(body))
+        {
             Some(message) if reader::is_free(self.message_cost(), message.len()) => (message, None, since),
             Some(message) => {
                 let reserved =
@@ -186,6 +189,9 @@ impl Call {
                 (message, reservation, Instant::now())
             }
         };
+        if let (Some(reservation), Some(cost)) = (&mut reservation, self.message_cost()) {
+            reservation.resize(cost.of_message(&message));
+        }
         self.front.metrics.grpc.received(self.route.index);
         self.front.metrics.client_received_bytes.add(message.len() as u64);
         let stopwatch = Stopwatch::start(arrived.into_std());
