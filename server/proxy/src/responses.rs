@@ -25,7 +25,7 @@ const COPIES: usize = 2;
 /// A message up to this size is passed on in one piece.
 const FIRST_PIECE_BYTES: usize = 32 << 10;
 
-/// Who pays for a whole message.
+/// The share of the memory that a whole message uses.
 #[derive(Clone, Copy)]
 pub enum Payer<'m> {
     /// The message waits for memory.

@@ -126,7 +126,7 @@ impl Account {
         (!self.has_waiters(pool) && self.allows(pool, bytes)).then(|| self.charge(pool, bytes))
     }
 
-    /// Waits for a reservation. The caller must hold nothing of the same pool, or it could wait for itself.
+    /// Waits for a reservation. A caller that already holds a reservation of the same pool can deadlock.
     pub async fn reserve(&self, pool: Pool, bytes: usize) -> Reservation {
         match self.try_reserve(pool, bytes) {
             Some(reservation) => reservation,

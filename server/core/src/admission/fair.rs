@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who takes turns: a connection within a group, such as a user.
+/// A client of a [`FairQueue`]: one connection within a group, such as a user.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ClientId {
     group: u64,
