@@ -16,7 +16,7 @@ use prost::Message;
 use prost_types::field_descriptor_proto::Type;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
-type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+type BuildResult<T> = Result<T, Box<dyn std::error::Error>>;
 
 const FILES: &[&str] = &[
     "mvccpb.proto",
@@ -42,7 +42,7 @@ const RAW_FIELDS: &[(&str, &str)] = &[
 /// Fields whose names snake case would split wrongly, such as `peer_ur_ls`. The wire does not contain names.
 const RUST_NAMES: &[(&str, &str)] = &[("peerURLs", "peer_urls"), ("clientURLs", "client_urls")];
 
-fn main() -> Outcome<()> {
+fn main() -> BuildResult<()> {
     println!("cargo::rerun-if-changed=proto");
     println!("cargo::rerun-if-changed=build.rs");
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
@@ -59,11 +59,16 @@ fn main() -> Outcome<()> {
     let differing = messages_that_contain_raw(&serve);
     let shared =
         type_names(&serve).into_iter().filter(|(name, _)| !differing.contains(name)).collect::<Vec<_>>();
-    keep_services_that_answer(&mut serve, &differing);
+    retain_services_with_raw_responses(&mut serve, &differing);
     generate(&out.join("serve"), serve, &shared, false)
 }
 
-fn generate(dir: &Path, set: FileDescriptorSet, shared: &[(String, String)], clients: bool) -> Outcome<()> {
+fn generate(
+    dir: &Path,
+    set: FileDescriptorSet,
+    shared: &[(String, String)],
+    clients: bool,
+) -> BuildResult<()> {
     fs::create_dir_all(dir)?;
     let mut builder = tonic_prost_build::configure()
         .out_dir(dir)
@@ -87,7 +92,7 @@ fn rename_fields(set: &mut FileDescriptorSet) {
 }
 
 /// Changes the type of the [`RAW_FIELDS`] to `bytes`. Fails if one of them does not exist.
-fn make_raw(set: &mut FileDescriptorSet) -> Outcome<()> {
+fn make_raw(set: &mut FileDescriptorSet) -> BuildResult<()> {
     for (message_name, field_name) in RAW_FIELDS {
         let field = set
             .file
@@ -162,7 +167,7 @@ fn snake(name: &str) -> String {
 }
 
 /// Removes the services whose answers are all shared types: the services of `plain` work for them too.
-fn keep_services_that_answer(set: &mut FileDescriptorSet, differing: &BTreeSet<String>) {
+fn retain_services_with_raw_responses(set: &mut FileDescriptorSet, differing: &BTreeSet<String>) {
     for file in &mut set.file {
         file.service.retain(|s| s.method.iter().any(|m| differing.contains(m.output_type())));
     }

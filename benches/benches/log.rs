@@ -10,26 +10,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::InstallId;
 use cairn_engine::io::{Budget, OpenHow, Progress, StdVfs, Vfs};
-use cairn_engine::wal::{Base, Entry, Record, Wal, WalOptions};
+use cairn_engine::wal::{Entry, LogBase, Record, Wal, WalOptions};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 const ENTRY_BYTES: usize = 300;
 const BATCHES: [usize; 2] = [1, 100];
 
 /// A log with spare segments ready, and the index of its newest entry.
-struct Log {
+struct BenchLog {
     wal: Wal,
     index: u64,
     data: Bytes,
 }
 
-impl Log {
-    fn new(dir: &tempfile::TempDir) -> Log {
+impl BenchLog {
+    fn new(dir: &tempfile::TempDir) -> BenchLog {
         let mut options = WalOptions::new(Arc::new(StdVfs), 1, 7);
         options.first_segment_bytes = options.segment_bytes;
-        let base = Base { index: 0, term: 1, install: InstallId(1) };
+        let base = LogBase { index: 0, term: 1, install: InstallId(1) };
         let wal = Wal::create(&dir.path().join("wal"), options, base).expect("a new log");
-        let mut log = Log { wal, index: 0, data: Bytes::from(vec![7; ENTRY_BYTES]) };
+        let mut log = BenchLog { wal, index: 0, data: Bytes::from(vec![7; ENTRY_BYTES]) };
         log.fill_spares();
         log
     }
@@ -60,7 +60,7 @@ fn appends(criterion: &mut Criterion) {
         group.throughput(Throughput::Elements(batch as u64));
         group.bench_function(format!("durable append of {batch}"), |bencher| {
             let dir = tempfile::tempdir().expect("a temporary directory");
-            let mut log = Log::new(&dir);
+            let mut log = BenchLog::new(&dir);
             bencher.iter(|| log.append(batch));
         });
         group.bench_function(format!("floor of {batch}: write and sync over zeros"), |bencher| {

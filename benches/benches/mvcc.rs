@@ -32,19 +32,19 @@ fn put(number: u64) -> PutOp {
     PutOp { key: key(number), value: Some(Bytes::from_static(&[7; 256])), lease: Some(0), prev_kv: false }
 }
 
-struct Bench {
+struct BenchStore {
     db: Db,
     store: Store,
     applied: u64,
     _dir: tempfile::TempDir,
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl BenchStore {
+    fn new() -> BenchStore {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let db = Db::create(dir.path(), SCHEMA, InstallId(1), Options::default()).expect("a new store");
         let store = Store::open(db.clone()).expect("a new store");
-        let mut bench = Bench { db, store, applied: 0, _dir: dir };
+        let mut bench = BenchStore { db, store, applied: 0, _dir: dir };
         for first in (0..KEYS).step_by(BATCH as usize) {
             bench.apply((first..KEYS.min(first + BATCH)).map(put));
         }
@@ -73,7 +73,7 @@ impl Bench {
 }
 
 fn writes(criterion: &mut Criterion<CpuTime>) {
-    let mut bench = Bench::new();
+    let mut bench = BenchStore::new();
     let mut rng = Rng(1);
     let mut group = criterion.benchmark_group("put");
     group.throughput(Throughput::Elements(BATCH));
@@ -112,7 +112,7 @@ fn writes(criterion: &mut Criterion<CpuTime>) {
 }
 
 fn reads(criterion: &mut Criterion<CpuTime>) {
-    let mut bench = Bench::new();
+    let mut bench = BenchStore::new();
     let mut rng = Rng(2);
     for state in ["tree", "overlay"] {
         let reader = bench.store.reader();

@@ -12,14 +12,21 @@ use std::sync::Arc;
 
 use cairn_benches::{Rng, TreeFile};
 use cairn_engine::page::TreeRoot;
-use cairn_engine::tree::{self, Ctx, Cursor, Shape, Weight};
+use cairn_engine::tree::{self, Cursor, Shape, TreeContext, Weight};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
 const ENTRIES: u64 = 1_000_000;
 const BATCH: u64 = 10_000;
 
-fn ctx(shape: Shape) -> Ctx {
-    Ctx { file: Arc::from(Path::new("bench.db")), uuid: 1, seq: 1, tree: 1, shape, weight: Weight::One }
+fn ctx(shape: Shape) -> TreeContext {
+    TreeContext {
+        file: Arc::from(Path::new("bench.db")),
+        uuid: 1,
+        seq: 1,
+        tree: 1,
+        shape,
+        weight: Weight::One,
+    }
 }
 
 fn revision(main: u64) -> [u8; 16] {
@@ -33,7 +40,7 @@ fn user_key(number: u64) -> Vec<u8> {
 }
 
 /// Makes a tree by revision and one by user key, both with all pages verified.
-fn trees() -> [(TreeFile, Ctx, TreeRoot); 2] {
+fn trees() -> [(TreeFile, TreeContext, TreeRoot); 2] {
     let (file, by_revision) = (TreeFile::new(), ctx(Shape::append(8)));
     let entries = (0..ENTRIES).map(|main| (revision(main), [main as u8; 512]));
     let root =
@@ -110,7 +117,7 @@ fn writes(criterion: &mut Criterion) {
     group.bench_function("append/512 B values", |bencher| {
         let entries: Vec<_> =
             (ENTRIES..ENTRIES + BATCH).map(|main| (revision(main), [main as u8; 512])).collect();
-        let mut sink = Discard(file.clone());
+        let mut sink = DiscardSink(file.clone());
         bencher
             .iter(|| tree::append(&file, &mut sink, &ctx, &root, borrowed(&entries)).expect("a sound tree"));
     });
@@ -119,7 +126,7 @@ fn writes(criterion: &mut Criterion) {
         let mut keys: Vec<_> = (0..BATCH).map(|_| user_key(rng.below(2 * ENTRIES))).collect();
         keys.sort();
         keys.dedup();
-        let mut sink = Discard(key_file.clone());
+        let mut sink = DiscardSink(key_file.clone());
         bencher.iter(|| {
             let changes = keys.iter().map(|key| (key, Some([9; 45])));
             tree::merge(&key_file, &mut sink, &key_ctx, &key_root, changes).expect("a sound tree")
@@ -133,9 +140,9 @@ fn borrowed(entries: &[([u8; 16], [u8; 512])]) -> impl Iterator<Item = (&[u8], &
 }
 
 /// A sink that allocates pages as a file does but writes none, so that only the tree's own work is timed.
-struct Discard(TreeFile);
+struct DiscardSink(TreeFile);
 
-impl cairn_engine::page::PageSink for Discard {
+impl cairn_engine::page::PageSink for DiscardSink {
     fn allocate(&mut self, _: u32) -> Result<cairn_engine::page::PageId, cairn_engine::Error> {
         Ok(cairn_engine::page::PageId::new(self.0.pages()))
     }

@@ -21,9 +21,9 @@ const PAGES_MAX: u64 = 1 << 20;
 
 /// A file of pages without checkpoints. It never reuses released pages.
 #[derive(Clone)]
-pub struct TreeFile(Arc<Inner>);
+pub struct TreeFile(Arc<TreeFileState>);
 
-struct Inner {
+struct TreeFileState {
     file: Arc<dyn VFile>,
     map: MapView,
     next: AtomicU64,
@@ -42,7 +42,7 @@ impl TreeFile {
         let file = StdVfs.open(&dir.path().join("bench.db"), OpenHow::Create).expect("a new file");
         let map = file.map(PAGES_MAX * PAGE_BYTES as u64).expect("a map").expect("a file that can be mapped");
         let verified = (0..PAGES_MAX / 64).map(|_| AtomicU64::new(0)).collect();
-        TreeFile(Arc::new(Inner { file, map, next: AtomicU64::new(16), verified, _dir: dir }))
+        TreeFile(Arc::new(TreeFileState { file, map, next: AtomicU64::new(16), verified, _dir: dir }))
     }
 
     /// Forgets which pages were verified.

@@ -26,24 +26,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::commit::{CheckpointSeq, CommitMeta};
-use crate::db::Inner;
+use crate::db::DbShared;
 use crate::error::Result;
 use crate::failpoints::failpoint;
-use crate::fold::{Building, FoldAt, Tools, join};
-use crate::format::slot::{self, Slot};
+use crate::fold::{CheckpointBuild, FoldAt, FoldContext, join};
+use crate::format::slot::{self, CommitSlot};
 use crate::io::{Budget, Progress};
 use crate::mutants::planted;
 use crate::options::{Options, PageSourceKind};
 use crate::page::{PAGE_BYTES, TreeRoot};
 use crate::recover::UnreadMap;
-use crate::schema::{AppendKey, TreeKind, Trees};
-use crate::shrink::{Shrink, ShrinkWatch};
-use crate::space::Space;
-use crate::tree::{Ctx, LeafAt, Shape, ValueRef, Weight};
-use crate::treefile::{Source, TreeFile, count};
-use crate::view::{Frozen, Published};
+use crate::schema::{AppendKey, ResolvedSchema, TreeKind};
+use crate::shrink::{ShrinkWatch, TailShrink};
+use crate::space::SpaceMap;
+use crate::tree::{LeafAt, Shape, TreeContext, ValueRef, Weight};
+use crate::treefile::{FileSource, TreeFile, count};
+use crate::view::{FrozenOverlay, PublishedState};
 use crate::writequeue::WriteQueue;
-use crate::{ahead, tree};
+use crate::{prefetch, tree};
 
 /// The trees of one checkpoint. Its pages are not written again while anyone holds this.
 pub(crate) struct Checkpoint {
@@ -52,16 +52,21 @@ pub(crate) struct Checkpoint {
     pub(crate) meta: CommitMeta,
     pub(crate) stamp: u64,
     pub(crate) roots: Vec<TreeRoot>,
-    ctxs: Vec<Ctx>,
-    source: Source,
+    ctxs: Vec<TreeContext>,
+    source: FileSource,
     /// By place. Only those of append trees are used.
-    branches: Vec<tree::Branches>,
+    branches: Vec<tree::BranchCache>,
 }
 
 impl Checkpoint {
     /// Returns the checkpoint that `slot` records.
-    pub(crate) fn new(slot: Slot, roots: Vec<TreeRoot>, ctxs: Vec<Ctx>, source: Source) -> Self {
-        let branches = roots.iter().map(|_| tree::Branches::default()).collect();
+    pub(crate) fn new(
+        slot: CommitSlot,
+        roots: Vec<TreeRoot>,
+        ctxs: Vec<TreeContext>,
+        source: FileSource,
+    ) -> Self {
+        let branches = roots.iter().map(|_| tree::BranchCache::default()).collect();
         Self {
             seq: CheckpointSeq(slot.seq),
             meta: slot.meta,
@@ -73,22 +78,22 @@ impl Checkpoint {
         }
     }
 
-    pub(crate) fn get(&self, kind: TreeKind, place: usize, key: &[u8]) -> Result<Option<ValueRef>> {
+    pub(crate) fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<ValueRef>> {
         let leaf = match (kind, key.try_into()) {
-            (TreeKind::Append, Ok(key)) => self.approach(place, key)?,
+            (TreeKind::Append, Ok(key)) => self.approach(tree_index, key)?,
             _ => None,
         };
-        self.get_in(leaf, place, key)
+        self.get_in(leaf, tree_index, key)
     }
 
     /// Finds the leaf for a key of an append tree through the remembered branches, and begins to load it.
     #[inline]
-    pub(crate) fn approach(&self, place: usize, key: &AppendKey) -> Result<Option<LeafAt<'_>>> {
+    pub(crate) fn approach(&self, tree_index: usize, key: &AppendKey) -> Result<Option<LeafAt<'_>>> {
         // A store without a map remembers nothing about its pages.
         let Some(map) = self.source.map() else { return Ok(None) };
-        let (ctx, root) = (&self.ctxs[place], &self.roots[place]);
-        let leaf = self.branches[place].leaf_of(&self.source, ctx, root, u128::from_be_bytes(*key))?;
-        Ok(leaf.inspect(|leaf| ahead::leaf(map, leaf)))
+        let (ctx, root) = (&self.ctxs[tree_index], &self.roots[tree_index]);
+        let leaf = self.branches[tree_index].leaf_of(&self.source, ctx, root, u128::from_be_bytes(*key))?;
+        Ok(leaf.inspect(|leaf| prefetch::leaf(map, leaf)))
     }
 
     /// Looks for `key` in its leaf if that is known, and otherwise from the root.
@@ -96,34 +101,40 @@ impl Checkpoint {
     pub(crate) fn get_in(
         &self,
         leaf: Option<LeafAt<'_>>,
-        place: usize,
+        tree_index: usize,
         key: &[u8],
     ) -> Result<Option<ValueRef>> {
         match leaf {
-            Some(leaf) => leaf.get(&self.source, &self.ctxs[place], key),
-            None => tree::get(&self.source.tallied(), &self.ctxs[place], &self.roots[place], key),
+            Some(leaf) => leaf.get(&self.source, &self.ctxs[tree_index], key),
+            None => tree::get(&self.source.tallied(), &self.ctxs[tree_index], &self.roots[tree_index], key),
         }
     }
 
-    pub(crate) fn weight(&self, place: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<u64> {
-        tree::weight(&self.source.tallied(), &self.ctxs[place], &self.roots[place], lo, hi)
+    pub(crate) fn weight(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<u64> {
+        tree::weight(&self.source.tallied(), &self.ctxs[tree_index], &self.roots[tree_index], lo, hi)
     }
 
-    pub(crate) fn cursor(&self, place: usize) -> tree::Cursor<Source> {
-        tree::Cursor::new(self.source.clone(), &self.ctxs[place], &self.roots[place])
+    pub(crate) fn cursor(&self, tree_index: usize) -> tree::Cursor<FileSource> {
+        tree::Cursor::new(self.source.clone(), &self.ctxs[tree_index], &self.roots[tree_index])
     }
 
-    pub(crate) fn source(&self) -> &Source {
+    pub(crate) fn source(&self) -> &FileSource {
         &self.source
     }
 
-    pub(crate) fn ctx(&self, place: usize) -> &Ctx {
-        &self.ctxs[place]
+    pub(crate) fn ctx(&self, tree_index: usize) -> &TreeContext {
+        &self.ctxs[tree_index]
     }
 }
 
 /// Returns the contexts in which the trees are built and read at checkpoint `seq`, by place.
-pub(crate) fn contexts(trees: &Trees, options: &Options, file: &TreeFile, uuid: u64, seq: u64) -> Vec<Ctx> {
+pub(crate) fn contexts(
+    trees: &ResolvedSchema,
+    options: &Options,
+    file: &TreeFile,
+    uuid: u64,
+    seq: u64,
+) -> Vec<TreeContext> {
     let ctx = |tree: &crate::TreeDef| {
         let mut shape = match tree.kind {
             TreeKind::Append => Shape::append(tree.leaf_pages),
@@ -132,31 +143,31 @@ pub(crate) fn contexts(trees: &Trees, options: &Options, file: &TreeFile, uuid: 
         shape.leaf_bytes = shape.leaf_bytes.min(options.node_bytes_max);
         shape.branch_bytes = shape.branch_bytes.min(options.node_bytes_max);
         let weight = Weight::Of(tree.weight);
-        Ctx { file: Arc::clone(file.path()), uuid, seq, tree: tree.id, shape, weight }
+        TreeContext { file: Arc::clone(file.path()), uuid, seq, tree: tree.id, shape, weight }
     };
     trees.schema().iter().map(ctx).collect()
 }
 
 /// Returns a source for reading the file. If the options ask for a memory map, it has room for `pages`.
-pub(crate) fn mapped(options: &Options, file: &Arc<TreeFile>, pages: u64) -> Result<Source> {
+pub(crate) fn mapped(options: &Options, file: &Arc<TreeFile>, pages: u64) -> Result<FileSource> {
     let reserve = options.map_reserve.max(pages * PAGE_BYTES as u64 * 4);
     let map = match options.page_source {
         PageSourceKind::Map => file.map(reserve)?,
         PageSourceKind::Pread => None,
     };
-    Ok(Source::new(Arc::clone(file), map))
+    Ok(FileSource::new(Arc::clone(file), map))
 }
 
 /// A slot that was written.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Written {
+pub(crate) struct WrittenSlot {
     pub(crate) seq: u64,
     pub(crate) applied: u64,
     pub(crate) crc: u32,
 }
 
 /// A checkpoint that was replaced and may still have readers.
-pub(crate) struct Retained {
+pub(crate) struct RetainedCheckpoint {
     pub(crate) checkpoint: Arc<Checkpoint>,
     /// The time at which the owner first saw that a reader held it, in the owner's time.
     pub(crate) since_ms: Option<u64>,
@@ -166,14 +177,14 @@ pub(crate) struct Retained {
 pub(crate) struct Checkpointer {
     pub(crate) uuid: u64,
     pub(crate) file: Arc<TreeFile>,
-    pub(crate) space: Space,
+    pub(crate) space: SpaceMap,
     /// The data from which `space` can be read. `None` once it is read.
     pub(crate) unread: Option<UnreadMap>,
-    pub(crate) building: Option<Building>,
+    pub(crate) building: Option<CheckpointBuild>,
     /// Checkpoints that were published and replaced. This list is the table of readers.
-    pub(crate) retained: Vec<Retained>,
+    pub(crate) retained: Vec<RetainedCheckpoint>,
     /// The newest slots written, oldest first. The last one belongs to the current checkpoint.
-    pub(crate) written: VecDeque<Written>,
+    pub(crate) written: VecDeque<WrittenSlot>,
     /// The newest checkpoint whose slot is durable.
     pub(crate) confirmed: u64,
     /// The number of latest checkpoints in a row that had no entries, and neither purged nor moved any.
@@ -181,7 +192,7 @@ pub(crate) struct Checkpointer {
     /// The file system refused to punch a hole. The next attempt is at this time, in the owner's time.
     pub(crate) punch_from_ms: u64,
     /// The tail of the file that is being emptied.
-    pub(crate) shrink: Option<Shrink>,
+    pub(crate) shrink: Option<TailShrink>,
     pub(crate) shrink_watch: ShrinkWatch,
     /// The number of latest checkpoints in a row that failed because the disk was full. Each success lowers it by
     /// one. It is at most [`CUT_SHORT_MAX`].
@@ -196,7 +207,7 @@ const CUT_SHORT_MAX: u32 = 6;
 
 impl Checkpointer {
     /// Continues the checkpoint of the frozen overlay, if one exists, until about `budget` is written.
-    pub(crate) fn step(&mut self, inner: &Inner, budget: Budget) -> Result<Progress> {
+    pub(crate) fn step(&mut self, inner: &DbShared, budget: Budget) -> Result<Progress> {
         self.file.healthy()?;
         if self.building.is_none() && !self.start(inner)? {
             return Ok(Progress::Done);
@@ -205,7 +216,7 @@ impl Checkpointer {
     }
 
     /// Makes a whole checkpoint with the commits of the newest one, if that frees anything. Returns whether it did.
-    pub(crate) fn repeat(&mut self, inner: &Inner) -> Result<bool> {
+    pub(crate) fn repeat(&mut self, inner: &DbShared) -> Result<bool> {
         self.file.healthy()?;
         self.read_space_map(inner)?;
         let frees =
@@ -219,7 +230,7 @@ impl Checkpointer {
     }
 
     /// Continues the checkpoint that was begun, and ends it after a failure.
-    fn build(&mut self, inner: &Inner, budget: Budget) -> Result<Progress> {
+    fn build(&mut self, inner: &DbShared, budget: Budget) -> Result<Progress> {
         let done = self.advance(inner, budget);
         match &done {
             Ok(Progress::More) => {}
@@ -229,12 +240,12 @@ impl Checkpointer {
                 self.abandon();
             }
         }
-        inner.set_figures(self);
+        inner.publish_stats(self);
         done
     }
 
     /// Begins to write the frozen overlay into the trees. Returns `false` if no overlay is frozen.
-    fn start(&mut self, inner: &Inner) -> Result<bool> {
+    fn start(&mut self, inner: &DbShared) -> Result<bool> {
         let Some(frozen) = inner.published().frozen.clone() else { return Ok(false) };
         self.read_space_map(inner)?;
         self.begin(inner, frozen, false);
@@ -242,7 +253,7 @@ impl Checkpointer {
     }
 
     /// Begins the checkpoint of `frozen`.
-    fn begin(&mut self, inner: &Inner, frozen: Frozen, repeats: bool) {
+    fn begin(&mut self, inner: &DbShared, frozen: FrozenOverlay, repeats: bool) {
         let state = inner.published();
         let tight = inner.tight.load(Ordering::Relaxed);
         self.space.set_tight(tight);
@@ -254,7 +265,7 @@ impl Checkpointer {
         let purges_taken = waiting.len();
         let purges = join(waiting, frozen.seq);
         let meta = if planted("meta-from-newest-commit") { state.meta.clone() } else { frozen.meta };
-        self.building = Some(Building {
+        self.building = Some(CheckpointBuild {
             seq: frozen.seq,
             stamp: frozen.stamp,
             meta,
@@ -299,7 +310,7 @@ impl Checkpointer {
     }
 
     /// Step 1 of the protocol: builds nodes slice by slice, and writes them into free extents.
-    fn advance(&mut self, inner: &Inner, budget: Budget) -> Result<Progress> {
+    fn advance(&mut self, inner: &DbShared, budget: Budget) -> Result<Progress> {
         let trees = inner.trees();
         let mut left = budget.bytes;
         loop {
@@ -316,12 +327,12 @@ impl Checkpointer {
                 return Ok(Progress::Done);
             }
             let growth = inner.options().growth;
-            building.slice(Tools { trees: &trees, space: &mut self.space, growth })?;
+            building.slice(FoldContext { trees: &trees, space: &mut self.space, growth })?;
         }
     }
 
     /// Steps 2 to 4: one sync, the slot, and the new roots for readers.
-    fn finish(&mut self, inner: &Inner) -> Result<()> {
+    fn finish(&mut self, inner: &DbShared) -> Result<()> {
         let building = self.building.take().expect("a checkpoint was built");
         let before = self.newest();
         let seq = before.seq + 1;
@@ -338,7 +349,7 @@ impl Checkpointer {
             self.file.write(page.page, &[IoSlice::new(&page.bytes)])?;
         }
         let ids = inner.trees().schema().iter().map(|tree| tree.id).collect::<Vec<_>>();
-        let slot = Slot {
+        let slot = CommitSlot {
             seq,
             meta: building.meta.clone(),
             stamp: building.stamp,
@@ -359,7 +370,7 @@ impl Checkpointer {
         self.confirmed = before.seq;
         self.file.write(slot::position(seq), &[IoSlice::new(&bytes)])?;
         failpoint("afterCommit");
-        self.written.push_back(Written { seq, applied: slot.meta.applied_index, crc: slot::crc(&bytes) });
+        self.written.push_back(WrittenSlot { seq, applied: slot.meta.applied_index, crc: slot::crc(&bytes) });
         while self.written.len() > slot::SLOTS as usize {
             self.written.pop_front();
         }
@@ -369,7 +380,7 @@ impl Checkpointer {
         Ok(())
     }
 
-    fn publish(&mut self, inner: &Inner, building: Building, slot: Slot) {
+    fn publish(&mut self, inner: &DbShared, building: CheckpointBuild, slot: CommitSlot) {
         let mut source = building.source;
         let bytes = self.space.file_pages() * PAGE_BYTES as u64;
         if source.mapped().is_some_and(|reserved| reserved < bytes) {
@@ -389,7 +400,7 @@ impl Checkpointer {
         } else {
             inner.publish_checkpoint(next, building.seq)
         };
-        self.retained.push(Retained { checkpoint: before, since_ms: None });
+        self.retained.push(RetainedCheckpoint { checkpoint: before, since_ms: None });
         count(&self.file.counters.checkpoints, 1);
     }
 
@@ -402,7 +413,7 @@ impl Checkpointer {
     }
 
     /// Makes the newest slot durable now. Otherwise the next checkpoint does it.
-    pub(crate) fn confirm(&mut self, inner: &Inner) -> Result<()> {
+    pub(crate) fn confirm(&mut self, inner: &DbShared) -> Result<()> {
         if self.confirmed == self.newest().seq {
             return self.file.healthy();
         }
@@ -412,13 +423,13 @@ impl Checkpointer {
         Ok(())
     }
 
-    fn newest(&self) -> Written {
+    fn newest(&self) -> WrittenSlot {
         *self.written.back().expect("a store has a checkpoint from the start")
     }
 
     /// Raises the log floor as I4 allows: up to the applied index of the checkpoint before the newest confirmed one.
     /// If that index is unknown, the log must keep everything.
-    pub(crate) fn set_log_floor(&self, inner: &Inner) {
+    pub(crate) fn set_log_floor(&self, inner: &DbShared) {
         let mut upto = self.confirmed - 1;
         if planted("log-released-one-checkpoint-early") {
             upto = self.confirmed;
@@ -437,7 +448,7 @@ impl Checkpointer {
     /// Returns true if empty checkpoints are worthwhile. Normally that needs a certain amount of space that waits for
     /// later checkpoints. On a nearly full disk any amount is enough, and so are log entries that a later checkpoint
     /// would release. These also count while a large log rests.
-    pub(crate) fn is_untidy(&self, inner: &Inner) -> bool {
+    pub(crate) fn is_untidy(&self, inner: &DbShared) -> bool {
         let (bytes, holds_log, options) = (self.waiting_bytes(), self.holds_log(inner), inner.options());
         let file = self.space.len_pages() * PAGE_BYTES as u64;
         let untidy = if inner.tight.load(Ordering::Relaxed) {
@@ -455,7 +466,7 @@ impl Checkpointer {
     }
 
     /// Returns true if a later checkpoint lets the log release more entries.
-    fn holds_log(&self, inner: &Inner) -> bool {
+    fn holds_log(&self, inner: &DbShared) -> bool {
         inner.log_floor.load(Ordering::Acquire) < self.newest().applied
     }
 }
@@ -464,7 +475,7 @@ impl Checkpointer {
 const EMPTY_CHECKPOINTS_MAX: u32 = 3;
 
 /// Puts a new checkpoint into the published state. It replaces the frozen overlay. Returns the old checkpoint.
-pub(crate) fn with_checkpoint(state: &mut Published, next: Arc<Checkpoint>) -> Arc<Checkpoint> {
+pub(crate) fn with_checkpoint(state: &mut PublishedState, next: Arc<Checkpoint>) -> Arc<Checkpoint> {
     state.frozen = None;
     std::mem::replace(&mut state.checkpoint, next)
 }

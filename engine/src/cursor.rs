@@ -17,28 +17,28 @@ use bytes::Bytes;
 
 use crate::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
-use crate::overlay::{AppendLog, Batch, Copied, Direction, MapSource, Overlay};
+use crate::overlay::{AppendLog, Direction, MapCursor, MapSource, Overlay, WriteBatch};
 use crate::schema::{AppendKey, TreeDef, TreeKind};
-use crate::tree::{self, Entry, join_into};
+use crate::tree::{self, CursorEntry, join_into};
 use crate::treefile;
-use crate::view::{Published, Value};
+use crate::view::{PublishedState, Value};
 
 /// A walk over one tree of a view, or of a transaction with its own writes.
 pub struct Cursor<'t> {
     /// The newest layer is first.
-    layers: Vec<Layer<'t>>,
-    gap: Gap,
+    layers: Vec<LayerCursor<'t>>,
+    gap: CursorGap,
     direction: Option<Direction>,
     key: Vec<u8>,
     value: Option<Value>,
     failed: Option<Error>,
     /// Keeps alive the overlays and the checkpoint that the layers read.
-    view: Arc<Published>,
+    view: Arc<PublishedState>,
 }
 
 /// The position of the cursor: at an end, or next to `Cursor::key`.
 #[derive(Clone, Copy)]
-enum Gap {
+enum CursorGap {
     Start,
     /// Just before the key, or before its place if it is missing.
     Before,
@@ -47,76 +47,92 @@ enum Gap {
     End,
 }
 
-impl Gap {
+impl CursorGap {
     /// Returns where a walk in `direction` starts from here; `None` if no entry can follow.
     fn bound(self, key: &[u8], direction: Direction) -> Option<Bound<&[u8]>> {
         match (self, direction) {
-            (Gap::Start, Direction::Forward) | (Gap::End, Direction::Back) => Some(Bound::Unbounded),
-            (Gap::Start, Direction::Back) | (Gap::End, Direction::Forward) => None,
-            (Gap::Before, Direction::Forward) | (Gap::After, Direction::Back) => Some(Bound::Included(key)),
-            (Gap::After, Direction::Forward) | (Gap::Before, Direction::Back) => Some(Bound::Excluded(key)),
+            (CursorGap::Start, Direction::Forward) | (CursorGap::End, Direction::Back) => {
+                Some(Bound::Unbounded)
+            }
+            (CursorGap::Start, Direction::Back) | (CursorGap::End, Direction::Forward) => None,
+            (CursorGap::Before, Direction::Forward) | (CursorGap::After, Direction::Back) => {
+                Some(Bound::Included(key))
+            }
+            (CursorGap::After, Direction::Forward) | (CursorGap::Before, Direction::Back) => {
+                Some(Bound::Excluded(key))
+            }
         }
     }
 }
 
 impl<'t> Cursor<'t> {
     /// Returns a cursor at the start of `tree`. It also sees `own`, the uncommitted writes of a transaction.
-    pub(crate) fn over(view: Arc<Published>, tree: &TreeDef, own: Option<&'t Batch>) -> Self {
-        let place = view.trees.place(tree);
+    pub(crate) fn over(view: Arc<PublishedState>, tree: &TreeDef, own: Option<&'t WriteBatch>) -> Self {
+        let tree_index = view.trees.index_of(tree);
         let mut layers = Vec::with_capacity(4);
         match tree.kind {
             TreeKind::Append => {
-                layers.extend(own.map(|batch| Layer::OwnAppend { entries: &batch.append[place], at: 0 }));
-                let filled = view.overlays().filter(|layer| layer.append_lens[place] > 0);
-                layers.extend(filled.map(|layer| Layer::Append {
+                layers.extend(
+                    own.map(|batch| LayerCursor::OwnAppend { entries: &batch.append[tree_index], at: 0 }),
+                );
+                let filled = view.overlays().filter(|layer| layer.append_lens[tree_index] > 0);
+                layers.extend(filled.map(|layer| LayerCursor::Append {
                     overlay: Arc::clone(&layer.overlay),
-                    place,
-                    len: layer.append_lens[place],
+                    tree_index,
+                    len: layer.append_lens[tree_index],
                     at: 0,
                 }));
             }
             TreeKind::Ordered => {
-                let own = own.map(|batch| MapSource::Own(&batch.ordered[place]));
+                let own = own.map(|batch| MapSource::Own(&batch.ordered[tree_index]));
                 let shared =
-                    view.overlays().map(|layer| MapSource::Shared(Arc::clone(&layer.overlay), place));
+                    view.overlays().map(|layer| MapSource::Shared(Arc::clone(&layer.overlay), tree_index));
                 layers.extend(
                     own.into_iter()
                         .chain(shared)
-                        .map(|source| Layer::Ordered(Copied::new(source, Bound::Unbounded))),
+                        .map(|source| LayerCursor::Ordered(MapCursor::new(source, Bound::Unbounded))),
                 );
             }
         }
-        layers.push(Layer::Tree(Box::new(TreeLayer::new(view.checkpoint.cursor(place)))));
-        Self { layers, gap: Gap::Start, direction: None, key: Vec::new(), value: None, failed: None, view }
+        layers.push(LayerCursor::Tree(Box::new(TreeLayer::new(view.checkpoint.cursor(tree_index)))));
+        Self {
+            layers,
+            gap: CursorGap::Start,
+            direction: None,
+            key: Vec::new(),
+            value: None,
+            failed: None,
+            view,
+        }
     }
 
     /// Moves to the gap before the first entry at or after `key`.
     pub fn seek(&mut self, key: &[u8]) {
-        self.settle_at(key, Gap::Before);
+        self.settle_at(key, CursorGap::Before);
     }
 
     /// Moves to the gap after `key`, even if the key is missing.
     pub fn seek_after(&mut self, key: &[u8]) {
-        self.settle_at(key, Gap::After);
+        self.settle_at(key, CursorGap::After);
     }
 
     /// Moves to the gap before the first entry.
     pub fn seek_start(&mut self) {
-        self.settle(Gap::Start);
+        self.settle(CursorGap::Start);
     }
 
     /// Moves to the gap after the last entry.
     pub fn seek_end(&mut self) {
-        self.settle(Gap::End);
+        self.settle(CursorGap::End);
     }
 
-    fn settle_at(&mut self, key: &[u8], gap: Gap) {
+    fn settle_at(&mut self, key: &[u8], gap: CursorGap) {
         self.key.clear();
         self.key.extend_from_slice(key);
         self.settle(gap);
     }
 
-    fn settle(&mut self, gap: Gap) {
+    fn settle(&mut self, gap: CursorGap) {
         self.gap = gap;
         self.direction = None;
     }
@@ -158,8 +174,8 @@ impl<'t> Cursor<'t> {
         loop {
             let Some(nearest) = self.nearest(direction)? else {
                 self.settle(match direction {
-                    Direction::Forward => Gap::End,
-                    Direction::Back => Gap::Start,
+                    Direction::Forward => CursorGap::End,
+                    Direction::Back => CursorGap::Start,
                 });
                 return Ok(false);
             };
@@ -170,8 +186,8 @@ impl<'t> Cursor<'t> {
                 }
             }
             self.gap = match direction {
-                Direction::Forward => Gap::After,
-                Direction::Back => Gap::Before,
+                Direction::Forward => CursorGap::After,
+                Direction::Back => CursorGap::Before,
             };
             if self.value.is_some() {
                 return Ok(true);
@@ -197,10 +213,10 @@ impl<'t> Cursor<'t> {
 }
 
 /// The entries of one layer in the cursor's direction. Its head is the next entry.
-enum Layer<'t> {
+enum LayerCursor<'t> {
     OwnAppend { entries: &'t [(AppendKey, Bytes)], at: usize },
-    Append { overlay: Arc<Overlay>, place: usize, len: usize, at: usize },
-    Ordered(Copied<'t>),
+    Append { overlay: Arc<Overlay>, tree_index: usize, len: usize, at: usize },
+    Ordered(MapCursor<'t>),
     Tree(Box<TreeLayer>),
 }
 
@@ -226,32 +242,32 @@ fn log_rank(log: &AppendLog, len: usize, key: &[u8], past: bool) -> usize {
     rank + usize::from(past && rank < len && log.entry(rank).key.as_slice() == key)
 }
 
-impl Layer<'_> {
+impl LayerCursor<'_> {
     fn seek(&mut self, bound: Bound<&[u8]>, direction: Direction) -> Result<()> {
         match self {
-            Layer::OwnAppend { entries, at } => {
+            LayerCursor::OwnAppend { entries, at } => {
                 *at = start_at(bound, direction, entries.len(), |key, past| {
                     entries.partition_point(|(k, _)| if past { &k[..] <= key } else { &k[..] < key })
                 });
             }
-            Layer::Append { overlay, place, len, at } => {
-                let log = overlay.append_log(*place);
+            LayerCursor::Append { overlay, tree_index, len, at } => {
+                let log = overlay.append_log(*tree_index);
                 *at = start_at(bound, direction, *len, |key, past| log_rank(log, *len, key, past));
             }
-            Layer::Ordered(copied) => copied.seek(bound, direction),
-            Layer::Tree(tree) => tree.seek(bound, direction)?,
+            LayerCursor::Ordered(copied) => copied.seek(bound, direction),
+            LayerCursor::Tree(tree) => tree.seek(bound, direction)?,
         }
         Ok(())
     }
 
     fn head_key(&mut self) -> Result<Option<&[u8]>> {
         Ok(match self {
-            Layer::OwnAppend { entries, at } => entries.get(*at).map(|(key, _)| &key[..]),
-            Layer::Append { overlay, place, len, at } => {
-                (*at < *len).then(|| &overlay.append_log(*place).entry(*at).key[..])
+            LayerCursor::OwnAppend { entries, at } => entries.get(*at).map(|(key, _)| &key[..]),
+            LayerCursor::Append { overlay, tree_index, len, at } => {
+                (*at < *len).then(|| &overlay.append_log(*tree_index).entry(*at).key[..])
             }
-            Layer::Ordered(copied) => copied.head().map(|cell| cell.key),
-            Layer::Tree(tree) => tree.head()?.map(|entry| entry.key()),
+            LayerCursor::Ordered(copied) => copied.head().map(|cell| cell.key),
+            LayerCursor::Tree(tree) => tree.head()?.map(|entry| entry.key()),
         })
     }
 
@@ -263,22 +279,22 @@ impl Layer<'_> {
         value: &mut Option<Value>,
     ) -> Result<()> {
         let (key, held) = match self {
-            Layer::OwnAppend { entries, at } => {
+            LayerCursor::OwnAppend { entries, at } => {
                 let (key, held) = &entries[*at];
                 (&key[..], Some(held.clone()))
             }
-            Layer::Append { overlay, place, at, .. } => {
-                let entry = overlay.append_log(*place).entry(*at);
+            LayerCursor::Append { overlay, tree_index, at, .. } => {
+                let entry = overlay.append_log(*tree_index).entry(*at);
                 (&entry.key[..], Some(entry.value.clone()))
             }
-            Layer::Ordered(copied) => {
+            LayerCursor::Ordered(copied) => {
                 let cell = copied.head().expect("there is a head");
                 (cell.key, cell.value.map(Bytes::copy_from_slice))
             }
-            Layer::Tree(tree) => {
+            LayerCursor::Tree(tree) => {
                 let entry = tree.head()?.expect("there is a head");
                 match value.as_mut().and_then(|value| value.of_tree(checkpoint)) {
-                    Some(kept) => entry.value_into(kept)?,
+                    Some(buffer) => entry.value_into(buffer)?,
                     None => *value = Some(Value::from_tree(entry.value()?, checkpoint)),
                 }
                 join_into(to, entry.key(), &[]);
@@ -292,28 +308,28 @@ impl Layer<'_> {
 
     fn pass(&mut self, direction: Direction) {
         match self {
-            Layer::OwnAppend { at, .. } | Layer::Append { at, .. } => {
+            LayerCursor::OwnAppend { at, .. } | LayerCursor::Append { at, .. } => {
                 *at = match direction {
                     Direction::Forward => *at + 1,
                     Direction::Back => at.wrapping_sub(1),
                 };
             }
-            Layer::Ordered(copied) => _ = copied.pass(),
-            Layer::Tree(tree) => tree.passed = true,
+            LayerCursor::Ordered(copied) => _ = copied.pass(),
+            LayerCursor::Tree(tree) => tree.passed = true,
         }
     }
 }
 
 /// The tree of the view's checkpoint, as a layer.
 struct TreeLayer {
-    cursor: tree::Cursor<treefile::Source>,
+    cursor: tree::Cursor<treefile::FileSource>,
     direction: Direction,
     /// The entry under the cursor was taken, so the next look must move first.
     passed: bool,
 }
 
 impl TreeLayer {
-    fn new(cursor: tree::Cursor<treefile::Source>) -> Self {
+    fn new(cursor: tree::Cursor<treefile::FileSource>) -> Self {
         Self { cursor, direction: Direction::Forward, passed: false }
     }
 
@@ -335,7 +351,7 @@ impl TreeLayer {
         }
     }
 
-    fn head(&mut self) -> Result<Option<Entry<'_, treefile::Source>>> {
+    fn head(&mut self) -> Result<Option<CursorEntry<'_, treefile::FileSource>>> {
         if std::mem::take(&mut self.passed) {
             match self.direction {
                 Direction::Forward => self.cursor.next()?,

@@ -15,29 +15,29 @@ use crate::checkpoint::{Checkpoint, Checkpointer, with_checkpoint};
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::failpoints::failpoint;
-use crate::fold::Purge;
+use crate::fold::PendingPurge;
 use crate::io::{Budget, FileLock, Progress};
-use crate::locktimes::{Lock, LockTimes};
+use crate::locktimes::{LockKind, LockTimes};
 use crate::options::Options;
-use crate::overlay::{Batch, Overlay};
+use crate::overlay::{Overlay, WriteBatch};
 use crate::page::PAGE_BYTES;
-use crate::recover::{self, Opened, Recovered};
-use crate::schema::{AppendKey, InstallId, Schema, Trees};
+use crate::recover::{self, OpenedStore, RecoveryReport};
+use crate::schema::{AppendKey, InstallId, ResolvedSchema, Schema};
 use crate::size::SizeMark;
-use crate::snapshot::Pins;
+use crate::snapshot::SnapshotPins;
 use crate::space::SpaceStats;
 use crate::stats::Stats;
 use crate::treefile::TreeFile;
 use crate::txn::WriteTxn;
-use crate::view::{Captured, Frozen, Published, View};
+use crate::view::{FrozenOverlay, OverlayView, PublishedState, View};
 
 /// A store. Clones share it, and dropping the last one releases the directory.
 #[derive(Clone)]
-pub struct Db(Arc<Inner>);
+pub struct Db(Arc<DbShared>);
 
 /// The reason why a checkpoint is due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Why {
+pub enum CheckpointReason {
     /// A frozen overlay waits for its checkpoint.
     Frozen,
     /// The active overlay has reached its limit of bytes.
@@ -48,15 +48,15 @@ pub enum Why {
     Age,
 }
 
-pub(crate) struct Inner {
+pub(crate) struct DbShared {
     options: Options,
     install: InstallId,
     file: Arc<TreeFile>,
-    published: RwLock<Arc<Published>>,
-    writer: Mutex<Writer>,
+    published: RwLock<Arc<PublishedState>>,
+    writer: Mutex<WriterState>,
     checkpointer: Mutex<Checkpointer>,
-    purges: Mutex<Vec<Purge>>,
-    figures: Mutex<Figures>,
+    purges: Mutex<Vec<PendingPurge>>,
+    checkpoint_stats: Mutex<CheckpointStats>,
     /// The time at which a commit was first seen to wait for a checkpoint, in the owner's time; `NEVER` if none
     /// waits.
     waiting_since_ms: AtomicU64,
@@ -75,7 +75,7 @@ pub(crate) struct Inner {
     /// The log is large and takes few writes.
     pub(crate) log_rests: AtomicBool,
     holds: Arc<LockTimes>,
-    pub(crate) pins: Pins,
+    pub(crate) pins: SnapshotPins,
     _lock: Box<dyn FileLock>,
 }
 
@@ -83,14 +83,14 @@ const NEVER: u64 = u64::MAX;
 
 /// State that only the writer uses.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct WriterState {
     /// The newest key of each append tree, by place in the schema.
     pub(crate) last_keys: Vec<Option<AppendKey>>,
 }
 
 /// Figures that the checkpointer publishes, so that others can read them without waiting for it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Figures {
+struct CheckpointStats {
     space: SpaceStats,
     seq: u64,
     confirmed: u64,
@@ -102,7 +102,7 @@ struct Figures {
 
 /// The space that a store needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Needs {
+pub(crate) struct SpaceNeeds {
     /// Pages in use, pages that later checkpoints free, and the overlays.
     pub(crate) bytes: u64,
     /// The same without the pages that wait only for checkpoints; `None` until the space map is read.
@@ -116,28 +116,32 @@ impl Db {
     /// [`Error::Locked`](crate::Error::Locked) if another process has the directory; an I/O error of kind
     /// `AlreadyExists` if `dir` has a store.
     pub fn create(dir: &Path, schema: Schema, install: InstallId, options: Options) -> Result<Db> {
-        let trees = Arc::new(Trees::new(schema));
+        let trees = Arc::new(ResolvedSchema::new(schema));
         let opened = recover::create(dir, &trees, install, &options)?;
         Ok(Self::start(trees, options, opened).0)
     }
 
     /// Opens the store in `dir` at its newest checkpoint. The owner must then replay its log after the applied index
-    /// of [`Recovered::meta`].
+    /// of [`RecoveryReport::meta`].
     ///
     /// # Errors
     /// [`Error::Locked`](crate::Error::Locked); [`Error::Format`](crate::Error::Format) for a file of a newer build;
     /// [`Error::Corrupt`](crate::Error::Corrupt) if no checkpoint can be used.
-    pub fn open(dir: &Path, schema: Schema, options: Options) -> Result<(Db, Recovered)> {
-        let trees = Arc::new(Trees::new(schema));
+    pub fn open(dir: &Path, schema: Schema, options: Options) -> Result<(Db, RecoveryReport)> {
+        let trees = Arc::new(ResolvedSchema::new(schema));
         let opened = recover::open(dir, &trees, &options)?;
         Ok(Self::start(trees, options, opened))
     }
 
-    pub(crate) fn start(trees: Arc<Trees>, options: Options, opened: Opened) -> (Db, Recovered) {
-        let Opened { lock, checkpointer, checkpoint, last_keys, recovered, size_mark } = opened;
+    pub(crate) fn start(
+        trees: Arc<ResolvedSchema>,
+        options: Options,
+        opened: OpenedStore,
+    ) -> (Db, RecoveryReport) {
+        let OpenedStore { lock, checkpointer, checkpoint, last_keys, recovered, size_mark } = opened;
         let holds = Arc::new(LockTimes::new(options.stopwatch.clone()));
-        let published = Published {
-            active: Captured::new(Arc::new(Overlay::new(&trees, recovered.stamp, Arc::clone(&holds)))),
+        let published = PublishedState {
+            active: OverlayView::new(Arc::new(Overlay::new(&trees, recovered.stamp, Arc::clone(&holds)))),
             trees,
             seq: CommitSeq(0),
             stamp: recovered.stamp,
@@ -145,15 +149,15 @@ impl Db {
             frozen: None,
             checkpoint,
         };
-        let inner = Inner {
+        let inner = DbShared {
             options,
             install: recovered.install_id,
             file: Arc::clone(&checkpointer.file),
             published: RwLock::new(Arc::new(published)),
-            writer: Mutex::new(Writer { last_keys }),
+            writer: Mutex::new(WriterState { last_keys }),
             checkpointer: Mutex::new(checkpointer),
             purges: Mutex::new(Vec::new()),
-            figures: Mutex::new(Figures::default()),
+            checkpoint_stats: Mutex::new(CheckpointStats::default()),
             waiting_since_ms: AtomicU64::new(NEVER),
             frozen_seq: AtomicU64::new(0),
             folded_seq: AtomicU64::new(0),
@@ -163,13 +167,13 @@ impl Db {
             size: SizeMark::new(size_mark),
             tight: AtomicBool::new(false),
             log_rests: AtomicBool::new(false),
-            pins: Pins::default(),
+            pins: SnapshotPins::default(),
             holds,
             _lock: lock,
         };
         let checkpointer = inner.checkpointer();
         checkpointer.set_log_floor(&inner);
-        inner.set_figures(&checkpointer);
+        inner.publish_stats(&checkpointer);
         drop(checkpointer);
         let db = Db(Arc::new(inner));
         db.raise_size();
@@ -199,24 +203,24 @@ impl Db {
     }
 
     /// Returns the reason to make a checkpoint now, if there is one. The caller passes its own time.
-    pub fn checkpoint_due(&self, now_ms: u64) -> Option<Why> {
+    pub fn checkpoint_due(&self, now_ms: u64) -> Option<CheckpointReason> {
         let state = self.0.published();
         let active = &state.active.overlay;
         if state.frozen.is_some() {
-            return Some(Why::Frozen);
+            return Some(CheckpointReason::Frozen);
         }
         if active.bytes() >= self.0.options.overlay_bytes {
-            return Some(Why::OverlayBytes);
+            return Some(CheckpointReason::OverlayBytes);
         }
         if active.entries() >= self.0.options.overlay_entries {
-            return Some(Why::OverlayEntries);
+            return Some(CheckpointReason::OverlayEntries);
         }
         if state.seq == self.0.frozen_seq() {
             self.0.waiting_since_ms.store(NEVER, Ordering::Relaxed);
             return None;
         }
         let since = self.0.waiting_since_ms.fetch_min(now_ms, Ordering::Relaxed).min(now_ms);
-        (now_ms - since >= self.0.options.checkpoint_every_ms).then_some(Why::Age)
+        (now_ms - since >= self.0.options.checkpoint_every_ms).then_some(CheckpointReason::Age)
     }
 
     /// Records which part of the owner's log is durable. An owner with a log calls this before each
@@ -231,7 +235,7 @@ impl Db {
     pub fn freeze(&self) -> Result<bool> {
         let tidy = self.tidy_due();
         let writer = self.0.writer();
-        let hold = self.0.holds.begin(Lock::Freeze);
+        let hold = self.0.holds.begin(LockKind::Freeze);
         self.0.file.healthy()?;
         let state = self.0.published();
         let wanted = tidy || self.0.size.is_lowered() || state.seq > self.0.frozen_seq();
@@ -239,11 +243,11 @@ impl Db {
             return Ok(false);
         }
         let fresh =
-            Captured::new(Arc::new(Overlay::new(&state.trees, state.stamp, Arc::clone(&self.0.holds))));
+            OverlayView::new(Arc::new(Overlay::new(&state.trees, state.stamp, Arc::clone(&self.0.holds))));
         self.0.publish(|next| {
             let captured = std::mem::replace(&mut next.active, fresh);
             let (seq, stamp, meta) = (next.seq, next.stamp, next.meta.clone());
-            next.frozen = Some(Frozen { captured, seq, stamp, meta });
+            next.frozen = Some(FrozenOverlay { captured, seq, stamp, meta });
         });
         self.0.frozen_seq.store(state.seq.0, Ordering::Release);
         self.0.waiting_since_ms.store(NEVER, Ordering::Relaxed);
@@ -282,7 +286,7 @@ impl Db {
     pub fn confirm(&self) -> Result<()> {
         let mut checkpointer = self.0.checkpointer();
         checkpointer.confirm(&self.0)?;
-        self.0.set_figures(&checkpointer);
+        self.0.publish_stats(&checkpointer);
         Ok(())
     }
 
@@ -298,7 +302,7 @@ impl Db {
         let mut checkpointer = self.0.checkpointer();
         let age_ms = checkpointer.oldest_reader_ms(now_ms);
         self.0.oldest_reader_ms.store(age_ms, Ordering::Relaxed);
-        self.0.set_figures(&checkpointer);
+        self.0.publish_stats(&checkpointer);
     }
 
     /// Returns the memory of the active and the frozen overlay. The owner slows down its writes as this nears twice
@@ -310,7 +314,7 @@ impl Db {
     /// Returns the present figures of the store. Never waits.
     pub fn stats(&self) -> Stats {
         let state = self.0.published();
-        let figures = *self.0.figures.lock().expect("no one panics while storing figures");
+        let checkpoint_stats = *self.0.checkpoint_stats.lock().expect("no one panics while storing figures");
         let counters = &self.0.file.counters;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let bytes = |pages: u64| pages * PAGE_BYTES as u64;
@@ -319,17 +323,17 @@ impl Db {
             overlay_entries: state.overlays().map(|layer| layer.overlay.entries()).sum(),
             commits: state.seq.0,
             checkpoints: read(&counters.checkpoints),
-            checkpoint_seq: figures.seq,
-            confirmed_seq: figures.confirmed,
-            oldest_reader_seq: figures.oldest_reader,
+            checkpoint_seq: checkpoint_stats.seq,
+            confirmed_seq: checkpoint_stats.confirmed,
+            oldest_reader_seq: checkpoint_stats.oldest_reader,
             oldest_reader_ms: read(&self.0.oldest_reader_ms),
             snapshots: self.0.pins.count(),
-            file_bytes: bytes(figures.space.file),
-            used_bytes: bytes(figures.space.used),
-            free_bytes: bytes(figures.space.free),
-            pending_bytes: bytes(figures.space.pending),
-            pinned_bytes: bytes(figures.space.pinned),
-            hole_bytes: bytes(figures.space.holes),
+            file_bytes: bytes(checkpoint_stats.space.file),
+            used_bytes: bytes(checkpoint_stats.space.used),
+            free_bytes: bytes(checkpoint_stats.space.free),
+            pending_bytes: bytes(checkpoint_stats.space.pending),
+            pinned_bytes: bytes(checkpoint_stats.space.pinned),
+            hole_bytes: bytes(checkpoint_stats.space.holes),
             syncs: read(&counters.syncs),
             bytes_written: read(&counters.bytes_written),
             extents_read: read(&counters.extents_read),
@@ -340,21 +344,21 @@ impl Db {
         }
     }
 
-    pub(crate) fn inner(&self) -> &Inner {
+    pub(crate) fn inner(&self) -> &DbShared {
         &self.0
     }
 }
 
-impl Inner {
+impl DbShared {
     pub(crate) fn options(&self) -> &Options {
         &self.options
     }
 
-    pub(crate) fn trees(&self) -> Arc<Trees> {
+    pub(crate) fn trees(&self) -> Arc<ResolvedSchema> {
         Arc::clone(&self.published().trees)
     }
 
-    pub(crate) fn published(&self) -> Arc<Published> {
+    pub(crate) fn published(&self) -> Arc<PublishedState> {
         Arc::clone(&self.published.read().expect("no one panics while publishing"))
     }
 
@@ -362,7 +366,7 @@ impl Inner {
         self.checkpointer.lock().expect("no one panics in a checkpoint")
     }
 
-    fn writer(&self) -> MutexGuard<'_, Writer> {
+    fn writer(&self) -> MutexGuard<'_, WriterState> {
         self.writer.lock().expect("no writer panics in a transaction")
     }
 
@@ -375,11 +379,11 @@ impl Inner {
     }
 
     /// Returns an empty overlay that ends where the newest checkpoint ends.
-    pub(crate) fn nothing_to_fold(&self) -> Frozen {
+    pub(crate) fn nothing_to_fold(&self) -> FrozenOverlay {
         let state = self.published();
         let (stamp, meta) = (state.checkpoint.stamp, state.checkpoint.meta.clone());
-        let captured = Captured::new(Arc::new(Overlay::new(&state.trees, stamp, Arc::clone(&self.holds))));
-        Frozen { captured, seq: self.folded_seq(), stamp, meta }
+        let captured = OverlayView::new(Arc::new(Overlay::new(&state.trees, stamp, Arc::clone(&self.holds))));
+        FrozenOverlay { captured, seq: self.folded_seq(), stamp, meta }
     }
 
     /// Returns true if a commit or a frozen overlay waits for a checkpoint.
@@ -393,10 +397,10 @@ impl Inner {
     }
 
     /// Replaces the published state with the result of `change`.
-    fn publish<R>(&self, change: impl FnOnce(&mut Published) -> R) -> R {
+    fn publish<R>(&self, change: impl FnOnce(&mut PublishedState) -> R) -> R {
         let mut slot = self.published.write().expect("no one panics while publishing");
-        let hold = self.holds.begin(Lock::Publish);
-        let mut next = Published::clone(&slot);
+        let hold = self.holds.begin(LockKind::Publish);
+        let mut next = PublishedState::clone(&slot);
         let out = change(&mut next);
         let before = std::mem::replace(&mut *slot, Arc::new(next));
         drop((hold, slot));
@@ -406,7 +410,7 @@ impl Inner {
     }
 
     /// Merges a batch into the active overlay and publishes it. The caller holds the writer lock.
-    pub(crate) fn publish_commit(&self, batch: Batch, meta: CommitMeta, stamp: u64) -> CommitSeq {
+    pub(crate) fn publish_commit(&self, batch: WriteBatch, meta: CommitMeta, stamp: u64) -> CommitSeq {
         // Only a freeze replaces the active overlay, and it needs the writer lock too.
         let overlay = Arc::clone(&self.published().active.overlay);
         overlay.apply(batch, stamp);
@@ -431,19 +435,19 @@ impl Inner {
         self.publish(|state| std::mem::replace(&mut state.checkpoint, next))
     }
 
-    fn purge_list(&self) -> MutexGuard<'_, Vec<Purge>> {
+    fn purge_list(&self) -> MutexGuard<'_, Vec<PendingPurge>> {
         self.purges.lock().expect("no one panics while changing the list of purges")
     }
 
-    pub(crate) fn add_purge(&self, purge: Purge) {
+    pub(crate) fn add_purge(&self, purge: PendingPurge) {
         let mut list = self.purge_list();
-        let _hold = self.holds.begin(Lock::Purges);
+        let _hold = self.holds.begin(LockKind::Purges);
         list.push(purge);
     }
 
-    pub(crate) fn purges(&self) -> Vec<Purge> {
+    pub(crate) fn purges(&self) -> Vec<PendingPurge> {
         let list = self.purge_list();
-        let _hold = self.holds.begin(Lock::Purges);
+        let _hold = self.holds.begin(LockKind::Purges);
         list.clone()
     }
 
@@ -457,19 +461,19 @@ impl Inner {
     }
 
     /// Replaces the first `taken` purges with `left`, which has their unfinished parts.
-    pub(crate) fn replace_purges(&self, taken: usize, left: Vec<Purge>) {
+    pub(crate) fn replace_purges(&self, taken: usize, left: Vec<PendingPurge>) {
         let mut list = self.purge_list();
-        let _hold = self.holds.begin(Lock::Purges);
+        let _hold = self.holds.begin(LockKind::Purges);
         list.splice(..taken, left);
     }
 
-    pub(crate) fn needs(&self) -> Needs {
-        let Figures { space, map_read, .. } =
-            *self.figures.lock().expect("no one panics while storing figures");
+    pub(crate) fn needs(&self) -> SpaceNeeds {
+        let CheckpointStats { space, map_read, .. } =
+            *self.checkpoint_stats.lock().expect("no one panics while storing figures");
         let overlays: u64 = self.published().overlays().map(|layer| layer.overlay.bytes()).sum();
         let with = |pages: u64| pages * PAGE_BYTES as u64 + overlays;
         let held = map_read.then(|| with(space.used + space.pinned));
-        Needs { bytes: with(space.used + space.pending), held }
+        SpaceNeeds { bytes: with(space.used + space.pending), held }
     }
 
     /// Returns the bytes that the store needs after the present checkpoint, when the frozen overlay is in the file.
@@ -479,12 +483,12 @@ impl Inner {
     }
 
     pub(crate) fn is_untidy(&self) -> bool {
-        self.figures.lock().expect("no one panics while storing figures").untidy
+        self.checkpoint_stats.lock().expect("no one panics while storing figures").untidy
     }
 
-    pub(crate) fn set_figures(&self, checkpointer: &Checkpointer) {
+    pub(crate) fn publish_stats(&self, checkpointer: &Checkpointer) {
         let seq = checkpointer.written.back().map_or(0, |written| written.seq);
-        let figures = Figures {
+        let checkpoint_stats = CheckpointStats {
             space: checkpointer.space.stats(),
             seq,
             confirmed: checkpointer.confirmed,
@@ -492,6 +496,6 @@ impl Inner {
             untidy: checkpointer.is_untidy(self) || checkpointer.shrink_wants_checkpoint(),
             map_read: checkpointer.unread.is_none(),
         };
-        *self.figures.lock().expect("no one panics while storing figures") = figures;
+        *self.checkpoint_stats.lock().expect("no one panics while storing figures") = checkpoint_stats;
     }
 }

@@ -253,9 +253,9 @@ impl Error {
     /// Adds the name of the damaged tree.
     pub(crate) fn in_tree(self, tree: &str) -> Error {
         match self {
-            Error::Corrupt(mut place) => {
-                place.tree = Some(tree.to_owned());
-                Error::Corrupt(place)
+            Error::Corrupt(mut corruption) => {
+                corruption.tree = Some(tree.to_owned());
+                Error::Corrupt(corruption)
             }
             other => other,
         }

@@ -89,16 +89,16 @@ mod there {
 
     /// One of a chain of terms: what to do, and when.
     #[derive(Clone, PartialEq, Debug)]
-    pub struct Term {
+    pub struct FailTerm {
         /// The chance in percent that the term is carried out. `None` means always.
         pub percent: Option<f32>,
         /// How often the term is carried out at most. `None` means without limit.
         pub times: Option<u64>,
-        pub act: Act,
+        pub act: FailAction,
     }
 
     #[derive(Clone, PartialEq, Debug)]
-    pub enum Act {
+    pub enum FailAction {
         Off,
         Return(String),
         Sleep(Duration),
@@ -109,7 +109,7 @@ mod there {
 
     /// Why a point has nothing to report.
     #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-    pub enum Missing {
+    pub enum FailpointError {
         #[error("failpoint: failpoint does not exist")]
         Point,
         #[error("failpoint: failpoint is disabled")]
@@ -117,40 +117,40 @@ mod there {
     }
 
     /// The terms that are set for a point.
-    struct Set {
+    struct ActiveTerms {
         terms: String,
-        chain: Vec<Act>,
-        carried_out: u64,
+        chain: Vec<FailAction>,
+        executed: u64,
     }
 
-    static SET: Mutex<BTreeMap<&'static str, Set>> = Mutex::new(BTreeMap::new());
+    static SET: Mutex<BTreeMap<&'static str, ActiveTerms>> = Mutex::new(BTreeMap::new());
     static ENDS: Mutex<()> = Mutex::new(());
 
-    fn set_now() -> MutexGuard<'static, BTreeMap<&'static str, Set>> {
+    fn set_now() -> MutexGuard<'static, BTreeMap<&'static str, ActiveTerms>> {
         SET.lock().expect("nothing fails under this lock")
     }
 
-    fn known(name: &str) -> Result<&'static str, Missing> {
-        ALL.iter().find(|known| **known == name).copied().ok_or(Missing::Point)
+    fn known(name: &str) -> Result<&'static str, FailpointError> {
+        ALL.iter().find(|known| **known == name).copied().ok_or(FailpointError::Point)
     }
 
     /// Sets the terms of a point. `terms` is the text that `chain` was parsed from. The crate `fail` counts and draws
     /// which term is due; it knows each term by its place in the chain.
     ///
     /// # Errors
-    /// [`Missing::Point`].
-    pub fn set(name: &str, terms: &str, chain: Vec<Term>) -> Result<(), Missing> {
+    /// [`FailpointError::Point`].
+    pub fn set(name: &str, terms: &str, chain: Vec<FailTerm>) -> Result<(), FailpointError> {
         let name = known(name)?;
-        let due = chain.iter().enumerate().map(|(place, term)| {
+        let due = chain.iter().enumerate().map(|(position, term)| {
             let percent = term.percent.map(|percent| format!("{percent}%")).unwrap_or_default();
             let times = term.times.map(|times| format!("{times}*")).unwrap_or_default();
-            format!("{percent}{times}return({place})")
+            format!("{percent}{times}return({position})")
         });
         let due = due.collect::<Vec<_>>().join("->");
         let mut set = set_now();
         fail::cfg(name, &due).expect("terms of its own syntax");
         let chain = chain.into_iter().map(|term| term.act).collect();
-        set.insert(name, Set { terms: terms.to_owned(), chain, carried_out: 0 });
+        set.insert(name, ActiveTerms { terms: terms.to_owned(), chain, executed: 0 });
         Ok(())
     }
 
@@ -158,10 +158,10 @@ mod there {
     ///
     /// # Errors
     /// If the point does not exist or has no terms.
-    pub fn clear(name: &str) -> Result<(), Missing> {
+    pub fn clear(name: &str) -> Result<(), FailpointError> {
         let name = known(name)?;
         let mut set = set_now();
-        set.remove(name).ok_or(Missing::Terms)?;
+        set.remove(name).ok_or(FailpointError::Terms)?;
         fail::remove(name);
         Ok(())
     }
@@ -170,9 +170,9 @@ mod there {
     ///
     /// # Errors
     /// If the point does not exist or has no terms.
-    pub fn terms(name: &str) -> Result<(String, u64), Missing> {
+    pub fn terms(name: &str) -> Result<(String, u64), FailpointError> {
         let name = known(name)?;
-        set_now().get(name).map(|set| (set.terms.clone(), set.carried_out)).ok_or(Missing::Terms)
+        set_now().get(name).map(|set| (set.terms.clone(), set.executed)).ok_or(FailpointError::Terms)
     }
 
     /// While a caller holds this, no term ends the process.
@@ -195,18 +195,18 @@ mod there {
             let mut set = set_now();
             let set = set.get_mut(name)?;
             let act = set.chain[due(name)?].clone();
-            set.carried_out += 1;
+            set.executed += 1;
             act
         };
         match act {
-            Act::Off => None,
-            Act::Return(value) => Some(value),
-            Act::Sleep(duration) => {
+            FailAction::Off => None,
+            FailAction::Return(value) => Some(value),
+            FailAction::Sleep(duration) => {
                 std::thread::sleep(duration);
                 None
             }
-            Act::Panic(text) => end(&text.unwrap_or_else(|| name.to_owned())),
-            Act::Print => {
+            FailAction::Panic(text) => end(&text.unwrap_or_else(|| name.to_owned())),
+            FailAction::Print => {
                 println!("failpoint print: {name}");
                 None
             }
@@ -215,7 +215,7 @@ mod there {
 
     /// Returns the place of the term that is due.
     fn due(name: &'static str) -> Option<usize> {
-        fail::fail_point!(name, |place| place.and_then(|place| place.parse().ok()));
+        fail::fail_point!(name, |position| position.and_then(|position| position.parse().ok()));
         None
     }
 

@@ -17,13 +17,13 @@ use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::options::Growth;
 use crate::page::{PAGE_BYTES, TreeRoot};
-use crate::schema::{AppendKey, TreeKind, Trees};
+use crate::schema::{AppendKey, ResolvedSchema, TreeKind};
 use crate::shrink::Relocation;
-use crate::space::Space;
-use crate::tree::{self, Ctx};
-use crate::treefile::Source;
-use crate::view::Captured;
-use crate::writequeue::{BuildSource, Sink, WriteQueue};
+use crate::space::SpaceMap;
+use crate::tree::{self, TreeContext};
+use crate::treefile::FileSource;
+use crate::view::OverlayView;
+use crate::writequeue::{BuildSource, QueueSink, WriteQueue};
 
 /// A slice of the fold ends once it has written this much.
 pub(crate) const SLICE_BYTES: u64 = 8 << 20;
@@ -42,22 +42,22 @@ pub enum PurgeRequest {
 
 /// A purge that waits for the checkpoint that contains commit `after`.
 #[derive(Clone, Debug)]
-pub(crate) struct Purge {
-    pub(crate) place: usize,
+pub(crate) struct PendingPurge {
+    pub(crate) tree_index: usize,
     /// Shared, so that copying a list of purges is cheap.
     pub(crate) request: Arc<PurgeRequest>,
     pub(crate) after: CommitSeq,
 }
 
 /// A checkpoint that is being built.
-pub(crate) struct Building {
-    pub(crate) frozen: Captured,
+pub(crate) struct CheckpointBuild {
+    pub(crate) frozen: OverlayView,
     pub(crate) seq: CommitSeq,
     pub(crate) stamp: u64,
     pub(crate) meta: CommitMeta,
     pub(crate) roots: Vec<TreeRoot>,
     /// Purges that are still to do, in this checkpoint or the next. The last one is done first.
-    pub(crate) purges: Vec<Purge>,
+    pub(crate) purges: Vec<PendingPurge>,
     /// The number of entries of the store's list that `purges` was made from.
     pub(crate) purges_taken: usize,
     /// A purge was due when the build began.
@@ -65,8 +65,8 @@ pub(crate) struct Building {
     /// The checkpoint has the commits of the one before it. `frozen` is empty, and the store's overlays stay.
     pub(crate) repeats: bool,
     /// By place in the schema. They give this checkpoint as the birth of every node that is written.
-    pub(crate) ctxs: Vec<Ctx>,
-    pub(crate) source: Source,
+    pub(crate) ctxs: Vec<TreeContext>,
+    pub(crate) source: FileSource,
     pub(crate) queue: RefCell<WriteQueue>,
     pub(crate) at: FoldAt,
     pub(crate) purge_bytes_left: u64,
@@ -90,43 +90,43 @@ pub(crate) enum FoldAt {
 }
 
 impl FoldAt {
-    /// Returns the start of the tree at `place`, or the step after the last tree.
-    pub(crate) fn tree(trees: &Trees, place: usize) -> Self {
-        match trees.schema().get(place).map(|tree| tree.kind) {
-            Some(TreeKind::Append) => FoldAt::Append(place, 0),
-            Some(TreeKind::Ordered) => FoldAt::Ordered(place, None),
+    /// Returns the start of the tree at `tree_index`, or the step after the last tree.
+    pub(crate) fn tree(trees: &ResolvedSchema, tree_index: usize) -> Self {
+        match trees.schema().get(tree_index).map(|tree| tree.kind) {
+            Some(TreeKind::Append) => FoldAt::Append(tree_index, 0),
+            Some(TreeKind::Ordered) => FoldAt::Ordered(tree_index, None),
             None => FoldAt::Purges,
         }
     }
 }
 
 /// What a slice needs to write.
-pub(crate) struct Tools<'b> {
-    pub(crate) trees: &'b Trees,
-    pub(crate) space: &'b mut Space,
+pub(crate) struct FoldContext<'b> {
+    pub(crate) trees: &'b ResolvedSchema,
+    pub(crate) space: &'b mut SpaceMap,
     pub(crate) growth: Growth,
 }
 
-impl Building {
+impl CheckpointBuild {
     pub(crate) fn is_folded(&self) -> bool {
         self.at == FoldAt::Done
     }
 
     /// Does the next slice. The nodes that it builds are queued.
-    pub(crate) fn slice(&mut self, tools: Tools<'_>) -> Result<()> {
+    pub(crate) fn slice(&mut self, tools: FoldContext<'_>) -> Result<()> {
         match self.at.clone() {
-            FoldAt::Append(place, from) => self.fold_append(tools, place, from),
-            FoldAt::Ordered(place, after) => self.fold_ordered(tools, place, after),
+            FoldAt::Append(tree_index, from) => self.fold_append(tools, tree_index, from),
+            FoldAt::Ordered(tree_index, after) => self.fold_ordered(tools, tree_index, after),
             FoldAt::Purges => self.purge(tools),
             FoldAt::Relocation => self.relocate(tools),
             FoldAt::Done => Ok(()),
         }
     }
 
-    fn fold_append(&mut self, tools: Tools<'_>, place: usize, from: usize) -> Result<()> {
-        let len = self.frozen.append_lens[place];
+    fn fold_append(&mut self, tools: FoldContext<'_>, tree_index: usize, from: usize) -> Result<()> {
+        let len = self.frozen.append_lens[tree_index];
         let (output, next) = (Cell::new(0), Cell::new(from));
-        let log = self.frozen.overlay.append_log(place);
+        let log = self.frozen.overlay.append_log(tree_index);
         let entries = (from..len).map_while(|i| {
             if output.get() >= SLICE_BYTES {
                 return None;
@@ -137,23 +137,29 @@ impl Building {
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
-        self.roots[place] = tree::append(&source, &mut sink, &self.ctxs[place], &self.roots[place], entries)?;
+        self.roots[tree_index] =
+            tree::append(&source, &mut sink, &self.ctxs[tree_index], &self.roots[tree_index], entries)?;
         self.at = if next.get() < len {
-            FoldAt::Append(place, next.get())
+            FoldAt::Append(tree_index, next.get())
         } else {
-            FoldAt::tree(tools.trees, place + 1)
+            FoldAt::tree(tools.trees, tree_index + 1)
         };
         Ok(())
     }
 
-    fn fold_ordered(&mut self, tools: Tools<'_>, place: usize, after: Option<Bytes>) -> Result<()> {
+    fn fold_ordered(
+        &mut self,
+        tools: FoldContext<'_>,
+        tree_index: usize,
+        after: Option<Bytes>,
+    ) -> Result<()> {
         let output = Cell::new(0);
         let last = Cell::new(None);
         let ended = Cell::new(true);
         // The overlay is frozen, so no writer waits for this lock.
         let half = self.frozen.overlay.ordered();
         let from = after.as_ref().map_or(Bound::Unbounded, |key| Bound::Excluded(&key[..]));
-        let changes = half.map(place).from(from).map_while(|cell| {
+        let changes = half.map(tree_index).from(from).map_while(|cell| {
             if output.get() >= SLICE_BYTES {
                 ended.set(false);
                 return None;
@@ -163,17 +169,18 @@ impl Building {
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
-        self.roots[place] = tree::merge(&source, &mut sink, &self.ctxs[place], &self.roots[place], changes)?;
+        self.roots[tree_index] =
+            tree::merge(&source, &mut sink, &self.ctxs[tree_index], &self.roots[tree_index], changes)?;
         self.at = if ended.get() {
-            FoldAt::tree(tools.trees, place + 1)
+            FoldAt::tree(tools.trees, tree_index + 1)
         } else {
-            FoldAt::Ordered(place, last.get().map(Bytes::copy_from_slice))
+            FoldAt::Ordered(tree_index, last.get().map(Bytes::copy_from_slice))
         };
         Ok(())
     }
 
     /// Does one slice of the last due purge in the list.
-    fn purge(&mut self, tools: Tools<'_>) -> Result<()> {
+    fn purge(&mut self, tools: FoldContext<'_>) -> Result<()> {
         if std::mem::take(&mut self.purge_budget_rises) {
             self.purge_bytes_left = self.purge_bytes_left.max(tools.space.taken_pages() * PAGE_BYTES as u64);
         }
@@ -182,13 +189,13 @@ impl Building {
             self.at = FoldAt::Relocation;
             return Ok(());
         };
-        let Purge { place, request, .. } = &self.purges[due];
-        let (place, root) = (*place, self.roots[*place]);
+        let PendingPurge { tree_index, request, .. } = &self.purges[due];
+        let (tree_index, root) = (*tree_index, self.roots[*tree_index]);
         // All keys are read before the first node is replaced: an extent that this build wrote and freed is reused at
         // once.
         let keys = match &**request {
             PurgeRequest::Keys(keys) => keys[..keys.len().min(SLICE_KEYS)].to_vec(),
-            PurgeRequest::Below(bound) => self.first_keys(place, bound)?,
+            PurgeRequest::Below(bound) => self.first_keys(tree_index, bound)?,
         };
         let (output, done) = (Cell::new(0), Cell::new(0));
         let stop = self.purge_bytes_left.min(SLICE_BYTES);
@@ -199,7 +206,8 @@ impl Building {
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
-        self.roots[place] = tree::delete_sorted(&source, &mut sink, &self.ctxs[place], &root, some)?;
+        self.roots[tree_index] =
+            tree::delete_sorted(&source, &mut sink, &self.ctxs[tree_index], &root, some)?;
         self.purge_bytes_left = self.purge_bytes_left.saturating_sub(output.get());
         let ended = match Arc::make_mut(&mut self.purges[due].request) {
             PurgeRequest::Keys(keys) => {
@@ -214,10 +222,10 @@ impl Building {
         Ok(())
     }
 
-    /// Returns the first keys of the append tree at `place` that are below `bound`.
-    fn first_keys(&self, place: usize, bound: &AppendKey) -> Result<Vec<AppendKey>> {
+    /// Returns the first keys of the append tree at `tree_index` that are below `bound`.
+    fn first_keys(&self, tree_index: usize, bound: &AppendKey) -> Result<Vec<AppendKey>> {
         let source = BuildSource { source: &self.source, queue: &self.queue };
-        let mut cursor = tree::Cursor::new(source, &self.ctxs[place], &self.roots[place]);
+        let mut cursor = tree::Cursor::new(source, &self.ctxs[tree_index], &self.roots[tree_index]);
         let mut keys = Vec::new();
         while keys.len() < SLICE_KEYS
             && let Some(entry) = cursor.next()?
@@ -230,26 +238,27 @@ impl Building {
 }
 
 pub(crate) fn sink<'b>(
-    space: &'b mut Space,
-    source: &'b Source,
+    space: &'b mut SpaceMap,
+    source: &'b FileSource,
     queue: &'b RefCell<WriteQueue>,
     growth: Growth,
     output: &'b Cell<u64>,
-) -> Sink<'b> {
-    Sink { space, file: source.file(), queue, growth, output, spilled: None }
+) -> QueueSink<'b> {
+    QueueSink { space, file: source.file(), queue, growth, output, spilled: None }
 }
 
 /// Joins the due purges of each tree into two: one with the highest bound, and one with all single keys at or above
 /// it, sorted. Purges that are not due stay as they are.
-pub(crate) fn join(purges: Vec<Purge>, ready: CommitSeq) -> Vec<Purge> {
-    let (due, mut out): (Vec<Purge>, Vec<Purge>) = purges.into_iter().partition(|purge| purge.after <= ready);
-    let mut places: Vec<usize> = due.iter().map(|purge| purge.place).collect();
-    places.sort_unstable();
-    places.dedup();
-    for place in places {
+pub(crate) fn join(purges: Vec<PendingPurge>, ready: CommitSeq) -> Vec<PendingPurge> {
+    let (due, mut out): (Vec<PendingPurge>, Vec<PendingPurge>) =
+        purges.into_iter().partition(|purge| purge.after <= ready);
+    let mut tree_indexes: Vec<usize> = due.iter().map(|purge| purge.tree_index).collect();
+    tree_indexes.sort_unstable();
+    tree_indexes.dedup();
+    for tree_index in tree_indexes {
         let mut below: Option<AppendKey> = None;
         let mut keys = Vec::new();
-        for purge in due.iter().filter(|purge| purge.place == place) {
+        for purge in due.iter().filter(|purge| purge.tree_index == tree_index) {
             match &*purge.request {
                 PurgeRequest::Below(bound) => below = below.max(Some(*bound)),
                 PurgeRequest::Keys(list) => keys.extend_from_slice(list),
@@ -260,11 +269,11 @@ pub(crate) fn join(purges: Vec<Purge>, ready: CommitSeq) -> Vec<Purge> {
         keys.dedup();
         if !keys.is_empty() {
             let request = Arc::new(PurgeRequest::Keys(keys));
-            out.push(Purge { place, request, after: ready });
+            out.push(PendingPurge { tree_index, request, after: ready });
         }
         out.extend(below.map(|below| {
             let request = Arc::new(PurgeRequest::Below(below));
-            Purge { place, request, after: ready }
+            PendingPurge { tree_index, request, after: ready }
         }));
     }
     out

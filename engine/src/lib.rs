@@ -6,9 +6,9 @@
 //! Never     knows Raft or requests. Only [`embedded`], the owner for programs that embed the engine, starts a
 //!           thread or reads a clock.
 
-mod ahead;
 mod checkpoint;
 mod commit;
+mod compat;
 mod cursor;
 mod db;
 pub mod embedded;
@@ -34,6 +34,7 @@ pub mod mutants;
 mod options;
 mod overlay;
 pub mod page;
+mod prefetch;
 pub mod random;
 mod recover;
 mod scan;
@@ -56,20 +57,20 @@ mod view;
 pub mod wal;
 mod writequeue;
 
-pub use ahead::READS_TOGETHER;
 pub use commit::{CheckpointSeq, CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
 pub use cursor::Cursor;
-pub use db::{Db, Why};
+pub use db::{CheckpointReason, Db};
 pub use error::{BrokenTransfer, Corruption, Error, FormatMismatch, IoFailure, Result};
 pub use fold::PurgeRequest;
-pub use locktimes::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, Lock, LockStats, Stopwatch};
+pub use locktimes::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, LockKind, LockStats, Stopwatch};
 pub use logsize::LogSize;
-pub use maintain::Verified;
+pub use maintain::VerifyReport;
 pub use options::{Growth, Options, PageSourceKind};
-pub use recover::Recovered;
+pub use prefetch::READS_TOGETHER;
+pub use recover::RecoveryReport;
 pub use schema::{AppendKey, InstallId, Schema, TREES_MAX, TreeDef, TreeKind};
-pub use scrub::{Damage, Scrub, Scrubbed};
-pub use shrink::{Aim, Shrinking};
+pub use scrub::{Damage, Scrub, ScrubStep};
+pub use shrink::{ShrinkStep, ShrinkUrgency};
 pub use stats::Stats;
 pub use txn::WriteTxn;
 pub use view::{Value, View};
@@ -77,3 +78,6 @@ pub use view::{Value, View};
 /// The old name of [`CommitSeq`]. A type alias could not be called as `Seq(0)`.
 #[deprecated(note = "use `CommitSeq`")]
 pub use commit::CommitSeq as Seq;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::root::*;

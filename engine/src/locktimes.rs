@@ -24,7 +24,7 @@ pub const HOLD_ENTRIES_MAX: u64 = 2048;
 
 /// The reason for holding a lock that a reader or the writer may wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lock {
+pub enum LockKind {
     /// A new state replaces the published one.
     Publish,
     /// The writer waits while its overlay is frozen.
@@ -35,15 +35,15 @@ pub enum Lock {
     Purges,
 }
 
-impl Lock {
-    pub const ALL: [Lock; 4] = [Lock::Publish, Lock::Freeze, Lock::Merge, Lock::Purges];
+impl LockKind {
+    pub const ALL: [LockKind; 4] = [LockKind::Publish, LockKind::Freeze, LockKind::Merge, LockKind::Purges];
 
     pub const fn name(self) -> &'static str {
         match self {
-            Lock::Publish => "publish",
-            Lock::Freeze => "freeze",
-            Lock::Merge => "merge",
-            Lock::Purges => "purges",
+            LockKind::Publish => "publish",
+            LockKind::Freeze => "freeze",
+            LockKind::Merge => "merge",
+            LockKind::Purges => "purges",
         }
     }
 }
@@ -60,19 +60,19 @@ pub struct HoldStats {
 /// Figures of all measured locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockStats {
-    by_lock: [HoldStats; Lock::ALL.len()],
+    by_lock: [HoldStats; LockKind::ALL.len()],
     /// The largest number of entries that were walked or moved during one hold of an ordered overlay's lock.
     pub entries_max: u64,
 }
 
 impl LockStats {
-    pub fn of(&self, lock: Lock) -> HoldStats {
+    pub fn of(&self, lock: LockKind) -> HoldStats {
         self.by_lock[lock as usize]
     }
 }
 
 #[derive(Debug, Default)]
-struct Figures {
+struct HoldCounters {
     holds: AtomicU64,
     longest_ns: AtomicU64,
     long: AtomicU64,
@@ -81,7 +81,7 @@ struct Figures {
 #[derive(Debug)]
 pub(crate) struct LockTimes {
     stopwatch: Option<Arc<dyn Stopwatch>>,
-    by_lock: [Figures; Lock::ALL.len()],
+    by_lock: [HoldCounters; LockKind::ALL.len()],
     entries_max: AtomicU64,
 }
 
@@ -91,9 +91,9 @@ impl LockTimes {
     }
 
     /// Begins to measure a hold. Drop the result just before the lock is released.
-    pub(crate) fn begin(&self, lock: Lock) -> Hold<'_> {
+    pub(crate) fn begin(&self, lock: LockKind) -> HoldTimer<'_> {
         let since_ns = self.now_ns();
-        Hold { holds: self, lock, since_ns }
+        HoldTimer { holds: self, lock, since_ns }
     }
 
     /// Records that `n` entries were walked or moved during one hold.
@@ -105,10 +105,10 @@ impl LockTimes {
 
     pub(crate) fn stats(&self) -> LockStats {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let by_lock = self.by_lock.each_ref().map(|figures| HoldStats {
-            holds: read(&figures.holds),
-            longest_ns: read(&figures.longest_ns),
-            long: read(&figures.long),
+        let by_lock = self.by_lock.each_ref().map(|counters| HoldStats {
+            holds: read(&counters.holds),
+            longest_ns: read(&counters.longest_ns),
+            long: read(&counters.long),
         });
         LockStats { by_lock, entries_max: read(&self.entries_max) }
     }
@@ -120,19 +120,19 @@ impl LockTimes {
 
 /// Measures one hold of a lock, from `begin` to its drop.
 #[must_use]
-pub(crate) struct Hold<'h> {
+pub(crate) struct HoldTimer<'h> {
     holds: &'h LockTimes,
-    lock: Lock,
+    lock: LockKind,
     since_ns: u64,
 }
 
-impl Drop for Hold<'_> {
+impl Drop for HoldTimer<'_> {
     fn drop(&mut self) {
         let ns = self.holds.now_ns().saturating_sub(self.since_ns);
-        let figures = &self.holds.by_lock[self.lock as usize];
-        figures.holds.fetch_add(1, Ordering::Relaxed);
-        figures.longest_ns.fetch_max(ns, Ordering::Relaxed);
-        figures.long.fetch_add(u64::from(ns > LONG_HOLD_NS), Ordering::Relaxed);
+        let counters = &self.holds.by_lock[self.lock as usize];
+        counters.holds.fetch_add(1, Ordering::Relaxed);
+        counters.longest_ns.fetch_max(ns, Ordering::Relaxed);
+        counters.long.fetch_add(u64::from(ns > LONG_HOLD_NS), Ordering::Relaxed);
     }
 }
 
@@ -153,19 +153,19 @@ mod tests {
     #[test]
     fn a_hold_is_measured_under_its_own_name_and_a_long_one_is_told() {
         let holds = LockTimes::new(Some(Arc::new(Steps(AtomicU64::new(7), LONG_HOLD_NS))));
-        drop(holds.begin(Lock::Merge));
-        let outer = holds.begin(Lock::Publish);
-        drop(holds.begin(Lock::Merge));
+        drop(holds.begin(LockKind::Merge));
+        let outer = holds.begin(LockKind::Publish);
+        drop(holds.begin(LockKind::Merge));
         drop(outer);
         holds.entries(9);
         holds.entries(3);
         let stats = holds.stats();
         let merge = HoldStats { holds: 2, longest_ns: LONG_HOLD_NS, long: 0 };
         let publish = HoldStats { holds: 1, longest_ns: 3 * LONG_HOLD_NS, long: 1 };
-        assert_eq!((stats.of(Lock::Merge), stats.of(Lock::Publish)), (merge, publish));
-        assert_eq!((stats.of(Lock::Freeze), stats.entries_max), (HoldStats::default(), 9));
+        assert_eq!((stats.of(LockKind::Merge), stats.of(LockKind::Publish)), (merge, publish));
+        assert_eq!((stats.of(LockKind::Freeze), stats.entries_max), (HoldStats::default(), 9));
         let blind = LockTimes::new(None);
-        drop(blind.begin(Lock::Freeze));
-        assert_eq!(blind.stats().of(Lock::Freeze), HoldStats { holds: 1, longest_ns: 0, long: 0 });
+        drop(blind.begin(LockKind::Freeze));
+        assert_eq!(blind.stats().of(LockKind::Freeze), HoldStats { holds: 1, longest_ns: 0, long: 0 });
     }
 }

@@ -35,7 +35,7 @@ impl LogSize {
     ///
     /// # Errors
     /// As [`Wal::rest`].
-    pub fn look(&mut self, db: &Db, wal: &Wal, now_ms: u64) -> Result<bool> {
+    pub fn adjust(&mut self, db: &Db, wal: &Wal, now_ms: u64) -> Result<bool> {
         let (log, inner) = (wal.stats(), db.inner());
         let seq = inner.published().checkpoint.seq.0;
         if seq != self.checkpoint.0 {
@@ -46,7 +46,7 @@ impl LogSize {
             self.period = (now_ms, log.written_bytes);
             let rests = quiet && log.segments_bytes > LARGE_BYTES;
             if inner.log_rests.swap(rests, Ordering::Relaxed) != rests {
-                inner.set_figures(&inner.checkpointer());
+                inner.publish_stats(&inner.checkpointer());
             }
             if quiet {
                 wal.rest()?;

@@ -14,7 +14,7 @@ use crate::checkpoint::Checkpointer;
 use crate::commit::CommitSeq;
 use crate::db::Db;
 use crate::error::{Corruption, Result};
-use crate::fold::{Purge, PurgeRequest};
+use crate::fold::{PendingPurge, PurgeRequest};
 use crate::io::{Budget, Progress};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
@@ -23,12 +23,12 @@ use crate::space::HoleRule;
 use crate::tree::{self, TreeStats};
 
 /// On a full disk, free extents of this many pages or more are given back.
-const GIVEN_PAGES: u64 = 16;
+const HOLE_PAGES_MIN: u64 = 16;
 
 /// The result of a check of the whole file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-pub struct Verified {
+pub struct VerifyReport {
     /// The checkpoint that was checked.
     pub seq: u64,
     /// By place in the schema.
@@ -76,8 +76,8 @@ impl Db {
     /// may read these keys. A crash before that checkpoint loses the request, so the owner must be able to repeat it.
     pub fn purge(&self, tree: &TreeDef, request: PurgeRequest, after: CommitSeq) {
         let inner = self.inner();
-        let place = inner.trees().place_of_kind(tree, TreeKind::Append);
-        inner.add_purge(Purge { place, request: Arc::new(request), after });
+        let tree_index = inner.trees().index_of_kind(tree, TreeKind::Append);
+        inner.add_purge(PendingPurge { tree_index, request: Arc::new(request), after });
     }
 
     /// Returns the number of purges that wait for a checkpoint.
@@ -98,7 +98,7 @@ impl Db {
     pub fn set_tight(&self, tight: bool) {
         let inner = self.inner();
         if inner.tight.swap(tight, Ordering::Relaxed) != tight {
-            inner.set_figures(&inner.checkpointer());
+            inner.publish_stats(&inner.checkpointer());
         }
     }
 
@@ -113,7 +113,7 @@ impl Db {
         checkpointer.read_space_map(inner)?;
         let cut = checkpointer.cut(inner.options(), 0)? * PAGE_BYTES as u64;
         let before = checkpointer.space.stats().holes;
-        let rule = HoleRule { pages: GIVEN_PAGES, after_ms: 0 };
+        let rule = HoleRule { pages: HOLE_PAGES_MIN, after_ms: 0 };
         let punched =
             |checkpointer: &Checkpointer| (checkpointer.space.stats().holes - before) * PAGE_BYTES as u64;
         // The first search only notes the extents that are large enough, and the second one returns them.
@@ -124,7 +124,7 @@ impl Db {
                 break;
             }
         }
-        inner.set_figures(&checkpointer);
+        inner.publish_stats(&checkpointer);
         Ok(cut + punched(&checkpointer))
     }
 
@@ -139,7 +139,7 @@ impl Db {
         let mut checkpointer = inner.checkpointer();
         checkpointer.read_space_map(inner)?;
         let progress = checkpointer.punch(inner.options(), now_ms, budget);
-        inner.set_figures(&checkpointer);
+        inner.publish_stats(&checkpointer);
         progress
     }
 
@@ -149,18 +149,23 @@ impl Db {
     /// # Errors
     /// [`Error::Corrupt`](crate::Error::Corrupt) with the first damage found: a bad page, a page that two nodes use,
     /// or a page that none uses and that is not free.
-    pub fn verify(&self) -> Result<Verified> {
+    pub fn verify(&self) -> Result<VerifyReport> {
         let inner = self.inner();
         let mut checkpointer = inner.checkpointer();
         checkpointer.read_space_map(inner)?;
         let state = inner.published();
         let checkpoint = &state.checkpoint;
         let mut extents = Vec::new();
-        let mut verified = Verified { seq: checkpoint.seq.0, ..Verified::default() };
-        for place in 0..state.trees.len() {
+        let mut verified = VerifyReport { seq: checkpoint.seq.0, ..VerifyReport::default() };
+        for tree_index in 0..state.trees.len() {
             let mut see = |extent: &tree::Extent| extents.push((extent.page.get(), u64::from(extent.npages)));
-            let root = &checkpoint.roots[place];
-            verified.trees.push(tree::verify(checkpoint.source(), checkpoint.ctx(place), root, &mut see)?);
+            let root = &checkpoint.roots[tree_index];
+            verified.trees.push(tree::verify(
+                checkpoint.source(),
+                checkpoint.ctx(tree_index),
+                root,
+                &mut see,
+            )?);
         }
         extents.sort_unstable();
         let mut reached: Vec<(u64, u64)> = Vec::new();

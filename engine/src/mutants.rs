@@ -84,7 +84,7 @@ pub fn is_planted(all: &[(&str, &str)], name: &'static str) -> bool {
 #[cfg(feature = "mutants")]
 pub fn with<R>(name: &'static str, run: impl FnOnce() -> R) -> R {
     PLANTED.set(Some(name));
-    let _uproot = Uproot;
+    let _uproot = MutantGuard;
     run()
 }
 
@@ -113,8 +113,8 @@ pub fn hunt(name: &str, by: &str, search: impl FnOnce() -> Result<(), String>) -
         }
     };
     let first = |text: &String| text.lines().next().unwrap_or_default().to_owned();
-    let place = found.as_ref().map_or("NOT CAUGHT".to_owned(), first);
-    println!("sabotage: {name}\t{by}\t{:.1}\t{place}", began.elapsed().as_secs_f64());
+    let caught_by = found.as_ref().map_or("NOT CAUGHT".to_owned(), first);
+    println!("sabotage: {name}\t{by}\t{:.1}\t{caught_by}", began.elapsed().as_secs_f64());
     found
 }
 
@@ -130,10 +130,10 @@ pub fn hunt_planted(
 
 /// Removes the planted mistake when it is dropped, even if the test panics.
 #[cfg(feature = "mutants")]
-struct Uproot;
+struct MutantGuard;
 
 #[cfg(feature = "mutants")]
-impl Drop for Uproot {
+impl Drop for MutantGuard {
     fn drop(&mut self) {
         PLANTED.set(None);
     }

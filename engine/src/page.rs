@@ -156,23 +156,23 @@ impl TreeRoot {
 /// mapping that stays alive.
 #[derive(Clone, Debug)]
 pub struct PageBuf {
-    held: Held,
+    held: PageStorage,
     from: usize,
     to: usize,
 }
 
 #[derive(Clone, Debug)]
-enum Held {
+enum PageStorage {
     Memory(Bytes),
     Map(MapBytes),
 }
 
-impl Held {
+impl PageStorage {
     #[inline]
     fn bytes(&self) -> &[u8] {
         match self {
-            Held::Memory(bytes) => bytes,
-            Held::Map(bytes) => bytes,
+            PageStorage::Memory(bytes) => bytes,
+            PageStorage::Map(bytes) => bytes,
         }
     }
 }
@@ -207,15 +207,15 @@ impl PageBuf {
     /// for long.
     pub fn into_bytes(self) -> Bytes {
         match self.held {
-            Held::Memory(bytes) => bytes.slice(self.from..self.to),
-            Held::Map(bytes) => Bytes::copy_from_slice(&bytes[self.from..self.to]),
+            PageStorage::Memory(bytes) => bytes.slice(self.from..self.to),
+            PageStorage::Map(bytes) => Bytes::copy_from_slice(&bytes[self.from..self.to]),
         }
     }
 }
 
 impl From<Bytes> for PageBuf {
     fn from(bytes: Bytes) -> PageBuf {
-        PageBuf { from: 0, to: bytes.len(), held: Held::Memory(bytes) }
+        PageBuf { from: 0, to: bytes.len(), held: PageStorage::Memory(bytes) }
     }
 }
 
@@ -228,7 +228,7 @@ impl From<Vec<u8>> for PageBuf {
 impl From<MapBytes> for PageBuf {
     #[inline]
     fn from(bytes: MapBytes) -> PageBuf {
-        PageBuf { from: 0, to: bytes.len(), held: Held::Map(bytes) }
+        PageBuf { from: 0, to: bytes.len(), held: PageStorage::Map(bytes) }
     }
 }
 

@@ -20,21 +20,21 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::checkpoint::{Checkpoint, Checkpointer, Written, contexts, mapped};
+use crate::checkpoint::{Checkpoint, Checkpointer, WrittenSlot, contexts, mapped};
 use crate::commit::CommitMeta;
-use crate::db::{Db, Inner};
+use crate::db::{Db, DbShared};
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::format::crc;
-use crate::format::slot::{self, Slot};
-use crate::format::superblock::{FORMAT, Refused, SUPERBLOCKS, Superblock};
+use crate::format::slot::{self, CommitSlot};
+use crate::format::superblock::{FORMAT, SUPERBLOCKS, Superblock, SuperblockError};
 use crate::io::{FileLock, OpenHow};
 use crate::marks::hit;
 use crate::mutants::planted;
 use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageId, TreeRoot};
-use crate::schema::{AppendKey, InstallId, TreeKind, Trees};
+use crate::schema::{AppendKey, InstallId, ResolvedSchema, TreeKind};
 use crate::shrink::ShrinkWatch;
-use crate::space::{self, Loaded, Previous, Space};
+use crate::space::{self, LoadedMap, SlotMapInfo, SpaceMap};
 use crate::tree;
 use crate::treefile::TreeFile;
 
@@ -50,7 +50,7 @@ const LOCK_NAME: &str = "LOCK";
 /// The result of opening a store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// The checkpoint from which the store continues.
     pub slot_seq: u64,
     /// A newer checkpoint existed, but its roots did not verify.
@@ -65,18 +65,23 @@ pub struct Recovered {
 }
 
 /// The parts of a store that was just opened.
-pub(crate) struct Opened {
+pub(crate) struct OpenedStore {
     pub(crate) lock: Box<dyn FileLock>,
     pub(crate) checkpointer: Checkpointer,
     pub(crate) checkpoint: Arc<Checkpoint>,
     pub(crate) last_keys: Vec<Option<AppendKey>>,
-    pub(crate) recovered: Recovered,
+    pub(crate) recovered: RecoveryReport,
     /// The size mark of the checkpoint from which the store continues.
     pub(crate) size_mark: u64,
 }
 
 /// Makes a new, empty store in `dir`.
-pub(crate) fn create(dir: &Path, trees: &Trees, install: InstallId, options: &Options) -> Result<Opened> {
+pub(crate) fn create(
+    dir: &Path,
+    trees: &ResolvedSchema,
+    install: InstallId,
+    options: &Options,
+) -> Result<OpenedStore> {
     let vfs = &options.vfs;
     vfs.create_dir(dir).map_err(|e| Error::io("create", dir, None, e))?;
     let lock = lock(dir, options)?;
@@ -97,9 +102,9 @@ pub(crate) fn create(dir: &Path, trees: &Trees, install: InstallId, options: &Op
     for copy in 0..SUPERBLOCKS {
         file.write(PageId::new(copy), &[IoSlice::new(&superblock.encode())])?;
     }
-    let mut space = Space::new(superblock.uuid);
+    let mut space = SpaceMap::new(superblock.uuid);
     space.grow(pages);
-    let slot = Slot {
+    let slot = CommitSlot {
         seq: 1,
         meta: CommitMeta::default(),
         stamp: 0,
@@ -118,7 +123,7 @@ pub(crate) fn create(dir: &Path, trees: &Trees, install: InstallId, options: &Op
 }
 
 /// Opens the store in `dir`.
-pub(crate) fn open(dir: &Path, trees: &Trees, options: &Options) -> Result<Opened> {
+pub(crate) fn open(dir: &Path, trees: &ResolvedSchema, options: &Options) -> Result<OpenedStore> {
     let lock = lock(dir, options)?;
     open_locked(dir, trees, options, lock)
 }
@@ -142,14 +147,19 @@ pub(crate) fn exists(path: &Path, options: &Options) -> Result<bool> {
     options.vfs.exists(path).map_err(|e| Error::io("look for", path, None, e))
 }
 
-fn open_locked(dir: &Path, trees: &Trees, options: &Options, lock: Box<dyn FileLock>) -> Result<Opened> {
+fn open_locked(
+    dir: &Path,
+    trees: &ResolvedSchema,
+    options: &Options,
+    lock: Box<dyn FileLock>,
+) -> Result<OpenedStore> {
     let path: PathBuf = dir.join(FILE_NAME);
     let handle =
         options.vfs.open(&path, OpenHow::ReadWrite).map_err(|e| Error::io("open", &path, None, e))?;
     let file = Arc::new(TreeFile::new(handle, &path));
     let pages = file.pages()?;
     let (superblock, broken_twin) = read_superblock(&file, pages)?;
-    let ring = Ring::read(&file, superblock.uuid)?;
+    let ring = SlotRing::read(&file, superblock.uuid)?;
     let (chosen, refused) = ring.choose(&file, superblock.uuid, pages)?;
     if refused.is_some() {
         hit("slot-fallen-back");
@@ -163,11 +173,11 @@ fn open_locked(dir: &Path, trees: &Trees, options: &Options, lock: Box<dyn FileL
     let before = [1, 2].map(|n| whole(chosen.seq.checked_sub(n)?));
     let unread = UnreadMap { uuid: superblock.uuid, chosen: previous(chosen), before, pages };
     let (loaded, unread) = if options.lazy_space_map {
-        (Loaded::unread(superblock.uuid, pages), Some(unread))
+        (LoadedMap::unread(superblock.uuid, pages), Some(unread))
     } else {
         (unread.read(&file, &checkpoint)?, None)
     };
-    let Loaded { space, newer, rebuilt } = loaded;
+    let LoadedMap { space, newer, rebuilt } = loaded;
 
     // From here on the file is written. All writes before the next sync may reach the disk in any order, because each
     // of them alone is harmless.
@@ -191,7 +201,7 @@ fn open_locked(dir: &Path, trees: &Trees, options: &Options, lock: Box<dyn FileL
     }
 
     let last_keys = last_keys(&checkpoint, trees)?;
-    let recovered = Recovered {
+    let recovered = RecoveryReport {
         slot_seq: chosen.seq,
         fell_back: refused.is_some(),
         space_map_rebuilt: rebuilt,
@@ -215,7 +225,7 @@ fn open_locked(dir: &Path, trees: &Trees, options: &Options, lock: Box<dyn FileL
         shrink_watch: ShrinkWatch::default(),
         cut_short: 0,
     };
-    Ok(Opened { lock, checkpointer, checkpoint, last_keys, recovered, size_mark })
+    Ok(OpenedStore { lock, checkpointer, checkpoint, last_keys, recovered, size_mark })
 }
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
@@ -224,16 +234,16 @@ static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 /// checkpoint reaches are written, so the map can be read at any time.
 pub(crate) struct UnreadMap {
     uuid: u64,
-    chosen: Previous,
+    chosen: SlotMapInfo,
     /// The slots of the two checkpoints before.
-    before: [Option<Previous>; 2],
+    before: [Option<SlotMapInfo>; 2],
     /// The number of pages of the file.
     pages: u64,
 }
 
 impl UnreadMap {
     /// Reads the map. If it is damaged, rebuilds it from a walk over the trees of `chosen`.
-    fn read(&self, file: &TreeFile, chosen: &Checkpoint) -> Result<Loaded> {
+    fn read(&self, file: &TreeFile, chosen: &Checkpoint) -> Result<LoadedMap> {
         let read = |page: PageId, out: &mut [u8]| file.read(page, out);
         let walk = || {
             hit("space-map-rebuilt");
@@ -246,17 +256,17 @@ impl UnreadMap {
 impl Checkpointer {
     /// Reads the space map if it was not read yet. Returns `false` if it was. Must be called before any use of the
     /// space map except its figures.
-    pub(crate) fn read_space_map(&mut self, inner: &Inner) -> Result<bool> {
+    pub(crate) fn read_space_map(&mut self, inner: &DbShared) -> Result<bool> {
         let Some(unread) = &self.unread else { return Ok(false) };
         self.file.healthy()?;
         let chosen = Arc::clone(&inner.published().checkpoint);
-        let Loaded { space, newer, rebuilt: _ } = unread.read(&self.file, &chosen)?;
+        let LoadedMap { space, newer, rebuilt: _ } = unread.read(&self.file, &chosen)?;
         // The next sync makes this durable. No slot that a later open could choose is written before that.
         for page in newer {
             self.file.write(page, &[IoSlice::new(&ZEROS)])?;
         }
         (self.space, self.unread) = (space, None);
-        inner.set_figures(self);
+        inner.publish_stats(self);
         inner.size.raise(inner.needs().bytes);
         Ok(true)
     }
@@ -274,8 +284,8 @@ impl Db {
     }
 }
 
-pub(crate) fn previous(slot: &Slot) -> Previous {
-    Previous { seq: slot.seq, high_water: slot.high_water, digest: slot.map_digest }
+pub(crate) fn previous(slot: &CommitSlot) -> SlotMapInfo {
+    SlotMapInfo { seq: slot.seq, high_water: slot.high_water, digest: slot.map_digest }
 }
 
 /// Returns the superblock, and the page of its copy if that is damaged and must be written again.
@@ -290,40 +300,44 @@ pub(crate) fn read_superblock(file: &TreeFile, pages: u64) -> Result<(Superblock
     for at in (0..SUPERBLOCKS).map(PageId::new) {
         match Superblock::decode(&read_page(file, at)?) {
             Ok(superblock) => found = found.or(Some(superblock)),
-            Err(why) => {
+            Err(reason) => {
                 broken = Some(at);
                 // If a whole copy refuses this build, that counts more than damage to the other copy.
-                let whole = !matches!(why, Refused::NotOurs | Refused::Damaged { .. });
+                let whole = !matches!(reason, SuperblockError::NotOurs | SuperblockError::Damaged { .. });
                 if whole {
-                    return Err(refuse(file, at, why));
+                    return Err(refuse(file, at, reason));
                 }
-                refused = refused.or(Some((at, why)));
+                refused = refused.or(Some((at, reason)));
             }
         }
     }
     match (found, refused) {
         (Some(superblock), _) => Ok((superblock, broken)),
-        (None, Some((at, why))) => Err(refuse(file, at, why)),
+        (None, Some((at, reason))) => Err(refuse(file, at, reason)),
         (None, None) => unreachable!("each twin is found or refused"),
     }
 }
 
-fn refuse(file: &TreeFile, at: PageId, why: Refused) -> Error {
+fn refuse(file: &TreeFile, at: PageId, reason: SuperblockError) -> Error {
     let mismatch = |what: &str, found: String, supported: String| {
         let file = file.path().to_path_buf();
         Error::from(FormatMismatch { file, what: what.into(), found, supported })
     };
-    match why {
-        Refused::NotOurs => Corruption::new(file.path(), "magic of the superblock").page(at.get()).into(),
-        Refused::Damaged { expected, found } => Corruption::new(file.path(), "checksum of the superblock")
-            .page(at.get())
-            .mismatch(format_args!("{expected:#010x}"), format_args!("{found:#010x}"))
-            .into(),
-        Refused::Format(format) => mismatch("format", format.to_string(), FORMAT.to_string()),
-        Refused::Flags(flags) => {
+    match reason {
+        SuperblockError::NotOurs => {
+            Corruption::new(file.path(), "magic of the superblock").page(at.get()).into()
+        }
+        SuperblockError::Damaged { expected, found } => {
+            Corruption::new(file.path(), "checksum of the superblock")
+                .page(at.get())
+                .mismatch(format_args!("{expected:#010x}"), format_args!("{found:#010x}"))
+                .into()
+        }
+        SuperblockError::Format(format) => mismatch("format", format.to_string(), FORMAT.to_string()),
+        SuperblockError::Flags(flags) => {
             mismatch("required feature flags", format!("{flags:#x}"), "none of them".into())
         }
-        Refused::PageBytes(bytes) => mismatch("page size", bytes.to_string(), PAGE_BYTES.to_string()),
+        SuperblockError::PageBytes(bytes) => mismatch("page size", bytes.to_string(), PAGE_BYTES.to_string()),
     }
 }
 
@@ -335,15 +349,15 @@ pub(crate) fn read_page(file: &TreeFile, at: PageId) -> Result<[u8; PAGE_BYTES]>
 
 /// The four positions of the ring.
 #[derive(Clone)]
-pub(crate) struct Ring {
-    pub(crate) positions: Vec<Position>,
+pub(crate) struct SlotRing {
+    pub(crate) positions: Vec<RingEntry>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Position {
+pub(crate) struct RingEntry {
     pub(crate) page: PageId,
     /// The slot, if it is whole.
-    pub(crate) slot: Option<Slot>,
+    pub(crate) slot: Option<CommitSlot>,
     crc: u32,
     /// All bytes of the position. A checksum over a whole slot could not replace them: the slot ends with its own
     /// checksum, which makes the result the same for every slot.
@@ -351,14 +365,14 @@ pub(crate) struct Position {
     pub(crate) blank: bool,
 }
 
-impl Ring {
-    pub(crate) fn read(file: &TreeFile, uuid: u64) -> Result<Ring> {
+impl SlotRing {
+    pub(crate) fn read(file: &TreeFile, uuid: u64) -> Result<SlotRing> {
         let mut positions = Vec::new();
         for at in slot::positions() {
             let page = read_page(file, at)?;
-            let slot = Slot::decode(&page, uuid, at);
+            let slot = CommitSlot::decode(&page, uuid, at);
             let blank = page.iter().all(|byte| *byte == 0);
-            positions.push(Position {
+            positions.push(RingEntry {
                 page: at,
                 slot,
                 crc: slot::crc(&page),
@@ -366,10 +380,10 @@ impl Ring {
                 blank,
             });
         }
-        Ok(Ring { positions })
+        Ok(SlotRing { positions })
     }
 
-    pub(crate) fn whole(&self, seq: u64) -> Option<&Slot> {
+    pub(crate) fn whole(&self, seq: u64) -> Option<&CommitSlot> {
         self.positions.iter().filter_map(|at| at.slot.as_ref()).find(|slot| slot.seq == seq)
     }
 
@@ -385,8 +399,8 @@ impl Ring {
         file: &TreeFile,
         uuid: u64,
         pages: u64,
-    ) -> Result<(&Slot, Option<Corruption>)> {
-        let mut slots: Vec<&Slot> = self.positions.iter().filter_map(|at| at.slot.as_ref()).collect();
+    ) -> Result<(&CommitSlot, Option<Corruption>)> {
+        let mut slots: Vec<&CommitSlot> = self.positions.iter().filter_map(|at| at.slot.as_ref()).collect();
         slots.sort_by_key(|slot| std::cmp::Reverse(slot.seq));
         let mut damage = None;
         for slot in slots {
@@ -402,7 +416,7 @@ impl Ring {
 
     /// Checks the checksum that each slot stores of the slot before it. If it does not match the slot on disk, this
     /// slot is left over from an abandoned history.
-    fn unchained(&self, file: &TreeFile, slot: &Slot) -> Option<Corruption> {
+    fn unchained(&self, file: &TreeFile, slot: &CommitSlot) -> Option<Corruption> {
         let before = self.crc(slot.seq - 1).filter(|crc| *crc != slot.previous_crc)?;
         let damage = Corruption::new(file.path(), format!("checksum of the slot before {}", slot.seq));
         let damage = damage.page(slot::position(slot.seq).get());
@@ -418,10 +432,10 @@ impl Ring {
     }
 
     /// Returns the slots up to the chosen one, oldest first.
-    pub(crate) fn written(&self, chosen: u64, uuid: u64) -> VecDeque<Written> {
+    pub(crate) fn written(&self, chosen: u64, uuid: u64) -> VecDeque<WrittenSlot> {
         let whole = self.positions.iter().filter_map(|at| at.slot.as_ref()).filter(|slot| slot.seq <= chosen);
-        let mut written: Vec<Written> = whole
-            .map(|slot| Written {
+        let mut written: Vec<WrittenSlot> = whole
+            .map(|slot| WrittenSlot {
                 seq: slot.seq,
                 applied: slot.meta.applied_index,
                 crc: slot::crc(&slot.encode(uuid)),
@@ -433,7 +447,7 @@ impl Ring {
 }
 
 /// Returns a fault if the slot needs more pages than the file has. A file that is long enough proves nothing.
-fn short_file(file: &TreeFile, slot: &Slot, pages: u64) -> Option<Corruption> {
+fn short_file(file: &TreeFile, slot: &CommitSlot, pages: u64) -> Option<Corruption> {
     let damage = || {
         let damage = Corruption::new(file.path(), "pages of the file").page(slot::position(slot.seq).get());
         damage.mismatch(slot.high_water, pages)
@@ -442,7 +456,7 @@ fn short_file(file: &TreeFile, slot: &Slot, pages: u64) -> Option<Corruption> {
 }
 
 /// Compares the header page of each root with the slot's checksum for it.
-fn check_roots(file: &TreeFile, uuid: u64, slot: &Slot) -> Result<Option<Corruption>> {
+fn check_roots(file: &TreeFile, uuid: u64, slot: &CommitSlot) -> Result<Option<Corruption>> {
     for (id, root) in &slot.roots {
         let Some(ptr) = &root.ptr else { continue };
         let damage = |what: &str| Corruption::new(file.path(), what).page(ptr.page.get()).tree(id);
@@ -460,7 +474,11 @@ fn check_roots(file: &TreeFile, uuid: u64, slot: &Slot) -> Result<Option<Corrupt
 }
 
 /// Returns the roots in the order of the schema. A tree that the slot does not know is new and empty.
-pub(crate) fn match_schema(file: &TreeFile, trees: &Trees, slot: &Slot) -> Result<Vec<TreeRoot>> {
+pub(crate) fn match_schema(
+    file: &TreeFile,
+    trees: &ResolvedSchema,
+    slot: &CommitSlot,
+) -> Result<Vec<TreeRoot>> {
     let known = |id: &u8| trees.schema().iter().any(|tree| tree.id == *id);
     if let Some((id, _)) = slot.roots.iter().find(|(id, _)| !known(id)) {
         let ids: Vec<String> = trees.schema().iter().map(|tree| tree.id.to_string()).collect();
@@ -473,12 +491,12 @@ pub(crate) fn match_schema(file: &TreeFile, trees: &Trees, slot: &Slot) -> Resul
     Ok(trees.schema().iter().map(|tree| root(tree.id)).collect())
 }
 
-pub(crate) fn last_keys(checkpoint: &Checkpoint, trees: &Trees) -> Result<Vec<Option<AppendKey>>> {
+pub(crate) fn last_keys(checkpoint: &Checkpoint, trees: &ResolvedSchema) -> Result<Vec<Option<AppendKey>>> {
     let mut keys = Vec::new();
-    for (place, tree) in trees.schema().iter().enumerate() {
+    for (tree_index, tree) in trees.schema().iter().enumerate() {
         let mut last = None;
         if tree.kind == TreeKind::Append {
-            let mut cursor = checkpoint.cursor(place);
+            let mut cursor = checkpoint.cursor(tree_index);
             cursor.seek_last()?;
             last = cursor.prev()?.and_then(|entry| entry.key().first_chunk().copied());
         }
@@ -491,9 +509,9 @@ impl Checkpoint {
     /// Returns all extents that the first `trees` trees reach, after checking each.
     pub(crate) fn extents(&self, trees: usize) -> Result<Vec<(u64, u64)>> {
         let mut extents = Vec::new();
-        for place in 0..trees {
+        for tree_index in 0..trees {
             let mut see = |extent: &tree::Extent| extents.push((extent.page.get(), extent.npages.into()));
-            tree::verify(self.source(), self.ctx(place), &self.roots[place], &mut see)?;
+            tree::verify(self.source(), self.ctx(tree_index), &self.roots[tree_index], &mut see)?;
         }
         Ok(extents)
     }

@@ -9,31 +9,31 @@
 
 use crate::checkpoint::Checkpoint;
 use crate::error::Result;
-use crate::overlay::{Batch, Copied, Direction, MapSource, Overlay};
+use crate::overlay::{Direction, MapCursor, MapSource, Overlay, WriteBatch};
 use crate::tree::{self, Bounds};
 use std::sync::Arc;
 
-/// Scans the tree at `place`. `own` has the writes of a transaction, and `overlays` come newest first.
+/// Scans the tree at `tree_index`. `own` has the writes of a transaction, and `overlays` come newest first.
 pub(crate) fn scan<'a>(
-    own: Option<&'a Batch>,
+    own: Option<&'a WriteBatch>,
     overlays: impl Iterator<Item = &'a Arc<Overlay>>,
     checkpoint: &Checkpoint,
-    place: usize,
+    tree_index: usize,
     bounds: Bounds<'a>,
     mut see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
 ) -> Result<()> {
-    let own = own.map(|batch| MapSource::Own(&batch.ordered[place]));
+    let own = own.map(|batch| MapSource::Own(&batch.ordered[tree_index]));
     let sources =
-        own.into_iter().chain(overlays.map(|overlay| MapSource::Shared(Arc::clone(overlay), place)));
+        own.into_iter().chain(overlays.map(|overlay| MapSource::Shared(Arc::clone(overlay), tree_index)));
     let layers = sources.filter_map(|source| {
-        let mut layer = Copied::new(source, bounds.1);
+        let mut layer = MapCursor::new(source, bounds.1);
         layer.seek(bounds.0, Direction::Forward);
         layer.head().is_some().then_some(layer)
     });
-    let mut newer = Newer { layers: layers.collect(), first: 0 };
+    let mut newer = MemoryLayers { layers: layers.collect(), first: 0 };
     newer.choose();
-    let (source, root) = (checkpoint.source().tallied(), &checkpoint.roots[place]);
-    let mut goes_on = tree::scan(&source, checkpoint.ctx(place), root, bounds, |key, value| {
+    let (source, root) = (checkpoint.source().tallied(), &checkpoint.roots[tree_index]);
+    let mut goes_on = tree::scan(&source, checkpoint.ctx(tree_index), root, bounds, |key, value| {
         while let Some(order) = newer.key().map(|new| new.cmp(key)).filter(|order| order.is_le()) {
             let goes_on = newer.show(&mut see)?;
             if !goes_on || order.is_eq() {
@@ -49,13 +49,13 @@ pub(crate) fn scan<'a>(
 }
 
 /// The layers in memory that have cells left, newest first.
-struct Newer<'a> {
-    layers: Vec<Copied<'a>>,
+struct MemoryLayers<'a> {
+    layers: Vec<MapCursor<'a>>,
     /// The newest layer among those with the lowest key.
     first: usize,
 }
 
-impl Newer<'_> {
+impl MemoryLayers<'_> {
     #[inline]
     fn key(&self) -> Option<&[u8]> {
         self.key_in(self.first)

@@ -47,12 +47,12 @@ const _: () = assert!(TREES_MAX < ABSENT as usize, "a place in the schema fits a
 
 /// The schema with its ids resolved.
 #[derive(Debug)]
-pub(crate) struct Trees {
+pub(crate) struct ResolvedSchema {
     schema: Schema,
-    place_of: [u8; 256],
+    indexes: [u8; 256],
 }
 
-impl Trees {
+impl ResolvedSchema {
     /// Resolves the ids of `schema`.
     ///
     /// # Panics
@@ -60,14 +60,14 @@ impl Trees {
     /// constant of the program.
     pub(crate) fn new(schema: Schema) -> Self {
         assert!(schema.len() <= TREES_MAX, "{} trees are more than {TREES_MAX}", schema.len());
-        let mut place_of = [ABSENT; 256];
-        for (place, tree) in schema.iter().enumerate() {
+        let mut indexes = [ABSENT; 256];
+        for (index, tree) in schema.iter().enumerate() {
             assert!(tree.leaf_pages > 0, "tree {} has leaves of no pages", tree.name);
-            let slot = &mut place_of[usize::from(tree.id)];
+            let slot = &mut indexes[usize::from(tree.id)];
             assert!(*slot == ABSENT, "tree id {} is used twice", tree.id);
-            *slot = place as u8;
+            *slot = index as u8;
         }
-        Self { schema, place_of }
+        Self { schema, indexes }
     }
 
     pub(crate) fn schema(&self) -> Schema {
@@ -82,18 +82,18 @@ impl Trees {
     ///
     /// # Panics
     /// If the store has no such tree, or one of another kind: the caller mixed up two schemas.
-    pub(crate) fn place(&self, tree: &TreeDef) -> usize {
-        let place = self.place_of[usize::from(tree.id)];
-        assert!(place != ABSENT, "tree {} ({}) is not in this store", tree.name, tree.id);
-        let place = usize::from(place);
-        assert!(self.schema[place].kind == tree.kind, "tree {} is declared with another kind", tree.name);
-        place
+    pub(crate) fn index_of(&self, tree: &TreeDef) -> usize {
+        let index = self.indexes[usize::from(tree.id)];
+        assert!(index != ABSENT, "tree {} ({}) is not in this store", tree.name, tree.id);
+        let index = usize::from(index);
+        assert!(self.schema[index].kind == tree.kind, "tree {} is declared with another kind", tree.name);
+        index
     }
 
     /// Returns the place of `tree`, which must be of `kind`.
-    pub(crate) fn place_of_kind(&self, tree: &TreeDef, kind: TreeKind) -> usize {
+    pub(crate) fn index_of_kind(&self, tree: &TreeDef, kind: TreeKind) -> usize {
         assert!(tree.kind == kind, "tree {} is {:?}, not {kind:?}", tree.name, tree.kind);
-        self.place(tree)
+        self.index_of(tree)
     }
 }
 
@@ -110,19 +110,19 @@ mod tests {
 
     #[test]
     fn a_definition_is_found_by_its_id() {
-        let trees = Trees::new(const { &[A, B] });
-        assert_eq!((trees.place(&A), trees.place(&B)), (0, 1));
+        let trees = ResolvedSchema::new(const { &[A, B] });
+        assert_eq!((trees.index_of(&A), trees.index_of(&B)), (0, 1));
     }
 
     #[test]
     #[should_panic(expected = "not in this store")]
     fn a_tree_of_another_schema_is_refused() {
-        Trees::new(const { &[A] }).place(&B);
+        ResolvedSchema::new(const { &[A] }).index_of(&B);
     }
 
     #[test]
     #[should_panic(expected = "used twice")]
     fn an_id_used_twice_is_refused() {
-        Trees::new(const { &[A, A] });
+        ResolvedSchema::new(const { &[A, A] });
     }
 }

@@ -14,25 +14,25 @@ use crate::checkpoint::Checkpoint;
 use crate::commit::CheckpointSeq;
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::format::slot::{self, Slot};
+use crate::format::slot::{self, CommitSlot};
 use crate::format::superblock::{SUPERBLOCKS, Superblock};
-use crate::inspect::Keys;
+use crate::inspect::HiddenKeys;
 use crate::io::Budget;
 use crate::page::{PAGE_BYTES, PageId};
 use crate::schema::TreeKind;
-use crate::tree::{self, Extent, Part, Visitor};
-use crate::treefile::{Medium, TreeFile};
+use crate::tree::{self, Extent, ScrubRange, Visitor};
+use crate::treefile::{DirectSource, TreeFile};
 
 /// The position of a scrub. A new one begins at the first page.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Scrub {
-    at: At,
+    at: ScrubPosition,
     /// The newest checkpoint when the pass began.
     began: CheckpointSeq,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-enum At {
+enum ScrubPosition {
     /// At the superblocks, the slot and the space map.
     #[default]
     Head,
@@ -46,12 +46,12 @@ pub struct Damage {
     /// [`Error::Corrupt`] with file, page and tree, or [`Error::Io`] for a page that cannot be read.
     pub error: Error,
     /// The damaged tree and the range of its keys that cannot be reached. `None` outside the trees.
-    pub keys: Option<(&'static str, Keys)>,
+    pub keys: Option<(&'static str, HiddenKeys)>,
 }
 
 /// What one step of a scrub did.
 #[derive(Clone, Debug, Default)]
-pub struct Scrubbed {
+pub struct ScrubStep {
     /// Bytes read. Repeated reads do not count.
     pub bytes: u64,
     /// Extents and pages that were wrong at first and right when read again.
@@ -64,25 +64,27 @@ pub struct Scrubbed {
 impl Db {
     /// Continues a scrub until about `budget` is read. Reads past the page cache and holds a lock only for a moment.
     /// It never fails: a page that cannot be read is reported as damage.
-    pub fn scrub(&self, scrub: &mut Scrub, budget: Budget) -> Scrubbed {
+    pub fn scrub(&self, scrub: &mut Scrub, budget: Budget) -> ScrubStep {
         let state = self.inner().published();
-        let mut scrubbed = Scrubbed::default();
+        let mut scrubbed = ScrubStep::default();
         scrub.at = match std::mem::take(&mut scrub.at) {
-            At::Head => {
+            ScrubPosition::Head => {
                 scrub.began = state.checkpoint.seq;
                 self.scrub_head(&state.checkpoint, &mut scrubbed);
-                At::Tree(0, Vec::new())
+                ScrubPosition::Tree(0, Vec::new())
             }
-            At::Tree(place, from) => {
-                let kind = state.trees.schema()[place].kind;
+            ScrubPosition::Tree(tree_index, from) => {
+                let kind = state.trees.schema()[tree_index].kind;
                 let newest = if kind == TreeKind::Append { scrub.began.0 } else { u64::MAX };
                 let pages_max = budget.bytes.div_ceil(PAGE_BYTES as u64).max(1);
-                let part = Part { from: &from, pages_max, newest };
-                let next = self.scrub_tree(&state.checkpoint, place, part, &mut scrubbed);
-                next.map_or(At::Tree(place + 1, Vec::new()), |next| At::Tree(place, next))
+                let part = ScrubRange { from: &from, pages_max, newest };
+                let next = self.scrub_tree(&state.checkpoint, tree_index, part, &mut scrubbed);
+                next.map_or(ScrubPosition::Tree(tree_index + 1, Vec::new()), |next| {
+                    ScrubPosition::Tree(tree_index, next)
+                })
             }
         };
-        if matches!(scrub.at, At::Tree(place, _) if place == state.trees.len()) {
+        if matches!(scrub.at, ScrubPosition::Tree(tree_index, _) if tree_index == state.trees.len()) {
             *scrub = Scrub::default();
             scrubbed.pass_ended = true;
         }
@@ -93,23 +95,23 @@ impl Db {
     fn scrub_tree(
         &self,
         checkpoint: &Checkpoint,
-        place: usize,
-        part: Part<'_>,
-        scrubbed: &mut Scrubbed,
+        tree_index: usize,
+        part: ScrubRange<'_>,
+        scrubbed: &mut ScrubStep,
     ) -> Option<Vec<u8>> {
-        let name = self.inner().trees().schema()[place].name;
-        let medium = Medium(checkpoint.source().file());
-        let mut visitor = Reporter { tree: name, scrubbed };
-        let (ctx, root) = (checkpoint.ctx(place), &checkpoint.roots[place]);
+        let name = self.inner().trees().schema()[tree_index].name;
+        let medium = DirectSource(checkpoint.source().file());
+        let mut visitor = DamageCollector { tree: name, scrubbed };
+        let (ctx, root) = (checkpoint.ctx(tree_index), &checkpoint.roots[tree_index]);
         let done = tree::scrub(&medium, ctx, root, part, &mut visitor);
-        let tree::Scrubbed { pages, reread, next } = done.expect("the reporter ends no walk");
+        let tree::ScrubResult { pages, reread, next } = done.expect("the reporter ends no walk");
         scrubbed.bytes += pages * PAGE_BYTES as u64;
         scrubbed.reread += reread;
         next
     }
 
     /// Scrubs the superblocks, the newest slot and the space map.
-    fn scrub_head(&self, checkpoint: &Checkpoint, scrubbed: &mut Scrubbed) {
+    fn scrub_head(&self, checkpoint: &Checkpoint, scrubbed: &mut ScrubStep) {
         let file = checkpoint.source().file();
         let (uuid, map) = {
             let mut checkpointer = self.inner().checkpointer();
@@ -126,7 +128,7 @@ impl Db {
         // After four more checkpoints another slot is at this position.
         let at = slot::position(checkpoint.seq.0);
         let is = |page: &[u8; PAGE_BYTES]| {
-            Slot::decode(page, uuid, at).is_some_and(|slot| slot.seq >= checkpoint.seq.0)
+            CommitSlot::decode(page, uuid, at).is_some_and(|slot| slot.seq >= checkpoint.seq.0)
         };
         check_page(file, at, "commit slot", is, scrubbed);
         for version in map {
@@ -145,7 +147,7 @@ fn check_page(
     at: PageId,
     what: &str,
     is: impl Fn(&[u8; PAGE_BYTES]) -> bool,
-    scrubbed: &mut Scrubbed,
+    scrubbed: &mut ScrubStep,
 ) {
     scrubbed.bytes += PAGE_BYTES as u64;
     match file.check_page(at, what, is) {
@@ -155,19 +157,19 @@ fn check_page(
 }
 
 /// Collects the reports of one step. A step has at most one report for each page that it reads.
-struct Reporter<'r> {
+struct DamageCollector<'r> {
     tree: &'static str,
-    scrubbed: &'r mut Scrubbed,
+    scrubbed: &'r mut ScrubStep,
 }
 
-impl Visitor for Reporter<'_> {
+impl Visitor for DamageCollector<'_> {
     fn extent(&mut self, _: &Extent) -> Result<()> {
         Ok(())
     }
 
     fn damage(&mut self, error: Error, low: &[u8], high: Option<&[u8]>) -> Result<()> {
         let error = error.in_tree(self.tree);
-        let keys = Keys { low: low.to_vec(), high: high.map(<[u8]>::to_vec) };
+        let keys = HiddenKeys { low: low.to_vec(), high: high.map(<[u8]>::to_vec) };
         self.scrubbed.damage.push(Damage { error, keys: Some((self.tree, keys)) });
         Ok(())
     }

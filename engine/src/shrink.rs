@@ -10,13 +10,13 @@
 use std::cell::Cell;
 
 use crate::checkpoint::Checkpointer;
-use crate::db::{Db, Inner};
+use crate::db::{Db, DbShared};
 use crate::error::Result;
-use crate::fold::{Building, FoldAt, SLICE_BYTES, Tools, sink};
+use crate::fold::{CheckpointBuild, FoldAt, FoldContext, SLICE_BYTES, sink};
 use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageId};
 use crate::space;
-use crate::tree::{self, Tail};
+use crate::tree::{self, FileTail};
 use crate::writequeue::BuildSource;
 
 /// The target: a file of at most this percentage of the space in use.
@@ -25,13 +25,13 @@ const GOAL_PERCENT: u64 = 125;
 /// In the background, one attempt cuts at most one part in this number of the file.
 const TAIL_PART: u64 = 4;
 
-/// With [`Aim::Goal`], a checkpoint moves this many times [`Options::relocate_bytes`], unless the disk is nearly
+/// With [`ShrinkUrgency::Goal`], a checkpoint moves this many times [`Options::relocate_bytes`], unless the disk is nearly
 /// full.
 const GOAL_TIMES: u64 = 16;
 
 /// While clients write, the file keeps room for this many checkpoints, because freed space can be used again only
 /// after that many.
-const ROOM_TIMES: u64 = 4;
+const HEADROOM_CHECKPOINTS: u64 = 4;
 
 /// After a failed attempt, the background waits this many times longer than before a first one.
 const RETRY_TIMES: u64 = 20;
@@ -44,7 +44,7 @@ const SLICE_PAGES_READ: u64 = 4096;
 
 /// The urgency of making the file smaller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Aim {
+pub enum ShrinkUrgency {
     /// Starts once the file has been too large for [`Options::shrink_after_ms`]. Cuts at most a quarter at a time,
     /// and leaves the room that the store needs for its present writes.
     Background,
@@ -54,7 +54,7 @@ pub enum Aim {
 
 /// The next thing that shrinking needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Shrinking {
+pub enum ShrinkStep {
     /// Nothing. The file has its target size, or it is too early to start.
     Done,
     /// A checkpoint, even of an empty overlay. Call again after it.
@@ -67,9 +67,9 @@ pub enum Shrinking {
 
 /// A tail of the file that is being emptied.
 #[derive(Debug)]
-pub(crate) struct Shrink {
+pub(crate) struct TailShrink {
     walk: Relocation,
-    aim: Aim,
+    urgency: ShrinkUrgency,
     /// The number of walks that left something in the tail.
     tries: u32,
 }
@@ -123,12 +123,12 @@ impl Db {
     ///
     /// # Errors
     /// A failed cut is final, like a failed write.
-    pub fn shrink(&self, now_ms: u64, aim: Aim) -> Result<Shrinking> {
+    pub fn shrink(&self, now_ms: u64, urgency: ShrinkUrgency) -> Result<ShrinkStep> {
         let inner = self.inner();
         let mut checkpointer = inner.checkpointer();
-        let answer = checkpointer.shrink(inner, now_ms, aim);
-        inner.set_figures(&checkpointer);
-        answer
+        let next = checkpointer.shrink(inner, now_ms, urgency);
+        inner.publish_stats(&checkpointer);
+        next
     }
 
     /// Gives up the present attempt to make the file smaller. The owner calls this when moving pages takes room that
@@ -138,7 +138,7 @@ impl Db {
         let mut checkpointer = inner.checkpointer();
         checkpointer.end_shrink();
         checkpointer.shrink_watch.over_since_ms = None;
-        inner.set_figures(&checkpointer);
+        inner.publish_stats(&checkpointer);
     }
 
     /// Gives the free tail of the file back to the file system. Returns the number of bytes, which is zero while a
@@ -149,66 +149,66 @@ impl Db {
         checkpointer.file.healthy()?;
         checkpointer.read_space_map(inner)?;
         let pages = checkpointer.cut(inner.options(), 0)?;
-        inner.set_figures(&checkpointer);
+        inner.publish_stats(&checkpointer);
         Ok(pages * PAGE_BYTES as u64)
     }
 }
 
 impl Checkpointer {
-    fn shrink(&mut self, inner: &Inner, now_ms: u64, aim: Aim) -> Result<Shrinking> {
+    fn shrink(&mut self, inner: &DbShared, now_ms: u64, urgency: ShrinkUrgency) -> Result<ShrinkStep> {
         self.file.healthy()?;
         self.read_space_map(inner)?;
         if inner.has_work() {
             self.shrink_watch.busy_ms = now_ms;
         }
         // A requested goal remains until it is reached or given up.
-        let aim = match &mut self.shrink {
-            Some(shrink) if shrink.aim == Aim::Goal => Aim::Goal,
+        let urgency = match &mut self.shrink {
+            Some(shrink) if shrink.urgency == ShrinkUrgency::Goal => ShrinkUrgency::Goal,
             Some(shrink) => {
-                shrink.aim = aim;
-                aim
+                shrink.urgency = urgency;
+                urgency
             }
-            None => aim,
+            None => urgency,
         };
-        let target = self.target(inner.options(), now_ms, aim);
-        if self.shrink.is_none() && !self.is_due(inner.options(), target, now_ms, aim) {
-            return Ok(Shrinking::Done);
+        let target = self.target(inner.options(), now_ms, urgency);
+        if self.shrink.is_none() && !self.is_due(inner.options(), target, now_ms, urgency) {
+            return Ok(ShrinkStep::Done);
         }
         if self.building.is_some() {
-            return Ok(Shrinking::Checkpoint);
+            return Ok(ShrinkStep::Checkpoint);
         }
         self.cut(inner.options(), target)?;
-        let answer = self.go_on(target, aim);
-        if matches!(answer, Shrinking::Done | Shrinking::Stuck) {
+        let next = self.go_on(target, urgency);
+        if matches!(next, ShrinkStep::Done | ShrinkStep::Stuck) {
             self.end_shrink();
-            let wait = if answer == Shrinking::Stuck { RETRY_TIMES } else { 1 };
+            let wait = if next == ShrinkStep::Stuck { RETRY_TIMES } else { 1 };
             self.shrink_watch.over_since_ms = None;
             self.shrink_watch.from_ms = now_ms + wait * inner.options().shrink_after_ms;
         }
-        Ok(answer)
+        Ok(next)
     }
 
     /// Returns the number of pages that the file should have.
-    fn target(&self, options: &Options, now_ms: u64, aim: Aim) -> u64 {
+    fn target(&self, options: &Options, now_ms: u64, urgency: ShrinkUrgency) -> u64 {
         let idle = now_ms.saturating_sub(self.shrink_watch.busy_ms) >= options.shrink_after_ms;
-        let room = match aim {
-            Aim::Background if !idle => self.shrink_watch.taken * ROOM_TIMES,
+        let headroom = match urgency {
+            ShrinkUrgency::Background if !idle => self.shrink_watch.taken * HEADROOM_CHECKPOINTS,
             _ => 0,
         };
         let (used, cut) = (self.space.stats().used, cut_pages(options));
-        let goal = used * GOAL_PERCENT / 100 + room;
+        let goal = used * GOAL_PERCENT / 100 + headroom;
         // Rounds down, unless the pages in use, with the file's own pages, would then not fit.
         (goal - goal % cut).max(space::pages_of_file(used).next_multiple_of(cut))
     }
 
-    fn is_due(&mut self, options: &Options, target: u64, now_ms: u64, aim: Aim) -> bool {
+    fn is_due(&mut self, options: &Options, target: u64, now_ms: u64, urgency: ShrinkUrgency) -> bool {
         if self.space.len_pages() <= target {
             self.shrink_watch.over_since_ms = None;
             return false;
         }
         let since = *self.shrink_watch.over_since_ms.get_or_insert(now_ms);
         let old = now_ms.saturating_sub(since) >= options.shrink_after_ms;
-        aim == Aim::Goal || old && now_ms >= self.shrink_watch.from_ms
+        urgency == ShrinkUrgency::Goal || old && now_ms >= self.shrink_watch.from_ms
     }
 
     /// Cuts the free pages at the end of the file, down to `least` pages. Returns how many were cut.
@@ -227,27 +227,27 @@ impl Checkpointer {
     }
 
     /// Returns the next step of the present attempt, or begins a new one.
-    fn go_on(&mut self, target: u64, aim: Aim) -> Shrinking {
+    fn go_on(&mut self, target: u64, urgency: ShrinkUrgency) -> ShrinkStep {
         let len = self.space.len_pages();
         if len <= target {
-            return Shrinking::Done;
+            return ShrinkStep::Done;
         }
-        let Some(Shrink { walk, tries, .. }) = &mut self.shrink else {
-            let floor = match aim {
-                Aim::Background => target.max(len - len / TAIL_PART),
-                Aim::Goal => target,
+        let Some(TailShrink { walk, tries, .. }) = &mut self.shrink else {
+            let floor = match urgency {
+                ShrinkUrgency::Background => target.max(len - len / TAIL_PART),
+                ShrinkUrgency::Goal => target,
             };
             self.space.set_floor(floor);
-            self.shrink = Some(Shrink { walk: Relocation::new(floor, false), aim, tries: 0 });
-            return Shrinking::Checkpoint;
+            self.shrink = Some(TailShrink { walk: Relocation::new(floor, false), urgency, tries: 0 });
+            return ShrinkStep::Checkpoint;
         };
         if !walk.is_walked() {
-            return Shrinking::Checkpoint;
+            return ShrinkStep::Checkpoint;
         }
         let floor = walk.floor;
         if self.space.is_used_from(floor) {
             if *tries == TRIES_MAX {
-                return Shrinking::Stuck;
+                return ShrinkStep::Stuck;
             }
             *tries += 1;
             if walk.spilled && walk.at.is_some() {
@@ -256,17 +256,17 @@ impl Checkpointer {
             } else {
                 *walk = Relocation::new(floor, true);
             }
-            return Shrinking::Checkpoint;
+            return ShrinkStep::Checkpoint;
         }
         if self.space.is_waiting_from(floor) {
-            return Shrinking::Checkpoint;
+            return ShrinkStep::Checkpoint;
         }
         if self.space.end() > floor {
-            return Shrinking::Readers;
+            return ShrinkStep::Readers;
         }
-        // This tail was cut. [`Aim::Goal`] continues with the next one at once, and the background later.
+        // This tail was cut. [`ShrinkUrgency::Goal`] continues with the next one at once, and the background later.
         self.end_shrink();
-        if aim == Aim::Goal { self.go_on(target, aim) } else { Shrinking::Done }
+        if urgency == ShrinkUrgency::Goal { self.go_on(target, urgency) } else { ShrinkStep::Done }
     }
 
     fn end_shrink(&mut self) {
@@ -276,14 +276,14 @@ impl Checkpointer {
 
     /// Returns true if a checkpoint would help the shrinking, even an empty one.
     pub(crate) fn shrink_wants_checkpoint(&self) -> bool {
-        let Some(Shrink { walk, .. }) = &self.shrink else { return false };
+        let Some(TailShrink { walk, .. }) = &self.shrink else { return false };
         !walk.is_walked() || self.space.is_waiting_from(walk.floor)
     }
 
     /// Returns the walk that the next checkpoint should continue.
     pub(crate) fn relocation(&self, options: &Options) -> Option<Relocation> {
-        let Shrink { walk, aim, .. } = self.shrink.as_ref()?;
-        let times = if *aim == Aim::Goal && !self.space.is_tight() { GOAL_TIMES } else { 1 };
+        let TailShrink { walk, urgency, .. } = self.shrink.as_ref()?;
+        let times = if *urgency == ShrinkUrgency::Goal && !self.space.is_tight() { GOAL_TIMES } else { 1 };
         let bytes_left = options.relocate_bytes.saturating_mul(times);
         (!walk.is_walked()).then(|| Relocation { bytes_left, ..walk.clone() })
     }
@@ -302,19 +302,19 @@ fn cut_pages(options: &Options) -> u64 {
     options.growth.first_bytes.div_ceil(PAGE_BYTES as u64).max(1)
 }
 
-impl Building {
+impl CheckpointBuild {
     /// Does the next slice of the walk.
-    pub(crate) fn relocate(&mut self, tools: Tools<'_>) -> Result<()> {
+    pub(crate) fn relocate(&mut self, tools: FoldContext<'_>) -> Result<()> {
         let Some(walk) = &mut self.relocation else {
             self.at = FoldAt::Done;
             return Ok(());
         };
-        let (Some((place, from)), true) = (&walk.at, walk.bytes_left > 0 && !walk.spilled) else {
+        let (Some((tree_index, from)), true) = (&walk.at, walk.bytes_left > 0 && !walk.spilled) else {
             self.at = FoldAt::Done;
             return Ok(());
         };
-        let place = *place;
-        let tail = Tail { floor: PageId::new(walk.floor), blobs: walk.blobs, from };
+        let tree_index = *tree_index;
+        let tail = FileTail { floor: PageId::new(walk.floor), blobs: walk.blobs, from };
         let (output, spilled) = (Cell::new(0), Cell::new(false));
         let stop = walk.bytes_left.min(SLICE_BYTES);
         let mut read = 0;
@@ -325,15 +325,21 @@ impl Building {
         let source = BuildSource { source: &self.source, queue: &self.queue };
         let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
         sink.spilled = Some(&spilled);
-        let moved =
-            tree::relocate(&source, &mut sink, &self.ctxs[place], &self.roots[place], tail, &mut more)?;
-        self.roots[place] = moved.root;
+        let moved = tree::relocate(
+            &source,
+            &mut sink,
+            &self.ctxs[tree_index],
+            &self.roots[tree_index],
+            tail,
+            &mut more,
+        )?;
+        self.roots[tree_index] = moved.root;
         walk.spilled = spilled.get();
         // Reads count too, at an eighth of the cost of writes.
         walk.bytes_left = walk.bytes_left.saturating_sub(output.get() + read * PAGE_BYTES as u64 / 8);
         walk.at = match moved.next {
-            Some(key) => Some((place, key)),
-            None => (place + 1 < self.roots.len()).then(|| (place + 1, Vec::new())),
+            Some(key) => Some((tree_index, key)),
+            None => (tree_index + 1 < self.roots.len()).then(|| (tree_index + 1, Vec::new())),
         };
         Ok(())
     }

@@ -11,7 +11,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::db::{Db, Needs};
+use crate::db::{Db, SpaceNeeds};
 
 /// See the head of this module.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl Db {
     /// Raises the mark to the present need, if that is higher. Returns the mark.
     pub fn raise_size(&self) -> u64 {
         let inner = self.inner();
-        let Needs { bytes, held } = inner.needs();
+        let SpaceNeeds { bytes, held } = inner.needs();
         let mark = inner.size.raise(bytes);
         inner.size.held.store(held.unwrap_or(mark), Ordering::Release);
         mark

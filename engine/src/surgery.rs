@@ -13,21 +13,24 @@ use std::sync::Arc;
 
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
-use crate::format::slot::Slot;
+use crate::format::slot::CommitSlot;
 use crate::inspect::{Findings, Store};
 use crate::io::{OpenHow, Vfs};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
-use crate::recover::{self, FILE_NAME, Ring};
+use crate::recover::{self, FILE_NAME, SlotRing};
 use crate::schema::Schema;
 use crate::space::{self, MAPS_OF_REGION, REUSE_AFTER};
 use crate::treefile::TreeFile;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::surgery::*;
+
 /// The checkpoint that a store left, and the earlier one that it returned to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WentBack {
-    pub from: Slot,
-    pub to: Slot,
+pub struct RollbackReport {
+    pub from: CommitSlot,
+    pub to: CommitSlot,
 }
 
 /// The contents of a rebuilt space map.
@@ -42,12 +45,12 @@ pub struct RebuiltMap {
 ///
 /// # Errors
 /// [`Error::Corrupt`] if no earlier checkpoint has roots that verify; [`Error::Locked`].
-pub fn previous_slot(dir: &Path, options: &Options) -> Result<WentBack> {
+pub fn previous_slot(dir: &Path, options: &Options) -> Result<RollbackReport> {
     let _lock = recover::lock(dir, options)?;
     let file = open(dir, &*options.vfs)?;
     let pages = file.pages()?;
     let (superblock, _) = recover::read_superblock(&file, pages)?;
-    let ring = Ring::read(&file, superblock.uuid)?;
+    let ring = SlotRing::read(&file, superblock.uuid)?;
     let from = ring.choose(&file, superblock.uuid, pages)?.0.clone();
     let none = |error: Error| match error {
         Error::Corrupt(_) => {
@@ -63,7 +66,7 @@ pub fn previous_slot(dir: &Path, options: &Options) -> Result<WentBack> {
         file.write(page, &[IoSlice::new(&zeros)])?;
     }
     file.sync()?;
-    Ok(WentBack { from, to })
+    Ok(RollbackReport { from, to })
 }
 
 /// Rebuilds the space map of the store in `dir` from a walk over all trees. Ignores the old map.
@@ -79,7 +82,7 @@ pub fn rebuild_space_map(dir: &Path, schema: Schema, options: &Options) -> Resul
         let file = open(dir, &*options.vfs)?;
         let zeros = vec![0; PAGE_BYTES];
         for region in 0..space::regions(file.pages()?) {
-            let versions = (0..MAPS_OF_REGION).map(|turn| space::map_page(region, turn));
+            let versions = (0..MAPS_OF_REGION).map(|copy| space::map_page(region, copy));
             for page in versions.filter(|page| page.get() < store.file_pages()) {
                 file.write(page, &[IoSlice::new(&zeros)])?;
             }
@@ -126,13 +129,13 @@ fn open(dir: &Path, vfs: &dyn Vfs) -> Result<Arc<TreeFile>> {
     Ok(Arc::new(TreeFile::new(handle, &path)))
 }
 
-impl Ring {
+impl SlotRing {
     /// Returns the ring without the slots of `seq` and above.
-    fn below(&self, seq: u64) -> Ring {
+    fn below(&self, seq: u64) -> SlotRing {
         let positions = self.positions.iter().cloned().map(|mut at| {
             at.slot = at.slot.filter(|slot| slot.seq < seq);
             at
         });
-        Ring { positions: positions.collect() }
+        SlotRing { positions: positions.collect() }
     }
 }

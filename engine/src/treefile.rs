@@ -28,7 +28,7 @@ const CUT_PAGES_MAX: u64 = (16 << 20) / PAGE_BYTES as u64;
 
 /// Counts of what was done to a tree file since it was opened.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct FileCounters {
     pub(crate) syncs: AtomicU64,
     pub(crate) bytes_written: AtomicU64,
     pub(crate) extents_read: AtomicU64,
@@ -49,7 +49,7 @@ pub(crate) struct TreeFile {
     /// Set by the first failed write or sync. Every later one returns this error.
     poisoned: OnceLock<Error>,
     verified: VerifiedBits,
-    pub(crate) counters: Counters,
+    pub(crate) counters: FileCounters,
 }
 
 impl TreeFile {
@@ -59,7 +59,7 @@ impl TreeFile {
             path: Arc::from(path),
             poisoned: OnceLock::new(),
             verified: VerifiedBits::new(),
-            counters: Counters::default(),
+            counters: FileCounters::default(),
         }
     }
 
@@ -224,12 +224,12 @@ impl TreeFile {
 
 /// How a checkpoint's pages are read: through the map as far as it reaches, otherwise by read calls.
 #[derive(Clone, Debug)]
-pub(crate) struct Source {
+pub(crate) struct FileSource {
     file: Arc<TreeFile>,
     map: Option<MapView>,
 }
 
-impl Source {
+impl FileSource {
     pub(crate) fn new(file: Arc<TreeFile>, map: Option<MapView>) -> Self {
         Self { file, map }
     }
@@ -254,15 +254,15 @@ impl Source {
 }
 
 /// A source for the reads of one call. It adds them to the counters once, when it is dropped.
-pub(crate) struct Tallied<'s> {
-    source: &'s Source,
+pub(crate) struct CountingSource<'s> {
+    source: &'s FileSource,
     extents: Cell<u64>,
 }
 
-impl Source {
+impl FileSource {
     /// Returns a source for the reads of one call.
-    pub(crate) fn tallied(&self) -> Tallied<'_> {
-        Tallied { source: self, extents: Cell::new(0) }
+    pub(crate) fn tallied(&self) -> CountingSource<'_> {
+        CountingSource { source: self, extents: Cell::new(0) }
     }
 
     #[inline]
@@ -277,13 +277,13 @@ impl Source {
     }
 }
 
-impl Drop for Tallied<'_> {
+impl Drop for CountingSource<'_> {
     fn drop(&mut self) {
         count(&self.source.file.counters.extents_read, self.extents.get());
     }
 }
 
-impl PageSource for Tallied<'_> {
+impl PageSource for CountingSource<'_> {
     #[inline]
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         self.extents.set(self.extents.get() + 1);
@@ -304,7 +304,7 @@ impl PageSource for Tallied<'_> {
     }
 }
 
-impl PageSource for Source {
+impl PageSource for FileSource {
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         count(&self.file.counters.extents_read, 1);
         self.bytes_of(first, npages)
@@ -338,9 +338,9 @@ impl PageSource for Source {
 /// Reads pages from the disk itself, past the page cache. Earlier checksum results no longer count: the kernel may
 /// have dropped a page and read other bytes since then. The next reader of the map checks the page again.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Medium<'f>(pub(crate) &'f TreeFile);
+pub(crate) struct DirectSource<'f>(pub(crate) &'f TreeFile);
 
-impl PageSource for Medium<'_> {
+impl PageSource for DirectSource<'_> {
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         self.0.forget(first, npages.into());
         let mut buf = vec![0; npages as usize * PAGE_BYTES];
@@ -368,7 +368,7 @@ mod tests {
         let handle = vfs.open(path, OpenHow::CreateNew).expect("memory");
         let file = TreeFile::new(handle, path);
         for first in [PageId::MAX, PageId::new(PageId::MAX.get() - 1)] {
-            let read = Medium(&file).extent(first, 16);
+            let read = DirectSource(&file).extent(first, 16);
             assert!(matches!(read, Err(Error::Io { .. })), "{first:?}: {read:?}");
         }
     }

@@ -13,26 +13,30 @@ use bytes::Bytes;
 
 use crate::commit::{CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
 use crate::cursor::Cursor;
-use crate::db::{Inner, Writer};
+use crate::db::{DbShared, WriterState};
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
-use crate::overlay::{Batch, Cell};
+use crate::overlay::{RunCell, WriteBatch};
 use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::Bounds;
-use crate::view::{Published, Value};
+use crate::view::{PublishedState, Value};
 
 /// The one writer of a store, from [`Db::begin`](crate::Db::begin) to its commit or its drop.
 pub struct WriteTxn<'db> {
-    inner: &'db Inner,
-    writer: MutexGuard<'db, Writer>,
-    view: Arc<Published>,
-    batch: Batch,
+    inner: &'db DbShared,
+    writer: MutexGuard<'db, WriterState>,
+    view: Arc<PublishedState>,
+    batch: WriteBatch,
 }
 
 impl<'db> WriteTxn<'db> {
-    pub(crate) fn new(inner: &'db Inner, writer: MutexGuard<'db, Writer>, view: Arc<Published>) -> Self {
-        let batch = Batch::new(&view.trees);
+    pub(crate) fn new(
+        inner: &'db DbShared,
+        writer: MutexGuard<'db, WriterState>,
+        view: Arc<PublishedState>,
+    ) -> Self {
+        let batch = WriteBatch::new(&view.trees);
         Self { inner, writer, view, batch }
     }
 
@@ -41,9 +45,9 @@ impl<'db> WriteTxn<'db> {
     /// # Panics
     /// If `key` is not above every key that the tree has had since the store was opened.
     pub fn append(&mut self, tree: &TreeDef, key: AppendKey, value: Bytes) {
-        let place = self.view.trees.place_of_kind(tree, TreeKind::Append);
-        let entries = &mut self.batch.append[place];
-        let last = entries.last().map(|(key, _)| *key).or(self.writer.last_keys[place]);
+        let tree_index = self.view.trees.index_of_kind(tree, TreeKind::Append);
+        let entries = &mut self.batch.append[tree_index];
+        let last = entries.last().map(|(key, _)| *key).or(self.writer.last_keys[tree_index]);
         assert!(last.is_none_or(|last| last < key), "tree {}: key {key:?} is not above {last:?}", tree.name);
         entries.push((key, value));
     }
@@ -60,8 +64,8 @@ impl<'db> WriteTxn<'db> {
     }
 
     fn set(&mut self, tree: &TreeDef, key: &[u8], value: Option<&[u8]>, delta: i64) {
-        let place = self.view.trees.place_of_kind(tree, TreeKind::Ordered);
-        self.batch.ordered[place].set(Cell { key, value, delta });
+        let tree_index = self.view.trees.index_of_kind(tree, TreeKind::Ordered);
+        self.batch.ordered[tree_index].set(RunCell { key, value, delta });
     }
 
     /// Does the same as [`View::scan`](crate::View::scan). Sees this transaction's own writes.
@@ -71,28 +75,28 @@ impl<'db> WriteTxn<'db> {
         bounds: Bounds<'_>,
         see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
-        let place = self.view.trees.place_of_kind(tree, TreeKind::Ordered);
+        let tree_index = self.view.trees.index_of_kind(tree, TreeKind::Ordered);
         let overlays = self.view.overlays().map(|layer| &layer.overlay);
-        scan(Some(&self.batch), overlays, &self.view.checkpoint, place, bounds, see)
+        scan(Some(&self.batch), overlays, &self.view.checkpoint, tree_index, bounds, see)
     }
 
     /// Returns the value of `key`. Sees this transaction's own writes.
     pub fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>> {
-        let place = self.view.trees.place(tree);
+        let tree_index = self.view.trees.index_of(tree);
         match tree.kind {
             TreeKind::Append => {
-                let own = &self.batch.append[place];
+                let own = &self.batch.append[tree_index];
                 if let Ok(at) = own.binary_search_by(|(k, _)| k[..].cmp(key)) {
                     return Ok(Some(own[at].1.clone().into()));
                 }
             }
             TreeKind::Ordered => {
-                if let Some(cell) = self.batch.ordered[place].get(key) {
+                if let Some(cell) = self.batch.ordered[tree_index].get(key) {
                     return Ok(cell.value.map(Bytes::copy_from_slice).map(Value::from));
                 }
             }
         }
-        self.view.get(tree.kind, place, key)
+        self.view.get(tree.kind, tree_index, key)
     }
 
     /// Returns a cursor before the first entry of `tree`. It sees this transaction's own writes.

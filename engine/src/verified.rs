@@ -19,8 +19,8 @@ pub(crate) struct VerifiedBits(Box<[OnceLock<Hall>]>);
 
 /// The bits of 128 MiB of file.
 type Chunk = Box<[AtomicU64]>;
-type Shelf = Box<[OnceLock<Chunk>]>;
-type Hall = Box<[OnceLock<Shelf>]>;
+type ChunkTable = Box<[OnceLock<Chunk>]>;
+type Hall = Box<[OnceLock<ChunkTable>]>;
 
 const CHUNK_WORDS: u64 = if cfg!(all(test, loom)) { 1 } else { 512 };
 const CHUNK_PAGES: u64 = CHUNK_WORDS * 64;
@@ -42,14 +42,14 @@ impl VerifiedBits {
     }
 
     /// Returns three indexes: the chunk of `page` in its shelf, the shelf in its hall, and the hall.
-    fn places(page: u64) -> [usize; 3] {
+    fn indexes(page: u64) -> [usize; 3] {
         let chunk = page / CHUNK_PAGES;
-        [chunk % WIDTH, chunk / WIDTH % WIDTH, chunk / WIDTH / WIDTH].map(|place| place as usize)
+        [chunk % WIDTH, chunk / WIDTH % WIDTH, chunk / WIDTH / WIDTH].map(|index| index as usize)
     }
 
     fn chunk(&self, page: u64) -> Option<&Chunk> {
-        let [chunk, shelf, hall] = Self::places(page);
-        self.0[hall].get()?[shelf].get()?[chunk].get()
+        let [chunk, table, directory] = Self::indexes(page);
+        self.0[directory].get()?[table].get()?[chunk].get()
     }
 
     fn word_and_bit(page: u64) -> (usize, u64) {
@@ -62,9 +62,9 @@ impl VerifiedBits {
     }
 
     pub(crate) fn set(&self, page: u64) {
-        let [chunk, shelf, hall] = Self::places(page);
-        let shelf = self.0[hall].get_or_init(row)[shelf].get_or_init(row);
-        let chunk = shelf[chunk].get_or_init(|| (0..CHUNK_WORDS).map(|_| AtomicU64::new(0)).collect());
+        let [chunk, table, directory] = Self::indexes(page);
+        let table = self.0[directory].get_or_init(row)[table].get_or_init(row);
+        let chunk = table[chunk].get_or_init(|| (0..CHUNK_WORDS).map(|_| AtomicU64::new(0)).collect());
         let (word, bit) = Self::word_and_bit(page);
         chunk[word].fetch_or(bit, Ordering::Relaxed);
     }

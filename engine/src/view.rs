@@ -15,32 +15,32 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::ahead::{self, READS_TOGETHER};
 use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::cursor::Cursor;
 use crate::error::Result;
 use crate::overlay::Overlay;
+use crate::prefetch::{self, READS_TOGETHER};
 use crate::scan::scan;
-use crate::schema::{AppendKey, TreeDef, TreeKind, Trees};
+use crate::schema::{AppendKey, ResolvedSchema, TreeDef, TreeKind};
 use crate::tree::{Bounds, ValueRef};
 
 /// One state of the store. A commit, a freeze or a checkpoint replaces it as a whole.
 #[derive(Clone)]
-pub(crate) struct Published {
-    pub(crate) trees: Arc<Trees>,
+pub(crate) struct PublishedState {
+    pub(crate) trees: Arc<ResolvedSchema>,
     pub(crate) seq: CommitSeq,
     pub(crate) stamp: u64,
     pub(crate) meta: CommitMeta,
-    pub(crate) active: Captured,
-    pub(crate) frozen: Option<Frozen>,
+    pub(crate) active: OverlayView,
+    pub(crate) frozen: Option<FrozenOverlay>,
     pub(crate) checkpoint: Arc<Checkpoint>,
 }
 
 /// A frozen overlay and the last commit in it.
 #[derive(Clone)]
-pub(crate) struct Frozen {
-    pub(crate) captured: Captured,
+pub(crate) struct FrozenOverlay {
+    pub(crate) captured: OverlayView,
     pub(crate) seq: CommitSeq,
     pub(crate) stamp: u64,
     pub(crate) meta: CommitMeta,
@@ -48,58 +48,66 @@ pub(crate) struct Frozen {
 
 /// An overlay, up to its published lengths.
 #[derive(Clone)]
-pub(crate) struct Captured {
+pub(crate) struct OverlayView {
     pub(crate) overlay: Arc<Overlay>,
     /// Published lengths of the append logs, by place in the schema.
     pub(crate) append_lens: Arc<[usize]>,
 }
 
-impl Captured {
+impl OverlayView {
     pub(crate) fn new(overlay: Arc<Overlay>) -> Self {
         let append_lens = overlay.append_lens();
         Self { overlay, append_lens }
     }
 
-    fn get(&self, kind: TreeKind, place: usize, key: &[u8]) -> Option<Option<Bytes>> {
+    fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Option<Option<Bytes>> {
         match kind {
             TreeKind::Append => {
-                let found = self.overlay.append_log(place).get(self.append_lens[place], key);
+                let found = self.overlay.append_log(tree_index).get(self.append_lens[tree_index], key);
                 found.map(|value| Some(value.clone()))
             }
             TreeKind::Ordered => {
-                self.overlay.ordered().get(place, key).map(|cell| cell.value.map(Bytes::copy_from_slice))
+                self.overlay.ordered().get(tree_index, key).map(|cell| cell.value.map(Bytes::copy_from_slice))
             }
         }
     }
 }
 
-impl Published {
+impl PublishedState {
     /// Returns the overlays, newest first.
-    pub(crate) fn overlays(&self) -> impl Iterator<Item = &Captured> {
+    pub(crate) fn overlays(&self) -> impl Iterator<Item = &OverlayView> {
         std::iter::once(&self.active).chain(self.frozen.as_ref().map(|frozen| &frozen.captured))
     }
 
-    pub(crate) fn get(&self, kind: TreeKind, place: usize, key: &[u8]) -> Result<Option<Value>> {
+    pub(crate) fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<Value>> {
         for layer in self.overlays() {
-            if let Some(found) = layer.get(kind, place, key) {
+            if let Some(found) = layer.get(kind, tree_index, key) {
                 return Ok(found.map(Value::from));
             }
         }
-        Ok(self.checkpoint.get(kind, place, key)?.map(|value| Value::from_tree(value, &self.checkpoint)))
+        Ok(self.checkpoint.get(kind, tree_index, key)?.map(|value| Value::from_tree(value, &self.checkpoint)))
     }
 
-    fn weight(&self, kind: TreeKind, place: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<(u64, u64)> {
+    fn weight(
+        &self,
+        kind: TreeKind,
+        tree_index: usize,
+        lo: Bound<&[u8]>,
+        hi: Bound<&[u8]>,
+    ) -> Result<(u64, u64)> {
         match kind {
             TreeKind::Append => {
-                let overlays = self.overlays().map(|layer| layer.append_weight(place, lo, hi)).sum::<u64>();
-                Ok((overlays + self.checkpoint.weight(place, lo, hi)?, self.stamp))
+                let overlays =
+                    self.overlays().map(|layer| layer.append_weight(tree_index, lo, hi)).sum::<u64>();
+                Ok((overlays + self.checkpoint.weight(tree_index, lo, hi)?, self.stamp))
             }
             TreeKind::Ordered => {
                 // Neither the tree nor the frozen overlay can change, so the sum is exact at the active overlay's
                 // stamp.
-                let tree = self.checkpoint.weight(place, lo, hi)?;
-                let (active, stamp) = self.active.overlay.delta(place, lo, hi);
-                let frozen = self.frozen.as_ref().map_or(0, |f| f.captured.overlay.delta(place, lo, hi).0);
+                let tree = self.checkpoint.weight(tree_index, lo, hi)?;
+                let (active, stamp) = self.active.overlay.delta(tree_index, lo, hi);
+                let frozen =
+                    self.frozen.as_ref().map_or(0, |f| f.captured.overlay.delta(tree_index, lo, hi).0);
                 let weight = tree.checked_add_signed(active + frozen);
                 Ok((weight.expect("deltas never take more than the layers below have"), stamp))
             }
@@ -107,10 +115,10 @@ impl Published {
     }
 }
 
-impl Captured {
-    fn append_weight(&self, place: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> u64 {
-        let log = self.overlay.append_log(place);
-        let len = self.append_lens[place];
+impl OverlayView {
+    fn append_weight(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> u64 {
+        let log = self.overlay.append_log(tree_index);
+        let len = self.append_lens[tree_index];
         let after = |key: &[u8]| {
             let rank = log.rank(len, key);
             rank + usize::from(rank < len && log.entry(rank).key.as_slice() == key)
@@ -131,12 +139,12 @@ impl Captured {
 
 /// A reader's view of the store. Cheap to make and to clone. It never blocks a writer.
 #[derive(Clone)]
-pub struct View(pub(crate) Arc<Published>);
+pub struct View(pub(crate) Arc<PublishedState>);
 
 impl View {
     /// Returns the value of `key`. Costs one search in each overlay, then one descent of the tree.
     pub fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>> {
-        self.0.get(tree.kind, self.0.trees.place(tree), key)
+        self.0.get(tree.kind, self.0.trees.index_of(tree), key)
     }
 
     /// Calls `see` with each of some keys of an append tree and its value, in the given order. Groups of
@@ -150,25 +158,28 @@ impl View {
         keys: &[AppendKey],
         mut see: impl FnMut(&AppendKey, Option<&[u8]>) -> Result<()>,
     ) -> Result<()> {
-        let place = self.0.trees.place_of_kind(tree, TreeKind::Append);
-        let logs =
-            || self.0.overlays().map(|layer| (layer.overlay.append_log(place), layer.append_lens[place]));
+        let tree_index = self.0.trees.index_of_kind(tree, TreeKind::Append);
+        let logs = || {
+            self.0
+                .overlays()
+                .map(|layer| (layer.overlay.append_log(tree_index), layer.append_lens[tree_index]))
+        };
         for keys in keys.chunks(READS_TOGETHER) {
             let mut leaves = [const { None }; READS_TOGETHER];
             for (key, leaf) in keys.iter().zip(&mut leaves) {
                 if !logs().any(|(log, len)| log.prefetch(len, key)) {
-                    *leaf = self.0.checkpoint.approach(place, key)?;
+                    *leaf = self.0.checkpoint.approach(tree_index, key)?;
                 }
             }
             let (mut held, mut values) = ([const { None }; READS_TOGETHER], [None; READS_TOGETHER]);
             for (((key, leaf), value), held) in keys.iter().zip(leaves).zip(&mut values).zip(&mut held) {
                 *value = logs().find_map(|(log, len)| log.get(len, key)).map(|value| &value[..]);
                 if value.is_none() {
-                    *held = self.0.checkpoint.get_in(leaf, place, key)?;
+                    *held = self.0.checkpoint.get_in(leaf, tree_index, key)?;
                     *value = held.as_deref();
                 }
             }
-            keys.iter().zip(ahead::values(&values)).try_for_each(|(key, value)| see(key, value))?;
+            keys.iter().zip(prefetch::values(&values)).try_for_each(|(key, value)| see(key, value))?;
         }
         Ok(())
     }
@@ -194,7 +205,7 @@ impl View {
             None,
             overlays,
             &self.0.checkpoint,
-            self.0.trees.place_of_kind(tree, TreeKind::Ordered),
+            self.0.trees.index_of_kind(tree, TreeKind::Ordered),
             bounds,
             see,
         )
@@ -206,12 +217,12 @@ impl View {
     /// Costs O(log n). A partial range of an ordered tree also walks the runs of cells that the overlays have in
     /// that range; each run knows its sum.
     pub fn weight(&self, tree: &TreeDef, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<(u64, u64)> {
-        self.0.weight(tree.kind, self.0.trees.place(tree), lo, hi)
+        self.0.weight(tree.kind, self.0.trees.index_of(tree), lo, hi)
     }
 
     /// Returns the root of a tree in the view's checkpoint. Its counts lack the overlays.
     pub fn root(&self, tree: &TreeDef) -> crate::page::TreeRoot {
-        self.0.checkpoint.roots[self.0.trees.place(tree)]
+        self.0.checkpoint.roots[self.0.trees.index_of(tree)]
     }
 
     /// Returns the owner's stamp of the newest commit in the view.
@@ -238,10 +249,10 @@ impl fmt::Debug for View {
 
 /// A value, together with a reference that keeps its bytes in place. Cheap to clone.
 #[derive(Clone)]
-pub struct Value(Held);
+pub struct Value(ValueBytes);
 
 #[derive(Clone)]
-enum Held {
+enum ValueBytes {
     Memory(Bytes),
     /// Bytes of the tree file. Holding the checkpoint keeps the store from reusing their pages.
     Tree {
@@ -255,19 +266,19 @@ impl Value {
     /// can keep them for long.
     pub fn into_bytes(self) -> Bytes {
         match self.0 {
-            Held::Memory(bytes) => bytes,
-            Held::Tree { value, .. } => Bytes::copy_from_slice(&value),
+            ValueBytes::Memory(bytes) => bytes,
+            ValueBytes::Tree { value, .. } => Bytes::copy_from_slice(&value),
         }
     }
 
     pub(crate) fn from_tree(value: ValueRef, checkpoint: &Arc<Checkpoint>) -> Self {
-        Self(Held::Tree { value, checkpoint: Arc::clone(checkpoint) })
+        Self(ValueBytes::Tree { value, checkpoint: Arc::clone(checkpoint) })
     }
 
     /// Returns the place that holds a value of `checkpoint`'s trees, so the caller can replace it with another value.
     pub(crate) fn of_tree(&mut self, checkpoint: &Arc<Checkpoint>) -> Option<&mut ValueRef> {
         match &mut self.0 {
-            Held::Tree { value, checkpoint: held } if Arc::ptr_eq(held, checkpoint) => Some(value),
+            ValueBytes::Tree { value, checkpoint: held } if Arc::ptr_eq(held, checkpoint) => Some(value),
             _ => None,
         }
     }
@@ -275,7 +286,7 @@ impl Value {
 
 impl From<Bytes> for Value {
     fn from(bytes: Bytes) -> Self {
-        Self(Held::Memory(bytes))
+        Self(ValueBytes::Memory(bytes))
     }
 }
 
@@ -285,8 +296,8 @@ impl Deref for Value {
     #[inline]
     fn deref(&self) -> &[u8] {
         match &self.0 {
-            Held::Memory(bytes) => bytes,
-            Held::Tree { value, .. } => value,
+            ValueBytes::Memory(bytes) => bytes,
+            ValueBytes::Tree { value, .. } => value,
         }
     }
 }

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use crate::error::Result;
 use crate::options::Growth;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSink, PageSource};
-use crate::space::Space;
-use crate::treefile::{Source, TreeFile, count};
+use crate::space::SpaceMap;
+use crate::treefile::{FileSource, TreeFile, count};
 
 /// Most bytes of one write.
 const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -75,8 +75,8 @@ impl WriteQueue {
 }
 
 /// The sink that new nodes go to.
-pub(crate) struct Sink<'b> {
-    pub(crate) space: &'b mut Space,
+pub(crate) struct QueueSink<'b> {
+    pub(crate) space: &'b mut SpaceMap,
     pub(crate) file: &'b TreeFile,
     pub(crate) queue: &'b RefCell<WriteQueue>,
     pub(crate) growth: Growth,
@@ -86,7 +86,7 @@ pub(crate) struct Sink<'b> {
     pub(crate) spilled: Option<&'b Cell<bool>>,
 }
 
-impl Sink<'_> {
+impl QueueSink<'_> {
     fn grow(&mut self, npages: u64) -> Result<()> {
         let from = self.space.file_pages();
         let least = self.space.pages_to_fit(npages);
@@ -107,7 +107,7 @@ impl Sink<'_> {
     }
 }
 
-impl PageSink for Sink<'_> {
+impl PageSink for QueueSink<'_> {
     fn allocate(&mut self, npages: u32) -> Result<PageId> {
         count(&self.file.counters.extents_allocated, 1);
         let page = match self.space.take(npages.into()) {
@@ -143,7 +143,7 @@ impl PageSink for Sink<'_> {
 
 /// The file as the build sees it: queued pages count as written.
 pub(crate) struct BuildSource<'b> {
-    pub(crate) source: &'b Source,
+    pub(crate) source: &'b FileSource,
     pub(crate) queue: &'b RefCell<WriteQueue>,
 }
 

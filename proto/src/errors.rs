@@ -8,6 +8,9 @@
 
 use std::fmt;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::errors::*;
+
 /// An error as a client sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct WireError {
@@ -16,7 +19,7 @@ pub struct WireError {
     /// The gRPC status code *on the wire*. For a few errors it differs from the declared one. [`NO_STATUS`] if the
     /// text is part of a response, or made by a client.
     pub code: u32,
-    /// The exact text. In a few texts of [`Kind::Transport`], upper-case words stand for values.
+    /// The exact text. In a few texts of [`ErrorKind::Transport`], upper-case words stand for values.
     pub text: &'static str,
 }
 
@@ -33,7 +36,7 @@ impl std::error::Error for WireError {}
 
 /// Where a text occurs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ErrorKind {
     /// A status with its own code.
     Mapped,
     /// A status without a code. On the wire it is Unknown.
@@ -55,20 +58,20 @@ pub enum Kind {
     ClientRetry,
 }
 
-impl Kind {
+impl ErrorKind {
     /// Returns the name of this kind in the rules.
     pub const fn name(self) -> &'static str {
         match self {
-            Kind::Mapped => "rpctypes",
-            Kind::Unmapped => "unmapped",
-            Kind::LockElection => "lock/election",
-            Kind::Context => "context",
-            Kind::RangeStream => "range-stream",
-            Kind::CancelReason => "watch cancel_reason",
-            Kind::StatusErrors => "status.errors",
-            Kind::Transport => "transport",
-            Kind::ClientOnly => "client only",
-            Kind::ClientRetry => "client retry",
+            ErrorKind::Mapped => "rpctypes",
+            ErrorKind::Unmapped => "unmapped",
+            ErrorKind::LockElection => "lock/election",
+            ErrorKind::Context => "context",
+            ErrorKind::RangeStream => "range-stream",
+            ErrorKind::CancelReason => "watch cancel_reason",
+            ErrorKind::StatusErrors => "status.errors",
+            ErrorKind::Transport => "transport",
+            ErrorKind::ClientOnly => "client only",
+            ErrorKind::ClientRetry => "client retry",
         }
     }
 }
@@ -81,7 +84,7 @@ macro_rules! table {
         )*
 
         /// All errors, in the order of the rules.
-        pub const ALL: &[(Kind, WireError)] = &[$((Kind::$kind, $name),)*];
+        pub const ALL: &[(ErrorKind, WireError)] = &[$((ErrorKind::$kind, $name),)*];
     };
 }
 

@@ -8,6 +8,7 @@
 //!              buffer that it was read into.
 //! Never     opens a socket, and never decides what an answer should be.
 
+mod compat;
 pub mod errors;
 pub mod methods;
 pub mod txn;

@@ -11,8 +11,8 @@
 use crate::{
     config::{Config, same_url},
     member::{
-        ClusterId, MemberId, Start,
-        peers::{http, members::ask_for_members, reach::Reach, versions},
+        ClusterId, MemberId, StartMode,
+        peers::{dialer::PeerDialer, http, members::fetch_members, versions},
     },
 };
 use ::http::{Method, StatusCode};
@@ -25,18 +25,18 @@ use std::{
 };
 
 /// How long each other founder may take to say whether the cluster already runs.
-const FOUNDER_PATIENCE: Duration = Duration::from_secs(1);
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long each member of a running cluster may take to answer.
-const MEMBER_PATIENCE: Duration = Duration::from_secs(10);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
 /// If the others do not know the new member or its listed peers yet, they are asked again for this long. They may
 /// still have to apply the change.
-const APPLY_PATIENCE: Duration = Duration::from_secs(5);
-const APPLY_POLL: Duration = Duration::from_millis(100);
-const VERSION_PATIENCE: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a member begins.
-pub struct Beginning {
-    pub start: Start,
+pub struct BootstrapPlan {
+    pub start: StartMode,
     /// True if it founds a cluster and has no store yet.
     pub fresh: bool,
     /// The URLs of the others by id, until the member knows them from its own state.
@@ -47,15 +47,15 @@ pub struct Beginning {
 ///
 /// # Errors
 /// One line that says why it cannot begin, and what to do.
-pub async fn beginning(config: &Config, reach: &Reach) -> Result<Beginning, String> {
+pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan, String> {
     if config.has_member() {
-        let mut beginning = Beginning { fresh: false, ..founding(config) };
+        let mut plan = BootstrapPlan { fresh: false, ..founding_plan(config) };
         if !config.found_cluster {
             // Members that were added later have ids that are not made from their URLs. They call this member
             // themselves.
-            beginning.peers.clear();
+            plan.peers.clear();
         }
-        return Ok(beginning);
+        return Ok(plan);
     }
     if config.force_new_cluster {
         return Err(format!(
@@ -65,13 +65,13 @@ pub async fn beginning(config: &Config, reach: &Reach) -> Result<Beginning, Stri
         ));
     }
     if !config.found_cluster {
-        return join(config, reach).await;
+        return join(config, dialer).await;
     }
     let own = MemberId::at_bootstrap(founder_urls(config), &config.cluster_token);
-    for url in others(config).flatten() {
+    for url in other_peer_urls(config).flatten() {
         // A member that does not answer has probably not begun either. If the two cannot talk at all, a later error
         // says why.
-        let Ok((members, _)) = ask_for_members(reach, url, FOUNDER_PATIENCE).await else { continue };
+        let Ok((members, _)) = fetch_members(dialer, url, FOUNDER_TIMEOUT).await else { continue };
         if members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty()) {
             return Err(has_run(config, own, url));
         }
@@ -83,7 +83,7 @@ pub async fn beginning(config: &Config, reach: &Reach) -> Result<Beginning, Stri
             ));
         }
     }
-    Ok(founding(config))
+    Ok(founding_plan(config))
 }
 
 /// Returns true if an operator has added this member to the running cluster: the record has its peer URLs, but not
@@ -102,24 +102,24 @@ pub fn founder_urls(config: &Config) -> &[String] {
 }
 
 /// Returns the peer URLs of each other member in `--initial-cluster`.
-pub fn others(config: &Config) -> impl Iterator<Item = &Vec<String>> {
+pub fn other_peer_urls(config: &Config) -> impl Iterator<Item = &Vec<String>> {
     config.initial_cluster.iter().filter(|(name, _)| **name != config.name).map(|(_, urls)| urls)
 }
 
 /// Returns the name of each listed member, by each of its URLs.
-pub fn names(config: &Config) -> BTreeMap<String, String> {
+pub fn names_by_url(config: &Config) -> BTreeMap<String, String> {
     let each = |(name, urls): (&String, &Vec<String>)| {
         urls.iter().map(|url| (url.clone(), name.clone())).collect::<Vec<_>>()
     };
     config.initial_cluster.iter().flat_map(each).collect()
 }
 
-fn founding(config: &Config) -> Beginning {
+fn founding_plan(config: &Config) -> BootstrapPlan {
     let id_of = |urls: &Vec<String>| MemberId::at_bootstrap(urls, &config.cluster_token).0;
-    Beginning {
-        start: Start::New { others: others(config).cloned().collect() },
+    BootstrapPlan {
+        start: StartMode::New { others: other_peer_urls(config).cloned().collect() },
         fresh: true,
-        peers: others(config).map(|urls| (id_of(urls), urls.clone())).collect(),
+        peers: other_peer_urls(config).map(|urls| (id_of(urls), urls.clone())).collect(),
     }
 }
 
@@ -134,18 +134,18 @@ pub fn has_run(config: &Config, own: MemberId, url: &str) -> String {
 /// Decides how this member joins a running cluster (BO-5, BO-6).
 ///
 /// # Errors
-/// As [`beginning`].
-pub async fn join(config: &Config, reach: &Reach) -> Result<Beginning, String> {
-    let mut urls: Vec<&String> = others(config).flatten().collect();
+/// As [`plan`].
+pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan, String> {
+    let mut urls: Vec<&String> = other_peer_urls(config).flatten().collect();
     urls.sort_unstable();
     let begun = Instant::now();
     let (members, cluster, own) = loop {
-        match find_cluster(config, reach, &urls).await {
+        match find_cluster(config, dialer, &urls).await {
             Ok(found) => break found,
             // The member that answered may not have applied the addition yet.
-            Err(NotFound::Other(why)) if begun.elapsed() >= APPLY_PATIENCE => return Err(why),
-            Err(NotFound::Other(_)) => tokio::time::sleep(APPLY_POLL).await,
-            Err(NotFound::Final(why)) => return Err(why),
+            Err(JoinFailure::Other(reason)) if begun.elapsed() >= APPLY_TIMEOUT => return Err(reason),
+            Err(JoinFailure::Other(_)) => tokio::time::sleep(APPLY_POLL_INTERVAL).await,
+            Err(JoinFailure::Final(reason)) => return Err(reason),
         }
     };
     let learners = members.iter().filter(|member| member.is_learner).count() as u64;
@@ -155,16 +155,16 @@ pub async fn join(config: &Config, reach: &Reach) -> Result<Beginning, String> {
             config.learners_max
         ));
     }
-    check_versions(reach, own, &members).await?;
-    Ok(Beginning {
-        start: Start::Join { member_id: MemberId(own), cluster_id: ClusterId(cluster) },
+    check_versions(dialer, own, &members).await?;
+    Ok(BootstrapPlan {
+        start: StartMode::Join { member_id: MemberId(own), cluster_id: ClusterId(cluster) },
         fresh: false,
         peers: members.iter().filter(|m| m.id != own).map(|m| (m.id, m.peer_urls.clone())).collect(),
     })
 }
 
 /// Why no cluster was found to join.
-enum NotFound {
+enum JoinFailure {
     /// The members that answered know another list of members.
     Other(String),
     Final(String),
@@ -174,47 +174,47 @@ enum NotFound {
 /// cluster's id, and this member's id.
 async fn find_cluster(
     config: &Config,
-    reach: &Reach,
+    dialer: &PeerDialer,
     urls: &[&String],
-) -> Result<(Vec<Member>, u64, u64), NotFound> {
+) -> Result<(Vec<Member>, u64, u64), JoinFailure> {
     let (mut other, mut failed) = (None, Vec::new());
     for url in urls {
-        let (members, cluster) = match ask_for_members(reach, url, MEMBER_PATIENCE).await {
-            Ok(answer) => answer,
-            Err(why) => {
-                failed.push(format!("{url}: {why}"));
+        let (members, cluster) = match fetch_members(dialer, url, MEMBER_TIMEOUT).await {
+            Ok(response) => response,
+            Err(reason) => {
+                failed.push(format!("{url}: {reason}"));
                 continue;
             }
         };
-        match recognise(config, &members) {
+        match find_own_record(config, &members) {
             Ok(own) if own.name.is_empty() => {
                 let own = own.id;
                 return Ok((members, cluster, own));
             }
-            Ok(own) => return Err(NotFound::Final(has_run(config, MemberId(own.id), url))),
-            Err(why) => {
-                other.get_or_insert(why);
+            Ok(own) => return Err(JoinFailure::Final(has_run(config, MemberId(own.id), url))),
+            Err(reason) => {
+                other.get_or_insert(reason);
             }
         }
     }
     Err(other.map_or_else(
         || {
-            NotFound::Final(format!(
+            JoinFailure::Final(format!(
                 "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given \
                  URLs: --initial-cluster must name members that run ({})",
                 failed.join("; ")
             ))
         },
-        NotFound::Other,
+        JoinFailure::Other,
     ))
 }
 
 /// Finds this member among the members of the cluster. Each of those must be in `--initial-cluster`.
-fn recognise<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Member, String> {
+fn find_own_record<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Member, String> {
     let named = &config.initial_cluster;
-    let wrong = |why: String| {
+    let wrong = |reason: String| {
         Err(format!(
-            "error validating peerURLs: {why}: --initial-cluster must name all members of the cluster, and this one as \
+            "error validating peerURLs: {reason}: --initial-cluster must name all members of the cluster, and this one as \
              it was added"
         ))
     };
@@ -239,43 +239,45 @@ fn recognise<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Member, S
 }
 
 /// Checks the versions of the other members (BO-6). Skips those that do not answer, but at least one must.
-async fn check_versions(reach: &Reach, own: u64, members: &[Member]) -> Result<(), String> {
-    let mut answered = false;
+async fn check_versions(dialer: &PeerDialer, own: u64, members: &[Member]) -> Result<(), String> {
+    let mut has_response = false;
     // During a downgrade to our version, the others are one version above it. In every other case they must not be.
     let above = Version::new(Version::OWN.major, Version::OWN.minor + 1);
     let versions =
-        if is_downgraded(reach, own, members).await { above..=above } else { Version::LEAST..=Version::OWN };
+        if is_downgraded(dialer, own, members).await { above..=above } else { Version::LEAST..=Version::OWN };
     for member in members.iter().filter(|member| member.id != own) {
         for url in &member.peer_urls {
-            let Some(told) = versions::ask(reach, url, VERSION_PATIENCE).await else { continue };
-            let Some(version) = told.cluster else { continue };
+            let Some(reported) = versions::fetch_versions(dialer, url, VERSION_TIMEOUT).await else {
+                continue;
+            };
+            let Some(version) = reported.cluster else { continue };
             if !versions.contains(&version) {
                 return Err(format!(
                     "incompatible with current running cluster: {url} says that its version is {version}"
                 ));
             }
-            answered = true;
+            has_response = true;
             break;
         }
     }
-    if answered {
+    if has_response {
         return Ok(());
     }
     Err("incompatible with current running cluster: no member reported its version".to_owned())
 }
 
 /// Returns true if a member reports that the cluster is being downgraded.
-async fn is_downgraded(reach: &Reach, own: u64, members: &[Member]) -> bool {
-    let others = members.iter().filter(|member| member.id != own);
-    for url in others.flat_map(|member| &member.peer_urls) {
-        if let Some(answer) = ask(reach, url, "/downgrade/enabled").await {
-            return &answer.body[..] == b"true";
+async fn is_downgraded(dialer: &PeerDialer, own: u64, members: &[Member]) -> bool {
+    let other_peer_urls = members.iter().filter(|member| member.id != own);
+    for url in other_peer_urls.flat_map(|member| &member.peer_urls) {
+        if let Some(response) = get(dialer, url, "/downgrade/enabled").await {
+            return &response.body[..] == b"true";
         }
     }
     false
 }
 
-async fn ask(reach: &Reach, url: &str, path: &str) -> Option<http::Answer> {
-    let asked = http::ask(reach, url, Method::GET, path, &[], Bytes::new(), VERSION_PATIENCE).await;
-    asked.ok().filter(|answer| answer.status == StatusCode::OK)
+async fn get(dialer: &PeerDialer, url: &str, path: &str) -> Option<http::PeerResponse> {
+    let result = http::request_peer(dialer, url, Method::GET, path, &[], Bytes::new(), VERSION_TIMEOUT).await;
+    result.ok().filter(|response| response.status == StatusCode::OK)
 }

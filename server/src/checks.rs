@@ -6,28 +6,28 @@
 
 /// One check of `/livez` or `/readyz`.
 #[derive(Clone, Copy)]
-pub struct Check {
+pub struct HealthCheck {
     /// `livez` or `readyz`.
     pub kind: &'static str,
     pub name: &'static str,
-    pub(crate) probe: Probe,
+    pub(crate) probe: HealthProbe,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Probe {
+pub(crate) enum HealthProbe {
     Corruption,
     SerializableRead,
     LinearizableRead,
     NonLearner,
-    Room,
+    DiskSpace,
 }
 
 /// The last check is Cairn's own. It is only shown if it fails, so that the page otherwise equals etcd's.
-pub const CHECKS: [Check; 6] = [
-    Check { kind: "livez", name: "serializable_read", probe: Probe::SerializableRead },
-    Check { kind: "readyz", name: "data_corruption", probe: Probe::Corruption },
-    Check { kind: "readyz", name: "serializable_read", probe: Probe::SerializableRead },
-    Check { kind: "readyz", name: "linearizable_read", probe: Probe::LinearizableRead },
-    Check { kind: "readyz", name: "non_learner", probe: Probe::NonLearner },
-    Check { kind: "readyz", name: "disk_space", probe: Probe::Room },
+pub const CHECKS: [HealthCheck; 6] = [
+    HealthCheck { kind: "livez", name: "serializable_read", probe: HealthProbe::SerializableRead },
+    HealthCheck { kind: "readyz", name: "data_corruption", probe: HealthProbe::Corruption },
+    HealthCheck { kind: "readyz", name: "serializable_read", probe: HealthProbe::SerializableRead },
+    HealthCheck { kind: "readyz", name: "linearizable_read", probe: HealthProbe::LinearizableRead },
+    HealthCheck { kind: "readyz", name: "non_learner", probe: HealthProbe::NonLearner },
+    HealthCheck { kind: "readyz", name: "disk_space", probe: HealthProbe::DiskSpace },
 ];

@@ -5,8 +5,11 @@
 //!           which a run ends.
 //! Never     ends the process.
 
-use crate::signals::Signal;
+use crate::signals::StopSignal;
 use cairn_engine::io::SIGBUS_EXIT_CODE;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::exit::*;
 
 /// Why the process ended without a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,11 +69,11 @@ impl ExitStatus {
 }
 
 /// How a run of the daemon ended.
-pub enum End {
+pub enum DaemonExit {
     /// The daemon ended without a signal, and logged why.
     Status(ExitStatus),
     /// A signal ended it, and the process should end by the same signal.
-    Signal(Signal),
+    Signal(StopSignal),
     /// A snapshot has replaced the store, so the process should start again with the same arguments.
     Again,
 }

@@ -7,8 +7,8 @@
 
 use crate::{
     log::Log,
-    metrics::{Metrics, Shown},
-    tls::{Kept, Source, ends::Expiry, x509},
+    metrics::{CertificateRole, Metrics},
+    tls::{ReloadingTls, TlsSource, expiries::CertificateExpiry, x509},
 };
 use std::{
     sync::Arc,
@@ -23,17 +23,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The warnings logged for one certificate.
 #[derive(Default)]
-struct Said {
+struct WarningProgress {
     not_after_s: i64,
     /// How many of the [`WARNINGS`] were logged.
     count: usize,
 }
 
-impl Said {
+impl WarningProgress {
     /// Returns true if a new warning is due with this many days left.
-    fn due(&mut self, not_after_s: i64, days: i64) -> bool {
+    fn is_due(&mut self, not_after_s: i64, days: i64) -> bool {
         if self.not_after_s != not_after_s {
-            *self = Said { not_after_s, count: 0 };
+            *self = WarningProgress { not_after_s, count: 0 };
         }
         let passed = WARNINGS.iter().filter(|warning| days < **warning).count();
         let before = self.count;
@@ -43,23 +43,23 @@ impl Said {
 }
 
 /// Logs the warnings about one kind of certificate.
-struct Warner {
+struct ExpiryWarner {
     /// The message before the end, and the one after it.
     messages: [&'static str; 2],
-    said: Said,
+    progress: WarningProgress,
 }
 
-impl Warner {
-    fn new(before: &'static str, after: &'static str) -> Warner {
-        Warner { messages: [before, after], said: Said::default() }
+impl ExpiryWarner {
+    fn new(before: &'static str, after: &'static str) -> ExpiryWarner {
+        ExpiryWarner { messages: [before, after], progress: WarningProgress::default() }
     }
 
     /// Returns the days left, and logs a warning if one is due.
-    fn check(&mut self, expiry: &Expiry, shown: Shown, log: &Log) -> i64 {
+    fn check(&mut self, expiry: &CertificateExpiry, role: CertificateRole, log: &Log) -> i64 {
         let days = x509::days_until(expiry.not_after_s, SystemTime::now());
-        if self.said.due(expiry.not_after_s, days) {
+        if self.progress.is_due(expiry.not_after_s, days) {
             let mut fields = vec![
-                ("listeners", shown.name().into()),
+                ("listeners", role.name().into()),
                 ("days", days.into()),
                 ("common-name", expiry.common_name.as_str().into()),
             ];
@@ -71,29 +71,30 @@ impl Warner {
 }
 
 /// Watches the certificates of one kind of connection, as long as the future runs.
-pub async fn watch<S>(tls: Arc<Kept<S>>, shown: Shown, metrics: Arc<Metrics>, log: Log)
+pub async fn watch<S>(tls: Arc<ReloadingTls<S>>, role: CertificateRole, metrics: Arc<Metrics>, log: Log)
 where
-    S: Source<Loaded: Send> + Send + Sync + 'static,
+    S: TlsSource<Loaded: Send> + Send + Sync + 'static,
 {
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut own = Warner::new("a certificate ends soon", "a certificate is not valid any more");
-    let mut authorities = Warner::new("an authority ends soon", "an authority is not valid any more");
-    let mut clients = Warner::new("a client's certificate ends soon", "a client's certificate has ended");
+    let mut own = ExpiryWarner::new("a certificate ends soon", "a certificate is not valid any more");
+    let mut authorities = ExpiryWarner::new("an authority ends soon", "an authority is not valid any more");
+    let mut clients =
+        ExpiryWarner::new("a client's certificate ends soon", "a client's certificate has ended");
     loop {
         interval.tick().await;
         let files = tls.clone();
-        let read = spawn_blocking(move || (files.now(), files.first_authority()));
+        let read = spawn_blocking(move || (files.current(), files.first_authority()));
         let Ok((loaded, authority)) = read.await else { return };
         if let Some(facts) = S::own(&loaded) {
-            let expiry = Expiry::new(facts, tls.settings().files().first().copied());
-            metrics.certificate_days[shown as usize].set(own.check(&expiry, shown, &log));
+            let expiry = CertificateExpiry::new(facts, tls.settings().files().first().copied());
+            metrics.certificate_days[role as usize].set(own.check(&expiry, role, &log));
         }
-        let days = authority.map(|expiry| authorities.check(&expiry, shown, &log));
-        metrics.authority_days[shown as usize].set(days);
+        let days = authority.map(|expiry| authorities.check(&expiry, role, &log));
+        metrics.authority_days[role as usize].set(days);
         // The callers at the port for peers watch their own certificates.
-        if shown == Shown::Client {
-            metrics.client_days.set(tls.first_client().map(|expiry| clients.check(&expiry, shown, &log)));
+        if role == CertificateRole::Client {
+            metrics.client_days.set(tls.first_client().map(|expiry| clients.check(&expiry, role, &log)));
         }
     }
 }
@@ -104,10 +105,10 @@ mod tests {
 
     #[test]
     fn each_warning_is_due_once_for_a_certificate() {
-        let mut said = Said::default();
-        let due: Vec<i64> = (-3..40).rev().filter(|days| said.due(1, *days)).collect();
-        assert_eq!(due, [29, 6, 0, -1]);
-        assert!(said.due(2, 3), "another certificate");
-        assert!(!said.due(2, 3));
+        let mut progress = WarningProgress::default();
+        let is_due: Vec<i64> = (-3..40).rev().filter(|days| progress.is_due(1, *days)).collect();
+        assert_eq!(is_due, [29, 6, 0, -1]);
+        assert!(progress.is_due(2, 3), "another certificate");
+        assert!(!progress.is_due(2, 3));
     }
 }

@@ -6,29 +6,32 @@
 //! Never     decides whether something failed.
 
 use crate::{
-    exit::{End, ExitStatus},
+    exit::{DaemonExit, ExitStatus},
     log::{Log, Value},
-    member::{Failure, FailureKind, StartError},
+    member::{FailureKind, MemberFailure, StartError},
 };
-use cairn_core::{boot::BootError, force::ForceRefused, replica::log::LogError, state::Fatal};
+use cairn_core::{boot::BootError, force::ForceError, replica::log::LogError, state::FatalError};
 use cairn_engine::Error as EngineError;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::failed::*;
+
 /// Ends the process for a reason that etcd has no words for.
-pub fn failed(log: &Log, status: ExitStatus, text: &str) -> End {
+pub fn report_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
     log.fatal(text, &[("exit-status", (status as u8).into())]);
-    End::Status(status)
+    DaemonExit::Status(status)
 }
 
 /// Reports a refused configuration.
-pub fn not_configured(log: &Log, text: &str) -> End {
+pub fn report_bad_config(log: &Log, text: &str) -> DaemonExit {
     log.warn("failed to verify flags", &fields(ExitStatus::Refused, text));
-    End::Status(ExitStatus::Refused)
+    DaemonExit::Status(ExitStatus::Refused)
 }
 
 /// Reports that the member did not start. etcd uses the same words for every cause.
-pub fn not_started(log: &Log, status: ExitStatus, text: &str) -> End {
+pub fn report_start_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
     log.fatal("discovery failed", &fields(status, text));
-    End::Status(status)
+    DaemonExit::Status(status)
 }
 
 fn fields(status: ExitStatus, text: &str) -> [(&'static str, Value); 2] {
@@ -45,18 +48,18 @@ pub fn status_of(error: &StartError) -> ExitStatus {
         | StartError::Boot(
             BootError::IdZero
             | BootError::IdTwice(_)
-            | BootError::Force(ForceRefused::Removed(_) | ForceRefused::Change { .. })
-            | BootError::State(Fatal::NewerCluster { .. }),
+            | BootError::Force(ForceError::Removed(_) | ForceError::Change { .. })
+            | BootError::State(FatalError::NewerCluster { .. }),
         ) => ExitStatus::Refused,
         StartError::Boot(
             BootError::Engine(error)
             | BootError::LogDamaged(error)
             | BootError::Log(LogError::Engine(error))
-            | BootError::Force(ForceRefused::Log(LogError::Engine(error)))
-            | BootError::State(Fatal::Engine(error)),
+            | BootError::Force(ForceError::Log(LogError::Engine(error)))
+            | BootError::State(FatalError::Engine(error)),
         ) => status_of_engine(error),
         StartError::Boot(_) | StartError::Diverged { .. } => ExitStatus::DataDamaged,
-        StartError::Ended(Failure { kind, .. }) => status_of_failure(*kind),
+        StartError::Ended(MemberFailure { kind, .. }) => status_of_failure(*kind),
         StartError::Again(_) => ExitStatus::Failed,
     }
 }
@@ -105,12 +108,12 @@ mod tests {
             for boot in [
                 BootError::Engine(error.clone()),
                 BootError::Log(LogError::Engine(error.clone())),
-                BootError::State(Fatal::Engine(error.clone())),
+                BootError::State(FatalError::Engine(error.clone())),
             ] {
                 assert_eq!(status_of(&StartError::Boot(boot)), status, "{error}");
             }
             assert_eq!(status_of(&StartError::Ended(error.clone().into())), status, "{error}");
-            assert_eq!(status_of_failure(Failure::from(LogError::Engine(error)).kind), status);
+            assert_eq!(status_of_failure(MemberFailure::from(LogError::Engine(error)).kind), status);
         }
     }
 }

@@ -8,28 +8,28 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
 /// The state of some files at one time, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stamps(Vec<Option<Stamp>>);
+pub struct FileStamps(Vec<Option<FileStamp>>);
 
 /// Facts that differ after a change, also if a link now leads to another file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Stamp {
+struct FileStamp {
     file: (u64, u64),
     bytes: u64,
     changed: (i64, i64),
     modified: (i64, i64),
 }
 
-impl Stamps {
+impl FileStamps {
     /// Takes the state of the files. Call it before reading them: if a file changes in between, the next comparison
     /// notices it.
-    pub fn of<'a>(files: impl Iterator<Item = &'a Path>) -> Stamps {
-        Stamps(files.map(stamp).collect())
+    pub fn read<'a>(files: impl Iterator<Item = &'a Path>) -> FileStamps {
+        FileStamps(files.map(stamp).collect())
     }
 }
 
-fn stamp(file: &Path) -> Option<Stamp> {
+fn stamp(file: &Path) -> Option<FileStamp> {
     let found = fs::metadata(file).ok()?;
-    Some(Stamp {
+    Some(FileStamp {
         file: (found.dev(), found.ino()),
         bytes: found.size(),
         changed: (found.ctime(), found.ctime_nsec()),
@@ -46,7 +46,7 @@ mod tests {
     fn a_change_is_seen_whichever_way_it_is_made() {
         let dir = tempfile::tempdir().expect("a directory");
         let (one, two, link) = (dir.path().join("1"), dir.path().join("2"), dir.path().join("link"));
-        let seen = || Stamps::of([one.as_path(), link.as_path()].into_iter());
+        let seen = || FileStamps::read([one.as_path(), link.as_path()].into_iter());
         let mut all = vec![seen()];
         fs::write(&one, "a").expect("written");
         all.push(seen());

@@ -8,6 +8,7 @@
 mod bootstrap;
 pub mod cert;
 mod checks;
+mod compat;
 pub mod config;
 pub mod daemon;
 pub mod discovery;

@@ -12,16 +12,16 @@ use rustix::{
 
 /// Smaller than any core dump, so that none is written to a file. 0 would do that too, but only 1 also stops the
 /// kernel from passing the dump to a program such as systemd-coredump (Linux, `do_coredump`).
-const IMAGE_BYTES_MAX: u64 = 1;
+const CORE_BYTES_MAX: u64 = 1;
 
 /// Turns off core dumps, because the memory holds keys, passwords and tokens. To get a dump, an operator can raise
 /// the soft limit while the process runs.
 ///
 /// # Errors
 /// If the kernel refuses. The limit then stays as it was.
-pub fn forbid_images() -> io::Result<()> {
+pub fn disable_core_dumps() -> io::Result<()> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Core);
-    let current = Some(maximum.map_or(IMAGE_BYTES_MAX, |maximum| maximum.min(IMAGE_BYTES_MAX)));
+    let current = Some(maximum.map_or(CORE_BYTES_MAX, |maximum| maximum.min(CORE_BYTES_MAX)));
     setrlimit(Resource::Core, Rlimit { current, maximum })
 }
 

@@ -7,13 +7,12 @@
 use cairn::{
     cert,
     config::{
-        Config, ExtraConfig,
-        given::{Asked, Given, GivenError},
-        help,
+        Config, ExtraConfig, help,
+        raw::{Invocation, RawConfig, RawConfigError},
     },
-    daemon::{self, End},
+    daemon::{self, DaemonExit},
     exit::ExitStatus,
-    failed::{failed, not_configured},
+    failed::{report_bad_config, report_failure},
     log::Log,
     metrics, signals,
 };
@@ -37,35 +36,35 @@ fn main() {
         _ => member(&arguments),
     };
     match end {
-        End::Status(status) => std::process::exit(status as i32),
-        End::Signal(signal) => signal.end_process(),
-        End::Again => again(),
+        DaemonExit::Status(status) => std::process::exit(status as i32),
+        DaemonExit::Signal(signal) => signal.end_process(),
+        DaemonExit::Again => reexec(),
     }
 }
 
-fn member(arguments: &[String]) -> End {
+fn member(arguments: &[String]) -> DaemonExit {
     let environment = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
-    match Given::read(arguments, environment) {
-        Ok(Asked::Help) => print(&help::help()),
-        Ok(Asked::Version) => print(&help::version()),
-        Ok(Asked::Serve(given)) => serve(&given),
-        Err(GivenError::Syntax(text)) => {
+    match RawConfig::read(arguments, environment) {
+        Ok(Invocation::Help) => print(&help::help()),
+        Ok(Invocation::Version) => print(&help::version()),
+        Ok(Invocation::Serve(raw)) => serve(&raw),
+        Err(RawConfigError::Syntax(text)) => {
             eprintln!("{text}\nUsage: cairn [flags]; cairn --help lists them");
-            End::Status(ExitStatus::Usage)
+            DaemonExit::Status(ExitStatus::Usage)
         }
-        Err(GivenError::Refused(text)) => failed(&Log::fallback(), ExitStatus::Refused, &text),
+        Err(RawConfigError::Refused(text)) => report_failure(&Log::fallback(), ExitStatus::Refused, &text),
     }
 }
 
 /// Starts the same program again with the same arguments, in the same process. Only the count of damage remains
 /// of this run.
-fn again() -> ! {
+fn reexec() -> ! {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let arguments: Vec<_> = arguments.collect();
     let start = |program: PathBuf| {
-        Command::new(program).arg0(&name).args(&arguments).envs([metrics::carried_variable()]).exec()
+        Command::new(program).arg0(&name).args(&arguments).envs([metrics::reexec_variable()]).exec()
     };
     // If the program file was replaced meanwhile, its old name no longer works. Then /proc/self/exe still leads to
     // the running program.
@@ -77,15 +76,15 @@ fn again() -> ! {
 
 fn certificates(arguments: &[String]) -> ExitStatus {
     match cert::run(arguments) {
-        cert::Outcome::Done(text) => {
+        cert::CertOutcome::Done(text) => {
             print(&text);
             ExitStatus::Done
         }
-        cert::Outcome::Failed(text) => {
+        cert::CertOutcome::Failed(text) => {
             eprintln!("{text}");
             ExitStatus::Refused
         }
-        cert::Outcome::Usage(text) => {
+        cert::CertOutcome::Usage(text) => {
             eprint!("{text}");
             ExitStatus::Usage
         }
@@ -93,23 +92,23 @@ fn certificates(arguments: &[String]) -> ExitStatus {
 }
 
 /// Prints text. Ignores an error, because the reader may have closed the output.
-fn print(text: &str) -> End {
+fn print(text: &str) -> DaemonExit {
     let mut out = std::io::stdout().lock();
     drop(out.write_all(text.as_bytes()).and_then(|()| out.flush()));
-    End::Status(ExitStatus::Done)
+    DaemonExit::Status(ExitStatus::Done)
 }
 
-fn serve(given: &Given) -> End {
+fn serve(raw: &RawConfig) -> DaemonExit {
     #[cfg(feature = "failpoints")]
     if let Err(text) = cairn::failpoints::begin() {
-        return not_configured(&Log::fallback(), &text);
+        return report_bad_config(&Log::fallback(), &text);
     }
-    let (config, remarks) = match Config::new(given) {
-        Ok(judged) => judged,
-        Err(error) => return not_configured(&Log::fallback(), &error.to_string()),
+    let (config, warnings) = match Config::new(raw) {
+        Ok(checked) => checked,
+        Err(error) => return report_bad_config(&Log::fallback(), &error.to_string()),
     };
     match Log::open(&config.log) {
-        Ok(log) => daemon::run_with(config, &ExtraConfig::new(given), &remarks, log),
-        Err(text) => not_configured(&Log::fallback(), &text),
+        Ok(log) => daemon::run_with(config, &ExtraConfig::new(raw), &warnings, log),
+        Err(text) => report_bad_config(&Log::fallback(), &text),
     }
 }

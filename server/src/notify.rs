@@ -14,19 +14,19 @@ use std::{
 };
 
 /// Tells the init system, if there is one, and logs the result.
-pub fn init(log: &Log) {
+pub fn notify_ready(log: &Log) {
     log.info("notifying init daemon", &[]);
     let Some(socket) = std::env::var("NOTIFY_SOCKET").ok().filter(|socket| !socket.is_empty()) else {
         return;
     };
-    match ready(&socket) {
+    match send_ready(&socket) {
         Ok(()) => log.info("successfully notified init daemon", &[]),
         Err(error) => log.warn("failed to notify init daemon", &[("error", error.to_string().into())]),
     }
 }
 
 /// Sends `READY=1` to the socket. A name that begins with `@` is an abstract socket.
-pub fn ready(socket: &str) -> io::Result<()> {
+pub fn send_ready(socket: &str) -> io::Result<()> {
     let address = match socket.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
@@ -44,10 +44,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("bound");
-        ready(path.to_str().expect("text")).expect("sent");
+        send_ready(path.to_str().expect("text")).expect("sent");
         let mut bytes = [0; 16];
         let len = socket.recv(&mut bytes).expect("received");
         assert_eq!(&bytes[..len], b"READY=1");
-        assert!(ready("/no/such/socket").is_err());
+        assert!(send_ready("/no/such/socket").is_err());
     }
 }

@@ -10,29 +10,29 @@ use crate::{
     metrics::{self, Metrics},
     value::format_duration,
 };
-use cairn_engine::Scrubbed;
+use cairn_engine::ScrubStep;
 use std::{
     panic::Location,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-pub struct Watcher {
+pub struct MetricsObserver {
     pub log: Log,
     pub metrics: Arc<Metrics>,
     pub warn_apply: Duration,
 }
 
-impl Observer for Watcher {
-    fn log(&self, place: &Location<'_>, level: Level, message: &str, fields: &[(&'static str, String)]) {
+impl Observer for MetricsObserver {
+    fn log(&self, location: &Location<'_>, level: Level, message: &str, fields: &[(&'static str, String)]) {
         let level = match level {
-            Level::Debug => log::Level::Debug,
-            Level::Info => log::Level::Info,
-            Level::Warn => log::Level::Warn,
-            Level::Error => log::Level::Error,
+            Level::Debug => log::LogLevel::Debug,
+            Level::Info => log::LogLevel::Info,
+            Level::Warn => log::LogLevel::Warn,
+            Level::Error => log::LogLevel::Error,
         };
         let fields: Vec<_> = fields.iter().map(|(key, value)| (*key, Value::from(value.as_str()))).collect();
-        self.log.write(level, place, message, &fields);
+        self.log.write(level, location, message, &fields);
     }
 
     fn wal_synced(&self, seconds: f64) {
@@ -59,7 +59,7 @@ impl Observer for Watcher {
         self.metrics.differences.add(differ.into());
     }
 
-    fn scrubbed(&self, step: &Scrubbed) {
+    fn scrubbed(&self, step: &ScrubStep) {
         self.metrics.scrub_read_bytes.add(step.bytes);
         self.metrics.scrub_passes.add(step.pass_ended.into());
         self.metrics.scrub_reread.add(step.reread);
@@ -129,9 +129,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         let outputs = vec![LogOutput::File(path.clone())];
-        let log = Log::open(&LogConfig { level: log::Level::Info, console: false, outputs });
+        let log = Log::open(&LogConfig { level: log::LogLevel::Info, console: false, outputs });
         let metrics = Arc::new(Metrics::new(false));
-        let watcher = Watcher { log: log.expect("open"), metrics, warn_apply: Duration::ZERO };
+        let watcher = MetricsObserver { log: log.expect("open"), metrics, warn_apply: Duration::ZERO };
         watcher.log(Location::caller(), Level::Warn, "m", &[("file", "f".to_owned())]);
         let text = std::fs::read_to_string(path).expect("read");
         let line: serde_json::Value = serde_json::from_str(&text).expect("JSON");

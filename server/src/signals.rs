@@ -24,11 +24,14 @@ use std::{
 };
 use tokio::sync::oneshot;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::signals::*;
+
 /// A signal that asked for a clean end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Signal(i32);
+pub struct StopSignal(i32);
 
-impl Signal {
+impl StopSignal {
     /// Returns the name that Go prints.
     pub fn name(self) -> &'static str {
         if self.0 == SIGTERM { "terminated" } else { "interrupt" }
@@ -64,24 +67,24 @@ pub fn end_while_starting() -> io::Result<()> {
 }
 
 /// Reports the first signal from now on. The second one ends the process.
-pub fn install() -> io::Result<oneshot::Receiver<Signal>> {
+pub fn install() -> io::Result<oneshot::Receiver<StopSignal>> {
     // The flag is never read. The handler only keeps SIGXFSZ from ending the process, and the write returns its own
     // error.
     flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)))?;
     let mut signals = iterator::Signals::new([SIGTERM, SIGINT])?;
     STARTING.store(false, SeqCst);
-    let (first, told) = oneshot::channel();
+    let (first, receiver) = oneshot::channel();
     thread::Builder::new().name("signals".into()).spawn(move || {
         let mut arriving = signals.forever();
         if let Some(signal) = arriving.next() {
             // The send fails if the process is already ending.
-            let _unheard = first.send(Signal(signal));
+            let _unheard = first.send(StopSignal(signal));
         }
         if let Some(signal) = arriving.next() {
-            Signal(signal).end_process();
+            StopSignal(signal).end_process();
         }
     })?;
-    Ok(told)
+    Ok(receiver)
 }
 
 /// Calls `act` for each SIGHUP from now on. The signal then no longer ends the process.

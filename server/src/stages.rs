@@ -12,11 +12,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::stages::*;
+
 /// The log remembers this many syncs for entries that are not committed yet.
-const SYNCS_KEPT: usize = 64;
+const SYNCS_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum RequestStage {
     /// Checks, and the wait until the replica takes the request.
     Queue,
     /// The wait for a leader and a quorum.
@@ -29,8 +32,14 @@ pub enum Stage {
     Send,
 }
 
-impl Stage {
-    pub const ALL: [Stage; 5] = [Stage::Queue, Stage::Raft, Stage::Sync, Stage::Apply, Stage::Send];
+impl RequestStage {
+    pub const ALL: [RequestStage; 5] = [
+        RequestStage::Queue,
+        RequestStage::Raft,
+        RequestStage::Sync,
+        RequestStage::Apply,
+        RequestStage::Send,
+    ];
 
     pub fn name(self) -> &'static str {
         ["queue", "raft", "sync", "apply", "send"][self as usize]
@@ -39,30 +48,30 @@ impl Stage {
 
 /// The time of one request, by stage.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Spent([Duration; Stage::ALL.len()]);
+pub struct StageTimes([Duration; RequestStage::ALL.len()]);
 
-impl Spent {
+impl StageTimes {
     /// Returns the stages that the request went through.
-    pub fn iter(self) -> impl Iterator<Item = (Stage, Duration)> {
-        Stage::ALL.into_iter().zip(self.0).filter(|(_, time)| !time.is_zero())
+    pub fn iter(self) -> impl Iterator<Item = (RequestStage, Duration)> {
+        RequestStage::ALL.into_iter().zip(self.0).filter(|(_, time)| !time.is_zero())
     }
 
     pub fn total(self) -> Duration {
         self.0.iter().sum()
     }
 
-    pub fn longest(self) -> Stage {
-        self.iter().max_by_key(|(_, time)| *time).map_or(Stage::Queue, |(stage, _)| stage)
+    pub fn longest(self) -> RequestStage {
+        self.iter().max_by_key(|(_, time)| *time).map_or(RequestStage::Queue, |(stage, _)| stage)
     }
 }
 
 #[derive(Clone)]
-pub struct Stopwatch(Arc<Mutex<Running>>);
+pub struct Stopwatch(Arc<Mutex<StopwatchState>>);
 
-struct Running {
-    stage: Stage,
+struct StopwatchState {
+    stage: RequestStage,
     since: Instant,
-    spent: Spent,
+    spent: StageTimes,
 }
 
 tokio::task_local! {
@@ -71,45 +80,49 @@ tokio::task_local! {
 }
 
 /// Moves the task's request to a stage. Does nothing for the member's own work.
-pub fn enter(stage: Stage) {
+pub fn enter(stage: RequestStage) {
     CURRENT.try_with(|stopwatch| stopwatch.enter(stage, Instant::now())).ok();
 }
 
 impl Stopwatch {
     pub fn start(now: Instant) -> Stopwatch {
-        Stopwatch(Arc::new(Mutex::new(Running { stage: Stage::Queue, since: now, spent: Spent::default() })))
+        Stopwatch(Arc::new(Mutex::new(StopwatchState {
+            stage: RequestStage::Queue,
+            since: now,
+            spent: StageTimes::default(),
+        })))
     }
 
     pub fn current() -> Option<Stopwatch> {
         CURRENT.try_with(Stopwatch::clone).ok()
     }
 
-    pub fn enter(&self, stage: Stage, now: Instant) {
+    pub fn enter(&self, stage: RequestStage, now: Instant) {
         self.running().enter(stage, now);
     }
 
     /// Ends the wait for the commit of entry `index`. The part that the member's disk took counts as its own stage.
-    pub fn committed(&self, index: u64, syncs: &Syncs, now: Instant) {
+    pub fn committed(&self, index: u64, syncs: &RecentSyncs, now: Instant) {
         let mut running = self.running();
         let synced = syncs.waited(index, running.since..now);
-        running.spent.0[Stage::Sync as usize] += synced;
+        running.spent.0[RequestStage::Sync as usize] += synced;
         running.since += synced;
-        running.enter(Stage::Apply, now);
+        running.enter(RequestStage::Apply, now);
     }
 
-    pub fn stop(&self, now: Instant) -> Spent {
+    pub fn stop(&self, now: Instant) -> StageTimes {
         let mut running = self.running();
-        running.enter(Stage::Send, now);
+        running.enter(RequestStage::Send, now);
         running.spent
     }
 
-    fn running(&self) -> MutexGuard<'_, Running> {
+    fn running(&self) -> MutexGuard<'_, StopwatchState> {
         self.0.lock().expect("nothing fails under this lock")
     }
 }
 
-impl Running {
-    fn enter(&mut self, stage: Stage, now: Instant) {
+impl StopwatchState {
+    fn enter(&mut self, stage: RequestStage, now: Instant) {
         self.spent.0[self.stage as usize] += now.saturating_duration_since(self.since);
         (self.stage, self.since) = (stage, now.max(self.since));
     }
@@ -117,11 +130,11 @@ impl Running {
 
 /// The newest syncs of the log, each with the last index that it made durable.
 #[derive(Default)]
-pub struct Syncs(VecDeque<(u64, Range<Instant>)>);
+pub struct RecentSyncs(VecDeque<(u64, Range<Instant>)>);
 
-impl Syncs {
+impl RecentSyncs {
     pub fn record(&mut self, last_index: u64, during: Range<Instant>) {
-        if self.0.len() == SYNCS_KEPT {
+        if self.0.len() == SYNCS_MAX {
             self.0.pop_front();
         }
         self.0.push_back((last_index, during));
@@ -148,15 +161,15 @@ mod tests {
     fn only_the_syncs_that_an_entry_waited_for_count_as_its_sync() {
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
-        let mut syncs = Syncs::default();
+        let mut syncs = RecentSyncs::default();
         for (last_index, from, to) in [(6, 0, 5), (7, 5, 15), (8, 15, 90)] {
             syncs.record(last_index, at(from)..at(to));
         }
         let spent_ms = |index| {
             let stopwatch = Stopwatch::start(at(0));
-            stopwatch.enter(Stage::Raft, at(2));
+            stopwatch.enter(RequestStage::Raft, at(2));
             stopwatch.committed(index, &syncs, at(100));
-            stopwatch.enter(Stage::Send, at(104));
+            stopwatch.enter(RequestStage::Send, at(104));
             stopwatch.stop(at(105)).0.map(|time| time.as_millis())
         };
         assert_eq!(spent_ms(7), [2, 85, 13, 4, 1]);

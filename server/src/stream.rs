@@ -5,7 +5,7 @@
 //!           once.
 //! Never     looks at the bytes.
 
-use crate::tls::gather::Gather;
+use crate::tls::gather::BatchingTlsStream;
 use std::{
     io,
     net::IpAddr,
@@ -17,38 +17,41 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-pub enum Socket {
+#[doc(hidden)]
+pub use crate::compat::aliases::stream::*;
+
+pub enum RawSocket {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
 /// A connection, plain or with TLS.
-pub enum Stream {
-    Plain(Socket),
-    Tls(Box<Gather<Socket>>),
+pub enum MaybeTlsStream {
+    Plain(RawSocket),
+    Tls(Box<BatchingTlsStream<RawSocket>>),
 }
 
-impl Stream {
+impl MaybeTlsStream {
     /// Returns true if the other end has shown a certificate. If this end asks for certificates, it has verified it.
     pub fn shows_certificate(&self) -> bool {
         match self {
-            Stream::Plain(_) => false,
-            Stream::Tls(stream) => stream.shows_certificate(),
+            MaybeTlsStream::Plain(_) => false,
+            MaybeTlsStream::Tls(stream) => stream.shows_certificate(),
         }
     }
 }
 
-impl Socket {
+impl RawSocket {
     /// Returns the first byte without taking it from the stream, or `None` if the stream has ended. A Unix socket
     /// cannot do this, and needs no such test, because it has only one URL.
     pub async fn first_byte(&self) -> io::Result<Option<u8>> {
         match self {
-            Socket::Tcp(stream) => {
+            RawSocket::Tcp(stream) => {
                 let mut first = [0];
                 let len = stream.peek(&mut first).await?;
                 Ok((len > 0).then_some(first[0]))
             }
-            Socket::Unix(stream) => {
+            RawSocket::Unix(stream) => {
                 stream.readable().await?;
                 Ok(Some(0))
             }
@@ -57,8 +60,8 @@ impl Socket {
 
     pub fn peer_address(&self) -> Option<IpAddr> {
         match self {
-            Socket::Tcp(stream) => stream.peer_addr().ok().map(|address| address.ip().to_canonical()),
-            Socket::Unix(_) => None,
+            RawSocket::Tcp(stream) => stream.peer_addr().ok().map(|address| address.ip().to_canonical()),
+            RawSocket::Unix(_) => None,
         }
     }
 }
@@ -121,5 +124,5 @@ macro_rules! stream {
     };
 }
 
-stream!(Socket, Tcp | Unix);
-stream!(Stream, Plain | Tls);
+stream!(RawSocket, Tcp | Unix);
+stream!(MaybeTlsStream, Plain | Tls);

@@ -7,9 +7,12 @@
 //!           made from these texts (ID-1).
 //! Never     resolves a name or opens a socket.
 
-use cairn_core::urls::{Parts, split, split_port};
+use cairn_core::urls::{UrlParts, split, split_port};
 pub use cairn_core::urls::{check_announced, printed};
 use std::{fmt, net::IpAddr, path::PathBuf};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::urls::*;
 
 /// The host name that also stands for the other end of a Unix socket.
 const LOCALHOST: &str = "localhost";
@@ -19,7 +22,7 @@ const LOCALHOST: &str = "localhost";
 pub struct ListenUrl {
     /// The URL as given.
     pub text: String,
-    pub place: Place,
+    pub place: ListenAddress,
     /// `https` or `unixs`.
     pub secure: bool,
 }
@@ -28,25 +31,27 @@ impl ListenUrl {
     /// Returns the host that a client asks for, as a certificate names it.
     pub fn host(&self) -> String {
         match &self.place {
-            Place::Tcp { host: Host::Address(address), .. } => address.to_string(),
-            Place::Tcp { host: Host::Localhost, .. } | Place::Unix(_) => LOCALHOST.into(),
+            ListenAddress::Tcp { host: ListenHost::Address(address), .. } => address.to_string(),
+            ListenAddress::Tcp { host: ListenHost::Localhost, .. } | ListenAddress::Unix(_) => {
+                LOCALHOST.into()
+            }
         }
     }
 }
 
 /// The address to bind.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum ListenAddress {
     /// `localhost` or a literal address, and a port.
     Tcp {
-        host: Host,
+        host: ListenHost,
         port: u16,
     },
     Unix(PathBuf),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Host {
+pub enum ListenHost {
     Localhost,
     Address(IpAddr),
 }
@@ -75,7 +80,7 @@ pub fn parse_peer(text: &str) -> Result<PeerUrl<'_>, String> {
     // An operator may have added the member with a slash at the end.
     let text = text.trim_end_matches('/');
     check_announced(text)?;
-    let Parts { scheme, authority, path } = split(text)?;
+    let UrlParts { scheme, authority, path } = split(text)?;
     let secure = scheme.is_secure();
     if !scheme.has_port() {
         let file = Some(PathBuf::from(format!("{authority}{path}")));
@@ -88,17 +93,19 @@ pub fn parse_peer(text: &str) -> Result<PeerUrl<'_>, String> {
 /// Parses a URL to listen on.
 pub fn parse_listen(text: &str) -> Result<ListenUrl, String> {
     check_announced(text)?;
-    let Parts { scheme, authority, path } = split(text)?;
+    let UrlParts { scheme, authority, path } = split(text)?;
     let place = if scheme.has_port() {
         let (host, port) = split_port(authority).expect("checked above");
         let host = match host {
-            LOCALHOST => Host::Localhost,
-            _ => Host::Address(host.parse().map_err(|_| format!("expected IP in URL for binding ({text})"))?),
+            LOCALHOST => ListenHost::Localhost,
+            _ => ListenHost::Address(
+                host.parse().map_err(|_| format!("expected IP in URL for binding ({text})"))?,
+            ),
         };
-        Place::Tcp { host, port }
+        ListenAddress::Tcp { host, port }
     } else {
         // Host and path together are the name of the file (E2-13).
-        Place::Unix(PathBuf::from(format!("{authority}{path}")))
+        ListenAddress::Unix(PathBuf::from(format!("{authority}{path}")))
     };
     Ok(ListenUrl { text: printed(text), place, secure: scheme.is_secure() })
 }
@@ -111,13 +118,16 @@ mod tests {
     #[test]
     fn listeners_are_addresses_or_files() {
         let place = |text: &str| parse_listen(text).map(|url| url.place);
-        assert_eq!(place("http://localhost:2379"), Ok(Place::Tcp { host: Host::Localhost, port: 2379 }));
+        assert_eq!(
+            place("http://localhost:2379"),
+            Ok(ListenAddress::Tcp { host: ListenHost::Localhost, port: 2379 })
+        );
         assert_eq!(
             place("http://[::1]:0"),
-            Ok(Place::Tcp { host: Host::Address("::1".parse().expect("an address")), port: 0 })
+            Ok(ListenAddress::Tcp { host: ListenHost::Address("::1".parse().expect("an address")), port: 0 })
         );
-        assert_eq!(place("unix://etcd.unix:1"), Ok(Place::Unix("etcd.unix:1".into())));
-        assert_eq!(place("unix:///run/x.sock"), Ok(Place::Unix("/run/x.sock".into())));
+        assert_eq!(place("unix://etcd.unix:1"), Ok(ListenAddress::Unix("etcd.unix:1".into())));
+        assert_eq!(place("unix:///run/x.sock"), Ok(ListenAddress::Unix("/run/x.sock".into())));
     }
 
     // rule: TL-13
@@ -164,7 +174,7 @@ mod tests {
 
     #[test]
     fn other_urls_are_refused_with_their_text() {
-        for (text, why) in [
+        for (text, expected) in [
             ("localhost:2379", "URL scheme must be http, https, unix, or unixs: localhost:2379"),
             ("ftp://a:1", "URL scheme must be http, https, unix, or unixs: ftp://a:1"),
             ("http://a", "URL address does not have the form \"host:port\": http://a"),
@@ -174,7 +184,7 @@ mod tests {
             ("http://example.com:1", "expected IP in URL for binding (http://example.com:1)"),
             ("https://example.com:1", "expected IP in URL for binding (https://example.com:1)"),
         ] {
-            assert_eq!(parse_listen(text).map(|url| url.place), Err(why.to_owned()), "{text}");
+            assert_eq!(parse_listen(text).map(|url| url.place), Err(expected.to_owned()), "{text}");
         }
     }
 }

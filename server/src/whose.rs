@@ -14,48 +14,48 @@ use crate::{
     log::Log,
     member::{
         ClusterId, Member, MemberId,
-        peers::{members::ask_for_members, reach::Reach},
+        peers::{dialer::PeerDialer, members::fetch_members},
     },
 };
 use cairn_core::{
+    data_dir_owner::{DataDirOwner, OwnerClaim, is_abandoned, name_of},
     state::members::peer_urls_of,
-    whose::{Claim, Found, is_given_up, name_of},
 };
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_proto::{etcdserverpb as pb, membershippb};
 use std::{path::Path, sync::Arc, time::Duration};
 
 /// Each listed member may take this long to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the configuration to start with. If the directory was emptied, it has the listed members.
 ///
 /// # Errors
 /// One line that says whose data the directory has, and what to do.
-pub async fn look(config: Config, reach: &Reach, log: &Log) -> Result<Config, String> {
+pub async fn check_owner(config: Config, dialer: &PeerDialer, log: &Log) -> Result<Config, String> {
     let dir = config.data_dir.join("member");
     let wal_dir = config.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
-    if is_given_up(&StdVfs, &dir).map_err(|error| error.to_string())? {
-        return replace(config, log);
+    if is_abandoned(&StdVfs, &dir).map_err(|error| error.to_string())? {
+        return discard_data(config, log);
     }
     if !config.has_member() {
         return Ok(config);
     }
     let claim = claim(&config);
-    let looking = {
+    let inspect = {
         let claim = claim.clone();
-        move || found(&dir, &wal_dir, &claim)
+        move || inspect_data(&dir, &wal_dir, &claim)
     };
-    let found = tokio::task::spawn_blocking(looking).await.expect("looking at files does not panic");
+    let found = tokio::task::spawn_blocking(inspect).await.expect("looking at files does not panic");
     // If the data are damaged or not a member's, the start itself reports that.
     let Ok(Some(found)) = found else { return Ok(config) };
     if let Some((own, claimed)) = found.other_than(&claim) {
-        return Err(of_another(&config, own, claimed));
+        return Err(describe_other_owner(&config, own, claimed));
     }
     if config.found_cluster || config.force_new_cluster || is_at_home(&config, &found) {
         return Ok(config);
     }
-    match waits_for(&config, &found, reach).await {
+    match find_waiting_cluster(&config, &found, dialer).await {
         None => Ok(config),
         Some((url, cluster, _)) if found.is_used => Err(format!(
             "{} holds data of cluster {}, and {url} is a member of cluster {cluster}, to which this member was added: \
@@ -64,29 +64,37 @@ pub async fn look(config: Config, reach: &Reach, log: &Log) -> Result<Config, St
             found.cluster_id.unwrap_or(ClusterId(0)),
         )),
         Some((url, _, member)) if !member.name.is_empty() => Err(has_run(&config, MemberId(member.id), &url)),
-        Some(_) => replace(config, log),
+        Some(_) => discard_data(config, log),
     }
 }
 
 /// Returns the name and URLs that the flags give this member, without defaults.
-fn claim(config: &Config) -> Claim {
+fn claim(config: &Config) -> OwnerClaim {
     let name = Some(config.name.clone()).filter(|name| name != DEFAULT_NAME).unwrap_or_default();
-    let told = |url: &&String| *url != DEFAULT_PEER_URL;
-    Claim { name, peer_urls: config.advertise_peer.iter().filter(told).cloned().collect() }
+    let is_explicit = |url: &&String| *url != DEFAULT_PEER_URL;
+    OwnerClaim { name, peer_urls: config.advertise_peer.iter().filter(is_explicit).cloned().collect() }
 }
 
 /// Looks at the data. Reads the log only if the store does not know this member, or is empty.
-fn found(dir: &Path, wal_dir: &Path, claim: &Claim) -> Result<Option<Found>, cairn_engine::Error> {
+fn inspect_data(
+    dir: &Path,
+    wal_dir: &Path,
+    claim: &OwnerClaim,
+) -> Result<Option<DataDirOwner>, cairn_engine::Error> {
     let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
-    let mut found = Found::look(&vfs, dir, wal_dir)?;
+    let mut found = DataDirOwner::inspect(&vfs, dir, wal_dir)?;
     if let Some(found) = found.as_mut().filter(|found| !found.is_used || !found.is_of(claim)) {
         found.read_log(&*vfs, wal_dir)?;
     }
     Ok(found)
 }
 
-fn of_another(config: &Config, own: &membershippb::Member, claimed: &membershippb::Member) -> String {
-    let told = |member: &membershippb::Member| {
+fn describe_other_owner(
+    config: &Config,
+    own: &membershippb::Member,
+    claimed: &membershippb::Member,
+) -> String {
+    let describe = |member: &membershippb::Member| {
         let (name, urls) = (name_of(member), peer_urls_of(member).join(","));
         let name = if name.is_empty() { "without a name" } else { name };
         format!("member {name} ({}, {urls})", MemberId(member.id))
@@ -95,27 +103,31 @@ fn of_another(config: &Config, own: &membershippb::Member, claimed: &membershipp
         "{} holds the data of {}, and this is {}: name the data directory of {} with --data-dir; if that is lost, remove \
          the member and add it again with an empty directory",
         config.data_dir.display(),
-        told(own),
-        told(claimed),
+        describe(own),
+        describe(claimed),
         config.name
     )
 }
 
 /// Returns true if these data are in use and list one of the other members in `--initial-cluster`, or if the flag
 /// lists no others.
-fn is_at_home(config: &Config, found: &Found) -> bool {
+fn is_at_home(config: &Config, found: &DataDirOwner) -> bool {
     let known = |url: &String| found.members.iter().any(|member| peer_urls_of(member).contains(url));
     config.others_named.is_empty() || found.is_used && config.others_named.iter().any(known)
 }
 
 /// Looks for a running cluster that has this member's URLs, and that is not the cluster of these data. Returns the
 /// URL that answered, the cluster's id, and the member's record.
-async fn waits_for(config: &Config, found: &Found, reach: &Reach) -> Option<(String, ClusterId, pb::Member)> {
+async fn find_waiting_cluster(
+    config: &Config,
+    found: &DataDirOwner,
+    dialer: &PeerDialer,
+) -> Option<(String, ClusterId, pb::Member)> {
     let own = |member: &pb::Member| {
         member.peer_urls.iter().any(|url| config.advertise_peer.iter().any(|own| same_url(own, url)))
     };
     for url in &config.others_named {
-        let Ok((members, cluster)) = ask_for_members(reach, url, PATIENCE).await else { continue };
+        let Ok((members, cluster)) = fetch_members(dialer, url, MEMBER_TIMEOUT).await else { continue };
         if found.cluster_id == Some(ClusterId(cluster)) {
             return None;
         }
@@ -127,8 +139,8 @@ async fn waits_for(config: &Config, found: &Found, reach: &Reach) -> Option<(Str
 }
 
 /// Empties the directory, which holds only the start by mistake.
-fn replace(config: Config, log: &Log) -> Result<Config, String> {
-    Member::give_up_data(&config.member).map_err(|error| error.to_string())?;
+fn discard_data(config: Config, log: &Log) -> Result<Config, String> {
+    Member::clear_data_dir(&config.member).map_err(|error| error.to_string())?;
     let fields = [("data-dir", config.data_dir.display().to_string().into())];
     let message = "the data directory held nothing but a start of this member as one of a new cluster; it joins the \
                    cluster to which it was added";

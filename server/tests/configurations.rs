@@ -4,7 +4,7 @@
 use cairn::{
     config::{
         Config,
-        given::{Asked, Given, Remark},
+        raw::{ConfigWarning, Invocation, RawConfig},
         value::format_duration,
     },
     member::AutoCompaction,
@@ -62,7 +62,7 @@ fn cases() -> Vec<Case> {
     cases
 }
 
-fn judge(case: &Case) -> Result<(Config, Vec<Remark>), String> {
+fn validate(case: &Case) -> Result<(Config, Vec<ConfigWarning>), String> {
     let mut arguments = case.arguments.clone();
     let dir = tempfile::tempdir().expect("a directory");
     if let Some(text) = &case.file {
@@ -70,8 +70,8 @@ fn judge(case: &Case) -> Result<(Config, Vec<Remark>), String> {
         std::fs::write(&path, text).expect("written");
         arguments.push(format!("--config-file={}", path.display()));
     }
-    match Given::read(&arguments, case.environment.iter().cloned()) {
-        Ok(Asked::Serve(given)) => {
+    match RawConfig::read(&arguments, case.environment.iter().cloned()) {
+        Ok(Invocation::Serve(given)) => {
             let address = || Some(IpAddr::from([10, 0, 0, 1]));
             Config::on_host(&given, address).map_err(|error| error.to_string())
         }
@@ -81,7 +81,7 @@ fn judge(case: &Case) -> Result<(Config, Vec<Remark>), String> {
 }
 
 /// Returns the values in etcd's words and order. URLs are in alphabetical order.
-fn told(config: &Config) -> BTreeMap<&'static str, String> {
+fn settings_of(config: &Config) -> BTreeMap<&'static str, String> {
     let sorted = |mut urls: Vec<String>| {
         urls.sort_unstable();
         urls.join(",")
@@ -119,15 +119,15 @@ fn told(config: &Config) -> BTreeMap<&'static str, String> {
 fn configurations_of_real_tools_come_to_what_they_come_to_in_etcd() {
     let cases = cases();
     assert!(cases.len() >= 30, "only {} cases", cases.len());
-    let defaults = told(&judge(&Case::default()).expect("nothing is a good configuration").0);
+    let defaults = settings_of(&validate(&Case::default()).expect("nothing is a good configuration").0);
     for case in &cases {
         let name = case.name;
         let starts = case.cairn_starts.or(case.etcd_starts).expect("what etcd does");
         assert_ne!(case.cairn_starts, case.etcd_starts, "{name}: no difference");
-        let said = match judge(case) {
+        let said = match validate(case) {
             Ok((config, remarks)) => {
                 assert!(starts, "{name}: it is accepted");
-                let found = told(&config);
+                let found = settings_of(&config);
                 let mut expected = defaults.clone();
                 for (key, value) in &case.values {
                     assert!(expected.insert(key, (*value).to_owned()).is_some(), "{name}: {key}");

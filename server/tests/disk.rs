@@ -8,15 +8,15 @@
 use cairn::{
     config::{
         Config,
-        given::{Asked, Given},
+        raw::{Invocation, RawConfig},
     },
     daemon,
-    front::{Front, Role, web},
+    front::{ApiState, ListenerRole, web},
     log::Log,
-    member::{Ended, FailureKind, Level, Member, Observer, config::MemberConfig},
+    member::{EndReason, FailureKind, Level, Member, Observer, config::MemberConfig},
     metrics::Metrics,
 };
-use cairn_engine::io::{FileLock, MapView, OpenHow, Room, StdVfs, VFile, Vfs};
+use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, StdVfs, VFile, Vfs};
 use cairn_proto::etcdserverpb as pb;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
@@ -95,10 +95,10 @@ impl Vfs for Disk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         StdVfs.lock(path)
     }
-    fn room(&self, path: &Path) -> io::Result<Option<Room>> {
+    fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
         let full = *self.full.lock().expect("no panic") == Full::Growth;
         let room = StdVfs.room(path)?;
-        Ok(room.map(|room| if full { Room { free_bytes: 0, ..room } } else { room }))
+        Ok(room.map(|room| if full { DiskSpace { free_bytes: 0, ..room } } else { room }))
     }
 }
 
@@ -153,9 +153,9 @@ impl VFile for DiskFile {
 }
 
 /// Passes on the messages of the log.
-struct Said(mpsc::UnboundedSender<String>);
+struct LogLines(mpsc::UnboundedSender<String>);
 
-impl Observer for Said {
+impl Observer for LogLines {
     fn log(&self, place: &Location<'_>, _: Level, message: &str, _: &[(&'static str, String)]) {
         assert!(place.file().contains("src/member/"), "{message} was said in {place}");
         // The test may have ended, and then no longer listens.
@@ -163,35 +163,38 @@ impl Observer for Said {
     }
 }
 
-struct Running {
+struct RunningMember {
     member: Member,
-    said: mpsc::UnboundedReceiver<String>,
+    lines: mpsc::UnboundedReceiver<String>,
 }
 
-impl Running {
-    async fn start(dir: &Path, disk: &Disk) -> Running {
+impl RunningMember {
+    async fn start(dir: &Path, disk: &Disk) -> RunningMember {
         let mut config = MemberConfig::new(dir.to_path_buf(), 7);
         config.options.vfs = Arc::new(disk.clone());
         (config.heartbeat_ms, config.election_ms) = (10, 100);
-        let (to, said) = mpsc::unbounded_channel();
-        Running { member: Member::start(config, Arc::new(Said(to))).await.expect("it starts"), said }
+        let (to, lines) = mpsc::unbounded_channel();
+        RunningMember {
+            member: Member::start(config, Arc::new(LogLines(to))).await.expect("it starts"),
+            lines,
+        }
     }
 
     async fn wait_for(&mut self, message: &str) {
-        while self.said.recv().await.expect("the member runs") != message {}
+        while self.lines.recv().await.expect("the member runs") != message {}
     }
 
     /// Waits until the member ends by this failure, and checks that it starts again with all acknowledged data.
     async fn ends_and_starts_again(self, dir: &Path, disk: &Disk, kind: FailureKind) {
-        let Ended::Failed(failure) = self.member.ended().await else { panic!("it was not stopped") };
+        let EndReason::Failed(failure) = self.member.ended().await else { panic!("it was not stopped") };
         assert_eq!(failure.kind, kind, "{}", failure.text);
         assert!(failure.text.contains("free some"), "{}", failure.text);
         self.member.stop().await;
         drop(self);
         disk.set(Full::Nowhere);
-        let again = Running::start(dir, disk).await;
-        assert_eq!(again.member.range(get("k")).await.expect("read").kvs.len(), 1);
-        again.member.stop().await;
+        let restarted = RunningMember::start(dir, disk).await;
+        assert_eq!(restarted.member.range(get("k")).await.expect("read").kvs.len(), 1);
+        restarted.member.stop().await;
     }
 }
 
@@ -214,7 +217,7 @@ fn a_log_without_room_to_grow_refuses_writes_answers_reads_and_goes_on_when_ther
     let dir = tempfile::tempdir().expect("a directory");
     let disk = Disk::new();
     run(async {
-        let mut running = Running::start(dir.path(), &disk).await;
+        let mut running = RunningMember::start(dir.path(), &disk).await;
         let member = running.member.clone();
         member.put(put("k", 1)).await.expect("put");
         disk.set(Full::Growth);
@@ -244,7 +247,7 @@ fn a_checkpoint_that_fails_is_a_line_and_so_is_the_next_that_succeeds() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = Disk::new();
     run(async {
-        let mut running = Running::start(dir.path(), &disk).await;
+        let mut running = RunningMember::start(dir.path(), &disk).await;
         for _ in 0..4 {
             running.member.put(put("k", 1 << 20)).await.expect("the log has room");
         }
@@ -267,7 +270,7 @@ fn a_write_of_the_log_that_finds_no_room_ends_the_member_as_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = Disk::new();
     run(async {
-        let running = Running::start(dir.path(), &disk).await;
+        let running = RunningMember::start(dir.path(), &disk).await;
         running.member.put(put("k", 1)).await.expect("put");
         disk.set(Full::Writes("/wal/"));
         running.member.put(put("k", 2)).await.expect_err("it ends");
@@ -280,7 +283,7 @@ fn a_write_of_the_tree_file_that_finds_no_room_ends_the_member_as_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = Disk::new();
     run(async {
-        let running = Running::start(dir.path(), &disk).await;
+        let running = RunningMember::start(dir.path(), &disk).await;
         running.member.put(put("k", 1)).await.expect("put");
         disk.set(Full::Writes("engine.db"));
         running.member.defragment().await.expect_err("no checkpoint");
@@ -289,9 +292,9 @@ fn a_write_of_the_tree_file_that_finds_no_room_ends_the_member_as_full() {
 }
 
 /// Returns the daemon's answer to `/readyz`.
-async fn ready(front: &Front) -> (StatusCode, String) {
+async fn ready(front: &ApiState) -> (StatusCode, String) {
     let request = Request::get("/readyz").header("host", "x").body(()).expect("a request");
-    let (head, body) = web::serve(front, Role::ClientHttp, request).await.into_parts();
+    let (head, body) = web::serve(front, ListenerRole::ClientHttp, request).await.into_parts();
     let bytes = body.collect().await.expect("whole").to_bytes();
     (head.status, String::from_utf8(bytes.to_vec()).expect("text"))
 }
@@ -302,11 +305,13 @@ fn a_hung_disk_fails_readiness_with_the_name_of_the_file_until_it_answers_again(
     let dir = tempfile::tempdir().expect("a directory");
     let disk = Disk::new();
     run(async {
-        let mut running = Running::start(dir.path(), &disk).await;
+        let mut running = RunningMember::start(dir.path(), &disk).await;
         let member = running.member.clone();
-        let Ok(Asked::Serve(given)) = Given::read(&[], std::iter::empty()) else { panic!("no flags") };
+        let Ok(Invocation::Serve(given)) = RawConfig::read(&[], std::iter::empty()) else {
+            panic!("no flags")
+        };
         let (config, _) = Config::new(&given).expect("the defaults are served");
-        let front = Arc::new(Front::new(config, Log::fallback(), Arc::new(Metrics::new(false))));
+        let front = Arc::new(ApiState::new(config, Log::fallback(), Arc::new(Metrics::new(false))));
         front.open(member.clone());
         let mut healthy = front.healthy();
         tokio::spawn(daemon::watch_log(front.clone(), member.hung_write()));

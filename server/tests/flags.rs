@@ -3,9 +3,9 @@
 
 use cairn::config::{
     Config, ConfigError, ExtraConfig, file,
-    flags::{Class, FILE_ONLY, FLAGS, Flag, GATES, Kind},
-    given::{Asked, Given, GivenError, Remark},
-    old::{Heir, OLD},
+    flags::{FILE_ONLY, FLAGS, Flag, FlagKind, FlagSupport, GATES},
+    raw::{ConfigWarning, Invocation, RawConfig, RawConfigError},
+    removed::{FlagReplacement, OLD},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,7 +93,7 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
         }
         "discovery-srv" => ("example.com", &[]),
         name if name.starts_with("discovery-") && name != "discovery-fallback" => {
-            (if flag.kind == Kind::Duration { "7s" } else { "other" }, DISCOVERED)
+            (if flag.kind == FlagKind::Duration { "7s" } else { "other" }, DISCOVERED)
         }
         "auto-compaction-mode" => ("revision", &["--auto-compaction-retention=7"]),
         "auto-compaction-retention" => ("7h", &[]),
@@ -131,12 +131,12 @@ fn example(flag: &Flag) -> (&'static str, &'static [&'static str]) {
         "peer-client-cert-file" => ("other", &["--peer-client-key-file=k", "--peer-trusted-ca-file=ca"]),
         "peer-client-key-file" => ("other", &["--peer-client-cert-file=c", "--peer-trusted-ca-file=ca"]),
         _ => match flag.kind {
-            Kind::Bool => (if flag.default == "true" { "false" } else { "true" }, &[]),
-            Kind::Uint | Kind::Uint32 | Kind::Int => {
+            FlagKind::Bool => (if flag.default == "true" { "false" } else { "true" }, &[]),
+            FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => {
                 (if flag.name == "bcrypt-cost" { "7" } else { "77" }, &[])
             }
-            Kind::Duration => ("7s", &[]),
-            Kind::Text | Kind::Urls | Kind::List | Kind::Gates => ("other", &[]),
+            FlagKind::Duration => ("7s", &[]),
+            FlagKind::Text | FlagKind::Urls | FlagKind::List | FlagKind::Gates => ("other", &[]),
         },
     }
 }
@@ -150,16 +150,16 @@ fn refused_example(name: &str) -> Option<&'static str> {
     }
 }
 
-fn judge(arguments: &[String]) -> Result<(Config, Vec<Remark>), ConfigError> {
-    match Given::read(arguments, std::iter::empty()) {
-        Ok(Asked::Serve(given)) => Config::new(&given),
+fn validate(arguments: &[String]) -> Result<(Config, Vec<ConfigWarning>), ConfigError> {
+    match RawConfig::read(arguments, std::iter::empty()) {
+        Ok(Invocation::Serve(given)) => Config::new(&given),
         other => panic!("{arguments:?}: {other:?}"),
     }
 }
 
 fn extra(arguments: &[String]) -> ExtraConfig {
-    match Given::read(arguments, std::iter::empty()) {
-        Ok(Asked::Serve(given)) => ExtraConfig::new(&given),
+    match RawConfig::read(arguments, std::iter::empty()) {
+        Ok(Invocation::Serve(given)) => ExtraConfig::new(&given),
         other => panic!("{arguments:?}: {other:?}"),
     }
 }
@@ -170,7 +170,7 @@ fn with(flag: &Flag, value: &str, more: &[&str]) -> Vec<String> {
 }
 
 fn defaults() -> Config {
-    judge(&[]).expect("nothing given is a good configuration").0
+    validate(&[]).expect("nothing given is a good configuration").0
 }
 
 // rule: FL-4
@@ -186,7 +186,7 @@ fn the_table_and_the_page_are_one() {
         assert_eq!(flag.class.describe(), row.cairn, "{}", row.name);
         assert_eq!(flag.variable().as_deref().unwrap_or("-"), row.variable, "{}", row.name);
         assert_eq!(if flag.key.is_empty() { "-" } else { flag.key }, row.key, "{}", row.name);
-        assert_eq!(flag.class == Class::Ignored, row.status == "ignored", "{}", row.name);
+        assert_eq!(flag.class == FlagSupport::Ignored, row.status == "ignored", "{}", row.name);
         let default = match row.default.split(" (acts as").next().expect("a part") {
             "(empty" | "-" | "(empty)" | "(empty, acts as map)" | "(empty, acts as NAME.etcd)" => "",
             default => default,
@@ -210,14 +210,15 @@ fn the_gates_and_the_page_are_one() {
     for gate in GATES.iter().filter(|gate| !gate.name.starts_with("All")) {
         let flag = FLAGS.iter().find(|flag| flag.name == "feature-gates").expect("the flag");
         let value = format!("{}={}", gate.name, !gate.default);
-        let (config, remarks) = judge(&with(flag, &value, &[])).expect(gate.name);
+        let (config, remarks) = validate(&with(flag, &value, &[])).expect(gate.name);
         match gate.class {
-            Class::NoEffect(_) => {
+            FlagSupport::NoEffect(_) => {
                 assert!(remarks.iter().any(|r| r.warning && r.value.contains(gate.name)), "{}", gate.name);
             }
             // These gates are on by default here, so the test turns them off, as they are in etcd.
-            Class::Maps(_) => {
-                let (config, _) = judge(&with(flag, &format!("{}=false", gate.name), &[])).expect(gate.name);
+            FlagSupport::Maps(_) => {
+                let (config, _) =
+                    validate(&with(flag, &format!("{}=false", gate.name), &[])).expect(gate.name);
                 assert_ne!(config, defaults(), "{}", gate.name);
             }
             _ => assert_ne!(config, defaults(), "{}", gate.name),
@@ -232,38 +233,38 @@ fn the_gates_and_the_page_are_one() {
 fn every_flag_does_what_its_class_says() {
     for flag in FLAGS.iter().filter(|flag| flag.name != "config-file" && flag.name != "version") {
         let (value, more) = example(flag);
-        let judged = judge(&with(flag, value, more));
-        let warned = |remarks: &[Remark]| {
+        let judged = validate(&with(flag, value, more));
+        let warned = |remarks: &[ConfigWarning]| {
             remarks.iter().any(|r| r.warning && r.value.contains(&format!("--{}", flag.name)))
         };
         match flag.class {
-            Class::AsEtcd | Class::Maps(_) | Class::Own => {
+            FlagSupport::AsEtcd | FlagSupport::Maps(_) | FlagSupport::Own => {
                 let (config, remarks) = judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
                 assert!(!warned(&remarks), "--{}: {remarks:?}", flag.name);
                 // `--logger` has only one valid value, so it cannot change the configuration.
                 if flag.name != "logger" && extra(&with(flag, value, more)) == extra(&[]) {
                     let more: Vec<String> = more.iter().map(|argument| (*argument).to_owned()).collect();
-                    let without = judge(&more).map_or_else(|_| defaults(), |(config, _)| config);
+                    let without = validate(&more).map_or_else(|_| defaults(), |(config, _)| config);
                     assert_ne!(config, without, "--{}={value} changes nothing", flag.name);
                 }
             }
-            Class::Part(_) => {
+            FlagSupport::Part(_) => {
                 if let Some(refused) = refused_example(flag.name) {
-                    let error = judge(&with(flag, refused, more)).expect_err(flag.name).to_string();
+                    let error = validate(&with(flag, refused, more)).expect_err(flag.name).to_string();
                     assert!(error.contains(&format!("--{}", flag.name)), "{error}");
                 }
                 judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
             }
-            Class::NoEffect(_) | Class::Ignored => {
+            FlagSupport::NoEffect(_) | FlagSupport::Ignored => {
                 let (config, remarks) = judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
                 assert!(warned(&remarks), "--{}={value} is accepted in silence", flag.name);
                 assert_eq!(config, defaults(), "--{}", flag.name);
             }
-            Class::Refused(why) => {
+            FlagSupport::Refused(why) => {
                 let error = judged.expect_err(flag.name).to_string();
                 assert_eq!(error, format!("--{}={value} is refused: {why}", flag.name));
-                let same = judge(&with(flag, flag.default, &[])).expect(flag.name);
-                assert_eq!(same, judge(&[]).expect("nothing given"), "--{}", flag.name);
+                let same = validate(&with(flag, flag.default, &[])).expect(flag.name);
+                assert_eq!(same, validate(&[]).expect("nothing given"), "--{}", flag.name);
             }
         }
     }
@@ -288,8 +289,8 @@ fn what_etcd_dropped_is_refused_as_a_flag_and_accepted_as_a_key_and_both_name_th
             let old = OLD.iter().find(|old| old.name == bare(row.name)).expect(row.name);
             assert_eq!(old.advice(), advice, "{}", row.name);
             let expected = format!("flag provided but not defined: -{} ({advice})", old.name);
-            match Given::read(&[format!("{}=1", row.name)], std::iter::empty()) {
-                Err(GivenError::Syntax(text)) => assert_eq!(text, expected),
+            match RawConfig::read(&[format!("{}=1", row.name)], std::iter::empty()) {
+                Err(RawConfigError::Syntax(text)) => assert_eq!(text, expected),
                 other => panic!("{}: {other:?}", row.name),
             }
         }
@@ -304,7 +305,11 @@ fn what_etcd_dropped_is_refused_as_a_flag_and_accepted_as_a_key_and_both_name_th
         let found = file::find(&text).unwrap_or_else(|why| panic!("{text}: {why}"));
         let said: Vec<&str> = found.remarks.iter().map(|remark| remark.value.as_str()).collect();
         assert_eq!(said, [format!("{}: {}", row.key, old.advice_in_file())], "one warning");
-        assert_eq!(found.values.is_empty(), matches!(old.heir, Heir::Gone(_)), "{text} takes effect");
+        assert_eq!(
+            found.values.is_empty(),
+            matches!(old.heir, FlagReplacement::Gone(_)),
+            "{text} takes effect"
+        );
     }
 }
 
@@ -322,8 +327,8 @@ fn keys_without_a_flag_are_accepted_with_a_warning() {
 // rule: FL-2
 #[test]
 fn variables_without_a_flag_are_told() {
-    let read = |name: &str| match Given::read(&[], [(name.to_owned(), "all".to_owned())].into_iter()) {
-        Ok(Asked::Serve(given)) => given.remarks,
+    let read = |name: &str| match RawConfig::read(&[], [(name.to_owned(), "all".to_owned())].into_iter()) {
+        Ok(Invocation::Serve(given)) => given.remarks,
         other => panic!("{name}: {other:?}"),
     };
     for row in rows("env") {
@@ -477,23 +482,24 @@ fn bad_configurations_are_refused_with_the_flag() {
         ),
     ] {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        assert_eq!(judge(&arguments).map(|_| ()), Err(ConfigError(text.into())), "{line}");
+        assert_eq!(validate(&arguments).map(|_| ()), Err(ConfigError(text.into())), "{line}");
     }
 }
 
 // rule: TL-8, TL-12
 #[test]
 fn members_are_dialled_with_the_certificate_of_peers_or_with_one_for_that() {
-    use cairn::tls::settings::{Allowed, Dialled, Protocol, Trust};
+    use cairn::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol};
     use std::path::PathBuf;
-    let judge = |line: &str| {
+    let validate = |line: &str| {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        judge(&arguments).unwrap_or_else(|error| panic!("{line}: {error}"))
+        validate(&arguments).unwrap_or_else(|error| panic!("{line}: {error}"))
     };
     let pair = |cert: &str, key: &str| Some((PathBuf::from(cert), PathBuf::from(key)));
     let verified = |shown| {
-        let trust = Trust::Authorities { file: "ca".into(), revoked: None, allowed: Allowed::Any };
-        Some(Dialled { shown, trust, protocol: Protocol::default() })
+        let trust =
+            ServerTrust::Authorities { file: "ca".into(), revoked: None, allowed: AllowedSubjects::Any };
+        Some(DialTlsSettings { shown, trust, protocol: TlsProtocol::default() })
     };
     let own = "--listen-peer-urls=https://127.0.0.1:1 --peer-cert-file=c --peer-key-file=k";
     let other = "--peer-client-cert-file=cc --peer-client-key-file=ck";
@@ -505,10 +511,13 @@ fn members_are_dialled_with_the_certificate_of_peers_or_with_one_for_that() {
         (format!("{own} --peer-trusted-ca-file=ca {other}"), verified(pair("cc", "ck"))),
         (format!("{own} --peer-trusted-ca-file=ca --peer-auto-tls"), verified(pair("c", "k"))),
     ] {
-        assert_eq!(judge(&line).0.dialled_tls, expected, "{line}");
+        assert_eq!(validate(&line).0.dialled_tls, expected, "{line}");
     }
-    let (config, remarks) = judge("--listen-peer-urls=https://127.0.0.1:1 --peer-auto-tls");
-    assert_eq!(config.dialled_tls.map(|dialled| (dialled.shown, dialled.trust)), Some((None, Trust::Anyone)));
+    let (config, remarks) = validate("--listen-peer-urls=https://127.0.0.1:1 --peer-auto-tls");
+    assert_eq!(
+        config.dialled_tls.map(|dialled| (dialled.shown, dialled.trust)),
+        Some((None, ServerTrust::Anyone))
+    );
     assert!(remarks.iter().any(|r| r.warning && r.message.contains("verifies nobody")), "{remarks:?}");
 }
 
@@ -528,21 +537,21 @@ fn retention_is_hours_revisions_or_a_duration() {
     ] {
         let flags =
             [format!("--auto-compaction-mode={mode}"), format!("--auto-compaction-retention={retention}")];
-        let config = judge(&flags).unwrap_or_else(|error| panic!("{mode} {retention}: {error}")).0;
+        let config = validate(&flags).unwrap_or_else(|error| panic!("{mode} {retention}: {error}")).0;
         assert_eq!(config.auto_compaction, expected, "{mode} {retention}");
     }
     for retention in ["x", "-1", "-1h", "1.5"] {
-        assert!(judge(&[format!("--auto-compaction-retention={retention}")]).is_err(), "{retention}");
+        assert!(validate(&[format!("--auto-compaction-retention={retention}")]).is_err(), "{retention}");
     }
     for mode in ["", "hourly"] {
-        assert!(judge(&[format!("--auto-compaction-mode={mode}")]).is_err(), "{mode:?}");
+        assert!(validate(&[format!("--auto-compaction-mode={mode}")]).is_err(), "{mode:?}");
     }
 }
 
 #[test]
 fn an_initial_cluster_may_name_the_own_urls_otherwise() {
     let line = ["--initial-cluster=default=http://127.0.0.1:2380".to_owned()];
-    let config = judge(&line).expect("localhost resolves to 127.0.0.1").0;
+    let config = validate(&line).expect("localhost resolves to 127.0.0.1").0;
     assert_eq!(config.advertise_peer, ["http://localhost:2380"]);
 }
 
@@ -583,11 +592,11 @@ fn sizes_and_days_mean_what_their_form_for_etcd_means() {
             "--auth-token=jwt,sign-method=HS256,ttl=24h0m0s".into(),
         ),
     ];
-    for flag in FLAGS.iter().filter(|flag| flag.kind == Kind::Duration) {
+    for flag in FLAGS.iter().filter(|flag| flag.kind == FlagKind::Duration) {
         let line = |value| with(flag, value, example(flag).1).join(" ");
         pairs.push((line("1.5d"), line("36h0m0s")));
     }
-    let read = |line: &str| judge(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).expect(line);
+    let read = |line: &str| validate(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()).expect(line);
     for (ours, of_etcd) in pairs {
         let (config, mut remarks) = read(&ours);
         assert_eq!(config, read(&of_etcd).0, "{ours}");

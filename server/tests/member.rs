@@ -6,7 +6,9 @@
 //! Never     sleeps: it waits for the expected event, within a time limit.
 
 use bytes::Bytes;
-use cairn::member::{Caller, Ended, Level, Member, Observer, StartError, WatchStream, config::MemberConfig};
+use cairn::member::{
+    Caller, EndReason, Level, Member, Observer, StartError, WatchStream, config::MemberConfig,
+};
 use cairn_proto::{etcdserverpb as pb, mvccpb, serve};
 use pb::{request_op::Request, watch_request::RequestUnion};
 use prost::Message;
@@ -81,20 +83,20 @@ fn writes_are_read_back_and_survive_a_restart() {
         let found = member.range(all()).await.expect("range");
         assert_eq!(pairs(&found), [("b".to_owned(), "2".to_owned())]);
         member.stop().await;
-        assert_eq!(member.ended().await, Ended::Stopped);
+        assert_eq!(member.ended().await, EndReason::Stopped);
         assert_eq!(
             member.put(put("c", "3")).await.expect_err("stopped").text,
             "there is no connection available"
         );
         drop(member);
 
-        let again = start(config(dir.path())).await;
-        assert_eq!(again.header().revision, 4);
-        assert_eq!(pairs(&again.range(all()).await.expect("range")), [("b".to_owned(), "2".to_owned())]);
-        let listed = again.member_list(pb::MemberListRequest::default()).await.expect("members");
+        let restarted = start(config(dir.path())).await;
+        assert_eq!(restarted.header().revision, 4);
+        assert_eq!(pairs(&restarted.range(all()).await.expect("range")), [("b".to_owned(), "2".to_owned())]);
+        let listed = restarted.member_list(pb::MemberListRequest::default()).await.expect("members");
         assert_eq!(listed.header.expect("a header").revision, 0);
         assert_eq!((listed.members.len(), listed.members[0].name.as_str()), (1, "default"));
-        again.stop().await;
+        restarted.stop().await;
     });
 }
 
@@ -269,9 +271,9 @@ fn a_full_quota_raises_the_alarm_and_leaves_deletes_working() {
             .expect("delete");
         member.stop().await;
         drop(member);
-        let again = start(config).await;
-        assert_eq!(again.status().alarms.len(), 1, "it survives a restart");
-        again.stop().await;
+        let restarted = start(config).await;
+        assert_eq!(restarted.status().alarms.len(), 1, "it survives a restart");
+        restarted.stop().await;
     });
 }
 
@@ -624,10 +626,11 @@ fn many_writers_at_once_lose_nothing_and_share_syncs() {
         member.defragment().await.expect("defragment");
         member.stop().await;
         drop(member);
-        let again = start(config(dir.path())).await;
-        let count = again.range(pb::RangeRequest { count_only: true, ..all() }).await.expect("count").count;
+        let restarted = start(config(dir.path())).await;
+        let count =
+            restarted.range(pb::RangeRequest { count_only: true, ..all() }).await.expect("count").count;
         assert_eq!(count, (WRITERS * EACH) as i64);
-        again.stop().await;
+        restarted.stop().await;
     });
 }
 

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use cairn::member::{Level, Member, Observer, config::MemberConfig};
-use cairn_engine::Scrubbed;
+use cairn_engine::ScrubStep;
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::{
     fs::OpenOptions,
@@ -23,20 +23,20 @@ const PAGE: u64 = 4096;
 const KEYS: usize = 400;
 
 /// Keeps the scrub's steps and the error lines, and reports the end of each pass.
-struct Told {
-    steps: Mutex<Scrubbed>,
+struct ScrubEvents {
+    steps: Mutex<ScrubStep>,
     errors: Mutex<Vec<String>>,
     passes: mpsc::UnboundedSender<()>,
 }
 
-impl Observer for Told {
+impl Observer for ScrubEvents {
     fn log(&self, _: &Location<'_>, level: Level, message: &str, fields: &[(&'static str, String)]) {
         if level == Level::Error {
             self.errors.lock().expect("no panic").push(format!("{message} {fields:?}"));
         }
     }
 
-    fn scrubbed(&self, step: &Scrubbed) {
+    fn scrubbed(&self, step: &ScrubStep) {
         let mut steps = self.steps.lock().expect("no panic");
         steps.bytes += step.bytes;
         steps.damage.extend(step.damage.iter().cloned());
@@ -53,12 +53,12 @@ fn run<T>(test: impl Future<Output = T>) -> T {
     runtime.expect("a runtime").block_on(bounded).expect("the test ends in time")
 }
 
-async fn start(dir: &Path, bytes_s: u64) -> (Member, Arc<Told>, mpsc::UnboundedReceiver<()>) {
+async fn start(dir: &Path, bytes_s: u64) -> (Member, Arc<ScrubEvents>, mpsc::UnboundedReceiver<()>) {
     let (passes, ended) = mpsc::unbounded_channel();
-    let told = Arc::new(Told { steps: Mutex::default(), errors: Mutex::default(), passes });
+    let events = Arc::new(ScrubEvents { steps: Mutex::default(), errors: Mutex::default(), passes });
     let config = MemberConfig { scrub_bytes_s: bytes_s, ..MemberConfig::new(dir.to_path_buf(), 7) };
-    let member = Member::start(config, told.clone()).await.expect("it starts");
-    (member, told, ended)
+    let member = Member::start(config, events.clone()).await.expect("it starts");
+    (member, events, ended)
 }
 
 fn key(n: usize) -> Bytes {
@@ -110,9 +110,9 @@ fn damage_a_leaf(dir: &Path) -> u64 {
 fn a_sound_store_is_read_whole_and_then_left_in_peace() {
     run(async {
         let dir = filled().await;
-        let (member, told, mut passes) = start(dir.path(), 100_000_000).await;
+        let (member, events, mut passes) = start(dir.path(), 100_000_000).await;
         passes.recv().await.expect("a pass");
-        let steps = told.steps.lock().expect("no panic").clone();
+        let steps = events.steps.lock().expect("no panic").clone();
         assert!(steps.bytes > KEYS as u64 * 1000 && steps.damage.is_empty(), "{} bytes", steps.bytes);
         assert!(member.status().alarms.is_empty());
         // The scrubbing thread also does defragmentations. So when this one is done, the thread had time for another
@@ -128,7 +128,7 @@ fn damage_is_logged_with_its_place_raises_the_alarm_and_ends_nothing() {
     run(async {
         let dir = filled().await;
         let page = damage_a_leaf(dir.path());
-        let (member, told, mut passes) = start(dir.path(), 100_000_000).await;
+        let (member, events, mut passes) = start(dir.path(), 100_000_000).await;
         passes.recv().await.expect("a pass");
         let refused = loop {
             match member.put(put(KEYS)).await {
@@ -140,9 +140,9 @@ fn damage_is_logged_with_its_place_raises_the_alarm_and_ends_nothing() {
         let alarms = member.status().alarms;
         let raised: Vec<_> = alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
         assert_eq!(raised, [(member.status().member_id.0, pb::AlarmType::Corrupt)]);
-        let damage = told.steps.lock().expect("no panic").damage.clone();
+        let damage = events.steps.lock().expect("no panic").damage.clone();
         assert_eq!(damage.len(), 1, "{damage:?}");
-        let errors = told.errors.lock().expect("no panic").clone();
+        let errors = events.errors.lock().expect("no panic").clone();
         assert_eq!(errors.len(), 1, "{errors:?}");
         for part in ["the scrub found damage", &format!("page {page}, tree rev"), "from-key", "to-key"] {
             assert!(errors[0].contains(part), "{}", errors[0]);

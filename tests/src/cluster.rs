@@ -16,20 +16,20 @@ use cairn_proto::etcdserverpb::{
 use tokio_stream::StreamExt as _;
 
 use crate::client::Client;
-use crate::history::{Checked, Event, check, check_locks, check_watch};
+use crate::history::{Event, HistoryCounts, check, check_locks, check_watch};
 use crate::load::{GUARDED, LOCK, Load, PREFIX};
 use crate::server::Server;
 
 /// A step that takes longer than this hangs.
 pub const HUNG: Duration = Duration::from_secs(60);
 /// How long a member may take to answer a request of the test.
-const ANSWER: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 pub const RETRY: Duration = Duration::from_millis(20);
 
 /// The counts of a successful judgement.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Judged {
-    pub checked: Checked,
+pub struct CheckCounts {
+    pub checked: HistoryCounts,
     /// Events that watchers saw.
     pub watched: usize,
     /// Changes that were made under the lock.
@@ -38,13 +38,13 @@ pub struct Judged {
 
 /// Returns whether a member leads, and its id. `None` if it does not answer.
 pub async fn status(member: &Server) -> Option<(bool, u64)> {
-    let asked = async {
+    let request = async {
         let mut client = Client::connect(&member.url()).await.ok()?;
         let status = client.maintenance.status(StatusRequest {}).await.ok()?.into_inner();
         let id = status.header.as_ref()?.member_id;
         Some((status.leader == id, id))
     };
-    tokio::time::timeout(ANSWER, asked).await.ok().flatten()
+    tokio::time::timeout(RESPONSE_TIMEOUT, request).await.ok().flatten()
 }
 
 /// Returns the index of a member that reports itself as leader.
@@ -93,7 +93,7 @@ pub async fn goes_on(load: &Load, acknowledgements: u64, when: &str) {
 ///
 /// # Panics
 /// At the first contradiction.
-pub async fn judge(mut load: Load, members: &[Server], before: Vec<Event>) -> Judged {
+pub async fn judge(mut load: Load, members: &[Server], before: Vec<Event>) -> CheckCounts {
     let ops = load.end_writes().await;
     let mut events = before;
     let next = events.last().map_or(2, |last| last.revision + 1);
@@ -101,18 +101,18 @@ pub async fn judge(mut load: Load, members: &[Server], before: Vec<Event>) -> Ju
     let last = events.iter().rev().find(|event| event.key.starts_with(PREFIX));
     let last = last.expect("something was written").revision;
     let seen = load.end(last, HUNG).await;
-    let mut judged = Judged {
+    let mut counts = CheckCounts {
         checked: check(&ops, &events).unwrap_or_else(|what| panic!("not serializable: {what}")),
-        ..Judged::default()
+        ..CheckCounts::default()
     };
     for (number, seen) in seen.iter().enumerate() {
         // A write without an answer may still land after `last`, and watchers may see it.
         let known = seen.partition_point(|event| event.revision <= last);
         let whole = check_watch(PREFIX, &seen[..known], &events);
-        judged.watched += whole.unwrap_or_else(|what| panic!("watcher {number}: {what}"));
+        counts.watched += whole.unwrap_or_else(|what| panic!("watcher {number}: {what}"));
     }
     let guarded = check_locks(LOCK, GUARDED, &events);
-    judged.guarded = guarded.unwrap_or_else(|what| panic!("two held the lock: {what}"));
+    counts.guarded = guarded.unwrap_or_else(|what| panic!("two held the lock: {what}"));
 
     let revision = events.last().expect("something was written").revision;
     let mut hashes = BTreeSet::new();
@@ -124,7 +124,7 @@ pub async fn judge(mut load: Load, members: &[Server], before: Vec<Event>) -> Ju
         hashes.insert(hash.into_inner().hash);
     }
     assert_eq!(hashes.len(), 1, "members hold different things at revision {revision}");
-    judged
+    counts
 }
 
 /// Returns the revision of a linearizable read. Retries, because such reads are refused while the leader changes.
@@ -148,10 +148,10 @@ pub async fn everything(client: &Client, start_revision: i64) -> Vec<Event> {
     };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::iter([create]).chain(tokio_stream::pending());
-    let mut answers = client.watch.clone().watch(requests).await.expect("a stream").into_inner();
+    let mut responses = client.watch.clone().watch(requests).await.expect("a stream").into_inner();
     let mut events: Vec<Event> = Vec::new();
     while events.last().is_none_or(|event| event.revision < newest) {
-        let answer = tokio::time::timeout(HUNG, answers.next()).await;
+        let answer = tokio::time::timeout(HUNG, responses.next()).await;
         let answer = answer.expect("the history comes").expect("the stream goes on").expect("an answer");
         events.extend(answer.events.iter().map(Event::of));
     }

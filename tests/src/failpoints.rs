@@ -10,14 +10,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// How long a request may take.
-const ANSWER: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The exit status of a process that a failpoint ended.
 pub const PANICKED: i32 = 2;
 
 /// One row of `tests/rules/failpoints.tsv`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Row {
+pub struct FailpointRow {
     pub name: String,
     pub is_there: bool,
 }
@@ -26,15 +26,15 @@ pub struct Row {
 ///
 /// # Panics
 /// If the file is not such a table.
-pub fn table() -> Vec<Row> {
+pub fn table() -> Vec<FailpointRow> {
     let text = std::fs::read_to_string(xtask::root().join("tests/rules/failpoints.tsv")).expect("a table");
     let row = |line: &str| {
         let cells: Vec<&str> = line.split('\t').collect();
         let [name, there, what] = cells.as_slice() else { panic!("three cells, not {line:?}") };
         assert!(!what.is_empty() && matches!(*there, "yes" | "no"), "{line:?}");
-        Row { name: (*name).to_owned(), is_there: *there == "yes" }
+        FailpointRow { name: (*name).to_owned(), is_there: *there == "yes" }
     };
-    let rows: Vec<Row> = text.lines().skip(1).map(row).collect();
+    let rows: Vec<FailpointRow> = text.lines().skip(1).map(row).collect();
     assert!(rows.is_sorted_by(|a, b| a.name < b.name), "the table is not in order");
     rows
 }
@@ -47,7 +47,7 @@ pub struct Failpoints {
 
 /// Status, headers and body of an answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Told {
+pub struct HttpResponse {
     pub status: u16,
     pub head: String,
     pub body: String,
@@ -55,7 +55,7 @@ pub struct Told {
 
 impl Failpoints {
     /// Sends one request. Returns `None` if no complete answer arrives.
-    pub async fn ask(&self, method: &str, path: &str, body: &str) -> Option<Told> {
+    pub async fn ask(&self, method: &str, path: &str, body: &str) -> Option<HttpResponse> {
         let asking = async {
             let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.ok()?;
             let request = format!(
@@ -67,9 +67,9 @@ impl Failpoints {
             stream.read_to_string(&mut answer).await.ok()?;
             let (head, body) = answer.split_once("\r\n\r\n")?;
             let status = head.split(' ').nth(1)?.parse().ok()?;
-            Some(Told { status, head: head.to_ascii_lowercase(), body: body.to_owned() })
+            Some(HttpResponse { status, head: head.to_ascii_lowercase(), body: body.to_owned() })
         };
-        tokio::time::timeout(ANSWER, asking).await.ok().flatten()
+        tokio::time::timeout(RESPONSE_TIMEOUT, asking).await.ok().flatten()
     }
 
     /// Sets the terms of a failpoint.
@@ -77,8 +77,8 @@ impl Failpoints {
     /// # Panics
     /// If the server refuses them.
     pub async fn set(&self, name: &str, terms: &str) {
-        let told = self.ask("PUT", &format!("/{name}"), terms).await;
-        assert_eq!(told.map(|told| told.status), Some(204), "{name}={terms}");
+        let response = self.ask("PUT", &format!("/{name}"), terms).await;
+        assert_eq!(response.map(|response| response.status), Some(204), "{name}={terms}");
     }
 
     /// Clears the terms of a failpoint.
@@ -86,8 +86,8 @@ impl Failpoints {
     /// # Panics
     /// If it has none.
     pub async fn clear(&self, name: &str) {
-        let told = self.ask("DELETE", &format!("/{name}"), "").await;
-        assert_eq!(told.map(|told| told.status), Some(204), "{name}");
+        let response = self.ask("DELETE", &format!("/{name}"), "").await;
+        assert_eq!(response.map(|response| response.status), Some(204), "{name}");
     }
 
     /// Returns how often a term was carried out since it was set.
@@ -95,7 +95,7 @@ impl Failpoints {
     /// # Panics
     /// If no term is set.
     pub async fn count(&self, name: &str) -> u64 {
-        let told = self.ask("GET", &format!("/{name}/count"), "").await.expect("an answer");
-        told.body.parse().unwrap_or_else(|_| panic!("{name}: {told:?}"))
+        let response = self.ask("GET", &format!("/{name}/count"), "").await.expect("an answer");
+        response.body.parse().unwrap_or_else(|_| panic!("{name}: {response:?}"))
     }
 }

@@ -26,7 +26,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{IntoRequest, Request as Call, Status};
 
 use crate::client::Client;
-use crate::history::{Answer, Event, Found, Op, Request};
+use crate::history::{Answer, Event, LiveKey, Op, Request};
 
 /// The prefix of the keys under load.
 pub const PREFIX: &str = "k/";
@@ -39,18 +39,18 @@ const WATCHERS: usize = 3;
 const LOCKERS: usize = 2;
 const KEYS: usize = 10;
 /// How long a client waits for an answer before it turns to another member.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A short lease. Each new leader extends leases to their full time, so a longer lease could outlast the time between
 /// two faults, and a lock would stay held for the whole test once its client lost it.
 const LEASE_S: i64 = 2;
 /// Waiting for a lock takes as long as other clients hold it.
-const LOCK_PATIENCE: Duration = Duration::from_secs(LEASE_S as u64);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(LEASE_S as u64);
 /// Pause after an immediate refusal, so that clients do not fill the history with them.
 const BREATH: Duration = Duration::from_millis(5);
 /// Pause after a change of the guarded key, so that most requests come from the writers.
 const REST: Duration = Duration::from_millis(20);
 
-struct Shared {
+struct LoadState {
     clients: Mutex<Vec<Client>>,
     begun: Instant,
     stop: AtomicBool,
@@ -64,7 +64,7 @@ struct Shared {
 
 /// The running clients.
 pub struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     writers: Vec<JoinHandle<Vec<Op>>>,
     watchers: Vec<JoinHandle<Vec<Event>>>,
     lockers: Vec<JoinHandle<()>>,
@@ -74,7 +74,7 @@ impl Load {
     /// Starts all clients. They use the members at these URLs.
     pub fn start(urls: &[String], seed: u64) -> Load {
         let clients = urls.iter().map(|url| Client::lazy(url)).collect();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LoadState {
             clients: Mutex::new(clients),
             begun: Instant::now(),
             stop: AtomicBool::new(false),
@@ -101,8 +101,8 @@ impl Load {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Waits for `count` more acknowledgements. Returns `false` if that takes longer than `patience`.
-    pub async fn more(&self, count: u64, patience: Duration) -> bool {
+    /// Waits for `count` more acknowledgements. Returns `false` if that takes longer than `timeout`.
+    pub async fn more(&self, count: u64, timeout: Duration) -> bool {
         let target = self.acknowledged() + count;
         let reached = async {
             loop {
@@ -113,7 +113,7 @@ impl Load {
                 progress.await;
             }
         };
-        tokio::time::timeout(patience, reached).await.is_ok()
+        tokio::time::timeout(timeout, reached).await.is_ok()
     }
 
     /// Returns the longest time without an acknowledgement since the last call.
@@ -144,21 +144,21 @@ impl Load {
     /// Waits until the watchers have seen everything up to revision `last`. Returns the events of each.
     ///
     /// # Panics
-    /// If a watcher does not get there within `patience`.
-    pub async fn end(self, last: i64, patience: Duration) -> Vec<Vec<Event>> {
+    /// If a watcher does not get there within `timeout`.
+    pub async fn end(self, last: i64, timeout: Duration) -> Vec<Vec<Event>> {
         self.shared.last.store(last, Ordering::Relaxed);
         let mut seen = Vec::new();
         for (number, watcher) in self.watchers.into_iter().enumerate() {
-            let ended = tokio::time::timeout(patience, watcher).await;
+            let ended = tokio::time::timeout(timeout, watcher).await;
             let ended =
-                ended.unwrap_or_else(|_| panic!("watcher {number} is not at {last} after {patience:?}"));
+                ended.unwrap_or_else(|_| panic!("watcher {number} is not at {last} after {timeout:?}"));
             seen.push(ended.expect("a watcher ends"));
         }
         seen
     }
 }
 
-impl Shared {
+impl LoadState {
     fn now(&self) -> u64 {
         self.begun.elapsed().as_nanos() as u64
     }
@@ -187,14 +187,14 @@ impl Shared {
     }
 }
 
-fn timed<T>(message: T, patience: Duration) -> Call<T> {
+fn timed<T>(message: T, timeout: Duration) -> Call<T> {
     let mut call = message.into_request();
-    call.set_timeout(patience);
+    call.set_timeout(timeout);
     call
 }
 
 /// Sends one request after the other, to the same member until it refuses one.
-async fn write(shared: Arc<Shared>, number: usize, mut random: ChaCha8Rng) -> Vec<Op> {
+async fn write(shared: Arc<LoadState>, number: usize, mut random: ChaCha8Rng) -> Vec<Op> {
     let mut ops = Vec::new();
     let mut at = number;
     // The last revision of each key that this client has seen.
@@ -203,13 +203,13 @@ async fn write(shared: Arc<Shared>, number: usize, mut random: ChaCha8Rng) -> Ve
         if shared.stopped() {
             break;
         }
-        let place = random.random_range(0..KEYS);
-        let key = format!("{PREFIX}{place}");
+        let key_index = random.random_range(0..KEYS);
+        let key = format!("{PREFIX}{key_index}");
         let value = format!("{number}.{count}");
         let request = match random.random_range(0..100) {
             0..40 => Request::Put { key, value },
-            40..60 => Request::Swap { key, seen: seen[place], value },
-            60..65 => Request::Pair { keys: [key, format!("{PREFIX}{}", (place + 1) % KEYS)], value },
+            40..60 => Request::Swap { key, seen: seen[key_index], value },
+            60..65 => Request::Pair { keys: [key, format!("{PREFIX}{}", (key_index + 1) % KEYS)], value },
             65..72 => Request::Delete { key },
             72..92 => Request::Get { key },
             _ => Request::Stale { key },
@@ -220,11 +220,11 @@ async fn write(shared: Arc<Shared>, number: usize, mut random: ChaCha8Rng) -> Ve
         match &answer {
             Some(answer) => {
                 if let Answer::Changed(revision) = answer {
-                    seen[place] = *revision;
+                    seen[key_index] = *revision;
                     shared.acknowledge();
                 }
                 if let Answer::Read(_, found) = answer {
-                    seen[place] = found.as_ref().map_or(0, |found| found.modified);
+                    seen[key_index] = found.as_ref().map_or(0, |found| found.modified);
                 }
             }
             None => {
@@ -244,12 +244,12 @@ async fn ask(mut client: Client, request: &Request) -> Result<Answer, Status> {
     match request {
         Request::Put { key, value } => {
             let put = put(key, value);
-            let answer = client.kv.put(timed(put, PATIENCE)).await?.into_inner();
+            let answer = client.kv.put(timed(put, REQUEST_TIMEOUT)).await?.into_inner();
             Ok(Answer::Changed(revision(answer.header)))
         }
         Request::Delete { key } => {
             let delete = DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
-            let answer = client.kv.delete_range(timed(delete, PATIENCE)).await?.into_inner();
+            let answer = client.kv.delete_range(timed(delete, REQUEST_TIMEOUT)).await?.into_inner();
             let revision = revision(answer.header);
             Ok(if answer.deleted == 0 { Answer::Unchanged(revision) } else { Answer::Changed(revision) })
         }
@@ -261,17 +261,17 @@ async fn ask(mut client: Client, request: &Request) -> Result<Answer, Status> {
                 target_union: Some(TargetUnion::ModRevision(*seen)),
                 ..Default::default()
             };
-            transact(&mut client, vec![compare], vec![put(key, value)]).await.map(answer_of)
+            transact(&mut client, vec![compare], vec![put(key, value)]).await.map(to_response)
         }
         Request::Pair { keys, value } => {
             let puts = keys.iter().map(|key| put(key, value)).collect();
-            transact(&mut client, Vec::new(), puts).await.map(answer_of)
+            transact(&mut client, Vec::new(), puts).await.map(to_response)
         }
         Request::Get { key } | Request::Stale { key } => {
             let serializable = matches!(request, Request::Stale { .. });
             let get = RangeRequest { key: key.clone().into(), serializable, ..Default::default() };
-            let answer = client.kv.range(timed(get, PATIENCE)).await?.into_inner();
-            Ok(Answer::Read(revision(answer.header), answer.kvs.first().map(Found::of)))
+            let answer = client.kv.range(timed(get, REQUEST_TIMEOUT)).await?.into_inner();
+            Ok(Answer::Read(revision(answer.header), answer.kvs.first().map(LiveKey::of)))
         }
     }
 }
@@ -288,16 +288,16 @@ async fn transact(
     let success =
         puts.into_iter().map(|put| RequestOp { request: Some(OpRequest::RequestPut(put)) }).collect();
     let txn = TxnRequest { compare, success, failure: Vec::new() };
-    Ok(client.kv.txn(timed(txn, PATIENCE)).await?.into_inner())
+    Ok(client.kv.txn(timed(txn, REQUEST_TIMEOUT)).await?.into_inner())
 }
 
-fn answer_of(answer: TxnResponse) -> Answer {
+fn to_response(answer: TxnResponse) -> Answer {
     let revision = answer.header.map_or(0, |header| header.revision);
     if answer.succeeded { Answer::Changed(revision) } else { Answer::Unchanged(revision) }
 }
 
 /// Watches all keys under load from revision 2 on. Moves to the next member when a stream ends.
-async fn observe(shared: Arc<Shared>, number: usize) -> Vec<Event> {
+async fn observe(shared: Arc<LoadState>, number: usize) -> Vec<Event> {
     let mut seen: Vec<Event> = Vec::new();
     let mut next = 2;
     let is_behind = |next: i64| next <= shared.last.load(Ordering::Relaxed);
@@ -315,14 +315,14 @@ async fn observe(shared: Arc<Shared>, number: usize) -> Vec<Event> {
         // The client's half of the stream stays open.
         let requests = tokio_stream::iter([create]).chain(tokio_stream::pending());
         let mut client = shared.client(at);
-        let opened = tokio::time::timeout(PATIENCE, client.watch.watch(requests)).await;
+        let opened = tokio::time::timeout(REQUEST_TIMEOUT, client.watch.watch(requests)).await;
         let Ok(Ok(opened)) = opened else {
             tokio::time::sleep(BREATH).await;
             continue;
         };
-        let mut answers = opened.into_inner();
+        let mut responses = opened.into_inner();
         // A silent stream may be cut off, so ask the next member.
-        while let Ok(Some(Ok(answer))) = tokio::time::timeout(PATIENCE, answers.next()).await {
+        while let Ok(Some(Ok(answer))) = tokio::time::timeout(REQUEST_TIMEOUT, responses.next()).await {
             seen.extend(answer.events.iter().map(Event::of));
             next = seen.last().map_or(next, |last| last.revision + 1);
             if answer.canceled || !is_behind(next) {
@@ -334,14 +334,14 @@ async fn observe(shared: Arc<Shared>, number: usize) -> Vec<Event> {
 }
 
 /// Takes the lock under a lease, changes the guarded key, and revokes the lease. Uses the members in turn.
-async fn lock(shared: Arc<Shared>, number: usize) {
+async fn lock(shared: Arc<LoadState>, number: usize) {
     for count in 0.. {
         if shared.stopped() {
             break;
         }
         let mut client = shared.client(number + count);
         let grant = LeaseGrantRequest { ttl: LEASE_S, id: 0 };
-        let Ok(granted) = client.lease.lease_grant(timed(grant, PATIENCE)).await else {
+        let Ok(granted) = client.lease.lease_grant(timed(grant, REQUEST_TIMEOUT)).await else {
             tokio::time::sleep(BREATH).await;
             continue;
         };
@@ -350,14 +350,15 @@ async fn lock(shared: Arc<Shared>, number: usize) {
         // If this member failed, another may still revoke the lease. If none does, the lease expires and frees the
         // lock.
         let mut client = if held.is_ok() { client } else { shared.client(number + count + 1) };
-        let revoked = client.lease.lease_revoke(timed(LeaseRevokeRequest { id: lease }, PATIENCE)).await;
+        let revoked =
+            client.lease.lease_revoke(timed(LeaseRevokeRequest { id: lease }, REQUEST_TIMEOUT)).await;
         tokio::time::sleep(if revoked.is_ok() { REST } else { BREATH }).await;
     }
 }
 
 async fn hold_once(client: &mut Client, lease: i64, change: &str) -> Result<(), Status> {
     let take = LockRequest { name: LOCK.into(), lease };
-    let key = client.lock.lock(timed(take, LOCK_PATIENCE)).await?.into_inner().key;
+    let key = client.lock.lock(timed(take, LOCK_TIMEOUT)).await?.into_inner().key;
     let still_held = Compare {
         result: CompareResult::Greater.into(),
         target: CompareTarget::Create.into(),

@@ -163,8 +163,8 @@ impl Drop for Namespaces {
 /// # Errors
 /// If `ip` cannot list them.
 pub fn names(pid: Option<u32>) -> Result<Vec<String>, String> {
-    let told = format!("{}{}", ip(&["netns", "list"])?, ip(&["-o", "link", "show", "type", "veth"])?);
-    let words = told.split(|c: char| c.is_whitespace() || c == ':' || c == '@');
+    let listing = format!("{}{}", ip(&["netns", "list"])?, ip(&["-o", "link", "show", "type", "veth"])?);
+    let words = listing.split(|c: char| c.is_whitespace() || c == ':' || c == '@');
     let of = |name: &&str| pid_of(name).is_some_and(|of| pid.is_none_or(|pid| pid == of));
     Ok(words.filter(of).map(str::to_owned).collect())
 }
@@ -195,6 +195,6 @@ fn ip(args: &[&str]) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let why = String::from_utf8_lossy(&output.stderr);
-    Err(format!("ip {}: {}", args.join(" "), why.lines().last().unwrap_or("failed")))
+    let reason = String::from_utf8_lossy(&output.stderr);
+    Err(format!("ip {}: {}", args.join(" "), reason.lines().last().unwrap_or("failed")))
 }

@@ -43,7 +43,7 @@ pub enum Way {
 pub type Direction = (usize, usize);
 
 #[derive(Default)]
-struct Shared {
+struct NetState {
     ways: BTreeMap<Direction, Way>,
     /// Directions whose next part gets one wrong bit.
     to_corrupt: Vec<Direction>,
@@ -61,7 +61,7 @@ impl std::fmt::Debug for Net {
 /// The network. It ends with its last handle, and its tasks end with the runtime.
 #[derive(Clone)]
 pub struct Net {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<NetState>>,
     changed: watch::Sender<u64>,
 }
 
@@ -129,7 +129,7 @@ impl Net {
         self.shared().corrupted
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    fn shared(&self) -> MutexGuard<'_, NetState> {
         self.shared.lock().expect("no panic under it")
     }
 
@@ -139,11 +139,11 @@ impl Net {
     async fn dialler(&self, from: u16, to: u16) -> Option<usize> {
         for _ in 0..TRIES {
             let pids = self.shared().pids.clone();
-            let look = move || {
+            let find_member = move || {
                 let inode = inode_of(from, to)?;
                 pids.into_iter().find(|(_, pid)| has_socket(*pid, &inode))
             };
-            if let Some((member, _)) = tokio::task::spawn_blocking(look).await.ok()? {
+            if let Some((member, _)) = tokio::task::spawn_blocking(find_member).await.ok()? {
                 return Some(member);
             }
             tokio::time::sleep(WAIT).await;
@@ -193,8 +193,8 @@ impl Net {
     /// Flips a bit in the middle of `part` if this direction has an order to corrupt.
     fn spoil(&self, part: &mut [u8], way: Direction) {
         let mut shared = self.shared();
-        let Some(place) = shared.to_corrupt.iter().position(|ordered| *ordered == way) else { return };
-        shared.to_corrupt.swap_remove(place);
+        let Some(position) = shared.to_corrupt.iter().position(|ordered| *ordered == way) else { return };
+        shared.to_corrupt.swap_remove(position);
         shared.corrupted += 1;
         let middle = part.len() / 2;
         part[middle] ^= 0x10;

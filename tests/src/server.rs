@@ -283,7 +283,7 @@ impl Server {
             match server.ready(false).await {
                 Ok(()) => return server,
                 Err(reason) => {
-                    let in_use = says_in_use(&server.log());
+                    let in_use = reports_port_in_use(&server.log());
                     assert!(in_use && attempt < START_ATTEMPTS, "{reason}\n{}", server.log());
                     server.kill();
                 }
@@ -299,10 +299,10 @@ impl Server {
     pub async fn restart(&mut self) {
         assert!(self.keeper.is_none(), "it still runs");
         for attempt in 1..=RESTART_ATTEMPTS {
-            let said = self.log().len();
+            let log_bytes = self.log().len();
             self.spawn();
             let Err(reason) = self.ready(false).await else { return };
-            let in_use = says_in_use(&self.log()[said..]);
+            let in_use = reports_port_in_use(&self.log()[log_bytes..]);
             assert!(in_use && attempt < RESTART_ATTEMPTS, "{reason}\n{}", self.log());
             tokio::time::sleep(POLL).await;
         }
@@ -363,8 +363,8 @@ impl Server {
         }
         keeper.wait().expect("the keeper is our child");
         if let Some(server) = server {
-            let patience = Timespec { tv_sec: STOP.as_secs().cast_signed(), tv_nsec: 0 };
-            let ended = poll(&mut [PollFd::new(&server, PollFlags::IN)], Some(&patience));
+            let timeout = Timespec { tv_sec: STOP.as_secs().cast_signed(), tv_nsec: 0 };
+            let ended = poll(&mut [PollFd::new(&server, PollFlags::IN)], Some(&timeout));
             assert_eq!(ended, Ok(1), "not ended {STOP:?} after SIGKILL");
         }
     }
@@ -461,8 +461,10 @@ impl Server {
             if let Ok(mut client) = Client::connect(&self.url()).await {
                 let read = RangeRequest { key: "ready".into(), serializable, ..Default::default() };
                 // With authentication on, this refusal is the answer.
-                let refusal = client.kv.range(read).await.err();
-                if refusal.is_none_or(|refusal| refusal.message() == cairn_proto::errors::USER_EMPTY.text) {
+                let rejection = client.kv.range(read).await.err();
+                if rejection
+                    .is_none_or(|rejection| rejection.message() == cairn_proto::errors::USER_EMPTY.text)
+                {
                     return Ok(());
                 }
             }
@@ -487,7 +489,7 @@ impl Drop for Server {
     }
 }
 
-fn says_in_use(log: &str) -> bool {
+fn reports_port_in_use(log: &str) -> bool {
     log.contains("address already in use")
 }
 
@@ -506,10 +508,10 @@ fn group(keeper: &Child) -> Pid {
 pub fn free_ports() -> (u16, u16) {
     const PORTS: std::ops::Range<u16> = 10_000..32_000;
     // Members of one cluster get their ports before any of them runs, so remember the given ones.
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut rng = rand::rng();
     let mut free = || {
-        let is_new = |port: &u16| GIVEN.lock().expect("no panic").insert(*port);
+        let is_new = |port: &u16| TAKEN.lock().expect("no panic").insert(*port);
         let is_free = |port: &u16| is_new(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
         std::iter::repeat_with(|| rng.random_range(PORTS)).find(is_free).expect("an endless iterator")
     };

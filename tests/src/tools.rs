@@ -83,9 +83,9 @@ pub fn cairn_next() -> PathBuf {
             Command::new(env!("CARGO")).args(args).current_dir(xtask::root()).status().expect("cargo runs");
         assert!(status.success(), "cargo {args:?} failed");
         // Copy it, because the next build of the daemon overwrites this file.
-        let (built, kept) = (target().join("debug/cairn"), target().join("debug/cairn-next"));
-        fs::copy(&built, &kept).expect("the program is copied");
-        kept
+        let (built, copy) = (target().join("debug/cairn"), target().join("debug/cairn-next"));
+        fs::copy(&built, &copy).expect("the program is copied");
+        copy
     })
     .clone()
 }
@@ -156,8 +156,8 @@ pub fn target() -> PathBuf {
     xtask::root().join("target")
 }
 
-fn build(given: &str, package: &str, program: &str) -> PathBuf {
-    if let Some(path) = std::env::var_os(given) {
+fn build(variable: &str, package: &str, program: &str) -> PathBuf {
+    if let Some(path) = std::env::var_os(variable) {
         return PathBuf::from(path);
     }
     let args = ["build", "--release", "--quiet", "--package", package, "--bin", program];

@@ -5,7 +5,7 @@
 mod planted;
 
 use cairn_proto::errors;
-use cairn_tests::answers::{Known, Summary, run};
+use cairn_tests::answers::{KnownDifferences, Summary, run};
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 
@@ -33,7 +33,8 @@ const MET: &[errors::WireError] = &[
 async fn cairn_gives_the_same_answers_as_etcd() {
     let Some(etcd) = tools::etcd() else { return };
     let requests = scale::count(20_000, 100_000);
-    let (first, mut summary, mut known) = (scale::seed(), Summary::default(), Known::of_etcd_3_5_1());
+    let (first, mut summary, mut known) =
+        (scale::seed(), Summary::default(), KnownDifferences::of_etcd_3_5_1());
     for seed in (first..).take(requests / OF_A_SEED) {
         let (reference, cairn) =
             (Server::start(Program::etcd(&etcd)).await, Server::start(Program::cairn()).await);
@@ -62,7 +63,7 @@ async fn etcd_gives_the_same_answers_as_etcd() {
     let (one, two) = (Server::start(Program::etcd(&etcd)).await, Server::start(Program::etcd(&etcd)).await);
     let (one, two) = (one.client().await, two.client().await);
     let mut summary = Summary::default();
-    let outcome = run(seed, OF_A_SEED, &one, &two, &mut Known::nothing(), &mut summary).await;
+    let outcome = run(seed, OF_A_SEED, &one, &two, &mut KnownDifferences::nothing(), &mut summary).await;
     if let Err(mismatch) = outcome {
         panic!("{summary}{mismatch}");
     }
@@ -79,7 +80,8 @@ async fn etcd_3_5_1_is_not_taken_for_a_server_of_these_rules() {
     let (one, two) = (Server::start(Program::etcd(&etcd)).await, Server::start(Program::etcd(&etcd)).await);
     let (one, two) = (one.client().await, two.client().await);
     let outcome =
-        run(seed, OF_A_SEED, &one, &two, &mut Known::of_etcd_3_5_1(), &mut Summary::default()).await;
+        run(seed, OF_A_SEED, &one, &two, &mut KnownDifferences::of_etcd_3_5_1(), &mut Summary::default())
+            .await;
     assert!(outcome.is_err(), "no listed difference came up in {OF_A_SEED} requests");
 }
 

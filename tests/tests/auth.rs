@@ -54,7 +54,7 @@ async fn cairn_refuses_as_etcd_does() {
     println!("{summary}");
     assert_met(&summary);
     for (listed, times) in differences.occurrences() {
-        println!("listed difference {} ({}): {times} times", listed.rule, listed.why);
+        println!("listed difference {} ({}): {times} times", listed.rule, listed.reason);
         assert!(times > 0, "the listed difference {} no longer occurs", listed.rule);
     }
     assert!(scale::score("auth.requests", summary.requests, requests));

@@ -109,12 +109,12 @@ fn fill(program: &Path, url: &str) {
 /// Compares all revisions by their hash, and then the data outside the revisions.
 fn same_data(etcd: &Etcd, before: &Server, after: &Server) {
     let ask = |server: &Server, question: &str| {
-        let answer = must(&etcd.etcdctl, &server.url(), question);
+        let response = must(&etcd.etcdctl, &server.url(), question);
         // Each cluster has its own ids and terms.
         let own = |line: &&str| {
             !["\"ClusterID\"", "\"MemberID\"", "\"RaftTerm\""].iter().any(|id| line.starts_with(id))
         };
-        answer.lines().filter(own).map(str::to_owned).collect::<Vec<_>>()
+        response.lines().filter(own).map(str::to_owned).collect::<Vec<_>>()
     };
     let hash = |server: &Server| ask(server, "endpoint hashkv")[0].split(", ").nth(1).map(str::to_owned);
     assert_eq!(hash(after), hash(before), "all revisions are the same");

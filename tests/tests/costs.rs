@@ -325,13 +325,13 @@ async fn costs(factor: usize) -> Vec<(u64, u32)> {
         let method = method.unwrap_or_else(|| panic!("no method {}", row.method));
         let token = &tokens.iter().find(|(name, _)| *name == row.user).expect("one of them").1;
         let mut headers = vec![("token", token.clone().into_bytes())];
-        if method.kind != methods::Kind::Unary && !row.method.contains("RangeStream") {
+        if method.kind != methods::MethodKind::Unary && !row.method.contains("RangeStream") {
             headers.push(("grpc-timeout", STREAM.to_vec()));
         }
         let before = looks(&address).await;
-        let answer = connection.call(method.path, &headers, row.body).await;
-        assert!(![3, 7, 16].contains(&answer.code), "{} {}: {answer:?}", row.method, row.what);
-        costs.push((looks(&address).await - before, answer.code));
+        let response = connection.call(method.path, &headers, row.body).await;
+        assert!(![3, 7, 16].contains(&response.code), "{} {}: {response:?}", row.method, row.what);
+        costs.push((looks(&address).await - before, response.code));
     }
     costs
 }

@@ -294,11 +294,11 @@ async fn first_answer(client: &mut Client, from: i64) -> WatchResponse {
     let requests = tokio_stream::iter([create]).chain(tokio_stream::pending());
     let mut answers = client.watch.watch(requests).await.expect("a stream").into_inner();
     loop {
-        let answer = answers.message().await.expect("an answer").expect("one");
-        if answer.canceled || !answer.events.is_empty() {
-            return answer;
+        let response = answers.message().await.expect("an answer").expect("one");
+        if response.canceled || !response.events.is_empty() {
+            return response;
         }
-        assert!(answer.created, "{answer:?}");
+        assert!(response.created, "{response:?}");
     }
 }
 
@@ -375,8 +375,9 @@ async fn a_daemon_starts_on_what_surgery_made() {
 
 /// Returns the hash of all data up to a revision.
 async fn hash(client: &mut Client, revision: i64) -> (u32, i64) {
-    let answer = client.maintenance.hash_kv(HashKvRequest { revision }).await.expect("is told").into_inner();
-    (answer.hash, answer.compact_revision)
+    let response =
+        client.maintenance.hash_kv(HashKvRequest { revision }).await.expect("is told").into_inner();
+    (response.hash, response.compact_revision)
 }
 
 // rule: LR-8

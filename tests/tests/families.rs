@@ -109,8 +109,8 @@ fn members_and_clients_connect_within_a_second_whatever_family_works() {
     let Some(etcd) = etcd() else { return };
     let probe = tempfile::tempdir().expect("a directory");
     let veth = "ip link set lo up; ip link add far type veth peer name near";
-    if let Err(why) = in_namespace(probe.path(), veth, &[]) {
-        return not_here(&format!("no network namespaces: {why}"));
+    if let Err(reason) = in_namespace(probe.path(), veth, &[]) {
+        return not_here(&format!("no network namespaces: {reason}"));
     }
     let (daemon, etcdctl) = (cairn(), etcd.etcdctl);
     for Network { name, made, hosts, endpoints } in NETWORKS {
@@ -122,7 +122,7 @@ fn members_and_clients_connect_within_a_second_whatever_family_works() {
             let args = [daemon.to_str().expect("text"), etcdctl.to_str().expect("text"), endpoints];
             let begin = SystemTime::now();
             let served =
-                in_namespace(dir.path(), &script, &args).unwrap_or_else(|why| panic!("{name}: {why}"));
+                in_namespace(dir.path(), &script, &args).unwrap_or_else(|reason| panic!("{name}: {reason}"));
             let log = || fs::read_to_string(dir.path().join("m0.log")).unwrap_or_default();
             let expected: Vec<&str> = endpoints.split(' ').collect();
             assert_eq!(

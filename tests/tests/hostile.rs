@@ -51,10 +51,10 @@ async fn try_one(
         let (connection, path) = (connection.clone(), rpc.path.clone());
         let permit = room.clone().acquire_owned().await.expect("it is never closed");
         calls.spawn(async move {
-            let answer = connection.call(&path, &input.headers, input.body.clone()).await;
+            let response = connection.call(&path, &input.headers, input.body.clone()).await;
             drop(permit);
-            assert!(input.allows(&answer), "{path} of seed {seed}: {answer:?} for {}", input.describe());
-            (input.kind, answer.code)
+            assert!(input.allows(&response), "{path} of seed {seed}: {response:?} for {}", input.describe());
+            (input.kind, response.code)
         });
     }
     let mut counts = Counts::default();

@@ -58,8 +58,8 @@ async fn write_until_the_end(
             value: format!("{value:0200}").into(),
             ..PutRequest::default()
         };
-        let Ok(answer) = kv.put(put).await else { return written };
-        let revision = answer.into_inner().header.expect("a header").revision;
+        let Ok(response) = kv.put(put).await else { return written };
+        let revision = response.into_inner().header.expect("a header").revision;
         written.under_way = None;
         written.acknowledged.insert(key.clone(), (value, revision));
         written.round.push((revision, key, value));
@@ -163,15 +163,16 @@ async fn nothing_acknowledged_is_lost_and_no_revision_is_given_twice_under_kill_
                     continue;
                 }
                 let range = RangeRequest { key: key.clone().into(), revision, ..RangeRequest::default() };
-                let answer = kv.range(range).await.expect("a read at an acknowledged revision").into_inner();
-                let [found] = &answer.kvs[..] else { panic!("round {round}: {key} at {revision} is lost") };
+                let response =
+                    kv.range(range).await.expect("a read at an acknowledged revision").into_inner();
+                let [found] = &response.kvs[..] else { panic!("round {round}: {key} at {revision} is lost") };
                 assert_eq!((found.mod_revision, value_of(found)), (revision, value), "round {round}: {key}");
                 checked += 1;
             }
             for (key, (value, revision)) in &mut written.acknowledged {
                 let range = RangeRequest { key: key.clone().into(), ..RangeRequest::default() };
-                let answer = kv.range(range).await.expect("a read").into_inner();
-                let [found] = &answer.kvs[..] else { panic!("round {round}: {key} is lost") };
+                let response = kv.range(range).await.expect("a read").into_inner();
+                let [found] = &response.kvs[..] else { panic!("round {round}: {key} is lost") };
                 let now = value_of(found);
                 let landed = written.under_way.as_ref().is_some_and(|(k, v)| k == key && *v == now);
                 assert!(now == *value || landed, "round {round}: {key} is {now}, acknowledged {value}");

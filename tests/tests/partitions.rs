@@ -161,7 +161,7 @@ async fn check_network(field: &mut Field) {
 async fn clusters_whose_packets_get_lost_lose_nothing_and_show_one_order() {
     let net = match Namespaces::make(MEMBERS) {
         Ok(net) => net,
-        Err(why) => return not_here(&format!("no network namespaces: {why}")),
+        Err(reason) => return not_here(&format!("no network namespaces: {reason}")),
     };
     let mut random = ChaCha8Rng::seed_from_u64(seed());
     let mut field = Field::start(net, ChaCha8Rng::seed_from_u64(random.random())).await;

@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use cairn_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest};
-use cairn_tests::cluster::{self, Judged, accepted, judge, status};
+use cairn_tests::cluster::{self, CheckCounts, accepted, judge, status};
 use cairn_tests::load::Load;
 use cairn_tests::proxy::{Direction, Net, Way};
 use cairn_tests::scale::{count, score, seed, time};
@@ -78,7 +78,7 @@ impl Fault {
 #[derive(Default)]
 struct Outcome {
     rounds: usize,
-    judged: Judged,
+    judged: CheckCounts,
     corrupted: usize,
     /// Number of damaged stores that were replaced without an operator.
     rotted: usize,

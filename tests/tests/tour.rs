@@ -34,7 +34,7 @@ const LINE_S: &str = "30";
 /// A line of the page and the output below it.
 struct Line {
     typed: String,
-    answer: String,
+    response: String,
 }
 
 fn tour(pages: &[&str]) -> Vec<Line> {
@@ -43,11 +43,11 @@ fn tour(pages: &[&str]) -> Vec<Line> {
         let block = block.split("```").next().expect("a first part");
         for text in block.lines() {
             match text.strip_prefix("$ ") {
-                Some(typed) => lines.push(Line { typed: typed.to_owned(), answer: String::new() }),
+                Some(typed) => lines.push(Line { typed: typed.to_owned(), response: String::new() }),
                 None => {
                     let line = lines.last_mut().expect("a block begins with a line to type");
-                    line.answer += text;
-                    line.answer += "\n";
+                    line.response += text;
+                    line.response += "\n";
                 }
             }
         }
@@ -120,7 +120,7 @@ async fn type_pages(pages: &[&str], lines_min: usize, bin: &Path) {
         if names_endpoint { text.replace("localhost:2379", &server.url()) } else { others(text) }
     };
     for line in &lines {
-        let line = Line { typed: ports(&line.typed), answer: ports(&line.answer) };
+        let line = Line { typed: ports(&line.typed), response: ports(&line.response) };
         let output = Command::new("timeout")
             .args([LINE_S, "bash", "-c", &line.typed])
             .env("PATH", &path)
@@ -132,7 +132,7 @@ async fn type_pages(pages: &[&str], lines_min: usize, bin: &Path) {
             .output()
             .expect("bash runs");
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(String::from_utf8_lossy(&output.stdout), line.answer, "$ {}\n{errors}", line.typed);
+        assert_eq!(String::from_utf8_lossy(&output.stdout), line.response, "$ {}\n{errors}", line.typed);
     }
     println!("{} lines typed", lines.len());
 }

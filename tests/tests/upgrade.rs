@@ -22,7 +22,7 @@ use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 
 const MEMBERS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 /// The message of a member that applies a request of the next version.
 const LATER: &str = "applied a request of the next version";
@@ -42,8 +42,8 @@ async fn write(writer: usize, urls: Vec<String>, stop: Arc<AtomicBool>, count: A
         let put = PutRequest { key: key.clone().into(), value: "v".into(), ..PutRequest::default() };
         // Without an answer the write may have happened or not.
         match clients[n % MEMBERS].kv.put(put).await {
-            Ok(answer) => {
-                written.push((key, answer.into_inner().header.expect("a header").revision));
+            Ok(response) => {
+                written.push((key, response.into_inner().header.expect("a header").revision));
                 count.fetch_add(1, Ordering::Relaxed);
             }
             Err(_) => tokio::time::sleep(POLL).await,
@@ -67,7 +67,7 @@ async fn all_are_of(servers: &[Server], version: &str) {
     for server in servers {
         let begin = Instant::now();
         while cluster_of(server).await != version {
-            assert!(begin.elapsed() < PATIENCE, "it never was of {version}\n{}", server.log());
+            assert!(begin.elapsed() < WAIT_MAX, "it never was of {version}\n{}", server.log());
             tokio::time::sleep(POLL).await;
         }
     }
@@ -77,7 +77,7 @@ async fn all_are_of(servers: &[Server], version: &str) {
 async fn more(count: &AtomicU64, writes: u64) {
     let (begin, goal) = (Instant::now(), count.load(Ordering::Relaxed) + writes);
     while count.load(Ordering::Relaxed) < goal {
-        assert!(begin.elapsed() < PATIENCE, "writes stand still");
+        assert!(begin.elapsed() < WAIT_MAX, "writes stand still");
         tokio::time::sleep(POLL).await;
     }
 }
@@ -88,13 +88,13 @@ async fn replace(server: &mut Server, program: &Path) {
     server.restart().await;
 }
 
-/// Returns true if the log has `text` after its first `said` bytes.
-fn says_since(server: &Server, said: usize, text: &str) -> bool {
-    server.log()[said..].contains(text)
+/// Returns true if the log has `text` after its first `log_bytes` bytes.
+fn has_logged_since(server: &Server, log_bytes: usize, text: &str) -> bool {
+    server.log()[log_bytes..].contains(text)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r36_a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_only_where_all_have_it() {
+async fn a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_only_where_all_have_it() {
     let (old, new) = (tools::cairn(), tools::cairn_next());
     let mut servers: Vec<Server> = (0..MEMBERS).map(|_| Server::idle(Program::cairn())).collect();
     Server::found_cluster(&mut servers).await;
@@ -110,7 +110,7 @@ async fn r36_a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_
         for server in &servers {
             assert_eq!(cluster_of(server).await, "3.7.0");
             assert!(
-                !says_since(server, 0, LATER),
+                !has_logged_since(server, 0, LATER),
                 "a member that does not know it is there\n{}",
                 server.log()
             );
@@ -122,8 +122,8 @@ async fn r36_a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_
     all_are_of(&servers, "3.8.0").await;
     for server in &servers {
         let begin = Instant::now();
-        while !says_since(server, 0, LATER) {
-            assert!(begin.elapsed() < PATIENCE, "it is never used\n{}", server.log());
+        while !has_logged_since(server, 0, LATER) {
+            assert!(begin.elapsed() < WAIT_MAX, "it is never used\n{}", server.log());
             tokio::time::sleep(POLL).await;
         }
         let log = server.log();
@@ -135,22 +135,22 @@ async fn r36_a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_
 
     // A member of the old version refuses to start on data that it may not understand.
     servers[0].stop().await;
-    let said = servers[0].log().len();
+    let log_bytes = servers[0].log().len();
     servers[0].become_another(&old);
     servers[0].begin();
     assert!(!servers[0].ended().await.success());
-    let why = "invalid downgrade; server version is lower than determined cluster version";
-    assert!(says_since(&servers[0], said, why), "{}", servers[0].log());
+    let reason = "invalid downgrade; server version is lower than determined cluster version";
+    assert!(has_logged_since(&servers[0], log_bytes, reason), "{}", servers[0].log());
     servers[0].become_another(&new);
     servers[0].restart().await;
 
     // Downgrade: first the cluster, then each member.
     let enable = DowngradeRequest { action: DowngradeAction::Enable as i32, version: "3.7".into() };
-    let answer =
+    let response =
         servers[1].client().await.maintenance.downgrade(enable).await.expect("it begins").into_inner();
-    assert_eq!(answer.version, "3.8");
+    assert_eq!(response.version, "3.8");
     all_are_of(&servers, "3.7.0").await;
-    let said: Vec<usize> = servers.iter().map(|server| server.log().len()).collect();
+    let log_bytes: Vec<usize> = servers.iter().map(|server| server.log().len()).collect();
     for server in &mut servers {
         replace(server, &old).await;
         assert_eq!(status(server).await.version, "3.7.1");
@@ -159,13 +159,13 @@ async fn r36_a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_
     for server in &servers {
         let begin = Instant::now();
         while status(server).await.downgrade_info.expect("always there").enabled {
-            assert!(begin.elapsed() < PATIENCE, "the downgrade never ends\n{}", server.log());
+            assert!(begin.elapsed() < WAIT_MAX, "the downgrade never ends\n{}", server.log());
             tokio::time::sleep(POLL).await;
         }
         assert_eq!(cluster_of(server).await, "3.7.0");
     }
-    for (server, said) in servers.iter().zip(said) {
-        assert!(!says_since(server, said, LATER), "{}", server.log());
+    for (server, log_bytes) in servers.iter().zip(log_bytes) {
+        assert!(!has_logged_since(server, log_bytes, LATER), "{}", server.log());
     }
     let ended = servers.iter().any(|server| server.log().contains("the cluster has been downgraded"));
     assert!(ended, "the leader says so");
@@ -193,17 +193,17 @@ async fn r36_a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_
 }
 
 /// Runs `cairnctl` until its output or its errors have this text.
-async fn until_it_says(server: &Server, line: &str, text: &str) {
+async fn wait_for_log(server: &Server, line: &str, text: &str) {
     let begin = Instant::now();
     loop {
         let mut command = std::process::Command::new(tools::cairnctl());
         let output = command.arg(format!("--endpoints={}", server.url())).args(line.split(' ')).output();
         let output = output.expect("the program runs");
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if said.contains(text) {
+        let log_bytes = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if log_bytes.contains(text) {
             return;
         }
-        assert!(begin.elapsed() < PATIENCE, "{line}: {said}\n{}", server.log());
+        assert!(begin.elapsed() < WAIT_MAX, "{line}: {log_bytes}\n{}", server.log());
         tokio::time::sleep(POLL).await;
     }
 }
@@ -215,11 +215,11 @@ async fn released_members_meet_no_entry_about_limits_and_open_no_store_that_has_
     let mut servers = [Server::idle(Program::cairn()), Server::idle(Program::cairn())];
     servers[1].become_another(&released);
     Server::found_cluster(&mut servers).await;
-    until_it_says(&servers[0], SET, "its version has no limits").await;
+    wait_for_log(&servers[0], SET, "its version has no limits").await;
     replace(&mut servers[1], &tools::cairn()).await;
-    until_it_says(&servers[0], SET, "0 of 1 keys").await;
-    until_it_says(&servers[1], "put /a/kept v", "OK").await;
-    until_it_says(&servers[1], "put /a/refused v", "would exceed").await;
+    wait_for_log(&servers[0], SET, "0 of 1 keys").await;
+    wait_for_log(&servers[1], "put /a/kept v", "OK").await;
+    wait_for_log(&servers[1], "put /a/refused v", "would exceed").await;
 
     servers[1].stop().await;
     servers[1].become_another(&released);
@@ -231,19 +231,19 @@ async fn released_members_meet_no_entry_about_limits_and_open_no_store_that_has_
     // A released learner gets nothing while there is a limit, and a snapshot afterwards.
     let mut late = Server::idle(Program { path: released.clone(), ..Program::cairn() });
     let add = format!("member add m2 --learner --peer-urls={}", late.peer_url());
-    until_it_says(&servers[0], &add, "added").await;
+    wait_for_log(&servers[0], &add, "added").await;
     let [m0, m1, m2] = [&servers[0], &servers[1], &late].map(Server::peer_url);
     let cluster = format!("--initial-cluster=m0={m0},m1={m1},m2={m2}");
     late.give(["--name=m2".to_owned(), "--initial-cluster-state=existing".to_owned(), cluster]);
     late.begin();
     let begin = Instant::now();
     while !servers.iter().any(|server| server.log().contains("so it gets no entries")) {
-        assert!(begin.elapsed() < PATIENCE, "the leader never warns\n{}", late.log());
+        assert!(begin.elapsed() < WAIT_MAX, "the leader never warns\n{}", late.log());
         tokio::time::sleep(POLL).await;
     }
-    until_it_says(&servers[0], "limit remove prefix /a/", "removed").await;
-    until_it_says(&late, "get /a/ --prefix --consistency=s --count-only -w fields", "\"Count\" : 1").await;
+    wait_for_log(&servers[0], "limit remove prefix /a/", "removed").await;
+    wait_for_log(&late, "get /a/ --prefix --consistency=s --count-only -w fields", "\"Count\" : 1").await;
 
     replace(&mut servers[1], &released).await;
-    until_it_says(&servers[1], "put /a/later v", "OK").await;
+    wait_for_log(&servers[1], "put /a/later v", "OK").await;
 }

@@ -73,8 +73,8 @@ impl Side {
             let sender = sender.clone();
             tokio::spawn(async move {
                 let mut answers = client.watch(asked).await.expect("a watch stream").into_inner();
-                while let Ok(Some(answer)) = answers.message().await {
-                    if sender.send((stream, answer)).is_err() {
+                while let Ok(Some(response)) = answers.message().await {
+                    if sender.send((stream, response)).is_err() {
                         break;
                     }
                 }
@@ -104,17 +104,19 @@ impl Side {
     async fn until(&mut self, what: &str, mut done: impl FnMut(&BTreeMap<Id, Seen>) -> bool) {
         while !done(&self.seen) {
             let next = tokio::time::timeout(HUNG, self.answers.recv()).await;
-            let Ok(Some((stream, answer))) = next else { panic!("{what}: {} sent nothing more", self.name) };
-            let seen = self.seen.entry((stream, answer.watch_id)).or_default();
-            if answer.created {
-                seen.created = Some(answer.clone());
+            let Ok(Some((stream, response))) = next else {
+                panic!("{what}: {} sent nothing more", self.name)
+            };
+            let seen = self.seen.entry((stream, response.watch_id)).or_default();
+            if response.created {
+                seen.created = Some(response.clone());
             }
-            if answer.canceled {
-                assert!(answer.events.is_empty(), "events in a cancel: {answer:?}");
-                seen.end = Some((answer.compact_revision, answer.cancel_reason.clone()));
+            if response.canceled {
+                assert!(response.events.is_empty(), "events in a cancel: {response:?}");
+                seen.end = Some((response.compact_revision, response.cancel_reason.clone()));
             } else {
-                assert!(seen.end.is_none(), "events after the end of {:?}", (stream, answer.watch_id));
-                seen.events.extend(answer.events);
+                assert!(seen.end.is_none(), "events after the end of {:?}", (stream, response.watch_id));
+                seen.events.extend(response.events);
             }
         }
     }
@@ -251,9 +253,9 @@ async fn create(
     }
     counts.created += 1;
     let [left, right] = sides;
-    if let Some(refusal) = left.seen.remove(&(stream, -1)) {
+    if let Some(rejection) = left.seen.remove(&(stream, -1)) {
         let other = right.seen.remove(&(stream, -1)).expect("refused by both");
-        assert_eq!(refusal.end, other.end, "the reasons of a refusal: {asked:?}");
+        assert_eq!(rejection.end, other.end, "the reasons of a refusal: {asked:?}");
         counts.refused += 1;
         return None;
     }

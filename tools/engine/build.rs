@@ -10,7 +10,7 @@ use std::{env, fs, io};
 use clap::{CommandFactory, ValueEnum};
 use clap_complete::Shell;
 
-#[allow(dead_code)] // the program reads the fields
+#[allow(dead_code, unused_imports)] // the program reads the fields, and released programs use the aliases
 #[path = "src/cli.rs"]
 mod cli;
 

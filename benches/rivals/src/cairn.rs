@@ -13,14 +13,14 @@ use cairn_engine::embedded::RevisionStore;
 use crate::store::{Answer, Key, Size, Store, disk_bytes};
 use crate::work;
 
-pub struct Cairn {
+pub struct CairnStore {
     store: RevisionStore,
     dir: PathBuf,
 }
 
-impl Store for Cairn {
-    fn open(dir: &Path) -> Answer<Cairn> {
-        Ok(Cairn { store: RevisionStore::open(dir)?, dir: dir.to_owned() })
+impl Store for CairnStore {
+    fn open(dir: &Path) -> Answer<CairnStore> {
+        Ok(CairnStore { store: RevisionStore::open(dir)?, dir: dir.to_owned() })
     }
 
     fn insert(&mut self, entries: &[(Key, &[u8])]) -> Answer<()> {

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::entrants::{self, CAIRN, Entrant};
-use crate::figures::{Measure, Sample};
 use crate::floor::Floor;
-use crate::journal::{Journal, Large};
+use crate::journal::{Journal, LargeStore};
 use crate::machine;
-use crate::protocol::{Request, Took};
+use crate::protocol::{Request, WorkTime};
 use crate::report;
+use crate::samples::{Measure, Sample};
 use crate::settings::{BATCH, DELETE_BATCH, Settings};
 use crate::store::Answer;
 use crate::worker::Worker;
@@ -54,7 +54,7 @@ pub fn run(settings: &Settings, rivals: &[Entrant]) -> Answer<()> {
     contest.churned()?;
     contest.large()?;
     contest.clear()?;
-    let about = report::About {
+    let about = report::RunInfo {
         settings,
         entrants: &entrants,
         machine: machine::describe(&dir),
@@ -72,8 +72,8 @@ fn chosen(settings: &Settings, rivals: &[Entrant], target: &Path) -> Answer<Vec<
     if wanted(entrants::BBOLT) {
         match entrants::bbolt(target) {
             Ok(bbolt) => all.push(bbolt),
-            Err(why) if settings.only.is_empty() => println!("bbolt is left out: {why}"),
-            Err(why) => return Err(why.into()),
+            Err(error) if settings.only.is_empty() => println!("bbolt is left out: {error}"),
+            Err(error) => return Err(error.into()),
         }
     }
     if let Some(unknown) = settings.only.iter().find(|only| all.iter().all(|entrant| entrant.name != **only))
@@ -123,7 +123,7 @@ impl Contest<'_> {
                 let entrant = &self.entrants[(turn + round) % self.entrants.len()];
                 let begin = Instant::now();
                 let (mut worker, dir) = self.start(entrant, "round")?;
-                let mut bench = Bench { worker: &mut worker, floor: &mut floor, samples: Vec::new() };
+                let mut bench = StoreRun { worker: &mut worker, floor: &mut floor, samples: Vec::new() };
                 bench.round(self.settings, round as u64)?;
                 let samples = bench.samples;
                 worker.end()?;
@@ -197,15 +197,15 @@ impl Contest<'_> {
             let (mut worker, _) = self.start(entrant, "large")?;
             worker.took(Request::Open { newest: 0 })?;
             let mut newest = 0;
-            let patience = Duration::from_secs(self.settings.large_s);
-            while newest < self.settings.large() && (entrant.name == CAIRN || begin.elapsed() < patience) {
+            let timeout = Duration::from_secs(self.settings.large_s);
+            while newest < self.settings.large() && (entrant.name == CAIRN || begin.elapsed() < timeout) {
                 let count = FILL.min(self.settings.large() - newest);
                 worker.took(Request::Insert { first: newest + 1, count, batch: BATCH })?;
                 newest += count;
             }
             let fill_s = begin.elapsed().as_secs_f64();
             println!("large {:<6} {newest} revisions in {fill_s:.0} s", entrant.name);
-            self.journal.large(entrant.name, Large { revisions: newest, fill_s })?;
+            self.journal.large(entrant.name, LargeStore { revisions: newest, fill_s })?;
             let tail = self.settings.tail();
             let mut took = Vec::new();
             for _ in 0..LARGE_REOPENS {
@@ -216,7 +216,7 @@ impl Contest<'_> {
                 took.push(worker.took(Request::Open { newest })?);
             }
             worker.kill()?;
-            for Took { ns, .. } in took {
+            for WorkTime { ns, .. } in took {
                 self.journal.reopen(entrant.name, true, ns as f64 / 1e6)?;
             }
         }
@@ -225,17 +225,17 @@ impl Contest<'_> {
 }
 
 /// One store's turn in a round.
-struct Bench<'b> {
+struct StoreRun<'b> {
     worker: &'b mut Worker,
     floor: &'b mut Floor,
     samples: Vec<(Measure, Sample)>,
 }
 
-impl Bench<'_> {
+impl StoreRun<'_> {
     fn round(&mut self, settings: &Settings, round: u64) -> Answer<()> {
         let keys = settings.keys();
         let deleted = keys / 10 * 9;
-        let again = keys / 2;
+        let rewritten = keys / 2;
         self.worker.took(Request::Open { newest: 0 })?;
         self.sample(Measure::Insert, keys, Request::Insert { first: 1, count: keys, batch: BATCH })?;
         self.worker.took(Request::Settle)?;
@@ -248,8 +248,8 @@ impl Bench<'_> {
         self.sample(Measure::Read, reads, read)?;
         let delete = Request::Delete { lo: 1, hi: 1 + deleted, batch: DELETE_BATCH };
         self.sample(Measure::Delete, deleted, delete)?;
-        let insert = Request::Insert { first: keys + 1, count: again, batch: BATCH };
-        self.sample(Measure::Reinsert, again, insert)
+        let insert = Request::Insert { first: keys + 1, count: rewritten, batch: BATCH };
+        self.sample(Measure::Reinsert, rewritten, insert)
     }
 
     /// Times `request`, which does `operations` operations of `measure`, between two floor measurements.

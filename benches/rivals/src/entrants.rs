@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cairn::Cairn;
+use crate::cairn::CairnStore;
 use crate::store::{Answer, Store, serve};
 
 pub const CAIRN: &str = "cairn";
@@ -35,7 +35,7 @@ impl Entrant {
 
 /// Returns the engine and `rivals`.
 pub(crate) fn all(rivals: &[Entrant]) -> Vec<Entrant> {
-    let cairn = Entrant::new::<Cairn>(
+    let cairn = Entrant::new::<CairnStore>(
         CAIRN,
         "this engine: RevisionStore with its defaults: log, apply and checkpoints",
     );

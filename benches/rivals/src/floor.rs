@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use crate::settings::{BATCH, Settings};
 use crate::store::Answer;
-use crate::work::{Rng, Values, key};
+use crate::work::{Rng, ValuePool, key};
 
 /// Commits go round in a file of this size. The file is larger if one commit needs more.
 const FILE_BYTES: u64 = 64 << 20;
@@ -35,11 +35,11 @@ pub struct Floor {
 impl Floor {
     /// Makes a floor for the sizes of `settings`, with its file in `dir`.
     pub fn new(dir: &Path, settings: &Settings) -> Answer<Floor> {
-        let values = Values::new(settings.value_bytes as usize);
+        let values = ValuePool::new(settings.value_bytes as usize);
         let mut commit = Vec::new();
         for revision in 1..=BATCH {
             commit.extend_from_slice(&key(revision));
-            commit.extend_from_slice(values.of(revision));
+            commit.extend_from_slice(values.value(revision));
         }
         commit.resize(commit.len().next_multiple_of(BLOCK), 0);
         let path = dir.join("floor");

@@ -6,8 +6,8 @@
 //! Never     hides a goal that was not measured: the report says so.
 
 use crate::entrants::{BBOLT, CAIRN, LMDB};
-use crate::figures::{Figure, Measure, median};
-use crate::journal::Results;
+use crate::journal::RunResults;
+use crate::samples::{Measure, SampleSummary, median};
 use crate::settings::Settings;
 
 /// The reasons for missed goals, by id. A person investigates each and writes one line.
@@ -19,7 +19,7 @@ pub struct Goal {
     at_least: bool,
     bound: f64,
     unit: &'static str,
-    value: fn(&Results, &Settings) -> Option<f64>,
+    value: fn(&RunResults, &Settings) -> Option<f64>,
 }
 
 pub const GOALS: &[Goal] = &[
@@ -84,21 +84,22 @@ pub const GOALS: &[Goal] = &[
 ];
 
 /// Returns how many times faster the engine is than `rival`.
-fn pair(results: &Results, measure: Measure, rival: &str) -> Option<f64> {
-    let (own, other): (Figure, Figure) = (results.figure(CAIRN, measure)?, results.figure(rival, measure)?);
+fn pair(results: &RunResults, measure: Measure, rival: &str) -> Option<f64> {
+    let (own, other): (SampleSummary, SampleSummary) =
+        (results.figure(CAIRN, measure)?, results.figure(rival, measure)?);
     Some(own.speed_against(&other))
 }
 
 /// A goal and its measured value.
-pub struct Verdict {
+pub struct GoalResult {
     pub goal: &'static Goal,
     /// `None` if it was not measured.
     pub value: Option<f64>,
 }
 
-impl Verdict {
-    pub fn all(results: &Results, settings: &Settings) -> Vec<Verdict> {
-        GOALS.iter().map(|goal| Verdict { goal, value: (goal.value)(results, settings) }).collect()
+impl GoalResult {
+    pub fn all(results: &RunResults, settings: &Settings) -> Vec<GoalResult> {
+        GOALS.iter().map(|goal| GoalResult { goal, value: (goal.value)(results, settings) }).collect()
     }
 
     pub fn is_met(&self) -> Option<bool> {
@@ -130,7 +131,7 @@ impl Verdict {
         }
         let reason =
             REASONS.lines().filter_map(|line| line.split_once('\t')).find(|(id, _)| *id == self.goal.id);
-        Some(reason.map_or("not looked into yet", |(_, why)| why))
+        Some(reason.map_or("not looked into yet", |(_, reason)| reason))
     }
 }
 
@@ -140,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_goal_is_met_at_its_bound_and_missed_beyond() {
-        let at = |goal: &'static Goal, value| Verdict { goal, value: Some(value) }.word();
+        let at = |goal: &'static Goal, value| GoalResult { goal, value: Some(value) }.word();
         for goal in GOALS {
             let (within, beyond) = if goal.at_least { (1.001, 0.999) } else { (0.999, 1.001) };
             assert_eq!(at(goal, goal.bound), "ok", "{}", goal.id);
@@ -152,9 +153,9 @@ mod tests {
     #[test]
     fn each_reason_is_of_a_goal() {
         for line in REASONS.lines() {
-            let (id, why) = line.split_once('\t').expect("an id and a reason");
+            let (id, reason) = line.split_once('\t').expect("an id and a reason");
             assert!(GOALS.iter().any(|goal| goal.id == id), "{id}: there is no such goal");
-            assert!(!why.is_empty());
+            assert!(!reason.is_empty());
         }
     }
 }

@@ -11,31 +11,31 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::path::Path;
 
-use crate::figures::{Figure, Measure, Sample, counted};
+use crate::samples::{Measure, Sample, SampleSummary, counted};
 use crate::store::{Answer, Size};
 
 /// The large store of one entrant.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Large {
+pub struct LargeStore {
     pub revisions: u64,
     pub fill_s: f64,
 }
 
 /// Everything that was measured, by name of the store.
 #[derive(Default)]
-pub struct Results {
+pub struct RunResults {
     pub samples: BTreeMap<(String, Measure), Vec<Sample>>,
     pub sizes: BTreeMap<String, Size>,
     /// Milliseconds from the start after kill -9 to the first answer. The flag is true for large stores, and false
     /// for those after the churn.
     pub reopens_ms: BTreeMap<(String, bool), Vec<f64>>,
-    pub large: BTreeMap<String, Large>,
+    pub large: BTreeMap<String, LargeStore>,
     pub rounds: usize,
 }
 
-impl Results {
-    pub fn figure(&self, name: &str, measure: Measure) -> Option<Figure> {
-        Figure::of(self.samples.get(&(name.to_owned(), measure))?)
+impl RunResults {
+    pub fn figure(&self, name: &str, measure: Measure) -> Option<SampleSummary> {
+        SampleSummary::from_samples(self.samples.get(&(name.to_owned(), measure))?)
     }
 
     pub fn counted(&self, name: &str, measure: Measure) -> usize {
@@ -45,7 +45,7 @@ impl Results {
 
 pub struct Journal {
     file: File,
-    pub results: Results,
+    pub results: RunResults,
 }
 
 impl Journal {
@@ -57,7 +57,7 @@ impl Journal {
         };
         // The last line may be incomplete.
         let whole = &text[..text.rfind('\n').map_or(0, |end| end + 1)];
-        let mut results = Results::default();
+        let mut results = RunResults::default();
         let mut lines = whole.lines();
         let goes_on = lines.next() == Some(id);
         for line in lines.filter(|_| goes_on) {
@@ -93,7 +93,7 @@ impl Journal {
         self.put(&["reopen", name, if large { "large" } else { "churned" }, &ms.to_string()])
     }
 
-    pub fn large(&mut self, name: &str, large: Large) -> Answer<()> {
+    pub fn large(&mut self, name: &str, large: LargeStore) -> Answer<()> {
         self.put(&["large", name, &large.revisions.to_string(), &large.fill_s.to_string()])
     }
 
@@ -106,7 +106,7 @@ impl Journal {
     }
 }
 
-impl Results {
+impl RunResults {
     /// Adds the result of one line.
     fn take(&mut self, cells: &[&str]) -> Option<()> {
         match *cells {
@@ -131,7 +131,7 @@ impl Results {
                 self.reopens_ms.entry(of).or_default().push(ms.parse().ok()?);
             }
             ["large", name, revisions, fill_s] => {
-                let large = Large { revisions: revisions.parse().ok()?, fill_s: fill_s.parse().ok()? };
+                let large = LargeStore { revisions: revisions.parse().ok()?, fill_s: fill_s.parse().ok()? };
                 self.large.insert(name.to_owned(), large);
             }
             _ => return None,
@@ -157,7 +157,7 @@ mod tests {
         journal.round()?;
         journal.size("cairn", Size { data: 7, log: 9 })?;
         journal.reopen("cairn", true, 1.5)?;
-        journal.large("cairn", Large { revisions: 100, fill_s: 0.5 })
+        journal.large("cairn", LargeStore { revisions: 100, fill_s: 0.5 })
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(again.results.rounds, 1);
         assert_eq!(again.results.sizes["cairn"], Size { data: 7, log: 9 });
         assert_eq!(again.results.reopens_ms[&("cairn".to_owned(), true)], [1.5]);
-        assert_eq!(again.results.large["cairn"], Large { revisions: 100, fill_s: 0.5 });
+        assert_eq!(again.results.large["cairn"], LargeStore { revisions: 100, fill_s: 0.5 });
         drop(again);
 
         let other = Journal::open(&path, "eight", false).expect("another run");

@@ -11,13 +11,13 @@
 mod cairn;
 mod contest;
 mod entrants;
-mod figures;
 mod floor;
 mod goals;
 mod journal;
 mod machine;
 mod protocol;
 mod report;
+mod samples;
 mod settings;
 mod store;
 mod work;

@@ -78,7 +78,7 @@ impl Request {
 
 /// The time of a piece of work, and of the commits in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Took {
+pub struct WorkTime {
     pub ns: u64,
     pub commit_p50_ns: u64,
     pub commit_p99_ns: u64,
@@ -86,7 +86,7 @@ pub struct Took {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    Took(Took),
+    Took(WorkTime),
     Size(Size),
     Failed(String),
 }
@@ -94,13 +94,13 @@ pub enum Reply {
 impl Reply {
     /// Makes a reply with the time since `begin`.
     pub fn timed(begin: Instant) -> Reply {
-        Reply::Took(Took { ns: begin.elapsed().as_nanos() as u64, ..Took::default() })
+        Reply::Took(WorkTime { ns: begin.elapsed().as_nanos() as u64, ..WorkTime::default() })
     }
 
     /// Sets the total time to the time since `begin`.
-    pub fn taking(self, begin: Instant) -> Reply {
+    pub fn timed_since(self, begin: Instant) -> Reply {
         match self {
-            Reply::Took(took) => Reply::Took(Took { ns: begin.elapsed().as_nanos() as u64, ..took }),
+            Reply::Took(took) => Reply::Took(WorkTime { ns: begin.elapsed().as_nanos() as u64, ..took }),
             other => other,
         }
     }
@@ -113,7 +113,7 @@ impl Reply {
         };
         match self {
             Reply::Took(took) => {
-                Reply::Took(Took { commit_p50_ns: part(50), commit_p99_ns: part(99), ..took })
+                Reply::Took(WorkTime { commit_p50_ns: part(50), commit_p99_ns: part(99), ..took })
             }
             other => other,
         }
@@ -127,7 +127,7 @@ impl Reply {
         let numbers = rest.split_whitespace().map(str::parse).collect::<Result<Vec<u64>, _>>()?;
         Ok(match (verb, &numbers[..]) {
             ("took", &[ns, commit_p50_ns, commit_p99_ns]) => {
-                Reply::Took(Took { ns, commit_p50_ns, commit_p99_ns })
+                Reply::Took(WorkTime { ns, commit_p50_ns, commit_p99_ns })
             }
             ("size", &[data, log]) => Reply::Size(Size { data, log }),
             _ => return Err(format!("no answer {line:?}").into()),
@@ -138,7 +138,7 @@ impl Reply {
 impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reply::Took(Took { ns, commit_p50_ns, commit_p99_ns }) => {
+            Reply::Took(WorkTime { ns, commit_p50_ns, commit_p99_ns }) => {
                 write!(f, "took {ns} {commit_p50_ns} {commit_p99_ns}")
             }
             Reply::Size(Size { data, log }) => write!(f, "size {data} {log}"),
@@ -165,7 +165,7 @@ mod tests {
         for request in requests {
             assert_eq!(Request::parse(&request.to_string()).ok(), Some(request));
         }
-        let took = Took { ns: 1, commit_p50_ns: 2, commit_p99_ns: 3 };
+        let took = WorkTime { ns: 1, commit_p50_ns: 2, commit_p99_ns: 3 };
         for reply in [Reply::Took(took), Reply::Size(Size { data: 1, log: 2 }), Reply::Failed("a b".into())] {
             assert_eq!(Reply::parse(&reply.to_string()).ok(), Some(reply));
         }
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn commits_are_told_by_their_middle_and_their_slowest_hundredth() {
-        let reply = Reply::Took(Took::default()).with_commits((1..=200).rev().collect());
-        assert_eq!(reply, Reply::Took(Took { ns: 0, commit_p50_ns: 101, commit_p99_ns: 199 }));
+        let reply = Reply::Took(WorkTime::default()).with_commits((1..=200).rev().collect());
+        assert_eq!(reply, Reply::Took(WorkTime { ns: 0, commit_p50_ns: 101, commit_p99_ns: 199 }));
     }
 }

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use crate::entrants::Entrant;
 use crate::protocol::{Reply, Request};
-use crate::work::{Rng, Values, key, revision};
+use crate::work::{Rng, ValuePool, key, revision};
 
 pub type Answer<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -86,14 +86,14 @@ pub fn work(entrants: &[Entrant], mut args: impl Iterator<Item = String>) -> Ans
 
 /// Serves requests for a store of type `S`.
 pub(crate) fn serve<S: Store>(dir: PathBuf, value_bytes: usize) -> Answer<()> {
-    let values = Values::new(value_bytes);
+    let values = ValuePool::new(value_bytes);
     let mut store: Option<S> = None;
     let mut out = std::io::stdout().lock();
     for line in std::io::stdin().lock().lines() {
         let reply = line
             .map_err(Into::into)
             .and_then(|line| Request::parse(&line))
-            .and_then(|request| answer(&mut store, &dir, &values, request));
+            .and_then(|request| execute(&mut store, &dir, &values, request));
         let reply = reply.unwrap_or_else(|error| Reply::Failed(error.to_string()));
         writeln!(out, "{reply}")?;
         out.flush()?;
@@ -101,7 +101,12 @@ pub(crate) fn serve<S: Store>(dir: PathBuf, value_bytes: usize) -> Answer<()> {
     Ok(())
 }
 
-fn answer<S: Store>(slot: &mut Option<S>, dir: &Path, values: &Values, request: Request) -> Answer<Reply> {
+fn execute<S: Store>(
+    slot: &mut Option<S>,
+    dir: &Path,
+    values: &ValuePool,
+    request: Request,
+) -> Answer<Reply> {
     if let Request::Open { newest } = request {
         let begin = Instant::now();
         let store = slot.insert(S::open(dir)?);
@@ -117,7 +122,7 @@ fn answer<S: Store>(slot: &mut Option<S>, dir: &Path, values: &Values, request: 
             let mut entries = Vec::with_capacity(batch as usize);
             in_batches(first..first + count, batch, |revisions| {
                 entries.clear();
-                entries.extend(revisions.map(|revision| (key(revision), values.of(revision))));
+                entries.extend(revisions.map(|revision| (key(revision), values.value(revision))));
                 store.insert(&entries)
             })
         }
@@ -125,7 +130,7 @@ fn answer<S: Store>(slot: &mut Option<S>, dir: &Path, values: &Values, request: 
             let begin = Instant::now();
             let reply = in_batches(lo..hi, batch, |revisions| store.delete(revisions))?;
             store.settle()?;
-            Ok(reply.taking(begin))
+            Ok(reply.timed_since(begin))
         }
         Request::Settle => {
             let begin = Instant::now();
@@ -169,7 +174,7 @@ fn answer<S: Store>(slot: &mut Option<S>, dir: &Path, values: &Values, request: 
 }
 
 /// Checks that `revision` exists and has its value.
-fn expect_value<S: Store>(store: &S, values: &Values, revision: u64) -> Answer<()> {
+fn expect_value<S: Store>(store: &S, values: &ValuePool, revision: u64) -> Answer<()> {
     match store.read(&key(revision), |value| values.matches(revision, value))? {
         Some(true) => Ok(()),
         Some(false) => Err(format!("revision {revision} has another value").into()),

@@ -13,20 +13,20 @@ use cairn_engine::random::SplitMix;
 const POOL_BYTES: usize = 1 << 20;
 
 /// Values of one size.
-pub struct Values {
+pub struct ValuePool {
     pool: Vec<u8>,
     bytes: usize,
 }
 
-impl Values {
-    pub fn new(bytes: usize) -> Values {
+impl ValuePool {
+    pub fn new(bytes: usize) -> ValuePool {
         let mut rng = Rng::new(1);
         let pool = (0..(POOL_BYTES + bytes).div_ceil(8)).flat_map(|_| rng.next().to_le_bytes()).collect();
-        Values { pool, bytes }
+        ValuePool { pool, bytes }
     }
 
     /// Returns the value of `revision`.
-    pub fn of(&self, revision: u64) -> &[u8] {
+    pub fn value(&self, revision: u64) -> &[u8] {
         let at = revision.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - POOL_BYTES.trailing_zeros());
         &self.pool[at as usize..][..self.bytes]
     }
@@ -34,7 +34,7 @@ impl Values {
     /// Returns true if `value` has the length and the first bytes of the value of `revision`.
     pub fn matches(&self, revision: u64, value: &[u8]) -> bool {
         let head = self.bytes.min(8);
-        value.len() == self.bytes && value[..head] == self.of(revision)[..head]
+        value.len() == self.bytes && value[..head] == self.value(revision)[..head]
     }
 }
 
@@ -73,11 +73,11 @@ mod tests {
 
     #[test]
     fn each_revision_has_its_value_and_its_key() {
-        let values = Values::new(512);
-        assert_eq!(values.of(7).len(), 512);
-        assert!(values.matches(7, Values::new(512).of(7)));
-        assert!(!values.matches(8, values.of(7)));
-        assert!(!values.matches(7, &values.of(7)[1..]));
+        let values = ValuePool::new(512);
+        assert_eq!(values.value(7).len(), 512);
+        assert!(values.matches(7, ValuePool::new(512).value(7)));
+        assert!(!values.matches(8, values.value(7)));
+        assert!(!values.matches(7, &values.value(7)[1..]));
         assert_eq!(revision(&key(7)), Some(7));
         assert!(key(255) < key(256));
     }

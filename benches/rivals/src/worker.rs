@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use crate::entrants::Entrant;
-use crate::protocol::{Reply, Request, Took};
+use crate::protocol::{Reply, Request, WorkTime};
 use crate::store::{Answer, Size, WORKER};
 
 pub struct Worker {
@@ -34,21 +34,21 @@ impl Worker {
         Ok(Worker { name: entrant.name, child, stdin, stdout })
     }
 
-    pub fn took(&mut self, request: Request) -> Answer<Took> {
-        match self.ask(request)? {
+    pub fn took(&mut self, request: Request) -> Answer<WorkTime> {
+        match self.call(request)? {
             Reply::Took(took) => Ok(took),
             other => Err(format!("{}: {request}: {other}", self.name).into()),
         }
     }
 
     pub fn size(&mut self) -> Answer<Size> {
-        match self.ask(Request::Size)? {
+        match self.call(Request::Size)? {
             Reply::Size(size) => Ok(size),
             other => Err(format!("{}: size: {other}", self.name).into()),
         }
     }
 
-    fn ask(&mut self, request: Request) -> Answer<Reply> {
+    fn call(&mut self, request: Request) -> Answer<Reply> {
         let stdin = self.stdin.as_mut().expect("open until the worker is ended");
         writeln!(stdin, "{request}")?;
         let mut line = String::new();

@@ -68,7 +68,7 @@ impl PageHead {
 
 /// What a meta page says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Meta {
+pub(crate) struct MetaPage {
     pub page_bytes: u32,
     /// The root page of the bucket of buckets.
     pub root: u64,
@@ -78,12 +78,12 @@ pub(crate) struct Meta {
     pub transaction: u64,
 }
 
-impl Meta {
+impl MetaPage {
     /// Decodes the bytes behind the head of a meta page; `None` if they are not a valid one.
-    pub fn decode(bytes: &[u8]) -> Option<Meta> {
+    pub fn decode(bytes: &[u8]) -> Option<MetaPage> {
         let bytes = bytes.get(..META_BYTES)?;
         let known = u32_at(bytes, 0) == MAGIC && u32_at(bytes, 4) == VERSION;
-        (known && u64_at(bytes, 56) == fnv1a(&bytes[..56])).then(|| Meta {
+        (known && u64_at(bytes, 56) == fnv1a(&bytes[..56])).then(|| MetaPage {
             page_bytes: u32_at(bytes, 8),
             root: u64_at(bytes, 16),
             free_list: u64_at(bytes, 32),

@@ -8,8 +8,8 @@
 //! Never     writes, or uses the free list: it walks what the root reaches.
 
 use crate::format::{
-    BRANCH, BUCKET_HEAD_BYTES, ELEMENT_BYTES, LEAF, LeafElement, META, META_BYTES, Meta, PAGE_BYTES_ALLOWED,
-    PAGE_HEAD_BYTES, PageHead, branch_element, leaf_element, u64_at,
+    BRANCH, BUCKET_HEAD_BYTES, ELEMENT_BYTES, LEAF, LeafElement, META, META_BYTES, MetaPage,
+    PAGE_BYTES_ALLOWED, PAGE_HEAD_BYTES, PageHead, branch_element, leaf_element, u64_at,
 };
 use std::{cmp::Ordering, fs::File, io, os::unix::fs::FileExt as _};
 
@@ -86,7 +86,7 @@ fn damaged<T>(page: u64, what: &'static str) -> Result<T> {
 /// An open database.
 pub struct Database<R> {
     source: R,
-    meta: Meta,
+    meta: MetaPage,
 }
 
 impl<R: ReadAt> Database<R> {
@@ -146,17 +146,17 @@ impl<R: ReadAt> Database<R> {
             return damaged(page, "the header of a bucket is cut off");
         }
         let root = match u64_at(value, 0) {
-            0 => Root::Inline { holder: page, image: value[BUCKET_HEAD_BYTES..].to_vec() },
-            page => Root::Page(page),
+            0 => BucketRoot::Inline { holder: page, image: value[BUCKET_HEAD_BYTES..].to_vec() },
+            page => BucketRoot::Page(page),
         };
         Ok(Some(Bucket { database: self, root }))
     }
 
     fn root(&self) -> Bucket<'_, R> {
-        Bucket { database: self, root: Root::Page(self.meta.root) }
+        Bucket { database: self, root: BucketRoot::Page(self.meta.root) }
     }
 
-    fn load(&self, id: u64) -> Result<Node> {
+    fn load(&self, id: u64) -> Result<TreePage> {
         let page_bytes = self.meta.page_bytes as usize;
         if id < 2 || id >= self.meta.page_end {
             return damaged(id, "the database has no such page");
@@ -178,25 +178,25 @@ impl<R: ReadAt> Database<R> {
             bytes.resize(page_bytes * (1 + head.overflow as usize), 0);
             self.source.read_at(&mut bytes[page_bytes..], (id + 1) * page_bytes as u64)?;
         }
-        Node::new(id, head, bytes)
+        TreePage::new(id, head, bytes)
     }
 }
 
-fn meta_at(source: &impl ReadAt, bytes: u64, offset: u64) -> Result<Option<Meta>> {
+fn meta_at(source: &impl ReadAt, bytes: u64, offset: u64) -> Result<Option<MetaPage>> {
     let mut page = [0; PAGE_HEAD_BYTES + META_BYTES];
     if bytes < offset + page.len() as u64 {
         return Ok(None);
     }
     source.read_at(&mut page, offset)?;
     let head = PageHead::decode(&page).expect("the bytes are as many as a head has");
-    let meta = Meta::decode(&page[PAGE_HEAD_BYTES..]).filter(|meta| {
+    let meta = MetaPage::decode(&page[PAGE_HEAD_BYTES..]).filter(|meta| {
         let size = meta.page_bytes as usize;
         size.is_power_of_two() && PAGE_BYTES_ALLOWED.contains(&size)
     });
     Ok(meta.filter(|_| head.flags & META != 0))
 }
 
-enum Root {
+enum BucketRoot {
     Page(u64),
     /// A small bucket lies in the value that names it.
     Inline {
@@ -208,7 +208,7 @@ enum Root {
 /// A named tree of pairs.
 pub struct Bucket<'a, R> {
     database: &'a Database<R>,
-    root: Root,
+    root: BucketRoot,
 }
 
 impl<'a, R: ReadAt> Bucket<'a, R> {
@@ -238,11 +238,11 @@ impl<'a, R: ReadAt> Bucket<'a, R> {
         Cursor { bucket: self, path: Vec::new(), begun: false, last_key: None }
     }
 
-    fn root(&self) -> Result<Node> {
+    fn root(&self) -> Result<TreePage> {
         match &self.root {
-            Root::Page(id) => self.database.load(*id),
-            Root::Inline { holder, image } => match PageHead::decode(image) {
-                Some(head) => Node::new(*holder, head, image.clone()),
+            BucketRoot::Page(id) => self.database.load(*id),
+            BucketRoot::Inline { holder, image } => match PageHead::decode(image) {
+                Some(head) => TreePage::new(*holder, head, image.clone()),
                 None => damaged(*holder, "a bucket in it is cut off"),
             },
         }
@@ -250,15 +250,15 @@ impl<'a, R: ReadAt> Bucket<'a, R> {
 }
 
 /// A page of a tree.
-struct Node {
+struct TreePage {
     id: u64,
     is_leaf: bool,
     count: usize,
     bytes: Vec<u8>,
 }
 
-impl Node {
-    fn new(id: u64, head: PageHead, bytes: Vec<u8>) -> Result<Node> {
+impl TreePage {
+    fn new(id: u64, head: PageHead, bytes: Vec<u8>) -> Result<TreePage> {
         let is_leaf = match head.flags {
             LEAF => true,
             BRANCH => false,
@@ -268,7 +268,7 @@ impl Node {
         if PAGE_HEAD_BYTES + count * ELEMENT_BYTES > bytes.len() {
             return damaged(id, "it has more elements than room");
         }
-        Ok(Node { id, is_leaf, count, bytes })
+        Ok(TreePage { id, is_leaf, count, bytes })
     }
 
     fn pair(&self, index: usize) -> Result<LeafElement> {
@@ -306,7 +306,7 @@ impl Node {
 pub struct Cursor<'b, 'a, R> {
     bucket: &'b Bucket<'a, R>,
     /// The pages from the root down, and in each the element that is next.
-    path: Vec<(Node, usize)>,
+    path: Vec<(TreePage, usize)>,
     begun: bool,
     last_key: Option<Vec<u8>>,
 }
@@ -367,7 +367,7 @@ impl<R: ReadAt> Cursor<'_, '_, R> {
     }
 
     /// Puts a branch on the path, behind the child that is loaded and returned.
-    fn descend(&mut self, branch: Node, index: usize) -> Result<Node> {
+    fn descend(&mut self, branch: TreePage, index: usize) -> Result<TreePage> {
         if branch.count == 0 || self.path.len() + 1 >= DEPTH_MAX {
             return damaged(branch.id, "the tree has an empty branch or is too deep");
         }

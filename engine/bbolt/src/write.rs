@@ -11,7 +11,7 @@
 //! Never     sorts: buckets come in order of their names, pairs in order of their keys.
 
 use crate::format::{
-    BRANCH, BUCKET_HEAD_BYTES, ELEMENT_BYTES, FREE_LIST, IS_BUCKET, LEAF, META, Meta, PAGE_BYTES,
+    BRANCH, BUCKET_HEAD_BYTES, ELEMENT_BYTES, FREE_LIST, IS_BUCKET, LEAF, META, MetaPage, PAGE_BYTES,
     PAGE_HEAD_BYTES, PageHead,
 };
 use std::io::{self, Write};
@@ -46,8 +46,10 @@ pub struct Layout {
 
 impl Layout {
     /// Finds the layout of what `fill` names. It costs one walk over the content, and writes nothing.
-    pub fn of<E: From<WriteError>>(fill: impl FnOnce(&mut Pairs<'_>) -> Result<(), E>) -> Result<Layout, E> {
-        let mut pairs = Pairs::new(None);
+    pub fn measure<E: From<WriteError>>(
+        fill: impl FnOnce(&mut PairSink<'_>) -> Result<(), E>,
+    ) -> Result<Layout, E> {
+        let mut pairs = PairSink::new(None);
         fill(&mut pairs)?;
         Ok(pairs.finish()?)
     }
@@ -61,10 +63,10 @@ impl Layout {
     pub fn write<E: From<WriteError>>(
         self,
         out: &mut dyn Write,
-        fill: impl FnOnce(&mut Pairs<'_>) -> Result<(), E>,
+        fill: impl FnOnce(&mut PairSink<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         self.write_head(out).map_err(WriteError::from)?;
-        let mut pairs = Pairs::new(Some(out));
+        let mut pairs = PairSink::new(Some(out));
         fill(&mut pairs)?;
         if pairs.finish()? != self {
             return Err(WriteError::Changed.into());
@@ -76,7 +78,7 @@ impl Layout {
         for id in 0..2 {
             let mut page = Vec::with_capacity(PAGE_BYTES);
             PageHead { id, flags: META, count: 0, overflow: 0 }.encode(&mut page);
-            let meta = Meta {
+            let meta = MetaPage {
                 page_bytes: PAGE_BYTES as u32,
                 root: self.root,
                 free_list: FREE_LIST_PAGE,
@@ -95,23 +97,23 @@ impl Layout {
 }
 
 /// Takes the content of a database, in order.
-pub struct Pairs<'a> {
-    pages: Pages<'a>,
+pub struct PairSink<'a> {
+    pages: PageWriter<'a>,
     /// The tree of buckets.
-    buckets: Tree,
+    buckets: TreeBuilder,
     /// The bucket that pairs go into, and its name.
-    open: Option<(Vec<u8>, Tree)>,
+    open: Option<(Vec<u8>, TreeBuilder)>,
 }
 
-impl<'a> Pairs<'a> {
-    fn new(out: Option<&'a mut dyn Write>) -> Pairs<'a> {
-        Pairs { pages: Pages { out, next: FIRST_PAGE }, buckets: Tree::default(), open: None }
+impl<'a> PairSink<'a> {
+    fn new(out: Option<&'a mut dyn Write>) -> PairSink<'a> {
+        PairSink { pages: PageWriter { out, next: FIRST_PAGE }, buckets: TreeBuilder::default(), open: None }
     }
 
     /// Begins a bucket. Its name is greater than those before it.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         self.end_bucket()?;
-        self.open = Some((name.to_vec(), Tree::default()));
+        self.open = Some((name.to_vec(), TreeBuilder::default()));
         Ok(())
     }
 
@@ -143,36 +145,36 @@ fn out_of_order(bucket: &[u8]) -> WriteError {
 }
 
 /// Gives pages their numbers, and writes them if there is somewhere to write to.
-struct Pages<'a> {
+struct PageWriter<'a> {
     out: Option<&'a mut dyn Write>,
     next: u64,
 }
 
 /// A tree that grows at its right edge.
 #[derive(Default)]
-struct Tree {
-    leaf: Run,
+struct TreeBuilder {
+    leaf: OpenPage,
     /// The branches above it, the lowest first.
-    branches: Vec<Branch>,
+    branches: Vec<OpenBranch>,
     last_key: Option<Vec<u8>>,
 }
 
 /// The last branch of a level.
 #[derive(Default)]
-struct Branch {
-    run: Run,
+struct OpenBranch {
+    run: OpenPage,
     /// The key and the page of a child that did not fit. The next branch begins only once it has a second child.
     waiting: Option<(Vec<u8>, u64)>,
 }
 
-impl Tree {
+impl TreeBuilder {
     /// Adds a pair; false if its key is not greater than the last one.
     fn add(
         &mut self,
         key: &[u8],
         value: &[u8],
         flags: u32,
-        pages: &mut Pages<'_>,
+        pages: &mut PageWriter<'_>,
     ) -> Result<bool, WriteError> {
         if key.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "bbolt allows no empty key").into());
@@ -180,7 +182,7 @@ impl Tree {
         if self.last_key.as_deref().is_some_and(|last| last >= key) {
             return Ok(false);
         }
-        if !self.leaf.is_empty() && !self.leaf.has_room(key.len() + value.len()) {
+        if !self.leaf.is_empty() && !self.leaf.has_capacity(key.len() + value.len()) {
             self.end_leaf(pages)?;
         }
         let last = self.last_key.get_or_insert_default();
@@ -190,7 +192,7 @@ impl Tree {
         Ok(true)
     }
 
-    fn end_leaf(&mut self, pages: &mut Pages<'_>) -> Result<(), WriteError> {
+    fn end_leaf(&mut self, pages: &mut PageWriter<'_>) -> Result<(), WriteError> {
         let first = self.leaf.first_key.clone();
         let id = self.leaf.write(LEAF, pages)?;
         self.add_child(0, &first, id, pages)
@@ -202,14 +204,14 @@ impl Tree {
         level: usize,
         key: &[u8],
         id: u64,
-        pages: &mut Pages<'_>,
+        pages: &mut PageWriter<'_>,
     ) -> Result<(), WriteError> {
         if level == self.branches.len() {
-            self.branches.push(Branch::default());
+            self.branches.push(OpenBranch::default());
         }
-        let (Branch { run, waiting }, keep) = (&mut self.branches[level], pages.out.is_some());
+        let (OpenBranch { run, waiting }, keep) = (&mut self.branches[level], pages.out.is_some());
         let Some((waiting_key, waiting_id)) = waiting.take() else {
-            if run.elements.len() < 2 || run.has_room(key.len()) {
+            if run.elements.len() < 2 || run.has_capacity(key.len()) {
                 return run.push(key, &[], id, keep);
             }
             *waiting = Some((key.to_vec(), id));
@@ -223,14 +225,14 @@ impl Tree {
     }
 
     /// Ends the tree, and names its root.
-    fn finish(mut self, pages: &mut Pages<'_>) -> Result<u64, WriteError> {
+    fn finish(mut self, pages: &mut PageWriter<'_>) -> Result<u64, WriteError> {
         if self.branches.is_empty() {
             return self.leaf.write(LEAF, pages);
         }
         self.end_leaf(pages)?;
         let mut level = 0;
         loop {
-            let Branch { run, waiting } = &mut self.branches[level];
+            let OpenBranch { run, waiting } = &mut self.branches[level];
             // A last child joins the full branch, which then takes one page more. bbolt splits it at its first change.
             if let Some((key, id)) = waiting.take() {
                 run.push(&key, &[], id, pages.out.is_some())?;
@@ -248,22 +250,22 @@ impl Tree {
 
 /// The elements of a page that is not written yet.
 #[derive(Default)]
-struct Run {
-    elements: Vec<Element>,
+struct OpenPage {
+    elements: Vec<PageElement>,
     first_key: Vec<u8>,
     /// Keys and values, one after the other. Empty while only the layout is wanted.
     data: Vec<u8>,
     data_bytes: usize,
 }
 
-struct Element {
+struct PageElement {
     key_bytes: u32,
     value_bytes: u32,
     /// The flags of a pair, or the page of a child.
     word: u64,
 }
 
-impl Run {
+impl OpenPage {
     fn is_empty(&self) -> bool {
         self.elements.is_empty()
     }
@@ -272,7 +274,7 @@ impl Run {
         PAGE_HEAD_BYTES + self.elements.len() * ELEMENT_BYTES + self.data_bytes
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         self.bytes() + ELEMENT_BYTES + bytes <= PAGE_BYTES
     }
 
@@ -285,7 +287,7 @@ impl Run {
             self.first_key.clear();
             self.first_key.extend_from_slice(key);
         }
-        let element = Element { key_bytes: key.len() as u32, value_bytes: value.len() as u32, word };
+        let element = PageElement { key_bytes: key.len() as u32, value_bytes: value.len() as u32, word };
         self.elements.push(element);
         self.data_bytes += bytes;
         if keep {
@@ -296,7 +298,7 @@ impl Run {
     }
 
     /// Writes the page, empties the run, and answers the number of the page.
-    fn write(&mut self, kind: u16, pages: &mut Pages<'_>) -> Result<u64, WriteError> {
+    fn write(&mut self, kind: u16, pages: &mut PageWriter<'_>) -> Result<u64, WriteError> {
         assert!(kind == LEAF || self.elements.len() >= 2, "a branch has two children at least");
         let (id, count) = (pages.next, self.bytes().div_ceil(PAGE_BYTES));
         pages.next += count as u64;
@@ -319,14 +321,14 @@ impl Run {
     fn encode_elements(&self, kind: u16, out: &mut Vec<u8>) {
         let mut data_at = 0;
         for (index, element) in self.elements.iter().enumerate() {
-            let place = ((self.elements.len() - index) * ELEMENT_BYTES + data_at) as u32;
-            let Element { key_bytes, value_bytes, word } = *element;
+            let data_offset = ((self.elements.len() - index) * ELEMENT_BYTES + data_at) as u32;
+            let PageElement { key_bytes, value_bytes, word } = *element;
             if kind == LEAF {
-                for word in [word as u32, place, key_bytes, value_bytes] {
+                for word in [word as u32, data_offset, key_bytes, value_bytes] {
                     out.extend_from_slice(&word.to_le_bytes());
                 }
             } else {
-                out.extend_from_slice(&place.to_le_bytes());
+                out.extend_from_slice(&data_offset.to_le_bytes());
                 out.extend_from_slice(&key_bytes.to_le_bytes());
                 out.extend_from_slice(&word.to_le_bytes());
             }

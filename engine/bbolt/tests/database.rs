@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What is written can be read, in order and whole, and damage is named.
 
-use cairn_bbolt::{Database, Layout, PAGE_BYTES, Pairs, ReadError, WriteError};
+use cairn_bbolt::{Database, Layout, PAGE_BYTES, PairSink, ReadError, WriteError};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 type Bytes = Vec<u8>;
 type Content = BTreeMap<Bytes, BTreeMap<Bytes, Bytes>>;
 
-fn fill(content: &Content) -> impl Fn(&mut Pairs<'_>) -> Result<(), WriteError> + '_ {
+fn fill(content: &Content) -> impl Fn(&mut PairSink<'_>) -> Result<(), WriteError> + '_ {
     move |pairs| {
         for (name, bucket) in content {
             pairs.bucket(name)?;
@@ -21,7 +21,7 @@ fn fill(content: &Content) -> impl Fn(&mut Pairs<'_>) -> Result<(), WriteError> 
 }
 
 fn write(content: &Content) -> Bytes {
-    let layout = Layout::of(fill(content)).expect("the content is in order");
+    let layout = Layout::measure(fill(content)).expect("the content is in order");
     let mut file = Vec::new();
     layout.write(&mut file, fill(content)).expect("memory takes everything");
     assert_eq!(file.len() as u64, layout.bytes(), "the size is known before the first byte");
@@ -113,15 +113,15 @@ fn pages_that_name_each_other_in_a_circle_end_the_walk() {
 
 #[test]
 fn content_out_of_order_or_changed_meanwhile_is_refused() {
-    let wrong = |pairs: &mut Pairs<'_>| {
+    let wrong = |pairs: &mut PairSink<'_>| {
         pairs.bucket(b"b")?;
         pairs.pair(b"2", b"")?;
         pairs.pair(b"1", b"")
     };
-    assert!(matches!(Layout::of(wrong), Err(WriteError::OutOfOrder { .. })));
+    assert!(matches!(Layout::measure(wrong), Err(WriteError::OutOfOrder { .. })));
     let before = Content::from([(b"b".to_vec(), numbered(10, 10))]);
     let after = Content::from([(b"b".to_vec(), numbered(1_000, 10))]);
-    let layout = Layout::of(fill(&before)).expect("in order");
+    let layout = Layout::measure(fill(&before)).expect("in order");
     assert!(matches!(layout.write(&mut Vec::new(), fill(&after)), Err(WriteError::Changed)));
 }
 
@@ -130,7 +130,7 @@ fn an_empty_key_or_name_is_refused_because_bbolt_panics_on_it() {
     let empty_key = Content::from([(b"b".to_vec(), BTreeMap::from([(Vec::new(), Vec::new())]))]);
     let empty_name = Content::from([(Vec::new(), numbered(1, 1))]);
     for content in [empty_key, empty_name] {
-        let error = Layout::of(fill(&content)).expect_err("it is refused").to_string();
+        let error = Layout::measure(fill(&content)).expect_err("it is refused").to_string();
         assert_eq!(error, "write the database: bbolt allows no empty key");
     }
 }

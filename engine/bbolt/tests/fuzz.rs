@@ -4,10 +4,10 @@
 #[path = "../../tests/fuzz/harness.rs"]
 mod harness;
 
-use cairn_bbolt::{Database, Layout, PAGE_BYTES, Pairs, ReadError, WriteError};
+use cairn_bbolt::{Database, Layout, PAGE_BYTES, PairSink, ReadError, WriteError};
 use cairn_engine::fuzz::Target;
 
-fn fill(seed: u32) -> impl Fn(&mut Pairs<'_>) -> Result<(), WriteError> {
+fn fill(seed: u32) -> impl Fn(&mut PairSink<'_>) -> Result<(), WriteError> {
     move |pairs| {
         for bucket in 0..2 + seed {
             pairs.bucket(&[bucket as u8])?;
@@ -22,7 +22,7 @@ fn fill(seed: u32) -> impl Fn(&mut Pairs<'_>) -> Result<(), WriteError> {
 fn samples() -> Vec<Vec<u8>> {
     let sample = |seed| {
         let mut file = Vec::new();
-        Layout::of(fill(seed)).and_then(|layout| layout.write(&mut file, fill(seed))).expect("in order");
+        Layout::measure(fill(seed)).and_then(|layout| layout.write(&mut file, fill(seed))).expect("in order");
         file
     };
     (0..3).map(sample).collect()

@@ -15,19 +15,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::{CommitMeta, Error, WriteTxn};
 
-use crate::cell::{self, Cell, Life};
-use crate::counts::Tally;
+use crate::cell::{self, IndexCell, LiveKey};
+use crate::counts::BatchCounts;
 use crate::hist;
-use crate::index::{Trees, Writing, cell_of, record_at, small_scan};
-use crate::kv::{KvRef, Stored};
-use crate::meta::Meta;
-use crate::meters::{Meters, Usage};
+use crate::index::{TreeSource, WriterView, cell_of, record_at, small_scan};
+use crate::kv::{KvRef, StoredPair};
+use crate::meta::StoreMeta;
+use crate::meters::{Meters, PrefixUsage};
 use crate::ops::{DeleteOp, KeyRange, PutOp, RangeOp};
 use crate::outcome::{
-    Change, Changes, Deferred, DeleteDone, Event, EventKind, OpError, PutDone, Revision, RevisionEvents,
+    Changes, DeferredRange, DeleteDone, Event, EventKind, OpError, PutDone, Revision, RevisionEvents,
+    StoredChange,
 };
-use crate::purge::{Compaction, Purger};
-use crate::shared::Shared;
+use crate::purge::{AppliedCompaction, Purger};
+use crate::shared::SharedStore;
 use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
 
 /// A revision at or above every change.
@@ -36,27 +37,27 @@ pub(crate) const NEWEST: Revision = Revision::new(i64::MAX, i64::MAX);
 /// One transaction of the engine for several requests. It changes nothing if it is dropped without
 /// [`commit`](Batch::commit).
 pub struct Batch<'s> {
-    shared: &'s Shared,
+    shared: &'s SharedStore,
     purger: &'s mut Purger,
     txn: WriteTxn<'s>,
-    meta: Meta,
+    meta: StoreMeta,
     /// The lowest revision that a reader may still request. Index cells lose older revisions.
     floor: i64,
     /// The events of the current request.
     events: Vec<Event>,
     changes: Changes,
-    tally: Tally,
+    tally: BatchCounts,
     /// How many keys, changes and records the requests looked at.
-    looked: StdCell<u64>,
-    compactions: Vec<Compaction>,
+    scanned: StdCell<u64>,
+    compactions: Vec<AppliedCompaction>,
     failed: Option<Error>,
     pub(crate) meters: Meters,
 }
 
 impl<'s> Batch<'s> {
-    pub(crate) fn begin(shared: &'s Shared, purger: &'s mut Purger) -> Result<Batch<'s>, Error> {
+    pub(crate) fn begin(shared: &'s SharedStore, purger: &'s mut Purger) -> Result<Batch<'s>, Error> {
         let txn = shared.db.begin()?;
-        let meta = Meta::of(&shared.db.view())?;
+        let meta = StoreMeta::read(&shared.db.view())?;
         // The floor stays the same for the whole batch: a view from before the commit reads at or above today's
         // compact revision.
         let floor = shared.holds.raise(meta.compact);
@@ -68,8 +69,8 @@ impl<'s> Batch<'s> {
             floor,
             events: Vec::new(),
             changes: Vec::new(),
-            tally: Tally::default(),
-            looked: StdCell::default(),
+            tally: BatchCounts::default(),
+            scanned: StdCell::default(),
             compactions: Vec::new(),
             failed: None,
             meters: Meters::default(),
@@ -91,8 +92,8 @@ impl<'s> Batch<'s> {
         self.meta.live_bytes
     }
 
-    pub(crate) fn trees(&self) -> Writing<'_, 's> {
-        Writing { txn: &self.txn, looked: &self.looked }
+    pub(crate) fn trees(&self) -> WriterView<'_, 's> {
+        WriterView { txn: &self.txn, scanned: &self.scanned }
     }
 
     /// Writes one key. `leases` returns whether a lease is granted.
@@ -142,7 +143,7 @@ impl<'s> Batch<'s> {
         if revision > self.meta.revision {
             return Err(OpError::FutureRevision);
         }
-        self.compactions.push(Compaction { prev: self.meta.compact, revision });
+        self.compactions.push(AppliedCompaction { prev: self.meta.compact, revision });
         self.meta.compact = revision;
         Ok(())
     }
@@ -209,7 +210,7 @@ impl<'s> Batch<'s> {
         }
         let meta = CommitMeta { applied_index, applied_term, owner: self.meta.encode() };
         self.txn.commit(meta, self.meta.revision as u64)?;
-        self.tally.looked(self.looked.get());
+        self.tally.add_scanned(self.scanned.get());
         self.shared.counters.add(self.tally.counts());
         for compaction in self.compactions {
             self.purger.enqueue(compaction);
@@ -256,7 +257,7 @@ impl<'s> Batch<'s> {
     }
 
     /// Fixes what a range of the current transaction sees: everything written before it.
-    pub(crate) fn defer(&mut self, op: &RangeOp) -> Result<Deferred, OpError> {
+    pub(crate) fn defer(&mut self, op: &RangeOp) -> Result<DeferredRange, OpError> {
         self.tally.ranges(1);
         let at = if op.revision > 0 {
             Revision::end_of(op.revision)
@@ -269,7 +270,7 @@ impl<'s> Batch<'s> {
         // before.
         let held = if at.sub == i64::MAX { at.main } else { at.main - 1 };
         let hold = self.shared.holds.take(held).ok_or(OpError::Compacted)?;
-        Ok(Deferred { op: op.clone(), at, revision: self.revision_under_way(), hold })
+        Ok(DeferredRange { op: op.clone(), at, revision: self.revision_under_way(), hold })
     }
 
     /// Writes a put. Its lease was checked.
@@ -307,23 +308,23 @@ impl<'s> Batch<'s> {
         key: &[u8],
         value: &[u8],
         lease: i64,
-        before: Option<&Cell<'_>>,
+        before: Option<&IndexCell<'_>>,
     ) -> Result<(), Error> {
         self.tally.put(key.len() + value.len());
         let at = self.next_change();
         let life = before.and_then(|cell| cell.life);
         let (create, version) = life.map_or((at.main, 1), |life| (life.create, life.version + 1));
         let kv = KvRef { key, create, modified: at.main, version, value, lease };
-        let Stored { record, key: stored_key, message } = Stored::pair(kv);
+        let StoredPair { record, key: stored_key, message } = StoredPair::pair(kv);
         let size = record.len() as u64;
         let own_key = (record.len() > hist::SHORT_RECORD_BYTES).then_some(key);
         self.txn.append(&REV, at.to_key(), record);
 
         let prev = before.map(|cell| cell.newest);
-        let entry = hist::Entry { key: own_key, delete: false, prev, create, version };
+        let entry = hist::HistEntry { key: own_key, delete: false, prev, create, version };
         self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
 
-        let new_life = Life { create, version, size, lease };
+        let new_life = LiveKey { create, version, size, lease };
         self.set_cell(key, before, at, Some(new_life))?;
         self.attach(key, life.map_or(0, |life| life.lease), lease);
         self.add_event(Event {
@@ -346,8 +347,8 @@ impl<'s> Batch<'s> {
     }
 
     /// Writes a change that already has its revision. The loaded store will have the compact revision `compact`.
-    pub(crate) fn load(&mut self, change: Change<'_>, compact: i64) -> Result<(), Error> {
-        let Change { revision: at, delete, kv } = change;
+    pub(crate) fn load(&mut self, change: StoredChange<'_>, compact: i64) -> Result<(), Error> {
+        let StoredChange { revision: at, delete, kv } = change;
         self.floor = self.floor.max(compact);
         self.meta.revision = at.main;
         let found = self.txn.get(&IDX, kv.key)?;
@@ -355,10 +356,10 @@ impl<'s> Batch<'s> {
         let (old, prev) = (before.and_then(|cell| cell.life), before.map(|cell| cell.newest));
         let (stored, create, version, life) = if delete {
             let (create, version) = old.map_or((at.main, 1), |life| (life.create, life.version));
-            (Stored::tombstone(kv.key, at.main), create, version, None)
+            (StoredPair::tombstone(kv.key, at.main), create, version, None)
         } else {
-            let stored = Stored::pair(kv);
-            let life = Life {
+            let stored = StoredPair::pair(kv);
+            let life = LiveKey {
                 create: kv.create,
                 version: kv.version,
                 size: stored.record.len() as u64,
@@ -370,7 +371,7 @@ impl<'s> Batch<'s> {
         self.txn.append(&REV, at.to_key(), stored.record);
         if at.main >= compact {
             let key = (delete || long).then_some(kv.key);
-            let entry = hist::Entry { key, delete, prev, create, version };
+            let entry = hist::HistEntry { key, delete, prev, create, version };
             self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
         }
         self.set_cell(kv.key, before.as_ref(), at, life)?;
@@ -394,8 +395,8 @@ impl<'s> Batch<'s> {
         let trees = self.trees();
         for part in parts {
             trees.scan(&IDX, (Bound::Included(&part.key), part.upper()), |key, cell| {
-                trees.look()?;
-                if let Cell { newest, life: Some(_), .. } = cell_of(cell)? {
+                trees.count_scanned()?;
+                if let IndexCell { newest, life: Some(_), .. } = cell_of(cell)? {
                     if op.prev_kv {
                         prev_kvs.push(record_at(&trees, newest)?.into_message());
                     }
@@ -418,11 +419,11 @@ impl<'s> Batch<'s> {
         let before = cell_of(&found)?;
         let Some(life) = before.life else { return Ok(false) };
         let at = self.next_change();
-        let Stored { record, key: stored_key, message } = Stored::tombstone(key, at.main);
+        let StoredPair { record, key: stored_key, message } = StoredPair::tombstone(key, at.main);
         self.txn.append(&REV, at.to_key(), record);
 
         let (create, version, prev) = (life.create, life.version, Some(before.newest));
-        let entry = hist::Entry { key: Some(key), delete: true, prev, create, version };
+        let entry = hist::HistEntry { key: Some(key), delete: true, prev, create, version };
         self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
 
         self.set_cell(key, Some(&before), at, None)?;
@@ -444,19 +445,20 @@ impl<'s> Batch<'s> {
     fn set_cell(
         &mut self,
         key: &[u8],
-        before: Option<&Cell<'_>>,
+        before: Option<&IndexCell<'_>>,
         at: Revision,
-        life: Option<Life>,
+        life: Option<LiveKey>,
     ) -> Result<(), Error> {
         let cell = cell::after(before, at, life, self.floor)
             .ok_or_else(|| Error::from(damaged("idx", "older revisions of a key")))?;
         let was = before.and_then(|cell| cell.life);
         let delta = i64::from(life.is_some()) - i64::from(was.is_some());
         self.txn.put(&IDX, key, cell.into(), delta);
-        let bytes = |life: Option<Life>| life.map_or(0, |life| (life.size + REVISION_BYTES) as i64);
+        let bytes = |life: Option<LiveKey>| life.map_or(0, |life| (life.size + REVISION_BYTES) as i64);
         self.meta.live_bytes += bytes(life) - bytes(was);
         if !self.meters.is_empty() {
-            self.meters.record(key, Usage::of(key, at.main, life) - Usage::of_cell(key, before));
+            self.meters
+                .record(key, PrefixUsage::of_key(key, at.main, life) - PrefixUsage::of_cell(key, before));
         }
         Ok(())
     }
@@ -483,14 +485,14 @@ fn attachment(lease: i64, key: &[u8]) -> Vec<u8> {
     [&lease.to_be_bytes(), key].concat()
 }
 
-pub(crate) fn keys_of_lease<T: Trees>(trees: &T, lease: i64) -> Result<Vec<Bytes>, Error> {
+pub(crate) fn keys_of_lease<T: TreeSource>(trees: &T, lease: i64) -> Result<Vec<Bytes>, Error> {
     let prefix = lease.to_be_bytes();
     // With an end, the walk does not pass the tombstones of the leases that ended before this one.
     let next = lease.cast_unsigned().checked_add(1).map(u64::to_be_bytes);
     let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next[..]));
     let mut keys = Vec::new();
     trees.scan(&ATTACH, (Bound::Included(&prefix), end), |attachment, _| {
-        trees.look()?;
+        trees.count_scanned()?;
         keys.extend(attachment.strip_prefix(&prefix).map(Bytes::copy_from_slice));
         Ok(true)
     })?;
@@ -498,12 +500,12 @@ pub(crate) fn keys_of_lease<T: Trees>(trees: &T, lease: i64) -> Result<Vec<Bytes
 }
 
 /// Returns the first key at or after `from` that is attached to a lease.
-pub(crate) fn next_key_of_lease<T: Trees>(
+pub(crate) fn next_key_of_lease<T: TreeSource>(
     trees: &T,
     lease: i64,
     from: &[u8],
 ) -> Result<Option<Bytes>, Error> {
-    trees.look()?;
+    trees.count_scanned()?;
     let mut cursor = trees.cursor(&ATTACH);
     cursor.seek(&attachment(lease, from));
     let next = cursor.next()?.and_then(|(attachment, _)| attachment.strip_prefix(&lease.to_be_bytes()));

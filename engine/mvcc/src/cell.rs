@@ -23,7 +23,7 @@ const MORE: u8 = 2;
 
 /// Facts about the newest revision of a live key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Life {
+pub(crate) struct LiveKey {
     pub(crate) create: i64,
     pub(crate) version: i64,
     /// The bytes of its record in the tree `rev`.
@@ -33,20 +33,20 @@ pub(crate) struct Life {
 
 /// A decoded cell. Its older revisions are still encoded.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Cell<'a> {
+pub(crate) struct IndexCell<'a> {
     pub(crate) newest: Revision,
     /// `None` if the newest revision is a tombstone.
-    pub(crate) life: Option<Life>,
+    pub(crate) life: Option<LiveKey>,
     more: bool,
     older: &'a [u8],
 }
 
 /// The revision of a key that a reader sees.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Seen {
+pub(crate) enum VisibleRevision {
     /// The key does not exist at the reader's revision.
     Absent,
-    Newest(Life),
+    Newest(LiveKey),
     Older(Revision),
     /// The reader sees a revision before this one, which is the oldest in the cell.
     Before(Revision),
@@ -54,7 +54,7 @@ pub(crate) enum Seen {
 
 /// A revision of a key that is not the newest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Past {
+struct OlderRevision {
     revision: Revision,
     tombstone: bool,
 }
@@ -64,16 +64,16 @@ pub(crate) fn weight(_: &[u8], cell: &[u8]) -> u64 {
     u64::from(cell.first().is_some_and(|flags| flags & LIVE != 0))
 }
 
-impl<'a> Cell<'a> {
+impl<'a> IndexCell<'a> {
     /// Decodes a cell. Returns `None` if the bytes are not a cell. Older revisions are checked when they are read.
     #[inline(always)]
-    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Cell<'a>> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<IndexCell<'a>> {
         let (&flags, mut rest) = bytes.split_first()?;
         let newest = revision(varint::take(&mut rest)?, varint::take(&mut rest)?)?;
         let life = if flags & LIVE != 0 {
             let create = newest.main.checked_sub_unsigned(varint::take(&mut rest)?).filter(|&c| c > 0)?;
             let version = i64::try_from(varint::take(&mut rest)?).ok()?;
-            Some(Life {
+            Some(LiveKey {
                 create,
                 version,
                 size: varint::take(&mut rest)?,
@@ -82,34 +82,43 @@ impl<'a> Cell<'a> {
         } else {
             None
         };
-        (flags & !(LIVE | MORE) == 0).then_some(Cell { newest, life, more: flags & MORE != 0, older: rest })
+        (flags & !(LIVE | MORE) == 0).then_some(IndexCell {
+            newest,
+            life,
+            more: flags & MORE != 0,
+            older: rest,
+        })
     }
 
-    fn pasts(&self) -> Option<Pasts<'a>> {
+    fn pasts(&self) -> Option<OlderRevisions<'a>> {
         let (&left, rest) = self.older.split_first()?;
-        Some(Pasts { rest, left, newer: self.newest.main })
+        Some(OlderRevisions { rest, left, newer: self.newest.main })
     }
 
     /// Returns what a reader at `at` sees, or `None` if the cell is damaged.
     #[inline]
-    pub(crate) fn seen(&self, at: Revision) -> Option<Seen> {
+    pub(crate) fn seen(&self, at: Revision) -> Option<VisibleRevision> {
         if self.newest <= at {
-            return Some(self.life.map_or(Seen::Absent, Seen::Newest));
+            return Some(self.life.map_or(VisibleRevision::Absent, VisibleRevision::Newest));
         }
         self.seen_in_the_past(at)
     }
 
-    fn seen_in_the_past(self, at: Revision) -> Option<Seen> {
+    fn seen_in_the_past(self, at: Revision) -> Option<VisibleRevision> {
         let mut pasts = self.pasts()?;
         let mut oldest = self.newest;
         while pasts.left > 0 {
             let past = pasts.next()?;
             if past.revision <= at {
-                return Some(if past.tombstone { Seen::Absent } else { Seen::Older(past.revision) });
+                return Some(if past.tombstone {
+                    VisibleRevision::Absent
+                } else {
+                    VisibleRevision::Older(past.revision)
+                });
             }
             oldest = past.revision;
         }
-        Some(if self.more { Seen::Before(oldest) } else { Seen::Absent })
+        Some(if self.more { VisibleRevision::Before(oldest) } else { VisibleRevision::Absent })
     }
 }
 
@@ -118,30 +127,30 @@ fn revision(main: u64, sub: u64) -> Option<Revision> {
 }
 
 /// Iterates over the older revisions, newest first.
-struct Pasts<'a> {
+struct OlderRevisions<'a> {
     rest: &'a [u8],
     left: u8,
     newer: i64,
 }
 
-impl Pasts<'_> {
+impl OlderRevisions<'_> {
     /// Returns the next revision, or `None` at the end or if the cell is damaged.
-    fn next(&mut self) -> Option<Past> {
+    fn next(&mut self) -> Option<OlderRevision> {
         self.left = self.left.checked_sub(1)?;
         let word = varint::take(&mut self.rest)?;
         let sub = if word & 2 != 0 { varint::take(&mut self.rest)? } else { 0 };
         self.newer = self.newer.checked_sub_unsigned(word >> 2)?;
         let revision = revision(u64::try_from(self.newer).ok()?, sub)?;
-        Some(Past { revision, tombstone: word & 1 != 0 })
+        Some(OlderRevision { revision, tombstone: word & 1 != 0 })
     }
 }
 
 /// Returns the cell of a key after a change at `newest`. `life` is `None` for a deletion. `floor` is the lowest
 /// revision that anyone may still read. Returns `None` if the previous cell is damaged.
 pub(crate) fn after(
-    before: Option<&Cell<'_>>,
+    before: Option<&IndexCell<'_>>,
     newest: Revision,
-    life: Option<Life>,
+    life: Option<LiveKey>,
     floor: i64,
 ) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(24 + before.map_or(0, |cell| cell.older.len() + 8));
@@ -159,7 +168,7 @@ pub(crate) fn after(
     let Some(cell) = before else { return Some(out) };
 
     let mut pasts = cell.pasts()?;
-    let mut past = Past { revision: cell.newest, tombstone: cell.life.is_none() };
+    let mut past = OlderRevision { revision: cell.newest, tombstone: cell.life.is_none() };
     let mut newer = newest.main;
     let mut count = 0;
     let more = loop {
@@ -197,8 +206,8 @@ pub(crate) fn after(
 mod tests {
     use super::*;
 
-    fn life(create: i64, version: i64) -> Option<Life> {
-        Some(Life { create, version, size: 200, lease: -7 })
+    fn life(create: i64, version: i64) -> Option<LiveKey> {
+        Some(LiveKey { create, version, size: 200, lease: -7 })
     }
 
     /// Returns the cell of a key after revisions `2..=last`. Each revision puts the key, but each multiple of ten
@@ -206,7 +215,7 @@ mod tests {
     fn history(last: i64, floor: i64) -> Vec<u8> {
         let mut bytes: Option<Vec<u8>> = None;
         for main in 2..=last {
-            let before = bytes.as_deref().map(|b| Cell::decode(b).expect("a cell"));
+            let before = bytes.as_deref().map(|b| IndexCell::decode(b).expect("a cell"));
             let life = if main % 10 == 0 { None } else { life(main / 10 * 10 + 1, main % 10) };
             let floor = floor.min(main - 1);
             bytes = after(before.as_ref(), Revision::new(main, main % 3), life, floor);
@@ -217,18 +226,25 @@ mod tests {
     #[test]
     fn each_revision_in_the_cell_is_seen_from_it_to_the_next() {
         let bytes = history(65, -1);
-        let cell = Cell::decode(&bytes).expect("a cell");
+        let cell = IndexCell::decode(&bytes).expect("a cell");
         assert_eq!((cell.newest, cell.life), (Revision::new(65, 2), life(61, 5)));
         for main in 2..65 {
             let want = match main % 10 {
-                0 => Seen::Absent,
-                _ => Seen::Older(Revision::new(main, main % 3)),
+                0 => VisibleRevision::Absent,
+                _ => VisibleRevision::Older(Revision::new(main, main % 3)),
             };
             assert_eq!(cell.seen(Revision::end_of(main)), Some(want), "at {main}");
         }
-        assert_eq!(cell.seen(Revision::end_of(1)), Some(Seen::Absent), "nothing is missing");
-        assert_eq!(cell.seen(Revision::new(65, 1)), Some(Seen::Older(Revision::new(64, 1))), "between subs");
-        assert_eq!(cell.seen(Revision::end_of(65)), Some(Seen::Newest(life(61, 5).expect("alive"))));
+        assert_eq!(cell.seen(Revision::end_of(1)), Some(VisibleRevision::Absent), "nothing is missing");
+        assert_eq!(
+            cell.seen(Revision::new(65, 1)),
+            Some(VisibleRevision::Older(Revision::new(64, 1))),
+            "between subs"
+        );
+        assert_eq!(
+            cell.seen(Revision::end_of(65)),
+            Some(VisibleRevision::Newest(life(61, 5).expect("alive")))
+        );
         assert_eq!(weight(b"", &bytes), 1);
         assert_eq!(weight(b"", &history(60, -1)), 0);
     }
@@ -236,25 +252,28 @@ mod tests {
     #[test]
     fn a_full_cell_leads_on_from_its_oldest_revision() {
         let bytes = history(200, -1);
-        let cell = Cell::decode(&bytes).expect("a cell");
+        let cell = IndexCell::decode(&bytes).expect("a cell");
         assert!(bytes.len() < 200, "{} bytes", bytes.len());
         let oldest = 200 - OLDER_MAX as i64;
-        assert_eq!(cell.seen(Revision::end_of(oldest)), Some(Seen::Older(Revision::new(oldest, oldest % 3))));
-        let before = Seen::Before(Revision::new(oldest, oldest % 3));
+        assert_eq!(
+            cell.seen(Revision::end_of(oldest)),
+            Some(VisibleRevision::Older(Revision::new(oldest, oldest % 3)))
+        );
+        let before = VisibleRevision::Before(Revision::new(oldest, oldest % 3));
         assert_eq!(cell.seen(Revision::end_of(oldest - 1)), Some(before));
     }
 
     #[test]
     fn below_the_floor_only_the_newest_revision_stays_and_no_tombstone() {
         let bytes = history(39, 33);
-        let cell = Cell::decode(&bytes).expect("a cell");
-        assert_eq!(cell.seen(Revision::end_of(33)), Some(Seen::Older(Revision::new(33, 0))));
-        assert_eq!(cell.seen(Revision::end_of(32)), Some(Seen::Absent));
+        let cell = IndexCell::decode(&bytes).expect("a cell");
+        assert_eq!(cell.seen(Revision::end_of(33)), Some(VisibleRevision::Older(Revision::new(33, 0))));
+        assert_eq!(cell.seen(Revision::end_of(32)), Some(VisibleRevision::Absent));
         assert!(bytes.len() < history(39, -1).len());
         let bytes = history(39, 30);
-        let cell = Cell::decode(&bytes).expect("a cell");
-        assert_eq!(cell.seen(Revision::end_of(31)), Some(Seen::Older(Revision::new(31, 1))));
-        assert_eq!(cell.seen(Revision::end_of(30)), Some(Seen::Absent));
+        let cell = IndexCell::decode(&bytes).expect("a cell");
+        assert_eq!(cell.seen(Revision::end_of(31)), Some(VisibleRevision::Older(Revision::new(31, 1))));
+        assert_eq!(cell.seen(Revision::end_of(30)), Some(VisibleRevision::Absent));
         assert_eq!(cell.pasts().map(|p| p.left), Some(8));
     }
 
@@ -262,9 +281,9 @@ mod tests {
     fn damaged_cells_are_noticed() {
         let bytes = history(39, -1);
         for cut in 0..bytes.len() {
-            let seen = Cell::decode(&bytes[..cut]).and_then(|cell| cell.seen(Revision::end_of(1)));
+            let seen = IndexCell::decode(&bytes[..cut]).and_then(|cell| cell.seen(Revision::end_of(1)));
             assert_eq!(seen, None, "cut at {cut}");
         }
-        assert!(Cell::decode(&[0x80, 2, 0, 0]).is_none(), "an unknown flag");
+        assert!(IndexCell::decode(&[0x80, 2, 0, 0]).is_none(), "an unknown flag");
     }
 }

@@ -16,7 +16,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use cairn_engine::Result;
 
-use crate::index::{Found, Trees, Walk, find, record_at};
+use crate::index::{KeyVersion, KeyWalk, TreeSource, find, record_at};
 use crate::kv::{KvRef, pair_of};
 use crate::ops::{Compare, CompareResult, CompareTarget, KeyRange, RangeEnd};
 use crate::outcome::Revision;
@@ -24,7 +24,7 @@ use crate::outcome::Revision;
 const NOTHING: KvRef<'static> = KvRef { key: &[], create: 0, modified: 0, version: 0, value: &[], lease: 0 };
 
 /// Returns the index of the first failing compare in each list, or `None` if all of them hold.
-pub(crate) fn first_failures<T: Trees>(
+pub(crate) fn first_failures<T: TreeSource>(
     trees: &T,
     lists: &[&[Compare]],
     at: Revision,
@@ -37,12 +37,12 @@ pub(crate) fn first_failures<T: Trees>(
     if !lists.iter().any(|list| list.iter().any(is_ranged)) {
         return Ok(failures);
     }
-    Sweep::new(lists, failures).run(trees, at)
+    CompareSweep::new(lists, failures).run(trees, at)
 }
 
 /// Returns the first failing compare, among the compares of a single key.
-fn first_single_failure<T: Trees>(trees: &T, list: &[Compare], at: Revision) -> Result<Option<usize>> {
-    for (place, compare) in list.iter().enumerate() {
+fn first_single_failure<T: TreeSource>(trees: &T, list: &[Compare], at: Revision) -> Result<Option<usize>> {
+    for (position, compare) in list.iter().enumerate() {
         if compare.keys.end != RangeEnd::Single {
             continue;
         }
@@ -51,7 +51,7 @@ fn first_single_failure<T: Trees>(trees: &T, list: &[Compare], at: Revision) -> 
             Some(found) => with_pair(trees, found, reads_value(compare), |kv| holds_for(compare, kv))?,
         };
         if !holds {
-            return Ok(Some(place));
+            return Ok(Some(position));
         }
     }
     Ok(None)
@@ -66,19 +66,19 @@ fn holds_without_key(compare: &Compare) -> bool {
     !reads_value(compare) && holds_for(compare, NOTHING)
 }
 
-/// Calls `look` with a pair. Reads its record only if a compare needs the value, or if the index lacks another field.
-fn with_pair<T: Trees, R>(
+/// Calls `inspect` with a pair. Reads its record only if a compare needs the value, or if the index lacks another field.
+fn with_pair<T: TreeSource, R>(
     trees: &T,
-    found: Found,
+    found: KeyVersion,
     value: bool,
-    look: impl FnOnce(KvRef<'_>) -> R,
+    inspect: impl FnOnce(KvRef<'_>) -> R,
 ) -> Result<R> {
     match found.life {
         Some(life) if !value => {
             let (create, version, lease) = (life.create, life.version, life.lease);
-            Ok(look(KvRef { create, modified: found.revision.main, version, lease, ..NOTHING }))
+            Ok(inspect(KvRef { create, modified: found.revision.main, version, lease, ..NOTHING }))
         }
-        _ => Ok(look(pair_of(&record_at(trees, found.revision)?)?)),
+        _ => Ok(inspect(pair_of(&record_at(trees, found.revision)?)?)),
     }
 }
 
@@ -101,11 +101,11 @@ fn holds_for(compare: &Compare, kv: KvRef<'_>) -> bool {
 }
 
 /// A compare of an interval.
-struct Ranged<'c> {
+struct RangeCompare<'c> {
     compare: &'c Compare,
     /// The compare's list, and its index in the list.
     list: usize,
-    place: usize,
+    position: usize,
     /// Whether the walk has reached the interval, and whether it has found a key there.
     begun: bool,
     seen: bool,
@@ -114,10 +114,10 @@ struct Ranged<'c> {
 }
 
 /// The state of the walk for the compares of all lists.
-struct Sweep<'c> {
+struct CompareSweep<'c> {
     failures: Vec<Option<usize>>,
     /// The compares, sorted by the first key of their intervals.
-    ranged: Vec<Ranged<'c>>,
+    ranged: Vec<RangeCompare<'c>>,
     /// The undecided compares of each list, sorted by their index.
     of_list: Vec<Vec<usize>>,
     /// The number of compares that have begun and are undecided, and how many of them need values.
@@ -128,22 +128,29 @@ struct Sweep<'c> {
     /// The ends of the intervals that have begun.
     ends: BTreeMap<Bytes, Vec<usize>>,
     /// Compares that held for all keys so far, sorted by the operand that decides when they fail.
-    versions: Operands<i64>,
-    creates: Operands<i64>,
-    mods: Operands<i64>,
-    leases: Operands<i64>,
-    values: Operands<&'c [u8]>,
+    versions: SortedOperands<i64>,
+    creates: SortedOperands<i64>,
+    mods: SortedOperands<i64>,
+    leases: SortedOperands<i64>,
+    values: SortedOperands<&'c [u8]>,
 }
 
-impl<'c> Sweep<'c> {
+impl<'c> CompareSweep<'c> {
     /// Prepares the walk. `failures` are the failures that are already known. Later compares in the same list do not
     /// matter.
     fn new(lists: &[&'c [Compare]], failures: Vec<Option<usize>>) -> Self {
         let mut ranged = Vec::new();
         for (list, (compares, failure)) in lists.iter().zip(&failures).enumerate() {
-            for (place, compare) in compares[..failure.unwrap_or(compares.len())].iter().enumerate() {
+            for (position, compare) in compares[..failure.unwrap_or(compares.len())].iter().enumerate() {
                 if compare.keys.end != RangeEnd::Single {
-                    ranged.push(Ranged { compare, list, place, begun: false, seen: false, decided: false });
+                    ranged.push(RangeCompare {
+                        compare,
+                        list,
+                        position,
+                        begun: false,
+                        seen: false,
+                        decided: false,
+                    });
                 }
             }
         }
@@ -153,9 +160,9 @@ impl<'c> Sweep<'c> {
             of_list[one.list].push(i);
         }
         for list in &mut of_list {
-            list.sort_by_key(|i| ranged[*i].place);
+            list.sort_by_key(|i| ranged[*i].position);
         }
-        Sweep {
+        CompareSweep {
             failures,
             ranged,
             of_list,
@@ -163,15 +170,15 @@ impl<'c> Sweep<'c> {
             open_values: 0,
             fresh: Vec::new(),
             ends: BTreeMap::new(),
-            versions: Operands::default(),
-            creates: Operands::default(),
-            mods: Operands::default(),
-            leases: Operands::default(),
-            values: Operands::default(),
+            versions: SortedOperands::default(),
+            creates: SortedOperands::default(),
+            mods: SortedOperands::default(),
+            leases: SortedOperands::default(),
+            values: SortedOperands::default(),
         }
     }
 
-    fn run<T: Trees>(mut self, trees: &T, at: Revision) -> Result<Vec<Option<usize>>> {
+    fn run<T: TreeSource>(mut self, trees: &T, at: Revision) -> Result<Vec<Option<usize>>> {
         let mut from = 0;
         while from < self.ranged.len() {
             let (upto, end) = self.connected(from);
@@ -199,7 +206,13 @@ impl<'c> Sweep<'c> {
     }
 
     /// Looks at the keys of overlapping intervals.
-    fn walk<T: Trees>(&mut self, trees: &T, at: Revision, these: Range<usize>, end: RangeEnd) -> Result<()> {
+    fn walk<T: TreeSource>(
+        &mut self,
+        trees: &T,
+        at: Revision,
+        these: Range<usize>,
+        end: RangeEnd,
+    ) -> Result<()> {
         let mut next = these.start;
         loop {
             // If no compare has begun, the walk jumps to the next interval.
@@ -210,7 +223,7 @@ impl<'c> Sweep<'c> {
                 return Ok(());
             }
             let keys = KeyRange { key: self.ranged[next].compare.keys.key.clone(), end: end.clone() };
-            let mut walk = Walk::forward(trees, &keys, at);
+            let mut walk = KeyWalk::forward(trees, &keys, at);
             loop {
                 let Some((key, found)) = walk.next()? else {
                     these.for_each(|i| self.ends_here(i));
@@ -222,7 +235,7 @@ impl<'c> Sweep<'c> {
                 }
                 self.end_before(key);
                 if self.open > 0 {
-                    let failed = with_pair(trees, found, self.open_values > 0, |kv| self.look(kv))?;
+                    let failed = with_pair(trees, found, self.open_values > 0, |kv| self.evaluate(kv))?;
                     failed.into_iter().for_each(|i| self.fail(i));
                 }
                 if self.open == 0 {
@@ -275,18 +288,18 @@ impl<'c> Sweep<'c> {
     /// Marks a compare as the first known failure of its list. The results of later compares in the list no longer
     /// matter.
     fn fail(&mut self, i: usize) {
-        let (list, place) = (self.ranged[i].list, self.ranged[i].place);
+        let (list, position) = (self.ranged[i].list, self.ranged[i].position);
         if self.ranged[i].decided {
             return;
         }
-        self.failures[list] = Some(place);
-        while let Some(last) = self.of_list[list].pop_if(|last| self.ranged[*last].place >= place) {
+        self.failures[list] = Some(position);
+        while let Some(last) = self.of_list[list].pop_if(|last| self.ranged[*last].position >= position) {
             self.decide(last);
         }
     }
 
     /// Returns the open compares that fail for a pair.
-    fn look(&mut self, kv: KvRef<'_>) -> Vec<usize> {
+    fn evaluate(&mut self, kv: KvRef<'_>) -> Vec<usize> {
         let mut failed = Vec::new();
         self.versions.take_failed(&kv.version, &mut failed);
         self.creates.take_failed(&kv.create, &mut failed);
@@ -296,7 +309,7 @@ impl<'c> Sweep<'c> {
             self.values.take_failed(kv.value, &mut failed);
         }
         for i in std::mem::take(&mut self.fresh) {
-            let Ranged { compare, decided, .. } = self.ranged[i];
+            let RangeCompare { compare, decided, .. } = self.ranged[i];
             if decided {
                 continue;
             }
@@ -328,21 +341,21 @@ fn later(a: RangeEnd, b: &RangeEnd) -> RangeEnd {
 }
 
 /// The compares of one field, sorted by their operands.
-struct Operands<V> {
+struct SortedOperands<V> {
     equal: BTreeMap<V, Vec<usize>>,
     not_equal: BTreeMap<V, Vec<usize>>,
     greater: BTreeMap<V, Vec<usize>>,
     less: BTreeMap<V, Vec<usize>>,
 }
 
-impl<V> Default for Operands<V> {
+impl<V> Default for SortedOperands<V> {
     fn default() -> Self {
         let (equal, not_equal, greater, less) = Default::default();
-        Operands { equal, not_equal, greater, less }
+        SortedOperands { equal, not_equal, greater, less }
     }
 }
 
-impl<V: Ord> Operands<V> {
+impl<V: Ord> SortedOperands<V> {
     fn add(&mut self, operand: V, result: CompareResult, i: usize) {
         let map = match result {
             CompareResult::Equal => &mut self.equal,

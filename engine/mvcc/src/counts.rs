@@ -27,17 +27,17 @@ pub struct Counts {
 
 /// The counters of all batches and readers of a store.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct SharedCounts {
     ranges: AtomicU64,
     puts: AtomicU64,
     deletes: AtomicU64,
     txns: AtomicU64,
     put_bytes: AtomicU64,
     purged: AtomicU64,
-    looked: AtomicU64,
+    scanned: AtomicU64,
 }
 
-impl Counters {
+impl SharedCounts {
     pub(crate) fn add(&self, counts: &Counts) {
         for (counter, n) in [
             (&self.ranges, counts.ranges),
@@ -46,7 +46,7 @@ impl Counters {
             (&self.txns, counts.txns),
             (&self.put_bytes, counts.put_bytes),
             (&self.purged, counts.purged),
-            (&self.looked, counts.looked),
+            (&self.scanned, counts.looked),
         ] {
             if n > 0 {
                 counter.fetch_add(n, Relaxed);
@@ -62,20 +62,20 @@ impl Counters {
             txns: self.txns.load(Relaxed),
             put_bytes: self.put_bytes.load(Relaxed),
             purged: self.purged.load(Relaxed),
-            looked: self.looked.load(Relaxed),
+            looked: self.scanned.load(Relaxed),
         }
     }
 }
 
 /// The counts of a batch, whose requests run one after the other.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct BatchCounts {
     counts: Counts,
     /// How many things the current part of a request did.
     done: u64,
 }
 
-impl Tally {
+impl BatchCounts {
     pub(crate) fn ranges(&mut self, n: u64) {
         self.counts.ranges += n;
         self.done += n;
@@ -97,7 +97,7 @@ impl Tally {
         self.counts.txns += u64::from(std::mem::take(&mut self.done) > 1);
     }
 
-    pub(crate) fn looked(&mut self, n: u64) {
+    pub(crate) fn add_scanned(&mut self, n: u64) {
         self.counts.looked += n;
     }
 

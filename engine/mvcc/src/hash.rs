@@ -15,14 +15,14 @@ use cairn_engine::{Db, Error, Result, View};
 
 use crate::counts::Counts;
 use crate::holds::RevisionHold;
-use crate::index::{self, Snapshot, entry_of, known_key_of, revision_of};
-use crate::kv::Record;
+use crate::index::{self, ReaderView, entry_of, known_key_of, revision_of};
+use crate::kv::RevisionRecord;
 use crate::meta::NEVER_COMPACTED;
 use crate::ops::KeyRange;
 use crate::outcome::{OpError, Revision};
 use crate::read::Reader;
+use crate::scheduler::SCANNED_PER_SLICE;
 use crate::trees::{HIST, REV, damaged};
-use crate::turns::LOOKS_A_TURN;
 
 /// The number of remembered hashes of compactions.
 pub const HASHES_MAX: usize = 10;
@@ -54,9 +54,9 @@ pub struct HashDone {
 
 /// The remembered hashes, by their last revision.
 #[derive(Debug, Default)]
-pub(crate) struct Hashes(Mutex<BTreeMap<i64, HashDone>>);
+pub(crate) struct HashCache(Mutex<BTreeMap<i64, HashDone>>);
 
-impl Hashes {
+impl HashCache {
     fn get(&self, revision: i64) -> Option<HashDone> {
         self.0.lock().expect("no one panics while looking up a hash").get(&revision).copied()
     }
@@ -133,9 +133,9 @@ impl Reader {
         loop {
             let mut scan = begin()?;
             let ended = loop {
-                let looked = scan.looked;
-                let done = scan.step(LOOKS_A_TURN as usize);
-                self.shared.counters.add(&Counts { looked: scan.looked - looked, ..Counts::default() });
+                let scanned = scan.scanned;
+                let done = scan.step(SCANNED_PER_SLICE as usize);
+                self.shared.counters.add(&Counts { looked: scan.scanned - scanned, ..Counts::default() });
                 match done {
                     Ok(None) if self.may_go_on() => {}
                     Ok(None) => break Error::Abandoned.into(),
@@ -154,7 +154,7 @@ impl Reader {
 }
 
 /// Returns whether any key exists at `at`.
-pub(crate) fn is_any_live(snapshot: &Snapshot<'_>, at: i64) -> Result<bool> {
+pub(crate) fn is_any_live(snapshot: &ReaderView<'_>, at: i64) -> Result<bool> {
     let all = KeyRange::all();
     let count = index::count(snapshot, &all, std::ops::Bound::Unbounded, Revision::end_of(at))?;
     Ok(count > 0)
@@ -171,17 +171,17 @@ pub struct HashScan {
     /// revision. If no key is live there, it is the compact revision, because a purge keeps exactly what is live
     /// there (HASH-7).
     horizon: i64,
-    phase: Phase,
+    phase: HashPhase,
     /// The scan has collected the superseded revisions up to this one.
     gathered: Revision,
     superseded: Vec<Revision>,
     /// The most superseded revisions that it collects at a time.
     window: usize,
     /// How many entries the scan looked at.
-    looked: u64,
+    scanned: u64,
 }
 
-enum Phase {
+enum HashPhase {
     /// Collects the superseded revisions after `gathered`, from this entry of `hist` on. The heap has the largest
     /// first.
     Gather(Revision, BinaryHeap<Revision>),
@@ -199,9 +199,9 @@ impl HashScan {
             hash_revision: at,
         };
         let phase = if compact > 0 {
-            Phase::Gather(Revision::default(), BinaryHeap::new())
+            HashPhase::Gather(Revision::default(), BinaryHeap::new())
         } else {
-            Phase::Sum(Revision::default())
+            HashPhase::Sum(Revision::default())
         };
         HashScan {
             db: Some(db.clone()),
@@ -212,7 +212,7 @@ impl HashScan {
             gathered: Revision::default(),
             superseded: Vec::new(),
             window: WINDOW,
-            looked: 0,
+            scanned: 0,
         }
     }
 
@@ -222,11 +222,11 @@ impl HashScan {
             hold: None,
             done,
             horizon: done.hash_revision,
-            phase: Phase::Done,
+            phase: HashPhase::Done,
             gathered: Revision::default(),
             superseded: Vec::new(),
             window: WINDOW,
-            looked: 0,
+            scanned: 0,
         }
     }
 
@@ -250,12 +250,12 @@ impl HashScan {
     pub(crate) fn advance(&mut self, entries: usize) -> Result<Option<HashDone>> {
         let Some(db) = &self.db else { return Ok(Some(self.done)) };
         let view = db.view();
-        match std::mem::replace(&mut self.phase, Phase::Done) {
-            Phase::Gather(from, gathered) => self.gather(&view, from, gathered, entries)?,
-            Phase::Sum(from) => self.sum(&view, from, entries)?,
-            Phase::Done => {}
+        match std::mem::replace(&mut self.phase, HashPhase::Done) {
+            HashPhase::Gather(from, gathered) => self.gather(&view, from, gathered, entries)?,
+            HashPhase::Sum(from) => self.sum(&view, from, entries)?,
+            HashPhase::Done => {}
         }
-        Ok(matches!(self.phase, Phase::Done).then_some(self.done))
+        Ok(matches!(self.phase, HashPhase::Done).then_some(self.done))
     }
 
     /// Collects revisions at or below the compact one that a later change, up to the horizon, has superseded. Takes
@@ -277,11 +277,11 @@ impl HashScan {
                 break;
             }
             if seen == entries {
-                self.phase = Phase::Gather(revision, lowest);
+                self.phase = HashPhase::Gather(revision, lowest);
                 return Ok(());
             }
             seen += 1;
-            self.looked += 1;
+            self.scanned += 1;
             let entry = entry_of(revision, value)?;
             let prev = entry.prev.filter(|&prev| !entry.creates() && prev > self.gathered && prev <= compact);
             lowest.extend(prev);
@@ -293,7 +293,7 @@ impl HashScan {
         self.gathered =
             if lowest.len() < self.window { compact } else { *lowest.peek().expect("it is full") };
         self.superseded = lowest.into_sorted_vec();
-        self.phase = Phase::Sum(Revision::new(from.main, from.sub + i64::from(from.main > 0)));
+        self.phase = HashPhase::Sum(Revision::new(from.main, from.sub + i64::from(from.main > 0)));
         Ok(())
     }
 
@@ -309,17 +309,17 @@ impl HashScan {
                 break;
             }
             if seen == entries {
-                self.phase = Phase::Sum(revision);
+                self.phase = HashPhase::Sum(revision);
                 return Ok(());
             }
             seen += 1;
-            self.looked += 1;
+            self.scanned += 1;
             let filtered = revision.main <= compact;
             if filtered && revision > self.gathered {
-                self.phase = Phase::Gather(Revision::default(), BinaryHeap::new());
+                self.phase = HashPhase::Gather(Revision::default(), BinaryHeap::new());
                 return Ok(());
             }
-            let record = Record::new(value.clone());
+            let record = RevisionRecord::new(value.clone());
             let record = record.ok_or_else(|| damaged("rev", format!("record of revision {revision}")))?;
             let tombstone = record.is_tombstone();
             if tombstone && filtered {
@@ -337,7 +337,7 @@ impl HashScan {
     }
 }
 
-fn hashed(record: &Record, revision: Revision) -> Result<&[u8]> {
+fn hashed(record: &RevisionRecord, revision: Revision) -> Result<&[u8]> {
     record.hashed().ok_or_else(|| Error::from(damaged("rev", format!("record of revision {revision}"))))
 }
 
@@ -357,7 +357,7 @@ fn add(hash: u32, revision: Revision, tombstone: bool, message: &[u8]) -> u32 {
 /// meantime.
 pub(crate) fn compaction_scan(
     db: &Db,
-    snapshot: &Snapshot<'_>,
+    snapshot: &ReaderView<'_>,
     prev: i64,
     compact: i64,
     current: i64,

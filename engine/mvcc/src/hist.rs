@@ -23,7 +23,7 @@ pub(crate) const SHORT_RECORD_BYTES: usize = 256;
 
 /// One change of one key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Entry<'a> {
+pub(crate) struct HistEntry<'a> {
     /// `None` if the key must be read in the record of the same revision.
     pub(crate) key: Option<&'a [u8]>,
     pub(crate) delete: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Entry<'a> {
     pub(crate) version: i64,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> HistEntry<'a> {
     /// Returns whether the change created the key.
     pub(crate) fn creates(&self) -> bool {
         !self.delete && self.version == 1
@@ -59,7 +59,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Decodes an entry. Returns `None` if the bytes are not an entry of revision `at`.
-    pub(crate) fn decode(at: Revision, bytes: &'a [u8]) -> Option<Entry<'a>> {
+    pub(crate) fn decode(at: Revision, bytes: &'a [u8]) -> Option<HistEntry<'a>> {
         let (&flags, mut rest) = bytes.split_first()?;
         let known = flags & !(DELETE | PREV | CREATE | KEY_IN_RECORD) == 0;
         if !known || flags & DELETE != 0 && flags & (CREATE | KEY_IN_RECORD) != 0 {
@@ -83,7 +83,7 @@ impl<'a> Entry<'a> {
             _ if rest.is_empty() => None,
             _ => return None,
         };
-        Some(Entry { key, delete: flags & DELETE != 0, prev, create, version })
+        Some(HistEntry { key, delete: flags & DELETE != 0, prev, create, version })
     }
 }
 
@@ -103,16 +103,20 @@ mod tests {
             (true, Some(Revision::new(2, 1 << 40)), 2, 1),
         ] {
             for key in [Some(&b"some key"[..]), None].into_iter().filter(|key| key.is_some() || !delete) {
-                let entry = Entry { key, delete, prev, create, version };
+                let entry = HistEntry { key, delete, prev, create, version };
                 let bytes = entry.encode(at);
-                assert_eq!(Entry::decode(at, &bytes), Some(entry));
+                assert_eq!(HistEntry::decode(at, &bytes), Some(entry));
             }
         }
-        assert_eq!(Entry::decode(at, &[]), None);
-        assert_eq!(Entry::decode(at, &[DELETE | CREATE, b'k']), None);
-        assert_eq!(Entry::decode(at, &[DELETE | KEY_IN_RECORD, 0, 1]), None, "a delete without its key");
-        assert_eq!(Entry::decode(at, &[CREATE | KEY_IN_RECORD, b'k']), None, "a key that is not to be here");
-        assert_eq!(Entry::decode(at, &[PREV | CREATE, 0, 5, b'k']), None, "a link to itself");
-        assert_eq!(Entry::decode(at, &[PREV | CREATE, 0x80]), None, "cut short");
+        assert_eq!(HistEntry::decode(at, &[]), None);
+        assert_eq!(HistEntry::decode(at, &[DELETE | CREATE, b'k']), None);
+        assert_eq!(HistEntry::decode(at, &[DELETE | KEY_IN_RECORD, 0, 1]), None, "a delete without its key");
+        assert_eq!(
+            HistEntry::decode(at, &[CREATE | KEY_IN_RECORD, b'k']),
+            None,
+            "a key that is not to be here"
+        );
+        assert_eq!(HistEntry::decode(at, &[PREV | CREATE, 0, 5, b'k']), None, "a link to itself");
+        assert_eq!(HistEntry::decode(at, &[PREV | CREATE, 0x80]), None, "cut short");
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::Error;
 
-use crate::index::{ChangeKey, Snapshot, Trees, entry_of, key_of, record_at, revision_of};
+use crate::index::{ChangeKey, ReaderView, TreeSource, entry_of, key_of, record_at, revision_of};
 use crate::keyset::KeySet;
 use crate::kv::KvRef;
 use crate::ops::KeyRange;
@@ -63,7 +63,7 @@ impl Reader {
             reading => reading?,
         };
         let to = to.min(reading.meta.revision);
-        let mut scan = Scan {
+        let mut scan = HistoryScan {
             snapshot: &reading.snapshot,
             ranges: ranges.iter().collect(),
             compact: reading.meta.compact,
@@ -96,7 +96,7 @@ impl Reader {
 
 /// Returns the pair of the change `newest`, or of the first earlier change that is not in revision `main`. A
 /// transaction changes a key at most three times, because it may not put a key twice.
-fn newest_before(snapshot: &Snapshot<'_>, main: i64, newest: Revision) -> Result<Option<Bytes>, Error> {
+fn newest_before(snapshot: &ReaderView<'_>, main: i64, newest: Revision) -> Result<Option<Bytes>, Error> {
     let mut change = newest;
     while change.main == main {
         let value = snapshot.get(&HIST, &change.to_key())?;
@@ -111,8 +111,8 @@ fn newest_before(snapshot: &Snapshot<'_>, main: i64, newest: Revision) -> Result
     record_at(snapshot, change).map(|record| Some(record.into_message()))
 }
 
-struct Scan<'a> {
-    snapshot: &'a Snapshot<'a>,
+struct HistoryScan<'a> {
+    snapshot: &'a ReaderView<'a>,
     ranges: KeySet,
     compact: i64,
     entries: usize,
@@ -120,7 +120,7 @@ struct Scan<'a> {
     revisions: Vec<Arc<RevisionEvents>>,
 }
 
-impl Scan<'_> {
+impl HistoryScan<'_> {
     /// Scans whole revisions. Returns the first revision that it did not look at.
     fn run(&mut self, from: i64, to: i64, budget: HistoryBudget) -> Result<i64, Error> {
         let view = self.snapshot.view();
@@ -144,7 +144,7 @@ impl Scan<'_> {
                 }
             }
             self.entries += 1;
-            self.snapshot.look()?;
+            self.snapshot.count_scanned()?;
             let entry = entry_of(revision, value)?;
             let Some(stands) = key_of(&view, revision, &entry)? else {
                 // A later change in the compact revision superseded this one, and the purge removed it.

@@ -12,26 +12,26 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 #[derive(Debug)]
-struct State {
+struct HoldsState {
     floor: i64,
     readers: BTreeMap<i64, usize>,
 }
 
 /// The holds of one store.
 #[derive(Debug)]
-pub(crate) struct Holds(Mutex<State>);
+pub(crate) struct RevisionHolds(Mutex<HoldsState>);
 
-impl Holds {
-    pub(crate) fn new(floor: i64) -> Arc<Holds> {
-        Arc::new(Holds(Mutex::new(State { floor, readers: BTreeMap::new() })))
+impl RevisionHolds {
+    pub(crate) fn new(floor: i64) -> Arc<RevisionHolds> {
+        Arc::new(RevisionHolds(Mutex::new(HoldsState { floor, readers: BTreeMap::new() })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, HoldsState> {
         self.0.lock().expect("no one panics while counting readers")
     }
 
     /// Takes a hold on everything that a read at `main` needs. Returns `None` if that is gone.
-    pub(crate) fn take(self: &Arc<Holds>, main: i64) -> Option<RevisionHold> {
+    pub(crate) fn take(self: &Arc<RevisionHolds>, main: i64) -> Option<RevisionHold> {
         let mut state = self.state();
         if main < state.floor {
             return None;
@@ -58,7 +58,7 @@ impl Holds {
 
 /// Keeps everything that a read at one revision needs, until it is dropped.
 pub struct RevisionHold {
-    holds: Arc<Holds>,
+    holds: Arc<RevisionHolds>,
     main: i64,
 }
 
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_floor_waits_for_the_oldest_hold_unless_forced() {
-        let holds = Holds::new(-1);
+        let holds = RevisionHolds::new(-1);
         let five = holds.take(5).expect("above the floor");
         let also_five = five.clone();
         assert_eq!(holds.raise(9), 5);

@@ -15,17 +15,17 @@ use bytes::Bytes;
 use cairn_engine::tree::Bounds;
 use cairn_engine::{AppendKey, Cursor, Db, Error, Result, TreeDef, Value, View, WriteTxn};
 
-use crate::cell::{Cell, Life, Seen};
-use crate::counts::{Counters, Counts};
+use crate::cell::{IndexCell, LiveKey, VisibleRevision};
+use crate::counts::{Counts, SharedCounts};
 use crate::hist;
-use crate::kv::{Record, pair_of};
+use crate::kv::{RevisionRecord, pair_of};
 use crate::ops::{KeyRange, RangeEnd};
 use crate::outcome::Revision;
+use crate::scheduler::{ReadScheduler, SCANNED_PER_SLICE};
 use crate::trees::{HIST, IDX, REV, SmallTree, damaged};
-use crate::turns::{LOOKS_A_TURN, Turns};
 
 /// A source through which the trees can be read.
-pub(crate) trait Trees {
+pub(crate) trait TreeSource {
     /// Releases the view that was read so far, if the source holds one. Returns `true` if the caller must make its
     /// cursors again.
     fn renew(&self) -> bool {
@@ -35,7 +35,7 @@ pub(crate) trait Trees {
     ///
     /// # Errors
     /// If the caller no longer waits for the read.
-    fn look(&self) -> Result<()> {
+    fn count_scanned(&self) -> Result<()> {
         Ok(())
     }
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>>;
@@ -49,19 +49,19 @@ pub(crate) trait Trees {
 }
 
 /// The view of the only writer, which includes its own uncommitted writes.
-pub(crate) struct Writing<'b, 's> {
+pub(crate) struct WriterView<'b, 's> {
     pub(crate) txn: &'b WriteTxn<'s>,
-    pub(crate) looked: &'b StdCell<u64>,
+    pub(crate) scanned: &'b StdCell<u64>,
 }
 
-impl Trees for Writing<'_, '_> {
-    fn look(&self) -> Result<()> {
-        self.looked.update(|looked| looked + 1);
+impl TreeSource for WriterView<'_, '_> {
+    fn count_scanned(&self) -> Result<()> {
+        self.scanned.update(|scanned| scanned + 1);
         Ok(())
     }
 
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>> {
-        self.look()?;
+        self.count_scanned()?;
         self.txn.get(tree, key)
     }
 
@@ -84,44 +84,52 @@ impl Trees for Writing<'_, '_> {
 pub(crate) const STEPS_A_VIEW: u32 = 16_384;
 
 /// A reader's view. The database serves to look up links that are newer than the view.
-pub(crate) struct Snapshot<'a> {
+pub(crate) struct ReaderView<'a> {
     db: &'a Db,
     view: RefCell<View>,
     /// The number of lookups since the view was taken.
     steps: StdCell<u32>,
     /// The number of keys, changes and records that were looked at, and the counters that get this number in the end.
-    looked: StdCell<u64>,
-    counters: Option<&'a Counters>,
+    scanned: StdCell<u64>,
+    counters: Option<&'a SharedCounts>,
     /// Gives the next turn to a long read.
-    turns: Option<&'a dyn Turns>,
+    scheduler: Option<&'a dyn ReadScheduler>,
 }
 
-impl Drop for Snapshot<'_> {
+impl Drop for ReaderView<'_> {
     fn drop(&mut self) {
         if let Some(counters) = self.counters {
-            counters.add(&Counts { looked: self.looked.get(), ..Counts::default() });
+            counters.add(&Counts { looked: self.scanned.get(), ..Counts::default() });
         }
     }
 }
 
-impl<'a> Snapshot<'a> {
+impl<'a> ReaderView<'a> {
     pub(crate) fn new(db: &'a Db) -> Self {
-        Snapshot::with(db, None, None)
+        ReaderView::with(db, None, None)
     }
 
     /// Makes a snapshot for a request. Its lookups are counted, and a long read works in turns.
-    pub(crate) fn of_request(db: &'a Db, counters: &'a Counters, turns: Option<&'a dyn Turns>) -> Self {
-        Snapshot::with(db, Some(counters), turns)
+    pub(crate) fn of_request(
+        db: &'a Db,
+        counters: &'a SharedCounts,
+        scheduler: Option<&'a dyn ReadScheduler>,
+    ) -> Self {
+        ReaderView::with(db, Some(counters), scheduler)
     }
 
-    fn with(db: &'a Db, counters: Option<&'a Counters>, turns: Option<&'a dyn Turns>) -> Self {
-        let (view, steps, looked) = (RefCell::new(db.view()), StdCell::new(0), StdCell::new(0));
-        Snapshot { db, view, steps, looked, counters, turns }
+    fn with(
+        db: &'a Db,
+        counters: Option<&'a SharedCounts>,
+        scheduler: Option<&'a dyn ReadScheduler>,
+    ) -> Self {
+        let (view, steps, scanned) = (RefCell::new(db.view()), StdCell::new(0), StdCell::new(0));
+        ReaderView { db, view, steps, scanned, counters, scheduler }
     }
 
     /// Returns the number of keys, changes and records that were looked at.
-    pub(crate) fn looked(&self) -> u64 {
-        self.looked.get()
+    pub(crate) fn scanned(&self) -> u64 {
+        self.scanned.get()
     }
 
     /// Returns the current view.
@@ -132,11 +140,11 @@ impl<'a> Snapshot<'a> {
     /// Calls `see` with the message in the record of each of these revisions.
     pub(crate) fn messages(&self, revisions: &[AppendKey], mut see: impl FnMut(&[u8])) -> Result<()> {
         for _ in revisions {
-            self.look()?;
+            self.count_scanned()?;
             self.step();
         }
         self.view.borrow().get_each(&REV, revisions, |key, record| {
-            match record.and_then(Record::message_in) {
+            match record.and_then(RevisionRecord::message_in) {
                 Some(message) => {
                     see(message);
                     Ok(())
@@ -169,7 +177,7 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-impl Trees for Snapshot<'_> {
+impl TreeSource for ReaderView<'_> {
     /// Takes a newer view. It shows the same data at a held revision.
     fn renew(&self) -> bool {
         self.view.replace(self.db.view());
@@ -178,15 +186,16 @@ impl Trees for Snapshot<'_> {
     }
 
     #[inline]
-    fn look(&self) -> Result<()> {
-        let looked = self.looked.get() + 1;
-        self.looked.set(looked);
-        let goes_on = !looked.is_multiple_of(LOOKS_A_TURN) || self.turns.is_none_or(Turns::next);
+    fn count_scanned(&self) -> Result<()> {
+        let scanned = self.scanned.get() + 1;
+        self.scanned.set(scanned);
+        let goes_on =
+            !scanned.is_multiple_of(SCANNED_PER_SLICE) || self.scheduler.is_none_or(ReadScheduler::next);
         if goes_on { Ok(()) } else { Err(Error::Abandoned) }
     }
 
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>> {
-        self.look()?;
+        self.count_scanned()?;
         if tree.id == HIST.id {
             // The link may come from a cell that is newer than the view.
             let revision = revision_of("hist", key)?;
@@ -212,35 +221,35 @@ impl Trees for Snapshot<'_> {
 
 /// The revision of a key that a reader sees.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Found {
+pub(crate) struct KeyVersion {
     pub(crate) revision: Revision,
     /// Known only if this is the key's newest revision.
-    pub(crate) life: Option<Life>,
+    pub(crate) life: Option<LiveKey>,
 }
 
 #[inline(always)]
-pub(crate) fn cell_of(bytes: &[u8]) -> Result<Cell<'_>> {
-    Cell::decode(bytes).ok_or_else(|| damaged("idx", "cell of a key").into())
+pub(crate) fn cell_of(bytes: &[u8]) -> Result<IndexCell<'_>> {
+    IndexCell::decode(bytes).ok_or_else(|| damaged("idx", "cell of a key").into())
 }
 
-pub(crate) fn record_at<T: Trees>(trees: &T, revision: Revision) -> Result<Record> {
+pub(crate) fn record_at<T: TreeSource>(trees: &T, revision: Revision) -> Result<RevisionRecord> {
     record_of(revision, trees.get(&REV, &revision.to_key())?)
 }
 
-fn record_of(revision: Revision, value: Option<Value>) -> Result<Record> {
-    let record = value.and_then(Record::new);
+fn record_of(revision: Revision, value: Option<Value>) -> Result<RevisionRecord> {
+    let record = value.and_then(RevisionRecord::new);
     record.ok_or_else(|| Error::from(damaged("rev", format!("record of revision {revision}"))))
 }
 
-pub(crate) fn entry_of(at: Revision, bytes: &[u8]) -> Result<hist::Entry<'_>> {
-    hist::Entry::decode(at, bytes)
+pub(crate) fn entry_of(at: Revision, bytes: &[u8]) -> Result<hist::HistEntry<'_>> {
+    hist::HistEntry::decode(at, bytes)
         .ok_or_else(|| Error::from(damaged("hist", format!("entry of revision {at}"))))
 }
 
 /// Where the key of a change was found.
 pub(crate) enum ChangeKey<'e> {
     Entry(&'e [u8]),
-    Record(Record),
+    Record(RevisionRecord),
 }
 
 impl ChangeKey<'_> {
@@ -257,7 +266,7 @@ impl ChangeKey<'_> {
 pub(crate) fn key_of<'e>(
     view: &View,
     at: Revision,
-    entry: &hist::Entry<'e>,
+    entry: &hist::HistEntry<'e>,
 ) -> Result<Option<ChangeKey<'e>>> {
     match entry.key {
         Some(key) => Ok(Some(ChangeKey::Entry(key))),
@@ -269,7 +278,11 @@ pub(crate) fn key_of<'e>(
 }
 
 /// Returns the key like [`key_of`], for a change whose record must exist.
-pub(crate) fn known_key_of<'e>(view: &View, at: Revision, entry: &hist::Entry<'e>) -> Result<ChangeKey<'e>> {
+pub(crate) fn known_key_of<'e>(
+    view: &View,
+    at: Revision,
+    entry: &hist::HistEntry<'e>,
+) -> Result<ChangeKey<'e>> {
     match key_of(view, at, entry)? {
         Some(key) => Ok(key),
         None => record_of(at, None).map(ChangeKey::Record),
@@ -282,19 +295,25 @@ pub(crate) fn revision_of(tree: &'static str, key: &[u8]) -> Result<Revision> {
 
 /// Returns the revision of a cell's key that a reader at `at` sees.
 #[inline(always)]
-pub(crate) fn resolve<T: Trees>(trees: &T, cell: &Cell<'_>, at: Revision) -> Result<Option<Found>> {
+pub(crate) fn resolve<T: TreeSource>(
+    trees: &T,
+    cell: &IndexCell<'_>,
+    at: Revision,
+) -> Result<Option<KeyVersion>> {
     let seen = cell.seen(at).ok_or_else(|| Error::from(damaged("idx", "older revisions of a key")))?;
     match seen {
-        Seen::Absent => Ok(None),
-        Seen::Newest(life) => Ok(Some(Found { revision: cell.newest, life: Some(life) })),
-        Seen::Older(revision) => Ok(Some(Found { revision, life: None })),
-        Seen::Before(oldest) => Ok(follow(trees, oldest, at)?.map(|revision| Found { revision, life: None })),
+        VisibleRevision::Absent => Ok(None),
+        VisibleRevision::Newest(life) => Ok(Some(KeyVersion { revision: cell.newest, life: Some(life) })),
+        VisibleRevision::Older(revision) => Ok(Some(KeyVersion { revision, life: None })),
+        VisibleRevision::Before(oldest) => {
+            Ok(follow(trees, oldest, at)?.map(|revision| KeyVersion { revision, life: None }))
+        }
     }
 }
 
 /// Follows the links from `newer` to the newest change of a key at or before `at`. Returns `None` if that is a
 /// tombstone, or if there is none.
-fn follow<T: Trees>(trees: &T, mut newer: Revision, at: Revision) -> Result<Option<Revision>> {
+fn follow<T: TreeSource>(trees: &T, mut newer: Revision, at: Revision) -> Result<Option<Revision>> {
     loop {
         // A purge keeps entries above the compact revision, and a reader is at or above it.
         let value = trees.get(&HIST, &newer.to_key())?;
@@ -309,7 +328,7 @@ fn follow<T: Trees>(trees: &T, mut newer: Revision, at: Revision) -> Result<Opti
 }
 
 /// Returns what a reader at `at` sees of one key.
-pub(crate) fn find<T: Trees>(trees: &T, key: &[u8], at: Revision) -> Result<Option<Found>> {
+pub(crate) fn find<T: TreeSource>(trees: &T, key: &[u8], at: Revision) -> Result<Option<KeyVersion>> {
     match trees.get(&IDX, key)? {
         None => Ok(None),
         Some(bytes) => resolve(trees, &cell_of(&bytes)?, at),
@@ -318,10 +337,10 @@ pub(crate) fn find<T: Trees>(trees: &T, key: &[u8], at: Revision) -> Result<Opti
 
 /// Calls `see` with each key within `bounds` that exists at `at`, in order, until it returns false.
 pub(crate) fn each_key(
-    snapshot: &Snapshot<'_>,
+    snapshot: &ReaderView<'_>,
     (low, high): Bounds<'_>,
     at: Revision,
-    mut see: impl FnMut(&[u8], Found) -> Result<bool>,
+    mut see: impl FnMut(&[u8], KeyVersion) -> Result<bool>,
 ) -> Result<()> {
     // The key at which the walk continues in a newer view.
     let mut next: Option<Vec<u8>> = None;
@@ -333,7 +352,7 @@ pub(crate) fn each_key(
                 return Ok(false);
             }
             steps += 1;
-            snapshot.look()?;
+            snapshot.count_scanned()?;
             match resolve(snapshot, &cell_of(cell)?, at)? {
                 Some(found) => see(key, found),
                 None => Ok(true),
@@ -347,7 +366,7 @@ pub(crate) fn each_key(
 }
 
 /// Walks over the keys of an interval that exist at a revision, in order, from either end.
-pub(crate) struct Walk<'a, T> {
+pub(crate) struct KeyWalk<'a, T> {
     trees: &'a T,
     cursor: Cursor<'a>,
     keys: &'a KeyRange,
@@ -358,21 +377,21 @@ pub(crate) struct Walk<'a, T> {
     last: Vec<u8>,
 }
 
-impl<'a, T: Trees> Walk<'a, T> {
+impl<'a, T: TreeSource> KeyWalk<'a, T> {
     fn new(trees: &'a T, keys: &'a KeyRange, at: Revision) -> Self {
-        Walk { trees, cursor: trees.cursor(&IDX), keys, at, key: Vec::new(), steps: 0, last: Vec::new() }
+        KeyWalk { trees, cursor: trees.cursor(&IDX), keys, at, key: Vec::new(), steps: 0, last: Vec::new() }
     }
 
     /// Starts before the first key of the interval.
     pub(crate) fn forward(trees: &'a T, keys: &'a KeyRange, at: Revision) -> Self {
-        let mut walk = Walk::new(trees, keys, at);
+        let mut walk = KeyWalk::new(trees, keys, at);
         walk.cursor.seek(&keys.key);
         walk
     }
 
     /// Starts after the last key of the interval.
     pub(crate) fn back(trees: &'a T, keys: &'a KeyRange, at: Revision) -> Self {
-        let mut walk = Walk::new(trees, keys, at);
+        let mut walk = KeyWalk::new(trees, keys, at);
         match keys.upper() {
             Bound::Unbounded => walk.cursor.seek_end(),
             Bound::Included(key) => walk.cursor.seek_after(key),
@@ -392,7 +411,7 @@ impl<'a, T: Trees> Walk<'a, T> {
     }
 
     /// Returns the next existing key.
-    pub(crate) fn next(&mut self) -> Result<Option<(&[u8], Found)>> {
+    pub(crate) fn next(&mut self) -> Result<Option<(&[u8], KeyVersion)>> {
         loop {
             if self.steps == STEPS_A_VIEW && self.renew() {
                 self.cursor.seek_after(&self.last);
@@ -402,7 +421,7 @@ impl<'a, T: Trees> Walk<'a, T> {
                 return Ok(None);
             }
             step(&mut self.steps, &mut self.last, key);
-            self.trees.look()?;
+            self.trees.count_scanned()?;
             if let Some(found) = resolve(self.trees, &cell_of(value)?, self.at)? {
                 self.key.clear();
                 self.key.extend_from_slice(key);
@@ -412,7 +431,7 @@ impl<'a, T: Trees> Walk<'a, T> {
     }
 
     /// Returns the previous existing key.
-    pub(crate) fn prev(&mut self) -> Result<Option<(&[u8], Found)>> {
+    pub(crate) fn prev(&mut self) -> Result<Option<(&[u8], KeyVersion)>> {
         loop {
             if self.steps == STEPS_A_VIEW && self.renew() {
                 self.cursor.seek(&self.last);
@@ -422,7 +441,7 @@ impl<'a, T: Trees> Walk<'a, T> {
                 return Ok(None);
             }
             step(&mut self.steps, &mut self.last, key);
-            self.trees.look()?;
+            self.trees.count_scanned()?;
             if let Some(found) = resolve(self.trees, &cell_of(value)?, self.at)? {
                 self.key.clear();
                 self.key.extend_from_slice(key);
@@ -442,7 +461,12 @@ fn step(steps: &mut u32, last: &mut Vec<u8>, key: &[u8]) {
 }
 
 /// Counts the keys in `keys` after the bound `lo` that exist at `at`.
-pub(crate) fn count(snapshot: &Snapshot<'_>, keys: &KeyRange, lo: Bound<&[u8]>, at: Revision) -> Result<i64> {
+pub(crate) fn count(
+    snapshot: &ReaderView<'_>,
+    keys: &KeyRange,
+    lo: Bound<&[u8]>,
+    at: Revision,
+) -> Result<i64> {
     if let (RangeEnd::Until(end), Bound::Included(from) | Bound::Excluded(from)) = (&keys.end, lo)
         && end <= from
     {
@@ -470,7 +494,7 @@ fn signed(n: u64) -> i64 {
 /// Returns the number of keys of the interval that were created after `at`, up to `to`, minus the number of those
 /// deleted in that time.
 fn born_since(
-    snapshot: &Snapshot<'_>,
+    snapshot: &ReaderView<'_>,
     view: &View,
     keys: &KeyRange,
     lo: Bound<&[u8]>,
@@ -485,7 +509,7 @@ fn born_since(
         if revision > to {
             break;
         }
-        snapshot.look()?;
+        snapshot.count_scanned()?;
         let entry = entry_of(revision, value)?;
         let change = i64::from(entry.creates()) - i64::from(entry.delete);
         if change == 0 {
@@ -508,7 +532,7 @@ fn is_beyond(lo: Bound<&[u8]>, key: &[u8]) -> bool {
     }
 }
 
-fn walk_count(snapshot: &Snapshot<'_>, keys: &KeyRange, lo: Bound<&[u8]>, at: Revision) -> Result<i64> {
+fn walk_count(snapshot: &ReaderView<'_>, keys: &KeyRange, lo: Bound<&[u8]>, at: Revision) -> Result<i64> {
     let mut count = 0;
     each_key(snapshot, (lo, keys.upper()), at, |_, _| {
         count += 1;
@@ -517,11 +541,11 @@ fn walk_count(snapshot: &Snapshot<'_>, keys: &KeyRange, lo: Bound<&[u8]>, at: Re
     Ok(count)
 }
 
-pub(crate) fn small_scan<T: Trees>(trees: &T, tree: SmallTree) -> Result<Vec<(Bytes, Bytes)>> {
+pub(crate) fn small_scan<T: TreeSource>(trees: &T, tree: SmallTree) -> Result<Vec<(Bytes, Bytes)>> {
     let mut cursor = trees.cursor(tree.def());
     let mut all = Vec::new();
     while let Some((key, value)) = cursor.next()? {
-        trees.look()?;
+        trees.count_scanned()?;
         all.push((Bytes::copy_from_slice(key), value.clone().into_bytes()));
     }
     Ok(all)
@@ -564,11 +588,11 @@ mod tests {
         let _hold = store.reader().hold(revision).expect("is there");
         let all = KeyRange::all();
         for back in [false, true] {
-            let snapshot = Snapshot::new(&db);
+            let snapshot = ReaderView::new(&db);
             let begun_at = db.stats().checkpoint_seq;
             let at = Revision::end_of(revision);
             let mut walk =
-                if back { Walk::back(&snapshot, &all, at) } else { Walk::forward(&snapshot, &all, at) };
+                if back { KeyWalk::back(&snapshot, &all, at) } else { KeyWalk::forward(&snapshot, &all, at) };
             let mut held_until = None;
             for step in 0..KEYS {
                 let want = if back { KEYS - 1 - step } else { step };

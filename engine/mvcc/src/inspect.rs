@@ -14,13 +14,13 @@ use bytes::Bytes;
 use cairn_engine::tree::Bounds;
 use cairn_engine::{Corruption, Cursor, Result, TreeDef, Value, View};
 
-use crate::cell::Life;
+use crate::cell::LiveKey;
 use crate::index::small_scan;
-use crate::index::{self, Trees, Walk, cell_of, entry_of, record_at, revision_of};
-use crate::kv::{KvRef, Record, pair_of};
-use crate::meta::Meta;
+use crate::index::{self, KeyWalk, TreeSource, cell_of, entry_of, record_at, revision_of};
+use crate::kv::{KvRef, RevisionRecord, pair_of};
+use crate::meta::StoreMeta;
 use crate::ops::KeyRange;
-use crate::outcome::{Change, OpError, Revision};
+use crate::outcome::{OpError, Revision, StoredChange};
 use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
 use crate::txn::check_revision;
 
@@ -28,7 +28,7 @@ use crate::txn::check_revision;
 const SUPERSEDED_MAX: usize = 500_000;
 
 /// This view has no writer.
-impl Trees for View {
+impl TreeSource for View {
     fn scan(
         &self,
         tree: &TreeDef,
@@ -65,7 +65,7 @@ pub struct ContentCheck {
 /// The state of a store, in a view of its trees.
 pub struct InspectedStore {
     view: View,
-    meta: Meta,
+    meta: StoreMeta,
 }
 
 impl InspectedStore {
@@ -74,7 +74,7 @@ impl InspectedStore {
     /// # Errors
     /// If the checkpoint's facts about the store cannot be read.
     pub fn new(view: View) -> Result<InspectedStore> {
-        let meta = Meta::of(&view)?;
+        let meta = StoreMeta::read(&view)?;
         Ok(InspectedStore { view, meta })
     }
 
@@ -107,7 +107,7 @@ impl InspectedStore {
     pub fn get(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, OpError> {
         let found = index::find(&self.view, key, self.end_of(revision)?)?;
         let record = found.map(|found| record_at(&self.view, found.revision)).transpose()?;
-        Ok(record.map(Record::into_message))
+        Ok(record.map(RevisionRecord::into_message))
     }
 
     /// Calls `each` with the pairs of `keys` at `revision`, in key order, until `each` returns `Break`. Zero or a
@@ -121,7 +121,7 @@ impl InspectedStore {
         revision: i64,
         mut each: impl FnMut(KvRef<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
-        let mut walk = Walk::forward(&self.view, keys, self.end_of(revision)?);
+        let mut walk = KeyWalk::forward(&self.view, keys, self.end_of(revision)?);
         while let Some((_, found)) = walk.next().map_err(OpError::from)? {
             let record = record_at(&self.view, found.revision).map_err(OpError::from)?;
             if each(pair_of(&record).map_err(OpError::from)?)?.is_break() {
@@ -142,7 +142,7 @@ impl InspectedStore {
         revision: i64,
         history: bool,
         from: Revision,
-        mut each: impl FnMut(Change<'_>) -> Result<ControlFlow<()>, E>,
+        mut each: impl FnMut(StoredChange<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let end = if revision > 0 { self.end_of(revision)? } else { Revision::default() };
         self.changes(from, |change| {
@@ -168,7 +168,7 @@ impl InspectedStore {
     /// As [`changes`](InspectedStore::changes).
     pub fn kept_changes<E: From<OpError>>(
         &self,
-        mut each: impl FnMut(Change<'_>) -> Result<(), E>,
+        mut each: impl FnMut(StoredChange<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let compact = self.meta.compact;
         let mut superseded = self.superseded(Revision::default()).map_err(OpError::from)?;
@@ -226,7 +226,7 @@ impl InspectedStore {
     pub fn changes<E: From<OpError>>(
         &self,
         from: Revision,
-        mut each: impl FnMut(Change<'_>) -> Result<ControlFlow<()>, E>,
+        mut each: impl FnMut(StoredChange<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let mut cursor = self.view.cursor(&REV);
         cursor.seek(&from.to_key());
@@ -234,7 +234,7 @@ impl InspectedStore {
             let revision = revision_of("rev", key).map_err(OpError::from)?;
             let record = stored_record(revision, value).map_err(OpError::from)?;
             let kv = pair_of(&record).map_err(OpError::from)?;
-            if each(Change { revision, delete: record.is_tombstone(), kv })?.is_break() {
+            if each(StoredChange { revision, delete: record.is_tombstone(), kv })?.is_break() {
                 break;
             }
         }
@@ -248,7 +248,7 @@ impl InspectedStore {
     pub fn changes_of<E: From<OpError>>(
         &self,
         key: &[u8],
-        mut each: impl FnMut(Change<'_>) -> Result<(), E>,
+        mut each: impl FnMut(StoredChange<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let cell = self.view.get(&IDX, key).map_err(OpError::from)?;
         let mut next = match cell.as_deref() {
@@ -261,7 +261,7 @@ impl InspectedStore {
             let Some(value) = value else { break };
             let record = stored_record(revision, &value).map_err(OpError::from)?;
             let kv = pair_of(&record).map_err(OpError::from)?;
-            each(Change { revision, delete: record.is_tombstone(), kv })?;
+            each(StoredChange { revision, delete: record.is_tombstone(), kv })?;
             let entry = self.view.get(&HIST, &revision.to_key()).map_err(OpError::from)?;
             next = match entry.as_deref() {
                 Some(entry) => entry_of(revision, entry).map_err(OpError::from)?.prev,
@@ -281,7 +281,7 @@ impl InspectedStore {
         tick: &mut dyn FnMut() -> Result<()>,
         found: &mut dyn FnMut(Corruption),
     ) -> Result<ContentCheck> {
-        let mut check = Check { stored: self, tick, found, done: ContentCheck::default() };
+        let mut check = ContentChecker { stored: self, tick, found, done: ContentCheck::default() };
         check.records()?;
         check.index()?;
         check.attachments()?;
@@ -289,18 +289,19 @@ impl InspectedStore {
     }
 }
 
-fn stored_record(revision: Revision, value: &Value) -> Result<Record> {
-    Record::new(value.clone()).ok_or_else(|| damaged("rev", format!("record of revision {revision}")).into())
+fn stored_record(revision: Revision, value: &Value) -> Result<RevisionRecord> {
+    RevisionRecord::new(value.clone())
+        .ok_or_else(|| damaged("rev", format!("record of revision {revision}")).into())
 }
 
-struct Check<'c> {
+struct ContentChecker<'c> {
     stored: &'c InspectedStore,
     tick: &'c mut dyn FnMut() -> Result<()>,
     found: &'c mut dyn FnMut(Corruption),
     done: ContentCheck,
 }
 
-impl Check<'_> {
+impl ContentChecker<'_> {
     /// Compares records and history in parallel. Both are sorted by revision, and each change above the compact
     /// revision is in both.
     fn records(&mut self) -> Result<()> {
@@ -315,8 +316,8 @@ impl Check<'_> {
                 (self.found)(damaged("rev", "key of a revision"));
                 continue;
             };
-            let record = Record::new(value.clone());
-            let Some(kv) = record.as_ref().and_then(Record::kv) else {
+            let record = RevisionRecord::new(value.clone());
+            let Some(kv) = record.as_ref().and_then(RevisionRecord::kv) else {
                 (self.found)(damaged("rev", format!("record of revision {revision}")));
                 continue;
             };
@@ -326,14 +327,14 @@ impl Check<'_> {
             }
             while let Some((at, _)) = entry.as_ref().filter(|(at, _)| at[..] < *key) {
                 if Revision::from_key(at).is_none_or(|at| at.main > meta.compact) {
-                    let what = format!("record of revision {}", shown(at));
+                    let what = format!("record of revision {}", escape_key(at));
                     (self.found)(damaged("rev", what).mismatch("the one that the history names", "none"));
                 }
                 entry = self.next_change(&mut history)?;
             }
             match entry.as_ref().filter(|(at, _)| at[..] == *key) {
                 Some((_, value)) => {
-                    let delete = record.as_ref().is_some_and(Record::is_tombstone);
+                    let delete = record.as_ref().is_some_and(RevisionRecord::is_tombstone);
                     let same = entry_of(revision, value)
                         .is_ok_and(|e| e.key.is_none_or(|key| key == kv.key) && e.delete == delete);
                     if !same {
@@ -350,7 +351,7 @@ impl Check<'_> {
         }
         while let Some((at, _)) = entry {
             if Revision::from_key(&at).is_none_or(|at| at.main > meta.compact) {
-                let what = format!("record of revision {}", shown(&at));
+                let what = format!("record of revision {}", escape_key(&at));
                 (self.found)(damaged("rev", what).mismatch("the one that the history names", "none"));
             }
             entry = self.next_change(&mut history)?;
@@ -384,16 +385,16 @@ impl Check<'_> {
             attached += u64::from(life.lease != 0);
             let record = view.get(&REV, &cell.newest.to_key())?;
             let size = record.as_ref().map_or(0, |record| record.len() as u64);
-            let record = record.and_then(Record::new);
-            let said = record.as_ref().and_then(Record::kv).filter(|kv| kv.key == key).map(|kv| Life {
-                create: kv.create,
-                version: kv.version,
-                size,
-                lease: kv.lease,
-            });
-            if said != Some(life) {
+            let record = record.and_then(RevisionRecord::new);
+            let in_record = record
+                .as_ref()
+                .and_then(RevisionRecord::kv)
+                .filter(|kv| kv.key == key)
+                .map(|kv| LiveKey { create: kv.create, version: kv.version, size, lease: kv.lease });
+            if in_record != Some(life) {
                 let what = format!("cell of key {} and revision {}", key.escape_ascii(), cell.newest);
-                let found = said.map_or("no such record".to_owned(), |said| format!("{said:?}"));
+                let found =
+                    in_record.map_or("no such record".to_owned(), |in_record| format!("{in_record:?}"));
                 (self.found)(damaged("idx", what).mismatch(found, format_args!("{life:?}")));
             }
         }
@@ -434,6 +435,6 @@ impl Check<'_> {
     }
 }
 
-fn shown(key: &[u8]) -> String {
+fn escape_key(key: &[u8]) -> String {
     Revision::from_key(key).map_or_else(|| key.escape_ascii().to_string(), |revision| revision.to_string())
 }

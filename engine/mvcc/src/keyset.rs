@@ -14,16 +14,16 @@ use crate::ops::{KeyRange, RangeEnd};
 
 /// The end of an interval: before a key, or open.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum End {
+enum IntervalEnd {
     Before(Bytes),
     Open,
 }
 
-impl End {
+impl IntervalEnd {
     fn is_after(&self, key: &[u8]) -> bool {
         match self {
-            End::Before(end) => key < &end[..],
-            End::Open => true,
+            IntervalEnd::Before(end) => key < &end[..],
+            IntervalEnd::Open => true,
         }
     }
 }
@@ -36,7 +36,7 @@ fn after(key: &[u8]) -> Bytes {
 /// See the module.
 #[derive(Clone, Default, Debug)]
 pub struct KeySet {
-    end_by_start: BTreeMap<Bytes, End>,
+    end_by_start: BTreeMap<Bytes, IntervalEnd>,
 }
 
 impl<'a> FromIterator<&'a KeyRange> for KeySet {
@@ -51,10 +51,10 @@ impl KeySet {
     /// Adds the keys of an interval. An interval that ends before it begins has no keys.
     pub fn add(&mut self, keys: &KeyRange) {
         let end = match &keys.end {
-            RangeEnd::Single => End::Before(after(&keys.key)),
+            RangeEnd::Single => IntervalEnd::Before(after(&keys.key)),
             RangeEnd::Until(end) if *end <= keys.key => return,
-            RangeEnd::Until(end) => End::Before(end.clone()),
-            RangeEnd::FromKey => End::Open,
+            RangeEnd::Until(end) => IntervalEnd::Before(end.clone()),
+            RangeEnd::FromKey => IntervalEnd::Open,
         };
         self.insert(keys.key.clone(), end);
     }
@@ -66,16 +66,16 @@ impl KeySet {
         }
     }
 
-    fn insert(&mut self, mut start: Bytes, mut end: End) {
+    fn insert(&mut self, mut start: Bytes, mut end: IntervalEnd) {
         loop {
             // Finds the last interval that begins at or before the end of the new one.
             let upper = match &end {
-                End::Before(end) => Bound::Included(&end[..]),
-                End::Open => Bound::Unbounded,
+                IntervalEnd::Before(end) => Bound::Included(&end[..]),
+                IntervalEnd::Open => Bound::Unbounded,
             };
             let last = self.end_by_start.range::<[u8], _>((Bound::Unbounded, upper)).next_back();
             let Some((s, e)) = last.map(|(s, e)| (s.clone(), e.clone())) else { break };
-            if e < End::Before(start.clone()) {
+            if e < IntervalEnd::Before(start.clone()) {
                 break;
             }
             self.end_by_start.remove(&s);
@@ -91,7 +91,7 @@ impl KeySet {
         if start[..] == *key {
             self.end_by_start.remove(&start);
         } else {
-            self.end_by_start.insert(start, End::Before(Bytes::copy_from_slice(key)));
+            self.end_by_start.insert(start, IntervalEnd::Before(Bytes::copy_from_slice(key)));
         }
         let next = after(key);
         if end.is_after(&next) {
@@ -104,7 +104,7 @@ impl KeySet {
     }
 
     /// Returns the interval that contains a key.
-    fn around(&self, key: &[u8]) -> Option<(&Bytes, &End)> {
+    fn around(&self, key: &[u8]) -> Option<(&Bytes, &IntervalEnd)> {
         let upto = (Bound::Unbounded, Bound::Included(key));
         self.end_by_start.range::<[u8], _>(upto).next_back().filter(|(_, end)| end.is_after(key))
     }
@@ -119,8 +119,8 @@ impl KeySet {
         }
         let mut from = match self.around(&keys.key) {
             None => keys.key.clone(),
-            Some((_, End::Open)) => return Vec::new(),
-            Some((_, End::Before(end))) => end.clone(),
+            Some((_, IntervalEnd::Open)) => return Vec::new(),
+            Some((_, IntervalEnd::Before(end))) => end.clone(),
         };
         let mut gaps = Vec::new();
         while !keys.is_past(&from) {
@@ -134,8 +134,8 @@ impl KeySet {
                 gaps.push(KeyRange { key: from, end: RangeEnd::Until(start.clone()) });
             }
             match end {
-                End::Open => break,
-                End::Before(end) => from = end.clone(),
+                IntervalEnd::Open => break,
+                IntervalEnd::Before(end) => from = end.clone(),
             }
         }
         gaps

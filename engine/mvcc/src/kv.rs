@@ -129,44 +129,44 @@ fn take_bytes<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
 }
 
 /// A value for the tree `rev`, with slices of it that share its memory.
-pub(crate) struct Stored {
+pub(crate) struct StoredPair {
     pub(crate) record: Bytes,
     pub(crate) key: Bytes,
     pub(crate) message: Bytes,
 }
 
-impl Stored {
-    fn new(record: Vec<u8>, key_len: usize, key_offset: usize) -> Stored {
+impl StoredPair {
+    fn new(record: Vec<u8>, key_len: usize, key_offset: usize) -> StoredPair {
         let record = Bytes::from(record);
         let message = record.slice(1..);
         let key = message.slice(key_offset..key_offset + key_len);
-        Stored { record, key, message }
+        StoredPair { record, key, message }
     }
 
     /// Makes the record of a pair.
-    pub(crate) fn pair(kv: KvRef<'_>) -> Stored {
+    pub(crate) fn pair(kv: KvRef<'_>) -> StoredPair {
         let mut record = Vec::with_capacity(1 + kv.encoded_len());
         record.push(PAIR);
         kv.encode_into(&mut record);
-        Stored::new(record, kv.key.len(), key_offset(kv.key))
+        StoredPair::new(record, kv.key.len(), key_offset(kv.key))
     }
 
     /// Makes the record of a tombstone.
-    pub(crate) fn tombstone(key: &[u8], modified: i64) -> Stored {
+    pub(crate) fn tombstone(key: &[u8], modified: i64) -> StoredPair {
         let mut record = Vec::with_capacity(key.len() + 24);
         record.push(TOMBSTONE);
         let kv = KvRef { key, create: 0, modified, version: 0, value: &[], lease: 0 };
         kv.encode_into(&mut record);
-        Stored::new(record, key.len(), key_offset(key))
+        StoredPair::new(record, key.len(), key_offset(key))
     }
 }
 
 /// The record of a revision, as read from the tree.
-pub(crate) struct Record(Value);
+pub(crate) struct RevisionRecord(Value);
 
-impl Record {
-    pub(crate) fn new(value: Value) -> Option<Record> {
-        Record::message_in(&value).is_some().then_some(Record(value))
+impl RevisionRecord {
+    pub(crate) fn new(value: Value) -> Option<RevisionRecord> {
+        RevisionRecord::message_in(&value).is_some().then_some(RevisionRecord(value))
     }
 
     /// Returns the message in the bytes of a record, or `None` if they are no record.
@@ -211,7 +211,7 @@ impl Record {
 }
 
 /// Returns the fields of a record, which must be a pair.
-pub(crate) fn pair_of(record: &Record) -> Result<KvRef<'_>> {
+pub(crate) fn pair_of(record: &RevisionRecord) -> Result<KvRef<'_>> {
     record.kv().ok_or_else(|| Error::from(damaged("rev", "record of a pair")))
 }
 
@@ -227,12 +227,12 @@ mod tests {
     #[test]
     fn a_pair_is_the_bytes_that_etcd_stores() {
         let kv = KvRef { key: b"t1", create: 2, modified: 2, version: 1, value: b"a", lease: 7 };
-        assert_eq!(hex(&Stored::pair(kv).message), "0a0274311002180220012a01613007");
+        assert_eq!(hex(&StoredPair::pair(kv).message), "0a0274311002180220012a01613007");
         let kv = KvRef { value: b"", lease: -1, ..kv };
-        assert_eq!(hex(&Stored::pair(kv).message), "0a02743110021802200130ffffffffffffffffff01");
-        let tombstone = Stored::tombstone(b"t1", 300);
+        assert_eq!(hex(&StoredPair::pair(kv).message), "0a02743110021802200130ffffffffffffffffff01");
+        let tombstone = StoredPair::tombstone(b"t1", 300);
         assert_eq!((hex(&tombstone.message), &tombstone.key[..]), ("0a02743118ac02".into(), &b"t1"[..]));
-        let record = Record::new(tombstone.record.into()).expect("a record");
+        let record = RevisionRecord::new(tombstone.record.into()).expect("a record");
         assert_eq!(record.hashed().map(hex), Some("0a027431".into()));
     }
 
@@ -241,18 +241,18 @@ mod tests {
         let key = vec![b'k'; 300];
         for (value, lease) in [(&b""[..], 0), (b"v", i64::MIN), (&[7; 200], 1)] {
             let kv = KvRef { key: &key, create: 5, modified: i64::MAX, version: 128, value, lease };
-            let stored = Stored::pair(kv);
+            let stored = StoredPair::pair(kv);
             assert_eq!(KvRef::decode(&stored.message), Some(kv));
             assert_eq!(&stored.key[..], &key[..]);
             for kv in [kv, kv.without_value(false), kv.without_value(true)] {
-                assert_eq!(kv.encoded_len(), Stored::pair(kv).message.len());
+                assert_eq!(kv.encoded_len(), StoredPair::pair(kv).message.len());
             }
             assert_eq!(kv.without_value(true), KvRef { value: b"", ..kv });
             assert_eq!(kv.without_value(false), KvRef { value: b"", lease: 0, ..kv });
         }
         assert_eq!(KvRef::decode(&[MOD, 1, CREATE, 1]), None, "fields out of order");
         assert_eq!(KvRef::decode(&[KEY, 5, b'k']), None, "a length beyond the end");
-        assert!(Record::new(Bytes::from_static(&[9, KEY, 1, b'k']).into()).is_none());
-        assert!(Record::new(Bytes::new().into()).is_none());
+        assert!(RevisionRecord::new(Bytes::from_static(&[9, KEY, 1, b'k']).into()).is_none());
+        assert!(RevisionRecord::new(Bytes::new().into()).is_none());
     }
 }

@@ -13,6 +13,7 @@
 mod batch;
 mod cell;
 mod compares;
+mod compat;
 mod counts;
 mod hash;
 mod hist;
@@ -38,12 +39,12 @@ mod parts;
 mod purge;
 mod range;
 mod read;
+mod scheduler;
 mod share;
 mod shared;
 mod store;
 mod stream;
 mod trees;
-mod turns;
 mod txn;
 mod varint;
 
@@ -56,24 +57,27 @@ pub use inspect::{ContentCheck, InspectedStore};
 pub use keyset::KeySet;
 pub use kv::KvRef;
 pub use load::{LoadError, Loader};
-pub use meters::{AdmitExcess, Excess, Meter, Meters, Usage};
+pub use meters::{AdmitExcess, Excess, Meter, Meters, PrefixUsage};
 pub use ops::{
     Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, Op, PutOp, RangeEnd, RangeOp, SortOrder,
     SortTarget, TxnOp,
 };
 pub use outcome::{
-    Change, Deferred, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, Revision,
-    RevisionEvents, TxnDone,
+    DeferredRange, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, Revision,
+    RevisionEvents, StoredChange, TxnDone,
 };
 pub use pairs::Pairs;
 pub use parts::RangeParts;
 pub use purge::{PurgeBudget, PurgeProgress};
 pub use read::Reader;
+pub use scheduler::{ReadScheduler, SCANNED_PER_SLICE};
 pub use share::Share;
 pub use store::Store;
 pub use stream::{RangeChunk, RangeStream, RangeTotals};
 pub use trees::{SCHEMA, SmallTree};
-pub use turns::{LOOKS_A_TURN, Turns};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::root::*;
 
 /// The old name of [`InspectedStore`].
 #[deprecated(note = "use `InspectedStore`")]

@@ -13,7 +13,7 @@ use cairn_engine::{Db, Error, Result};
 
 use crate::kv::KvRef;
 use crate::mirror::REVISION_MAX;
-use crate::outcome::{Change, OpError, Revision};
+use crate::outcome::{OpError, Revision, StoredChange};
 use crate::store::Store;
 use crate::trees::SmallTree;
 
@@ -55,11 +55,11 @@ impl Loader {
     ///
     /// # Errors
     /// [`LoadError::Refused`] for a change that cannot follow the earlier ones.
-    pub fn load<'c>(&mut self, changes: impl IntoIterator<Item = Change<'c>>) -> Result<(), LoadError> {
+    pub fn load<'c>(&mut self, changes: impl IntoIterator<Item = StoredChange<'c>>) -> Result<(), LoadError> {
         let mut batch = self.store.batch()?;
         let mut last = self.last;
         for change in changes {
-            let Change { revision, delete, kv } = change;
+            let StoredChange { revision, delete, kv } = change;
             let refuse = |why| Err(LoadError::Refused { revision, why });
             let KvRef { create, version, modified, .. } = kv;
             if revision <= last || revision.main < 1 {

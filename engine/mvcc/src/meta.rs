@@ -17,7 +17,7 @@ pub(crate) const NEVER_COMPACTED: i64 = -1;
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Meta {
+pub(crate) struct StoreMeta {
     pub(crate) revision: i64,
     /// The compact revision: reads below it are refused.
     pub(crate) compact: i64,
@@ -25,13 +25,13 @@ pub(crate) struct Meta {
     pub(crate) live_bytes: i64,
 }
 
-impl Default for Meta {
+impl Default for StoreMeta {
     fn default() -> Self {
-        Meta { revision: 1, compact: NEVER_COMPACTED, live_bytes: 0 }
+        StoreMeta { revision: 1, compact: NEVER_COMPACTED, live_bytes: 0 }
     }
 }
 
-impl Meta {
+impl StoreMeta {
     pub(crate) fn encode(self) -> Bytes {
         let mut out = Vec::with_capacity(32);
         out.push(FORMAT);
@@ -41,18 +41,18 @@ impl Meta {
         out.into()
     }
 
-    pub(crate) fn of(view: &View) -> Result<Meta> {
+    pub(crate) fn read(view: &View) -> Result<StoreMeta> {
         let owner = &view.meta().owner[..];
         if owner.is_empty() {
-            return Ok(Meta::default());
+            return Ok(StoreMeta::default());
         }
-        Meta::decode(owner).ok_or_else(|| Error::from(damaged("owner meta", "revisions of the store")))
+        StoreMeta::decode(owner).ok_or_else(|| Error::from(damaged("owner meta", "revisions of the store")))
     }
 
-    fn decode(owner: &[u8]) -> Option<Meta> {
+    fn decode(owner: &[u8]) -> Option<StoreMeta> {
         let (&format, mut rest) = owner.split_first()?;
         let mut number = || varint::take(&mut rest).map(varint::unzigzag);
-        let meta = Meta { revision: number()?, compact: number()?, live_bytes: number()? };
+        let meta = StoreMeta { revision: number()?, compact: number()?, live_bytes: number()? };
         (format == FORMAT && rest.is_empty() && meta.compact <= meta.revision).then_some(meta)
     }
 }
@@ -63,12 +63,13 @@ mod tests {
 
     #[test]
     fn it_comes_back_and_a_damaged_one_does_not() {
-        for meta in [Meta::default(), Meta { revision: i64::MAX, compact: 0, live_bytes: 1 << 40 }] {
+        for meta in [StoreMeta::default(), StoreMeta { revision: i64::MAX, compact: 0, live_bytes: 1 << 40 }]
+        {
             let bytes = meta.encode();
-            assert_eq!(Meta::decode(&bytes), Some(meta));
-            assert_eq!(Meta::decode(&bytes[..bytes.len() - 1]), None);
-            assert_eq!(Meta::decode(&[&bytes[..], &[0]].concat()), None);
+            assert_eq!(StoreMeta::decode(&bytes), Some(meta));
+            assert_eq!(StoreMeta::decode(&bytes[..bytes.len() - 1]), None);
+            assert_eq!(StoreMeta::decode(&[&bytes[..], &[0]].concat()), None);
         }
-        assert_eq!(Meta::decode(&Meta { revision: 1, compact: 2, live_bytes: 0 }.encode()), None);
+        assert_eq!(StoreMeta::decode(&StoreMeta { revision: 1, compact: 2, live_bytes: 0 }.encode()), None);
     }
 }

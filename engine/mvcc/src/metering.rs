@@ -12,17 +12,17 @@ use bytes::Bytes;
 use cairn_engine::Error;
 
 use crate::batch::{Batch, lease_is_granted};
-use crate::index::{Trees, cell_of};
+use crate::index::{TreeSource, cell_of};
 use crate::keyset::KeySet;
-use crate::meters::{AdmitExcess, Excess, Meters, Usage};
+use crate::meters::{AdmitExcess, Excess, Meters, PrefixUsage};
 use crate::ops::{KeyRange, Op, PutOp, RangeEnd};
 use crate::outcome::{OpError, PutDone};
 use crate::trees::IDX;
-use crate::txn::{Branch, next_branch};
+use crate::txn::{ChosenBranch, next_branch};
 
 /// What a request leaves behind.
 #[derive(Default)]
-struct Plan<'t> {
+struct WritePlan<'t> {
     /// The length of each key's last value. `None` keeps the stored value.
     puts: BTreeMap<&'t [u8], Option<usize>>,
     deleted: KeySet,
@@ -30,8 +30,8 @@ struct Plan<'t> {
     deleted_parts: Vec<KeyRange>,
 }
 
-impl<'t> Plan<'t> {
-    fn add_branch(&mut self, path: &Branch<'t>) {
+impl<'t> WritePlan<'t> {
+    fn add_branch(&mut self, path: &ChosenBranch<'t>) {
         let mut nested = path.nested.iter();
         for op in path.ops {
             match op {
@@ -72,7 +72,7 @@ impl Batch<'_> {
         let Some(key) = self.meters.get(prefix).and_then(|meter| meter.uncounted.clone()) else {
             return Ok(());
         };
-        let (mut counted, mut uncounted) = (Usage::default(), None);
+        let (mut counted, mut uncounted) = (PrefixUsage::default(), None);
         self.each_under(prefix, &KeyRange { key, end: RangeEnd::FromKey }, |key, usage| {
             if counted.keys == keys_max {
                 uncounted = Some(Bytes::copy_from_slice(key));
@@ -100,7 +100,7 @@ impl Batch<'_> {
                 if (op.value.is_none() || op.lease.is_none()) && batch.life(&op.key)?.is_none() {
                     return Err(OpError::KeyNotFound);
                 }
-                let mut plan = Plan::default();
+                let mut plan = WritePlan::default();
                 plan.add_put(op);
                 Ok(batch.excess_of(&plan)?)
             })?;
@@ -112,45 +112,45 @@ impl Batch<'_> {
     }
 
     /// Returns whether the chosen branches of a transaction may run. They have passed their checks.
-    pub(crate) fn admits(&self, path: &Branch<'_>, admit: AdmitExcess<'_>) -> Result<bool, Error> {
+    pub(crate) fn admits(&self, path: &ChosenBranch<'_>, admit: AdmitExcess<'_>) -> Result<bool, Error> {
         if self.meters.is_empty() {
             return Ok(true);
         }
-        let mut plan = Plan::default();
+        let mut plan = WritePlan::default();
         plan.add_branch(path);
         let excess = self.excess_of(&plan)?;
         Ok(excess.is_empty() || admit(&excess))
     }
 
-    fn excess_of(&self, plan: &Plan<'_>) -> Result<Vec<Excess>, Error> {
+    fn excess_of(&self, plan: &WritePlan<'_>) -> Result<Vec<Excess>, Error> {
         let mut excess = Vec::new();
         for (prefix, mut growth) in self.growth_by_puts(plan)? {
             let meter = self.meters.get(prefix).expect("only measured prefixes grow");
             // The walk ends once the deletions have made enough room, so the size of the puts bounds it.
             for part in &plan.deleted_parts {
-                if meter.lacks_room_for(growth) {
+                if meter.would_exceed(growth) {
                     self.each_under(prefix, part, |_, usage| {
                         growth = growth - usage;
-                        meter.lacks_room_for(growth)
+                        meter.would_exceed(growth)
                     })?;
                 }
             }
-            if meter.lacks_room_for(growth) {
+            if meter.would_exceed(growth) {
                 excess.push(Excess { prefix: prefix.clone(), is_of_keys: meter.lacks_keys_for(growth) });
             }
         }
         Ok(excess)
     }
 
-    fn growth_by_puts(&self, plan: &Plan<'_>) -> Result<BTreeMap<&Bytes, Usage>, Error> {
-        let mut growths = BTreeMap::<_, Usage>::new();
+    fn growth_by_puts(&self, plan: &WritePlan<'_>) -> Result<BTreeMap<&Bytes, PrefixUsage>, Error> {
+        let mut growths = BTreeMap::<_, PrefixUsage>::new();
         for (key, value_len) in &plan.puts {
             let mut prefixes = self.meters.prefixes_of(key).peekable();
             let (Some(value_len), Some(_)) = (value_len, prefixes.peek()) else { continue };
             // A key that the request also deletes is subtracted with the deletions.
             let found = if plan.deleted.contains(key) { None } else { self.trees().get(&IDX, key)? };
-            let before = Usage::of_cell(key, found.as_deref().map(cell_of).transpose()?.as_ref());
-            let growth = Usage::of_pair(key, *value_len) - before;
+            let before = PrefixUsage::of_cell(key, found.as_deref().map(cell_of).transpose()?.as_ref());
+            let growth = PrefixUsage::of_pair(key, *value_len) - before;
             prefixes.for_each(|prefix| *growths.entry(prefix).or_default() += growth);
         }
         Ok(growths)
@@ -161,7 +161,7 @@ impl Batch<'_> {
         &self,
         prefix: &[u8],
         keys: &KeyRange,
-        mut see: impl FnMut(&[u8], Usage) -> bool,
+        mut see: impl FnMut(&[u8], PrefixUsage) -> bool,
     ) -> Result<(), Error> {
         let from = prefix.max(&keys.key[..]);
         if keys.is_past(from) {
@@ -169,9 +169,10 @@ impl Batch<'_> {
         }
         let trees = self.trees();
         trees.scan(&IDX, (Bound::Included(from), keys.upper()), |key, cell| {
-            trees.look()?;
+            trees.count_scanned()?;
             let cell = cell_of(cell)?;
-            Ok(key.starts_with(prefix) && (cell.life.is_none() || see(key, Usage::of_cell(key, Some(&cell)))))
+            Ok(key.starts_with(prefix)
+                && (cell.life.is_none() || see(key, PrefixUsage::of_cell(key, Some(&cell)))))
         })
     }
 }

@@ -12,49 +12,49 @@ use std::ops::{AddAssign, Bound, Sub};
 
 use bytes::Bytes;
 
-use crate::cell::{Cell, Life};
+use crate::cell::{IndexCell, LiveKey};
 use crate::kv::KvRef;
 
 /// A number of keys, and the bytes of these keys and their values. A difference may be negative.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-pub struct Usage {
+pub struct PrefixUsage {
     pub keys: i64,
     pub bytes: i64,
 }
 
-impl Usage {
-    pub const fn new(keys: i64, bytes: i64) -> Usage {
-        Usage { keys, bytes }
+impl PrefixUsage {
+    pub const fn new(keys: i64, bytes: i64) -> PrefixUsage {
+        PrefixUsage { keys, bytes }
     }
 
     /// Returns the usage of a key whose newest revision is `modified`. The index cell is enough to know it.
-    pub(crate) fn of(key: &[u8], modified: i64, life: Option<Life>) -> Usage {
-        let Some(Life { create, version, size, lease }) = life else { return Usage::default() };
+    pub(crate) fn of_key(key: &[u8], modified: i64, life: Option<LiveKey>) -> PrefixUsage {
+        let Some(LiveKey { create, version, size, lease }) = life else { return PrefixUsage::default() };
         let pair = KvRef { key, create, modified, version, value: &[], lease };
-        Usage::of_pair(key, pair.value_len_in_record_of(size))
+        PrefixUsage::of_pair(key, pair.value_len_in_record_of(size))
     }
 
-    pub(crate) fn of_cell(key: &[u8], cell: Option<&Cell<'_>>) -> Usage {
-        cell.map_or(Usage::default(), |cell| Usage::of(key, cell.newest.main, cell.life))
+    pub(crate) fn of_cell(key: &[u8], cell: Option<&IndexCell<'_>>) -> PrefixUsage {
+        cell.map_or(PrefixUsage::default(), |cell| PrefixUsage::of_key(key, cell.newest.main, cell.life))
     }
 
-    pub(crate) fn of_pair(key: &[u8], value_len: usize) -> Usage {
-        Usage::new(1, (key.len() + value_len) as i64)
-    }
-}
-
-impl AddAssign for Usage {
-    fn add_assign(&mut self, other: Usage) {
-        *self = Usage::new(self.keys + other.keys, self.bytes + other.bytes);
+    pub(crate) fn of_pair(key: &[u8], value_len: usize) -> PrefixUsage {
+        PrefixUsage::new(1, (key.len() + value_len) as i64)
     }
 }
 
-impl Sub for Usage {
-    type Output = Usage;
+impl AddAssign for PrefixUsage {
+    fn add_assign(&mut self, other: PrefixUsage) {
+        *self = PrefixUsage::new(self.keys + other.keys, self.bytes + other.bytes);
+    }
+}
 
-    fn sub(self, other: Usage) -> Usage {
-        Usage::new(self.keys - other.keys, self.bytes - other.bytes)
+impl Sub for PrefixUsage {
+    type Output = PrefixUsage;
+
+    fn sub(self, other: PrefixUsage) -> PrefixUsage {
+        PrefixUsage::new(self.keys - other.keys, self.bytes - other.bytes)
     }
 }
 
@@ -62,22 +62,22 @@ impl Sub for Usage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Meter {
-    pub max: Usage,
-    pub usage: Usage,
+    pub max: PrefixUsage,
+    pub usage: PrefixUsage,
     /// The key at which the first count continues. `None` once it has ended.
     pub uncounted: Option<Bytes>,
 }
 
 impl Meter {
-    pub fn new(max: Usage, usage: Usage, uncounted: Option<Bytes>) -> Meter {
+    pub fn new(max: PrefixUsage, usage: PrefixUsage, uncounted: Option<Bytes>) -> Meter {
         Meter { max, usage, uncounted }
     }
 
-    pub(crate) fn lacks_keys_for(&self, growth: Usage) -> bool {
+    pub(crate) fn lacks_keys_for(&self, growth: PrefixUsage) -> bool {
         growth.keys > 0 && self.usage.keys + growth.keys > self.max.keys
     }
 
-    pub(crate) fn lacks_room_for(&self, growth: Usage) -> bool {
+    pub(crate) fn would_exceed(&self, growth: PrefixUsage) -> bool {
         self.lacks_keys_for(growth) || growth.bytes > 0 && self.usage.bytes + growth.bytes > self.max.bytes
     }
 }
@@ -125,7 +125,7 @@ impl Meters {
     }
 
     /// Adds the result of one step of a first count.
-    pub(crate) fn add_counted(&mut self, prefix: &Bytes, counted: Usage, uncounted: Option<Bytes>) {
+    pub(crate) fn add_counted(&mut self, prefix: &Bytes, counted: PrefixUsage, uncounted: Option<Bytes>) {
         let meter = self.by_prefix.get_mut(prefix).expect("only a measured prefix is counted");
         meter.usage += counted;
         meter.uncounted = uncounted;
@@ -155,8 +155,8 @@ impl Meters {
     }
 
     /// Adds the growth of one key to its prefixes.
-    pub(crate) fn record(&mut self, key: &[u8], growth: Usage) {
-        if growth == Usage::default() {
+    pub(crate) fn record(&mut self, key: &[u8], growth: PrefixUsage) {
+        if growth == PrefixUsage::default() {
             return;
         }
         let mut next = self.longest_prefix_of(key).cloned();

@@ -14,7 +14,7 @@ use crate::batch::Batch;
 use crate::kv::KvRef;
 use crate::meta::NEVER_COMPACTED;
 use crate::ops::PutOp;
-use crate::outcome::Change;
+use crate::outcome::StoredChange;
 use crate::outcome::{OpError, Revision};
 
 /// The highest revision that a store takes from outside. Index cells need two spare bits, and later writes need room.
@@ -26,13 +26,13 @@ impl Batch<'_> {
     ///
     /// # Errors
     /// If the engine fails.
-    pub fn repeat(&mut self, changes: &[Change<'_>]) -> Result<bool, OpError> {
+    pub fn repeat(&mut self, changes: &[StoredChange<'_>]) -> Result<bool, OpError> {
         self.keeping_failure(|batch| {
             if !batch.is_continued_by(changes)? {
                 return Ok(false);
             }
             for revision in changes.chunk_by(|a, b| a.revision.main == b.revision.main) {
-                for Change { delete, kv, .. } in revision {
+                for StoredChange { delete, kv, .. } in revision {
                     if *delete {
                         batch.delete_key(kv.key)?;
                     } else {
@@ -51,10 +51,10 @@ impl Batch<'_> {
         })
     }
 
-    fn is_continued_by(&self, changes: &[Change<'_>]) -> Result<bool, OpError> {
+    fn is_continued_by(&self, changes: &[StoredChange<'_>]) -> Result<bool, OpError> {
         let mut lives = HashMap::new();
         let mut last = Revision::end_of(self.revision());
-        for Change { revision, delete, kv } in changes {
+        for StoredChange { revision, delete, kv } in changes {
             let same = revision.main == last.main && Some(revision.sub) == last.sub.checked_add(1);
             let follows = same || *revision == Revision::new(last.main + 1, 0);
             let before = match lives.get(kv.key) {
@@ -73,7 +73,7 @@ impl Batch<'_> {
     }
 
     /// Moves to revision `to` over revisions that the other store has compacted, and makes it the compact revision.
-    /// `kept` is what the compaction kept of these revisions. `stale` has the keys whose present pairs it did not
+    /// `survivors` is what the compaction kept of these revisions. `stale` has the keys whose present pairs it did not
     /// keep. Only the `last` leap of a series starts a purge. Returns false if the changes cannot be right.
     ///
     /// # Errors
@@ -82,16 +82,17 @@ impl Batch<'_> {
         &mut self,
         to: i64,
         stale: &[Bytes],
-        kept: &[Change<'_>],
+        survivors: &[StoredChange<'_>],
         last: bool,
     ) -> Result<bool, OpError> {
         self.keeping_failure(|batch| {
-            if !batch.may_leap(to, stale, kept)? {
+            if !batch.may_leap(to, stale, survivors)? {
                 return Ok(false);
             }
             // The stale keys end in the first new revision, after that revision's own changes.
             let (next, compact) = (batch.revision() + 1, batch.compact_revision());
-            let (first, rest) = kept.split_at(kept.partition_point(|change| change.revision.main == next));
+            let (first, rest) =
+                survivors.split_at(survivors.partition_point(|change| change.revision.main == next));
             first.iter().try_for_each(|change| batch.load(*change, NEVER_COMPACTED))?;
             let replaced: HashSet<&[u8]> = first.iter().map(|change| change.kv.key).collect();
             let subs = first.last().map_or(0, |change| change.revision.sub + 1)..;
@@ -99,7 +100,7 @@ impl Batch<'_> {
                 if !replaced.contains(&key[..]) && batch.life(key)?.is_some() {
                     let kv = KvRef { key, create: 0, modified: next, version: 0, value: b"", lease: 0 };
                     batch.load(
-                        Change { revision: Revision::new(next, sub), delete: true, kv },
+                        StoredChange { revision: Revision::new(next, sub), delete: true, kv },
                         NEVER_COMPACTED,
                     )?;
                 }
@@ -113,10 +114,10 @@ impl Batch<'_> {
         })
     }
 
-    fn may_leap(&self, to: i64, stale: &[Bytes], kept: &[Change<'_>]) -> Result<bool, OpError> {
+    fn may_leap(&self, to: i64, stale: &[Bytes], survivors: &[StoredChange<'_>]) -> Result<bool, OpError> {
         let stale: HashSet<&[u8]> = stale.iter().map(|key| &key[..]).collect();
         let mut last = Revision::end_of(self.revision());
-        for Change { revision, delete, kv } in kept {
+        for StoredChange { revision, delete, kv } in survivors {
             let placed = *revision > last && revision.main <= to && (0..REVISION_MAX).contains(&revision.sub);
             let possible = *delete
                 || (1..=revision.main).contains(&kv.create) && (1..REVISION_MAX).contains(&kv.version);

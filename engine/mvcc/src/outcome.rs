@@ -89,7 +89,7 @@ pub struct RangeDone {
 
 /// A range of a transaction that a reader answers later. What it sees is already fixed, and held.
 #[derive(Clone, Debug)]
-pub struct Deferred {
+pub struct DeferredRange {
     pub op: RangeOp,
     /// The newest change that the range sees.
     pub at: Revision,
@@ -124,7 +124,7 @@ pub struct TxnDone {
 /// The answer to one operation of a transaction.
 #[derive(Clone, Debug)]
 pub enum OpDone {
-    Range(Deferred),
+    Range(DeferredRange),
     Put(PutDone),
     Delete(DeleteDone),
     Txn(TxnDone),
@@ -171,7 +171,7 @@ pub(crate) fn end<T>(hold: &RevisionHold, read: Result<T, cairn_engine::Error>) 
 
 /// One change of one key, as the store has it.
 #[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
+pub struct StoredChange<'a> {
     pub revision: Revision,
     pub delete: bool,
     /// The pair. For a deletion, only the key and mod revision are set.

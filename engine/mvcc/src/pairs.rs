@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use cairn_engine::{AppendKey, READS_TOGETHER, Result};
 
-use crate::index::Snapshot;
+use crate::index::ReaderView;
 use crate::kv::KvRef;
 use crate::outcome::Revision;
 use crate::varint;
@@ -104,22 +104,22 @@ impl Pairs {
 }
 
 /// Pairs that are being collected. The last ones may be known only by their revisions.
-pub(crate) struct Collector<'a> {
-    snapshot: &'a Snapshot<'a>,
+pub(crate) struct PairCollector<'a> {
+    snapshot: &'a ReaderView<'a>,
     pairs: Pairs,
     revisions: [AppendKey; READS_TOGETHER],
     unread: usize,
 }
 
-impl<'a> Collector<'a> {
-    pub(crate) fn new(snapshot: &'a Snapshot<'a>, reserved_bytes: usize) -> Collector<'a> {
+impl<'a> PairCollector<'a> {
+    pub(crate) fn new(snapshot: &'a ReaderView<'a>, reserved_bytes: usize) -> PairCollector<'a> {
         let pairs = Pairs { field: Vec::with_capacity(reserved_bytes), ..Pairs::default() };
-        Collector { snapshot, pairs, revisions: [AppendKey::default(); READS_TOGETHER], unread: 0 }
+        PairCollector { snapshot, pairs, revisions: [AppendKey::default(); READS_TOGETHER], unread: 0 }
     }
 
     /// For a part that ends at `bytes_max`, and may be much shorter.
-    pub(crate) fn for_part(snapshot: &'a Snapshot<'a>, bytes_max: usize) -> Collector<'a> {
-        let mut collector = Collector::new(snapshot, 0);
+    pub(crate) fn for_part(snapshot: &'a ReaderView<'a>, bytes_max: usize) -> PairCollector<'a> {
+        let mut collector = PairCollector::new(snapshot, 0);
         collector.pairs.part_bytes = bytes_max.min(LIST_BYTES);
         collector
     }

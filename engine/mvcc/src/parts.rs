@@ -14,11 +14,11 @@ use bytes::Bytes;
 use cairn_engine::Result;
 
 use crate::counts::Counts;
-use crate::index::{Found, Snapshot};
+use crate::index::{KeyVersion, ReaderView};
 use crate::ops::{KeyRange, RangeEnd, RangeOp};
-use crate::outcome::{Deferred, OpError, RangeDone, Revision, end};
-use crate::pairs::{Collector, Pairs};
-use crate::range::{Order, Pair, Ranked, count_of, each_pair, ranked};
+use crate::outcome::{DeferredRange, OpError, RangeDone, Revision, end};
+use crate::pairs::{PairCollector, Pairs};
+use crate::range::{LazyPair, PairOrder, SortedPairs, count_of, each_pair, ranked};
 use crate::read::Reader;
 use crate::trees::damaged;
 
@@ -27,16 +27,16 @@ const RESERVED_BYTES_MAX: usize = 16 << 20;
 
 /// See the module.
 pub struct RangeParts {
-    range: Deferred,
-    measured: Measured,
+    range: DeferredRange,
+    measured: PartialRange,
 }
 
 /// An answer with only the first pairs read so far.
-struct Measured {
+struct PartialRange {
     /// The totals, without pairs.
     done: RangeDone,
     first: Pairs,
-    rest: Rest,
+    rest: RemainingPairs,
     /// The number of remaining pairs, and the most bytes in one of them.
     left: usize,
     largest: usize,
@@ -44,11 +44,11 @@ struct Measured {
     field_bytes: u64,
     left_bytes: usize,
     /// How many keys and records this answer looked at.
-    looked: u64,
+    scanned: u64,
 }
 
 /// The remaining pairs.
-enum Rest {
+enum RemainingPairs {
     Nothing,
     /// A range in key order, forwards or backwards.
     Keys(KeyRange),
@@ -67,7 +67,7 @@ impl Reader {
         let reading = self.read_at(op.revision)?;
         let (at, revision) = (Revision::end_of(reading.hold.main()), reading.meta.revision);
         let measured = reading.end(measure(&reading.snapshot, op, at, revision, first_bytes_max))?;
-        Ok(RangeParts { range: Deferred { op: op.clone(), at, revision, hold: reading.hold }, measured })
+        Ok(RangeParts { range: DeferredRange { op: op.clone(), at, revision, hold: reading.hold }, measured })
     }
 
     /// Returns the bytes that the pairs of a range would have in an answer. That does not count as a range.
@@ -84,8 +84,12 @@ impl Reader {
     ///
     /// # Errors
     /// As [`Reader::range_deferred`].
-    pub fn deferred_in_parts(&self, range: Deferred, first_bytes_max: usize) -> Result<RangeParts, OpError> {
-        let Deferred { op, at, revision, hold } = &range;
+    pub fn deferred_in_parts(
+        &self,
+        range: DeferredRange,
+        first_bytes_max: usize,
+    ) -> Result<RangeParts, OpError> {
+        let DeferredRange { op, at, revision, hold } = &range;
         let measured = end(hold, measure(&self.snapshot(), op, *at, *revision, first_bytes_max))?;
         Ok(RangeParts { range, measured })
     }
@@ -147,7 +151,7 @@ impl RangeParts {
 
     /// Returns how many keys, changes and records the beginning of the answer looked at.
     pub fn looked(&self) -> u64 {
-        self.measured.looked
+        self.measured.scanned
     }
 
     /// Returns the length of all pairs as a repeated field of a message, with a field number below 16.
@@ -157,88 +161,88 @@ impl RangeParts {
 }
 
 /// Answers `op` as a whole from the state at `at`. The answer reports `revision`.
-pub(crate) fn answer(
-    snapshot: &Snapshot<'_>,
+pub(crate) fn read_range(
+    snapshot: &ReaderView<'_>,
     op: &RangeOp,
     at: Revision,
     revision: i64,
 ) -> Result<RangeDone> {
-    let Measured { done, first, .. } = measure(snapshot, op, at, revision, usize::MAX)?;
+    let PartialRange { done, first, .. } = measure(snapshot, op, at, revision, usize::MAX)?;
     Ok(RangeDone { kvs: first.into_messages(), ..done })
 }
 
 fn measure(
-    snapshot: &Snapshot<'_>,
+    snapshot: &ReaderView<'_>,
     op: &RangeOp,
     at: Revision,
     revision: i64,
     first_bytes_max: usize,
-) -> Result<Measured> {
+) -> Result<PartialRange> {
     let done = RangeDone { revision, kvs: Vec::new(), count: 0, more: false };
-    let mut measured = Measured {
+    let mut measured = PartialRange {
         done,
         first: Pairs::default(),
-        rest: Rest::Nothing,
+        rest: RemainingPairs::Nothing,
         left: 0,
         largest: 0,
         field_bytes: 0,
         left_bytes: 0,
-        looked: 0,
+        scanned: 0,
     };
     if op.count_only {
         measured.done.count = count_of(snapshot, op, at)?;
-        measured.looked = snapshot.looked();
+        measured.scanned = snapshot.scanned();
         return Ok(measured);
     }
-    let mut first = First { bytes_max: first_bytes_max, bytes: 0, ended: false };
-    let (order, mut kvs) = (Order::of(op), Collector::for_part(snapshot, first_bytes_max));
-    if order == Order::Ranked {
-        let Ranked { pairs, count, more } = ranked(snapshot, op, at)?;
+    let mut first = PartBudget { bytes_max: first_bytes_max, bytes: 0, ended: false };
+    let (order, mut kvs) = (PairOrder::of(op), PairCollector::for_part(snapshot, first_bytes_max));
+    if order == PairOrder::Ranked {
+        let SortedPairs { pairs, count, more } = ranked(snapshot, op, at)?;
         (measured.done.count, measured.done.more) = (count, more);
         let mut rest = VecDeque::new();
         for (revision, bytes) in pairs {
-            if first.has_room(Pairs::bytes_of(bytes)) {
-                pair_at(revision).answer(snapshot, op, &mut kvs)?;
+            if first.admit(Pairs::bytes_of(bytes)) {
+                pair_at(revision).add_to(snapshot, op, &mut kvs)?;
             } else {
                 rest.push_back((revision, bytes));
             }
             measured.add(bytes, first.ended);
         }
         measured.first = kvs.finish()?.trimmed();
-        measured.rest = Rest::Ranked(rest);
-        measured.looked = snapshot.looked();
+        measured.rest = RemainingPairs::Ranked(rest);
+        measured.scanned = snapshot.scanned();
         return Ok(measured);
     }
-    let back = order == Order::Back;
+    let back = order == PairOrder::Back;
     let limit = op.limit().unwrap_or(usize::MAX);
     let (count, more) = each_pair(snapshot, op, at, back, limit, |pair| {
         let bytes = pair.sent_bytes(snapshot, op)?;
-        if !first.ended && !first.has_room(Pairs::bytes_of(bytes)) {
-            measured.rest = Rest::Keys(from(op, pair.key, back));
+        if !first.ended && !first.admit(Pairs::bytes_of(bytes)) {
+            measured.rest = RemainingPairs::Keys(from(op, pair.key, back));
         }
         measured.add(bytes, first.ended);
         if !first.ended {
-            pair.answer(snapshot, op, &mut kvs)?;
+            pair.add_to(snapshot, op, &mut kvs)?;
         }
         Ok(true)
     })?;
     measured.first = kvs.finish()?.trimmed();
     (measured.done.count, measured.done.more) = (count, more);
-    measured.looked = snapshot.looked();
+    measured.scanned = snapshot.scanned();
     Ok(measured)
 }
 
 /// The space for the first pairs.
-struct First {
+struct PartBudget {
     bytes_max: usize,
     bytes: usize,
     ended: bool,
 }
 
-impl First {
+impl PartBudget {
     /// Takes space for a pair. After the first pair that does not fit, no other pair gets space.
     #[inline]
-    fn has_room(&mut self, bytes: usize) -> bool {
+    fn admit(&mut self, bytes: usize) -> bool {
         self.bytes = self.bytes.saturating_add(bytes);
         self.ended |= self.bytes > self.bytes_max;
         !self.ended
@@ -257,11 +261,11 @@ fn from(op: &RangeOp, key: &[u8], back: bool) -> KeyRange {
 }
 
 /// Returns a pair whose fields, even the key, come from its record.
-fn pair_at(revision: Revision) -> Pair<'static> {
-    Pair::new(&[], Found { revision, life: None })
+fn pair_at(revision: Revision) -> LazyPair<'static> {
+    LazyPair::new(&[], KeyVersion { revision, life: None })
 }
 
-impl Measured {
+impl PartialRange {
     #[inline]
     fn add(&mut self, bytes: usize, later: bool) {
         self.field_bytes += Pairs::bytes_of(bytes) as u64;
@@ -274,36 +278,36 @@ impl Measured {
 
     fn next(
         &mut self,
-        snapshot: &Snapshot<'_>,
+        snapshot: &ReaderView<'_>,
         op: &RangeOp,
         at: Revision,
         bytes_max: usize,
     ) -> Result<Pairs> {
-        let mut kvs = Collector::new(snapshot, self.left_bytes.min(bytes_max).min(RESERVED_BYTES_MAX));
+        let mut kvs = PairCollector::new(snapshot, self.left_bytes.min(bytes_max).min(RESERVED_BYTES_MAX));
         if self.left == 0 {
             return kvs.finish();
         }
-        let mut room = First { bytes_max, bytes: 0, ended: false };
+        let mut budget = PartBudget { bytes_max, bytes: 0, ended: false };
         match &mut self.rest {
-            Rest::Nothing => {}
-            Rest::Ranked(pairs) => {
+            RemainingPairs::Nothing => {}
+            RemainingPairs::Ranked(pairs) => {
                 while let Some((revision, bytes)) = pairs.front()
-                    && (room.has_room(Pairs::bytes_of(*bytes)) || kvs.count() == 0)
+                    && (budget.admit(Pairs::bytes_of(*bytes)) || kvs.count() == 0)
                 {
-                    pair_at(*revision).answer(snapshot, op, &mut kvs)?;
+                    pair_at(*revision).add_to(snapshot, op, &mut kvs)?;
                     pairs.pop_front();
                 }
             }
-            Rest::Keys(keys) => {
-                let back = Order::of(op) == Order::Back;
+            RemainingPairs::Keys(keys) => {
+                let back = PairOrder::of(op) == PairOrder::Back;
                 let rest = RangeOp { keys: keys.clone(), ..op.clone() };
                 let left = self.left;
-                let take = |pair: &mut Pair<'_>| {
-                    if !room.has_room(Pairs::bytes_of(pair.sent_bytes(snapshot, op)?)) && kvs.count() > 0 {
+                let take = |pair: &mut LazyPair<'_>| {
+                    if !budget.admit(Pairs::bytes_of(pair.sent_bytes(snapshot, op)?)) && kvs.count() > 0 {
                         *keys = from(op, pair.key, back);
                         return Ok(false);
                     }
-                    pair.answer(snapshot, op, &mut kvs)?;
+                    pair.add_to(snapshot, op, &mut kvs)?;
                     Ok(kvs.count() < left)
                 };
                 each_pair(snapshot, &rest, at, back, left, take)?;

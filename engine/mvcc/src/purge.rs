@@ -17,11 +17,11 @@ use cairn_engine::{AppendKey, CommitSeq, PurgeRequest, Result, View};
 
 use crate::counts::Counts;
 use crate::hash::{HASHED_STORE_BYTES_MAX, HashScan, compaction_scan};
-use crate::index::{Snapshot, cell_of, entry_of, revision_of};
-use crate::meta::{Meta, NEVER_COMPACTED};
+use crate::index::{ReaderView, cell_of, entry_of, revision_of};
+use crate::meta::{NEVER_COMPACTED, StoreMeta};
 use crate::mutants::planted;
 use crate::outcome::Revision;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 use crate::trees::{HIST, IDX, REV};
 
 /// How many records the engine may hold for removal before the purge waits for a checkpoint. Their keys stay in
@@ -54,20 +54,20 @@ pub enum PurgeProgress {
 
 /// An applied compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Compaction {
+pub(crate) struct AppliedCompaction {
     /// The previous compact revision.
     pub(crate) prev: i64,
     pub(crate) revision: i64,
 }
 
-struct Job {
-    compaction: Compaction,
-    phase: Phase,
+struct PurgeJob {
+    compaction: AppliedCompaction,
+    phase: PurgePhase,
     /// Whether the previous compaction was done when this one was applied. Only then this one leaves a hash.
     remember: bool,
 }
 
-enum Phase {
+enum PurgePhase {
     Begin,
     Hash(Box<HashScan>),
     Scan,
@@ -75,7 +75,7 @@ enum Phase {
 
 /// The purge of a store.
 pub(crate) struct Purger {
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<PurgeJob>,
     /// The first entry of `hist` that the purge has not looked at.
     from: Revision,
     /// `hist` can be cut below this revision once the engine has removed all records.
@@ -87,7 +87,7 @@ pub(crate) struct Purger {
 
 impl Purger {
     /// Continues where an earlier process stopped, as `hist` shows.
-    pub(crate) fn resume(view: &View, meta: &Meta) -> Result<Purger> {
+    pub(crate) fn resume(view: &View, meta: &StoreMeta) -> Result<Purger> {
         let mut cursor = view.cursor(&HIST);
         let first = match cursor.next()? {
             Some((key, _)) => Some(revision_of("hist", key)?),
@@ -104,8 +104,8 @@ impl Purger {
         if unfinished {
             // This compaction leaves no hash. The hashes of the earlier process are gone, and a new one would lack
             // the purged records.
-            let compaction = Compaction { prev: NEVER_COMPACTED, revision: meta.compact };
-            purger.jobs.push_back(Job { compaction, phase: Phase::Begin, remember: false });
+            let compaction = AppliedCompaction { prev: NEVER_COMPACTED, revision: meta.compact };
+            purger.jobs.push_back(PurgeJob { compaction, phase: PurgePhase::Begin, remember: false });
         }
         Ok(purger)
     }
@@ -114,12 +114,12 @@ impl Purger {
         self.finished
     }
 
-    pub(crate) fn enqueue(&mut self, compaction: Compaction) {
+    pub(crate) fn enqueue(&mut self, compaction: AppliedCompaction) {
         let remember = self.jobs.is_empty();
-        self.jobs.push_back(Job { compaction, phase: Phase::Begin, remember });
+        self.jobs.push_back(PurgeJob { compaction, phase: PurgePhase::Begin, remember });
     }
 
-    pub(crate) fn step(&mut self, shared: &Shared, budget: PurgeBudget) -> Result<PurgeProgress> {
+    pub(crate) fn step(&mut self, shared: &SharedStore, budget: PurgeBudget) -> Result<PurgeProgress> {
         let waiting = shared.db.purges_waiting() > 0;
         if !waiting {
             self.handed = 0;
@@ -131,9 +131,9 @@ impl Purger {
             let awaits = self.cut.is_some();
             return Ok(if awaits { PurgeProgress::AwaitsCheckpoint } else { PurgeProgress::Idle });
         };
-        let Compaction { prev, revision } = job.compaction;
+        let AppliedCompaction { prev, revision } = job.compaction;
         match &mut job.phase {
-            Phase::Begin => {
+            PurgePhase::Begin => {
                 if budget.break_holds {
                     shared.holds.force(revision);
                 }
@@ -141,27 +141,29 @@ impl Purger {
                 if floor < revision {
                     return Ok(PurgeProgress::Held(floor));
                 }
-                let snapshot = Snapshot::new(&shared.db);
-                let meta = Meta::of(&snapshot.view())?;
+                let snapshot = ReaderView::new(&shared.db);
+                let meta = StoreMeta::read(&snapshot.view())?;
                 // Zero means the current revision in a request for a hash, so no hash for revision 0 may be
                 // remembered (HASH-12).
                 let remember = job.remember && revision > 0 && meta.live_bytes < HASHED_STORE_BYTES_MAX;
                 job.phase = if remember {
-                    Phase::Hash(compaction_scan(&shared.db, &snapshot, prev, revision, meta.revision)?.into())
+                    PurgePhase::Hash(
+                        compaction_scan(&shared.db, &snapshot, prev, revision, meta.revision)?.into(),
+                    )
                 } else {
-                    Phase::Scan
+                    PurgePhase::Scan
                 };
                 Ok(PurgeProgress::More)
             }
-            Phase::Hash(scan) => {
+            PurgePhase::Hash(scan) => {
                 if let Some(done) = scan.advance(budget.entries.max(1))? {
                     shared.hashes.remember(done);
-                    job.phase = Phase::Scan;
+                    job.phase = PurgePhase::Scan;
                 }
                 Ok(PurgeProgress::More)
             }
-            Phase::Scan if waiting && self.handed >= WAITING_MAX => Ok(PurgeProgress::AwaitsCheckpoint),
-            Phase::Scan => {
+            PurgePhase::Scan if waiting && self.handed >= WAITING_MAX => Ok(PurgeProgress::AwaitsCheckpoint),
+            PurgePhase::Scan => {
                 if !self.scan(shared, revision, budget.entries.max(1))? {
                     return Ok(PurgeProgress::More);
                 }
@@ -177,7 +179,7 @@ impl Purger {
 
     /// Looks at the next entries of `hist`, and gives the records that they supersede to the engine. Returns `true`
     /// at the end.
-    fn scan(&mut self, shared: &Shared, compact: i64, entries: usize) -> Result<bool> {
+    fn scan(&mut self, shared: &SharedStore, compact: i64, entries: usize) -> Result<bool> {
         failpoint("compactAfterAcquiredBatchTxLock");
         let view = shared.db.view();
         let mut cursor = view.cursor(&HIST);
@@ -244,7 +246,7 @@ impl DeadKeys {
 
 /// Deletes the index cells of keys whose newest change is the given tombstone. The records can be removed after the
 /// returned commit.
-fn delete_cells(shared: &Shared, view: &View, dead: &DeadKeys) -> Result<CommitSeq> {
+fn delete_cells(shared: &SharedStore, view: &View, dead: &DeadKeys) -> Result<CommitSeq> {
     if dead.tombstones.is_empty() {
         return Ok(view.seq());
     }

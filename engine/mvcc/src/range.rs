@@ -13,25 +13,25 @@ use std::ops::Bound;
 use bytes::Bytes;
 use cairn_engine::Result;
 
-use crate::index::{self, Found, Snapshot, Walk, record_at};
-use crate::kv::{KvRef, Record, pair_of};
+use crate::index::{self, KeyVersion, KeyWalk, ReaderView, record_at};
+use crate::kv::{KvRef, RevisionRecord, pair_of};
 use crate::ops::{RangeEnd, RangeOp, SortOrder, SortTarget};
 use crate::outcome::Revision;
-use crate::pairs::Collector;
+use crate::pairs::PairCollector;
 
 /// A found pair. Its record is read at most once, when it is needed.
-pub(crate) struct Pair<'k> {
+pub(crate) struct LazyPair<'k> {
     pub(crate) key: &'k [u8],
-    pub(crate) found: Found,
-    record: Option<Record>,
+    pub(crate) found: KeyVersion,
+    record: Option<RevisionRecord>,
 }
 
-impl<'k> Pair<'k> {
-    pub(crate) fn new(key: &'k [u8], found: Found) -> Pair<'k> {
-        Pair { key, found, record: None }
+impl<'k> LazyPair<'k> {
+    pub(crate) fn new(key: &'k [u8], found: KeyVersion) -> LazyPair<'k> {
+        LazyPair { key, found, record: None }
     }
 
-    fn record(&mut self, snapshot: &Snapshot<'_>) -> Result<&Record> {
+    fn record(&mut self, snapshot: &ReaderView<'_>) -> Result<&RevisionRecord> {
         let record = match self.record.take() {
             Some(record) => record,
             None => record_at(snapshot, self.found.revision)?,
@@ -41,7 +41,7 @@ impl<'k> Pair<'k> {
 
     /// Returns the pair without its value. Reads the record if the index has only the revision.
     #[inline(always)]
-    fn bare(&mut self, snapshot: &Snapshot<'_>) -> Result<KvRef<'_>> {
+    fn bare(&mut self, snapshot: &ReaderView<'_>) -> Result<KvRef<'_>> {
         let Some(life) = self.found.life else {
             return Ok(KvRef { value: &[], ..pair_of(self.record(snapshot)?)? });
         };
@@ -51,29 +51,29 @@ impl<'k> Pair<'k> {
 
     /// Returns whether the pair passes the filters of a range.
     #[inline(always)]
-    fn passes(&mut self, snapshot: &Snapshot<'_>, op: &RangeOp) -> Result<bool> {
+    fn passes(&mut self, snapshot: &ReaderView<'_>, op: &RangeOp) -> Result<bool> {
         Ok(!op.has_filter() || op.keeps(self.bare(snapshot)?.create, self.found.revision.main))
     }
 
     /// Returns the number of bytes that the client gets.
     #[inline(always)]
-    pub(crate) fn sent_bytes(&mut self, snapshot: &Snapshot<'_>, op: &RangeOp) -> Result<usize> {
+    pub(crate) fn sent_bytes(&mut self, snapshot: &ReaderView<'_>, op: &RangeOp) -> Result<usize> {
         if op.keys_only {
             return Ok(self.bare(snapshot)?.without_value(shows_lease(op)).encoded_len());
         }
         match self.found.life {
-            Some(life) => Ok(Record::message_bytes(life.size)),
+            Some(life) => Ok(RevisionRecord::message_bytes(life.size)),
             None => Ok(self.record(snapshot)?.message().len()),
         }
     }
 
     /// Adds the bytes for the client to `out`.
     #[inline(always)]
-    pub(crate) fn answer(
+    pub(crate) fn add_to(
         &mut self,
-        snapshot: &Snapshot<'_>,
+        snapshot: &ReaderView<'_>,
         op: &RangeOp,
-        out: &mut Collector<'_>,
+        out: &mut PairCollector<'_>,
     ) -> Result<()> {
         if op.keys_only {
             out.pairs()?.push(self.bare(snapshot)?.without_value(shows_lease(op)));
@@ -93,7 +93,7 @@ fn shows_lease(op: &RangeOp) -> bool {
 
 /// The order of a range's pairs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Order {
+pub(crate) enum PairOrder {
     Keys,
     /// From the last key to the first.
     Back,
@@ -101,17 +101,17 @@ pub(crate) enum Order {
     Ranked,
 }
 
-impl Order {
-    pub(crate) fn of(op: &RangeOp) -> Order {
+impl PairOrder {
+    pub(crate) fn of(op: &RangeOp) -> PairOrder {
         match (op.sort_target, op.sort_order) {
-            (SortTarget::Key, SortOrder::Descend) => Order::Back,
-            (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => Order::Keys,
-            _ => Order::Ranked,
+            (SortTarget::Key, SortOrder::Descend) => PairOrder::Back,
+            (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => PairOrder::Keys,
+            _ => PairOrder::Ranked,
         }
     }
 }
 
-pub(crate) fn count_of(snapshot: &Snapshot<'_>, op: &RangeOp, at: Revision) -> Result<i64> {
+pub(crate) fn count_of(snapshot: &ReaderView<'_>, op: &RangeOp, at: Revision) -> Result<i64> {
     match op.keys.end {
         RangeEnd::Single => Ok(i64::from(index::find(snapshot, &op.keys.key, at)?.is_some())),
         _ => index::count(snapshot, &op.keys, Bound::Included(&op.keys.key), at),
@@ -122,16 +122,16 @@ pub(crate) fn count_of(snapshot: &Snapshot<'_>, op: &RangeOp, at: Revision) -> R
 /// Returns the number of keys in the interval, and whether one more pair would follow. Neither is right if `take`
 /// stopped the walk.
 pub(crate) fn each_pair(
-    snapshot: &Snapshot<'_>,
+    snapshot: &ReaderView<'_>,
     op: &RangeOp,
     at: Revision,
     back: bool,
     most: usize,
-    mut take: impl FnMut(&mut Pair<'_>) -> Result<bool>,
+    mut take: impl FnMut(&mut LazyPair<'_>) -> Result<bool>,
 ) -> Result<(i64, bool)> {
     if op.keys.end == RangeEnd::Single {
         let Some(found) = index::find(snapshot, &op.keys.key, at)? else { return Ok((0, false)) };
-        let mut pair = Pair::new(&op.keys.key, found);
+        let mut pair = LazyPair::new(&op.keys.key, found);
         if pair.passes(snapshot, op)? {
             take(&mut pair)?;
         }
@@ -140,7 +140,7 @@ pub(crate) fn each_pair(
     let (mut count, mut taken, mut more) = (0, 0, false);
     let mut see = |key: &[u8], found| {
         count += 1;
-        let mut pair = Pair::new(key, found);
+        let mut pair = LazyPair::new(key, found);
         if !pair.passes(snapshot, op)? {
             return Ok(true);
         }
@@ -157,7 +157,7 @@ pub(crate) fn each_pair(
         Ok(false)
     };
     if back {
-        let mut walk = Walk::back(snapshot, &op.keys, at);
+        let mut walk = KeyWalk::back(snapshot, &op.keys, at);
         while let Some((key, found)) = walk.prev()?
             && see(key, found)?
         {}
@@ -169,23 +169,23 @@ pub(crate) fn each_pair(
 
 /// The value by which a pair is sorted.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
+enum SortKey {
     Number(i64),
     Bytes(Bytes),
 }
 
-fn rank(pair: &mut Pair<'_>, snapshot: &Snapshot<'_>, target: SortTarget) -> Result<Rank> {
+fn rank(pair: &mut LazyPair<'_>, snapshot: &ReaderView<'_>, target: SortTarget) -> Result<SortKey> {
     Ok(match target {
-        SortTarget::Key => Rank::Number(0),
-        SortTarget::Mod => Rank::Number(pair.found.revision.main),
-        SortTarget::Create => Rank::Number(pair.bare(snapshot)?.create),
-        SortTarget::Version => Rank::Number(pair.bare(snapshot)?.version),
-        SortTarget::Value => Rank::Bytes(Bytes::copy_from_slice(pair_of(pair.record(snapshot)?)?.value)),
+        SortTarget::Key => SortKey::Number(0),
+        SortTarget::Mod => SortKey::Number(pair.found.revision.main),
+        SortTarget::Create => SortKey::Number(pair.bare(snapshot)?.create),
+        SortTarget::Version => SortKey::Number(pair.bare(snapshot)?.version),
+        SortTarget::Value => SortKey::Bytes(Bytes::copy_from_slice(pair_of(pair.record(snapshot)?)?.value)),
     })
 }
 
 /// The pairs of a range that is sorted by another field than the key.
-pub(crate) struct Ranked {
+pub(crate) struct SortedPairs {
     /// The revision of each pair, and the number of bytes that the client gets.
     pub(crate) pairs: Vec<(Revision, usize)>,
     /// The number of keys in the interval.
@@ -194,7 +194,7 @@ pub(crate) struct Ranked {
     pub(crate) more: bool,
 }
 
-pub(crate) fn ranked(snapshot: &Snapshot<'_>, op: &RangeOp, at: Revision) -> Result<Ranked> {
+pub(crate) fn ranked(snapshot: &ReaderView<'_>, op: &RangeOp, at: Revision) -> Result<SortedPairs> {
     // KV-18: without an order and without filters, the limit applies before the sort, with one extra pair. The limit
     // then applies again after the sort.
     let cut_first = op.sort_order == SortOrder::None && !op.has_filter();
@@ -213,5 +213,5 @@ pub(crate) fn ranked(snapshot: &Snapshot<'_>, op: &RangeOp, at: Revision) -> Res
     let limit = op.limit().unwrap_or(usize::MAX);
     let more = pairs.len() > limit;
     let pairs = pairs.into_iter().take(limit).map(|(_, revision, bytes)| (revision, bytes)).collect();
-    Ok(Ranked { pairs, count, more })
+    Ok(SortedPairs { pairs, count, more })
 }

@@ -14,62 +14,62 @@ use bytes::Bytes;
 use cairn_engine::Error;
 
 use crate::batch::{keys_of_lease, next_key_of_lease};
-use crate::counts::{Counts, Tally};
+use crate::counts::{BatchCounts, Counts};
 use crate::holds::RevisionHold;
 use crate::index::small_scan;
-use crate::index::{self, Snapshot, record_at};
+use crate::index::{self, ReaderView, record_at};
 use crate::inspect::InspectedStore;
-use crate::kv::Record;
-use crate::meta::Meta;
+use crate::kv::RevisionRecord;
+use crate::meta::StoreMeta;
 use crate::ops::{Op, RangeOp, TxnOp};
-use crate::outcome::{Deferred, OpDone, OpError, RangeDone, Revision, TxnDone, end};
-use crate::parts::answer;
-use crate::shared::Shared;
+use crate::outcome::{DeferredRange, OpDone, OpError, RangeDone, Revision, TxnDone, end};
+use crate::parts::read_range;
+use crate::scheduler::ReadScheduler;
+use crate::shared::SharedStore;
 use crate::trees::{IDX, SmallTree};
-use crate::turns::Turns;
-use crate::txn::{Branch, check_revision, choose, next_branch};
+use crate::txn::{ChosenBranch, check_revision, choose, next_branch};
 
 /// Reads a store. Cheap to clone.
 #[derive(Clone)]
 pub struct Reader {
-    pub(crate) shared: Shared,
-    turns: Option<Arc<dyn Turns>>,
+    pub(crate) shared: SharedStore,
+    scheduler: Option<Arc<dyn ReadScheduler>>,
 }
 
 /// A view, its facts about the store, and a hold on the revision to read.
-pub(crate) struct Reading<'a> {
-    pub(crate) snapshot: Snapshot<'a>,
-    pub(crate) meta: Meta,
+pub(crate) struct ReadContext<'a> {
+    pub(crate) snapshot: ReaderView<'a>,
+    pub(crate) meta: StoreMeta,
     pub(crate) hold: RevisionHold,
 }
 
-impl Reading<'_> {
+impl ReadContext<'_> {
     pub(crate) fn end<T>(&self, read: Result<T, Error>) -> Result<T, OpError> {
         end(&self.hold, read)
     }
 }
 
 impl Reader {
-    pub(crate) fn new(shared: Shared) -> Reader {
-        Reader { shared, turns: None }
+    pub(crate) fn new(shared: SharedStore) -> Reader {
+        Reader { shared, scheduler: None }
     }
 
-    /// Returns a reader for a possibly long read. It asks `turns` before it continues.
-    pub fn in_turns(&self, turns: Arc<dyn Turns>) -> Reader {
-        Reader { shared: self.shared.clone(), turns: Some(turns) }
+    /// Returns a reader for a possibly long read. It asks `scheduler` before it continues.
+    pub fn with_scheduler(&self, scheduler: Arc<dyn ReadScheduler>) -> Reader {
+        Reader { shared: self.shared.clone(), scheduler: Some(scheduler) }
     }
 
     /// Waits for the next turn of a long read. Returns `false` if the caller no longer waits for the read.
     pub(crate) fn may_go_on(&self) -> bool {
-        self.turns.as_deref().is_none_or(Turns::next)
+        self.scheduler.as_deref().is_none_or(ReadScheduler::next)
     }
 
-    pub(crate) fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot::of_request(&self.shared.db, &self.shared.counters, self.turns.as_deref())
+    pub(crate) fn snapshot(&self) -> ReaderView<'_> {
+        ReaderView::of_request(&self.shared.db, &self.shared.counters, self.scheduler.as_deref())
     }
 
-    fn meta(&self) -> Result<Meta, OpError> {
-        Ok(Meta::of(&self.shared.db.view())?)
+    fn meta(&self) -> Result<StoreMeta, OpError> {
+        Ok(StoreMeta::read(&self.shared.db.view())?)
     }
 
     /// Returns the current state of the store. Its data stays on the disk until the caller drops it.
@@ -129,16 +129,16 @@ impl Reader {
 
     /// Returns a view for a read at `revision`, with a hold on it. Zero or a negative number means the current
     /// revision.
-    pub(crate) fn read_at(&self, revision: i64) -> Result<Reading<'_>, OpError> {
+    pub(crate) fn read_at(&self, revision: i64) -> Result<ReadContext<'_>, OpError> {
         loop {
             let snapshot = self.snapshot();
-            let meta = Meta::of(&snapshot.view())?;
+            let meta = StoreMeta::read(&snapshot.view())?;
             if revision > 0 {
                 check_revision(revision, meta.revision, meta.compact)?;
             }
             let main = if revision > 0 { revision } else { meta.revision };
             match self.shared.holds.take(main) {
-                Some(hold) => return Ok(Reading { snapshot, meta, hold }),
+                Some(hold) => return Ok(ReadContext { snapshot, meta, hold }),
                 None if revision > 0 => return Err(OpError::Compacted),
                 // The floor has passed this view's revision, so a newer view exists.
                 None => {}
@@ -165,15 +165,15 @@ impl Reader {
         self.shared.counters.add(&Counts { ranges: 1, ..Counts::default() });
         let reading = self.read_at(op.revision)?;
         let at = Revision::end_of(reading.hold.main());
-        reading.end(answer(&reading.snapshot, op, at, reading.meta.revision))
+        reading.end(read_range(&reading.snapshot, op, at, reading.meta.revision))
     }
 
     /// Answers a range of an applied and committed transaction.
     ///
     /// # Errors
     /// [`OpError::Compacted`] if a purge stopped waiting for it.
-    pub fn range_deferred(&self, deferred: &Deferred) -> Result<RangeDone, OpError> {
-        let done = answer(&self.snapshot(), &deferred.op, deferred.at, deferred.revision);
+    pub fn range_deferred(&self, deferred: &DeferredRange) -> Result<RangeDone, OpError> {
+        let done = read_range(&self.snapshot(), &deferred.op, deferred.at, deferred.revision);
         end(&deferred.hold, done)
     }
 
@@ -189,7 +189,7 @@ impl Reader {
         let reading = self.read_at(0)?;
         let current = reading.meta.revision;
         let path = reading.end(choose(&reading.snapshot, op, Revision::end_of(current)))?;
-        let mut tally = Tally::default();
+        let mut tally = BatchCounts::default();
         tally.ranges(path.compared() + path.ranges());
         tally.end();
         self.shared.counters.add(tally.counts());
@@ -198,7 +198,7 @@ impl Reader {
     }
 
     /// Returns the ranges of the chosen branches, to be answered later.
-    fn deferred(&self, path: &Branch<'_>, current: i64) -> Result<TxnDone, OpError> {
+    fn deferred(&self, path: &ChosenBranch<'_>, current: i64) -> Result<TxnDone, OpError> {
         let mut nested = path.nested.iter();
         let mut responses = Vec::with_capacity(path.ops.len());
         for op in path.ops {
@@ -207,7 +207,7 @@ impl Reader {
                     let main = if op.revision > 0 { op.revision } else { current };
                     let hold = self.shared.holds.take(main).ok_or(OpError::Compacted)?;
                     let at = Revision::end_of(main);
-                    OpDone::Range(Deferred { op: op.clone(), at, revision: current, hold })
+                    OpDone::Range(DeferredRange { op: op.clone(), at, revision: current, hold })
                 }
                 Op::Txn(_) => OpDone::Txn(self.deferred(next_branch(&mut nested), current)?),
                 Op::Put(_) | Op::Delete(_) => unreachable!("the transaction is read-only"),
@@ -225,7 +225,7 @@ impl Reader {
         let at = Revision::end_of(reading.hold.main());
         let kv = index::find(&reading.snapshot, key, at).and_then(|found| {
             let record = found.map(|found| record_at(&reading.snapshot, found.revision)).transpose()?;
-            Ok(record.map(Record::into_message))
+            Ok(record.map(RevisionRecord::into_message))
         });
         reading.end(kv)
     }

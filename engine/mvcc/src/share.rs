@@ -13,7 +13,7 @@ use std::ops::Bound;
 
 use cairn_engine::{Error, View};
 
-use crate::kv::{Record, pair_of};
+use crate::kv::{RevisionRecord, pair_of};
 use crate::outcome::Revision;
 use crate::read::Reader;
 use crate::trees::REV;
@@ -64,7 +64,7 @@ impl Reader {
 }
 
 /// Returns the record that has `rank` records before it. If a purge left gaps in a transaction, returns the next one.
-fn record_of_rank(view: &View, rank: u64) -> Result<Option<Record>, Error> {
+fn record_of_rank(view: &View, rank: u64) -> Result<Option<RevisionRecord>, Error> {
     let below = |main: i64| {
         let end = Revision::new(main, 0).to_key();
         view.weight(&REV, Bound::Unbounded, Bound::Excluded(&end)).map(|(below, _)| below)
@@ -77,7 +77,7 @@ fn record_of_rank(view: &View, rank: u64) -> Result<Option<Record>, Error> {
     let sub = i64::try_from(rank - below(low)?).unwrap_or(i64::MAX);
     let mut cursor = view.cursor(&REV);
     cursor.seek(&Revision::new(low, sub).to_key());
-    Ok(cursor.next()?.and_then(|(_, value)| Record::new(value.clone())))
+    Ok(cursor.next()?.and_then(|(_, value)| RevisionRecord::new(value.clone())))
 }
 
 /// Returns the key up to and including the slash after its second part, or after its first part if no other slash

@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use cairn_engine::Db;
 
-use crate::counts::Counters;
-use crate::hash::Hashes;
-use crate::holds::Holds;
+use crate::counts::SharedCounts;
+use crate::hash::HashCache;
+use crate::holds::RevisionHolds;
 
 #[derive(Clone)]
-pub(crate) struct Shared {
+pub(crate) struct SharedStore {
     pub(crate) db: Db,
-    pub(crate) holds: Arc<Holds>,
-    pub(crate) hashes: Arc<Hashes>,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) holds: Arc<RevisionHolds>,
+    pub(crate) hashes: Arc<HashCache>,
+    pub(crate) counters: Arc<SharedCounts>,
 }

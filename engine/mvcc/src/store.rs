@@ -10,15 +10,15 @@ use std::sync::Arc;
 use cairn_engine::{Db, Result};
 
 use crate::batch::Batch;
-use crate::holds::Holds;
-use crate::meta::Meta;
+use crate::holds::RevisionHolds;
+use crate::meta::StoreMeta;
 use crate::purge::{PurgeBudget, PurgeProgress, Purger};
 use crate::read::Reader;
-use crate::shared::Shared;
+use crate::shared::SharedStore;
 
 /// etcd's data model over a [`Db`] with the schema [`SCHEMA`](crate::SCHEMA). This is the only writer.
 pub struct Store {
-    shared: Shared,
+    shared: SharedStore,
     purger: Purger,
 }
 
@@ -29,15 +29,18 @@ impl Store {
     /// An engine error if the facts in the newest commit cannot be read.
     pub fn open(db: Db) -> Result<Store> {
         let view = db.view();
-        let meta = Meta::of(&view)?;
+        let meta = StoreMeta::read(&view)?;
         // An earlier process may have purged data below the compact revision, so no reader may ask for it.
-        let holds = Holds::new(meta.compact);
+        let holds = RevisionHolds::new(meta.compact);
         let purger = Purger::resume(&view, &meta)?;
         #[cfg(feature = "mutants")]
         if crate::mutants::planted("revision-from-the-newest-record") {
             go_back_to_the_newest_record(&db, &view, meta)?;
         }
-        Ok(Store { shared: Shared { db, holds, hashes: Arc::default(), counters: Arc::default() }, purger })
+        Ok(Store {
+            shared: SharedStore { db, holds, hashes: Arc::default(), counters: Arc::default() },
+            purger,
+        })
     }
 
     /// Returns a handle that reads from any thread.
@@ -45,8 +48,8 @@ impl Store {
         Reader::new(self.shared.clone())
     }
 
-    fn meta(&self) -> Result<Meta> {
-        Meta::of(&self.shared.db.view())
+    fn meta(&self) -> Result<StoreMeta> {
+        StoreMeta::read(&self.shared.db.view())
     }
 
     /// Returns the current revision.
@@ -88,7 +91,7 @@ impl Store {
 }
 
 #[cfg(feature = "mutants")]
-fn go_back_to_the_newest_record(db: &Db, view: &cairn_engine::View, meta: Meta) -> Result<()> {
+fn go_back_to_the_newest_record(db: &Db, view: &cairn_engine::View, meta: StoreMeta) -> Result<()> {
     let mut cursor = view.cursor(&crate::trees::REV);
     cursor.seek_end();
     let Some((key, _)) = cursor.prev()? else { return Ok(()) };
@@ -96,7 +99,7 @@ fn go_back_to_the_newest_record(db: &Db, view: &cairn_engine::View, meta: Meta) 
     if revision < meta.revision {
         let txn = db.begin()?;
         let compact = meta.compact.min(revision);
-        let owner = Meta { revision, compact, ..meta }.encode();
+        let owner = StoreMeta { revision, compact, ..meta }.encode();
         let commit = cairn_engine::CommitMeta { owner, ..txn.meta().clone() };
         txn.commit(commit, view.stamp())?;
     }

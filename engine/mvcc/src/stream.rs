@@ -12,12 +12,12 @@ use bytes::Bytes;
 use cairn_engine::Error;
 
 use crate::counts::Counts;
-use crate::index::{self, Snapshot};
+use crate::index::{self, ReaderView};
 use crate::ops::{KeyRange, RangeEnd, RangeOp, SortOrder, SortTarget};
 use crate::outcome::{OpError, Revision};
-use crate::pairs::Collector;
-use crate::parts::answer;
-use crate::range::Pair;
+use crate::pairs::PairCollector;
+use crate::parts::read_range;
+use crate::range::LazyPair;
 use crate::read::Reader;
 
 /// A range whose answer comes in chunks.
@@ -108,7 +108,7 @@ impl Reader {
 impl RangeStream {
     fn chunk(
         &mut self,
-        snapshot: &Snapshot<'_>,
+        snapshot: &ReaderView<'_>,
         keys_max: usize,
         bytes_max: usize,
     ) -> Result<RangeChunk, Error> {
@@ -116,14 +116,14 @@ impl RangeStream {
         let op = &self.op;
         if op.count_only || op.keys.end == RangeEnd::Single {
             self.ended = true;
-            let done = answer(snapshot, op, at, self.revision)?;
+            let done = read_range(snapshot, op, at, self.revision)?;
             let totals = RangeTotals { revision: done.revision, count: done.count, more: done.more };
             return Ok(RangeChunk { kvs: done.kvs, totals: Some(totals) });
         }
 
         let left = op.limit().map_or(usize::MAX, |limit| limit - self.sent);
         let take = left.min(keys_max.max(1));
-        let mut pairs = Collector::new(snapshot, self.chunk_bytes + self.chunk_bytes / 8);
+        let mut pairs = PairCollector::new(snapshot, self.chunk_bytes + self.chunk_bytes / 8);
         // The first key after the chunk, if there is one.
         let mut beyond = None;
         let mut bytes = 0_usize;
@@ -132,9 +132,9 @@ impl RangeStream {
                 beyond = Some(Bytes::copy_from_slice(key));
                 return Ok(false);
             }
-            let mut pair = Pair::new(key, found);
+            let mut pair = LazyPair::new(key, found);
             bytes = bytes.saturating_add(pair.sent_bytes(snapshot, op)?);
-            pair.answer(snapshot, op, &mut pairs).map(|()| true)
+            pair.add_to(snapshot, op, &mut pairs).map(|()| true)
         })?;
         let pairs = pairs.finish()?.trimmed();
         self.chunk_bytes = pairs.bytes();

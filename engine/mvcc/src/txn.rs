@@ -14,7 +14,7 @@ use cairn_engine::Result;
 
 use crate::batch::{Batch, NEWEST, lease_is_granted};
 use crate::compares::first_failures;
-use crate::index::{Trees, find};
+use crate::index::{TreeSource, find};
 use crate::keyset::KeySet;
 use crate::meters::AdmitExcess;
 use crate::mutants::planted;
@@ -22,33 +22,33 @@ use crate::ops::{Compare, Op, PutOp, TxnOp};
 use crate::outcome::{OpDone, OpError, Revision, TxnDone};
 
 /// The chosen branch of a transaction, and those of its nested transactions, in order.
-pub(crate) struct Branch<'t> {
+pub(crate) struct ChosenBranch<'t> {
     pub(crate) succeeded: bool,
     pub(crate) ops: &'t [Op],
-    pub(crate) nested: Vec<Branch<'t>>,
+    pub(crate) nested: Vec<ChosenBranch<'t>>,
     /// The number of compares that decided the choice: all up to the first failure.
     compared: u64,
 }
 
-impl<'t> Branch<'t> {
+impl<'t> ChosenBranch<'t> {
     /// Chooses the branch of a transaction. `failed` is the first compare that does not hold. The caller adds
     /// `nested` later.
-    fn of(txn: &'t TxnOp, failed: Option<usize>) -> Branch<'t> {
+    fn new(txn: &'t TxnOp, failed: Option<usize>) -> ChosenBranch<'t> {
         let succeeded = failed.is_none();
         let ops = if succeeded { &txn.success } else { &txn.failure };
-        let compared = failed.map_or(txn.compares.len(), |place| place + 1) as u64;
-        Branch { succeeded, ops, nested: Vec::new(), compared }
+        let compared = failed.map_or(txn.compares.len(), |position| position + 1) as u64;
+        ChosenBranch { succeeded, ops, nested: Vec::new(), compared }
     }
 
     /// Returns the number of evaluated compares on all levels.
     pub(crate) fn compared(&self) -> u64 {
-        self.compared + self.nested.iter().map(Branch::compared).sum::<u64>()
+        self.compared + self.nested.iter().map(ChosenBranch::compared).sum::<u64>()
     }
 
     /// Returns the number of ranges in the chosen branches.
     pub(crate) fn ranges(&self) -> u64 {
         let own = self.ops.iter().filter(|op| matches!(op, Op::Range(_))).count() as u64;
-        own + self.nested.iter().map(Branch::ranges).sum::<u64>()
+        own + self.nested.iter().map(ChosenBranch::ranges).sum::<u64>()
     }
 
     /// Checks the revisions of those ranges, in their order.
@@ -67,9 +67,9 @@ impl<'t> Branch<'t> {
 
 /// Chooses the branches of all levels from the state at `at`. Walks over the keys at most twice: once for the
 /// outermost compares, and once for all others.
-pub(crate) fn choose<'t, T: Trees>(trees: &T, txn: &'t TxnOp, at: Revision) -> Result<Branch<'t>> {
+pub(crate) fn choose<'t, T: TreeSource>(trees: &T, txn: &'t TxnOp, at: Revision) -> Result<ChosenBranch<'t>> {
     let failed = first_failures(trees, &[&txn.compares], at)?;
-    let mut branch = Branch::of(txn, failed[0]);
+    let mut branch = ChosenBranch::new(txn, failed[0]);
     let mut lists = Vec::new();
     collect(branch.ops, &mut lists);
     if !lists.is_empty() {
@@ -94,11 +94,11 @@ fn collect<'t>(ops: &'t [Op], lists: &mut Vec<&'t [Compare]>) {
 }
 
 /// Chooses the branches of the transactions in `ops`, from the results for the lists of [`collect`].
-fn branches<'t>(ops: &'t [Op], failures: &mut impl Iterator<Item = Option<usize>>) -> Vec<Branch<'t>> {
+fn branches<'t>(ops: &'t [Op], failures: &mut impl Iterator<Item = Option<usize>>) -> Vec<ChosenBranch<'t>> {
     let mut chosen = Vec::new();
     for txn in nested(ops) {
         let failed = failures.next().expect("each transaction has a list of compares");
-        let mut branch = Branch::of(txn, failed);
+        let mut branch = ChosenBranch::new(txn, failed);
         let success = branches(&txn.success, failures);
         let failure = branches(&txn.failure, failures);
         branch.nested = if branch.succeeded { success } else { failure };
@@ -118,7 +118,7 @@ pub(crate) fn check_revision(revision: i64, current: i64, compact: i64) -> Resul
 }
 
 /// The checks of the chosen branches.
-struct Checks<'a> {
+struct BranchChecks<'a> {
     leases: &'a dyn Fn(i64) -> bool,
     /// Keys that earlier operations of the transaction delete.
     deleted: KeySet,
@@ -149,7 +149,7 @@ impl Batch<'_> {
         let done = self.keeping_failure(|batch| {
             let path = choose(&batch.trees(), op, NEWEST)?;
             batch.end_compares(path.compared());
-            batch.check(&path, &mut Checks { leases, deleted: KeySet::default() })?;
+            batch.check(&path, &mut BranchChecks { leases, deleted: KeySet::default() })?;
             if !batch.admits(&path, admit)? {
                 return Ok(None);
             }
@@ -159,7 +159,7 @@ impl Batch<'_> {
         done
     }
 
-    fn check(&self, path: &Branch<'_>, checks: &mut Checks<'_>) -> Result<(), OpError> {
+    fn check(&self, path: &ChosenBranch<'_>, checks: &mut BranchChecks<'_>) -> Result<(), OpError> {
         let mut nested = path.nested.iter();
         for op in path.ops {
             match op {
@@ -173,7 +173,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn check_put(&self, op: &PutOp, checks: &Checks<'_>) -> Result<(), OpError> {
+    fn check_put(&self, op: &PutOp, checks: &BranchChecks<'_>) -> Result<(), OpError> {
         if op.value.is_none() || op.lease.is_none() {
             let exists = find(&self.trees(), &op.key, NEWEST)?.is_some();
             if !exists || checks.deleted.contains(&op.key) {
@@ -185,7 +185,7 @@ impl Batch<'_> {
 
     /// Runs the chosen branches. `emptied` contains the keys that the transaction has deleted, so later deletions
     /// skip them.
-    fn run(&mut self, path: &Branch<'_>, emptied: &mut KeySet) -> Result<TxnDone, OpError> {
+    fn run(&mut self, path: &ChosenBranch<'_>, emptied: &mut KeySet) -> Result<TxnDone, OpError> {
         let mut nested = path.nested.iter();
         let mut responses = Vec::with_capacity(path.ops.len());
         for op in path.ops {
@@ -207,6 +207,8 @@ impl Batch<'_> {
     }
 }
 
-pub(crate) fn next_branch<'p, 't>(nested: &mut std::slice::Iter<'p, Branch<'t>>) -> &'p Branch<'t> {
+pub(crate) fn next_branch<'p, 't>(
+    nested: &mut std::slice::Iter<'p, ChosenBranch<'t>>,
+) -> &'p ChosenBranch<'t> {
     nested.next().expect("a branch was chosen for each transaction of the path")
 }

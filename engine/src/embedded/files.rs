@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::options::Options;
 use crate::recover::{FILE_NAME, lock};
 use crate::schema::{AppendKey, InstallId, Schema, TreeDef, TreeKind};
-use crate::wal::{Base, Evidence, Wal, WalOptions};
+use crate::wal::{Evidence, LogBase, Wal, WalOptions};
 
 pub(super) const TREE: TreeDef =
     TreeDef { id: 1, name: "rev", kind: TreeKind::Append, leaf_pages: 8, weight: |_, _| 1 };
@@ -25,7 +25,7 @@ const SCHEMA: Schema = &[TREE];
 const INSTALL: InstallId = InstallId(1);
 const MEMBER: u64 = 1;
 
-pub(super) struct Files {
+pub(super) struct StoreFiles {
     pub wal: Wal,
     /// Holds the lock of the directory, so it is dropped after the log.
     pub db: Db,
@@ -34,8 +34,8 @@ pub(super) struct Files {
     pub overlay_bytes: u64,
 }
 
-impl Files {
-    pub fn open(dir: &Path, options: Options) -> Result<Files> {
+impl StoreFiles {
+    pub fn open(dir: &Path, options: Options) -> Result<StoreFiles> {
         let (wal_dir, tree_file, overlay_bytes) =
             (dir.join("wal"), dir.join(FILE_NAME), options.overlay_bytes);
         let vfs = options.vfs.clone();
@@ -50,18 +50,18 @@ impl Files {
         if vfs.exists(&tree_file).map_err(|e| Error::io("look for", &tree_file, None, e))? {
             drop(locked);
             let (db, recovered) = Db::open(dir, SCHEMA, options)?;
-            return Ok(Files { wal: open_log(&recovered.meta)?, db, wal_dir, overlay_bytes });
+            return Ok(StoreFiles { wal: open_log(&recovered.meta)?, db, wal_dir, overlay_bytes });
         }
         let wal = if Wal::exists(&*vfs, &wal_dir)? {
             open_log(&CommitMeta::default())?
         } else {
-            Wal::create(&wal_dir, wal_options.clone(), Base { index: 0, term: 0, install: INSTALL })?
+            Wal::create(&wal_dir, wal_options.clone(), LogBase { index: 0, term: 0, install: INSTALL })?
         };
         if wal.last_index() > 0 {
             return Err(Error::io("open", &tree_file, None, ErrorKind::NotFound.into()));
         }
         drop(locked);
-        Ok(Files { wal, db: Db::create(dir, SCHEMA, INSTALL, options)?, wal_dir, overlay_bytes })
+        Ok(StoreFiles { wal, db: Db::create(dir, SCHEMA, INSTALL, options)?, wal_dir, overlay_bytes })
     }
 }
 

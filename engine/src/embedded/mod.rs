@@ -21,9 +21,12 @@ use crate::error::{Corruption, Error, Result};
 use crate::fold::PurgeRequest;
 use crate::options::Options;
 use crate::wal::{Entry, Record};
-use files::{Files, TREE, key_of, revision_in};
-pub use read::{Revisions, Scan};
-use upkeep::Upkeep;
+use files::{StoreFiles, TREE, key_of, revision_in};
+pub use read::{RevisionScan, RevisionView};
+use upkeep::UpkeepThread;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::embedded::*;
 
 /// The kind of a log entry with a key and its value.
 const WRITE: u8 = 0;
@@ -39,8 +42,8 @@ const OVERLAY_BYTES: u64 = 16 << 20;
 
 /// Durable values, numbered from 1 in the order of their writes. One thread writes; any number read.
 pub struct RevisionStore {
-    upkeep: Upkeep,
-    files: Arc<Files>,
+    upkeep: UpkeepThread,
+    files: Arc<StoreFiles>,
     failed: Option<Error>,
 }
 
@@ -55,8 +58,8 @@ impl RevisionStore {
 
     /// As [`RevisionStore::open`], with other options than the defaults.
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<RevisionStore> {
-        let files = Arc::new(Files::open(dir.as_ref(), options)?);
-        let store = RevisionStore { upkeep: Upkeep::start(Arc::clone(&files))?, files, failed: None };
+        let files = Arc::new(StoreFiles::open(dir.as_ref(), options)?);
+        let store = RevisionStore { upkeep: UpkeepThread::start(Arc::clone(&files))?, files, failed: None };
         store.replay()?;
         Ok(store)
     }
@@ -87,8 +90,8 @@ impl RevisionStore {
     }
 
     /// Returns the store as it is now. Later writes and compactions do not change it.
-    pub fn read(&self) -> Revisions {
-        Revisions(self.files.db.view())
+    pub fn read(&self) -> RevisionView {
+        RevisionView(self.files.db.view())
     }
 
     /// Waits until the tree file has every write and every compaction. Durability does not need this.
@@ -100,7 +103,7 @@ impl RevisionStore {
         if let Some(error) = self.failed.clone().or_else(|| self.upkeep.failure()) {
             return Err(error);
         }
-        let Files { db, wal, .. } = &*self.files;
+        let StoreFiles { db, wal, .. } = &*self.files;
         let entry = |(data, index)| Entry { index, term: TERM, kind, data };
         let entries: Vec<Entry> = data.zip(wal.last_index() + 1..).map(entry).collect();
         if entries.is_empty() {
@@ -148,7 +151,7 @@ impl RevisionStore {
 
     /// Applies the entries that the tree file lacks.
     fn replay(&self) -> Result<()> {
-        let Files { db, wal, .. } = &*self.files;
+        let StoreFiles { db, wal, .. } = &*self.files;
         // A crash may have lost the purge of the last compaction.
         if let oldest @ 2.. = self.read().oldest() {
             self.purge(oldest, CommitSeq(0));

@@ -12,9 +12,9 @@ use crate::view::{Value, View};
 
 /// The store at one moment. Any thread may read it. The store does not reuse its pages until it is dropped.
 #[derive(Clone)]
-pub struct Revisions(pub(super) View);
+pub struct RevisionView(pub(super) View);
 
-impl Revisions {
+impl RevisionView {
     /// Returns the revision of the last write, or 0 if there was none.
     pub fn newest(&self) -> u64 {
         self.0.stamp()
@@ -34,17 +34,17 @@ impl Revisions {
     }
 
     /// Walks the revisions in order, beginning at `from`.
-    pub fn scan(&self, from: u64) -> Scan {
+    pub fn scan(&self, from: u64) -> RevisionScan {
         let mut cursor = self.0.cursor(&TREE);
         cursor.seek(&key_of(from.max(self.oldest())));
-        Scan(cursor)
+        RevisionScan(cursor)
     }
 }
 
 /// A walk over revisions. It copies no value.
-pub struct Scan(Cursor<'static>);
+pub struct RevisionScan(Cursor<'static>);
 
-impl Scan {
+impl RevisionScan {
     /// Returns the next revision and its value.
     #[inline]
     #[expect(clippy::should_implement_trait, reason = "lends from the scan, which an Iterator cannot")]

@@ -5,7 +5,7 @@
 //!           back.
 //! Holds     1. the writer waits while two overlays are full, so memory is bounded;
 //!           2. the thread ends at its first failure, and the writer gets that error;
-//!           3. the thread has ended when the drop of [`Upkeep`] returns.
+//!           3. the thread has ended when the drop of [`UpkeepThread`] returns.
 //! Never     changes a value.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -13,48 +13,48 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::files::Files;
+use super::files::StoreFiles;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::io::{Budget, Progress};
 use crate::logsize::LogSize;
-use crate::shrink::{Aim, Shrinking};
+use crate::shrink::{ShrinkStep, ShrinkUrgency};
 
 /// How long the idle thread waits before it looks for work.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time between two checkpoints that only make the file smaller.
 const SHRINK_EVERY: Duration = Duration::from_secs(2);
 const STEP: Budget = Budget::bytes(4 << 20);
 
-enum Order {
+enum UpkeepCommand {
     /// Do what is due.
-    Look,
+    Check,
     /// Make a checkpoint even if none is due, and then reply.
     Checkpoint(SyncSender<()>),
     Stop,
 }
 
-pub(super) struct Upkeep {
-    work: Arc<Work>,
-    orders: SyncSender<Order>,
+pub(super) struct UpkeepThread {
+    work: Arc<UpkeepWorker>,
+    orders: SyncSender<UpkeepCommand>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// What the thread shares with the writer.
-struct Work {
-    files: Arc<Files>,
+struct UpkeepWorker {
+    files: Arc<StoreFiles>,
     started: Instant,
     failure: OnceLock<Error>,
 }
 
-impl Upkeep {
-    pub fn start(files: Arc<Files>) -> Result<Upkeep> {
-        let work = Arc::new(Work { files, started: Instant::now(), failure: OnceLock::new() });
+impl UpkeepThread {
+    pub fn start(files: Arc<StoreFiles>) -> Result<UpkeepThread> {
+        let work = Arc::new(UpkeepWorker { files, started: Instant::now(), failure: OnceLock::new() });
         let (orders, inbox) = sync_channel(1);
         let own = Arc::clone(&work);
         let thread = Builder::new().name("upkeep".to_owned()).spawn(move || own.run(&inbox));
         let thread = thread.map_err(|e| Error::io("start a thread for", &work.files.wal_dir, None, e))?;
-        Ok(Upkeep { work, orders, thread: Some(thread) })
+        Ok(UpkeepThread { work, orders, thread: Some(thread) })
     }
 
     pub fn failure(&self) -> Option<Error> {
@@ -63,10 +63,10 @@ impl Upkeep {
 
     /// Wakes the thread if a checkpoint is due, and waits while the overlays are full.
     pub fn after_commit(&self) -> Result<()> {
-        let Files { db, overlay_bytes, .. } = &*self.work.files;
+        let StoreFiles { db, overlay_bytes, .. } = &*self.work.files;
         if db.checkpoint_due(self.work.now_ms()).is_some() {
             // If the queue is full, the thread wakes anyway.
-            self.orders.try_send(Order::Look).ok();
+            self.orders.try_send(UpkeepCommand::Check).ok();
         }
         self.checkpoint_until(|db| db.overlay_bytes() <= overlay_bytes.saturating_mul(2))
     }
@@ -75,7 +75,7 @@ impl Upkeep {
     pub fn checkpoint_until(&self, done: impl Fn(&Db) -> bool) -> Result<()> {
         while !done(&self.work.files.db) {
             let (reply, made) = sync_channel(1);
-            if self.orders.send(Order::Checkpoint(reply)).is_err() || made.recv().is_err() {
+            if self.orders.send(UpkeepCommand::Checkpoint(reply)).is_err() || made.recv().is_err() {
                 return Err(self.failure().expect("the thread records its failure before it ends"));
             }
         }
@@ -83,33 +83,33 @@ impl Upkeep {
     }
 }
 
-impl Drop for Upkeep {
+impl Drop for UpkeepThread {
     fn drop(&mut self) {
         // A thread that failed or panicked has ended already, and the log has every write.
-        self.orders.send(Order::Stop).ok();
+        self.orders.send(UpkeepCommand::Stop).ok();
         if let Some(thread) = self.thread.take() {
             thread.join().ok();
         }
     }
 }
 
-impl Work {
+impl UpkeepWorker {
     fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 
-    fn run(&self, orders: &Receiver<Order>) {
-        let (mut last_checkpoint, mut pause) = (Instant::now(), LOOK_EVERY);
+    fn run(&self, orders: &Receiver<UpkeepCommand>) {
+        let (mut last_checkpoint, mut pause) = (Instant::now(), POLL_INTERVAL);
         let mut log_size = LogSize::default();
         loop {
             let reply = match orders.recv_timeout(pause) {
-                Ok(Order::Look) | Err(RecvTimeoutError::Timeout) => None,
-                Ok(Order::Checkpoint(reply)) => Some(reply),
-                Ok(Order::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Ok(UpkeepCommand::Check) | Err(RecvTimeoutError::Timeout) => None,
+                Ok(UpkeepCommand::Checkpoint(reply)) => Some(reply),
+                Ok(UpkeepCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             };
             pause = match self.round(reply.is_some(), &mut last_checkpoint, &mut log_size) {
                 Ok(Progress::More) => Duration::ZERO,
-                Ok(Progress::Done) => LOOK_EVERY,
+                Ok(Progress::Done) => POLL_INTERVAL,
                 Err(error) => {
                     self.failure.get_or_init(|| error);
                     return;
@@ -123,15 +123,15 @@ impl Work {
 
     /// Does a step of each job, and a whole checkpoint if one is `wanted` or due.
     fn round(&self, wanted: bool, last_checkpoint: &mut Instant, log_size: &mut LogSize) -> Result<Progress> {
-        let Files { db, wal, .. } = &*self.files;
+        let StoreFiles { db, wal, .. } = &*self.files;
         let spare = match wal.prepare_spare(STEP) {
             // The log works without a spare, and a checkpoint may make room.
             Err(Error::NoSpace { .. }) => Progress::Done,
             spare => spare?,
         };
-        let shrinks = db.shrink(self.now_ms(), Aim::Background)? == Shrinking::Checkpoint;
+        let shrinks = db.shrink(self.now_ms(), ShrinkUrgency::Background)? == ShrinkStep::Checkpoint;
         let tidies = if shrinks { last_checkpoint.elapsed() >= SHRINK_EVERY } else { db.tidy_due() };
-        let for_log = log_size.look(db, wal, self.now_ms())?;
+        let for_log = log_size.adjust(db, wal, self.now_ms())?;
         if wanted || for_log || tidies || db.checkpoint_due(self.now_ms()).is_some() {
             db.freeze()?;
             while let Progress::More = db.checkpoint_step(STEP)? {}

@@ -11,8 +11,8 @@
 //! ```
 //! A segment has at most [`EXTENT_PAGES_MAX`] pages, so that no blob needs 4 GiB of file in a row.
 
-use super::Fault;
-use super::header::{EXTENT_PAGES_MAX, HEADER_BYTES, Header, Kind, pages_for, put_header};
+use super::DecodeError;
+use super::header::{EXTENT_PAGES_MAX, HEADER_BYTES, HeaderKind, PageHeader, pages_for, put_header};
 use crate::page::{PAGE_BYTES, PageId};
 
 /// Bytes of a [`BlobRef`] on disk.
@@ -69,14 +69,14 @@ impl Segment {
     /// Returns how many bytes of a blob this segment and those after it hold, according to the segment itself.
     ///
     /// # Errors
-    /// A [`Fault`] if the segment holds no bytes.
-    pub fn stated_len(header: &Header, extent: &[u8]) -> Result<u32, Fault> {
+    /// A [`DecodeError`] if the segment holds no bytes.
+    pub fn stated_len(header: &PageHeader, extent: &[u8]) -> Result<u32, DecodeError> {
         let at = header.body_at();
         let from = at + BLOB_REF_BYTES;
         let used = header.used as usize;
         let cell = extent.get(at..from).and_then(|cell| cell.try_into().ok());
-        let Some(cell) = cell.filter(|_| header.kind == Kind::Blob && used > from) else {
-            return Err(Fault::new("bytes of a blob", 12, from as u64 + 1, used as u64));
+        let Some(cell) = cell.filter(|_| header.kind == HeaderKind::Blob && used > from) else {
+            return Err(DecodeError::new("bytes of a blob", 12, from as u64 + 1, used as u64));
         };
         let held = u32::try_from(used - from).expect("the content of an extent is less than 4 GiB");
         Ok(held.saturating_add(BlobRef::decode(cell).len))
@@ -86,21 +86,21 @@ impl Segment {
     /// the reference.
     ///
     /// # Errors
-    /// A [`Fault`] if the segment holds no bytes or too many, or if the segments after it do not add up to `len`.
-    pub fn decode(header: &Header, extent: &[u8], len: u32) -> Result<Segment, Fault> {
+    /// A [`DecodeError`] if the segment holds no bytes or too many, or if the segments after it do not add up to `len`.
+    pub fn decode(header: &PageHeader, extent: &[u8], len: u32) -> Result<Segment, DecodeError> {
         let at = header.body_at();
         let Some(cell) = extent.get(at..at + BLOB_REF_BYTES).and_then(|cell| cell.try_into().ok()) else {
-            return Err(Fault::new("blob reference", at, BLOB_REF_BYTES as u64, extent.len() as u64));
+            return Err(DecodeError::new("blob reference", at, BLOB_REF_BYTES as u64, extent.len() as u64));
         };
         let from = at + BLOB_REF_BYTES;
         let used = header.used as usize;
-        if header.kind != Kind::Blob || used <= from || used > extent.len() {
-            return Err(Fault::new("bytes of a blob", 12, from as u64 + 1, used as u64));
+        if header.kind != HeaderKind::Blob || used <= from || used > extent.len() {
+            return Err(DecodeError::new("bytes of a blob", 12, from as u64 + 1, used as u64));
         }
         let next = (cell != [0; BLOB_REF_BYTES]).then(|| BlobRef::decode(&cell));
         let held = (used - from) as u64 + next.map_or(0, |next| next.len.into());
         if held != u64::from(len) || next.is_some_and(|next| next.len == 0) {
-            return Err(Fault::new("length of a blob", at, len.into(), held));
+            return Err(DecodeError::new("length of a blob", at, len.into(), held));
         }
         Ok(Segment { bytes: from..used, next })
     }
@@ -122,7 +122,7 @@ pub(crate) fn encode_segment(tree: u8, bytes: &[u8], next: Option<&BlobRef>) -> 
     let from = segment_bytes_at(npages);
     let used = from + bytes.len();
     let mut out = vec![0; usize::from(npages) * PAGE_BYTES];
-    put_header(&mut out, Kind::Blob, 0, tree, npages);
+    put_header(&mut out, HeaderKind::Blob, 0, tree, npages);
     out[12..16].copy_from_slice(&u32::try_from(used).expect("a segment is at most 4 MB").to_le_bytes());
     if let Some(next) = next {
         out[from - BLOB_REF_BYTES..from].copy_from_slice(&next.encode());

@@ -11,8 +11,11 @@
 //! 20 checksum of this page 4 | 24 page 8 | 32 birth 8 | 40 uuid 8 | 48 zeros 16 | 64 checksums 4 * (npages - 1)
 //! ```
 
-use super::{Fault, crc};
+use super::{DecodeError, crc};
 use crate::page::{PAGE_BYTES, PageId};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::format_header::*;
 
 /// Bytes before the table of page checksums.
 pub const HEADER_BYTES: usize = 64;
@@ -35,27 +38,27 @@ const _: () = assert!(crc::HEADER_CRC_AT + 4 <= HEADER_BYTES);
 
 /// The kind of an extent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum HeaderKind {
     Leaf,
     Branch,
     /// A segment of a blob.
     Blob,
 }
 
-impl Kind {
+impl HeaderKind {
     fn byte(self) -> u8 {
         match self {
-            Kind::Leaf => 1,
-            Kind::Branch => 2,
-            Kind::Blob => 3,
+            HeaderKind::Leaf => 1,
+            HeaderKind::Branch => 2,
+            HeaderKind::Blob => 3,
         }
     }
 }
 
 /// The decoded fields of a header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
-    pub kind: Kind,
+pub struct PageHeader {
+    pub kind: HeaderKind,
     /// 0 in leaves and blobs.
     pub level: u8,
     pub tree: u8,
@@ -75,15 +78,15 @@ pub struct Header {
     pub uuid: u64,
 }
 
-impl Header {
+impl PageHeader {
     /// Reads a header and checks everything that can be checked without the pointer that led here.
     ///
     /// # Errors
-    /// A [`Fault`] that names the field.
+    /// A [`DecodeError`] that names the field.
     #[inline]
-    pub fn decode(bytes: &[u8]) -> Result<Header, Fault> {
+    pub fn decode(bytes: &[u8]) -> Result<PageHeader, DecodeError> {
         let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {
-            return Err(Fault::new(
+            return Err(DecodeError::new(
                 "extent is shorter than a header",
                 0,
                 HEADER_BYTES as u64,
@@ -92,15 +95,15 @@ impl Header {
         };
         if head[..4] != MAGIC {
             let [want, got] = [u32_at(&MAGIC, 0), u32_at(head, 0)];
-            return Err(Fault::new("magic", 0, want.into(), got.into()));
+            return Err(DecodeError::new("magic", 0, want.into(), got.into()));
         }
         let kind = match head[4] {
-            1 => Kind::Leaf,
-            2 => Kind::Branch,
-            3 => Kind::Blob,
-            other => return Err(Fault::new("kind", 4, 1, other.into())),
+            1 => HeaderKind::Leaf,
+            2 => HeaderKind::Branch,
+            3 => HeaderKind::Blob,
+            other => return Err(DecodeError::new("kind", 4, 1, other.into())),
         };
-        let header = Header {
+        let header = PageHeader {
             kind,
             level: head[5],
             tree: head[6],
@@ -110,7 +113,7 @@ impl Header {
             npages: u16_at(head, 16),
             prefix: u16_at(head, 18),
             crc: u32_at(head, 20),
-            page: PageId::checked(u64_at(head, 24)).ok_or(Fault::new(
+            page: PageId::checked(u64_at(head, 24)).ok_or(DecodeError::new(
                 "page number",
                 24,
                 PageId::MAX.get(),
@@ -120,24 +123,29 @@ impl Header {
             uuid: u64_at(head, 40),
         };
         if header.flags & !FLAGS != 0 {
-            return Err(Fault::new("flags", 7, FLAGS.into(), header.flags.into()));
+            return Err(DecodeError::new("flags", 7, FLAGS.into(), header.flags.into()));
         }
-        let pages_max = if kind == Kind::Blob { EXTENT_PAGES_MAX } else { NODE_PAGES_MAX };
+        let pages_max = if kind == HeaderKind::Blob { EXTENT_PAGES_MAX } else { NODE_PAGES_MAX };
         if header.npages == 0 || header.npages > pages_max {
-            return Err(Fault::new("page count", 16, pages_max.into(), header.npages.into()));
+            return Err(DecodeError::new("page count", 16, pages_max.into(), header.npages.into()));
         }
         if header.used as usize > usize::from(header.npages) * PAGE_BYTES {
-            let room = usize::from(header.npages) * PAGE_BYTES;
-            return Err(Fault::new("used bytes", 12, room as u64, header.used.into()));
+            let capacity = usize::from(header.npages) * PAGE_BYTES;
+            return Err(DecodeError::new("used bytes", 12, capacity as u64, header.used.into()));
         }
-        if (kind == Kind::Branch) != (header.level > 0) {
-            return Err(Fault::new("level", 5, (kind == Kind::Branch).into(), header.level.into()));
+        if (kind == HeaderKind::Branch) != (header.level > 0) {
+            return Err(DecodeError::new(
+                "level",
+                5,
+                (kind == HeaderKind::Branch).into(),
+                header.level.into(),
+            ));
         }
-        if (kind == Kind::Blob) != (header.count == 0) {
-            return Err(Fault::new("count", 8, (kind != Kind::Blob).into(), header.count.into()));
+        if (kind == HeaderKind::Blob) != (header.count == 0) {
+            return Err(DecodeError::new("count", 8, (kind != HeaderKind::Blob).into(), header.count.into()));
         }
         if head[48..] != [0; HEADER_BYTES - 48] {
-            return Err(Fault::new("reserved bytes", 48, 0, 1));
+            return Err(DecodeError::new("reserved bytes", 48, 0, 1));
         }
         Ok(header)
     }
@@ -172,26 +180,31 @@ pub fn page_crc(first_page: &[u8], index: usize) -> Option<u32> {
 /// may be the header page alone, or the whole extent and more. Missing pages are not checked.
 ///
 /// # Errors
-/// A [`Fault`] whose offset counts from the start of the extent.
-pub fn check_extent(bytes: &[u8], uuid: u64, page: PageId, birth_max: u64) -> Result<Header, Fault> {
-    let header = Header::decode(bytes)?;
+/// A [`DecodeError`] whose offset counts from the start of the extent.
+pub fn check_extent(
+    bytes: &[u8],
+    uuid: u64,
+    page: PageId,
+    birth_max: u64,
+) -> Result<PageHeader, DecodeError> {
+    let header = PageHeader::decode(bytes)?;
     let Some(first) = bytes.get(..PAGE_BYTES) else {
-        return Err(Fault::new("bytes of a header page", 0, PAGE_BYTES as u64, bytes.len() as u64));
+        return Err(DecodeError::new("bytes of a header page", 0, PAGE_BYTES as u64, bytes.len() as u64));
     };
     for (what, at, expected, found) in [
         ("page number in a header", 24, page.get(), header.page.get()),
         ("uuid in a header", 40, uuid, header.uuid),
     ] {
         if expected != found {
-            return Err(Fault::new(what, at, expected, found));
+            return Err(DecodeError::new(what, at, expected, found));
         }
     }
     if header.birth > birth_max {
-        return Err(Fault::new("birth in a header", 32, birth_max, header.birth));
+        return Err(DecodeError::new("birth in a header", 32, birth_max, header.birth));
     }
     let sum = crc::header_page(crc::salt(uuid, page, header.birth), first);
     if sum != header.crc {
-        return Err(Fault::new(
+        return Err(DecodeError::new(
             "checksum of a header page",
             crc::HEADER_CRC_AT,
             header.crc.into(),
@@ -203,7 +216,12 @@ pub fn check_extent(bytes: &[u8], uuid: u64, page: PageId, birth_max: u64) -> Re
         let sum = crc::page(crc::salt(uuid, page.plus(index as u64), header.birth), bytes);
         let stated = page_crc(first, index).expect("the table of an extent is in its first page");
         if sum != stated {
-            return Err(Fault::new("checksum of a page", index * PAGE_BYTES, stated.into(), sum.into()));
+            return Err(DecodeError::new(
+                "checksum of a page",
+                index * PAGE_BYTES,
+                stated.into(),
+                sum.into(),
+            ));
         }
     }
     Ok(header)
@@ -220,7 +238,7 @@ pub(crate) fn pages_for(end: usize) -> usize {
 }
 
 /// Writes the header fields that nodes and blobs share. [`seal`] adds the place later.
-pub(super) fn put_header(out: &mut [u8], kind: Kind, level: u8, tree: u8, npages: u16) {
+pub(super) fn put_header(out: &mut [u8], kind: HeaderKind, level: u8, tree: u8, npages: u16) {
     out[..4].copy_from_slice(&MAGIC);
     out[4] = kind.byte();
     out[5] = level;

@@ -3,7 +3,7 @@
 //!
 //! Owns      the meaning of each byte of a page.
 //! Holds     1. all integers are little-endian, and no memory is cast to a type;
-//!           2. decoding works for all bytes: it returns a value or a [`Fault`], and never panics.
+//!           2. decoding works for all bytes: it returns a value or a [`DecodeError`], and never panics.
 //! Never     reads or writes a file.
 
 pub mod blob;
@@ -13,9 +13,12 @@ pub mod node;
 pub mod slot;
 pub mod superblock;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::format::*;
+
 /// What is wrong, and at which offset in the extent. The reader adds the file, the page and the tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Fault {
+pub struct DecodeError {
     pub what: &'static str,
     /// Byte offset from the start of the extent.
     pub at: usize,
@@ -23,8 +26,8 @@ pub struct Fault {
     pub found: u64,
 }
 
-impl Fault {
-    pub(crate) fn new(what: &'static str, at: usize, expected: u64, found: u64) -> Fault {
-        Fault { what, at, expected, found }
+impl DecodeError {
+    pub(crate) fn new(what: &'static str, at: usize, expected: u64, found: u64) -> DecodeError {
+        DecodeError { what, at, expected, found }
     }
 }

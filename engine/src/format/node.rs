@@ -15,13 +15,16 @@
 //! [`KEY_HEAD_BYTES`], followed by a [`BlobRef`] to the rest. A value cell is the value, or a [`BlobRef`]. The first
 //! separator of a branch is never stored: it stands for every key below the second.
 
-use super::Fault;
+use super::DecodeError;
 use super::blob::{BLOB_REF_BYTES, BlobRef};
 use super::header::{
-    FLAG_BLOBS, FLAG_LONG_KEYS, FLAG_WIDE, HEADER_BYTES, Header, Kind, NODE_PAGES_MAX, body_at, pages_for,
-    put_header,
+    FLAG_BLOBS, FLAG_LONG_KEYS, FLAG_WIDE, HEADER_BYTES, HeaderKind, NODE_PAGES_MAX, PageHeader, body_at,
+    pages_for, put_header,
 };
 use crate::page::{NODE_PTR_BYTES, NodePtr, PAGE_BYTES};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::format_node::*;
 
 /// The longest key that its node stores whole.
 pub const KEY_INLINE_MAX: usize = 1024;
@@ -41,7 +44,7 @@ pub struct KeyCell<'a> {
 
 /// The keys of one node.
 #[derive(Clone, Copy, Debug)]
-pub struct Keys<'a> {
+pub struct NodeKeys<'a> {
     ends: &'a [u8],
     /// The key cells, and everything after them in the extent.
     cells: &'a [u8],
@@ -55,13 +58,13 @@ pub struct Keys<'a> {
     prefix: usize,
 }
 
-impl<'a> Keys<'a> {
+impl<'a> NodeKeys<'a> {
     /// Returns key `index`. The first key of a branch is empty and must not be used as a key.
     ///
     /// # Errors
     /// If the key does not exist, or its cell is not inside the keys.
     #[inline]
-    pub fn get(&self, index: usize) -> Result<KeyCell<'a>, Fault> {
+    pub fn get(&self, index: usize) -> Result<KeyCell<'a>, DecodeError> {
         let (from, to) = self.span(index)?;
         let cell = &self.cells[from..to];
         if self.long.get(index / 8).is_none_or(|byte| byte >> (index % 8) & 1 == 0) {
@@ -71,7 +74,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns the first eight bytes that the node stores for key `index` after the prefix, filled up with zeros. If
-    /// two heads differ, their keys compare in the same way. Returns `None` where only [`Keys::get`] can tell.
+    /// two heads differ, their keys compare in the same way. Returns `None` where only [`NodeKeys::get`] can tell.
     #[inline]
     pub fn head(&self, index: usize) -> Option<u64> {
         let (from, to) = if self.wide || index == 0 {
@@ -90,7 +93,7 @@ impl<'a> Keys<'a> {
 
     /// Returns the place of cell `index` among the cells.
     #[inline]
-    fn span(&self, index: usize) -> Result<(usize, usize), Fault> {
+    fn span(&self, index: usize) -> Result<(usize, usize), DecodeError> {
         let from = if index == 0 { Some(0) } else { end_at(self.ends, self.wide, index - 1) };
         match (from, end_at(self.ends, self.wide, index)) {
             (Some(from), Some(to)) if from <= to && to <= self.len && to <= self.cells.len() => {
@@ -100,7 +103,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    fn long_key(&self, index: usize, cell: &'a [u8]) -> Result<KeyCell<'a>, Fault> {
+    fn long_key(&self, index: usize, cell: &'a [u8]) -> Result<KeyCell<'a>, DecodeError> {
         let Some((suffix, tail)) = cell.split_last_chunk::<BLOB_REF_BYTES>() else {
             return Err(self.fault("long key's cell", index, cell.len()));
         };
@@ -111,9 +114,9 @@ impl<'a> Keys<'a> {
     }
 
     #[cold]
-    fn fault(&self, what: &'static str, index: usize, found: usize) -> Fault {
+    fn fault(&self, what: &'static str, index: usize, found: usize) -> DecodeError {
         let width = if self.wide { 4 } else { 2 };
-        Fault::new(what, self.ends_at + width * index, self.len as u64, found as u64)
+        DecodeError::new(what, self.ends_at + width * index, self.len as u64, found as u64)
     }
 }
 
@@ -121,8 +124,8 @@ impl<'a> Keys<'a> {
 #[inline]
 pub fn key_head(key: &[u8]) -> u64 {
     let mut head = [0; 8];
-    let kept = key.len().min(8);
-    head[..kept].copy_from_slice(&key[..kept]);
+    let len = key.len().min(8);
+    head[..len].copy_from_slice(&key[..len]);
     u64::from_be_bytes(head)
 }
 
@@ -145,7 +148,7 @@ pub enum ValueCell {
 
 /// The places of the parts of one node. Made from a header, and valid only for that node's bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Layout {
+pub struct NodeLayout {
     count: usize,
     wide: bool,
     leaf: bool,
@@ -157,24 +160,24 @@ pub struct Layout {
     prefix_at: usize,
     keys_at: usize,
     used: usize,
-    /// Set by [`Layout::close`].
+    /// Set by [`NodeLayout::close`].
     values_at: usize,
 }
 
-impl Layout {
+impl NodeLayout {
     /// Computes the places of the arrays from the header. Does not read the content.
     ///
     /// # Errors
     /// If the arrays pass the end of the content.
     #[inline]
-    pub fn open(header: &Header) -> Result<Layout, Fault> {
+    pub fn open(header: &PageHeader) -> Result<NodeLayout, DecodeError> {
         let count = header.count as usize;
         let used = header.used as usize;
         // Each entry has an end, so a count above `used` is impossible, and the sums below cannot overflow.
-        if count > used || header.kind == Kind::Blob {
-            return Err(Fault::new("count", 8, used as u64, count as u64));
+        if count > used || header.kind == HeaderKind::Blob {
+            return Err(DecodeError::new("count", 8, used as u64, count as u64));
         }
-        let leaf = header.kind == Kind::Leaf;
+        let leaf = header.kind == HeaderKind::Leaf;
         let width = if header.flags & FLAG_WIDE != 0 { 4 } else { 2 };
         let mut at = header.body_at();
         let bits_at = |flag: u8, at: &mut usize| {
@@ -191,10 +194,10 @@ impl Layout {
         let prefix_at = seconds_at + if leaf { width } else { NODE_PTR_BYTES } * count;
         let keys_at = prefix_at + usize::from(header.prefix);
         if keys_at > used || (blobs_at.is_some() && !leaf) {
-            return Err(Fault::new("arrays pass the used bytes", 12, keys_at as u64, used as u64));
+            return Err(DecodeError::new("arrays pass the used bytes", 12, keys_at as u64, used as u64));
         }
         let wide = width == 4;
-        Ok(Layout {
+        Ok(NodeLayout {
             count,
             wide,
             leaf,
@@ -214,16 +217,21 @@ impl Layout {
         self.keys_at
     }
 
-    /// Finds the end of the key cells. `bytes` are the extent, verified up to [`Layout::arrays_end`].
+    /// Finds the end of the key cells. `bytes` are the extent, verified up to [`NodeLayout::arrays_end`].
     ///
     /// # Errors
     /// If the key cells pass the end of the content, or if a branch has bytes after them.
     #[inline]
-    pub fn close(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+    pub fn close(&mut self, bytes: &[u8]) -> Result<(), DecodeError> {
         let keys = self.end(bytes, self.key_ends_at, self.count - 1)?;
         let values_at = self.keys_at + keys;
         if values_at > self.used || (!self.leaf && values_at != self.used) {
-            return Err(Fault::new("end of the keys", self.key_ends_at, self.used as u64, values_at as u64));
+            return Err(DecodeError::new(
+                "end of the keys",
+                self.key_ends_at,
+                self.used as u64,
+                values_at as u64,
+            ));
         }
         self.values_at = values_at;
         Ok(())
@@ -240,8 +248,8 @@ impl Layout {
 
     /// Returns the prefix that all keys of the node share.
     #[inline]
-    pub fn prefix<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], Fault> {
-        bytes.get(self.prefix_at..self.keys_at).ok_or(Fault::new("prefix", 18, 0, 0))
+    pub fn prefix<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], DecodeError> {
+        bytes.get(self.prefix_at..self.keys_at).ok_or(DecodeError::new("prefix", 18, 0, 0))
     }
 
     /// Returns all keys of the node, for a search.
@@ -249,7 +257,7 @@ impl Layout {
     /// # Errors
     /// If `bytes` are not the extent that the layout was made for.
     #[inline]
-    pub fn keys<'a>(&self, bytes: &'a [u8]) -> Result<Keys<'a>, Fault> {
+    pub fn keys<'a>(&self, bytes: &'a [u8]) -> Result<NodeKeys<'a>, DecodeError> {
         let part = |from: usize, to: usize| bytes.get(from..to);
         let long = match self.long_keys_at {
             Some(at) => part(at, at + self.count.div_ceil(8)),
@@ -257,15 +265,20 @@ impl Layout {
         };
         let parts = (part(self.key_ends_at, self.seconds_at), bytes.get(self.keys_at..), long);
         let (Some(ends), Some(cells), Some(long)) = parts else {
-            return Err(Fault::new("keys", self.key_ends_at, self.values_at as u64, bytes.len() as u64));
+            return Err(DecodeError::new(
+                "keys",
+                self.key_ends_at,
+                self.values_at as u64,
+                bytes.len() as u64,
+            ));
         };
         let len = self.values_at - self.keys_at;
         let prefix = self.keys_at - self.prefix_at;
-        Ok(Keys { ends, cells, len, long, wide: self.wide, ends_at: self.key_ends_at, prefix })
+        Ok(NodeKeys { ends, cells, len, long, wide: self.wide, ends_at: self.key_ends_at, prefix })
     }
 
     /// Returns key `index`. The first key of a branch is empty and must not be used as a key.
-    pub fn key<'a>(&self, bytes: &'a [u8], index: usize) -> Result<KeyCell<'a>, Fault> {
+    pub fn key<'a>(&self, bytes: &'a [u8], index: usize) -> Result<KeyCell<'a>, DecodeError> {
         self.keys(bytes)?.get(index)
     }
 
@@ -275,9 +288,9 @@ impl Layout {
         self.blobs_at.is_some()
     }
 
-    /// Returns value `index` of a leaf. The reference to a blob lies in the extent at [`Layout::value_span`].
+    /// Returns value `index` of a leaf. The reference to a blob lies in the extent at [`NodeLayout::value_span`].
     #[inline]
-    pub fn value(&self, bytes: &[u8], index: usize) -> Result<ValueCell, Fault> {
+    pub fn value(&self, bytes: &[u8], index: usize) -> Result<ValueCell, DecodeError> {
         self.value_at(bytes, index, self.value_span(bytes, index)?)
     }
 
@@ -288,7 +301,7 @@ impl Layout {
         bytes: &[u8],
         index: usize,
         span: std::ops::Range<usize>,
-    ) -> Result<ValueCell, Fault> {
+    ) -> Result<ValueCell, DecodeError> {
         if !self.bit(bytes, self.blobs_at, index) {
             return Ok(ValueCell::Inline(span));
         }
@@ -300,7 +313,7 @@ impl Layout {
 
     /// Returns the place of value cell `index` of a leaf in the extent. Does not read the cell.
     #[inline]
-    pub fn value_span(&self, bytes: &[u8], index: usize) -> Result<std::ops::Range<usize>, Fault> {
+    pub fn value_span(&self, bytes: &[u8], index: usize) -> Result<std::ops::Range<usize>, DecodeError> {
         let (from, to) = self.span(bytes, self.seconds_at, index)?;
         if !self.leaf || from > to || self.values_at + to > self.used {
             return Err(self.bad_end("value end", self.seconds_at, index, to));
@@ -316,42 +329,42 @@ impl Layout {
 
     /// Returns pointer `index` of a branch.
     #[inline]
-    pub fn child(&self, bytes: &[u8], index: usize) -> Result<NodePtr, Fault> {
+    pub fn child(&self, bytes: &[u8], index: usize) -> Result<NodePtr, DecodeError> {
         let at = self.child_at(index);
         let cell = bytes.get(at..at + NODE_PTR_BYTES).and_then(|cell| cell.try_into().ok());
         match cell {
             Some(cell) if !self.leaf && index < self.count => Ok(NodePtr::decode(cell)),
-            _ => Err(Fault::new("pointer", at, self.count as u64, index as u64)),
+            _ => Err(DecodeError::new("pointer", at, self.count as u64, index as u64)),
         }
     }
 
     /// Checks that the cells fill the content without a gap, so that no bytes are hidden after the last one.
-    pub fn check_end(&self, bytes: &[u8]) -> Result<(), Fault> {
+    pub fn check_end(&self, bytes: &[u8]) -> Result<(), DecodeError> {
         let end = if self.leaf {
             self.values_at + self.end(bytes, self.seconds_at, self.count - 1)?
         } else {
             self.values_at
         };
         if end != self.used {
-            return Err(Fault::new("end of the cells", 12, self.used as u64, end as u64));
+            return Err(DecodeError::new("end of the cells", 12, self.used as u64, end as u64));
         }
         Ok(())
     }
 
     #[inline]
-    fn span(&self, bytes: &[u8], array: usize, index: usize) -> Result<(usize, usize), Fault> {
+    fn span(&self, bytes: &[u8], array: usize, index: usize) -> Result<(usize, usize), DecodeError> {
         let from = if index == 0 { 0 } else { self.end(bytes, array, index - 1)? };
         Ok((from, self.end(bytes, array, index)?))
     }
 
     #[inline]
-    fn end(&self, bytes: &[u8], array: usize, index: usize) -> Result<usize, Fault> {
+    fn end(&self, bytes: &[u8], array: usize, index: usize) -> Result<usize, DecodeError> {
         if index < self.count
             && let Some(end) = bytes.get(array..).and_then(|ends| end_at(ends, self.wide, index))
         {
             return Ok(end);
         }
-        Err(Fault::new("index", array, self.count as u64, index as u64))
+        Err(DecodeError::new("index", array, self.count as u64, index as u64))
     }
 
     #[inline]
@@ -359,15 +372,15 @@ impl Layout {
         bits_at.is_some_and(|at| bytes.get(at + index / 8).is_some_and(|byte| byte >> (index % 8) & 1 == 1))
     }
 
-    fn bad_end(&self, what: &'static str, array: usize, index: usize, found: usize) -> Fault {
+    fn bad_end(&self, what: &'static str, array: usize, index: usize, found: usize) -> DecodeError {
         let width = if self.wide { 4 } else { 2 };
-        Fault::new(what, array + width * index, (self.used - self.keys_at) as u64, found as u64)
+        DecodeError::new(what, array + width * index, (self.used - self.keys_at) as u64, found as u64)
     }
 }
 
 /// One entry to encode into a node.
 #[derive(Clone, Copy, Debug)]
-pub struct Cell<'a> {
+pub struct NodeCell<'a> {
     /// The key, or its first [`KEY_HEAD_BYTES`] if `tail` holds the rest.
     pub key: &'a [u8],
     pub tail: Option<BlobRef>,
@@ -379,7 +392,7 @@ pub struct Cell<'a> {
 
 /// Sums over the entries of a node. They determine its size.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Sums {
+pub(crate) struct NodeSums {
     pub count: usize,
     pub long_keys: usize,
     pub blobs: usize,
@@ -389,7 +402,7 @@ pub(crate) struct Sums {
 }
 
 /// Returns the size of a node, including the checksums of its pages. This is the later value of `used`.
-pub(crate) fn node_bytes(leaf: bool, sums: &Sums, prefix: usize) -> usize {
+pub(crate) fn node_bytes(leaf: bool, sums: &NodeSums, prefix: usize) -> usize {
     let with_width = |width: usize| {
         let bits = |some: usize| if some > 0 { sums.count.div_ceil(8) } else { 0 };
         // The first separator of a branch is not stored, so it saves no prefix.
@@ -417,11 +430,11 @@ pub(crate) fn encode<'a>(
     level: u8,
     prefix: &[u8],
     count: usize,
-    cell: impl Fn(usize) -> Cell<'a>,
+    cell: impl Fn(usize) -> NodeCell<'a>,
 ) -> Vec<u8> {
     let leaf = level == 0;
     let first = usize::from(!leaf);
-    let mut sums = Sums { count, ..Sums::default() };
+    let mut sums = NodeSums { count, ..NodeSums::default() };
     for index in 0..count {
         let cell = cell(index);
         if index >= first {
@@ -438,7 +451,7 @@ pub(crate) fn encode<'a>(
 
     let mut out = vec![0; body_at(npages)];
     out.reserve_exact(usize::from(npages) * PAGE_BYTES - out.len());
-    put_header(&mut out, if leaf { Kind::Leaf } else { Kind::Branch }, level, tree, npages);
+    put_header(&mut out, if leaf { HeaderKind::Leaf } else { HeaderKind::Branch }, level, tree, npages);
     for (flag, set) in [(FLAG_WIDE, wide), (FLAG_LONG_KEYS, sums.long_keys > 0), (FLAG_BLOBS, sums.blobs > 0)]
     {
         out[7] |= if set { flag } else { 0 };

@@ -15,6 +15,9 @@ use crate::commit::{CommitMeta, OWNER_META_BYTES_MAX};
 use crate::page::{PAGE_BYTES, PageId, TREE_ROOT_BYTES, TreeRoot};
 use crate::schema::TREES_MAX;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::format_slot::*;
+
 /// Slots in the ring.
 pub const SLOTS: u64 = 4;
 
@@ -32,7 +35,7 @@ const _: () = assert!(ROOTS_AT + TREES_MAX * ROOT_STRIDE <= CRC_AT, "a commit sl
 
 /// The content of a slot: one checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Slot {
+pub struct CommitSlot {
     /// Number of the checkpoint, beginning at 1.
     pub seq: u64,
     pub meta: CommitMeta,
@@ -59,7 +62,7 @@ pub fn positions() -> impl Iterator<Item = PageId> {
     (FIRST_SLOT..FIRST_SLOT + SLOTS).map(PageId::new)
 }
 
-impl Slot {
+impl CommitSlot {
     /// Encodes the slot as one page.
     ///
     /// # Panics
@@ -151,9 +154,9 @@ mod tests {
 
     const UUID: u64 = 0x1122_3344_5566_7788;
 
-    fn golden() -> Slot {
+    fn golden() -> CommitSlot {
         let ptr = NodePtr { page: PageId::new(77), npages: 8, crc: 0xdead_beef, birth: 5, weight: 1000 };
-        Slot {
+        CommitSlot {
             seq: 6,
             meta: CommitMeta { applied_index: 42, applied_term: 3, owner: Bytes::from_static(b"owner") },
             stamp: 99,
@@ -168,7 +171,7 @@ mod tests {
         }
     }
 
-    fn page(slot: &Slot) -> [u8; PAGE_BYTES] {
+    fn page(slot: &CommitSlot) -> [u8; PAGE_BYTES] {
         slot.encode(UUID).try_into().expect("one page")
     }
 
@@ -176,14 +179,14 @@ mod tests {
     fn format_1_is_these_bytes_for_ever() {
         let golden_page = include_bytes!("../../tests/golden/slot-1.bin");
         assert!(page(&golden())[..] == golden_page[..], "the layout of format 1 changed");
-        assert_eq!(Slot::decode(golden_page, UUID, position(6)), Some(golden()));
+        assert_eq!(CommitSlot::decode(golden_page, UUID, position(6)), Some(golden()));
     }
 
     #[test]
     fn the_size_mark_is_kept_where_there_was_nothing_before() {
-        let marked = Slot { size_mark: 0x0102_0304_0506_0708, ..golden() };
+        let marked = CommitSlot { size_mark: 0x0102_0304_0506_0708, ..golden() };
         let bytes = page(&marked);
-        assert_eq!(Slot::decode(&bytes, UUID, position(6)), Some(marked));
+        assert_eq!(CommitSlot::decode(&bytes, UUID, position(6)), Some(marked));
         let plain = page(&golden());
         let changed: Vec<usize> = (0..CRC_AT).filter(|at| bytes[*at] != plain[*at]).collect();
         assert_eq!(changed, (72..80).collect::<Vec<_>>());
@@ -194,10 +197,10 @@ mod tests {
         let page = page(&golden());
         assert_eq!(position(6), PageId::new(4));
         for at in positions().filter(|at| *at != position(6)) {
-            assert_eq!(Slot::decode(&page, UUID, at), None);
+            assert_eq!(CommitSlot::decode(&page, UUID, at), None);
         }
-        assert_eq!(Slot::decode(&page, UUID + 1, position(6)), None);
-        assert_eq!(Slot::decode(&[0; PAGE_BYTES], UUID, position(4)), None);
+        assert_eq!(CommitSlot::decode(&page, UUID + 1, position(6)), None);
+        assert_eq!(CommitSlot::decode(&[0; PAGE_BYTES], UUID, position(4)), None);
     }
 
     #[test]
@@ -206,7 +209,7 @@ mod tests {
         for bit in 0..PAGE_BYTES * 8 {
             let mut rotten = page;
             rotten[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Slot::decode(&rotten, UUID, position(6)), None, "bit {bit}");
+            assert_eq!(CommitSlot::decode(&rotten, UUID, position(6)), None, "bit {bit}");
         }
     }
 
@@ -218,9 +221,13 @@ mod tests {
                 let kept = std::mem::replace(&mut page[byte], value);
                 let crc = crc32fast::hash(&page[..CRC_AT]);
                 page[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
-                if let Some(slot) = Slot::decode(&page, UUID, position(6)) {
+                if let Some(slot) = CommitSlot::decode(&page, UUID, position(6)) {
                     assert_eq!(
-                        Slot::decode(&slot.encode(UUID).try_into().expect("one page"), UUID, position(6)),
+                        CommitSlot::decode(
+                            &slot.encode(UUID).try_into().expect("one page"),
+                            UUID,
+                            position(6)
+                        ),
                         Some(slot)
                     );
                 }

@@ -10,6 +10,9 @@
 use crate::page::PAGE_BYTES;
 use crate::schema::InstallId;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::format_superblock::*;
+
 /// The format that this build writes and reads.
 pub const FORMAT: u32 = 1;
 
@@ -33,7 +36,7 @@ pub struct Superblock {
 
 /// Why a page cannot be used as a superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refused {
+pub enum SuperblockError {
     /// Not a tree file.
     NotOurs,
     /// The checksum is wrong.
@@ -60,25 +63,25 @@ impl Superblock {
         out
     }
 
-    pub fn decode(page: &[u8; PAGE_BYTES]) -> Result<Self, Refused> {
+    pub fn decode(page: &[u8; PAGE_BYTES]) -> Result<Self, SuperblockError> {
         if &page[0..8] != MAGIC {
-            return Err(Refused::NotOurs);
+            return Err(SuperblockError::NotOurs);
         }
         let u32_at = |at: usize| u32::from_le_bytes(*page[at..].first_chunk().expect("inside the page"));
         let u64_at = |at: usize| u64::from_le_bytes(*page[at..].first_chunk().expect("inside the page"));
         let (expected, found) = (u32_at(CRC_AT), crc32fast::hash(&page[..CRC_AT]));
         if expected != found {
-            return Err(Refused::Damaged { expected, found });
+            return Err(SuperblockError::Damaged { expected, found });
         }
         if u32_at(8) != FORMAT {
-            return Err(Refused::Format(u32_at(8)));
+            return Err(SuperblockError::Format(u32_at(8)));
         }
         let unknown = u64_at(16) & !FLAGS_REQUIRED_KNOWN;
         if unknown != 0 {
-            return Err(Refused::Flags(unknown));
+            return Err(SuperblockError::Flags(unknown));
         }
         if u32_at(12) != PAGE_BYTES as u32 {
-            return Err(Refused::PageBytes(u32_at(12)));
+            return Err(SuperblockError::PageBytes(u32_at(12)));
         }
         Ok(Self { uuid: u64_at(32), install: InstallId(u64_at(40)) })
     }
@@ -108,9 +111,9 @@ mod tests {
 
     #[test]
     fn a_newer_format_and_an_unknown_required_flag_are_refused_by_name() {
-        assert_eq!(Superblock::decode(&page(|p| p[8] = 2)), Err(Refused::Format(2)));
-        assert_eq!(Superblock::decode(&page(|p| p[17] = 1)), Err(Refused::Flags(256)));
-        assert_eq!(Superblock::decode(&page(|p| p[13] = 0x20)), Err(Refused::PageBytes(8192)));
+        assert_eq!(Superblock::decode(&page(|p| p[8] = 2)), Err(SuperblockError::Format(2)));
+        assert_eq!(Superblock::decode(&page(|p| p[17] = 1)), Err(SuperblockError::Flags(256)));
+        assert_eq!(Superblock::decode(&page(|p| p[13] = 0x20)), Err(SuperblockError::PageBytes(8192)));
         assert_eq!(Superblock::decode(&page(|p| p[24] = 255)), Ok(GOLDEN), "an optional flag");
     }
 

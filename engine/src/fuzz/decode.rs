@@ -9,14 +9,14 @@ use super::{Target, fix_last, padded, start};
 use crate::commit::CommitMeta;
 use crate::error::Error;
 use crate::format::blob::Segment;
-use crate::format::header::{Header, Kind, check_extent, seal};
-use crate::format::node::Layout;
-use crate::format::slot::{self, Slot};
+use crate::format::header::{HeaderKind, PageHeader, check_extent, seal};
+use crate::format::node::NodeLayout;
+use crate::format::slot::{self, CommitSlot};
 use crate::format::superblock::Superblock;
 use crate::page::{NodePtr, PAGE_BYTES, PageId, PageSink, TreeRoot};
 use crate::schema::InstallId;
 use crate::space::fuzz as bitmap;
-use crate::tree::{self, Ctx, Shape, Weight};
+use crate::tree::{self, Shape, TreeContext, Weight};
 
 pub(super) const UUID: u64 = 0x1122_3344_5566_7788;
 
@@ -33,10 +33,10 @@ pub(super) const SLOT: Target = Target {
     run: |input| {
         let page: [u8; PAGE_BYTES] = padded(input);
         let [seq, uuid] = [8, 16].map(|at| u64::from_le_bytes(padded(&page[at..at + 8])));
-        let slot = Slot::decode(&page, uuid, slot::position(seq));
+        let slot = CommitSlot::decode(&page, uuid, slot::position(seq));
         if let Some(slot) = &slot {
-            let again = padded(&slot.encode(uuid));
-            assert_eq!(Slot::decode(&again, uuid, slot::position(seq)).as_ref(), Some(slot));
+            let encoded = padded(&slot.encode(uuid));
+            assert_eq!(CommitSlot::decode(&encoded, uuid, slot::position(seq)).as_ref(), Some(slot));
         }
         slot.is_some()
     },
@@ -44,7 +44,7 @@ pub(super) const SLOT: Target = Target {
     samples: || {
         let ptr = NodePtr { page: PageId::new(77), npages: 8, crc: 0xdead_beef, birth: 5, weight: 1000 };
         let root = TreeRoot { ptr: Some(ptr), height: 2, entries: 1000, bytes: 64_000 };
-        let slot = |trees: u8| Slot {
+        let slot = |trees: u8| CommitSlot {
             seq: 6,
             meta: CommitMeta { applied_index: 42, applied_term: 3, owner: Bytes::from_static(b"owner") },
             stamp: 99,
@@ -63,7 +63,7 @@ pub(super) const NODE: Target = Target {
     name: "node",
     run: extent,
     fix: fix_extent,
-    samples: || extents().into_iter().filter(|extent| kind(extent) != Some(Kind::Blob)).collect(),
+    samples: || extents().into_iter().filter(|extent| kind(extent) != Some(HeaderKind::Blob)).collect(),
     anchors: |input| vec![0, 64, input.len() / 2],
 };
 
@@ -71,7 +71,7 @@ pub(super) const BLOB: Target = Target {
     name: "blob",
     run: extent,
     fix: fix_extent,
-    samples: || extents().into_iter().filter(|extent| kind(extent) == Some(Kind::Blob)).collect(),
+    samples: || extents().into_iter().filter(|extent| kind(extent) == Some(HeaderKind::Blob)).collect(),
     anchors: start,
 };
 
@@ -85,9 +85,9 @@ pub(super) const BITMAP: Target = Target {
 
 /// Decodes one extent in every possible way.
 fn extent(bytes: &[u8]) -> bool {
-    let Ok(header) = Header::decode(bytes) else { return false };
+    let Ok(header) = PageHeader::decode(bytes) else { return false };
     let whole = check_extent(bytes, header.uuid, header.page, header.birth).is_ok();
-    if header.kind == Kind::Blob {
+    if header.kind == HeaderKind::Blob {
         let sound = [1, 1000, 20_000, u32::MAX].map(|len| match Segment::decode(&header, bytes, len) {
             Ok(segment) => bytes.get(segment.bytes).is_some_and(|held| !held.is_empty()),
             Err(_) => false,
@@ -95,7 +95,7 @@ fn extent(bytes: &[u8]) -> bool {
         // The length comes from the pointer to the blob, which is missing here. One accepted guess is enough.
         return whole || sound.contains(&true);
     }
-    let Ok(mut layout) = Layout::open(&header) else { return false };
+    let Ok(mut layout) = NodeLayout::open(&header) else { return false };
     if layout.close(bytes).is_err() {
         return false;
     }
@@ -115,15 +115,15 @@ fn fix_extent(input: &mut Vec<u8>) {
     seal(input, UUID, PageId::new(77), 3);
 }
 
-fn kind(extent: &[u8]) -> Option<Kind> {
-    Header::decode(extent).ok().map(|header| header.kind)
+fn kind(extent: &[u8]) -> Option<HeaderKind> {
+    PageHeader::decode(extent).ok().map(|header| header.kind)
 }
 
 /// Returns the extents of two trees with every kind of node, as they were written.
 fn extents() -> Vec<Vec<u8>> {
-    let mut kept = Kept(Vec::new(), 16);
+    let mut sink = RecordingSink(Vec::new(), 16);
     for leaf_bytes in [400, 8192] {
-        let ctx = Ctx {
+        let ctx = TreeContext {
             file: std::path::Path::new("fuzz").into(),
             uuid: UUID,
             seq: 3,
@@ -136,16 +136,16 @@ fn extents() -> Vec<Vec<u8>> {
         entries.push(([&[b'q'; 1300][..], b"1"].concat(), vec![1; 10]));
         entries.push((b"x".to_vec(), vec![2; 17_000]));
         let changes = entries.iter().map(|(key, value)| (key, Some(value)));
-        let nothing = super::store::Nothing;
-        tree::merge(&nothing, &mut kept, &ctx, &TreeRoot::EMPTY, changes).expect("a build in memory");
+        let nothing = super::store::EmptySource;
+        tree::merge(&nothing, &mut sink, &ctx, &TreeRoot::EMPTY, changes).expect("a build in memory");
     }
-    kept.0
+    sink.0
 }
 
 /// A sink that keeps everything written to it.
-struct Kept(Vec<Vec<u8>>, u64);
+struct RecordingSink(Vec<Vec<u8>>, u64);
 
-impl PageSink for Kept {
+impl PageSink for RecordingSink {
     fn allocate(&mut self, npages: u32) -> Result<PageId, Error> {
         self.1 += u64::from(npages);
         Ok(PageId::new(self.1 - u64::from(npages)))

@@ -13,8 +13,8 @@ use crate::io::Vfs;
 use crate::page::PAGE_BYTES;
 use crate::schema::InstallId;
 use crate::sim::{SimVfs, SplitMix};
-use crate::wal::fuzz::{self, Outcome, fix_checksums, recover_any};
-use crate::wal::{Base, Entry, Evidence, HardState, LogPart, Record, Wal, WalOptions};
+use crate::wal::fuzz::{self, FuzzOutcome, fix_checksums, recover_any};
+use crate::wal::{Entry, Evidence, HardState, LogBase, LogPart, Record, Wal, WalOptions};
 
 const INSTALL: InstallId = InstallId(0x5eed);
 
@@ -38,7 +38,7 @@ pub(super) const RECOVERY: Target = Target {
     name: "log-recovery",
     run: |input| {
         let (evidence, segments) = split(input);
-        matches!(recover_any(&segments, &evidence), Outcome::Log(n) if n > 0)
+        matches!(recover_any(&segments, &evidence), FuzzOutcome::Log(n) if n > 0)
     },
     fix: |input| {
         let (evidence, mut segments) = split(input);
@@ -77,7 +77,7 @@ pub(super) const PART: Target = Target {
 
 /// Returns a part with `entries` entries.
 fn part(entries: u64) -> LogPart {
-    let base = Base { index: 7, term: 1, install: INSTALL };
+    let base = LogBase { index: 7, term: 1, install: INSTALL };
     let entry = |n: u64| Entry { index: 7 + n, term: 1 + n / 2, kind: 0, data: vec![n as u8; 50].into() };
     let hard_state = HardState { term: 4, vote: fuzz::MEMBER_ID, commit: 7 };
     LogPart { member_id: fuzz::MEMBER_ID, base, hard_state, entries: (1..=entries).map(entry).collect() }
@@ -122,7 +122,7 @@ fn segments(count: usize) -> Vec<Vec<u8>> {
     let mut options = WalOptions::new(std::sync::Arc::new(disk.clone()), fuzz::MEMBER_ID, 5);
     options.first_segment_bytes = 4 * PAGE_BYTES as u64;
     options.segment_bytes = 4 * PAGE_BYTES as u64;
-    let base = Base { index: 0, term: 0, install: INSTALL };
+    let base = LogBase { index: 0, term: 0, install: INSTALL };
     let wal = Wal::create(dir, options, base).expect("a new log");
     let mut rng = SplitMix::new(count as u64);
     let mut index = 0;

@@ -16,8 +16,8 @@ use crate::commit::CommitMeta;
 use crate::db::Db;
 use crate::error::{Error, Result};
 use crate::format::blob::BlobRef;
-use crate::format::header::{Header, Kind, seal};
-use crate::format::node::{Layout, ValueCell};
+use crate::format::header::{HeaderKind, PageHeader, seal};
+use crate::format::node::{NodeLayout, ValueCell};
 use crate::format::slot;
 use crate::inspect::{Findings, Store};
 use crate::io::{Budget, Vfs};
@@ -91,11 +91,11 @@ fn open_and_walk(image: &[u8]) -> bool {
     let disk = SimVfs::new();
     disk.stop_recording();
     disk.plant(Path::new(FILE), image);
-    let mut sound = look(&disk);
-    let opened = judge(Db::open(Path::new(DIR), SCHEMA, options(&disk)));
+    let mut sound = inspect_store(&disk);
+    let opened = expect_data_error(Db::open(Path::new(DIR), SCHEMA, options(&disk)));
     let Some((db, _)) = opened else { return false };
-    sound &= judge(db.verify()).is_some();
-    sound &= judge(read(&db.view())).is_some();
+    sound &= expect_data_error(db.verify()).is_some();
+    sound &= expect_data_error(read(&db.view())).is_some();
     let mut scrub = Scrub::default();
     for _ in 0..STEPS_MAX {
         let step = db.scrub(&mut scrub, Budget::bytes(1 << 20));
@@ -108,18 +108,18 @@ fn open_and_walk(image: &[u8]) -> bool {
 }
 
 /// Checks the store from outside, as the tool `engine` does.
-fn look(disk: &SimVfs) -> bool {
+fn inspect_store(disk: &SimVfs) -> bool {
     let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
-    let Some(store) = judge(Store::open(&vfs, Path::new(DIR), SCHEMA)) else { return false };
+    let Some(store) = expect_data_error(Store::open(&vfs, Path::new(DIR), SCHEMA)) else { return false };
     let (mut findings, mut extents) = (Findings::default(), Vec::new());
     store.check_head(&mut findings);
     for tree in SCHEMA {
-        judge(store.check_tree(tree, &mut findings, &mut |extent| {
+        expect_data_error(store.check_tree(tree, &mut findings, &mut |extent| {
             extents.push((extent.page.get(), u64::from(extent.npages)));
             Ok(())
         }));
     }
-    judge(store.check_space(extents, findings.count == 0, &mut findings));
+    expect_data_error(store.check_space(extents, findings.count == 0, &mut findings));
     findings.count == 0
 }
 
@@ -147,9 +147,9 @@ fn read(view: &View) -> Result<()> {
 ///
 /// # Panics
 /// If bytes alone cannot cause the error.
-pub(super) fn judge<T>(result: Result<T>) -> Option<T> {
+pub(super) fn expect_data_error<T>(result: Result<T>) -> Option<T> {
     match result {
-        Ok(answer) => Some(answer),
+        Ok(value) => Some(value),
         Err(Error::Corrupt(_) | Error::Format(_) | Error::Transfer(_)) => None,
         // A bad slot with a number far ahead looks like the work of a running writer.
         Err(Error::Overtaken { .. }) => None,
@@ -175,7 +175,7 @@ fn fix(image: &mut Vec<u8>) {
         .filter(|(seq, _)| *seq > 0)
         .collect();
     slots.sort_unstable();
-    let mut repair = Repair { image, uuid, steps: 0 };
+    let mut repair = ChecksumRepair { image, uuid, steps: 0 };
     let mut before: Option<(u64, u32)> = None;
     for (seq, page) in slots {
         repair.slot(page, seq, &versions, before);
@@ -193,13 +193,13 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(*bytes[at..].first_chunk().expect("inside a file of some pages"))
 }
 
-struct Repair<'i> {
+struct ChecksumRepair<'i> {
     image: &'i mut [u8],
     uuid: u64,
     steps: u64,
 }
 
-impl Repair<'_> {
+impl ChecksumRepair<'_> {
     fn slot(&mut self, page: usize, seq: u64, versions: &[(u64, u32)], before: Option<(u64, u32)>) {
         let at = page * PAGE_BYTES;
         for root in slot::root_offsets() {
@@ -246,18 +246,18 @@ impl Repair<'_> {
         if extent.is_empty() || at < 16 * PAGE_BYTES || self.steps > STEPS_MAX {
             return None;
         }
-        if let Ok(header) = Header::decode(&extent) {
+        if let Ok(header) = PageHeader::decode(&extent) {
             match header.kind {
-                Kind::Blob => self.blob(at + header.body_at()),
-                Kind::Leaf | Kind::Branch => self.node(at, &extent, &header, level),
+                HeaderKind::Blob => self.blob(at + header.body_at()),
+                HeaderKind::Leaf | HeaderKind::Branch => self.node(at, &extent, &header, level),
             }
         }
         let birth = u64_at(&extent, 32);
         Some(seal(&mut self.image[at..at + len], self.uuid, page, birth))
     }
 
-    fn node(&mut self, at: usize, extent: &[u8], header: &Header, level: u8) {
-        let Ok(mut layout) = Layout::open(header) else { return };
+    fn node(&mut self, at: usize, extent: &[u8], header: &PageHeader, level: u8) {
+        let Ok(mut layout) = NodeLayout::open(header) else { return };
         if layout.close(extent).is_err() {
             return;
         }
@@ -270,10 +270,10 @@ impl Repair<'_> {
                 self.blob(at + suffix + key.suffix.len());
             }
             match header.kind {
-                Kind::Branch if level > 0 => {
+                HeaderKind::Branch if level > 0 => {
                     self.pointer(at + layout.child_at(index), level - 1);
                 }
-                Kind::Leaf if matches!(layout.value(extent, index), Ok(ValueCell::Blob(_))) => {
+                HeaderKind::Leaf if matches!(layout.value(extent, index), Ok(ValueCell::Blob(_))) => {
                     let span = layout.value_span(extent, index).expect("a cell has a place");
                     self.blob(at + span.start);
                 }
@@ -285,9 +285,9 @@ impl Repair<'_> {
 
 /// A source of an empty tree.
 #[derive(Debug)]
-pub(super) struct Nothing;
+pub(super) struct EmptySource;
 
-impl PageSource for Nothing {
+impl PageSource for EmptySource {
     fn extent(&self, first: PageId, _: u32) -> Result<PageBuf> {
         panic!("page {first} of an empty tree")
     }

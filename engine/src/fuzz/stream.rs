@@ -4,25 +4,26 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::store::{SCHEMA, judge, options, store};
+use super::store::{SCHEMA, expect_data_error, options, store};
 use super::{Target, fix_last, padded, start};
 use crate::db::Db;
-use crate::format::header::{Header as ExtentHeader, seal};
+use crate::format::header::{PageHeader, seal};
 use crate::inspect::{Findings, Store};
 use crate::io::Vfs;
 use crate::page::{PAGE_BYTES, PageId};
 use crate::schema::InstallId;
 use crate::sim::SimVfs;
 use crate::snapshot::format::{
-    FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FRAME_MAGIC, FrameHeader, HEADER_BYTES, Header, TRAILER_BYTES,
+    FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FRAME_MAGIC, FrameHeader, HEADER_BYTES, StreamHeader, TRAILER_BYTES,
     TRAILER_MAGIC, Trailer,
 };
-use crate::snapshot::{BackupFiles, Position, Receiver};
+use crate::snapshot::{BackupFiles, SnapshotReceiver, StreamPosition};
 
 pub(super) const HEADER: Target = Target {
     name: "snapshot-header",
     run: |input| {
-        Header::decode(&padded(input)).is_ok_and(|header| header.encode() == padded::<HEADER_BYTES>(input))
+        StreamHeader::decode(&padded(input))
+            .is_ok_and(|header| header.encode() == padded::<HEADER_BYTES>(input))
     },
     fix: |input| fix_last(input, HEADER_BYTES),
     samples: || pieces(3).into_iter().take(1).collect(),
@@ -52,8 +53,8 @@ pub(super) const TRAILER: Target = Target {
     run: |input| {
         let trailer = Trailer::decode(&padded(input), &known());
         trailer.is_ok_and(|trailer| {
-            let again = padded(&trailer.encode(&known()));
-            assert_eq!(Trailer::decode(&again, &known()), Ok(trailer));
+            let encoded = padded(&trailer.encode(&known()));
+            assert_eq!(Trailer::decode(&encoded, &known()), Ok(trailer));
             true
         })
     },
@@ -85,11 +86,11 @@ fn pieces(checkpoints: u64) -> Vec<Vec<u8>> {
 }
 
 /// Returns the header of the snapshot that the samples come from.
-fn known() -> Header {
+fn known() -> StreamHeader {
     thread_local! {
-        static KNOWN: Header = Header::decode(&padded(&pieces(3)[0])).expect("a header");
+        static KNOWN: StreamHeader = StreamHeader::decode(&padded(&pieces(3)[0])).expect("a header");
     }
-    KNOWN.with(Header::clone)
+    KNOWN.with(StreamHeader::clone)
 }
 
 /// Receives the bytes, installs the result and opens it. Returns true if all of that worked. In that case the same
@@ -98,28 +99,29 @@ fn receive(input: &[u8]) -> bool {
     let disk = SimVfs::new();
     disk.stop_recording();
     disk.plant(Path::new("/backup"), input);
-    let backup = judge(BackupFiles::open(&disk, Path::new("/backup")));
+    let backup = expect_data_error(BackupFiles::open(&disk, Path::new("/backup")));
     let (dir, temp) = (Path::new("/copy"), Path::new("/copy/incoming.tmp"));
     disk.create_dir(dir).expect("a directory");
-    let mut receiver = Receiver::new(temp, options(&disk)).expect("a file");
+    let mut receiver = SnapshotReceiver::new(temp, options(&disk)).expect("a file");
     let before = receiver.position();
-    assert_eq!(before, Position::default());
+    assert_eq!(before, StreamPosition::default());
     for chunk in input.chunks(3000) {
         let at = receiver.position();
-        if judge(receiver.push(chunk)).is_none() {
+        if expect_data_error(receiver.push(chunk)).is_none() {
             assert!(receiver.position().frames >= at.frames, "what was taken stays taken");
             return false;
         }
     }
-    let Some(received) = judge(receiver.verify(SCHEMA, &mut |_| {})) else { return false };
-    judge(received.install(&dir.join("engine.db"), InstallId(9))).expect("what was verified is installed");
+    let Some(received) = expect_data_error(receiver.verify(SCHEMA, &mut |_| {})) else { return false };
+    expect_data_error(received.install(&dir.join("engine.db"), InstallId(9)))
+        .expect("what was verified is installed");
     let (db, _) = Db::open(dir, SCHEMA, options(&disk)).expect("what was installed opens");
     db.verify().expect("and is whole");
     let backup: Arc<dyn Vfs> = Arc::new(backup.expect("what a receiver takes is a backup"));
-    let looked = Store::open(&backup, Path::new("/backup"), SCHEMA).expect("it has a checkpoint");
+    let inspected = Store::open(&backup, Path::new("/backup"), SCHEMA).expect("it has a checkpoint");
     let mut findings = Findings::default();
-    for tree in looked.schema() {
-        looked.check_tree(tree, &mut findings, &mut |_| Ok(())).expect("nobody writes");
+    for tree in inspected.schema() {
+        inspected.check_tree(tree, &mut findings, &mut |_| Ok(())).expect("nobody writes");
     }
     assert_eq!(findings.count, 0, "{findings:?}");
     true
@@ -147,16 +149,16 @@ fn items(input: &[u8]) -> Vec<(usize, usize)> {
 fn fix_stream(input: &mut [u8]) {
     let mut header = input[..input.len().min(HEADER_BYTES)].to_vec();
     fix_last(&mut header, HEADER_BYTES);
-    let Ok(known) = Header::decode(&padded(&header)) else { return };
+    let Ok(known) = StreamHeader::decode(&padded(&header)) else { return };
     let len = input.len().min(HEADER_BYTES);
     input[..len].copy_from_slice(&header[..len]);
-    let mut at = Position::default();
+    let mut at = StreamPosition::default();
     for (from, to) in items(input).into_iter().skip(1) {
         let mut item = input[from..to].to_vec();
         if item.starts_with(TRAILER_MAGIC) && item.len() == TRAILER_BYTES {
-            for (place, field) in [(24, at.frames), (32, at.pages), (40, u64::from(at.digest))] {
-                let len = if place == 40 { 4 } else { 8 };
-                item[place..place + len].copy_from_slice(&field.to_le_bytes()[..len]);
+            for (offset, field) in [(24, at.frames), (32, at.pages), (40, u64::from(at.digest))] {
+                let len = if offset == 40 { 4 } else { 8 };
+                item[offset..offset + len].copy_from_slice(&field.to_le_bytes()[..len]);
             }
             fix_last(&mut item, TRAILER_BYTES);
         } else if let Some(frame) = fix_frame(&mut item, &known) {
@@ -167,14 +169,14 @@ fn fix_stream(input: &mut [u8]) {
 }
 
 /// Corrects the checksums of a frame, as far as the frame is complete.
-fn fix_frame(item: &mut [u8], of: &Header) -> Option<FrameHeader> {
+fn fix_frame(item: &mut [u8], of: &StreamHeader) -> Option<FrameHeader> {
     let (head, pages) = item.split_first_chunk_mut::<FRAME_HEADER_BYTES>()?;
     let [number, first] = [8, 16].map(|at| u64::from_le_bytes(padded(&head[at..at + 8])));
     let page = PageId::checked(first)?;
     let whole = pages.len() / PAGE_BYTES * PAGE_BYTES;
     let pages = pages.get_mut(..whole).filter(|pages| !pages.is_empty() && pages.len() < FRAME_BYTES_MAX)?;
     let mut at = 0;
-    while let Ok(extent) = ExtentHeader::decode(&pages[at..]) {
+    while let Ok(extent) = PageHeader::decode(&pages[at..]) {
         let end = (at + extent.extent_bytes()).min(pages.len());
         let page = PageId::checked(first + (at / PAGE_BYTES) as u64)?;
         seal(&mut pages[at..end], of.uuid, page, extent.birth);

@@ -9,9 +9,9 @@
 //!              proves nothing, and is not reported.
 //! Never     repairs.
 
-use super::{Origin, Position, Store};
+use super::{PageOrigin, RingPosition, Store};
 use crate::error::{Corruption, Error, Result};
-use crate::format::slot::{self, SLOTS, Slot};
+use crate::format::slot::{self, CommitSlot, SLOTS};
 use crate::format::superblock::SUPERBLOCKS;
 use crate::page::PageId;
 use crate::recover::previous;
@@ -24,7 +24,7 @@ const FINDINGS_MAX: usize = 1000;
 
 /// The keys that damage hides: from `low` up to `high`, or to the end of the tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Keys {
+pub struct HiddenKeys {
     pub low: Vec<u8>,
     pub high: Option<Vec<u8>>,
 }
@@ -33,14 +33,14 @@ pub struct Keys {
 #[derive(Debug, Default)]
 pub struct Findings {
     /// The damage in the order in which it was found, each with the keys that it hides, if any.
-    pub damage: Vec<(Error, Option<Keys>)>,
+    pub damage: Vec<(Error, Option<HiddenKeys>)>,
     /// The number of all findings, including those not kept.
     pub count: u64,
 }
 
 impl Findings {
     /// Adds a finding.
-    pub fn add(&mut self, error: Error, keys: Option<Keys>) {
+    pub fn add(&mut self, error: Error, keys: Option<HiddenKeys>) {
         self.count += 1;
         if self.damage.len() < FINDINGS_MAX {
             self.damage.push((error, keys));
@@ -61,7 +61,7 @@ impl Store {
         // The slot after the chosen one is written without a sync, so a crash may leave any bytes there.
         let unfinished = slot::position(self.slot().seq + 1);
         for (page, position) in self.ring() {
-            if position == Position::Broken && page != unfinished {
+            if position == RingPosition::Broken && page != unfinished {
                 let damage = Corruption::new(self.path(), "a commit slot that had been durable");
                 findings.add(damage.page(page.get()).into(), None);
             }
@@ -78,9 +78,9 @@ impl Store {
         findings: &mut Findings,
         each: &mut dyn FnMut(&Extent) -> Result<()>,
     ) -> Result<TreeStats> {
-        let place = self.trees.place(tree);
-        let (ctx, root) = (self.checkpoint.ctx(place), &self.checkpoint.roots[place]);
-        let mut visitor = Visitor { store: self, tree, findings, each };
+        let tree_index = self.trees.index_of(tree);
+        let (ctx, root) = (self.checkpoint.ctx(tree_index), &self.checkpoint.roots[tree_index]);
+        let mut visitor = CheckVisitor { store: self, tree, findings, each };
         tree::survey(self.checkpoint.source(), ctx, root, &mut visitor)
     }
 
@@ -90,13 +90,13 @@ impl Store {
     /// # Errors
     /// If the map cannot be read.
     pub fn used_runs(&self) -> Result<Option<Vec<(u64, u64)>>> {
-        if let Origin::Copy { used_runs } = &self.origin {
+        if let PageOrigin::Copy { used_runs } = &self.origin {
             return Ok(used_runs.clone());
         }
         let read = |page: PageId, out: &mut [u8]| self.file.read(page, out);
         let (uuid, slot) = (self.superblock().uuid, previous(self.slot()));
         let loaded = space::load(uuid, slot, [None, None], self.file_pages(), read, || Ok(Vec::new()));
-        let loaded = loaded.map_err(|error| self.judge(error))?;
+        let loaded = loaded.map_err(|error| self.classify_error(error))?;
         Ok((!loaded.rebuilt).then(|| loaded.space.used_runs()))
     }
 
@@ -127,7 +127,7 @@ impl Store {
         let pages = reached.iter().map(|(_, n)| n).sum();
         let Some(used) = self.used_runs()? else {
             let map = damage("the space map is not the one that the slot confirms", MAP_PAGE);
-            let error = self.judge(map.into());
+            let error = self.classify_error(map.into());
             if matches!(error, Error::Overtaken { .. }) {
                 return Err(error);
             }
@@ -150,7 +150,7 @@ impl Store {
     /// Returns the numbers of the older checkpoints that a start could still choose, newest first.
     pub fn seqs_before(&self) -> impl Iterator<Item = u64> {
         let slots = self.ring().filter_map(|(_, position)| match position {
-            Position::Whole(Slot { seq, .. }) => Some(*seq),
+            RingPosition::Whole(CommitSlot { seq, .. }) => Some(*seq),
             _ => None,
         });
         let mut seqs: Vec<u64> = slots.filter(|seq| *seq < self.slot().seq).collect();
@@ -163,20 +163,20 @@ impl Store {
 /// The first page of the first region's bitmaps.
 const MAP_PAGE: u64 = SUPERBLOCKS + SLOTS;
 
-struct Visitor<'v> {
+struct CheckVisitor<'v> {
     store: &'v Store,
     tree: &'v TreeDef,
     findings: &'v mut Findings,
     each: &'v mut dyn FnMut(&Extent) -> Result<()>,
 }
 
-impl tree::Visitor for Visitor<'_> {
+impl tree::Visitor for CheckVisitor<'_> {
     fn extent(&mut self, extent: &Extent) -> Result<()> {
         (self.each)(extent)
     }
 
     fn damage(&mut self, error: Error, low: &[u8], high: Option<&[u8]>) -> Result<()> {
-        let error = self.store.judge(error);
+        let error = self.store.classify_error(error);
         let error = match error {
             Error::Corrupt(mut damage) => {
                 damage.tree = Some(self.tree.name.to_owned());
@@ -186,7 +186,7 @@ impl tree::Visitor for Visitor<'_> {
             Error::Io(_) => error,
             other => return Err(other),
         };
-        let keys = Keys { low: low.to_vec(), high: high.map(<[u8]>::to_vec) };
+        let keys = HiddenKeys { low: low.to_vec(), high: high.map(<[u8]>::to_vec) };
         self.findings.add(error, Some(keys));
         Ok(())
     }

@@ -14,7 +14,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Origin, Store, checkpoint};
+use super::{PageOrigin, Store, checkpoint};
 use crate::error::{Error, Result};
 use crate::io::VFile;
 use crate::page::{PAGE_BYTES, PageId};
@@ -56,16 +56,16 @@ impl CheckpointCopy {
             Ok(None) if store.is_overtaken()? => Err(Error::Overtaken { file: store.path().to_path_buf() }),
             read => read,
         };
-        let mut round = Round { copy: self, store: &store, progress };
+        let mut round = CopyRound { copy: self, store: &store, progress };
         let mut complete = true;
-        for (place, root) in store.checkpoint.roots.iter().enumerate() {
+        for (tree_index, root) in store.checkpoint.roots.iter().enumerate() {
             complete &=
-                copy_missing(store.checkpoint.source(), store.checkpoint.ctx(place), root, &mut round)?;
+                copy_missing(store.checkpoint.source(), store.checkpoint.ctx(tree_index), root, &mut round)?;
         }
         if !complete {
             return Err(Error::Overtaken { file: store.path().to_path_buf() });
         }
-        let origin = Origin::Copy { used_runs: used_runs? };
+        let origin = PageOrigin::Copy { used_runs: used_runs? };
         let file = Arc::new(TreeFile::new(Arc::clone(&self.file), store.path()));
         let uuid = store.superblock.uuid;
         let checkpoint = checkpoint(&store.options, &store.trees, &file, uuid, store.pages, &store.slot)?;
@@ -73,7 +73,7 @@ impl CheckpointCopy {
     }
 }
 
-struct Round<'r> {
+struct CopyRound<'r> {
     copy: &'r mut CheckpointCopy,
     store: &'r Store,
     progress: &'r mut dyn FnMut(u64),
@@ -84,7 +84,7 @@ fn tag(subtree: SubtreeId) -> u64 {
     1 << 63 | subtree.birth << 32 | u64::from(subtree.crc)
 }
 
-impl CopySink for Round<'_> {
+impl CopySink for CopyRound<'_> {
     fn contains(&self, subtree: SubtreeId) -> bool {
         self.copy.complete.get(subtree.page.get() as usize) == Some(&tag(subtree))
     }
@@ -103,7 +103,7 @@ impl CopySink for Round<'_> {
     }
 
     fn tolerate(&mut self, error: Error) -> Result<()> {
-        match self.store.judge(error) {
+        match self.store.classify_error(error) {
             Error::Overtaken { .. } => Ok(()),
             other => Err(other),
         }

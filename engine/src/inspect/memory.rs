@@ -12,15 +12,15 @@ use crate::checkpoint::Checkpointer;
 use crate::db::Db;
 use crate::error::Result;
 use crate::io::FileLock;
-use crate::recover::{Opened, Recovered, last_keys};
+use crate::recover::{OpenedStore, RecoveryReport, last_keys};
 use crate::shrink::ShrinkWatch;
-use crate::space::Space;
+use crate::space::SpaceMap;
 
 /// Stands in for the store's lock, and locks nothing.
 #[derive(Debug)]
-struct Unlocked;
+struct NoLock;
 
-impl FileLock for Unlocked {}
+impl FileLock for NoLock {}
 
 impl Store {
     /// Returns a store that begins at this checkpoint and keeps commits in memory. It serves, for example, to apply
@@ -35,7 +35,7 @@ impl Store {
             uuid,
             file: Arc::clone(&self.file),
             // Empty, because nothing is ever allocated.
-            space: Space::new(uuid),
+            space: SpaceMap::new(uuid),
             unread: None,
             building: None,
             retained: Vec::new(),
@@ -47,12 +47,12 @@ impl Store {
             shrink_watch: ShrinkWatch::default(),
             cut_short: 0,
         };
-        let opened = Opened {
-            lock: Box::new(Unlocked),
+        let opened = OpenedStore {
+            lock: Box::new(NoLock),
             checkpointer,
             checkpoint: Arc::clone(&self.checkpoint),
             last_keys: last_keys(&self.checkpoint, &self.trees)?,
-            recovered: Recovered {
+            recovered: RecoveryReport {
                 slot_seq: slot.seq,
                 fell_back: self.refused.is_some(),
                 space_map_rebuilt: false,

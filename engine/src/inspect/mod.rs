@@ -16,9 +16,9 @@ mod memory;
 mod page;
 mod scrub;
 
-pub use check::{Findings, Keys};
+pub use check::{Findings, HiddenKeys};
 pub use copy::CheckpointCopy;
-pub use page::{ExtentLook, Role};
+pub use page::{ExtentInfo, PageRole};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,20 +26,23 @@ use std::sync::Arc;
 use crate::checkpoint::{Checkpoint, contexts, mapped};
 use crate::commit::CommitSeq;
 use crate::error::{Corruption, Error, Result};
-use crate::format::slot::{SLOTS, Slot};
+use crate::format::slot::{CommitSlot, SLOTS};
 use crate::format::superblock::Superblock;
 use crate::io::{OpenHow, Vfs};
 use crate::locktimes::LockTimes;
 use crate::options::{Options, PageSourceKind};
 use crate::overlay::Overlay;
 use crate::page::PageId;
-use crate::recover::{FILE_NAME, Ring, match_schema, read_superblock};
-use crate::schema::{Schema, Trees};
+use crate::recover::{FILE_NAME, SlotRing, match_schema, read_superblock};
+use crate::schema::{ResolvedSchema, Schema};
 use crate::treefile::TreeFile;
-use crate::view::{Captured, Published, View};
+use crate::view::{OverlayView, PublishedState, View};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::inspect::*;
 
 /// A look that the writer overtakes begins again, at most this many times.
-const LOOKS_MAX: u32 = 20;
+const ATTEMPTS_MAX: u32 = 20;
 
 /// The writer leaves the pages of a checkpoint alone during this many later ones.
 const SAFE_AFTER: u64 = 2;
@@ -50,17 +53,17 @@ pub struct Store {
     options: Options,
     superblock: Superblock,
     broken_twin: Option<PageId>,
-    ring: Ring,
-    slot: Slot,
+    ring: SlotRing,
+    slot: CommitSlot,
     refused: Option<Corruption>,
     pages: u64,
-    trees: Arc<Trees>,
+    trees: Arc<ResolvedSchema>,
     checkpoint: Arc<Checkpoint>,
-    origin: Origin,
+    origin: PageOrigin,
 }
 
 /// Where the pages of a [`Store`] come from.
-enum Origin {
+enum PageOrigin {
     TreeFile,
     /// A [`CheckpointCopy`]. It has only the trees, so the space map was read before.
     Copy {
@@ -70,10 +73,10 @@ enum Origin {
 
 /// The content of one of the four positions in the ring of commit slots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Position<'s> {
+pub enum RingPosition<'s> {
     /// Zeros: never written, or wiped by a start that went back to an older slot.
     Blank,
-    Whole(&'s Slot),
+    Whole(&'s CommitSlot),
     /// Neither zeros nor a whole slot.
     Broken,
 }
@@ -82,17 +85,17 @@ pub enum Position<'s> {
 ///
 /// # Errors
 /// As [`Store::open`] and `each`. [`Error::Overtaken`] if the writer overtook every attempt.
-pub fn look<T>(
+pub fn with_store<T>(
     vfs: &Arc<dyn Vfs>,
     dir: &Path,
     schema: Schema,
     mut each: impl FnMut(&Store) -> Result<T>,
 ) -> Result<T> {
-    let mut looks = 1;
+    let mut attempts = 1;
     loop {
         let store = Store::open(vfs, dir, schema)?;
-        match each(&store).map_err(|error| store.judge(error)) {
-            Err(Error::Overtaken { .. }) if looks < LOOKS_MAX => looks += 1,
+        match each(&store).map_err(|error| store.classify_error(error)) {
+            Err(Error::Overtaken { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
             done => return done,
         }
     }
@@ -115,23 +118,23 @@ impl Store {
     pub fn open_file(vfs: &Arc<dyn Vfs>, path: PathBuf, schema: Schema) -> Result<Store> {
         let vfs = Arc::clone(vfs);
         let options = Options { vfs, page_source: PageSourceKind::Pread, ..Options::default() };
-        let trees = Arc::new(Trees::new(schema));
-        let mut looks = 1;
+        let trees = Arc::new(ResolvedSchema::new(schema));
+        let mut attempts = 1;
         loop {
             let handle =
                 options.vfs.open(&path, OpenHow::Read).map_err(|e| Error::io("open", &path, None, e))?;
             let file = Arc::new(TreeFile::new(handle, &path));
             let (superblock, broken_twin) = read_superblock(&file, file.pages()?)?;
-            let ring = Ring::read(&file, superblock.uuid)?;
+            let ring = SlotRing::read(&file, superblock.uuid)?;
             // Measured after the ring is read, because the file may have grown for the slot that was just read.
             let pages = file.pages()?;
             let chosen = ring.choose(&file, superblock.uuid, pages);
             let sound = matches!(&chosen, Ok((_, None))) && ring.is_whole() && broken_twin.is_none();
             if !sound && !ring.stands(&file, superblock.uuid)? {
-                if looks == LOOKS_MAX {
+                if attempts == ATTEMPTS_MAX {
                     return Err(Error::Overtaken { file: path });
                 }
-                looks += 1;
+                attempts += 1;
                 continue;
             }
             let (slot, refused) = chosen?;
@@ -148,7 +151,7 @@ impl Store {
                 pages,
                 trees,
                 checkpoint,
-                origin: Origin::TreeFile,
+                origin: PageOrigin::TreeFile,
             });
         }
     }
@@ -173,17 +176,17 @@ impl Store {
     }
 
     /// The commit slot of this checkpoint.
-    pub fn slot(&self) -> &Slot {
+    pub fn slot(&self) -> &CommitSlot {
         &self.slot
     }
 
     /// The pages of the ring, and their content.
-    pub fn ring(&self) -> impl Iterator<Item = (PageId, Position<'_>)> {
+    pub fn ring(&self) -> impl Iterator<Item = (PageId, RingPosition<'_>)> {
         self.ring.positions.iter().map(|at| {
             let position = match &at.slot {
-                Some(slot) => Position::Whole(slot),
-                None if at.blank => Position::Blank,
-                None => Position::Broken,
+                Some(slot) => RingPosition::Whole(slot),
+                None if at.blank => RingPosition::Blank,
+                None => RingPosition::Broken,
             };
             (at.page, position)
         })
@@ -207,8 +210,8 @@ impl Store {
     /// Returns the checkpoint as a normal view.
     pub fn view(&self) -> View {
         let holds = Arc::new(LockTimes::new(None));
-        let active = Captured::new(Arc::new(Overlay::new(&self.trees, self.slot.stamp, holds)));
-        View(Arc::new(Published {
+        let active = OverlayView::new(Arc::new(Overlay::new(&self.trees, self.slot.stamp, holds)));
+        View(Arc::new(PublishedState {
             trees: Arc::clone(&self.trees),
             seq: CommitSeq(0),
             stamp: self.slot.stamp,
@@ -225,7 +228,7 @@ impl Store {
     /// # Errors
     /// As [`Store::open`], for the trees of that checkpoint.
     pub fn before(&self, seq: u64) -> Result<Option<Store>> {
-        if matches!(self.origin, Origin::Copy { .. }) {
+        if matches!(self.origin, PageOrigin::Copy { .. }) {
             return Ok(None);
         }
         let slot = self.ring.whole(seq).filter(|slot| slot.seq < self.slot.seq);
@@ -237,19 +240,19 @@ impl Store {
             options: self.options.clone(),
             superblock: self.superblock,
             broken_twin: self.broken_twin,
-            ring: Ring::read(&self.file, uuid)?,
+            ring: SlotRing::read(&self.file, uuid)?,
             slot,
             refused: None,
             pages: self.pages,
             trees: Arc::clone(&self.trees),
             checkpoint,
-            origin: Origin::TreeFile,
+            origin: PageOrigin::TreeFile,
         }))
     }
 
     /// Decides what an error means that came from reading this checkpoint. Returns [`Error::Overtaken`] if the writer
     /// may have reused the page, else the error itself.
-    pub fn judge(&self, error: Error) -> Error {
+    pub fn classify_error(&self, error: Error) -> Error {
         let suspect = match &error {
             Error::Corrupt(_) => true,
             // The writer has cut the file, and the read went past its end.
@@ -272,23 +275,23 @@ impl Store {
     /// # Errors
     /// If the ring cannot be read.
     pub fn is_overtaken(&self) -> Result<bool> {
-        if matches!(self.origin, Origin::Copy { .. }) {
+        if matches!(self.origin, PageOrigin::Copy { .. }) {
             return Ok(false);
         }
-        let now = Ring::read(&self.file, self.superblock.uuid)?;
-        let place = (self.slot.seq % SLOTS) as usize;
-        let kept = now.positions[place].bytes == self.ring.positions[place].bytes;
-        Ok(!kept || now.newest() > self.slot.seq + SAFE_AFTER)
+        let now = SlotRing::read(&self.file, self.superblock.uuid)?;
+        let position = (self.slot.seq % SLOTS) as usize;
+        let unchanged = now.positions[position].bytes == self.ring.positions[position].bytes;
+        Ok(!unchanged || now.newest() > self.slot.seq + SAFE_AFTER)
     }
 }
 
 fn checkpoint(
     options: &Options,
-    trees: &Trees,
+    trees: &ResolvedSchema,
     file: &Arc<TreeFile>,
     uuid: u64,
     pages: u64,
-    slot: &Slot,
+    slot: &CommitSlot,
 ) -> Result<Arc<Checkpoint>> {
     let roots = match_schema(file, trees, slot)?;
     let ctxs = contexts(trees, options, file, uuid, slot.seq);
@@ -296,10 +299,10 @@ fn checkpoint(
     Ok(Arc::new(Checkpoint::new(slot.clone(), roots, ctxs, source)))
 }
 
-impl Ring {
+impl SlotRing {
     /// Returns true if the ring on disk still has exactly the bytes that were read.
     fn stands(&self, file: &TreeFile, uuid: u64) -> Result<bool> {
-        let now = Ring::read(file, uuid)?;
+        let now = SlotRing::read(file, uuid)?;
         Ok(now.positions.iter().zip(&self.positions).all(|(now, then)| now.bytes == then.bytes))
     }
 

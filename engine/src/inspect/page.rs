@@ -7,8 +7,8 @@
 
 use super::Store;
 use crate::error::Result;
-use crate::format::Fault;
-use crate::format::header::{EXTENT_PAGES_MAX, Header, check_extent};
+use crate::format::DecodeError;
+use crate::format::header::{EXTENT_PAGES_MAX, PageHeader, check_extent};
 use crate::format::slot::SLOTS;
 use crate::format::superblock::SUPERBLOCKS;
 use crate::page::{PAGE_BYTES, PageId};
@@ -16,7 +16,7 @@ use crate::space::{self, MAPS_OF_REGION, map_page, regions};
 
 /// The purpose of a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Role {
+pub enum PageRole {
     Superblock,
     /// One of the four commit slots.
     Slot,
@@ -29,19 +29,19 @@ pub enum Role {
     /// Lies before the first page that the engine allocates.
     Reserved,
     /// Part of an extent.
-    Extent(Box<ExtentLook>),
+    Extent(Box<ExtentInfo>),
     /// None of these: never written, or partly overwritten.
     Unknown,
 }
 
 /// An extent, as its own header describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ExtentLook {
-    pub header: Header,
+pub struct ExtentInfo {
+    pub header: PageHeader,
     /// The bytes of all its pages.
     pub bytes: Vec<u8>,
     /// The error that its checksums show.
-    pub fault: Option<Fault>,
+    pub fault: Option<DecodeError>,
 }
 
 impl Store {
@@ -49,26 +49,26 @@ impl Store {
     ///
     /// # Errors
     /// If the page cannot be read.
-    pub fn role(&self, page: PageId) -> Result<Option<Role>> {
+    pub fn role(&self, page: PageId) -> Result<Option<PageRole>> {
         let n = page.get();
         if n >= self.file_pages() {
             return Ok(None);
         }
         if n < SUPERBLOCKS {
-            return Ok(Some(Role::Superblock));
+            return Ok(Some(PageRole::Superblock));
         }
         if n < SUPERBLOCKS + SLOTS {
-            return Ok(Some(Role::Slot));
+            return Ok(Some(PageRole::Slot));
         }
         if let Some(region) = self.map_pages().find(|(at, _)| *at == page).map(|(_, region)| region) {
             let bytes = self.bytes(page, 1)?;
             let version = space::map_version(&bytes, self.superblock().uuid, region);
-            return Ok(Some(Role::SpaceMap { region, version }));
+            return Ok(Some(PageRole::SpaceMap { region, version }));
         }
         if n < space::FIRST_DATA {
-            return Ok(Some(Role::Reserved));
+            return Ok(Some(PageRole::Reserved));
         }
-        Ok(Some(self.extent_of(page)?.map_or(Role::Unknown, |extent| Role::Extent(Box::new(extent)))))
+        Ok(Some(self.extent_of(page)?.map_or(PageRole::Unknown, |extent| PageRole::Extent(Box::new(extent)))))
     }
 
     /// Returns the bytes of `n` pages, beginning at `first`.
@@ -97,17 +97,17 @@ impl Store {
     /// Returns the pages of the space map in this file, each with its region.
     fn map_pages(&self) -> impl Iterator<Item = (PageId, u64)> {
         let pages = self.file_pages();
-        let all = (0..regions(pages)).flat_map(|region| (0..MAPS_OF_REGION).map(move |turn| (region, turn)));
-        all.map(|(region, turn)| (map_page(region, turn), region)).filter(move |(page, _)| page.get() < pages)
+        let all = (0..regions(pages)).flat_map(|region| (0..MAPS_OF_REGION).map(move |copy| (region, copy)));
+        all.map(|(region, copy)| (map_page(region, copy), region)).filter(move |(page, _)| page.get() < pages)
     }
 
     /// Returns the extent that contains `page`: the nearest header at or before the page whose length reaches it.
-    fn extent_of(&self, page: PageId) -> Result<Option<ExtentLook>> {
+    fn extent_of(&self, page: PageId) -> Result<Option<ExtentInfo>> {
         let before = (page.get() - space::FIRST_DATA).min(u64::from(EXTENT_PAGES_MAX) - 1);
         let first = page.get() - before;
         let heads = self.bytes(PageId::new(first), before + 1)?;
         let found = heads.chunks_exact(PAGE_BYTES).enumerate().rev().find_map(|(at, head)| {
-            let header = Header::decode(head).ok()?;
+            let header = PageHeader::decode(head).ok()?;
             let here = first + at as u64;
             let own = header.uuid == self.superblock().uuid && header.page.get() == here;
             (own && here + u64::from(header.npages) > page.get()).then_some(header)
@@ -118,6 +118,6 @@ impl Store {
         }
         let bytes = self.bytes(header.page, header.npages.into())?;
         let fault = check_extent(&bytes, header.uuid, header.page, u64::MAX).err();
-        Ok(Some(ExtentLook { header, bytes, fault }))
+        Ok(Some(ExtentInfo { header, bytes, fault }))
     }
 }

@@ -8,16 +8,16 @@
 //!           3. if the writer overtakes a part, nothing is reported: the caller reads it again at a newer checkpoint.
 //! Never     waits, or decides on the speed.
 
-use super::{Findings, Keys, Store};
+use super::{Findings, HiddenKeys, Store};
 use crate::error::{Corruption, Error, Result};
-use crate::format::slot::{self, Slot};
+use crate::format::slot::{self, CommitSlot};
 use crate::format::superblock::{SUPERBLOCKS, Superblock};
 use crate::page::{PAGE_BYTES, PageId};
 use crate::recover::previous;
 use crate::schema::{TreeDef, TreeKind};
 use crate::space;
-use crate::tree::{self, Extent, Part, Scrubbed};
-use crate::treefile::{Medium, READS_MAX};
+use crate::tree::{self, Extent, ScrubRange, ScrubResult};
+use crate::treefile::{DirectSource, READS_MAX};
 
 impl Store {
     /// Reads the superblocks, the newest slot and the space map from the disk. Returns the number of pages read.
@@ -32,7 +32,7 @@ impl Store {
         }
         let (at, uuid) = (slot::position(self.slot.seq), self.superblock.uuid);
         let is = |page: &[u8; PAGE_BYTES]| {
-            Slot::decode(page, uuid, at).is_some_and(|slot| slot.seq >= self.slot.seq)
+            CommitSlot::decode(page, uuid, at).is_some_and(|slot| slot.seq >= self.slot.seq)
         };
         self.scrub_page(at, "commit slot", is, findings)?;
         let mut tries = 1;
@@ -69,14 +69,14 @@ impl Store {
         pages_max: u64,
         began: u64,
         findings: &mut Findings,
-    ) -> Result<Scrubbed> {
-        let place = self.trees.place(tree);
+    ) -> Result<ScrubResult> {
+        let tree_index = self.trees.index_of(tree);
         let newest = if tree.kind == TreeKind::Append { began } else { u64::MAX };
-        let part = Part { from, pages_max, newest };
+        let part = ScrubRange { from, pages_max, newest };
         let mut found = Findings::default();
-        let mut visitor = Reporter { store: self, tree: tree.name, findings: &mut found };
-        let (ctx, root) = (self.checkpoint.ctx(place), &self.checkpoint.roots[place]);
-        let scrubbed = tree::scrub(&Medium(&self.file), ctx, root, part, &mut visitor)?;
+        let mut visitor = ScrubReporter { store: self, tree: tree.name, findings: &mut found };
+        let (ctx, root) = (self.checkpoint.ctx(tree_index), &self.checkpoint.roots[tree_index]);
+        let scrubbed = tree::scrub(&DirectSource(&self.file), ctx, root, part, &mut visitor)?;
         for (error, keys) in found.damage {
             findings.add(error, keys);
         }
@@ -95,8 +95,8 @@ impl Store {
     }
 
     /// Adds a finding, unless the writer has reused the page.
-    fn wrong(&self, error: Error, keys: Option<Keys>, findings: &mut Findings) -> Result<()> {
-        match self.judge(error) {
+    fn wrong(&self, error: Error, keys: Option<HiddenKeys>, findings: &mut Findings) -> Result<()> {
+        match self.classify_error(error) {
             overtaken @ Error::Overtaken { .. } => Err(overtaken),
             error => {
                 findings.add(error, keys);
@@ -106,20 +106,20 @@ impl Store {
     }
 }
 
-struct Reporter<'r> {
+struct ScrubReporter<'r> {
     store: &'r Store,
     tree: &'static str,
     findings: &'r mut Findings,
 }
 
-impl tree::Visitor for Reporter<'_> {
+impl tree::Visitor for ScrubReporter<'_> {
     fn extent(&mut self, _: &Extent) -> Result<()> {
         Ok(())
     }
 
     fn damage(&mut self, error: Error, low: &[u8], high: Option<&[u8]>) -> Result<()> {
         let error = error.in_tree(self.tree);
-        let keys = Keys { low: low.to_vec(), high: high.map(<[u8]>::to_vec) };
+        let keys = HiddenKeys { low: low.to_vec(), high: high.map(<[u8]>::to_vec) };
         self.store.wrong(error, Some(keys), self.findings)
     }
 }

@@ -23,10 +23,10 @@ use super::sys::{self, MapRegistration};
 
 /// A whole file, mapped. Clones share the mapping.
 #[derive(Clone, Debug)]
-pub struct MapView(Arc<Mapping>);
+pub struct MapView(Arc<MappedRegion>);
 
 #[derive(Debug)]
-struct Mapping {
+struct MappedRegion {
     /// Declared before `map`, so that the handler forgets the addresses before they are unmapped.
     _registration: Option<MapRegistration>,
     map: MmapRaw,
@@ -39,7 +39,7 @@ struct Mapping {
 /// Some bytes of a mapped file. Keeps the mapping alive and costs one reference count.
 #[derive(Clone, Debug)]
 pub struct MapBytes {
-    map: Arc<Mapping>,
+    map: Arc<MappedRegion>,
     offset: usize,
     len: usize,
 }
@@ -64,7 +64,7 @@ impl MapView {
         map.advise(Advice::Random)?;
         map.advise(Advice::DontDump)?;
         let registration = MapRegistration::new(map.as_ptr() as usize, map.len(), path);
-        Ok(MapView(Arc::new(Mapping {
+        Ok(MapView(Arc::new(MappedRegion {
             _registration: registration,
             map,
             file,
@@ -129,7 +129,7 @@ impl MapView {
     }
 }
 
-impl Mapping {
+impl MappedRegion {
     /// Returns `offset` as an index into the mapping. Panics if the range does not lie inside.
     fn checked(&self, offset: u64, len: usize) -> usize {
         let end = offset.checked_add(len as u64);

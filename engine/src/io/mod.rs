@@ -20,4 +20,7 @@ pub use self::pace::{Budget, Pacer, Progress};
 pub use self::std::StdVfs;
 pub(crate) use self::sys::prefetch;
 pub use self::sys::{SIGBUS_EXIT_CODE, install_sigbus_handler, kernel_page_bytes};
-pub use self::vfs::{FileLock, OpenHow, Room, VFile, Vfs};
+pub use self::vfs::{DiskSpace, FileLock, OpenHow, VFile, Vfs};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::io::*;

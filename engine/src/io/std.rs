@@ -19,7 +19,7 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
 use rustix::io::Errno;
 
 use super::sys;
-use super::{FileLock, MapView, OpenHow, Room, VFile, Vfs};
+use super::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
 
 /// Buffers given to one `pwritev`. The kernel's own limit is 1024.
 const WRITE_SLICES_MAX: usize = 512;
@@ -57,9 +57,9 @@ impl StdFile {
     /// Reads past the page cache. Returns `false` if the system refuses this for the file or the range.
     fn read_direct(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
         let Some(file) = self.direct() else { return Ok(false) };
-        let mut room = vec![0; bytes.len() + DIRECT_ALIGN];
-        let start = room.as_ptr().align_offset(DIRECT_ALIGN);
-        let Some(aligned) = room.get_mut(start..start + bytes.len()) else { return Ok(false) };
+        let mut buffer = vec![0; bytes.len() + DIRECT_ALIGN];
+        let start = buffer.as_ptr().align_offset(DIRECT_ALIGN);
+        let Some(aligned) = buffer.get_mut(start..start + bytes.len()) else { return Ok(false) };
         match file.read_exact_at(aligned, offset) {
             Ok(()) => {
                 bytes.copy_from_slice(aligned);
@@ -168,11 +168,11 @@ impl Vfs for StdVfs {
         Ok(Box::new(StdLock { _file: file }))
     }
 
-    fn room(&self, path: &Path) -> io::Result<Option<Room>> {
+    fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
         let found = rustix::fs::statvfs(path)?;
         // Some network file systems report no size.
-        let told = found.f_blocks > 0;
-        Ok(told.then(|| Room {
+        let is_known = found.f_blocks > 0;
+        Ok(is_known.then(|| DiskSpace {
             free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
         }))

@@ -67,7 +67,7 @@ pub(super) fn prefetch_at(start: *const u8, len: usize) {
     }
 }
 
-struct Slot {
+struct MapSlot {
     /// First address. 0: the slot is free. `CLAIMED`: it is being filled.
     start: AtomicUsize,
     bytes: AtomicUsize,
@@ -77,8 +77,8 @@ struct Slot {
 
 const CLAIMED: usize = 1;
 
-static MAPS: [Slot; MAPS_MAX] = [const {
-    Slot {
+static MAPS: [MapSlot; MAPS_MAX] = [const {
+    MapSlot {
         start: AtomicUsize::new(0),
         bytes: AtomicUsize::new(0),
         name: AtomicPtr::new(ptr::null_mut()),
@@ -90,7 +90,7 @@ static PREVIOUS: OnceLock<libc::sigaction> = OnceLock::new();
 
 /// An address range that the handler knows until this value is dropped.
 pub(super) struct MapRegistration {
-    slot: &'static Slot,
+    slot: &'static MapSlot,
 }
 
 impl fmt::Debug for MapRegistration {

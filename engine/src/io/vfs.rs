@@ -26,7 +26,7 @@ pub enum OpenHow {
 
 /// The size of a file system, and the part of it that is free for this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     pub free_bytes: u64,
     pub total_bytes: u64,
 }
@@ -55,7 +55,7 @@ pub trait Vfs: Send + Sync + fmt::Debug {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
     /// Returns the size and free space of the file system that has the directory `path`, or `None` if they are
     /// unknown. A type that wraps another file system must forward this call.
-    fn room(&self, _path: &Path) -> io::Result<Option<Room>> {
+    fn room(&self, _path: &Path) -> io::Result<Option<DiskSpace>> {
         Ok(None)
     }
 }

@@ -18,11 +18,11 @@ use crate::sync::{AtomicUsize, OnceLock};
 /// Entries in a chunk, chunks in a shelf, and number of shelves. Small in the tests that try every order of events.
 const WIDTH: usize = if cfg!(all(test, loom)) { 2 } else { 256 };
 const CHUNK: usize = WIDTH;
-const SHELF: usize = WIDTH;
+const TABLE_CHUNKS: usize = WIDTH;
 const SHELVES: usize = WIDTH;
 
 /// Most entries in one overlay. A checkpoint is due at about a hundredth of this.
-pub(crate) const APPEND_ENTRIES_MAX: usize = CHUNK * SHELF * SHELVES;
+pub(crate) const APPEND_ENTRIES_MAX: usize = CHUNK * TABLE_CHUNKS * SHELVES;
 
 #[derive(Debug)]
 pub(crate) struct AppendEntry {
@@ -33,20 +33,20 @@ pub(crate) struct AppendEntry {
 }
 
 #[derive(Debug)]
-struct Chunk {
+struct EntryChunk {
     entries: Box<[OnceLock<AppendEntry>]>,
     /// Owners count revisions in the first half of a key, and the entries of one revision in the second. Number `n` of
     /// all chunks is the place where the log's revision `n` begins. It is only a hint for the first look of a search.
     begins: Box<[AtomicU32]>,
 }
 
-impl Chunk {
-    fn new() -> Chunk {
-        Chunk { entries: empty(CHUNK), begins: (0..CHUNK).map(|_| AtomicU32::new(0)).collect() }
+impl EntryChunk {
+    fn new() -> EntryChunk {
+        EntryChunk { entries: empty(CHUNK), begins: (0..CHUNK).map(|_| AtomicU32::new(0)).collect() }
     }
 }
 
-type Shelf = Box<[OnceLock<Chunk>]>;
+type ChunkTable = Box<[OnceLock<EntryChunk>]>;
 
 fn empty<T>(n: usize) -> Box<[OnceLock<T>]> {
     (0..n).map(|_| OnceLock::new()).collect()
@@ -54,14 +54,14 @@ fn empty<T>(n: usize) -> Box<[OnceLock<T>]> {
 
 #[derive(Debug)]
 pub(crate) struct AppendLog {
-    shelves: Box<[OnceLock<Shelf>]>,
+    tables: Box<[OnceLock<ChunkTable>]>,
     len: AtomicUsize,
     weight: fn(&[u8], &[u8]) -> u64,
 }
 
 impl AppendLog {
     pub(crate) fn new(weight: fn(&[u8], &[u8]) -> u64) -> Self {
-        Self { shelves: empty(SHELVES), len: AtomicUsize::new(0), weight }
+        Self { tables: empty(SHELVES), len: AtomicUsize::new(0), weight }
     }
 
     /// Returns the number of published entries.
@@ -81,8 +81,8 @@ impl AppendLog {
             assert!(last.is_none_or(|l| l < key), "append keys go back: {last:?} to {key:?}");
             assert!(at < APPEND_ENTRIES_MAX, "an overlay of {at} entries was never folded");
             let weight = (self.weight)(&key, &value);
-            let shelf = self.shelves[at / CHUNK / SHELF].get_or_init(|| empty(SHELF));
-            let chunk = shelf[at / CHUNK % SHELF].get_or_init(Chunk::new);
+            let table = self.tables[at / CHUNK / TABLE_CHUNKS].get_or_init(|| empty(TABLE_CHUNKS));
+            let chunk = table[at / CHUNK % TABLE_CHUNKS].get_or_init(EntryChunk::new);
             let fresh = chunk.entries[at % CHUNK].set(AppendEntry { key, value, weight_before });
             assert!(fresh.is_ok(), "two writers append to one overlay");
             if let Some((begin, 0)) = self.hint(at + 1, u128::from_be_bytes(key)) {
@@ -102,8 +102,10 @@ impl AppendLog {
     }
 
     #[inline]
-    fn chunk(&self, i: usize) -> &Chunk {
-        let chunk = self.shelves[i / CHUNK / SHELF].get().and_then(|shelf| shelf[i / CHUNK % SHELF].get());
+    fn chunk(&self, i: usize) -> &EntryChunk {
+        let chunk = self.tables[i / CHUNK / TABLE_CHUNKS]
+            .get()
+            .and_then(|table| table[i / CHUNK % TABLE_CHUNKS].get());
         chunk.expect("chunks below a published length are set")
     }
 
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_look_finds_each_entry_of_revisions_of_any_size() {
+    fn the_first_probe_finds_each_entry_of_revisions_of_any_size() {
         let log = AppendLog::new(by_len);
         let keys: Vec<u128> =
             (70..900).flat_map(|main| (0..=main % 9).map(move |sub| main << 64 | sub)).collect();

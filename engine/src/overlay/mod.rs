@@ -11,7 +11,7 @@
 //! Never     opens a file, reads a clock, or knows what a key means.
 
 mod append_log;
-mod copied;
+mod map_cursor;
 mod ordered;
 mod run;
 
@@ -22,12 +22,12 @@ use std::sync::{Arc, RwLock, RwLockReadGuard};
 use bytes::Bytes;
 
 pub(crate) use append_log::AppendLog;
-pub(crate) use copied::{Copied, Direction, MapSource};
+pub(crate) use map_cursor::{Direction, MapCursor, MapSource};
 pub(crate) use ordered::OrderedMap;
-pub(crate) use run::Cell;
+pub(crate) use run::RunCell;
 
-use crate::locktimes::{Lock, LockTimes};
-use crate::schema::{AppendKey, TreeKind, Trees};
+use crate::locktimes::{LockKind, LockTimes};
+use crate::schema::{AppendKey, ResolvedSchema, TreeKind};
 
 /// The writer releases the lock once it has moved this many runs of a batch into the maps.
 const RUNS_A_MERGE: usize = 4;
@@ -55,14 +55,14 @@ pub(crate) struct OrderedHalf {
 }
 
 impl OrderedHalf {
-    /// Returns the map of the tree at `place`. The overlay must be frozen.
-    pub(crate) fn map(&self, place: usize) -> &OrderedMap {
-        assert_eq!(self.incoming[place].len(), 0, "a batch is taken in before its overlay is frozen");
-        &self.maps[place]
+    /// Returns the map of the tree at `tree_index`. The overlay must be frozen.
+    pub(crate) fn map(&self, tree_index: usize) -> &OrderedMap {
+        assert_eq!(self.incoming[tree_index].len(), 0, "a batch is taken in before its overlay is frozen");
+        &self.maps[tree_index]
     }
 
-    pub(crate) fn get(&self, place: usize, key: &[u8]) -> Option<Cell<'_>> {
-        self.incoming[place].get(key).or_else(|| self.maps[place].get(key))
+    pub(crate) fn get(&self, tree_index: usize, key: &[u8]) -> Option<RunCell<'_>> {
+        self.incoming[tree_index].get(key).or_else(|| self.maps[tree_index].get(key))
     }
 
     /// Moves some runs of the batch into the maps. Returns the number of moved cells.
@@ -82,13 +82,13 @@ impl OrderedHalf {
 
 /// The writes of one transaction. They are private until it commits.
 #[derive(Debug)]
-pub(crate) struct Batch {
+pub(crate) struct WriteBatch {
     pub(crate) append: Vec<Vec<(AppendKey, Bytes)>>,
     pub(crate) ordered: Vec<OrderedMap>,
 }
 
-impl Batch {
-    pub(crate) fn new(trees: &Trees) -> Self {
+impl WriteBatch {
+    pub(crate) fn new(trees: &ResolvedSchema) -> Self {
         let append = (0..trees.len()).map(|_| Vec::new()).collect();
         let ordered = (0..trees.len()).map(|_| OrderedMap::default()).collect();
         Self { append, ordered }
@@ -97,7 +97,7 @@ impl Batch {
 
 impl Overlay {
     /// Makes an empty overlay that continues at `stamp`.
-    pub(crate) fn new(trees: &Trees, stamp: u64, holds: Arc<LockTimes>) -> Self {
+    pub(crate) fn new(trees: &ResolvedSchema, stamp: u64, holds: Arc<LockTimes>) -> Self {
         let append =
             trees.schema().iter().map(|t| (t.kind == TreeKind::Append).then(|| AppendLog::new(t.weight)));
         let maps = || (0..trees.len()).map(|_| OrderedMap::default()).collect();
@@ -118,9 +118,9 @@ impl Overlay {
         self.entries.load(Ordering::Relaxed)
     }
 
-    /// Returns the log of the append tree at `place`.
-    pub(crate) fn append_log(&self, place: usize) -> &AppendLog {
-        self.append[place].as_ref().expect("the tree at this place is an append tree")
+    /// Returns the log of the append tree at `tree_index`.
+    pub(crate) fn append_log(&self, tree_index: usize) -> &AppendLog {
+        self.append[tree_index].as_ref().expect("the tree at this place is an append tree")
     }
 
     /// Returns the lengths of all append logs by place. The length for an ordered tree is zero.
@@ -133,7 +133,7 @@ impl Overlay {
     }
 
     /// Takes in a whole batch. The caller must be the only writer, and publishes the new lengths afterwards.
-    pub(crate) fn apply(&self, batch: Batch, stamp: u64) {
+    pub(crate) fn apply(&self, batch: WriteBatch, stamp: u64) {
         let mut bytes = 0;
         let mut entries = 0;
         for (log, new) in self.append.iter().zip(batch.append) {
@@ -147,7 +147,7 @@ impl Overlay {
         let (mut moved, mut grown) = (0, (0_usize, 0));
         while moved < cells || left.is_some() {
             let mut half = self.ordered.write().expect("no writer panics while it merges a batch");
-            let _hold = self.holds.begin(Lock::Merge);
+            let _hold = self.holds.begin(LockKind::Merge);
             if let Some((ordered, stamp)) = left.take() {
                 half.incoming = ordered;
                 half.stamp = stamp;
@@ -166,12 +166,12 @@ impl Overlay {
         self.entries.fetch_add((entries + grown.1) as u64, Ordering::Relaxed);
     }
 
-    /// Returns the weight that this overlay adds to a range of the ordered tree at `place`, and the stamp at which it
+    /// Returns the weight that this overlay adds to a range of the ordered tree at `tree_index`, and the stamp at which it
     /// is exact.
-    pub(crate) fn delta(&self, place: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> (i64, u64) {
+    pub(crate) fn delta(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> (i64, u64) {
         let half = self.ordered();
-        let (below, steps) = half.maps[place].delta((lo, hi));
-        let (above, more) = half.incoming[place].delta((lo, hi));
+        let (below, steps) = half.maps[tree_index].delta((lo, hi));
+        let (above, more) = half.incoming[tree_index].delta((lo, hi));
         self.holds.entries(steps + more);
         (below + above, half.stamp)
     }

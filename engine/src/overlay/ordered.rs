@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::{Bound, Range};
 
-use super::run::{Cell, Packed, Run};
+use super::run::{CellRun, PackedCell, RunCell};
 use crate::tree::{Bounds, shared_len};
 
 /// Memory of a cell without its key and value: its header, its slot, and the spare room of its run.
@@ -20,7 +20,7 @@ const CELL_OVERHEAD: usize = 112;
 #[derive(Debug, Default)]
 pub(crate) struct OrderedMap {
     /// By their starts. The first one starts at the empty key, until [`OrderedMap::take_from`] removes it.
-    runs: BTreeMap<Box<[u8]>, Run>,
+    runs: BTreeMap<Box<[u8]>, CellRun>,
     len: usize,
     bytes: usize,
     delta: i64,
@@ -35,20 +35,20 @@ impl OrderedMap {
         self.bytes
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Cell<'_>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<RunCell<'_>> {
         let (_, run) = self.run_for(key)?;
         run.search(key).ok().map(|index| run.cell(index))
     }
 
-    fn run_for(&self, key: &[u8]) -> Option<(&[u8], &Run)> {
+    fn run_for(&self, key: &[u8]) -> Option<(&[u8], &CellRun)> {
         let (start, run) = self.runs.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
         Some((start, run))
     }
 
     /// Sets a key. The delta is the change against the entry that was visible before, which may be this map's own cell.
-    pub(crate) fn set(&mut self, cell: Cell<'_>) {
+    pub(crate) fn set(&mut self, cell: RunCell<'_>) {
         if self.runs.is_empty() {
-            self.runs.insert(Box::default(), Run::default());
+            self.runs.insert(Box::default(), CellRun::default());
         }
         let found = self.runs.range_mut::<[u8], _>((Unbounded, Included(cell.key))).next_back();
         let (start, run) = found.expect("the first run starts before all keys");
@@ -81,7 +81,7 @@ impl OrderedMap {
     /// cells. Nothing may be set in `newer` afterwards.
     pub(super) fn take_from(&mut self, newer: &mut OrderedMap) -> usize {
         let Some((_, run)) = newer.runs.pop_first() else { return 0 };
-        for cell in run.cells(0..run.len()).map(Packed::cell) {
+        for cell in run.cells(0..run.len()).map(PackedCell::cell) {
             newer.bytes -= cell.bytes() + CELL_OVERHEAD;
             self.set(cell);
         }
@@ -104,16 +104,16 @@ impl OrderedMap {
     }
 
     /// Returns the cells from `low` on, in key order.
-    pub(crate) fn from(&self, low: Bound<&[u8]>) -> impl Iterator<Item = Cell<'_>> {
-        self.within((low, Unbounded)).map(Packed::cell)
+    pub(crate) fn from(&self, low: Bound<&[u8]>) -> impl Iterator<Item = RunCell<'_>> {
+        self.within((low, Unbounded)).map(PackedCell::cell)
     }
 
-    pub(super) fn within(&self, bounds: Bounds<'_>) -> impl DoubleEndedIterator<Item = Packed<'_>> {
+    pub(super) fn within(&self, bounds: Bounds<'_>) -> impl DoubleEndedIterator<Item = PackedCell<'_>> {
         self.parts(bounds).flat_map(|(run, indexes)| run.cells(indexes))
     }
 
     /// Returns the runs that reach into the bounds, each with the indexes of its cells within them.
-    fn parts(&self, (low, high): Bounds<'_>) -> impl DoubleEndedIterator<Item = (&Run, Range<usize>)> {
+    fn parts(&self, (low, high): Bounds<'_>) -> impl DoubleEndedIterator<Item = (&CellRun, Range<usize>)> {
         let first = self.gap(low, matches!(low, Excluded(_)));
         let last = self.gap(high, matches!(high, Included(_)));
         let runs = if is_empty_range(low, high) {
@@ -122,25 +122,30 @@ impl OrderedMap {
             self.runs.range::<[u8], _>((first.map_or(Unbounded, |gap| Included(gap.start)), high))
         };
         runs.map(move |(_, run)| {
-            let index =
-                |gap: Option<Gap<'_>>| gap.filter(|gap| std::ptr::eq(gap.run, run)).map(|gap| gap.index);
+            let index = |gap: Option<RunPosition<'_>>| {
+                gap.filter(|gap| std::ptr::eq(gap.run, run)).map(|gap| gap.index)
+            };
             (run, index(first).unwrap_or(0)..index(last).unwrap_or(run.len()))
         })
     }
 
     /// Returns the gap before the key of a bound, or the one `after` it.
-    fn gap(&self, bound: Bound<&[u8]>, after: bool) -> Option<Gap<'_>> {
+    fn gap(&self, bound: Bound<&[u8]>, after: bool) -> Option<RunPosition<'_>> {
         let (Included(key) | Excluded(key)) = bound else { return None };
         let (start, run) = self.run_for(key)?;
-        Some(Gap { start, run, index: run.search(key).map_or_else(|gap| gap, |at| at + usize::from(after)) })
+        Some(RunPosition {
+            start,
+            run,
+            index: run.search(key).map_or_else(|gap| gap, |at| at + usize::from(after)),
+        })
     }
 }
 
 /// The place before a cell of a run.
 #[derive(Clone, Copy)]
-struct Gap<'m> {
+struct RunPosition<'m> {
     start: &'m [u8],
-    run: &'m Run,
+    run: &'m CellRun,
     index: usize,
 }
 
@@ -174,7 +179,7 @@ mod tests {
         for n in (0..8000).map(|step| draw(seed, step)) {
             let len = if n % 499 == 0 { 70_000 } else { n % 19 };
             let (value, delta) = ((n % 5 > 0).then(|| vec![n as u8; len as usize]), (n % 7) as i64 - 3);
-            map.set(Cell { key: &key(n), value: value.as_deref(), delta });
+            map.set(RunCell { key: &key(n), value: value.as_deref(), delta });
             let known = model.entry(key(n)).or_default();
             *known = (value, known.1 + delta);
         }
@@ -185,7 +190,7 @@ mod tests {
     fn check(map: &OrderedMap, model: &Model, seed: u64) {
         let all: Vec<_> = model
             .iter()
-            .map(|(key, (value, delta))| Cell { key, value: value.as_deref(), delta: *delta })
+            .map(|(key, (value, delta))| RunCell { key, value: value.as_deref(), delta: *delta })
             .collect();
         assert_eq!(
             (map.len(), map.bytes()),
@@ -198,7 +203,7 @@ mod tests {
         let ends = || keys.iter().flat_map(|key| [Included(&key[..]), Excluded(&key[..])]).chain([Unbounded]);
         for bounds in ends().flat_map(|low| ends().map(move |high| (low, high))) {
             let wanted = all.iter().copied().filter(|cell| RangeBounds::<[u8]>::contains(&bounds, cell.key));
-            assert!(map.within(bounds).map(Packed::cell).eq(wanted.clone()), "{bounds:?}");
+            assert!(map.within(bounds).map(PackedCell::cell).eq(wanted.clone()), "{bounds:?}");
             let (sum, steps) = map.delta(bounds);
             assert_eq!(sum, wanted.map(|cell| cell.delta).sum(), "{bounds:?}");
             assert!(steps <= (map.runs.len() + 2 * RUN_CELLS) as u64, "{steps} steps");

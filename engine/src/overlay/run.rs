@@ -19,7 +19,7 @@ const TOMBSTONE: u32 = u32::MAX;
 
 /// A key and the last value that it was set to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Cell<'a> {
+pub(crate) struct RunCell<'a> {
     pub(crate) key: &'a [u8],
     /// `None` is a tombstone: it hides the key in the layers below.
     pub(crate) value: Option<&'a [u8]>,
@@ -29,21 +29,21 @@ pub(crate) struct Cell<'a> {
 
 /// The bytes of one cell.
 #[derive(Clone, Copy)]
-pub(super) struct Packed<'a>(pub(super) &'a [u8]);
+pub(super) struct PackedCell<'a>(pub(super) &'a [u8]);
 
-impl<'a> Packed<'a> {
+impl<'a> PackedCell<'a> {
     /// Returns the cell with which `bytes` begin.
     #[inline]
-    pub(super) fn first_in(bytes: &'a [u8]) -> Packed<'a> {
+    pub(super) fn first_in(bytes: &'a [u8]) -> PackedCell<'a> {
         let (key_len, value_len, _) = header(bytes);
-        Packed(&bytes[..HEADER_BYTES + key_len + value_len.unwrap_or(0)])
+        PackedCell(&bytes[..HEADER_BYTES + key_len + value_len.unwrap_or(0)])
     }
 
     #[inline]
-    pub(super) fn cell(self) -> Cell<'a> {
+    pub(super) fn cell(self) -> RunCell<'a> {
         let (key_len, value_len, delta) = header(self.0);
         let (key, value) = self.0[HEADER_BYTES..].split_at(key_len);
-        Cell { key, value: value_len.map(|_| value), delta }
+        RunCell { key, value: value_len.map(|_| value), delta }
     }
 }
 
@@ -58,7 +58,7 @@ fn narrow(len: usize) -> u32 {
     u32::try_from(len).ok().filter(|len| *len != TOMBSTONE).expect("a key and its value are below 2 GiB")
 }
 
-impl Cell<'_> {
+impl RunCell<'_> {
     /// Returns the bytes of key and value.
     pub(super) fn bytes(self) -> usize {
         self.key.len() + self.value.map_or(0, <[u8]>::len)
@@ -75,7 +75,7 @@ impl Cell<'_> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Slot {
+struct CellSlot {
     /// The first bytes of the key after the shared ones, filled up with zeros.
     head: u32,
     /// The place of the cell in the buffer.
@@ -83,17 +83,17 @@ struct Slot {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Run {
+pub(super) struct CellRun {
     buffer: Vec<u8>,
     /// In key order.
-    slots: Vec<Slot>,
+    slots: Vec<CellSlot>,
     /// Every key that belongs in this run begins with the same bytes. This is their number.
     shared: usize,
     replaced_bytes: usize,
     delta: i64,
 }
 
-impl Run {
+impl CellRun {
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
@@ -106,17 +106,17 @@ impl Run {
         self.len() > RUN_CELLS || self.len() > 1 && self.buffer.len() - self.replaced_bytes > RUN_BYTES
     }
 
-    pub(super) fn cell(&self, index: usize) -> Cell<'_> {
+    pub(super) fn cell(&self, index: usize) -> RunCell<'_> {
         self.packed(self.slots[index]).cell()
     }
 
-    pub(super) fn cells(&self, indexes: Range<usize>) -> impl DoubleEndedIterator<Item = Packed<'_>> {
+    pub(super) fn cells(&self, indexes: Range<usize>) -> impl DoubleEndedIterator<Item = PackedCell<'_>> {
         self.slots[indexes].iter().map(|slot| self.packed(*slot))
     }
 
     #[inline]
-    fn packed(&self, slot: Slot) -> Packed<'_> {
-        Packed::first_in(&self.buffer[slot.at as usize..])
+    fn packed(&self, slot: CellSlot) -> PackedCell<'_> {
+        PackedCell::first_in(&self.buffer[slot.at as usize..])
     }
 
     fn head_of(&self, key: &[u8]) -> u32 {
@@ -132,10 +132,10 @@ impl Run {
         })
     }
 
-    /// Sets the value of a key, and adds to its delta. Returns [`Cell::bytes`] of the cell that this replaces.
-    pub(super) fn set(&mut self, mut cell: Cell<'_>) -> Option<usize> {
+    /// Sets the value of a key, and adds to its delta. Returns [`RunCell::bytes`] of the cell that this replaces.
+    pub(super) fn set(&mut self, mut cell: RunCell<'_>) -> Option<usize> {
         self.delta += cell.delta;
-        let slot = Slot { head: self.head_of(cell.key), at: narrow(self.buffer.len()) };
+        let slot = CellSlot { head: self.head_of(cell.key), at: narrow(self.buffer.len()) };
         let replaced = match self.search(cell.key) {
             Ok(index) => {
                 let old = std::mem::replace(&mut self.slots[index], slot);
@@ -157,15 +157,19 @@ impl Run {
     }
 
     /// Returns a run with some of the cells, for keys that have their first `shared` bytes in common.
-    pub(super) fn part(&self, indexes: Range<usize>, shared: usize) -> Run {
+    pub(super) fn part(&self, indexes: Range<usize>, shared: usize) -> CellRun {
         let bytes: usize = self.cells(indexes.clone()).map(|packed| packed.0.len()).sum();
         // With this room, cells of equal size fit until the next split.
         let buffer = Vec::with_capacity(bytes + (bytes + bytes / 16).min(RUN_BYTES));
-        let mut part =
-            Run { buffer, slots: Vec::with_capacity(2 * indexes.len() + 1), shared, ..Run::default() };
+        let mut part = CellRun {
+            buffer,
+            slots: Vec::with_capacity(2 * indexes.len() + 1),
+            shared,
+            ..CellRun::default()
+        };
         for packed in self.cells(indexes) {
             let cell = packed.cell();
-            part.slots.push(Slot { head: part.head_of(cell.key), at: narrow(part.buffer.len()) });
+            part.slots.push(CellSlot { head: part.head_of(cell.key), at: narrow(part.buffer.len()) });
             part.buffer.extend_from_slice(packed.0);
             part.delta += cell.delta;
         }
@@ -179,11 +183,11 @@ mod tests {
 
     #[test]
     fn a_key_that_is_set_again_and_again_takes_no_more_memory() {
-        let mut run = Run::default();
+        let mut run = CellRun::default();
         for n in 0..10_000_u64 {
-            run.set(Cell { key: b"key", value: Some(&n.to_be_bytes()), delta: 1 });
+            run.set(RunCell { key: b"key", value: Some(&n.to_be_bytes()), delta: 1 });
         }
-        assert_eq!(run.cell(0), Cell { key: b"key", value: Some(&9999_u64.to_be_bytes()), delta: 10_000 });
+        assert_eq!(run.cell(0), RunCell { key: b"key", value: Some(&9999_u64.to_be_bytes()), delta: 10_000 });
         assert!(run.buffer.capacity() < 200, "{} bytes", run.buffer.capacity());
     }
 }

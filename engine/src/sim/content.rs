@@ -14,25 +14,25 @@ const CHUNK_BYTES: usize = 4096;
 
 /// The bytes of a file. A clone copies one pointer for each chunk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Content {
-    chunks: Vec<Option<Arc<Chunk>>>,
+pub(super) struct FileContent {
+    chunks: Vec<Option<Arc<ContentChunk>>>,
     len: u64,
     hash: OnceLock<u64>,
 }
 
 #[derive(Debug)]
-struct Chunk {
+struct ContentChunk {
     bytes: [u8; CHUNK_BYTES],
     hash: OnceLock<u64>,
 }
 
-impl Clone for Chunk {
-    fn clone(&self) -> Chunk {
-        Chunk { bytes: self.bytes, hash: OnceLock::new() }
+impl Clone for ContentChunk {
+    fn clone(&self) -> ContentChunk {
+        ContentChunk { bytes: self.bytes, hash: OnceLock::new() }
     }
 }
 
-impl Chunk {
+impl ContentChunk {
     fn hash(&self) -> u64 {
         *self.hash.get_or_init(|| {
             if self.bytes.iter().all(|b| *b == 0) {
@@ -45,7 +45,7 @@ impl Chunk {
     }
 }
 
-impl Content {
+impl FileContent {
     pub(super) fn len(&self) -> u64 {
         self.len
     }
@@ -128,8 +128,9 @@ impl Content {
         while done < bytes {
             let within = at % CHUNK_BYTES;
             let n = (bytes - done).min(CHUNK_BYTES - within);
-            let chunk = self.chunks[at / CHUNK_BYTES]
-                .get_or_insert_with(|| Arc::new(Chunk { bytes: [0; CHUNK_BYTES], hash: OnceLock::new() }));
+            let chunk = self.chunks[at / CHUNK_BYTES].get_or_insert_with(|| {
+                Arc::new(ContentChunk { bytes: [0; CHUNK_BYTES], hash: OnceLock::new() })
+            });
             let chunk = Arc::make_mut(chunk);
             chunk.hash = OnceLock::new();
             part(&mut chunk.bytes, within, done, n);
@@ -145,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_cut_file_grows_again_with_zeros_and_hashes_by_what_it_holds() {
-        let mut a = Content::default();
+        let mut a = FileContent::default();
         a.write(&[7; 5000], 100);
         let mut b = a.clone();
         assert_eq!(a.hash(), b.hash());
@@ -160,7 +161,7 @@ mod tests {
         assert!(!b.read(&mut out, 4201), "past the end");
         let mut zeroed = a.clone();
         zeroed.zero(0, u64::MAX);
-        let mut sparse = Content::default();
+        let mut sparse = FileContent::default();
         sparse.set_len(5100);
         assert_eq!(zeroed.hash(), sparse.hash());
     }

@@ -9,14 +9,14 @@
 
 use std::sync::Arc;
 
-use super::disk::{Change, Disk, SECTOR_BYTES, Sector};
+use super::disk::{DiskChange, DiskState, SECTOR_BYTES, SectorFate};
 use crate::random::SplitMix;
 
 /// One moment at which the power may fail.
 #[derive(Clone, Debug)]
-pub(super) struct Point {
-    pub(super) durable: Disk,
-    pub(super) pending: Vec<Arc<Change>>,
+pub(super) struct CrashPoint {
+    pub(super) durable: DiskState,
+    pub(super) pending: Vec<Arc<DiskChange>>,
     pub(super) stale: Vec<Arc<[u8]>>,
     pub(super) phase: &'static str,
     pub(super) acked: u64,
@@ -25,38 +25,38 @@ pub(super) struct Point {
 
 /// The result of a crash for one pending change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum ChangeFate {
     Kept,
     Dropped,
-    Torn(Vec<Sector>),
+    Torn(Vec<SectorFate>),
 }
 
 /// One possible outcome of a crash: a fate for each pending change.
-pub(super) type Selection = Vec<Fate>;
+pub(super) type Selection = Vec<ChangeFate>;
 
 /// Returns the cause under which a selection is counted.
-pub(super) fn cause(selection: &[Fate]) -> &'static str {
-    let first_dropped = selection.iter().position(|fate| *fate == Fate::Dropped);
-    if selection.iter().any(|fate| matches!(fate, Fate::Torn(_))) {
+pub(super) fn cause(selection: &[ChangeFate]) -> &'static str {
+    let first_dropped = selection.iter().position(|fate| *fate == ChangeFate::Dropped);
+    if selection.iter().any(|fate| matches!(fate, ChangeFate::Torn(_))) {
         "torn"
     } else {
         match first_dropped {
             None => "whole",
-            Some(at) if selection[at..].contains(&Fate::Kept) => "reordered",
+            Some(at) if selection[at..].contains(&ChangeFate::Kept) => "reordered",
             Some(_) => "dropped",
         }
     }
 }
 
-impl Point {
+impl CrashPoint {
     /// Returns the disk after `selection`.
-    pub(super) fn image(&self, selection: &[Fate]) -> Disk {
+    pub(super) fn image(&self, selection: &[ChangeFate]) -> DiskState {
         let mut disk = self.durable.clone();
         for (change, fate) in self.pending.iter().zip(selection) {
             match fate {
-                Fate::Kept => disk.apply(change),
-                Fate::Dropped => {}
-                Fate::Torn(sectors) => disk.apply_torn(change, sectors),
+                ChangeFate::Kept => disk.apply(change),
+                ChangeFate::Dropped => {}
+                ChangeFate::Torn(sectors) => disk.apply_torn(change, sectors),
             }
         }
         disk
@@ -66,11 +66,11 @@ impl Point {
     /// allows it. Otherwise adds random subsets.
     pub(super) fn selections(&self, rng: &mut SplitMix, max: usize, subsets_up_to: usize) -> Vec<Selection> {
         let n = self.pending.len();
-        let mut out: Vec<Selection> = vec![vec![Fate::Dropped; n]];
+        let mut out: Vec<Selection> = vec![vec![ChangeFate::Dropped; n]];
         if n == 0 {
             return out;
         }
-        out.push(vec![Fate::Kept; n]);
+        out.push(vec![ChangeFate::Kept; n]);
         self.push_torn(rng, &mut out);
         for at in (0..n).rev() {
             out.push(pick(n, |i| i < at));
@@ -87,7 +87,9 @@ impl Point {
                 // Keeps three of four changes, or one of four. With even odds, a long run of kept changes would
                 // hardly ever occur.
                 let keep = 1 + 2 * rng.below(2);
-                (0..n).map(|_| if rng.below(4) < keep { Fate::Kept } else { Fate::Dropped }).collect()
+                (0..n)
+                    .map(|_| if rng.below(4) < keep { ChangeFate::Kept } else { ChangeFate::Dropped })
+                    .collect()
             } else {
                 break;
             };
@@ -102,25 +104,25 @@ impl Point {
         let Some(at) = self.pending.iter().rposition(|change| change.sectors().len() > 1) else { return };
         let sectors = self.pending[at].sectors().len();
         let cut = 1 + rng.index(sectors - 1);
-        let mut styles: Vec<Vec<Sector>> = vec![
-            fates(sectors, |i| if i < cut { Sector::New } else { Sector::Old }),
-            fates(sectors, |i| if i < cut { Sector::Old } else { Sector::New }),
-            fates(sectors, |i| if i < cut { Sector::New } else { Sector::Zeros }),
-            fates(sectors, |_| Sector::Zeros),
+        let mut styles: Vec<Vec<SectorFate>> = vec![
+            fates(sectors, |i| if i < cut { SectorFate::New } else { SectorFate::Old }),
+            fates(sectors, |i| if i < cut { SectorFate::Old } else { SectorFate::New }),
+            fates(sectors, |i| if i < cut { SectorFate::New } else { SectorFate::Zeros }),
+            fates(sectors, |_| SectorFate::Zeros),
         ];
         let one = rng.index(sectors);
-        styles.push(fates(sectors, |i| if i == one { Sector::Old } else { Sector::New }));
+        styles.push(fates(sectors, |i| if i == one { SectorFate::Old } else { SectorFate::New }));
         let stale = self.stale_sector(rng);
-        styles.push(fates(sectors, |i| if i == one { stale.clone() } else { Sector::New }));
+        styles.push(fates(sectors, |i| if i == one { stale.clone() } else { SectorFate::New }));
         for style in styles {
-            let torn = |others: Fate| {
+            let torn = |others: ChangeFate| {
                 let mut selection = vec![others; at];
-                selection.push(Fate::Torn(style.clone()));
-                selection.resize(self.pending.len(), Fate::Dropped);
+                selection.push(ChangeFate::Torn(style.clone()));
+                selection.resize(self.pending.len(), ChangeFate::Dropped);
                 selection
             };
-            out.push(torn(Fate::Kept));
-            out.push(torn(Fate::Dropped));
+            out.push(torn(ChangeFate::Kept));
+            out.push(torn(ChangeFate::Dropped));
         }
     }
 
@@ -134,37 +136,37 @@ impl Point {
                 let mut torn = Vec::with_capacity(sectors);
                 for _ in 0..sectors {
                     torn.push(match rng.below(8) {
-                        0..4 => Sector::New,
-                        4 | 5 => Sector::Old,
-                        6 => Sector::Zeros,
+                        0..4 => SectorFate::New,
+                        4 | 5 => SectorFate::Old,
+                        6 => SectorFate::Zeros,
                         _ => self.stale_sector(rng),
                     });
                 }
-                selection.push(Fate::Torn(torn));
+                selection.push(ChangeFate::Torn(torn));
             } else {
-                selection.push(if rng.one_in(3) { Fate::Dropped } else { Fate::Kept });
+                selection.push(if rng.one_in(3) { ChangeFate::Dropped } else { ChangeFate::Kept });
             }
         }
         selection
     }
 
     /// Returns one sector of the bytes of an earlier write, from a sector boundary of that write.
-    fn stale_sector(&self, rng: &mut SplitMix) -> Sector {
+    fn stale_sector(&self, rng: &mut SplitMix) -> SectorFate {
         if self.stale.is_empty() {
-            return Sector::Zeros;
+            return SectorFate::Zeros;
         }
         let bytes = &self.stale[rng.index(self.stale.len())];
         let from = rng.index(bytes.len() / SECTOR_BYTES as usize + 1) * SECTOR_BYTES as usize;
         let piece = &bytes[from..bytes.len().min(from + SECTOR_BYTES as usize)];
-        if piece.is_empty() { Sector::Zeros } else { Sector::Stale(piece.into()) }
+        if piece.is_empty() { SectorFate::Zeros } else { SectorFate::Stale(piece.into()) }
     }
 }
 
-fn pick(n: usize, kept: impl Fn(usize) -> bool) -> Selection {
-    (0..n).map(|i| if kept(i) { Fate::Kept } else { Fate::Dropped }).collect()
+fn pick(n: usize, survives: impl Fn(usize) -> bool) -> Selection {
+    (0..n).map(|i| if survives(i) { ChangeFate::Kept } else { ChangeFate::Dropped }).collect()
 }
 
-fn fates(n: usize, fate: impl Fn(usize) -> Sector) -> Vec<Sector> {
+fn fates(n: usize, fate: impl Fn(usize) -> SectorFate) -> Vec<SectorFate> {
     (0..n).map(fate).collect()
 }
 
@@ -174,7 +176,7 @@ mod tests {
 
     #[test]
     fn causes_follow_from_the_fates() {
-        use Fate::{Dropped, Kept, Torn};
+        use ChangeFate::{Dropped, Kept, Torn};
         assert_eq!(cause(&[]), "whole");
         assert_eq!(cause(&[Kept, Kept]), "whole");
         assert_eq!(cause(&[Kept, Dropped]), "dropped");
@@ -184,9 +186,9 @@ mod tests {
 
     #[test]
     fn few_changes_get_every_subset_and_many_get_samples_up_to_the_bound() {
-        let change = |i: u64| Arc::new(Change::Write { ino: 0, offset: i * 512, bytes: [1; 512].into() });
-        let point = |n| Point {
-            durable: Disk::default(),
+        let change = |i: u64| Arc::new(DiskChange::Write { ino: 0, offset: i * 512, bytes: [1; 512].into() });
+        let point = |n| CrashPoint {
+            durable: DiskState::default(),
             pending: (0..n).map(change).collect(),
             stale: vec![],
             phase: "",

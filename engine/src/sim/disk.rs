@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::content::Content;
+use super::content::FileContent;
 
 /// The unit that a disk writes as a whole or not at all.
 pub(super) const SECTOR_BYTES: u64 = 512;
@@ -23,15 +23,15 @@ pub(super) const SECTOR_BYTES: u64 = 512;
 pub(super) type Ino = u64;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk {
-    pub(super) files: BTreeMap<Ino, Arc<Content>>,
+pub(super) struct DiskState {
+    pub(super) files: BTreeMap<Ino, Arc<FileContent>>,
     pub(super) names: BTreeMap<PathBuf, Ino>,
     pub(super) dirs: BTreeSet<PathBuf>,
 }
 
 /// One change that the code under test requested.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum DiskChange {
     Write { ino: Ino, offset: u64, bytes: Arc<[u8]> },
     SetLen { ino: Ino, len: u64 },
     Allocate { ino: Ino, end: u64 },
@@ -43,7 +43,7 @@ pub(super) enum Change {
 
 /// The result of a crash for one sector of a torn write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Sector {
+pub(super) enum SectorFate {
     New,
     Old,
     Zeros,
@@ -51,14 +51,14 @@ pub(super) enum Sector {
     Stale(Arc<[u8]>),
 }
 
-impl Change {
+impl DiskChange {
     /// Returns the file whose sync makes this change durable.
     pub(super) fn file(&self) -> Option<Ino> {
         match self {
-            Change::Write { ino, .. }
-            | Change::SetLen { ino, .. }
-            | Change::Allocate { ino, .. }
-            | Change::Punch { ino, .. } => Some(*ino),
+            DiskChange::Write { ino, .. }
+            | DiskChange::SetLen { ino, .. }
+            | DiskChange::Allocate { ino, .. }
+            | DiskChange::Punch { ino, .. } => Some(*ino),
             _ => None,
         }
     }
@@ -66,15 +66,15 @@ impl Change {
     /// Returns true if the sync of `dir` makes this change durable.
     pub(super) fn is_in_dir(&self, dir: &Path) -> bool {
         match self {
-            Change::Link { path, .. } | Change::Unlink { path } => path.parent() == Some(dir),
-            Change::Rename { to, .. } => to.parent() == Some(dir),
+            DiskChange::Link { path, .. } | DiskChange::Unlink { path } => path.parent() == Some(dir),
+            DiskChange::Rename { to, .. } => to.parent() == Some(dir),
             _ => false,
         }
     }
 
     /// Returns the range of a write, split at the sector boundaries.
     pub(super) fn sectors(&self) -> Vec<Range<u64>> {
-        let Change::Write { offset, bytes, .. } = self else { return Vec::new() };
+        let DiskChange::Write { offset, bytes, .. } = self else { return Vec::new() };
         let end = offset + bytes.len() as u64;
         let mut cuts = Vec::new();
         let mut at = *offset;
@@ -87,41 +87,41 @@ impl Change {
     }
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for DiskChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::Write { ino, offset, bytes } => write!(f, "write #{ino} {offset}+{}", bytes.len()),
-            Change::SetLen { ino, len } => write!(f, "set_len #{ino} {len}"),
-            Change::Allocate { ino, end } => write!(f, "allocate #{ino} to {end}"),
-            Change::Punch { ino, offset, bytes } => write!(f, "punch #{ino} {offset}+{bytes}"),
-            Change::Link { path, ino } => write!(f, "create {} #{ino}", path.display()),
-            Change::Unlink { path } => write!(f, "remove {}", path.display()),
-            Change::Rename { from, to, .. } => write!(f, "rename {} {}", from.display(), to.display()),
+            DiskChange::Write { ino, offset, bytes } => write!(f, "write #{ino} {offset}+{}", bytes.len()),
+            DiskChange::SetLen { ino, len } => write!(f, "set_len #{ino} {len}"),
+            DiskChange::Allocate { ino, end } => write!(f, "allocate #{ino} to {end}"),
+            DiskChange::Punch { ino, offset, bytes } => write!(f, "punch #{ino} {offset}+{bytes}"),
+            DiskChange::Link { path, ino } => write!(f, "create {} #{ino}", path.display()),
+            DiskChange::Unlink { path } => write!(f, "remove {}", path.display()),
+            DiskChange::Rename { from, to, .. } => write!(f, "rename {} {}", from.display(), to.display()),
         }
     }
 }
 
-impl Disk {
+impl DiskState {
     /// Applies the whole change.
-    pub(super) fn apply(&mut self, change: &Change) {
+    pub(super) fn apply(&mut self, change: &DiskChange) {
         match change {
-            Change::Write { ino, offset, bytes } => self.file_mut(*ino).write(bytes, *offset),
-            Change::SetLen { ino, len } => self.file_mut(*ino).set_len(*len),
-            Change::Allocate { ino, end } => {
+            DiskChange::Write { ino, offset, bytes } => self.file_mut(*ino).write(bytes, *offset),
+            DiskChange::SetLen { ino, len } => self.file_mut(*ino).set_len(*len),
+            DiskChange::Allocate { ino, end } => {
                 let file = self.file_mut(*ino);
                 if file.len() < *end {
                     file.set_len(*end);
                 }
             }
-            Change::Punch { ino, offset, bytes } => self.file_mut(*ino).zero(*offset, *bytes),
-            Change::Link { path, ino } => {
+            DiskChange::Punch { ino, offset, bytes } => self.file_mut(*ino).zero(*offset, *bytes),
+            DiskChange::Link { path, ino } => {
                 self.file_mut(*ino);
                 self.names.insert(path.clone(), *ino);
             }
-            Change::Unlink { path } => {
+            DiskChange::Unlink { path } => {
                 self.names.remove(path);
             }
-            Change::Rename { from, to, ino } => {
+            DiskChange::Rename { from, to, ino } => {
                 self.file_mut(*ino);
                 self.names.remove(from);
                 self.names.insert(to.clone(), *ino);
@@ -131,8 +131,8 @@ impl Disk {
 
     /// Applies a torn write. `fates` has the result for each sector. Sectors that keep their old bytes do not grow
     /// the file.
-    pub(super) fn apply_torn(&mut self, change: &Change, fates: &[Sector]) {
-        let Change::Write { ino, offset, bytes } = change else {
+    pub(super) fn apply_torn(&mut self, change: &DiskChange, fates: &[SectorFate]) {
+        let DiskChange::Write { ino, offset, bytes } = change else {
             unreachable!("only writes are torn: {change}");
         };
         let zeros = [0; SECTOR_BYTES as usize];
@@ -140,10 +140,10 @@ impl Disk {
             let n = (range.end - range.start) as usize;
             let from = (range.start - offset) as usize;
             let source = match fate {
-                Sector::Old => continue,
-                Sector::New => &bytes[from..from + n],
-                Sector::Zeros => &zeros[..n],
-                Sector::Stale(stale) => &stale[..n.min(stale.len())],
+                SectorFate::Old => continue,
+                SectorFate::New => &bytes[from..from + n],
+                SectorFate::Zeros => &zeros[..n],
+                SectorFate::Stale(stale) => &stale[..n.min(stale.len())],
             };
             self.file_mut(*ino).write(source, range.start);
         }
@@ -160,7 +160,7 @@ impl Disk {
     }
 
     /// Returns the file `ino`. Makes it if its creation was lost and only a later change reached the disk.
-    fn file_mut(&mut self, ino: Ino) -> &mut Content {
+    fn file_mut(&mut self, ino: Ino) -> &mut FileContent {
         Arc::make_mut(self.files.entry(ino).or_default())
     }
 }

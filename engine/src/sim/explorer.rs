@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::crash::{Fate, Point, Selection, cause};
+use super::crash::{ChangeFate, CrashPoint, Selection, cause};
 use super::fault::Fault;
 use super::vfs::SimVfs;
 use crate::random::SplitMix;
@@ -24,7 +24,7 @@ const IN_RECOVERY: &str = "in-recovery";
 
 /// Bounds of the search.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct SearchLimits {
     /// Images built at one crash point.
     pub images_per_point: usize,
     /// The search tries every subset of the pending changes if there are at most this many.
@@ -35,15 +35,20 @@ pub struct Limits {
     pub images_per_recovery_point: usize,
 }
 
-impl Default for Limits {
+impl Default for SearchLimits {
     fn default() -> Self {
-        Limits { images_per_point: 300, subsets_up_to: 7, recovery_one_in: 16, images_per_recovery_point: 24 }
+        SearchLimits {
+            images_per_point: 300,
+            subsets_up_to: 7,
+            recovery_one_in: 16,
+            images_per_recovery_point: 24,
+        }
     }
 }
 
 /// The counts of a search.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct SearchReport {
     /// Moments at which the power was cut.
     pub points: u64,
     /// Images built.
@@ -57,14 +62,14 @@ pub struct Report {
     pub by_cause: BTreeMap<&'static str, u64>,
 }
 
-impl Report {
+impl SearchReport {
     /// Returns the number of different images counted under `cause`.
     pub fn of(&self, cause: &str) -> u64 {
         self.by_cause.get(cause).copied().unwrap_or(0)
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for SearchReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -80,7 +85,7 @@ impl fmt::Display for Report {
 
 /// An image that failed its check, with all facts needed to build it again.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct ImageFailure {
     /// The error that the check returned, or the message of its panic.
     pub message: String,
     /// The seed of the explorer.
@@ -89,15 +94,15 @@ pub struct Failure {
     pub image: String,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for ImageFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\nseed {}\n{}", self.message, self.seed, self.image)
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for ImageFailure {}
 
-impl Failure {
+impl ImageFailure {
     /// Returns the seed, the place and the message on one line.
     pub fn brief(&self) -> String {
         let line = |text: &str| text.lines().next().unwrap_or_default().to_owned();
@@ -110,17 +115,17 @@ impl Failure {
 pub struct Explorer {
     seed: u64,
     rng: SplitMix,
-    limits: Limits,
+    limits: SearchLimits,
     /// By hash of the image: the largest `acked` and the smallest `submitted` it was checked with.
     seen: HashMap<u64, (u64, u64)>,
     distinct: HashSet<u64>,
     by_cause: HashSet<(&'static str, u64)>,
-    report: Report,
+    report: SearchReport,
 }
 
 impl Explorer {
     /// Returns a search whose random choices follow from `seed`.
-    pub fn new(seed: u64, limits: Limits) -> Explorer {
+    pub fn new(seed: u64, limits: SearchLimits) -> Explorer {
         Explorer {
             seed,
             rng: SplitMix::new(seed),
@@ -128,12 +133,12 @@ impl Explorer {
             seen: HashMap::new(),
             distinct: HashSet::new(),
             by_cause: HashSet::new(),
-            report: Report::default(),
+            report: SearchReport::default(),
         }
     }
 
     /// Returns the counts so far.
-    pub fn report(&self) -> &Report {
+    pub fn report(&self) -> &SearchReport {
         &self.report
     }
 
@@ -147,7 +152,7 @@ impl Explorer {
         &mut self,
         workload: impl FnOnce(&SimVfs),
         check: impl Fn(&SimVfs, u64, u64) -> Result<(), String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ImageFailure> {
         self.seen.clear();
         let disk = SimVfs::new();
         disk.start_recording();
@@ -165,7 +170,7 @@ impl Explorer {
         &mut self,
         scenario: impl Fn(&SimVfs),
         check: impl Fn(&SimVfs, u64, u64) -> Result<(), String>,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, ImageFailure> {
         let whole = SimVfs::new();
         scenario(&whole);
         let mut runs = 0;
@@ -175,19 +180,19 @@ impl Explorer {
                 let disk = SimVfs::new();
                 disk.arm(fault, nth);
                 scenario(&disk);
-                let place = format!("{fault:?} at call {nth}");
-                assert!(disk.fault_fired(), "{place}: the scenario is the same each time");
+                let context = format!("{fault:?} at call {nth}");
+                assert!(disk.fault_fired(), "{context}: the scenario is the same each time");
                 if disk.counters().syncs_after_failure > 0 {
-                    return Err(self.failure("a sync was called after one had failed".into(), place));
+                    return Err(self.failure("a sync was called after one had failed".into(), context));
                 }
                 let restarted = disk.restarted();
                 restarted.start_recording();
                 self.check_disk(&restarted, &check)
-                    .map_err(|m| self.failure(m, format!("{place}, restart")))?;
+                    .map_err(|m| self.failure(m, format!("{context}, restart")))?;
                 for point in restarted.take_points() {
-                    self.explore(&point, &check).map_err(|f| within(&place, f))?;
+                    self.explore(&point, &check).map_err(|f| within(&context, f))?;
                 }
-                self.explore(&disk.point(), &check).map_err(|f| within(&place, f))?;
+                self.explore(&disk.point(), &check).map_err(|f| within(&context, f))?;
                 runs += 1;
             }
         }
@@ -196,9 +201,9 @@ impl Explorer {
 
     fn explore(
         &mut self,
-        point: &Point,
+        point: &CrashPoint,
         check: &impl Fn(&SimVfs, u64, u64) -> Result<(), String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ImageFailure> {
         let max = self.limits.images_per_point;
         for selection in self.new_images(point, max) {
             let disk = SimVfs::booted(point.image(&selection), IN_RECOVERY, point.acked, point.submitted);
@@ -207,14 +212,18 @@ impl Explorer {
                 continue;
             }
             for second in disk.take_points() {
-                for again in self.new_images(&second, self.limits.images_per_recovery_point) {
-                    let disk =
-                        SimVfs::booted(second.image(&again), IN_RECOVERY, second.acked, second.submitted);
+                for second_image in self.new_images(&second, self.limits.images_per_recovery_point) {
+                    let disk = SimVfs::booted(
+                        second.image(&second_image),
+                        IN_RECOVERY,
+                        second.acked,
+                        second.submitted,
+                    );
                     self.check_disk(&disk, check).map_err(|m| {
                         let first = describe(point, &selection);
                         self.failure(
                             m,
-                            format!("{first}then, in its recovery\n{}", describe(&second, &again)),
+                            format!("{first}then, in its recovery\n{}", describe(&second, &second_image)),
                         )
                     })?;
                 }
@@ -224,7 +233,7 @@ impl Explorer {
     }
 
     /// Returns the selections of `point` whose images need a check, and counts all of them.
-    fn new_images(&mut self, point: &Point, max: usize) -> Vec<Selection> {
+    fn new_images(&mut self, point: &CrashPoint, max: usize) -> Vec<Selection> {
         self.report.points += 1;
         let mut selections = point.selections(&mut self.rng, max, self.limits.subsets_up_to);
         selections.retain(|selection| {
@@ -264,13 +273,13 @@ impl Explorer {
             .unwrap_or_else(|panic| Err(format!("panic: {}", panic_text(&*panic))))
     }
 
-    fn failure(&self, message: String, image: String) -> Failure {
-        Failure { message, seed: self.seed, image }
+    fn failure(&self, message: String, image: String) -> ImageFailure {
+        ImageFailure { message, seed: self.seed, image }
     }
 }
 
-fn within(place: &str, failure: Failure) -> Failure {
-    Failure { image: format!("after {place}\n{}", failure.image), ..failure }
+fn within(context: &str, failure: ImageFailure) -> ImageFailure {
+    ImageFailure { image: format!("after {context}\n{}", failure.image), ..failure }
 }
 
 fn panic_text(panic: &(dyn Any + Send)) -> &str {
@@ -281,7 +290,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("not a text")
 }
 
-fn describe(point: &Point, selection: &[Fate]) -> String {
+fn describe(point: &CrashPoint, selection: &[ChangeFate]) -> String {
     let mut out = format!(
         "{} image, phase {:?}, acknowledged {}, submitted {}\n",
         cause(selection),
@@ -291,9 +300,9 @@ fn describe(point: &Point, selection: &[Fate]) -> String {
     );
     for (change, fate) in point.pending.iter().zip(selection) {
         let fate = match fate {
-            Fate::Kept => "kept",
-            Fate::Dropped => "dropped",
-            Fate::Torn(_) => "torn",
+            ChangeFate::Kept => "kept",
+            ChangeFate::Dropped => "dropped",
+            ChangeFate::Torn(_) => "torn",
         };
         out.push_str(&format!("  {fate:7} {change}\n"));
     }
@@ -349,7 +358,7 @@ mod tests {
 
     #[test]
     fn the_right_way_to_replace_a_file_survives_every_crash() {
-        let mut explorer = Explorer::new(1, Limits::default());
+        let mut explorer = Explorer::new(1, SearchLimits::default());
         explorer.run(|disk| replace_thrice(disk, ""), is_one_of_the_steps).unwrap_or_else(|f| panic!("{f}"));
         let report = explorer.report();
         println!("{report}");
@@ -361,7 +370,7 @@ mod tests {
     #[test]
     fn a_missing_sync_is_found() {
         for sabotage in ["no file sync", "no directory sync"] {
-            let mut explorer = Explorer::new(1, Limits::default());
+            let mut explorer = Explorer::new(1, SearchLimits::default());
             let failure =
                 explorer.run(|disk| replace_thrice(disk, sabotage), is_one_of_the_steps).expect_err(sabotage);
             assert!(failure.image.contains("phase"), "{failure}");
@@ -370,7 +379,7 @@ mod tests {
 
     #[test]
     fn a_panic_of_the_check_is_a_failure_with_its_text() {
-        let mut explorer = Explorer::new(1, Limits::default());
+        let mut explorer = Explorer::new(1, SearchLimits::default());
         let failure = explorer
             .run(|disk| replace_thrice(disk, ""), |_, _, _| panic!("out of {}", "order"))
             .expect_err("the check panics");
@@ -379,7 +388,7 @@ mod tests {
 
     #[test]
     fn every_call_of_a_scenario_is_made_to_fail_once() {
-        let mut explorer = Explorer::new(1, Limits::default());
+        let mut explorer = Explorer::new(1, SearchLimits::default());
         let runs = explorer
             .run_faults(|disk| replace_thrice(disk, ""), is_one_of_the_steps)
             .unwrap_or_else(|f| panic!("{f}"));

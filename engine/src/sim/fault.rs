@@ -30,7 +30,7 @@ pub enum Fault {
 
 /// The calls that a fault can hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Call {
+pub(super) enum CallKind {
     Read,
     Write,
     Resize,
@@ -51,13 +51,13 @@ impl Fault {
         Fault::SyncOnce,
     ];
 
-    pub(super) fn fits(self, call: Call) -> bool {
+    pub(super) fn fits(self, call: CallKind) -> bool {
         match self {
-            Fault::Read => call == Call::Read,
-            Fault::ShortWrite => call == Call::Write,
-            Fault::Write | Fault::NoSpace => matches!(call, Call::Write | Call::Resize),
-            Fault::Name => call == Call::Name,
-            Fault::SyncKeepsCache | Fault::SyncRevertsCache | Fault::SyncOnce => call == Call::Sync,
+            Fault::Read => call == CallKind::Read,
+            Fault::ShortWrite => call == CallKind::Write,
+            Fault::Write | Fault::NoSpace => matches!(call, CallKind::Write | CallKind::Resize),
+            Fault::Name => call == CallKind::Name,
+            Fault::SyncKeepsCache | Fault::SyncRevertsCache | Fault::SyncOnce => call == CallKind::Sync,
         }
     }
 }

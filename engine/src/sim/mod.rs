@@ -41,17 +41,20 @@
 //! assert!(explorer.report().distinct > 1);
 //! ```
 
-mod beside;
+mod blocks;
 mod content;
 mod crash;
 mod disk;
 mod explorer;
 mod fault;
-mod room;
+mod interleaved;
 mod vfs;
 
-pub use self::beside::Beside;
-pub use self::explorer::{Explorer, Failure, Limits, Report};
+pub use self::explorer::{Explorer, ImageFailure, SearchLimits, SearchReport};
 pub use self::fault::Fault;
-pub use self::vfs::{Counters, SimVfs};
+pub use self::interleaved::InterleavedVfs;
+pub use self::vfs::{CallCounts, SimVfs};
 pub use crate::random::SplitMix;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::sim::*;

@@ -11,11 +11,11 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::crash::Point;
-use super::disk::{Change, Disk, Ino};
-use super::fault::{Call, Fault};
-use super::room::Blocks;
-use crate::io::{FileLock, MapView, OpenHow, Room, VFile, Vfs};
+use super::blocks::BlockUsage;
+use super::crash::CrashPoint;
+use super::disk::{DiskChange, DiskState, Ino};
+use super::fault::{CallKind, Fault};
+use crate::io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
 use crate::random::SplitMix;
 
 /// The number of outcomes of a power loss from which one is drawn.
@@ -25,7 +25,7 @@ const STALE_WRITES_MAX: usize = 32;
 
 /// Calls made so far, for tests that bound the cost of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct CallCounts {
     /// Reads, and the bytes they requested.
     pub reads: u64,
     pub read_bytes: u64,
@@ -44,17 +44,17 @@ pub struct Counters {
 
 /// A file system in memory that can lose power. Clones are handles to the same disk.
 #[derive(Clone, Debug, Default)]
-pub struct SimVfs(Arc<Mutex<State>>);
+pub struct SimVfs(Arc<Mutex<VfsState>>);
 
 #[derive(Debug, Default)]
-struct State {
-    cache: Disk,
-    durable: Disk,
-    pending: Vec<Arc<Change>>,
+struct VfsState {
+    cache: DiskState,
+    durable: DiskState,
+    pending: Vec<Arc<DiskChange>>,
     next_ino: Ino,
     locks: BTreeSet<PathBuf>,
     recording: bool,
-    points: Vec<Point>,
+    points: Vec<CrashPoint>,
     phase: &'static str,
     acked: u64,
     submitted: u64,
@@ -63,10 +63,10 @@ struct State {
     fired: bool,
     sync_failed: bool,
     punch_refused: bool,
-    blocks: Blocks,
+    blocks: BlockUsage,
     /// Calls made, for each fault in `Fault::ALL`.
     matching: [u64; Fault::ALL.len()],
-    counters: Counters,
+    counters: CallCounts,
 }
 
 #[derive(Debug)]
@@ -97,10 +97,10 @@ impl SimVfs {
     }
 
     /// Returns a disk after a power loss that left `disk`.
-    pub(super) fn booted(disk: Disk, phase: &'static str, acked: u64, submitted: u64) -> SimVfs {
+    pub(super) fn booted(disk: DiskState, phase: &'static str, acked: u64, submitted: u64) -> SimVfs {
         let next_ino = disk.files.keys().next_back().map_or(0, |ino| ino + 1);
-        let state = State {
-            blocks: Blocks::of(&disk, None),
+        let state = VfsState {
+            blocks: BlockUsage::new(&disk, None),
             cache: disk.clone(),
             durable: disk,
             next_ino,
@@ -108,7 +108,7 @@ impl SimVfs {
             phase,
             acked,
             submitted,
-            ..State::default()
+            ..VfsState::default()
         };
         SimVfs(Arc::new(Mutex::new(state)))
     }
@@ -117,7 +117,7 @@ impl SimVfs {
     /// kept, and locks and armed faults are gone.
     pub fn restarted(&self) -> SimVfs {
         let state = self.state();
-        SimVfs(Arc::new(Mutex::new(State {
+        SimVfs(Arc::new(Mutex::new(VfsState {
             cache: state.cache.clone(),
             durable: state.durable.clone(),
             pending: state.pending.clone(),
@@ -129,7 +129,7 @@ impl SimVfs {
             stale: state.stale.clone(),
             punch_refused: state.punch_refused,
             blocks: state.blocks.clone(),
-            ..State::default()
+            ..VfsState::default()
         })))
     }
 
@@ -195,7 +195,7 @@ impl SimVfs {
     }
 
     /// Returns the crash points recorded so far, with one for the present moment, and ends the recording.
-    pub(super) fn take_points(&self) -> Vec<Point> {
+    pub(super) fn take_points(&self) -> Vec<CrashPoint> {
         let mut state = self.state();
         state.record();
         state.recording = false;
@@ -203,7 +203,7 @@ impl SimVfs {
     }
 
     /// Returns one crash point for the present moment.
-    pub(super) fn point(&self) -> Point {
+    pub(super) fn point(&self) -> CrashPoint {
         self.state().point()
     }
 
@@ -241,7 +241,7 @@ impl SimVfs {
     }
 
     /// Returns the counts of calls so far.
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> CallCounts {
         self.state().counters
     }
 
@@ -262,8 +262,8 @@ impl SimVfs {
         let ino = state.next_ino;
         state.next_ino += 1;
         let changes = [
-            Change::Link { path: path.to_path_buf(), ino },
-            Change::Write { ino, offset: 0, bytes: bytes.into() },
+            DiskChange::Link { path: path.to_path_buf(), ino },
+            DiskChange::Write { ino, offset: 0, bytes: bytes.into() },
         ];
         for change in &changes {
             state.cache.apply(change);
@@ -280,20 +280,20 @@ impl SimVfs {
         let ino = *state.cache.names.get(path).expect("the file exists");
         let mut byte = [0];
         assert!(state.cache.files[&ino].read(&mut byte, offset), "the byte is inside the file");
-        let change = Change::Write { ino, offset, bytes: [byte[0] ^ mask].into() };
+        let change = DiskChange::Write { ino, offset, bytes: [byte[0] ^ mask].into() };
         state.cache.apply(&change);
         state.durable.apply(&change);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, VfsState> {
         // A panic under the lock means a test that has failed already. Its state is still worth reporting.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn point(&self) -> Point {
-        Point {
+impl VfsState {
+    fn point(&self) -> CrashPoint {
+        CrashPoint {
             durable: self.durable.clone(),
             pending: self.pending.clone(),
             stale: self.stale.clone(),
@@ -311,7 +311,7 @@ impl State {
     }
 
     /// Counts the call, and returns the fault that hits it.
-    fn enter(&mut self, call: Call) -> Option<Fault> {
+    fn enter(&mut self, call: CallKind) -> Option<Fault> {
         for (fault, count) in Fault::ALL.iter().zip(&mut self.matching) {
             *count += u64::from(fault.fits(call));
         }
@@ -326,7 +326,7 @@ impl State {
     }
 
     /// Counts a call that has no effect if it fails, and returns the error of the fault that hits it.
-    fn enter_or_fail(&mut self, call: Call) -> io::Result<()> {
+    fn enter_or_fail(&mut self, call: CallKind) -> io::Result<()> {
         match self.enter(call) {
             None => Ok(()),
             Some(Fault::NoSpace) => Err(ErrorKind::StorageFull.into()),
@@ -334,9 +334,9 @@ impl State {
         }
     }
 
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: DiskChange) {
         self.cache.apply(&change);
-        if let Change::Write { bytes, .. } = &change {
+        if let DiskChange::Write { bytes, .. } = &change {
             if self.stale.len() == STALE_WRITES_MAX {
                 self.stale.remove(0);
             }
@@ -347,11 +347,11 @@ impl State {
     }
 
     /// Makes the pending changes that `covers` selects durable, in their order.
-    fn sync(&mut self, covers: impl Fn(&Change) -> bool, of_names: bool) -> io::Result<()> {
+    fn sync(&mut self, covers: impl Fn(&DiskChange) -> bool, of_names: bool) -> io::Result<()> {
         if self.sync_failed {
             self.counters.syncs_after_failure += 1;
         }
-        let fault = match self.enter(Call::Sync) {
+        let fault = match self.enter(CallKind::Sync) {
             Some(Fault::SyncKeepsCache) if of_names => Some(Fault::SyncOnce),
             fault => fault,
         };
@@ -385,7 +385,7 @@ impl State {
 
     /// Drops the clean pages of `ino` from the cache. Later reads get the bytes of the disk with the pending changes.
     fn drop_cache(&mut self, ino: Ino) {
-        let mut fresh = Disk::default();
+        let mut fresh = DiskState::default();
         if let Some(content) = self.durable.files.get(&ino) {
             fresh.files.insert(ino, Arc::clone(content));
         }
@@ -403,7 +403,7 @@ fn eio() -> io::Error {
 impl Vfs for SimVfs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
         let mut state = self.state();
-        state.enter_or_fail(Call::Name)?;
+        state.enter_or_fail(CallKind::Name)?;
         let ino = match (state.cache.names.get(path), how) {
             (Some(_), OpenHow::CreateNew) => return Err(ErrorKind::AlreadyExists.into()),
             (Some(ino), _) => *ino,
@@ -414,7 +414,7 @@ impl Vfs for SimVfs {
                 }
                 let ino = state.next_ino;
                 state.next_ino += 1;
-                state.change(Change::Link { path: path.to_path_buf(), ino });
+                state.change(DiskChange::Link { path: path.to_path_buf(), ino });
                 ino
             }
         };
@@ -424,21 +424,21 @@ impl Vfs for SimVfs {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.enter_or_fail(Call::Name)?;
+        state.enter_or_fail(CallKind::Name)?;
         let ino = *state.cache.names.get(from).ok_or(ErrorKind::NotFound)?;
         if let Some(replaced) = state.cache.names.get(to).copied().filter(|replaced| *replaced != ino) {
             state.blocks.remove(replaced);
         }
-        state.change(Change::Rename { from: from.to_path_buf(), to: to.to_path_buf(), ino });
+        state.change(DiskChange::Rename { from: from.to_path_buf(), to: to.to_path_buf(), ino });
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.enter_or_fail(Call::Name)?;
+        state.enter_or_fail(CallKind::Name)?;
         let ino = *state.cache.names.get(path).ok_or(ErrorKind::NotFound)?;
         state.blocks.remove(ino);
-        state.change(Change::Unlink { path: path.to_path_buf() });
+        state.change(DiskChange::Unlink { path: path.to_path_buf() });
         Ok(())
     }
 
@@ -458,7 +458,7 @@ impl Vfs for SimVfs {
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.enter_or_fail(Call::Name)?;
+        state.enter_or_fail(CallKind::Name)?;
         for dir in path.ancestors() {
             state.cache.dirs.insert(dir.to_path_buf());
             state.durable.dirs.insert(dir.to_path_buf());
@@ -478,10 +478,10 @@ impl Vfs for SimVfs {
         Ok(Box::new(SimLock { disk: self.clone(), path: path.to_path_buf() }))
     }
 
-    fn room(&self, _: &Path) -> io::Result<Option<Room>> {
+    fn room(&self, _: &Path) -> io::Result<Option<DiskSpace>> {
         let state = self.state();
-        let told = |total_bytes| Room { free_bytes: state.blocks.free_bytes(), total_bytes };
-        Ok(state.blocks.capacity().map(told))
+        let space = |total_bytes| DiskSpace { free_bytes: state.blocks.free_bytes(), total_bytes };
+        Ok(state.blocks.capacity().map(space))
     }
 }
 
@@ -491,18 +491,18 @@ impl SimFile {
     }
 
     /// Changes the length or the reserved space of the file. `from` is the start of a reservation.
-    fn resize(&self, change: Change, from: u64) -> io::Result<()> {
+    fn resize(&self, change: DiskChange, from: u64) -> io::Result<()> {
         self.writable()?;
         let mut state = self.disk.state();
-        state.enter_or_fail(Call::Resize)?;
+        state.enter_or_fail(CallKind::Resize)?;
         match change {
-            Change::Allocate { ino, end } => state.blocks.take(ino, from, end - from)?,
-            Change::SetLen { ino, len } => state.blocks.give_back(ino, len, u64::MAX),
-            Change::Punch { ino, offset, bytes } => state.blocks.give_back(ino, offset, bytes),
+            DiskChange::Allocate { ino, end } => state.blocks.take(ino, from, end - from)?,
+            DiskChange::SetLen { ino, len } => state.blocks.give_back(ino, len, u64::MAX),
+            DiskChange::Punch { ino, offset, bytes } => state.blocks.give_back(ino, offset, bytes),
             _ => {}
         }
         // Space reserved inside the file changes nothing that a crash could take away.
-        if !matches!(change, Change::Allocate { ino, end } if end <= state.cache.files[&ino].len()) {
+        if !matches!(change, DiskChange::Allocate { ino, end } if end <= state.cache.files[&ino].len()) {
             state.change(change);
         }
         Ok(())
@@ -514,7 +514,7 @@ impl VFile for SimFile {
         let mut state = self.disk.state();
         state.counters.reads += 1;
         state.counters.read_bytes += bytes.len() as u64;
-        state.enter_or_fail(Call::Read)?;
+        state.enter_or_fail(CallKind::Read)?;
         if state.cache.files[&self.ino].read(bytes, offset) {
             Ok(())
         } else {
@@ -528,15 +528,15 @@ impl VFile for SimFile {
         let mut state = self.disk.state();
         state.counters.writes += 1;
         state.counters.write_bytes += bytes.len() as u64;
-        match state.enter(Call::Write) {
+        match state.enter(CallKind::Write) {
             None => {
                 state.blocks.take(self.ino, offset, bytes.len() as u64)?;
-                state.change(Change::Write { ino: self.ino, offset, bytes: bytes.into() });
+                state.change(DiskChange::Write { ino: self.ino, offset, bytes: bytes.into() });
                 Ok(())
             }
             Some(Fault::ShortWrite) => {
                 let half = bytes[..bytes.len() / 2].into();
-                state.change(Change::Write { ino: self.ino, offset, bytes: half });
+                state.change(DiskChange::Write { ino: self.ino, offset, bytes: half });
                 Err(eio())
             }
             Some(Fault::NoSpace) => Err(ErrorKind::StorageFull.into()),
@@ -557,7 +557,7 @@ impl VFile for SimFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.resize(Change::SetLen { ino: self.ino, len }, 0)
+        self.resize(DiskChange::SetLen { ino: self.ino, len }, 0)
     }
 
     fn size(&self) -> io::Result<u64> {
@@ -565,14 +565,14 @@ impl VFile for SimFile {
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.resize(Change::Allocate { ino: self.ino, end: offset + bytes }, offset)
+        self.resize(DiskChange::Allocate { ino: self.ino, end: offset + bytes }, offset)
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> io::Result<()> {
         if self.disk.state().punch_refused {
             return Err(ErrorKind::Unsupported.into());
         }
-        self.resize(Change::Punch { ino: self.ino, offset, bytes }, 0)
+        self.resize(DiskChange::Punch { ino: self.ino, offset, bytes }, 0)
     }
 
     fn drop_cache(&self) -> io::Result<()> {

@@ -16,16 +16,16 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::format::{FRAME_BYTES_MAX, HEADER_BYTES, HEADER_MAGIC, Header};
-use super::receive::{Installed, Receiver};
-use super::send::{Position, Snapshot};
+use super::format::{FRAME_BYTES_MAX, HEADER_BYTES, HEADER_MAGIC, StreamHeader};
+use super::receive::{InstalledStore, SnapshotReceiver};
+use super::send::{Snapshot, StreamPosition};
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, VFile, Vfs};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::recover::{self, FILE_NAME};
 use crate::schema::{InstallId, Schema};
-use crate::wal::{Base, HardState, LogPart, Wal, WalOptions};
+use crate::wal::{HardState, LogBase, LogPart, Wal, WalOptions};
 
 /// The name of a store's file during the transfer.
 const TEMP_NAME: &str = "incoming.tmp";
@@ -35,15 +35,15 @@ const READ_BYTES: usize = FRAME_BYTES_MAX / 16;
 
 /// The progress of a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Step {
-    pub phase: Phase,
+pub struct CopyProgress {
+    pub phase: CopyPhase,
     pub pages: u64,
     /// The number of all pages; 0 until it is known.
     pub of_pages: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Phase {
+pub enum CopyPhase {
     Copy,
     /// The walk over the finished copy, from its roots.
     Check,
@@ -51,7 +51,7 @@ pub enum Phase {
 
 /// The content of a new backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Copied {
+pub struct BackupSummary {
     /// The number of the checkpoint.
     pub seq: u64,
     /// The newest log index in the checkpoint, and its term.
@@ -69,7 +69,7 @@ pub struct Copied {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupHead {
     /// The checkpoint in the backup.
-    pub checkpoint: Header,
+    pub checkpoint: StreamHeader,
     /// The part of the log in the backup.
     pub log: Option<LogPart>,
     /// Where the stream begins in the file.
@@ -111,8 +111,8 @@ pub fn backup(
     log: Option<&LogPart>,
     vfs: &dyn Vfs,
     to: &Path,
-    progress: &mut dyn FnMut(Step),
-) -> Result<Copied> {
+    progress: &mut dyn FnMut(CopyProgress),
+) -> Result<BackupSummary> {
     if vfs.exists(to).map_err(|e| Error::io("look for", to, None, e))? {
         return Err(Error::io("create", to, None, std::io::ErrorKind::AlreadyExists.into()));
     }
@@ -137,8 +137,8 @@ fn write_parts(
     log: Option<&LogPart>,
     file: &dyn VFile,
     path: &Path,
-    progress: &mut dyn FnMut(Step),
-) -> Result<Copied> {
+    progress: &mut dyn FnMut(CopyProgress),
+) -> Result<BackupSummary> {
     file.set_len(0).map_err(|e| Error::io("cut", path, None, e))?;
     let header = snapshot.header();
     let mut bytes = 0;
@@ -155,15 +155,15 @@ fn write_parts(
     while let Some(piece) = stream.next()? {
         write(piece)?;
         let pages = stream.position().pages;
-        progress(Step { phase: Phase::Copy, pages, of_pages: header.pages });
+        progress(CopyProgress { phase: CopyPhase::Copy, pages, of_pages: header.pages });
     }
-    let Position { frames, pages, .. } = stream.position();
+    let StreamPosition { frames, pages, .. } = stream.position();
     let (applied_index, applied_term) = (header.meta.applied_index, header.meta.applied_term);
     let last_index = log.map_or(applied_index, LogPart::last_index);
-    Ok(Copied { seq: header.seq, applied_index, applied_term, last_index, frames, pages, bytes })
+    Ok(BackupSummary { seq: header.seq, applied_index, applied_term, last_index, frames, pages, bytes })
 }
 
-fn follows(log: &LogPart, header: &Header) -> bool {
+fn follows(log: &LogPart, header: &StreamHeader) -> bool {
     (log.base.index, log.base.term) == (header.meta.applied_index, header.meta.applied_term)
 }
 
@@ -188,7 +188,7 @@ pub fn read_head(vfs: &dyn Vfs, from: &Path) -> Result<BackupHead> {
     let stream_at = part_bytes.unwrap_or(0);
     let head = read(stream_at, HEADER_BYTES as u64)?;
     let short = || Corruption::new(from, "a backup ends inside the header of its stream").at(size);
-    let checkpoint = Header::decode(head.first_chunk().ok_or_else(short)?);
+    let checkpoint = StreamHeader::decode(head.first_chunk().ok_or_else(short)?);
     let checkpoint = checkpoint.map_err(|refused| refused.in_file(from))?;
     if log.as_ref().is_some_and(|log| !follows(log, &checkpoint)) {
         return Err(Corruption::new(from, "the log's part does not follow the checkpoint").at(0).into());
@@ -201,7 +201,11 @@ pub fn read_head(vfs: &dyn Vfs, from: &Path) -> Result<BackupHead> {
 /// # Errors
 /// [`Error::Corrupt`] if the backup is not whole; [`Error::Format`] if a newer build wrote it; an I/O error of kind
 /// `AlreadyExists` if the directory has a store or a log; [`Error::Locked`]. After an error there is no store.
-pub fn restore(from: &Path, to: &RestoreTo, progress: &mut dyn FnMut(Step)) -> Result<Installed> {
+pub fn restore(
+    from: &Path,
+    to: &RestoreTo,
+    progress: &mut dyn FnMut(CopyProgress),
+) -> Result<InstalledStore> {
     let BackupHead { mut log, stream_at, .. } = read_head(&*to.options.vfs, from)?;
     if let (Some(part), Some((kind, data))) = (&mut log, to.log.as_ref().and_then(|log| log.then.clone())) {
         part.append(kind, data);
@@ -221,7 +225,12 @@ pub fn restore(from: &Path, to: &RestoreTo, progress: &mut dyn FnMut(Step)) -> R
     })
 }
 
-fn feed(from: &Path, stream_at: u64, receiver: &mut Receiver, progress: &mut dyn FnMut(Step)) -> Result<()> {
+fn feed(
+    from: &Path,
+    stream_at: u64,
+    receiver: &mut SnapshotReceiver,
+    progress: &mut dyn FnMut(CopyProgress),
+) -> Result<()> {
     let vfs = receiver.vfs();
     let file = vfs.open(from, OpenHow::Read).map_err(|e| Error::io("open", from, None, e))?;
     let size = file.size().map_err(|e| Error::io("measure", from, None, e))?;
@@ -241,7 +250,11 @@ fn feed(from: &Path, stream_at: u64, receiver: &mut Receiver, progress: &mut dyn
 ///
 /// # Errors
 /// As [`backup`] and [`restore`].
-pub fn clone_store(snapshot: &Snapshot, to: &RestoreTo, progress: &mut dyn FnMut(Step)) -> Result<Installed> {
+pub fn clone_store(
+    snapshot: &Snapshot,
+    to: &RestoreTo,
+    progress: &mut dyn FnMut(CopyProgress),
+) -> Result<InstalledStore> {
     into_store(to, None, progress, |receiver, progress| {
         let mut stream = snapshot.stream();
         while let Some(piece) = stream.next()? {
@@ -252,17 +265,17 @@ pub fn clone_store(snapshot: &Snapshot, to: &RestoreTo, progress: &mut dyn FnMut
     })
 }
 
-fn step_of(receiver: &Receiver) -> Step {
+fn step_of(receiver: &SnapshotReceiver) -> CopyProgress {
     let of_pages = receiver.header().map_or(0, |header| header.pages);
-    Step { phase: Phase::Copy, pages: receiver.position().pages, of_pages }
+    CopyProgress { phase: CopyPhase::Copy, pages: receiver.position().pages, of_pages }
 }
 
 fn into_store(
     to: &RestoreTo,
     log: Option<&LogPart>,
-    progress: &mut dyn FnMut(Step),
-    transfer: impl FnOnce(&mut Receiver, &mut dyn FnMut(Step)) -> Result<()>,
-) -> Result<Installed> {
+    progress: &mut dyn FnMut(CopyProgress),
+    transfer: impl FnOnce(&mut SnapshotReceiver, &mut dyn FnMut(CopyProgress)) -> Result<()>,
+) -> Result<InstalledStore> {
     let vfs = &to.options.vfs;
     vfs.create_dir(&to.dir).map_err(|e| Error::io("create", &to.dir, None, e))?;
     let _lock = recover::lock(&to.dir, &to.options)?;
@@ -276,7 +289,7 @@ fn into_store(
     {
         return Err(taken(&log.dir));
     }
-    let mut receiver = Receiver::new(&to.dir.join(TEMP_NAME), to.options.clone())?;
+    let mut receiver = SnapshotReceiver::new(&to.dir.join(TEMP_NAME), to.options.clone())?;
     let installed =
         transfer(&mut receiver, progress).and_then(|()| install(&mut receiver, to, log, &path, progress));
     if installed.is_err() {
@@ -287,20 +300,20 @@ fn into_store(
 }
 
 fn install(
-    receiver: &mut Receiver,
+    receiver: &mut SnapshotReceiver,
     to: &RestoreTo,
     part: Option<&LogPart>,
     path: &Path,
-    progress: &mut dyn FnMut(Step),
-) -> Result<Installed> {
+    progress: &mut dyn FnMut(CopyProgress),
+) -> Result<InstalledStore> {
     let of_pages = step_of(receiver).of_pages;
-    let mut seen = |pages| progress(Step { phase: Phase::Check, pages, of_pages });
+    let mut seen = |pages| progress(CopyProgress { phase: CopyPhase::Check, pages, of_pages });
     let received = receiver.verify(to.schema, &mut seen)?;
     if let Some(log) = &to.log {
         let meta = received.meta();
         let nothing = LogPart {
             member_id: log.options.member_id,
-            base: Base { index: meta.applied_index, term: meta.applied_term, install: to.install },
+            base: LogBase { index: meta.applied_index, term: meta.applied_term, install: to.install },
             hard_state: HardState::default(),
             entries: Vec::new(),
         };

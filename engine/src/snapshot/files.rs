@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 use super::copy::{BackupHead, read_head};
 use super::format::{
-    FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, Header, TRAILER_BYTES, TRAILER_MAGIC, Trailer,
+    FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, StreamHeader, TRAILER_BYTES, TRAILER_MAGIC, Trailer,
 };
-use super::send::Position;
+use super::send::StreamPosition;
 use super::whole::{check_end, check_next, pages_around};
 use crate::error::{Corruption, Error, Result};
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::io::{FileLock, MapView, OpenHow, VFile, Vfs};
 use crate::page::PAGE_BYTES;
 use crate::recover::FILE_NAME;
@@ -34,25 +34,25 @@ const LOG_DIR: &str = "wal";
 #[derive(Debug)]
 pub struct BackupFiles {
     dir: PathBuf,
-    tree: Arc<Image>,
+    tree: Arc<FileImage>,
     /// The segment's path and its bytes, if the backup has a log part.
-    log: Option<(PathBuf, Arc<Image>)>,
+    log: Option<(PathBuf, Arc<FileImage>)>,
 }
 
 /// A file made of pieces of the backup, pages of its own, and zeros between them.
 #[derive(Debug)]
-struct Image {
+struct FileImage {
     backup: Arc<dyn VFile>,
     bytes: u64,
     /// In the order of the image, without overlap.
-    pieces: Vec<Piece>,
+    pieces: Vec<ImagePiece>,
     /// Pages that are not in the backup, by number.
     pages: BTreeMap<u64, Vec<u8>>,
 }
 
 /// Consecutive bytes of the image that are also consecutive in the backup.
 #[derive(Clone, Copy, Debug)]
-struct Piece {
+struct ImagePiece {
     at: u64,
     bytes: u64,
     in_backup: u64,
@@ -66,10 +66,10 @@ impl BackupFiles {
     pub fn open(vfs: &dyn Vfs, from: &Path) -> Result<BackupFiles> {
         let BackupHead { checkpoint: header, log, stream_at } = read_head(vfs, from)?;
         let file = vfs.open(from, OpenHow::Read).map_err(|e| Error::io("open", from, None, e))?;
-        let frames = Frames::read(&*file, from, &header, stream_at)?;
+        let frames = FrameIndex::read(&*file, from, &header, stream_at)?;
         let install = log.as_ref().map_or(InstallId(0), |log| log.base.install);
         let around = pages_around(&header, &frames.trailer, &frames.live, install, 1);
-        let tree = Image {
+        let tree = FileImage {
             backup: Arc::clone(&file),
             bytes: header.high_water.max(FIRST_DATA) * PAGE_BYTES as u64,
             pieces: frames.pieces,
@@ -77,8 +77,9 @@ impl BackupFiles {
         };
         let log = log.map(|log| {
             let path = from.join(LOG_DIR).join(log.segment_name());
-            let piece = Piece { at: 0, bytes: stream_at, in_backup: 0 };
-            let image = Image { backup: file, bytes: stream_at, pieces: vec![piece], pages: BTreeMap::new() };
+            let piece = ImagePiece { at: 0, bytes: stream_at, in_backup: 0 };
+            let image =
+                FileImage { backup: file, bytes: stream_at, pieces: vec![piece], pages: BTreeMap::new() };
             (path, Arc::new(image))
         });
         Ok(BackupFiles { dir: from.to_path_buf(), tree: Arc::new(tree), log })
@@ -89,7 +90,7 @@ impl BackupFiles {
         self.log.as_ref().map(|_| self.dir.join(LOG_DIR))
     }
 
-    fn find(&self, path: &Path) -> Option<&Arc<Image>> {
+    fn find(&self, path: &Path) -> Option<&Arc<FileImage>> {
         if path == self.dir.join(FILE_NAME) {
             return Some(&self.tree);
         }
@@ -98,20 +99,21 @@ impl BackupFiles {
 }
 
 /// The result of reading all frame headers.
-struct Frames {
-    pieces: Vec<Piece>,
+struct FrameIndex {
+    pieces: Vec<ImagePiece>,
     live: LivePages,
     trailer: Trailer,
 }
 
-impl Frames {
+impl FrameIndex {
     /// Reads one header after the other, and skips the pages between them.
-    fn read(file: &dyn VFile, path: &Path, header: &Header, stream_at: u64) -> Result<Frames> {
+    fn read(file: &dyn VFile, path: &Path, header: &StreamHeader, stream_at: u64) -> Result<FrameIndex> {
         let size = file.size().map_err(|e| Error::io("measure", path, None, e))?;
-        let (mut pieces, mut live, mut position) = (Vec::new(), LivePages::default(), Position::default());
+        let (mut pieces, mut live, mut position) =
+            (Vec::new(), LivePages::default(), StreamPosition::default());
         let mut at = stream_at + HEADER_BYTES as u64;
         loop {
-            let damage = |fault: Fault| {
+            let damage = |fault: DecodeError| {
                 let damage = Corruption::new(path, fault.what).at(at + fault.at as u64);
                 damage.mismatch(format_args!("{:#x}", fault.expected), format_args!("{:#x}", fault.found))
             };
@@ -131,11 +133,15 @@ impl Frames {
                 check_end(header, &trailer, position, &live).map_err(damage)?;
                 let end = at + TRAILER_BYTES as u64;
                 if end != size {
-                    return Err(
-                        damage(Fault::new("bytes behind the trailer", TRAILER_BYTES, 0, size - end)).into()
-                    );
+                    return Err(damage(DecodeError::new(
+                        "bytes behind the trailer",
+                        TRAILER_BYTES,
+                        0,
+                        size - end,
+                    ))
+                    .into());
                 }
-                return Ok(Frames { pieces, live, trailer });
+                return Ok(FrameIndex { pieces, live, trailer });
             }
             let frame = FrameHeader::decode(&head, header).map_err(damage)?;
             check_next(position, &frame).map_err(damage)?;
@@ -148,7 +154,7 @@ impl Frames {
                 live.add(first.get(), frame.npages.into()),
                 "a frame that was checked comes behind the others"
             );
-            pieces.push(Piece { at: first.byte_offset(), bytes, in_backup });
+            pieces.push(ImagePiece { at: first.byte_offset(), bytes, in_backup });
             position = position.after(header, &frame);
             at = in_backup + bytes;
         }
@@ -161,7 +167,7 @@ impl Vfs for BackupFiles {
             return Err(read_only());
         }
         let image = self.find(path).ok_or_else(|| IoError::from(ErrorKind::NotFound))?;
-        Ok(Arc::<Image>::clone(image))
+        Ok(Arc::<FileImage>::clone(image))
     }
 
     fn rename(&self, _: &Path, _: &Path) -> IoResult<()> {
@@ -199,7 +205,7 @@ impl Vfs for BackupFiles {
     }
 }
 
-impl Image {
+impl FileImage {
     /// Fills the start of `out` with the bytes at `at`, as far as one source has them. Returns how many.
     fn read_some(&self, out: &mut [u8], at: u64) -> IoResult<usize> {
         let (page, inside) = (at / PAGE_BYTES as u64, (at % PAGE_BYTES as u64) as usize);
@@ -221,7 +227,7 @@ impl Image {
     }
 }
 
-impl VFile for Image {
+impl VFile for FileImage {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> IoResult<()> {
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > self.bytes) {
             return Err(ErrorKind::UnexpectedEof.into());

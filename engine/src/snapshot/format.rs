@@ -27,11 +27,14 @@ use crc32fast::Hasher;
 
 use crate::commit::{CommitMeta, OWNER_META_BYTES_MAX};
 use crate::error::{Corruption, Error, FormatMismatch};
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::format::header::EXTENT_PAGES_MAX;
 use crate::page::{PAGE_BYTES, PageId, TREE_ROOT_BYTES, TreeRoot};
 use crate::schema::TREES_MAX;
 use crate::space::FIRST_DATA;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::snapshot_format::*;
 
 /// The format that this build writes and reads.
 pub const FORMAT: u32 = 1;
@@ -62,23 +65,23 @@ const _: () = assert!(ROOTS_AT + TREES_MAX * ROOT_STRIDE <= TRAILER_CRC_AT, "all
 
 /// The reason why a header cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refused {
+pub enum HeaderError {
     /// The bytes changed on the way.
-    Broken(Fault),
+    Broken(DecodeError),
     /// The header is whole, but this build cannot use it.
     Other { what: &'static str, found: u64, supported: u64 },
 }
 
-impl Refused {
+impl HeaderError {
     /// Turns the refusal into the error for a header in `file`.
     pub(super) fn in_file(self, file: &Path) -> Error {
         match self {
-            Refused::Broken(fault) => {
+            HeaderError::Broken(fault) => {
                 let damage = Corruption::new(file, fault.what);
                 let (expected, found) = (fault.expected, fault.found);
                 damage.mismatch(format_args!("{expected:#x}"), format_args!("{found:#x}")).into()
             }
-            Refused::Other { what, found, supported } => {
+            HeaderError::Other { what, found, supported } => {
                 let (found, supported) = (found.to_string(), supported.to_string());
                 FormatMismatch { file: file.to_path_buf(), what: what.into(), found, supported }.into()
             }
@@ -86,15 +89,15 @@ impl Refused {
     }
 }
 
-impl From<Fault> for Refused {
-    fn from(fault: Fault) -> Self {
-        Refused::Broken(fault)
+impl From<DecodeError> for HeaderError {
+    fn from(fault: DecodeError) -> Self {
+        HeaderError::Broken(fault)
     }
 }
 
 /// The checkpoint that a stream carries.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct StreamHeader {
     /// The id of the source file. The checksums of its pages include it.
     pub uuid: u64,
     /// The number of the checkpoint.
@@ -107,7 +110,7 @@ pub struct Header {
     pub pages: u64,
 }
 
-impl Header {
+impl StreamHeader {
     /// # Panics
     /// If the owner's part is larger than a commit can have.
     pub fn encode(&self) -> Vec<u8> {
@@ -136,11 +139,11 @@ impl Header {
     }
 
     /// # Errors
-    /// [`Refused`], which distinguishes a newer format from damage.
-    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, Refused> {
+    /// [`HeaderError`], which distinguishes a newer format from damage.
+    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<StreamHeader, HeaderError> {
         if &bytes[0..8] != HEADER_MAGIC {
             let [want, found] = [u64_at(HEADER_MAGIC, 0), u64_at(bytes, 0)];
-            return Err(Fault::new("magic of a snapshot", 0, want, found).into());
+            return Err(DecodeError::new("magic of a snapshot", 0, want, found).into());
         }
         check_crc("checksum of a snapshot's header", bytes, HEADER_CRC_AT)?;
         for (what, found, supported) in [
@@ -149,27 +152,29 @@ impl Header {
             ("required flags of a snapshot", u64_at(bytes, 16), 0),
         ] {
             if found != supported {
-                return Err(Refused::Other { what, found, supported });
+                return Err(HeaderError::Other { what, found, supported });
             }
         }
         let field = |i: usize| u64_at(bytes, 24 + i * 8);
         let (seq, high_water, pages, owner_len) = (field(1), field(5), field(6), field(7));
         let span = FIRST_DATA..=PageId::MAX.get();
         if seq == 0 {
-            return Err(Fault::new("number of a checkpoint", 32, 1, 0).into());
+            return Err(DecodeError::new("number of a checkpoint", 32, 1, 0).into());
         }
         if !span.contains(&high_water) {
-            return Err(Fault::new("high water of a snapshot", 64, *span.end(), high_water).into());
+            return Err(DecodeError::new("high water of a snapshot", 64, *span.end(), high_water).into());
         }
         if pages > high_water - FIRST_DATA {
-            return Err(Fault::new("pages of a snapshot", 72, high_water - FIRST_DATA, pages).into());
+            return Err(DecodeError::new("pages of a snapshot", 72, high_water - FIRST_DATA, pages).into());
         }
         if owner_len > OWNER_META_BYTES_MAX as u64 {
-            return Err(Fault::new("length of owner meta", 80, OWNER_META_BYTES_MAX as u64, owner_len).into());
+            return Err(
+                DecodeError::new("length of owner meta", 80, OWNER_META_BYTES_MAX as u64, owner_len).into()
+            );
         }
         let owner = Bytes::copy_from_slice(&bytes[OWNER_AT..OWNER_AT + owner_len as usize]);
         let meta = CommitMeta { applied_index: field(2), applied_term: field(3), owner };
-        Ok(Header { uuid: field(0), seq, meta, stamp: field(4), high_water, pages })
+        Ok(StreamHeader { uuid: field(0), seq, meta, stamp: field(4), high_water, pages })
     }
 }
 
@@ -189,14 +194,14 @@ impl FrameHeader {
     ///
     /// # Panics
     /// If `bytes` are not whole pages, or more than a frame holds.
-    pub fn new(of: &Header, number: u64, page: PageId, bytes: &[u8]) -> FrameHeader {
+    pub fn new(of: &StreamHeader, number: u64, page: PageId, bytes: &[u8]) -> FrameHeader {
         assert!(bytes.len().is_multiple_of(PAGE_BYTES) && !bytes.is_empty(), "a frame is whole pages");
         let npages = u16::try_from(bytes.len() / PAGE_BYTES).expect("a frame's pages are counted in 16 bits");
         assert!(npages <= EXTENT_PAGES_MAX, "a frame of {npages} pages");
         FrameHeader { number, page, npages, crc: salted(of, bytes) }
     }
 
-    pub fn encode(&self, of: &Header) -> [u8; FRAME_HEADER_BYTES] {
+    pub fn encode(&self, of: &StreamHeader) -> [u8; FRAME_HEADER_BYTES] {
         let mut out = [0; FRAME_HEADER_BYTES];
         out[0..4].copy_from_slice(FRAME_MAGIC);
         out[4..6].copy_from_slice(&self.npages.to_le_bytes());
@@ -209,15 +214,15 @@ impl FrameHeader {
     }
 
     /// # Errors
-    /// A [`Fault`], also for the frame of another snapshot and for pages outside this snapshot's file.
-    pub fn decode(bytes: &[u8; FRAME_HEADER_BYTES], of: &Header) -> Result<FrameHeader, Fault> {
+    /// A [`DecodeError`], also for the frame of another snapshot and for pages outside this snapshot's file.
+    pub fn decode(bytes: &[u8; FRAME_HEADER_BYTES], of: &StreamHeader) -> Result<FrameHeader, DecodeError> {
         if &bytes[0..4] != FRAME_MAGIC {
             let [want, found] = [u32_at(FRAME_MAGIC, 0), u32_at(bytes, 0)];
-            return Err(Fault::new("magic of a frame", 0, want.into(), found.into()));
+            return Err(DecodeError::new("magic of a frame", 0, want.into(), found.into()));
         }
         let (stated, found) = (u32_at(bytes, FRAME_CRC_AT), salted(of, &bytes[..FRAME_CRC_AT]));
         if stated != found {
-            return Err(Fault::new(
+            return Err(DecodeError::new(
                 "checksum of a frame's header",
                 FRAME_CRC_AT,
                 stated.into(),
@@ -226,13 +231,13 @@ impl FrameHeader {
         }
         let npages = u16::from_le_bytes([bytes[4], bytes[5]]);
         if npages == 0 || npages > EXTENT_PAGES_MAX {
-            return Err(Fault::new("pages of a frame", 4, EXTENT_PAGES_MAX.into(), npages.into()));
+            return Err(DecodeError::new("pages of a frame", 4, EXTENT_PAGES_MAX.into(), npages.into()));
         }
         let page = u64_at(bytes, 16);
         let end = page.saturating_add(npages.into());
         let inside = page >= FIRST_DATA && end <= of.high_water;
         let Some(page) = PageId::checked(page).filter(|_| inside) else {
-            return Err(Fault::new("place of a frame", 16, of.high_water, end));
+            return Err(DecodeError::new("place of a frame", 16, of.high_water, end));
         };
         Ok(FrameHeader { number: u64_at(bytes, 8), page, npages, crc: u32_at(bytes, 24) })
     }
@@ -240,13 +245,16 @@ impl FrameHeader {
     /// Compares the pages with the checksum in the header.
     ///
     /// # Errors
-    /// A [`Fault`].
-    pub fn check(&self, of: &Header, pages: &[u8]) -> Result<(), Fault> {
+    /// A [`DecodeError`].
+    pub fn check(&self, of: &StreamHeader, pages: &[u8]) -> Result<(), DecodeError> {
         match salted(of, pages) {
             found if found == self.crc => Ok(()),
-            found => {
-                Err(Fault::new("checksum of a frame", FRAME_HEADER_BYTES, self.crc.into(), found.into()))
-            }
+            found => Err(DecodeError::new(
+                "checksum of a frame",
+                FRAME_HEADER_BYTES,
+                self.crc.into(),
+                found.into(),
+            )),
         }
     }
 
@@ -257,7 +265,7 @@ impl FrameHeader {
 }
 
 /// Returns the digest after a frame, given the digest before it. Before the first frame it is 0.
-pub fn digest(before: u32, of: &Header, frame: &FrameHeader) -> u32 {
+pub fn digest(before: u32, of: &StreamHeader, frame: &FrameHeader) -> u32 {
     let mut hasher = Hasher::new();
     hasher.update(&before.to_le_bytes());
     hasher.update(&frame.encode(of));
@@ -277,7 +285,7 @@ pub struct Trailer {
 impl Trailer {
     /// # Panics
     /// If the snapshot has more trees than a store can have.
-    pub fn encode(&self, of: &Header) -> Vec<u8> {
+    pub fn encode(&self, of: &StreamHeader) -> Vec<u8> {
         assert!(self.roots.len() <= TREES_MAX);
         let mut out = vec![0; TRAILER_BYTES];
         out[0..8].copy_from_slice(TRAILER_MAGIC);
@@ -297,10 +305,15 @@ impl Trailer {
     }
 
     /// # Errors
-    /// A [`Fault`], also for the trailer of another snapshot.
-    pub fn decode(bytes: &[u8; TRAILER_BYTES], of: &Header) -> Result<Trailer, Fault> {
+    /// A [`DecodeError`], also for the trailer of another snapshot.
+    pub fn decode(bytes: &[u8; TRAILER_BYTES], of: &StreamHeader) -> Result<Trailer, DecodeError> {
         if &bytes[0..8] != TRAILER_MAGIC {
-            return Err(Fault::new("magic of a trailer", 0, u64_at(TRAILER_MAGIC, 0), u64_at(bytes, 0)));
+            return Err(DecodeError::new(
+                "magic of a trailer",
+                0,
+                u64_at(TRAILER_MAGIC, 0),
+                u64_at(bytes, 0),
+            ));
         }
         check_crc("checksum of a trailer", bytes, TRAILER_CRC_AT)?;
         let (uuid, seq, trees) = (u64_at(bytes, 8), u64_at(bytes, 16), u32_at(bytes, 44));
@@ -308,11 +321,11 @@ impl Trailer {
             [("uuid in a trailer", 8, of.uuid, uuid), ("checkpoint in a trailer", 16, of.seq, seq)]
         {
             if expected != found {
-                return Err(Fault::new(what, at, expected, found));
+                return Err(DecodeError::new(what, at, expected, found));
             }
         }
         if trees as usize > TREES_MAX {
-            return Err(Fault::new("trees of a trailer", 44, TREES_MAX as u64, trees.into()));
+            return Err(DecodeError::new("trees of a trailer", 44, TREES_MAX as u64, trees.into()));
         }
         let mut roots: Vec<(u8, TreeRoot)> = Vec::with_capacity(trees as usize);
         for i in 0..trees as usize {
@@ -320,7 +333,7 @@ impl Trailer {
             let root = bytes[at + 8..at + ROOT_STRIDE].first_chunk().and_then(TreeRoot::decode);
             let twice = roots.iter().any(|(id, _)| *id == bytes[at]);
             let Some(root) = root.filter(|_| !twice) else {
-                return Err(Fault::new("root in a trailer", at, i as u64, bytes[at].into()));
+                return Err(DecodeError::new("root in a trailer", at, i as u64, bytes[at].into()));
             };
             roots.push((bytes[at], root));
         }
@@ -329,7 +342,7 @@ impl Trailer {
 }
 
 /// Returns a checksum that includes the snapshot's identity, so that bytes of another snapshot never match.
-fn salted(of: &Header, bytes: &[u8]) -> u32 {
+fn salted(of: &StreamHeader, bytes: &[u8]) -> u32 {
     let mut hasher = Hasher::new();
     hasher.update(&of.uuid.to_le_bytes());
     hasher.update(&of.seq.to_le_bytes());
@@ -337,9 +350,9 @@ fn salted(of: &Header, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn check_crc(what: &'static str, bytes: &[u8], at: usize) -> Result<(), Fault> {
+fn check_crc(what: &'static str, bytes: &[u8], at: usize) -> Result<(), DecodeError> {
     let (stated, found) = (u32_at(bytes, at), crc32fast::hash(&bytes[..at]));
-    if stated == found { Ok(()) } else { Err(Fault::new(what, at, stated.into(), found.into())) }
+    if stated == found { Ok(()) } else { Err(DecodeError::new(what, at, stated.into(), found.into())) }
 }
 
 fn put64(out: &mut [u8], at: usize, value: u64) {
@@ -359,9 +372,9 @@ mod tests {
     use super::*;
     use crate::page::NodePtr;
 
-    fn header() -> Header {
+    fn header() -> StreamHeader {
         let meta = CommitMeta { applied_index: 42, applied_term: 3, owner: Bytes::from_static(b"owner") };
-        Header { uuid: 0x1122_3344_5566_7788, seq: 6, meta, stamp: 99, high_water: 85, pages: 2 }
+        StreamHeader { uuid: 0x1122_3344_5566_7788, seq: 6, meta, stamp: 99, high_water: 85, pages: 2 }
     }
 
     fn stream() -> Vec<u8> {
@@ -385,7 +398,7 @@ mod tests {
         let golden = include_bytes!("../../tests/golden/snapshot-1.bin");
         assert!(stream()[..] == golden[..], "the layout of format 1 changed");
         let (head, rest) = golden.split_first_chunk().expect("a header");
-        assert_eq!(Header::decode(head), Ok(header()));
+        assert_eq!(StreamHeader::decode(head), Ok(header()));
         let (frame, rest) = rest.split_first_chunk().expect("a frame");
         let frame = FrameHeader::decode(frame, &header()).expect("a frame");
         assert_eq!((frame.page, frame.npages, frame.number), (PageId::new(77), 2, 0));
@@ -404,7 +417,7 @@ mod tests {
             bytes[at] ^= 0x40;
             let crc = crc32fast::hash(&bytes[..HEADER_CRC_AT]);
             bytes[HEADER_CRC_AT..].copy_from_slice(&crc.to_le_bytes());
-            assert_eq!(Header::decode(&bytes), Err(Refused::Other { what, found, supported }));
+            assert_eq!(StreamHeader::decode(&bytes), Err(HeaderError::Other { what, found, supported }));
         }
     }
 }

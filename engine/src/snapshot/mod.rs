@@ -19,10 +19,13 @@ mod send;
 mod whole;
 
 pub use copy::{
-    BackupHead, Copied, Phase, RestoreLog, RestoreTo, Step, backup, clone_store, is_backup, read_head,
-    restore,
+    BackupHead, BackupSummary, CopyPhase, CopyProgress, RestoreLog, RestoreTo, backup, clone_store,
+    is_backup, read_head, restore,
 };
 pub use files::BackupFiles;
-pub use receive::{Installed, Received, Receiver};
-pub(crate) use send::Pins;
-pub use send::{Position, Snapshot, SnapshotLimits, Stream};
+pub use receive::{InstalledStore, ReceivedSnapshot, SnapshotReceiver};
+pub(crate) use send::SnapshotPins;
+pub use send::{Snapshot, SnapshotLimits, SnapshotStream, StreamPosition};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::snapshot::*;

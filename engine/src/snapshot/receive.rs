@@ -21,34 +21,35 @@ use std::sync::Arc;
 
 use super::copy::sync_parent;
 use super::format::{
-    FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, Header, Refused, TRAILER_BYTES, TRAILER_MAGIC, Trailer,
+    FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, HeaderError, StreamHeader, TRAILER_BYTES, TRAILER_MAGIC,
+    Trailer,
 };
-use super::send::{Extents, Position, whole_extents};
+use super::send::{ExtentScan, StreamPosition, whole_extents};
 use super::whole::{check_end, check_next, pages_around};
 use crate::checkpoint::contexts;
 use crate::commit::CommitMeta;
 use crate::error::{BrokenTransfer, Corruption, Error, FormatMismatch, Result};
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::io::{OpenHow, Vfs};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
-use crate::schema::{InstallId, Schema, Trees};
+use crate::schema::{InstallId, ResolvedSchema, Schema};
 use crate::space::{FIRST_DATA, LivePages, REUSE_AFTER};
 use crate::tree;
-use crate::treefile::{Source, TreeFile};
+use crate::treefile::{FileSource, TreeFile};
 
 /// A store that is being received.
 #[derive(Debug)]
-pub struct Receiver {
+pub struct SnapshotReceiver {
     temp: PathBuf,
     options: Options,
     file: Arc<TreeFile>,
     /// The header of the snapshot, set once the first stream has sent it.
-    header: Option<Header>,
+    header: Option<StreamHeader>,
     /// True once this stream has sent its header.
     greeted: bool,
     live: LivePages,
-    at: Position,
+    at: StreamPosition,
     trailer: Option<Trailer>,
     /// True once the walk has checked all received pages.
     verified: bool,
@@ -59,7 +60,7 @@ pub struct Receiver {
 /// A received store, under its final name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Installed {
+pub struct InstalledStore {
     /// The newest checkpoint of the new store.
     pub seq: u64,
     pub meta: CommitMeta,
@@ -69,25 +70,25 @@ pub struct Installed {
     pub frames: u64,
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     /// Begins to receive into the new file `temp`. Removes one that an earlier transfer left.
     ///
     /// # Errors
     /// If a file cannot be removed or made.
-    pub fn new(temp: &Path, options: Options) -> Result<Receiver> {
+    pub fn new(temp: &Path, options: Options) -> Result<SnapshotReceiver> {
         let vfs = &options.vfs;
         if vfs.exists(temp).map_err(|e| Error::io("look for", temp, None, e))? {
             vfs.remove(temp).map_err(|e| Error::io("remove", temp, None, e))?;
         }
         let handle = vfs.open(temp, OpenHow::CreateNew).map_err(|e| Error::io("create", temp, None, e))?;
-        Ok(Receiver {
+        Ok(SnapshotReceiver {
             temp: temp.to_path_buf(),
             file: Arc::new(TreeFile::new(handle, temp)),
             options,
             header: None,
             greeted: false,
             live: LivePages::default(),
-            at: Position::default(),
+            at: StreamPosition::default(),
             trailer: None,
             verified: false,
             item: Vec::new(),
@@ -99,12 +100,12 @@ impl Receiver {
     }
 
     /// The position of the transfer, from which a sender can resume.
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> StreamPosition {
         self.at
     }
 
     /// The header, once it has arrived.
-    pub fn header(&self) -> Option<&Header> {
+    pub fn header(&self) -> Option<&StreamHeader> {
         self.header.as_ref()
     }
 
@@ -136,7 +137,12 @@ impl Receiver {
     fn take_items(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
             if self.trailer.is_some() {
-                return Err(self.broken(Fault::new("bytes behind the trailer", 0, 0, bytes.len() as u64)));
+                return Err(self.broken(DecodeError::new(
+                    "bytes behind the trailer",
+                    0,
+                    0,
+                    bytes.len() as u64,
+                )));
             }
             let missing = self.item_bytes()? - self.item.len();
             let (now, later) = bytes.split_at(missing.min(bytes.len()));
@@ -189,12 +195,12 @@ impl Receiver {
 
     fn take_header(&mut self) -> Result<()> {
         let bytes = self.item.first_chunk().expect("the item is a header");
-        let header = Header::decode(bytes).map_err(|refused| match refused {
-            Refused::Broken(fault) => self.broken(fault),
-            other @ Refused::Other { .. } => other.in_file(&self.temp),
+        let header = StreamHeader::decode(bytes).map_err(|refused| match refused {
+            HeaderError::Broken(fault) => self.broken(fault),
+            other @ HeaderError::Other { .. } => other.in_file(&self.temp),
         })?;
         if let Some(known) = self.header.as_ref().filter(|known| **known != header) {
-            let fault = Fault::new("checkpoint of a resumed stream", 0, known.seq, header.seq);
+            let fault = DecodeError::new("checkpoint of a resumed stream", 0, known.seq, header.seq);
             return Err(self.broken(fault));
         }
         self.header = Some(header);
@@ -202,32 +208,32 @@ impl Receiver {
         Ok(())
     }
 
-    fn check_frame(&self, header: &Header, frame: &FrameHeader, pages: &[u8]) -> Result<()> {
+    fn check_frame(&self, header: &StreamHeader, frame: &FrameHeader, pages: &[u8]) -> Result<()> {
         let (first, npages) = (frame.page.get(), usize::from(frame.npages));
         check_next(self.at, frame).map_err(|fault| self.broken(fault))?;
         frame.check(header, pages).map_err(|fault| self.broken(fault))?;
         // The frame's checksum matches, so from here on any fault is in the sender's pages.
-        let damage = |fault: Fault, tree: Option<u8>| {
+        let damage = |fault: DecodeError, tree: Option<u8>| {
             let page = first + (fault.at / PAGE_BYTES) as u64;
             let damage = Corruption::new(&self.temp, fault.what).page(page);
             let damage = damage.mismatch(fault.expected, fault.found);
             Error::from(tree.map_or(damage.clone(), |tree| damage.tree(tree)))
         };
         match whole_extents(pages, header, first) {
-            Ok(Extents::Whole(whole)) if whole == npages => Ok(()),
-            Ok(_) => Err(damage(Fault::new("end of the last extent of a frame", 0, 0, 1), None)),
+            Ok(ExtentScan::Whole(whole)) if whole == npages => Ok(()),
+            Ok(_) => Err(damage(DecodeError::new("end of the last extent of a frame", 0, 0, 1), None)),
             Err((fault, tree)) => Err(damage(fault, tree)),
         }
     }
 
-    fn take_trailer(&mut self, header: &Header, trailer: Trailer) -> Result<()> {
+    fn take_trailer(&mut self, header: &StreamHeader, trailer: Trailer) -> Result<()> {
         check_end(header, &trailer, self.at, &self.live).map_err(|fault| self.broken(fault))?;
         self.trailer = Some(trailer);
         Ok(())
     }
 
-    fn broken(&self, fault: Fault) -> Error {
-        let Fault { what, expected, found, .. } = fault;
+    fn broken(&self, fault: DecodeError) -> Error {
+        let DecodeError { what, expected, found, .. } = fault;
         BrokenTransfer { frames: self.at.frames, what, expected, found }.into()
     }
 
@@ -245,28 +251,28 @@ impl Receiver {
     /// # Errors
     /// [`Error::Transfer`] if the trailer has not arrived; [`Error::Corrupt`] if the trees do not use exactly the
     /// received pages; [`Error::Format`] for a tree that the schema does not have.
-    pub fn verify(&mut self, schema: Schema, seen: &mut dyn FnMut(u64)) -> Result<Received<'_>> {
+    pub fn verify(&mut self, schema: Schema, seen: &mut dyn FnMut(u64)) -> Result<ReceivedSnapshot<'_>> {
         if !self.verified {
             self.walk(schema, seen)?;
             self.verified = true;
         }
         let (header, trailer) = self.whole()?;
-        Ok(Received { receiver: self, header, trailer })
+        Ok(ReceivedSnapshot { receiver: self, header, trailer })
     }
 
-    fn whole(&self) -> Result<(&Header, &Trailer)> {
+    fn whole(&self) -> Result<(&StreamHeader, &Trailer)> {
         match (&self.header, &self.trailer) {
             (Some(header), Some(trailer)) => Ok((header, trailer)),
-            _ => Err(self.broken(Fault::new("trailer of a snapshot", 0, 1, 0))),
+            _ => Err(self.broken(DecodeError::new("trailer of a snapshot", 0, 1, 0))),
         }
     }
 
     /// Walks every tree from its root, and compares its pages with the received ones.
     fn walk(&self, schema: Schema, seen: &mut dyn FnMut(u64)) -> Result<()> {
         let (header, trailer) = self.whole()?;
-        let trees = Trees::new(schema);
+        let trees = ResolvedSchema::new(schema);
         let ctxs = contexts(&trees, &self.options, &self.file, header.uuid, header.seq);
-        let source = Source::new(Arc::clone(&self.file), None);
+        let source = FileSource::new(Arc::clone(&self.file), None);
         let mut left = self.live.clone();
         let (mut stray, mut pages) = (None, 0);
         for (id, root) in &trailer.roots {
@@ -296,13 +302,13 @@ impl Receiver {
 
 /// A whole and checked snapshot, in a file that is not a store yet.
 #[derive(Debug)]
-pub struct Received<'r> {
-    receiver: &'r Receiver,
-    header: &'r Header,
+pub struct ReceivedSnapshot<'r> {
+    receiver: &'r SnapshotReceiver,
+    header: &'r StreamHeader,
     trailer: &'r Trailer,
 }
 
-impl Received<'_> {
+impl ReceivedSnapshot<'_> {
     /// The metadata of the newest commit in the snapshot.
     pub fn meta(&self) -> &CommitMeta {
         &self.header.meta
@@ -312,12 +318,12 @@ impl Received<'_> {
     ///
     /// # Errors
     /// A full disk, or a failed write, sync or rename. Then the old file at `path` is unchanged.
-    pub fn install(self, path: &Path, install: InstallId) -> Result<Installed> {
+    pub fn install(self, path: &Path, install: InstallId) -> Result<InstalledStore> {
         self.complete(install)?;
-        let Receiver { temp, options, .. } = self.receiver;
+        let SnapshotReceiver { temp, options, .. } = self.receiver;
         options.vfs.rename(temp, path).map_err(|e| Error::io("rename", temp, None, e))?;
         sync_parent(&*options.vfs, path)?;
-        Ok(Installed {
+        Ok(InstalledStore {
             seq: self.newest_seq(),
             meta: self.header.meta.clone(),
             install_id: install,
@@ -333,7 +339,7 @@ impl Received<'_> {
 
     /// Turns the received pages into a whole and durable tree file, still under its temporary name.
     fn complete(&self, install: InstallId) -> Result<()> {
-        let Receiver { file, live, .. } = self.receiver;
+        let SnapshotReceiver { file, live, .. } = self.receiver;
         file.reserve(0, FIRST_DATA)?;
         for (page, bytes) in pages_around(self.header, self.trailer, live, install, REUSE_AFTER) {
             file.reserve(page.get(), page.get() + 1)?;
@@ -356,10 +362,10 @@ mod tests {
         let disk = SimVfs::new();
         disk.create_dir(Path::new("/copy")).expect("a directory");
         options.vfs = Arc::new(disk);
-        let mut receiver = Receiver::new(Path::new("/copy/incoming.tmp"), options).expect("a file");
+        let mut receiver = SnapshotReceiver::new(Path::new("/copy/incoming.tmp"), options).expect("a file");
         let far = 1 << 36;
         let meta = CommitMeta { applied_index: 1, applied_term: 1, owner: Bytes::new() };
-        let header = Header { uuid: 7, seq: 1, meta, stamp: 0, high_water: far + 1000, pages: 1 };
+        let header = StreamHeader { uuid: 7, seq: 1, meta, stamp: 0, high_water: far + 1000, pages: 1 };
         receiver.push(&header.encode()).expect("a header is taken as it is");
         let page = [0; PAGE_BYTES];
         let frame = FrameHeader::new(&header, 0, PageId::new(far + 10), &page);

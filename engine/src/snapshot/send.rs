@@ -15,12 +15,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use super::format::{FRAME_HEADER_BYTES, FrameHeader, Header, Trailer, digest};
+use super::format::{FRAME_HEADER_BYTES, FrameHeader, StreamHeader, Trailer, digest};
 use crate::checkpoint::Checkpoint;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
-use crate::format::Fault;
-use crate::format::header::{EXTENT_PAGES_MAX, Header as ExtentHeader, check_extent};
+use crate::format::DecodeError;
+use crate::format::header::{EXTENT_PAGES_MAX, PageHeader, check_extent};
 use crate::format::slot::position;
 use crate::inspect::Store;
 use crate::page::{PAGE_BYTES, PageId, TreeRoot};
@@ -32,22 +32,22 @@ const FRAME_PAGES: u64 = 256;
 
 /// One checkpoint, held for sending. It can be sent more than once, and from any frame on.
 pub struct Snapshot {
-    header: Header,
+    header: StreamHeader,
     roots: Vec<(u8, TreeRoot)>,
     live: LivePages,
-    pages: Pages,
+    pages: PageGuard,
     frame_pages: u64,
 }
 
 /// Keeps the pages in place, or detects that they were reused.
-enum Pages {
-    Pinned(Arc<Pin>),
-    Looked(Box<Store>),
+enum PageGuard {
+    Pinned(Arc<SnapshotPin>),
+    Inspected(Box<Store>),
 }
 
 /// The position of a transfer: the frames taken, and where the next one begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Position {
+pub struct StreamPosition {
     /// The number of frames taken.
     pub frames: u64,
     /// The number of pages in them.
@@ -59,15 +59,15 @@ pub struct Position {
 }
 
 /// The bytes of a snapshot, in pieces: the header, frames, the trailer.
-pub struct Stream<'s> {
+pub struct SnapshotStream<'s> {
     snapshot: &'s Snapshot,
-    at: Position,
-    next: Next,
+    at: StreamPosition,
+    next: NextPiece,
     buf: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Next {
+enum NextPiece {
     Header,
     Frame,
     Nothing,
@@ -83,13 +83,13 @@ impl Snapshot {
         let slot = store.slot();
         let Some(runs) = store.used_runs()? else {
             let damage = Corruption::new(store.path(), "the space map is not the one that the slot confirms");
-            return Err(store.judge(damage.page(position(slot.seq).get()).into()));
+            return Err(store.classify_error(damage.page(position(slot.seq).get()).into()));
         };
         let mut live = LivePages::default();
         for (start, n) in runs {
             live.add(start, n);
         }
-        let header = Header {
+        let header = StreamHeader {
             uuid: store.superblock().uuid,
             seq: slot.seq,
             meta: slot.meta.clone(),
@@ -98,7 +98,13 @@ impl Snapshot {
             pages: live.count(),
         };
         let roots = slot.roots.clone();
-        Ok(Snapshot { header, roots, live, pages: Pages::Looked(Box::new(store)), frame_pages: FRAME_PAGES })
+        Ok(Snapshot {
+            header,
+            roots,
+            live,
+            pages: PageGuard::Inspected(Box::new(store)),
+            frame_pages: FRAME_PAGES,
+        })
     }
 
     /// Limits frames to `bytes`. A larger extent still gets a frame of its own.
@@ -108,26 +114,26 @@ impl Snapshot {
     }
 
     /// The header: which checkpoint this is, and its size.
-    pub fn header(&self) -> &Header {
+    pub fn header(&self) -> &StreamHeader {
         &self.header
     }
 
     /// Returns the whole stream.
-    pub fn stream(&self) -> Stream<'_> {
-        self.resume(Position::default())
+    pub fn stream(&self) -> SnapshotStream<'_> {
+        self.resume(StreamPosition::default())
     }
 
     /// Returns the stream for a receiver at position `at`: the header, which identifies the snapshot, and the frames
     /// after `at`.
-    pub fn resume(&self, at: Position) -> Stream<'_> {
-        Stream { snapshot: self, at, next: Next::Header, buf: Vec::new() }
+    pub fn resume(&self, at: StreamPosition) -> SnapshotStream<'_> {
+        SnapshotStream { snapshot: self, at, next: NextPiece::Header, buf: Vec::new() }
     }
 
     /// Reads pages from `first` on into `out`. Fails if a pinned checkpoint was let go.
     fn read(&self, first: u64, out: &mut [u8]) -> Result<()> {
         match &self.pages {
-            Pages::Pinned(pin) => pin.checkpoint()?.source().file().read(PageId::new(first), out),
-            Pages::Looked(store) => store.file().read(PageId::new(first), out),
+            PageGuard::Pinned(pin) => pin.checkpoint()?.source().file().read(PageId::new(first), out),
+            PageGuard::Inspected(store) => store.file().read(PageId::new(first), out),
         }
     }
 
@@ -136,17 +142,17 @@ impl Snapshot {
     /// # Errors
     /// [`Error::Overtaken`] if it may have.
     fn still_there(&self) -> Result<()> {
-        let Pages::Looked(store) = &self.pages else { return Ok(()) };
+        let PageGuard::Inspected(store) = &self.pages else { return Ok(()) };
         if store.is_overtaken()? {
             return Err(Error::Overtaken { file: store.path().to_path_buf() });
         }
         Ok(())
     }
 
-    fn corrupt(&self, first: u64, fault: Fault, tree: Option<u8>) -> Error {
+    fn corrupt(&self, first: u64, fault: DecodeError, tree: Option<u8>) -> Error {
         let path = match &self.pages {
-            Pages::Pinned(pin) => &*pin.path,
-            Pages::Looked(store) => store.path(),
+            PageGuard::Pinned(pin) => &*pin.path,
+            PageGuard::Inspected(store) => store.path(),
         };
         let offset = first * PAGE_BYTES as u64 + fault.at as u64;
         let damage = Corruption::new(path, fault.what).at(offset).page(offset / PAGE_BYTES as u64);
@@ -161,9 +167,9 @@ impl fmt::Debug for Snapshot {
     }
 }
 
-impl Stream<'_> {
+impl SnapshotStream<'_> {
     /// The position after the pieces returned so far.
-    pub fn position(&self) -> Position {
+    pub fn position(&self) -> StreamPosition {
         self.at
     }
 
@@ -175,15 +181,15 @@ impl Stream<'_> {
     #[allow(clippy::should_implement_trait)] // an iterator cannot lend
     pub fn next(&mut self) -> Result<Option<&[u8]>> {
         match self.next {
-            Next::Header => {
+            NextPiece::Header => {
                 self.buf = self.snapshot.header.encode();
-                self.next = Next::Frame;
+                self.next = NextPiece::Frame;
             }
-            Next::Frame => match self.snapshot.live.next_run(self.at.page.max(FIRST_DATA)) {
+            NextPiece::Frame => match self.snapshot.live.next_run(self.at.page.max(FIRST_DATA)) {
                 Some((first, run)) => self.frame(first, run)?,
                 None => self.trailer()?,
             },
-            Next::Nothing => return Ok(None),
+            NextPiece::Nothing => return Ok(None),
         }
         Ok(Some(&self.buf))
     }
@@ -196,7 +202,7 @@ impl Stream<'_> {
         let frame = FrameHeader::new(header, self.at.frames, PageId::new(first), body);
         head.copy_from_slice(&frame.encode(header));
         self.at = self.at.after(header, &frame);
-        if let Pages::Pinned(pin) = &self.snapshot.pages {
+        if let PageGuard::Pinned(pin) = &self.snapshot.pages {
             pin.frames.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
@@ -212,14 +218,15 @@ impl Stream<'_> {
             let body = &mut self.buf[FRAME_HEADER_BYTES..];
             self.snapshot.read(first, body)?;
             let (fault, tree) = match whole_extents(body, &self.snapshot.header, first) {
-                Ok(Extents::Whole(pages)) => return Ok(pages),
-                Ok(Extents::Larger(npages)) if u64::from(npages) <= run => {
+                Ok(ExtentScan::Whole(pages)) => return Ok(pages),
+                Ok(ExtentScan::Larger(npages)) if u64::from(npages) <= run => {
                     wanted = npages.into();
                     continue;
                 }
-                Ok(Extents::Larger(npages)) => {
-                    (Fault::new("pages of an extent, against the space map", 0, run, npages.into()), None)
-                }
+                Ok(ExtentScan::Larger(npages)) => (
+                    DecodeError::new("pages of an extent, against the space map", 0, run, npages.into()),
+                    None,
+                ),
                 Err(wrong) => wrong,
             };
             // First rules out that the writer has reused the pages. Then reads again, because the next read may
@@ -234,18 +241,18 @@ impl Stream<'_> {
 
     fn trailer(&mut self) -> Result<()> {
         self.snapshot.still_there()?;
-        let Position { frames, pages, digest, .. } = self.at;
+        let StreamPosition { frames, pages, digest, .. } = self.at;
         let trailer = Trailer { frames, pages, digest, roots: self.snapshot.roots.clone() };
         self.buf = trailer.encode(&self.snapshot.header);
-        self.next = Next::Nothing;
+        self.next = NextPiece::Nothing;
         Ok(())
     }
 }
 
-impl Position {
+impl StreamPosition {
     /// Returns the position after `frame`, which must be the next one.
-    pub(crate) fn after(self, of: &Header, frame: &FrameHeader) -> Position {
-        Position {
+    pub(crate) fn after(self, of: &StreamHeader, frame: &FrameHeader) -> StreamPosition {
+        StreamPosition {
             frames: self.frames + 1,
             pages: self.pages + u64::from(frame.npages),
             page: frame.page.get() + u64::from(frame.npages),
@@ -255,7 +262,7 @@ impl Position {
 }
 
 /// The extents at the start of some bytes.
-pub(super) enum Extents {
+pub(super) enum ExtentScan {
     /// Whole extents, with this many pages together.
     Whole(usize),
     /// One extent with this many pages, which is more than the bytes hold.
@@ -264,56 +271,64 @@ pub(super) enum Extents {
 
 /// Checks the consecutive extents in `bytes`, which begin at page `first`. The last one may be cut off; it does not
 /// count. The offset of a fault counts from the start of `bytes`. With it comes the tree that the extent names.
-pub(super) fn whole_extents(bytes: &[u8], of: &Header, first: u64) -> Result<Extents, (Fault, Option<u8>)> {
+pub(super) fn whole_extents(
+    bytes: &[u8],
+    of: &StreamHeader,
+    first: u64,
+) -> Result<ExtentScan, (DecodeError, Option<u8>)> {
     let mut at = 0;
     while at < bytes.len() {
         let rest = &bytes[at..];
         let page = PageId::new(first + (at / PAGE_BYTES) as u64);
-        let tree = || ExtentHeader::decode(rest).ok().map(|head| head.tree);
+        let tree = || PageHeader::decode(rest).ok().map(|head| head.tree);
         let checked = check_extent(rest, of.uuid, page, of.seq);
-        let head = checked.map_err(|fault| (Fault { at: at + fault.at, ..fault }, tree()))?;
+        let head = checked.map_err(|fault| (DecodeError { at: at + fault.at, ..fault }, tree()))?;
         if head.extent_bytes() > rest.len() {
-            return Ok(if at == 0 { Extents::Larger(head.npages) } else { Extents::Whole(at / PAGE_BYTES) });
+            return Ok(if at == 0 {
+                ExtentScan::Larger(head.npages)
+            } else {
+                ExtentScan::Whole(at / PAGE_BYTES)
+            });
         }
         at += head.extent_bytes();
     }
-    Ok(Extents::Whole(at / PAGE_BYTES))
+    Ok(ExtentScan::Whole(at / PAGE_BYTES))
 }
 
 /// Keeps a checkpoint's pages for a snapshot, until it is dropped or let go.
-pub(crate) struct Pin {
+pub(crate) struct SnapshotPin {
     seq: u64,
     path: Arc<Path>,
-    held: Mutex<Held>,
+    held: Mutex<PinState>,
     /// The number of frames read. If it grows, the transfer is not stalled.
     frames: AtomicU64,
 }
 
-enum Held {
+enum PinState {
     Checkpoint(Arc<Checkpoint>),
     Gone(&'static str),
 }
 
-impl Pin {
+impl SnapshotPin {
     /// Returns the checkpoint. Its pages stay in place as long as the caller holds it.
     fn checkpoint(&self) -> Result<Arc<Checkpoint>> {
         match &*self.held.lock().unwrap_or_else(PoisonError::into_inner) {
-            Held::Checkpoint(checkpoint) => Ok(Arc::clone(checkpoint)),
-            Held::Gone(why) => Err(Error::SnapshotEnded { seq: self.seq, why }),
+            PinState::Checkpoint(checkpoint) => Ok(Arc::clone(checkpoint)),
+            PinState::Gone(reason) => Err(Error::SnapshotEnded { seq: self.seq, why: reason }),
         }
     }
 
-    fn let_go(&self, why: &'static str) {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = Held::Gone(why);
+    fn let_go(&self, reason: &'static str) {
+        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = PinState::Gone(reason);
     }
 }
 
 /// The pinned snapshots of a store, so that their number and age can be limited.
 #[derive(Default)]
-pub(crate) struct Pins(Mutex<Vec<Watched>>);
+pub(crate) struct SnapshotPins(Mutex<Vec<PinEntry>>);
 
-struct Watched {
-    pin: Weak<Pin>,
+struct PinEntry {
+    pin: Weak<SnapshotPin>,
     /// The number of frames at the last look, and the time of the first look with this number.
     frames: u64,
     moved_ms: Option<u64>,
@@ -328,9 +343,9 @@ pub struct SnapshotLimits {
     pub pinned_bytes: u64,
 }
 
-impl Pins {
-    fn add(&self, pin: &Arc<Pin>) {
-        let watched = Watched { pin: Arc::downgrade(pin), frames: 0, moved_ms: None };
+impl SnapshotPins {
+    fn add(&self, pin: &Arc<SnapshotPin>) {
+        let watched = PinEntry { pin: Arc::downgrade(pin), frames: 0, moved_ms: None };
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(watched);
     }
 
@@ -350,14 +365,14 @@ impl Pins {
             let frames = pin.frames.load(Ordering::Relaxed);
             let since = watched.moved_ms.filter(|_| frames == watched.frames).unwrap_or(now_ms);
             (watched.frames, watched.moved_ms) = (frames, Some(since));
-            let why = if now_ms.saturating_sub(since) >= stall_ms {
+            let reason = if now_ms.saturating_sub(since) >= stall_ms {
                 "no frame of it was read for too long"
             } else if too_much && Some(pin.seq) == oldest {
                 "too much space waited for it"
             } else {
                 return true;
             };
-            pin.let_go(why);
+            pin.let_go(reason);
             ended += 1;
             false
         });
@@ -376,12 +391,12 @@ impl Db {
         let mut checkpointer = inner.checkpointer();
         checkpointer.read_space_map(inner)?;
         checkpointer.confirm(inner)?;
-        inner.set_figures(&checkpointer);
+        inner.publish_stats(&checkpointer);
         let state = inner.published();
         let live = checkpointer.space.live();
         let checkpoint = Arc::clone(&state.checkpoint);
         let file: &Arc<TreeFile> = checkpoint.source().file();
-        let header = Header {
+        let header = StreamHeader {
             uuid: checkpointer.uuid,
             seq: checkpoint.seq.0,
             meta: checkpoint.meta.clone(),
@@ -391,14 +406,14 @@ impl Db {
         };
         let ids = state.trees.schema().iter().map(|tree| tree.id);
         let roots = ids.zip(checkpoint.roots.iter().copied()).collect();
-        let pin = Arc::new(Pin {
+        let pin = Arc::new(SnapshotPin {
             seq: checkpoint.seq.0,
             path: Arc::clone(file.path()),
-            held: Mutex::new(Held::Checkpoint(checkpoint)),
+            held: Mutex::new(PinState::Checkpoint(checkpoint)),
             frames: AtomicU64::new(0),
         });
         inner.pins.add(&pin);
-        Ok(Snapshot { header, roots, live, pages: Pages::Pinned(pin), frame_pages: FRAME_PAGES })
+        Ok(Snapshot { header, roots, live, pages: PageGuard::Pinned(pin), frame_pages: FRAME_PAGES })
     }
 
     /// Lets go of snapshots that stall, or that pin too much space. The owner calls it regularly, with its own time.

@@ -5,10 +5,10 @@
 //! Holds     a stream can only ask for memory in proportion to the bytes that have come.
 //! Never     reads or writes a file.
 
-use super::format::{FrameHeader, Header, Trailer};
-use super::send::Position;
-use crate::format::Fault;
-use crate::format::slot::{self, Slot};
+use super::format::{FrameHeader, StreamHeader, Trailer};
+use super::send::StreamPosition;
+use crate::format::DecodeError;
+use crate::format::slot::{self, CommitSlot};
 use crate::format::superblock::{SUPERBLOCKS, Superblock};
 use crate::page::{PAGE_BYTES, PageId};
 use crate::schema::InstallId;
@@ -21,8 +21,8 @@ const EMPTY_MAP_BYTES: u64 = 1 << 20;
 /// Checks that `frame` may follow the frames up to `at`.
 ///
 /// # Errors
-/// A [`Fault`].
-pub(super) fn check_next(at: Position, frame: &FrameHeader) -> Result<(), Fault> {
+/// A [`DecodeError`].
+pub(super) fn check_next(at: StreamPosition, frame: &FrameHeader) -> Result<(), DecodeError> {
     let (first, npages) = (frame.page.get(), u64::from(frame.npages));
     let end_max = (EMPTY_MAP_BYTES + at.pages * PAGE_BYTES as u64) * 8;
     compare([
@@ -36,13 +36,13 @@ pub(super) fn check_next(at: Position, frame: &FrameHeader) -> Result<(), Fault>
 /// Checks that `trailer` matches the frames up to `at`, with the pages `live`.
 ///
 /// # Errors
-/// A [`Fault`].
+/// A [`DecodeError`].
 pub(super) fn check_end(
-    header: &Header,
+    header: &StreamHeader,
     trailer: &Trailer,
-    at: Position,
+    at: StreamPosition,
     live: &LivePages,
-) -> Result<(), Fault> {
+) -> Result<(), DecodeError> {
     compare([
         ("frames of a snapshot", trailer.frames, at.frames),
         ("pages of a snapshot", trailer.pages, at.pages),
@@ -52,9 +52,9 @@ pub(super) fn check_end(
     ])
 }
 
-fn compare<const N: usize>(pairs: [(&'static str, u64, u64); N]) -> Result<(), Fault> {
+fn compare<const N: usize>(pairs: [(&'static str, u64, u64); N]) -> Result<(), DecodeError> {
     match pairs.into_iter().find(|(_, expected, found)| expected != found) {
-        Some((what, expected, found)) => Err(Fault::new(what, 0, expected, found)),
+        Some((what, expected, found)) => Err(DecodeError::new(what, 0, expected, found)),
         None => Ok(()),
     }
 }
@@ -62,7 +62,7 @@ fn compare<const N: usize>(pairs: [(&'static str, u64, u64); N]) -> Result<(), F
 /// Makes the pages of a tree file that are in no frame: superblocks, bitmaps, and commit slots. The checkpoint gets
 /// `slots` slots, under its own number and the next ones. All other pages stay zero, and so read as blank.
 pub(super) fn pages_around(
-    header: &Header,
+    header: &StreamHeader,
     trailer: &Trailer,
     live: &LivePages,
     install: InstallId,
@@ -75,7 +75,7 @@ pub(super) fn pages_around(
     pages.extend(map.into_iter().map(|map| (map.page, map.bytes)));
     let mut previous_crc = 0;
     for seq in header.seq..header.seq + slots {
-        let slot = Slot {
+        let slot = CommitSlot {
             seq,
             meta: header.meta.clone(),
             stamp: header.stamp,

@@ -17,7 +17,7 @@ use crate::page::{PAGE_BYTES, PageId};
 pub const REGION_PAGES: u64 = ((PAGE_BYTES - HEADER_BYTES) * 8) as u64;
 
 /// Bitmap pages of a region, written in turn.
-pub const TURNS: u64 = 4;
+pub const COPIES: u64 = 4;
 
 /// The first page that can be allocated. The pages before it are the superblocks, the slots and the first region's
 /// bitmaps.
@@ -35,14 +35,14 @@ const WORDS: usize = REGION_PAGES as usize / 64;
 const _: () = assert!(REGION_PAGES.is_multiple_of(64), "a region is whole words");
 
 /// Returns the bitmap page of a region for this turn.
-pub(crate) fn map_page(region: u64, turn: u64) -> PageId {
+pub(crate) fn map_page(region: u64, copy: u64) -> PageId {
     let first = if region == 0 { FIRST_REGION_MAPS } else { region * REGION_PAGES };
-    PageId::new(first + turn % TURNS)
+    PageId::new(first + copy % COPIES)
 }
 
 /// Returns the first page of a region that can be allocated.
 pub(crate) fn first_data(region: u64) -> u64 {
-    if region == 0 { FIRST_DATA } else { region * REGION_PAGES + TURNS }
+    if region == 0 { FIRST_DATA } else { region * REGION_PAGES + COPIES }
 }
 
 /// Returns the number of regions in a file of `pages` pages. The last region may be short.
@@ -52,9 +52,9 @@ pub(crate) fn regions(pages: u64) -> u64 {
 
 /// The used pages of one region.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Bits(Box<[u64; WORDS]>);
+pub(crate) struct RegionBits(Box<[u64; WORDS]>);
 
-impl Bits {
+impl RegionBits {
     pub(crate) fn new() -> Self {
         Self(Box::new([0; WORDS]))
     }
@@ -91,7 +91,7 @@ impl Bits {
     }
 
     /// Returns the pages used here and not in `other`.
-    pub(crate) fn without(&self, other: &Bits) -> Bits {
+    pub(crate) fn without(&self, other: &RegionBits) -> RegionBits {
         let mut out = self.clone();
         for (word, taken) in out.0.iter_mut().zip(other.0.iter()) {
             *word &= !taken;
@@ -100,16 +100,16 @@ impl Bits {
     }
 
     /// Returns the pages used here and in `other`.
-    pub(crate) fn within(&self, other: &Bits) -> Bits {
+    pub(crate) fn within(&self, other: &RegionBits) -> RegionBits {
         let mut out = self.clone();
-        for (word, kept) in out.0.iter_mut().zip(other.0.iter()) {
-            *word &= kept;
+        for (word, other_word) in out.0.iter_mut().zip(other.0.iter()) {
+            *word &= other_word;
         }
         out
     }
 
     /// Returns the pages used here or in `other`.
-    pub(crate) fn with(&self, other: &Bits) -> Bits {
+    pub(crate) fn with(&self, other: &RegionBits) -> RegionBits {
         let mut out = self.clone();
         for (word, added) in out.0.iter_mut().zip(other.0.iter()) {
             *word |= added;
@@ -184,14 +184,14 @@ fn for_words(at: u64, n: u64, mut each: impl FnMut(usize, u64)) {
 
 /// One version of a region's bitmap on disk.
 #[derive(Clone, Debug)]
-pub(crate) struct Version {
+pub(crate) struct BitmapVersion {
     pub(crate) seq: u64,
-    pub(crate) turn: u64,
+    pub(crate) copy: u64,
     pub(crate) crc: u32,
 }
 
 /// Encodes the used pages of `region` at checkpoint `seq` as a bitmap page. Returns the page and its checksum.
-pub(crate) fn encode(bits: &Bits, uuid: u64, region: u64, seq: u64) -> (Vec<u8>, u32) {
+pub(crate) fn encode(bits: &RegionBits, uuid: u64, region: u64, seq: u64) -> (Vec<u8>, u32) {
     let mut out = vec![0; PAGE_BYTES];
     out[0..4].copy_from_slice(MAGIC);
     out[8..16].copy_from_slice(&seq.to_le_bytes());
@@ -208,7 +208,7 @@ pub(crate) fn encode(bits: &Bits, uuid: u64, region: u64, seq: u64) -> (Vec<u8>,
 
 /// Decodes the bitmap in `page`. Returns its checkpoint, bits and checksum, or `None` if it is not a whole bitmap of
 /// that region.
-pub(crate) fn decode(page: &[u8], uuid: u64, region: u64) -> Option<(u64, Bits, u32)> {
+pub(crate) fn decode(page: &[u8], uuid: u64, region: u64) -> Option<(u64, RegionBits, u32)> {
     let u64_at = |at: usize| Some(u64::from_le_bytes(*page.get(at..)?.first_chunk()?));
     let crc = u32::from_le_bytes(*page.get(4..)?.first_chunk()?);
     if page.len() != PAGE_BYTES || &page[0..4] != MAGIC || checksum(page) != crc {
@@ -217,7 +217,7 @@ pub(crate) fn decode(page: &[u8], uuid: u64, region: u64) -> Option<(u64, Bits, 
     if u64_at(16)? != uuid || u64_at(24)? != region {
         return None;
     }
-    let mut bits = Bits::new();
+    let mut bits = RegionBits::new();
     for (i, word) in bits.0.iter_mut().enumerate() {
         *word = u64_at(HEADER_BYTES + i * 8)?;
     }
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn setting_and_clearing_notice_what_was_so_already() {
-        let mut bits = Bits::new();
+        let mut bits = RegionBits::new();
         assert_eq!(bits.set(60, 200), 200);
         assert_eq!(bits.set(259, 2), 1, "one is used already");
         assert!(bits.all(60, 201) && !bits.all(60, 202) && !bits.all(59, 2));
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn runs_of_used_and_of_free_pages_share_the_region() {
-        let mut bits = Bits::new();
+        let mut bits = RegionBits::new();
         for (at, n) in [(0, 3), (63, 2), (128, 64), (32_000, 256)] {
             bits.set(at, n);
         }
@@ -262,12 +262,12 @@ mod tests {
         let walk = std::iter::successors(bits.next_used(0), |(start, n)| bits.next_used(start + n));
         assert_eq!(walk.collect::<Vec<_>>(), used);
         assert_eq!((bits.next_used(64), bits.next_used(32_256)), (Some((64, 1)), None));
-        assert_eq!(Bits::new().end(), 0);
+        assert_eq!(RegionBits::new().end(), 0);
     }
 
     #[test]
     fn a_page_of_another_region_or_file_or_with_a_flipped_bit_is_none() {
-        let mut bits = Bits::new();
+        let mut bits = RegionBits::new();
         bits.set(17, 1000);
         let (page, crc) = encode(&bits, 7, 3, 12);
         let (seq, read, read_crc) = decode(&page, 7, 3).expect("whole");

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Space map functions for the fuzz targets. They decode its pages and correct their checksums.
 
-use super::bitmap::{self, Bits, REGION_PAGES, Version, regions};
+use super::bitmap::{self, BitmapVersion, REGION_PAGES, RegionBits, regions};
 use crate::page::PAGE_BYTES;
 
 const UUID: u64 = 7;
@@ -32,10 +32,10 @@ pub(crate) fn fix_page(page: &mut [u8]) -> (u64, u32) {
 }
 
 pub(crate) fn samples() -> Vec<Vec<u8>> {
-    let mut bits = Bits::new();
+    let mut bits = RegionBits::new();
     bits.set(17, 1000);
     bits.set(REGION_PAGES - 3, 2);
-    vec![bitmap::encode(&Bits::new(), UUID, 0, 1).0, bitmap::encode(&bits, UUID, 3, 12).0]
+    vec![bitmap::encode(&RegionBits::new(), UUID, 0, 1).0, bitmap::encode(&bits, UUID, 3, 12).0]
 }
 
 /// Returns the digest that a slot has for checkpoint `seq`, from the checkpoint and checksum of each bitmap page of
@@ -45,11 +45,11 @@ pub(crate) fn digest_of(versions: &[(u64, u32)], seq: u64, high_water: u64) -> O
         return None;
     }
     let newest = versions.iter().filter(|(at, _)| *at <= seq).max_by_key(|(at, _)| *at);
-    let version = newest.map(|(seq, crc)| Version { seq: *seq, turn: 0, crc: *crc });
+    let version = newest.map(|(seq, crc)| BitmapVersion { seq: *seq, copy: 0, crc: *crc });
     Some(super::digest(std::iter::once(version.as_ref())))
 }
 
 /// Returns the pages of the first region's bitmaps.
 pub(crate) fn map_pages() -> impl Iterator<Item = u64> {
-    (0..bitmap::TURNS).map(|turn| bitmap::map_page(0, turn).get())
+    (0..bitmap::COPIES).map(|copy| bitmap::map_page(0, copy).get())
 }

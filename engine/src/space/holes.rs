@@ -9,7 +9,7 @@
 //!           3. after an open nothing is known, so all free pages are reserved again.
 //! Never     calls the file system: it returns the pages to punch or to reserve.
 
-use super::bitmap::{Bits, REGION_PAGES};
+use super::bitmap::{REGION_PAGES, RegionBits};
 use super::extents::FreeExtents;
 
 /// Room is reserved up to a multiple of this number of pages, so one call serves several extents.
@@ -33,18 +33,23 @@ pub(crate) struct HoleRule {
 
 /// The state of one region in the file system. Pages are counted from the start of the region.
 #[derive(Debug)]
-pub(crate) struct Backing {
-    reserved: Bits,
-    holes: Bits,
+pub(crate) struct RegionHoles {
+    reserved: RegionBits,
+    holes: RegionBits,
     /// Pages in extents that were large enough for a hole at `since_ms`, without those taken since.
-    quiet: Bits,
+    quiet: RegionBits,
     since_ms: Option<u64>,
 }
 
-impl Backing {
+impl RegionHoles {
     /// Returns the state of a region about which nothing is known.
     pub(crate) fn new() -> Self {
-        Self { reserved: Bits::new(), holes: Bits::new(), quiet: Bits::new(), since_ms: None }
+        Self {
+            reserved: RegionBits::new(),
+            holes: RegionBits::new(),
+            quiet: RegionBits::new(),
+            since_ms: None,
+        }
     }
 
     /// Records that the pages are no longer free. If any of them lacks room on the disk, returns the end of the range
@@ -89,7 +94,7 @@ impl Backing {
         if !old || free.largest() < rule.pages {
             return None;
         }
-        let mut large = Bits::new();
+        let mut large = RegionBits::new();
         for (start, n) in free.at_least(rule.pages) {
             large.set(start, n);
         }
@@ -112,7 +117,7 @@ mod tests {
 
     #[test]
     fn what_stayed_free_for_long_enough_becomes_a_hole_once() {
-        let (mut backing, mut free) = (Backing::new(), FreeExtents::default());
+        let (mut backing, mut free) = (RegionHoles::new(), FreeExtents::default());
         free.add(0, 99);
         free.add(200, 300);
         assert_eq!(backing.next(&free, 0, RULE), None, "seen for the first time");
@@ -133,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_large_extent_is_punched_piece_by_piece_and_slivers_are_left() {
-        let (mut backing, mut free) = (Backing::new(), FreeExtents::default());
+        let (mut backing, mut free) = (RegionHoles::new(), FreeExtents::default());
         free.add(0, 600);
         assert_eq!(backing.next(&free, 0, RULE), None);
         let mut holes = Vec::new();
@@ -150,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_hole_is_reserved_again_before_it_is_written() {
-        let mut backing = Backing::new();
+        let mut backing = RegionHoles::new();
         backing.reserve(0, 128);
         assert_eq!(backing.take(3, 9, 128), None);
         backing.punch(64, 64);

@@ -5,20 +5,20 @@
 //! Holds     costs 4 KiB for each 126 MiB of file, wherever the used pages are.
 //! Never     knows what a page contains.
 
-use super::bitmap::{self, Bits, REGION_PAGES, first_data, regions};
-use super::{MapPage, Version, digest};
+use super::bitmap::{self, REGION_PAGES, RegionBits, first_data, regions};
+use super::{BitmapVersion, MapPage, digest};
 
 /// The pages of a file that are part of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct LivePages(Vec<Bits>);
+pub(crate) struct LivePages(Vec<RegionBits>);
 
 impl LivePages {
-    pub(crate) fn new(regions: Vec<Bits>) -> Self {
+    pub(crate) fn new(regions: Vec<RegionBits>) -> Self {
         Self(regions)
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.0.iter().map(Bits::count).sum()
+        self.0.iter().map(RegionBits::count).sum()
     }
 
     /// Returns the end of the last page.
@@ -51,7 +51,7 @@ impl LivePages {
         }
         let (region, at) = super::locate(start);
         while self.0.len() <= region {
-            self.0.push(Bits::new());
+            self.0.push(RegionBits::new());
         }
         self.0[region].set(at, n) == n
     }
@@ -66,12 +66,12 @@ impl LivePages {
     /// digest for the slot.
     pub(crate) fn map(&self, uuid: u64, seq: u64, high_water: u64) -> (Vec<MapPage>, u32) {
         let (mut pages, mut versions) = (Vec::new(), Vec::new());
-        let none = Bits::new();
+        let none = RegionBits::new();
         for region in 0..regions(high_water) {
             let bits = self.0.get(region as usize).unwrap_or(&none);
             let (bytes, crc) = bitmap::encode(bits, uuid, region, seq);
             pages.push(MapPage { page: bitmap::map_page(region, 0), bytes });
-            versions.push(Version { seq, turn: 0, crc });
+            versions.push(BitmapVersion { seq, copy: 0, crc });
         }
         let digest = digest(versions.iter().map(Some));
         (pages, digest)

@@ -13,23 +13,23 @@ mod extents;
 #[cfg(feature = "sim")]
 pub(crate) mod fuzz;
 mod holes;
+mod largest_free;
 mod live;
 mod load;
 mod pending;
-mod rooms;
 
 use std::collections::BTreeMap;
 
-use bitmap::{Bits, REGION_PAGES, Version, first_data};
-pub(crate) use bitmap::{FIRST_DATA, TURNS as MAPS_OF_REGION, map_page, regions};
+use bitmap::{BitmapVersion, REGION_PAGES, RegionBits, first_data};
+pub(crate) use bitmap::{COPIES as MAPS_OF_REGION, FIRST_DATA, map_page, regions};
 use extents::FreeExtents;
-use holes::Backing;
 pub(crate) use holes::HoleRule;
+use holes::RegionHoles;
+use largest_free::LargestFree;
 pub(crate) use live::LivePages;
-pub(crate) use load::{Loaded, Previous, load};
+pub(crate) use load::{LoadedMap, SlotMapInfo, load};
 pub(crate) use pending::REUSE_AFTER;
-use pending::{Dead, Pending};
-use rooms::Rooms;
+use pending::{PendingExtents, ReleasedExtent};
 
 use crate::mutants::planted;
 use crate::page::PageId;
@@ -43,30 +43,30 @@ const HOLE_REGIONS_MAX: usize = 64;
 #[derive(Debug)]
 struct Region {
     /// The pages that the newest checkpoint uses.
-    used: Bits,
+    used: RegionBits,
     free: FreeExtents,
-    backing: Backing,
+    backing: RegionHoles,
     /// The version on disk of the newest checkpoint; `None` if no checkpoint ever used the region.
-    version: Option<Version>,
+    version: Option<BitmapVersion>,
     /// `used` differs from `version`.
     dirty: bool,
 }
 
 impl Region {
     fn new() -> Self {
-        let (used, free, backing) = (Bits::new(), FreeExtents::default(), Backing::new());
+        let (used, free, backing) = (RegionBits::new(), FreeExtents::default(), RegionHoles::new());
         Self { used, free, backing, version: None, dirty: false }
     }
 }
 
 /// The space of one tree file.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct SpaceMap {
     uuid: u64,
     regions: Vec<Region>,
     /// The largest free extent of each region.
-    rooms: Rooms,
-    pending: Pending,
+    largest_free: LargestFree,
+    pending: PendingExtents,
     /// Pages that surely exist and can be written.
     file_pages: u64,
     /// The length of the file in pages. After a crash it may be more than `file_pages`.
@@ -121,14 +121,14 @@ impl MapVersion {
     }
 }
 
-impl Space {
+impl SpaceMap {
     /// Returns the space of a file that has no used pages and no room yet.
     pub(crate) fn new(uuid: u64) -> Self {
         Self {
             uuid,
             regions: Vec::new(),
-            rooms: Rooms::default(),
-            pending: Pending::default(),
+            largest_free: LargestFree::default(),
+            pending: PendingExtents::default(),
             file_pages: 0,
             len_pages: 0,
             free_pages: 0,
@@ -182,14 +182,14 @@ impl Space {
 
     fn take_below(&mut self, n: u64, end: u64) -> Option<u64> {
         let mut from = 0;
-        while let Some(region) = self.rooms.find(from, n) {
+        while let Some(region) = self.largest_free.find(from, n) {
             let start = region as u64 * REGION_PAGES;
             if start >= end {
                 return None;
             }
             // The region that contains `end` may have free pages only after it.
             if let Some(at) = self.regions[region].free.take(n, end - start) {
-                self.note_room(region);
+                self.update_largest_free(region);
                 return Some(start + at);
             }
             from = region + 1;
@@ -198,8 +198,8 @@ impl Space {
     }
 
     /// Updates the largest free extent of a region after a change.
-    fn note_room(&mut self, region: usize) {
-        self.rooms.set(region, self.regions[region].free.largest());
+    fn update_largest_free(&mut self, region: usize) {
+        self.largest_free.set(region, self.regions[region].free.largest());
     }
 
     /// From now on, pages from `floor` on are taken only if no page below it is free.
@@ -254,7 +254,7 @@ impl Space {
     /// next call continues after them. Returns `None` if they have no such pages.
     pub(crate) fn next_hole(&mut self, now_ms: u64, rule: HoleRule) -> Option<(u64, u64)> {
         if planted("punch-early") {
-            let whole = |dead: &&Dead| {
+            let whole = |dead: &&ReleasedExtent| {
                 let (i, at) = locate(dead.start);
                 !self.regions[i].backing.is_hole(at)
             };
@@ -340,18 +340,18 @@ impl Space {
             assert!(region.used.clear(at, n) == n, "pages {start}+{n} are not used");
             region.dirty = true;
             self.used_pages -= n;
-            self.pending.add(Dead { start, n, birth, death: seq });
+            self.pending.add(ReleasedExtent { start, n, birth, death: seq });
         }
         let mut pages = Vec::new();
         for (i, region) in self.regions.iter_mut().enumerate().filter(|(_, r)| r.dirty) {
-            let turn = match &region.version {
+            let copy = match &region.version {
                 None => 0,
-                Some(version) if planted("bitmap-in-place") => version.turn,
-                Some(version) => (version.turn + 1) % bitmap::TURNS,
+                Some(version) if planted("bitmap-in-place") => version.copy,
+                Some(version) => (version.copy + 1) % bitmap::COPIES,
             };
             let (bytes, crc) = bitmap::encode(&region.used, self.uuid, i as u64, seq);
-            pages.push(MapPage { page: bitmap::map_page(i as u64, turn), bytes });
-            region.version = Some(Version { seq, turn, crc });
+            pages.push(MapPage { page: bitmap::map_page(i as u64, copy), bytes });
+            region.version = Some(BitmapVersion { seq, copy, crc });
             region.dirty = false;
         }
         pages
@@ -401,13 +401,13 @@ impl Space {
             self.hole_pages -= region.backing.hole_pages();
         }
         for region in keep..before {
-            self.rooms.set(region, 0);
+            self.largest_free.set(region, 0);
         }
         if let Some(region) = self.regions.last_mut() {
             let start = (keep as u64 - 1) * REGION_PAGES;
             self.free_pages -= region.free.truncate(file_pages - start);
             self.hole_pages -= region.backing.truncate(file_pages - start);
-            self.note_room(keep - 1);
+            self.update_largest_free(keep - 1);
         }
         self.file_pages = file_pages;
     }
@@ -426,8 +426,8 @@ impl Space {
     pub(crate) fn map_pages(&self) -> Vec<MapVersion> {
         let regions = self.regions.iter().enumerate();
         let versions = regions.filter_map(|(i, region)| {
-            let Version { seq, turn, crc } = *region.version.as_ref()?;
-            Some(MapVersion { region: i as u64, page: bitmap::map_page(i as u64, turn), seq, crc })
+            let BitmapVersion { seq, copy, crc } = *region.version.as_ref()?;
+            Some(MapVersion { region: i as u64, page: bitmap::map_page(i as u64, copy), seq, crc })
         });
         versions.collect()
     }
@@ -441,7 +441,7 @@ impl Space {
         // The pages still exist: the file is never cut below `end`, which includes pending extents.
         let (region, at) = locate(start);
         self.regions[region].free.add(at, n);
-        self.note_room(region);
+        self.update_largest_free(region);
         self.free_pages += n;
     }
 }
@@ -466,7 +466,7 @@ fn locate(page: u64) -> (usize, u64) {
     ((page / REGION_PAGES) as usize, page % REGION_PAGES)
 }
 
-fn digest<'v>(versions: impl Iterator<Item = Option<&'v Version>>) -> u32 {
+fn digest<'v>(versions: impl Iterator<Item = Option<&'v BitmapVersion>>) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     for version in versions {
         let (seq, crc) = version.map_or((0, 0), |v| (v.seq, v.crc));
@@ -480,8 +480,8 @@ fn digest<'v>(versions: impl Iterator<Item = Option<&'v Version>>) -> u32 {
 mod tests {
     use super::*;
 
-    fn space(pages: u64) -> Space {
-        let mut space = Space::new(7);
+    fn space(pages: u64) -> SpaceMap {
+        let mut space = SpaceMap::new(7);
         space.grow(pages);
         space
     }

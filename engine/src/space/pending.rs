@@ -17,7 +17,7 @@ pub(crate) const REUSE_AFTER: u64 = 3;
 
 /// A run of pages, written by one checkpoint and released by a later one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Dead {
+pub(crate) struct ReleasedExtent {
     pub(crate) start: u64,
     pub(crate) n: u64,
     pub(crate) birth: u64,
@@ -25,15 +25,15 @@ pub(crate) struct Dead {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingExtents {
     /// Extents that wait for checkpoints, in order of death.
-    waiting: VecDeque<Dead>,
+    waiting: VecDeque<ReleasedExtent>,
     /// Extents that are old enough and that a reader still uses.
-    pinned: Vec<Dead>,
+    pinned: Vec<ReleasedExtent>,
     pages: u64,
 }
 
-impl Pending {
+impl PendingExtents {
     /// Returns the number of waiting pages, for any reason.
     pub(crate) fn pages(&self) -> u64 {
         self.pages
@@ -44,7 +44,7 @@ impl Pending {
         self.pinned.iter().map(|dead| dead.n).sum()
     }
 
-    pub(crate) fn add(&mut self, dead: Dead) {
+    pub(crate) fn add(&mut self, dead: ReleasedExtent) {
         let newest = self.waiting.back().map_or(0, |last| last.death);
         assert!(newest <= dead.death, "deaths come in order: {newest} before {}", dead.death);
         self.pages += dead.n;
@@ -53,9 +53,9 @@ impl Pending {
 
     /// Removes and returns the extents that checkpoint `building` may write to, while `readers` hold older
     /// checkpoints.
-    pub(crate) fn reusable(&mut self, building: u64, readers: &[u64]) -> Vec<Dead> {
+    pub(crate) fn reusable(&mut self, building: u64, readers: &[u64]) -> Vec<ReleasedExtent> {
         let wait = if planted("extent-reused-one-checkpoint-early") { REUSE_AFTER - 1 } else { REUSE_AFTER };
-        let seen = |dead: &Dead| {
+        let seen = |dead: &ReleasedExtent| {
             !planted("readers-not-asked") && readers.iter().any(|r| dead.birth <= *r && *r < dead.death)
         };
         let mut free = Vec::new();
@@ -78,7 +78,7 @@ impl Pending {
         self.waiting.iter().any(|dead| dead.start + dead.n > first)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Dead> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ReleasedExtent> {
         self.waiting.iter().chain(&self.pinned)
     }
 }
@@ -87,13 +87,13 @@ impl Pending {
 mod tests {
     use super::*;
 
-    fn dead(start: u64, birth: u64, death: u64) -> Dead {
-        Dead { start, n: 2, birth, death }
+    fn dead(start: u64, birth: u64, death: u64) -> ReleasedExtent {
+        ReleasedExtent { start, n: 2, birth, death }
     }
 
     #[test]
     fn an_extent_that_died_at_k_is_written_again_when_k_plus_3_is_built() {
-        let mut pending = Pending::default();
+        let mut pending = PendingExtents::default();
         pending.add(dead(10, 1, 5));
         pending.add(dead(20, 1, 6));
         assert_eq!(pending.reusable(7, &[]), []);
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_reader_holds_what_was_alive_where_it_sits_and_nothing_else() {
-        let mut pending = Pending::default();
+        let mut pending = PendingExtents::default();
         pending.add(dead(10, 1, 5));
         pending.add(dead(20, 4, 5));
         assert_eq!(pending.reusable(20, &[3]), [dead(20, 4, 5)], "born after the reader's checkpoint");

@@ -5,12 +5,12 @@
 //! Holds     of an old tree only the last node of each level is read and rewritten; an append moves no other entry.
 //! Never     puts an entry between others: every key must be above all keys before it.
 
-use super::Ctx;
-use super::build::{Separator, Writer};
-use super::items::{Items, Payload, separator};
+use super::TreeContext;
+use super::build::{NodeWriter, Separator};
+use super::items::{ItemPayload, ItemQueue, separator};
 use super::read::open_root;
 use crate::error::Error;
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::format::node::ValueCell;
 use crate::page::{NodePtr, PageSink, PageSource, TreeRoot};
 
@@ -22,7 +22,7 @@ use crate::page::{NodePtr, PageSink, PageSource, TreeRoot};
 pub fn append<S, K, I, Key, Value>(
     src: &S,
     sink: &mut K,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
     entries: I,
 ) -> Result<TreeRoot, Error>
@@ -37,7 +37,7 @@ where
     if entries.peek().is_none() {
         return Ok(*root);
     }
-    let mut spine = Spine { writer: Writer::new(src, sink, ctx), levels: Vec::new(), last: None };
+    let mut spine = Spine { writer: NodeWriter::new(src, sink, ctx), levels: Vec::new(), last: None };
     spine.load(root)?;
     let mut grown = *root;
     for (key, value) in entries {
@@ -51,17 +51,17 @@ where
 }
 
 /// The last node of one level.
-struct Edge {
-    items: Items,
+struct EdgeNode {
+    items: ItemQueue,
     separator: Separator,
     /// The node on disk that the first items came from, and the number of those items.
     old: Option<(NodePtr, usize)>,
 }
 
 struct Spine<'w, S: ?Sized, K: ?Sized> {
-    writer: Writer<'w, S, K>,
+    writer: NodeWriter<'w, S, K>,
     /// The leaf is first, the root last.
-    levels: Vec<Edge>,
+    levels: Vec<EdgeNode>,
     /// The largest key so far.
     last: Option<Vec<u8>>,
 }
@@ -74,14 +74,18 @@ where
     fn load(&mut self, root: &TreeRoot) -> Result<(), Error> {
         let (src, ctx) = (self.writer.src, self.writer.ctx);
         let (Some((mut node, mut level)), Some(mut ptr)) = (open_root(src, ctx, root)?, root.ptr) else {
-            self.levels.push(Edge { items: Items::new(0), separator: Separator::default(), old: None });
+            self.levels.push(EdgeNode {
+                items: ItemQueue::new(0),
+                separator: Separator::default(),
+                old: None,
+            });
             return Ok(());
         };
         let mut separator = Separator::default();
         while level > 0 {
             // Load all children except the last. The last one is the next node of the spine; closing it adds it
             // again.
-            let mut items = Items::new(level);
+            let mut items = ItemQueue::new(level);
             let mut own = Separator::default();
             for index in 0..node.count() {
                 own.tail = node.full_key(src, ctx, index, &mut own.key)?;
@@ -91,40 +95,40 @@ where
                 if !items.ends_below(&own.key) {
                     return Err(node
                         .extent()
-                        .fault(ctx, Fault::new("order of separators", 0, 0, index as u64)));
+                        .fault(ctx, DecodeError::new("order of separators", 0, 0, index as u64)));
                 }
                 if index + 1 < node.count() {
                     items.push_child(&own.key, own.tail, &node.child(ctx, index)?);
                 }
             }
             let count = node.count();
-            self.levels.push(Edge { items, separator, old: Some((ptr, count)) });
+            self.levels.push(EdgeNode { items, separator, old: Some((ptr, count)) });
             separator = own;
             level -= 1;
             ptr = node.child(ctx, count - 1)?;
             node = super::read::Node::open(src, ctx, &ptr, level, node.birth())?;
         }
-        let mut items = Items::new(0);
+        let mut items = ItemQueue::new(0);
         let mut key = Vec::new();
         for index in 0..node.count() {
             let tail = node.full_key(src, ctx, index, &mut key)?;
             if !items.ends_below(&key) {
-                return Err(node.extent().fault(ctx, Fault::new("order of keys", 0, 0, index as u64)));
+                return Err(node.extent().fault(ctx, DecodeError::new("order of keys", 0, 0, index as u64)));
             }
             // Only the weight of the whole leaf is known. The first entry carries it: these entries stay in one leaf.
             let weight = if index == 0 { ptr.weight } else { 0 };
             match node.value_cell(src, ctx, index)? {
                 ValueCell::Inline(span) => {
                     let bytes = &node.extent().bytes()[span];
-                    items.push(&key, tail, Payload { bytes, blob: false, weight });
+                    items.push(&key, tail, ItemPayload { bytes, blob: false, weight });
                 }
                 ValueCell::Blob(blob) => {
-                    items.push(&key, tail, Payload { bytes: &blob.encode(), blob: true, weight });
+                    items.push(&key, tail, ItemPayload { bytes: &blob.encode(), blob: true, weight });
                 }
             }
         }
         self.last = Some(key);
-        self.levels.push(Edge { items, separator, old: Some((ptr, node.count())) });
+        self.levels.push(EdgeNode { items, separator, old: Some((ptr, node.count())) });
         self.levels.reverse();
         Ok(())
     }
@@ -174,8 +178,8 @@ where
 
     fn push_child(&mut self, level: usize, own: Separator, ptr: &NodePtr) -> Result<(), Error> {
         if level == self.levels.len() {
-            self.levels.push(Edge {
-                items: Items::new(level_number(level)?),
+            self.levels.push(EdgeNode {
+                items: ItemQueue::new(level_number(level)?),
                 separator: Separator::default(),
                 old: None,
             });

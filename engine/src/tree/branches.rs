@@ -10,10 +10,10 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::Ctx;
+use super::TreeContext;
 use super::read::{Node, ValueRef};
 use crate::error::Result;
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::page::{NodePtr, PageSource, TreeRoot};
 use crate::schema::AppendKey;
 
@@ -22,17 +22,17 @@ const BRANCHES_MAX: usize = 256;
 
 /// The remembered branches under one root.
 #[derive(Default)]
-pub(crate) struct Branches {
-    root: OnceLock<Branch>,
+pub(crate) struct BranchCache {
+    root: OnceLock<CachedBranch>,
     count: AtomicUsize,
 }
 
-struct Branch {
+struct CachedBranch {
     /// The lowest key of each child but the first. A shorter separator is filled up with zeros.
     separators: Vec<u128>,
     children: Vec<NodePtr>,
     /// Empty if the children are leaves.
-    below: Vec<OnceLock<Branch>>,
+    below: Vec<OnceLock<CachedBranch>>,
 }
 
 /// The leaf that covers a key.
@@ -45,7 +45,7 @@ pub(crate) struct LeafAt<'a> {
 
 impl LeafAt<'_> {
     #[inline]
-    pub fn get<S: PageSource>(&self, src: &S, ctx: &Ctx, key: &[u8]) -> Result<Option<ValueRef>> {
+    pub fn get<S: PageSource>(&self, src: &S, ctx: &TreeContext, key: &[u8]) -> Result<Option<ValueRef>> {
         let leaf = Node::open(src, ctx, self.ptr, 0, self.parent_birth)?;
         match leaf.search(src, ctx, key, 0)? {
             Ok(index) => leaf.into_value(src, ctx, index).map(Some),
@@ -54,31 +54,32 @@ impl LeafAt<'_> {
     }
 }
 
-impl Branches {
+impl BranchCache {
     /// Returns `None` if no remembered branch can lead to the leaf. Every call must pass the same root.
     pub fn leaf_of<'a, S: PageSource>(
         &'a self,
         src: &S,
-        ctx: &Ctx,
+        ctx: &TreeContext,
         root: &'a TreeRoot,
         key: u128,
     ) -> Result<Option<LeafAt<'a>>> {
         let Some(mut ptr) = root.ptr.as_ref() else { return Ok(None) };
-        let (mut place, mut parent_birth) = (&self.root, ctx.seq);
+        let (mut slot, mut parent_birth) = (&self.root, ctx.seq);
         for level in (1..root.height).rev() {
-            let branch = match place.get() {
+            let branch = match slot.get() {
                 Some(branch) => branch,
                 None if self.count.load(Ordering::Relaxed) >= BRANCHES_MAX => break,
                 None => {
-                    let branch = Branch::of(src, ctx, &Node::open(src, ctx, ptr, level, parent_birth)?)?;
+                    let branch =
+                        CachedBranch::from_node(src, ctx, &Node::open(src, ctx, ptr, level, parent_birth)?)?;
                     self.count.fetch_add(1, Ordering::Relaxed);
-                    place.get_or_init(|| branch)
+                    slot.get_or_init(|| branch)
                 }
             };
             let index = branch.separators.partition_point(|separator| *separator <= key);
             (parent_birth, ptr) = (ptr.birth, &branch.children[index]);
             match branch.below.get(index) {
-                Some(below) => place = below,
+                Some(below) => slot = below,
                 None => {
                     return Ok(Some(LeafAt { ptr, parent_birth, share_before: branch.share(index, key) }));
                 }
@@ -88,7 +89,7 @@ impl Branches {
     }
 }
 
-impl Branch {
+impl CachedBranch {
     /// Returns how far `key` lies between the two separators around a child, by the first halves of the keys.
     fn share(&self, child: usize, key: u128) -> f32 {
         let Some([low, high]) = self.separators.get(child.saturating_sub(1)..=child) else { return 0.0 };
@@ -97,18 +98,18 @@ impl Branch {
     }
 
     #[cold]
-    fn of<S: PageSource>(src: &S, ctx: &Ctx, node: &Node) -> Result<Branch> {
+    fn from_node<S: PageSource>(src: &S, ctx: &TreeContext, node: &Node) -> Result<CachedBranch> {
         let mut key = Vec::new();
         let separator = |index| {
             node.full_key(src, ctx, index, &mut key)?;
             let mut filled = AppendKey::default();
-            let too_long = Fault::new("bytes of a separator", 0, filled.len() as u64, key.len() as u64);
+            let too_long = DecodeError::new("bytes of a separator", 0, filled.len() as u64, key.len() as u64);
             let start = filled.get_mut(..key.len()).ok_or_else(|| node.extent().fault(ctx, too_long))?;
             start.copy_from_slice(&key);
             Ok(u128::from_be_bytes(filled))
         };
         let branches = if node.level() > 1 { node.count() } else { 0 };
-        Ok(Branch {
+        Ok(CachedBranch {
             separators: (1..node.count()).map(separator).collect::<Result<_>>()?,
             children: (0..node.count()).map(|index| node.child(ctx, index)).collect::<Result<_>>()?,
             below: (0..branches).map(|_| OnceLock::new()).collect(),

@@ -9,8 +9,8 @@
 
 use std::collections::HashMap;
 
-use super::Ctx;
-use super::items::{Items, separator};
+use super::TreeContext;
+use super::items::{ItemQueue, separator};
 use super::read::walk_blob;
 use crate::error::Error;
 use crate::format::blob::{BlobRef, SEGMENT_BYTES_MAX, encode_segment};
@@ -26,21 +26,21 @@ pub(super) struct Separator {
 }
 
 /// A source, a sink, and the context that all written nodes share.
-pub(super) struct Writer<'w, S: ?Sized, K: ?Sized> {
+pub(super) struct NodeWriter<'w, S: ?Sized, K: ?Sized> {
     pub src: &'w S,
     pub sink: &'w mut K,
-    pub ctx: &'w Ctx,
+    pub ctx: &'w TreeContext,
     /// New branches with only one child. They cannot be the root.
     single: HashMap<PageId, NodePtr>,
 }
 
-impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> Writer<'w, S, K> {
-    pub fn new(src: &'w S, sink: &'w mut K, ctx: &'w Ctx) -> Self {
-        Writer { src, sink, ctx, single: HashMap::new() }
+impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> NodeWriter<'w, S, K> {
+    pub fn new(src: &'w S, sink: &'w mut K, ctx: &'w TreeContext) -> Self {
+        NodeWriter { src, sink, ctx, single: HashMap::new() }
     }
 
     /// Writes the first `count` items as a node and removes them from `items`.
-    pub fn node(&mut self, level: u8, items: &mut Items, count: usize) -> Result<NodePtr, Error> {
+    pub fn node(&mut self, level: u8, items: &mut ItemQueue, count: usize) -> Result<NodePtr, Error> {
         for index in usize::from(level > 0)..count {
             if items.is_long(index) && items.tail(index).is_none() {
                 let tail = self.blob(&items.key(index)[KEY_HEAD_BYTES..])?;
@@ -49,7 +49,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> Writer<'w, S, K> {
         }
         let weight = items.weight(count);
         let bytes = items.encode(self.ctx.tree, level, count);
-        let (page, npages, crc) = self.place(bytes)?;
+        let (page, npages, crc) = self.write_extent(bytes)?;
         let ptr = NodePtr { page, npages, crc, birth: self.ctx.seq, weight };
         if level > 0 && count == 1 {
             self.single.insert(page, items.child(0));
@@ -71,7 +71,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> Writer<'w, S, K> {
         let segments = bytes.chunks(SEGMENT_BYTES_MAX).rev();
         for segment in segments {
             let image = encode_segment(self.ctx.tree, segment, next.as_ref());
-            let (page, npages, crc) = self.place(image)?;
+            let (page, npages, crc) = self.write_extent(image)?;
             let rest = next.map_or(0, |next| next.len);
             let len = rest + u32::try_from(segment.len()).expect("a segment is at most 4 MB");
             next = Some(BlobRef { len, page, npages, crc, birth: self.ctx.seq });
@@ -82,7 +82,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> Writer<'w, S, K> {
     /// Adds an entry of a leaf. A large value goes into a blob.
     pub fn push_entry(
         &mut self,
-        items: &mut Items,
+        items: &mut ItemQueue,
         key: &[u8],
         tail: Option<BlobRef>,
         value: &[u8],
@@ -97,9 +97,9 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> Writer<'w, S, K> {
         let weight = self.ctx.weigh(key, value);
         if value.len() > VALUE_INLINE_MAX {
             let blob = self.blob(value)?.encode();
-            items.push(key, tail, super::items::Payload { bytes: &blob, blob: true, weight });
+            items.push(key, tail, super::items::ItemPayload { bytes: &blob, blob: true, weight });
         } else {
-            items.push(key, tail, super::items::Payload { bytes: value, blob: false, weight });
+            items.push(key, tail, super::items::ItemPayload { bytes: value, blob: false, weight });
         }
         Ok(())
     }
@@ -123,7 +123,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> Writer<'w, S, K> {
         self.single.get(&branch.page).copied()
     }
 
-    fn place(&mut self, mut bytes: Vec<u8>) -> Result<(PageId, u16, u32), Error> {
+    fn write_extent(&mut self, mut bytes: Vec<u8>) -> Result<(PageId, u16, u32), Error> {
         let npages = u16::try_from(bytes.len() / PAGE_BYTES).expect("an extent's pages fit its header");
         let page = self.sink.allocate(npages.into())?;
         let crc = seal(&mut bytes, self.ctx.uuid, page, self.ctx.seq);
@@ -133,18 +133,18 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> Writer<'w, S, K> {
 }
 
 /// Items of one level that become a run of neighbouring nodes.
-pub(super) struct Pack {
+pub(super) struct NodePacker {
     pub level: u8,
-    pub items: Items,
+    pub items: ItemQueue,
     /// Lower bound of the next leaf of the run. For a branch, the first item holds it.
     pub separator: Option<Separator>,
     /// Number of nodes that the run has written.
     pub nodes: usize,
 }
 
-impl Pack {
-    pub fn new(level: u8) -> Pack {
-        Pack { level, items: Items::new(level), separator: None, nodes: 0 }
+impl NodePacker {
+    pub fn new(level: u8) -> NodePacker {
+        NodePacker { level, items: ItemQueue::new(level), separator: None, nodes: 0 }
     }
 
     /// Returns the size of a single node with all items.
@@ -153,7 +153,11 @@ impl Pack {
     }
 
     /// Writes full nodes as long as enough items remain to make good nodes too.
-    pub fn write_full<S, K>(&mut self, writer: &mut Writer<'_, S, K>, out: &mut Items) -> Result<(), Error>
+    pub fn write_full<S, K>(
+        &mut self,
+        writer: &mut NodeWriter<'_, S, K>,
+        out: &mut ItemQueue,
+    ) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
         K: PageSink + ?Sized,
@@ -174,7 +178,11 @@ impl Pack {
     }
 
     /// Writes all remaining items as nodes of similar size, and ends the run.
-    pub fn finish<S, K>(&mut self, writer: &mut Writer<'_, S, K>, out: &mut Items) -> Result<(), Error>
+    pub fn finish<S, K>(
+        &mut self,
+        writer: &mut NodeWriter<'_, S, K>,
+        out: &mut ItemQueue,
+    ) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
         K: PageSink + ?Sized,
@@ -202,9 +210,9 @@ impl Pack {
 
     fn write_front<S, K>(
         &mut self,
-        writer: &mut Writer<'_, S, K>,
+        writer: &mut NodeWriter<'_, S, K>,
         count: usize,
-        out: &mut Items,
+        out: &mut ItemQueue,
     ) -> Result<(), Error>
     where
         S: PageSource + ?Sized,

@@ -6,10 +6,10 @@
 //!           2. it calls a subtree complete only after it has handed over all of it.
 //! Never     knows where the copy is.
 
-use super::Ctx;
+use super::TreeContext;
 use super::read::{ExtentBuf, Node, walk_blob};
 use crate::error::{Error, Result};
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::format::blob::BlobRef;
 use crate::format::node::ValueCell;
 use crate::page::{NodePtr, PageId, PageSource, TreeRoot};
@@ -34,24 +34,24 @@ pub(crate) trait CopySink {
 /// Hands over what `sink` lacks of a tree. Returns true if `sink` has the whole tree afterwards.
 pub(crate) fn copy_missing(
     src: &impl PageSource,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
     sink: &mut impl CopySink,
 ) -> Result<bool> {
     let Some(ptr) = &root.ptr else { return Ok(true) };
     let Some(level) = root.height.checked_sub(1) else {
-        return Err(ctx.corrupt(ptr.page, Fault::new("height of a tree with a root", 0, 1, 0)));
+        return Err(ctx.corrupt(ptr.page, DecodeError::new("height of a tree with a root", 0, 1, 0)));
     };
-    Walk { src, ctx, sink }.node(ptr, level, ctx.seq)
+    CopyWalk { src, ctx, sink }.node(ptr, level, ctx.seq)
 }
 
-struct Walk<'w, S, K> {
+struct CopyWalk<'w, S, K> {
     src: &'w S,
-    ctx: &'w Ctx,
+    ctx: &'w TreeContext,
     sink: &'w mut K,
 }
 
-impl<S: PageSource, K: CopySink> Walk<'_, S, K> {
+impl<S: PageSource, K: CopySink> CopyWalk<'_, S, K> {
     fn node(&mut self, ptr: &NodePtr, level: u8, parent_birth: u64) -> Result<bool> {
         self.subtree(SubtreeId { page: ptr.page, birth: ptr.birth, crc: ptr.crc }, |walk| {
             let node = Node::open(walk.src, walk.ctx, ptr, level, parent_birth)?;

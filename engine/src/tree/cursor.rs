@@ -7,39 +7,39 @@
 //!           2. after an error every further call returns that error, so no entry is skipped silently.
 //! Never     copies a value. Allocates nothing once its key buffer has the size of the longest key.
 
-use super::Ctx;
+use super::TreeContext;
 use super::read::{Node, ValueRef, open_root};
 use crate::error::Error;
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::format::node::ValueCell;
 use crate::page::{PageSource, TreeRoot};
 
 /// A position in a tree. It begins before the first entry.
 pub struct Cursor<S> {
     src: S,
-    ctx: Ctx,
+    ctx: TreeContext,
     root: TreeRoot,
     /// From the root to a leaf. Empty before the first step, and in an empty tree.
-    path: Vec<Step>,
+    path: Vec<PathStep>,
     key: Vec<u8>,
     /// The index of the last returned entry in the leaf at the end of `path`.
     current: Option<usize>,
     failed: Option<Error>,
 }
 
-struct Step {
+struct PathStep {
     node: Node,
     /// In a branch: the child that the path continues with. In a leaf: the number of entries before the cursor.
     index: usize,
 }
 
 /// The last entry that a cursor returned.
-pub struct Entry<'c, S> {
+pub struct CursorEntry<'c, S> {
     cursor: &'c Cursor<S>,
     index: usize,
 }
 
-impl<'c, S: PageSource> Entry<'c, S> {
+impl<'c, S: PageSource> CursorEntry<'c, S> {
     pub fn key(&self) -> &'c [u8] {
         &self.cursor.key
     }
@@ -52,7 +52,7 @@ impl<'c, S: PageSource> Entry<'c, S> {
         self.cursor.leaf()?.value(&self.cursor.src, &self.cursor.ctx, self.index)
     }
 
-    /// Does the same as [`Entry::value`], but writes into `out`. This is cheap if `out` already holds a value of the
+    /// Does the same as [`CursorEntry::value`], but writes into `out`. This is cheap if `out` already holds a value of the
     /// same leaf.
     ///
     /// # Errors
@@ -86,7 +86,7 @@ impl<'c, S: PageSource> Entry<'c, S> {
 }
 
 impl<S: PageSource> Cursor<S> {
-    pub fn new(src: S, ctx: &Ctx, root: &TreeRoot) -> Cursor<S> {
+    pub fn new(src: S, ctx: &TreeContext, root: &TreeRoot) -> Cursor<S> {
         let ctx = ctx.clone();
         Cursor { src, ctx, root: *root, path: Vec::new(), key: Vec::new(), current: None, failed: None }
     }
@@ -127,7 +127,7 @@ impl<S: PageSource> Cursor<S> {
     /// # Errors
     /// As [`get`](super::get).
     #[expect(clippy::should_implement_trait, reason = "it lends, and it can fail")]
-    pub fn next(&mut self) -> Result<Option<Entry<'_, S>>, Error> {
+    pub fn next(&mut self) -> Result<Option<CursorEntry<'_, S>>, Error> {
         self.guarded(Cursor::step_forward)?;
         Ok(self.current())
     }
@@ -136,14 +136,14 @@ impl<S: PageSource> Cursor<S> {
     ///
     /// # Errors
     /// As [`get`](super::get).
-    pub fn prev(&mut self) -> Result<Option<Entry<'_, S>>, Error> {
+    pub fn prev(&mut self) -> Result<Option<CursorEntry<'_, S>>, Error> {
         self.guarded(Cursor::step_back)?;
         Ok(self.current())
     }
 
     /// Returns the result of the last `next` or `prev`, until the cursor moves again.
-    pub fn current(&self) -> Option<Entry<'_, S>> {
-        self.current.map(|index| Entry { cursor: self, index })
+    pub fn current(&self) -> Option<CursorEntry<'_, S>> {
+        self.current.map(|index| CursorEntry { cursor: self, index })
     }
 
     fn guarded(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
@@ -159,14 +159,14 @@ impl<S: PageSource> Cursor<S> {
             Some(step) => Ok(&step.node),
             None => Err(self
                 .ctx
-                .corrupt(crate::page::PageId::new(0), Fault::new("cursor without a path", 0, 1, 0))),
+                .corrupt(crate::page::PageId::new(0), DecodeError::new("cursor without a path", 0, 1, 0))),
         }
     }
 
     fn descend(
         &mut self,
-        child: impl Fn(&Node, &S, &Ctx) -> Result<usize, Error>,
-        place: impl Fn(&Node, &S, &Ctx) -> Result<usize, Error>,
+        child: impl Fn(&Node, &S, &TreeContext) -> Result<usize, Error>,
+        locate: impl Fn(&Node, &S, &TreeContext) -> Result<usize, Error>,
     ) -> Result<(), Error> {
         self.path.clear();
         let Some((mut node, mut level)) = open_root(&self.src, &self.ctx, &self.root)? else { return Ok(()) };
@@ -175,11 +175,11 @@ impl<S: PageSource> Cursor<S> {
             let index = child(&node, &self.src, &self.ctx)?;
             let ptr = node.child(&self.ctx, index)?;
             let below = Node::open(&self.src, &self.ctx, &ptr, level, node.birth())?;
-            self.path.push(Step { node, index });
+            self.path.push(PathStep { node, index });
             node = below;
         }
-        let index = place(&node, &self.src, &self.ctx)?;
-        self.path.push(Step { node, index });
+        let index = locate(&node, &self.src, &self.ctx)?;
+        self.path.push(PathStep { node, index });
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl<S: PageSource> Cursor<S> {
     /// Moves to the neighbouring leaf. Without one, returns `false` and does not move.
     fn next_leaf(
         &mut self,
-        sideways: impl Fn(&Step) -> Option<usize>,
+        sideways: impl Fn(&PathStep) -> Option<usize>,
         enter: impl Fn(&Node) -> usize,
     ) -> Result<bool, Error> {
         let Some(above) = self.path.len().checked_sub(1) else { return Ok(false) };
@@ -236,7 +236,7 @@ impl<S: PageSource> Cursor<S> {
             // `enter` returns 0 or the count. In a branch the count stands for the last child; in a leaf it is the
             // position after the last entry.
             let index = if level > 0 { enter(&node).min(node.count() - 1) } else { enter(&node) };
-            self.path.push(Step { node, index });
+            self.path.push(PathStep { node, index });
         }
     }
 }

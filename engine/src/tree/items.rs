@@ -7,12 +7,12 @@
 //! Never     reads or writes pages.
 
 use crate::format::blob::{BLOB_REF_BYTES, BlobRef};
-use crate::format::node::{Cell, KEY_HEAD_BYTES, KEY_INLINE_MAX, Sums, encode, node_bytes};
+use crate::format::node::{KEY_HEAD_BYTES, KEY_INLINE_MAX, NodeCell, NodeSums, encode, node_bytes};
 use crate::page::NodePtr;
 
 /// The part of an item that is not its key.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Payload<'a> {
+pub(super) struct ItemPayload<'a> {
     /// Value, encoded [`BlobRef`], or encoded [`NodePtr`].
     pub bytes: &'a [u8],
     pub blob: bool,
@@ -21,14 +21,14 @@ pub(super) struct Payload<'a> {
 
 /// Entries of one level, oldest first. They are removed from the front, node by node.
 #[derive(Debug)]
-pub(super) struct Items {
+pub(super) struct ItemQueue {
     level: u8,
     /// Keys and payloads, without gaps.
     arena: Vec<u8>,
     /// Bytes already removed from the front of `arena`. Positions in `items` still count them.
     taken: usize,
     /// Sums over the removed items.
-    base: Sums,
+    base: NodeSums,
     items: Vec<Item>,
 }
 
@@ -41,12 +41,12 @@ struct Item {
     blob: bool,
     weight: u64,
     /// Sums up to and including this item.
-    sums: Sums,
+    sums: NodeSums,
 }
 
-impl Items {
-    pub fn new(level: u8) -> Items {
-        Items { level, arena: Vec::new(), taken: 0, base: Sums::default(), items: Vec::new() }
+impl ItemQueue {
+    pub fn new(level: u8) -> ItemQueue {
+        ItemQueue { level, arena: Vec::new(), taken: 0, base: NodeSums::default(), items: Vec::new() }
     }
 
     pub fn level(&self) -> u8 {
@@ -66,7 +66,7 @@ impl Items {
     }
 
     /// Adds an entry after the others. `tail` is the blob with the rest of a long key, if it is already written.
-    pub fn push(&mut self, key: &[u8], tail: Option<BlobRef>, payload: Payload<'_>) {
+    pub fn push(&mut self, key: &[u8], tail: Option<BlobRef>, payload: ItemPayload<'_>) {
         let at = self.taken + self.arena.len();
         self.arena.extend_from_slice(key);
         self.arena.extend_from_slice(payload.bytes);
@@ -75,15 +75,15 @@ impl Items {
         sums.count += 1;
         sums.long_keys += usize::from(long);
         sums.blobs += usize::from(payload.blob);
-        sums.keys += kept_key_bytes(key.len());
+        sums.keys += inline_key_bytes(key.len());
         sums.values += payload.bytes.len();
         let (key_len, value_len) = (key.len(), payload.bytes.len());
-        let Payload { blob, weight, .. } = payload;
+        let ItemPayload { blob, weight, .. } = payload;
         self.items.push(Item { at, key_len, value_len, tail, blob, weight, sums });
     }
 
     pub fn push_child(&mut self, separator: &[u8], tail: Option<BlobRef>, ptr: &NodePtr) {
-        let payload = Payload { bytes: &ptr.encode(), blob: false, weight: ptr.weight };
+        let payload = ItemPayload { bytes: &ptr.encode(), blob: false, weight: ptr.weight };
         self.push(separator, tail, payload);
     }
 
@@ -93,7 +93,7 @@ impl Items {
     }
 
     /// Moves all items of `other` to the end of `self`.
-    pub fn append(&mut self, other: Items) {
+    pub fn append(&mut self, other: ItemQueue) {
         for index in 0..other.len() {
             self.push(other.key(index), other.tail(index), other.payload(index));
         }
@@ -117,10 +117,10 @@ impl Items {
         self.items[index].key_len > KEY_INLINE_MAX
     }
 
-    pub fn payload(&self, index: usize) -> Payload<'_> {
+    pub fn payload(&self, index: usize) -> ItemPayload<'_> {
         let item = &self.items[index];
         let bytes = &self.arena[item.at - self.taken + item.key_len..][..item.value_len];
-        Payload { bytes, blob: item.blob, weight: item.weight }
+        ItemPayload { bytes, blob: item.blob, weight: item.weight }
     }
 
     pub fn child(&self, index: usize) -> NodePtr {
@@ -140,7 +140,7 @@ impl Items {
     pub fn node_bytes(&self, count: usize) -> usize {
         let Some(last) = count.checked_sub(1) else { return 0 };
         let (end, base) = (&self.items[last].sums, &self.base);
-        let mut sums = Sums {
+        let mut sums = NodeSums {
             count,
             long_keys: end.long_keys - base.long_keys,
             blobs: end.blobs - base.blobs,
@@ -148,7 +148,7 @@ impl Items {
             values: end.values - base.values,
         };
         if !self.is_leaf() {
-            sums.keys -= kept_key_bytes(self.items[0].key_len);
+            sums.keys -= inline_key_bytes(self.items[0].key_len);
             sums.long_keys -= usize::from(self.is_long(0));
         }
         node_bytes(self.is_leaf(), &sums, self.prefix_len(count))
@@ -184,7 +184,7 @@ impl Items {
             } else {
                 None
             };
-            Cell { key: &key[..kept_head(key.len())], tail, value: payload.bytes, blob: payload.blob }
+            NodeCell { key: &key[..inline_head(key.len())], tail, value: payload.bytes, blob: payload.blob }
         })
     }
 
@@ -207,8 +207,8 @@ impl Items {
         let (low, high) = (self.key(first), self.key(count - 1));
         // Keys are sorted, so the bytes that the first and the last share are common to all. Of a long key the node
         // stores only the head.
-        let kept = kept_head(low.len()).min(kept_head(high.len()));
-        let shared = shared_len(low, high).min(kept);
+        let inline = inline_head(low.len()).min(inline_head(high.len()));
+        let shared = shared_len(low, high).min(inline);
         if self.items[count - 1].sums.long_keys > self.base.long_keys {
             shared.min(KEY_HEAD_BYTES)
         } else {
@@ -227,10 +227,10 @@ pub(super) fn separator<'a>(low: &[u8], high: &'a [u8]) -> &'a [u8] {
     &high[..(shared_len(low, high) + 1).min(high.len())]
 }
 
-fn kept_head(key_len: usize) -> usize {
+fn inline_head(key_len: usize) -> usize {
     if key_len > KEY_INLINE_MAX { KEY_HEAD_BYTES } else { key_len }
 }
 
-fn kept_key_bytes(key_len: usize) -> usize {
+fn inline_key_bytes(key_len: usize) -> usize {
     if key_len > KEY_INLINE_MAX { KEY_HEAD_BYTES + BLOB_REF_BYTES } else { key_len }
 }

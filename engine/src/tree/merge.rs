@@ -7,16 +7,16 @@
 //!              computed again.
 //! Never     trusts the order of its input.
 //!
-//! A branch is rewritten child by child. The content of changed children goes into one [`Pack`], which writes full
+//! A branch is rewritten child by child. The content of changed children goes into one [`NodePacker`], which writes full
 //! nodes as it grows. The pack is closed once it is large enough and the next child has no changes. So memory holds
 //! at most a few leaves and one branch of each level.
 
-use super::build::{Pack, Separator, Writer};
-use super::items::{Items, Payload};
+use super::build::{NodePacker, NodeWriter, Separator};
+use super::items::{ItemPayload, ItemQueue};
 use super::read::Node;
-use super::{Ctx, read};
+use super::{TreeContext, read};
 use crate::error::Error;
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::format::blob::BlobRef;
 use crate::format::node::ValueCell;
 use crate::page::{NodePtr, PAGE_BYTES, PageSink, PageSource, TreeRoot};
@@ -30,7 +30,7 @@ use crate::page::{NodePtr, PAGE_BYTES, PageSink, PageSource, TreeRoot};
 pub fn merge<S, K, I, Key, Value>(
     src: &S,
     sink: &mut K,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
     changes: I,
 ) -> Result<TreeRoot, Error>
@@ -41,12 +41,13 @@ where
     Key: AsRef<[u8]>,
     Value: AsRef<[u8]>,
 {
-    let mut changes = Changes { iter: changes.into_iter(), next: None, tree: ctx.tree };
+    let mut changes = ChangeInput { iter: changes.into_iter(), next: None, tree: ctx.tree };
     changes.advance()?;
     if changes.next.is_none() {
         return Ok(*root);
     }
-    Merge { writer: Writer::new(src, sink, ctx), changes, entries: root.entries, bytes: root.bytes }.run(root)
+    TreeMerge { writer: NodeWriter::new(src, sink, ctx), changes, entries: root.entries, bytes: root.bytes }
+        .run(root)
 }
 
 /// Deletes sorted keys and skips missing ones. Joins leaves that fall below the minimum share of the shape with their
@@ -57,7 +58,7 @@ where
 pub fn delete_sorted<S, K, I, Key>(
     src: &S,
     sink: &mut K,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
     keys: I,
 ) -> Result<TreeRoot, Error>
@@ -71,13 +72,13 @@ where
 }
 
 /// The input, read one change ahead.
-struct Changes<I, Key, Value> {
+struct ChangeInput<I, Key, Value> {
     iter: I,
     next: Option<(Key, Option<Value>)>,
     tree: u8,
 }
 
-impl<I, Key, Value> Changes<I, Key, Value>
+impl<I, Key, Value> ChangeInput<I, Key, Value>
 where
     I: Iterator<Item = (Key, Option<Value>)>,
     Key: AsRef<[u8]>,
@@ -103,14 +104,14 @@ where
     }
 }
 
-struct Merge<'w, S: ?Sized, K: ?Sized, I, Key, Value> {
-    writer: Writer<'w, S, K>,
-    changes: Changes<I, Key, Value>,
+struct TreeMerge<'w, S: ?Sized, K: ?Sized, I, Key, Value> {
+    writer: NodeWriter<'w, S, K>,
+    changes: ChangeInput<I, Key, Value>,
     entries: u64,
     bytes: u64,
 }
 
-impl<S, K, I, Key, Value> Merge<'_, S, K, I, Key, Value>
+impl<S, K, I, Key, Value> TreeMerge<'_, S, K, I, Key, Value>
 where
     S: PageSource + ?Sized,
     K: PageSink + ?Sized,
@@ -120,8 +121,8 @@ where
 {
     fn run(mut self, root: &TreeRoot) -> Result<TreeRoot, Error> {
         let mut level = root.height.saturating_sub(1);
-        let mut pack = Pack::new(level);
-        let mut nodes = Items::new(level + 1);
+        let mut pack = NodePacker::new(level);
+        let mut nodes = ItemQueue::new(level + 1);
         match &root.ptr {
             Some(ptr) => {
                 self.absorb(&mut pack, &mut nodes, Separator::default(), ptr, self.writer.ctx.seq, None)?;
@@ -144,9 +145,9 @@ where
                 bytes: 256,
                 bytes_max: 255,
             })?;
-            let mut pack = Pack::new(level);
+            let mut pack = NodePacker::new(level);
             pack.items = nodes;
-            nodes = Items::new(1);
+            nodes = ItemQueue::new(1);
             pack.finish(&mut self.writer, &mut nodes)?;
         }
         let Some((key, tail, mut ptr)) = nodes.pop() else { return Ok(TreeRoot::EMPTY) };
@@ -163,7 +164,7 @@ where
 
     /// Returns the child of a branch that has only one.
     fn only_child(&self, ptr: &NodePtr, level: u8) -> Result<Option<NodePtr>, Error> {
-        let Writer { src, ctx, .. } = &self.writer;
+        let NodeWriter { src, ctx, .. } = &self.writer;
         if ptr.birth == ctx.seq {
             return Ok(self.writer.only_child(ptr));
         }
@@ -174,8 +175,8 @@ where
     /// Moves the content of the node at `ptr` into `pack` and applies the changes to it. Releases the node.
     fn absorb(
         &mut self,
-        pack: &mut Pack,
-        out: &mut Items,
+        pack: &mut NodePacker,
+        out: &mut ItemQueue,
         own: Separator,
         ptr: &NodePtr,
         parent_birth: u64,
@@ -204,10 +205,10 @@ where
         node: &Node,
         own: Separator,
         branch_upper: Option<&[u8]>,
-    ) -> Result<Items, Error> {
+    ) -> Result<ItemQueue, Error> {
         let (src, ctx) = (self.writer.src, self.writer.ctx);
-        let mut out = Items::new(node.level());
-        let mut run = Pack::new(node.level() - 1);
+        let mut out = ItemQueue::new(node.level());
+        let mut run = NodePacker::new(node.level() - 1);
         let mut open = false;
         // Number of old nodes whose remaining content is in the run.
         let mut taken = 0;
@@ -221,7 +222,7 @@ where
                 if next.key <= own.key {
                     return Err(node
                         .extent()
-                        .fault(ctx, Fault::new("order of separators", 0, 0, index as u64)));
+                        .fault(ctx, DecodeError::new("order of separators", 0, 0, index as u64)));
                 }
             }
             let upper = if last { branch_upper } else { Some(&next.key[..]) };
@@ -250,7 +251,7 @@ where
             if run.nodes == 0
                 && let Some((key, tail, ptr)) = out.pop()
             {
-                let rest = std::mem::replace(&mut run, Pack::new(node.level() - 1));
+                let rest = std::mem::replace(&mut run, NodePacker::new(node.level() - 1));
                 let upper =
                     rest.separator.as_ref().map_or_else(|| rest.items.key(0), |separator| &separator.key);
                 self.absorb(&mut run, &mut out, Separator { key, tail }, &ptr, node.birth(), Some(upper))?;
@@ -264,7 +265,7 @@ where
         Ok(out)
     }
 
-    fn close(&mut self, run: &mut Pack, out: &mut Items) -> Result<(), Error> {
+    fn close(&mut self, run: &mut NodePacker, out: &mut ItemQueue) -> Result<(), Error> {
         run.finish(&mut self.writer, out)?;
         match run.separator.take() {
             Some(separator) => self.release_separator(&separator),
@@ -282,7 +283,7 @@ where
         Ok(Some(key))
     }
 
-    fn too_small(&self, run: &Pack) -> bool {
+    fn too_small(&self, run: &NodePacker) -> bool {
         let shape = &self.writer.ctx.shape;
         run.bytes() < shape.node_bytes(run.level) * usize::from(shape.join) / 100
     }
@@ -291,7 +292,7 @@ where
     /// (fill 100) this might never stop: after a full node the same small rest remains, and the run would rewrite all
     /// following nodes. There the rest and the next node must fit into one node, or the run as a whole must be
     /// sparse.
-    fn draws_in(&self, run: &Pack, taken: usize, next: &NodePtr) -> bool {
+    fn draws_in(&self, run: &NodePacker, taken: usize, next: &NodePtr) -> bool {
         let shape = &self.writer.ctx.shape;
         if shape.fill < 100 {
             return true;
@@ -305,8 +306,8 @@ where
     fn merge_leaf(
         &mut self,
         node: &Node,
-        pack: &mut Pack,
-        out: &mut Items,
+        pack: &mut NodePacker,
+        out: &mut ItemQueue,
         upper: Option<&[u8]>,
     ) -> Result<(), Error> {
         let (src, ctx) = (self.writer.src, self.writer.ctx);
@@ -318,7 +319,7 @@ where
                 pack.write_full(&mut self.writer, out)?;
             }
             if !pack.items.ends_below(&key) || upper.is_some_and(|upper| &key[..] >= upper) {
-                return Err(node.extent().fault(ctx, Fault::new("order of keys", 0, 0, index as u64)));
+                return Err(node.extent().fault(ctx, DecodeError::new("order of keys", 0, 0, index as u64)));
             }
             if self.changes.key() == Some(&key) {
                 self.drop_entry(node, index, &key)?;
@@ -345,13 +346,13 @@ where
         index: usize,
         key: &[u8],
         tail: Option<BlobRef>,
-        items: &mut Items,
+        items: &mut ItemQueue,
     ) -> Result<(), Error> {
         let (src, ctx) = (self.writer.src, self.writer.ctx);
         match node.value_cell(src, ctx, index)? {
             ValueCell::Inline(span) => {
                 let bytes = &node.extent().bytes()[span];
-                items.push(key, tail, Payload { bytes, blob: false, weight: ctx.weigh(key, bytes) });
+                items.push(key, tail, ItemPayload { bytes, blob: false, weight: ctx.weigh(key, bytes) });
             }
             ValueCell::Blob(blob) => {
                 let weight = match ctx.weight {
@@ -360,7 +361,7 @@ where
                         weight(key, &read::read_blob(src, ctx, &blob, node.birth())?)
                     }
                 };
-                items.push(key, tail, Payload { bytes: &blob.encode(), blob: true, weight });
+                items.push(key, tail, ItemPayload { bytes: &blob.encode(), blob: true, weight });
             }
         }
         Ok(())
@@ -379,7 +380,7 @@ where
         let gone = (key.len() as u64).saturating_add(value_bytes);
         let counts = (self.entries.checked_sub(1), self.bytes.checked_sub(gone));
         let (Some(entries), Some(bytes)) = counts else {
-            let fault = Fault::new("entries and bytes of the root", 0, self.entries, self.bytes);
+            let fault = DecodeError::new("entries and bytes of the root", 0, self.entries, self.bytes);
             return Err(node.extent().fault(self.writer.ctx, fault));
         };
         (self.entries, self.bytes) = (entries, bytes);
@@ -388,7 +389,7 @@ where
 
     /// Adds the next change if it is a put. Returns `tail` if it is a delete, because no node refers to the tail
     /// then.
-    fn put_next(&mut self, items: &mut Items, tail: Option<BlobRef>) -> Result<Option<BlobRef>, Error> {
+    fn put_next(&mut self, items: &mut ItemQueue, tail: Option<BlobRef>) -> Result<Option<BlobRef>, Error> {
         let Some((key, value)) = self.changes.advance()? else { return Ok(tail) };
         let Some(value) = value else { return Ok(tail) };
         let (key, value) = (key.as_ref(), value.as_ref());

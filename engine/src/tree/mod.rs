@@ -26,21 +26,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use append::append;
-pub(crate) use branches::{Branches, LeafAt};
-pub use cursor::{Cursor, Entry};
+pub(crate) use branches::{BranchCache, LeafAt};
+pub use cursor::{Cursor, CursorEntry};
 pub(crate) use items::shared_len;
 pub use merge::{delete_sorted, merge};
 pub(crate) use read::join_into;
 pub use read::{ValueRef, get, weight};
-pub use relocate::{Relocated, Tail, relocate};
+pub use relocate::{FileTail, RelocateResult, relocate};
 pub use scan::Bounds;
 pub(crate) use scan::scan;
-pub use scrub::{Part, Scrubbed, scrub};
+pub use scrub::{ScrubRange, ScrubResult, scrub};
 pub use verify::{Extent, ExtentKind, TreeStats, Visitor, survey, verify};
 
 use crate::error::{Corruption, Error};
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::page::{PAGE_BYTES, PageId};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::tree::*;
 
 /// The weight of an entry. It makes counting a range possible without a walk.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +93,7 @@ impl Shape {
 
 /// What every function here needs in addition to the root.
 #[derive(Clone, Debug)]
-pub struct Ctx {
+pub struct TreeContext {
     /// The file to name in errors.
     pub file: Arc<Path>,
     /// Low bits of the file's uuid. They are part of each header and each checksum.
@@ -102,7 +105,7 @@ pub struct Ctx {
     pub weight: Weight,
 }
 
-impl Ctx {
+impl TreeContext {
     fn weigh(&self, key: &[u8], value: &[u8]) -> u64 {
         match self.weight {
             Weight::One => 1,
@@ -111,7 +114,7 @@ impl Ctx {
     }
 
     #[cold]
-    fn corrupt(&self, extent: PageId, fault: Fault) -> Error {
+    fn corrupt(&self, extent: PageId, fault: DecodeError) -> Error {
         let offset = extent.byte_offset() + fault.at as u64;
         Corruption::new(&self.file, fault.what)
             .at(offset)

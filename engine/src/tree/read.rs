@@ -13,12 +13,12 @@ use std::ops::{Bound, Deref, Range};
 
 use bytes::Bytes;
 
-use super::{Ctx, Weight};
+use super::{TreeContext, Weight};
 use crate::error::Error;
 use crate::format::blob::{BLOB_REF_BYTES, BlobRef, Segment};
-use crate::format::header::{EXTENT_PAGES_MAX, Header, Kind, NODE_PAGES_MAX, page_crc};
-use crate::format::node::{KEY_HEAD_BYTES, KeyCell, Layout, ValueCell, key_head};
-use crate::format::{Fault, crc};
+use crate::format::header::{EXTENT_PAGES_MAX, HeaderKind, NODE_PAGES_MAX, PageHeader, page_crc};
+use crate::format::node::{KEY_HEAD_BYTES, KeyCell, NodeLayout, ValueCell, key_head};
+use crate::format::{DecodeError, crc};
 use crate::io::prefetch;
 use crate::mutants::planted;
 use crate::page::{NodePtr, PAGE_BYTES, PageBuf, PageId, PageSource, TreeRoot};
@@ -48,7 +48,7 @@ impl Deref for ValueRef {
 ///
 /// # Errors
 /// [`Error::Corrupt`] with file and offset; and the errors of the source.
-pub fn get<S>(src: &S, ctx: &Ctx, root: &TreeRoot, key: &[u8]) -> Result<Option<ValueRef>, Error>
+pub fn get<S>(src: &S, ctx: &TreeContext, root: &TreeRoot, key: &[u8]) -> Result<Option<ValueRef>, Error>
 where
     S: PageSource + ?Sized,
 {
@@ -71,7 +71,7 @@ where
 /// As [`get`].
 pub fn weight<S>(
     src: &S,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
     low: Bound<&[u8]>,
     high: Bound<&[u8]>,
@@ -94,7 +94,7 @@ where
     Ok(below_high.saturating_sub(below_low))
 }
 
-fn weight_before<S>(src: &S, ctx: &Ctx, root: &TreeRoot, key: &[u8], with: bool) -> Result<u64, Error>
+fn weight_before<S>(src: &S, ctx: &TreeContext, root: &TreeRoot, key: &[u8], with: bool) -> Result<u64, Error>
 where
     S: PageSource + ?Sized,
 {
@@ -124,19 +124,19 @@ where
 }
 
 /// Returns the root node and its level.
-pub(super) fn open_root<S>(src: &S, ctx: &Ctx, root: &TreeRoot) -> Result<Option<(Node, u8)>, Error>
+pub(super) fn open_root<S>(src: &S, ctx: &TreeContext, root: &TreeRoot) -> Result<Option<(Node, u8)>, Error>
 where
     S: PageSource + ?Sized,
 {
     let Some(ptr) = &root.ptr else { return Ok(None) };
     let Some(level) = root.height.checked_sub(1) else {
-        return Err(ctx.corrupt(ptr.page, Fault::new("height of a tree with a root", 0, 1, 0)));
+        return Err(ctx.corrupt(ptr.page, DecodeError::new("height of a tree with a root", 0, 1, 0)));
     };
     Ok(Some((Node::open(src, ctx, ptr, level, ctx.seq)?, level)))
 }
 
 /// What a pointer or a blob reference says about the extent that it leads to.
-pub(super) struct Expect {
+pub(super) struct ExpectedExtent {
     pub page: PageId,
     pub npages: u16,
     pub crc: u32,
@@ -145,12 +145,12 @@ pub(super) struct Expect {
     pub level: u8,
 }
 
-impl Expect {
+impl ExpectedExtent {
     /// Returns the checksum and birth that the extent in `buf` must have.
     #[inline]
     fn sum_and_birth(&self, buf: &[u8]) -> (u32, u64) {
         if planted("tree-stale-node-taken")
-            && let Ok(own) = Header::decode(buf)
+            && let Ok(own) = PageHeader::decode(buf)
         {
             return (own.crc, own.birth);
         }
@@ -159,8 +159,8 @@ impl Expect {
 
     /// Makes an error that names the first field in which a header differs.
     #[cold]
-    fn mismatch(&self, ctx: &Ctx, head: &Header) -> Error {
-        let blob = head.kind == Kind::Blob;
+    fn mismatch(&self, ctx: &TreeContext, head: &PageHeader) -> Error {
+        let blob = head.kind == HeaderKind::Blob;
         let fields = [
             ("checksum in a header", self.crc.into(), head.crc.into(), crc::HEADER_CRC_AT),
             ("page number in a header", self.page.get(), head.page.get(), 24),
@@ -173,7 +173,7 @@ impl Expect {
         let differs = fields.into_iter().find(|(_, expected, found, _)| expected != found);
         let (what, expected, found, at) =
             differs.unwrap_or(("kind of an extent", self.blob.into(), blob.into(), 4));
-        ctx.corrupt(self.page, Fault::new(what, at, expected, found))
+        ctx.corrupt(self.page, DecodeError::new(what, at, expected, found))
     }
 }
 
@@ -183,7 +183,7 @@ const AHEAD_BYTES: usize = 640;
 /// The bytes of an extent. Its header is checked, and each page is verified when it is touched.
 pub(super) struct ExtentBuf {
     buf: PageBuf,
-    pub head: Header,
+    pub head: PageHeader,
     /// One bit for each of the first 64 pages: the page is verified.
     touched: Cell<u64>,
     /// All pages are known to be readable.
@@ -192,13 +192,19 @@ pub(super) struct ExtentBuf {
 
 impl ExtentBuf {
     /// Opens an extent. Checks only its header page.
-    pub fn open<S>(src: &S, ctx: &Ctx, want: &Expect, parent_birth: u64) -> Result<ExtentBuf, Error>
+    pub fn open<S>(
+        src: &S,
+        ctx: &TreeContext,
+        want: &ExpectedExtent,
+        parent_birth: u64,
+    ) -> Result<ExtentBuf, Error>
     where
         S: PageSource + ?Sized,
     {
         let pages_max = if want.blob { EXTENT_PAGES_MAX } else { NODE_PAGES_MAX };
-        let bad =
-            |what, expected: u64, found: u64| ctx.corrupt(want.page, Fault::new(what, 0, expected, found));
+        let bad = |what, expected: u64, found: u64| {
+            ctx.corrupt(want.page, DecodeError::new(what, 0, expected, found))
+        };
         if want.npages == 0 || want.npages > pages_max || want.page.get() == 0 {
             return Err(bad("pages of a pointer's target", pages_max.into(), want.npages.into()));
         }
@@ -225,8 +231,8 @@ impl ExtentBuf {
         if !want.blob {
             prefetch(&buf[..AHEAD_BYTES]);
         }
-        let head = Header::decode(&buf).map_err(|fault| ctx.corrupt(want.page, fault))?;
-        let blob = head.kind == Kind::Blob;
+        let head = PageHeader::decode(&buf).map_err(|fault| ctx.corrupt(want.page, fault))?;
+        let blob = head.kind == HeaderKind::Blob;
         let same = (head.crc == crc && head.page == want.page && head.birth == birth)
             && (head.npages == want.npages && head.level == want.level && blob == want.blob)
             && (head.uuid == ctx.uuid && head.tree == ctx.tree);
@@ -255,7 +261,7 @@ impl ExtentBuf {
 
     /// Verifies the pages of a part of the extent, unless they are verified already.
     #[inline]
-    pub fn touch<S>(&self, src: &S, ctx: &Ctx, range: Range<usize>) -> Result<(), Error>
+    pub fn touch<S>(&self, src: &S, ctx: &TreeContext, range: Range<usize>) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
     {
@@ -275,7 +281,7 @@ impl ExtentBuf {
         (first..=last).try_for_each(|page| self.touch_page(src, ctx, page))
     }
 
-    fn touch_page<S>(&self, src: &S, ctx: &Ctx, page: usize) -> Result<(), Error>
+    fn touch_page<S>(&self, src: &S, ctx: &TreeContext, page: usize) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
     {
@@ -284,15 +290,19 @@ impl ExtentBuf {
             let at = page * PAGE_BYTES;
             let stated = page_crc(&self.buf[..PAGE_BYTES], page);
             let (Some(bytes), Some(stated)) = (self.buf.get(at..at + PAGE_BYTES), stated) else {
-                return Err(self
-                    .fault(ctx, Fault::new("page of an extent", 16, self.head.npages.into(), page as u64)));
+                return Err(self.fault(
+                    ctx,
+                    DecodeError::new("page of an extent", 16, self.head.npages.into(), page as u64),
+                ));
             };
             if !self.probed.get() {
                 src.probe(id, 1)?;
             }
             let sum = crc::page(crc::salt(ctx.uuid, id, self.head.birth), bytes);
             if sum != stated && !planted("tree-page-checksum-ignored") {
-                return Err(self.fault(ctx, Fault::new("checksum of a page", at, stated.into(), sum.into())));
+                return Err(
+                    self.fault(ctx, DecodeError::new("checksum of a page", at, stated.into(), sum.into()))
+                );
             }
             src.set_verified(id);
         }
@@ -302,7 +312,7 @@ impl ExtentBuf {
         Ok(())
     }
 
-    pub fn fault(&self, ctx: &Ctx, fault: Fault) -> Error {
+    pub fn fault(&self, ctx: &TreeContext, fault: DecodeError) -> Error {
         ctx.corrupt(self.head.page, fault)
     }
 
@@ -315,18 +325,24 @@ impl ExtentBuf {
 /// A leaf or branch whose header, arrays and keys are verified.
 pub(super) struct Node {
     extent: ExtentBuf,
-    layout: Layout,
+    layout: NodeLayout,
 }
 
 impl Node {
-    pub fn open<S>(src: &S, ctx: &Ctx, ptr: &NodePtr, level: u8, parent_birth: u64) -> Result<Node, Error>
+    pub fn open<S>(
+        src: &S,
+        ctx: &TreeContext,
+        ptr: &NodePtr,
+        level: u8,
+        parent_birth: u64,
+    ) -> Result<Node, Error>
     where
         S: PageSource + ?Sized,
     {
         let NodePtr { page, npages, crc, birth, weight: _ } = *ptr;
-        let want = Expect { page, npages, crc, birth, blob: false, level };
+        let want = ExpectedExtent { page, npages, crc, birth, blob: false, level };
         let extent = ExtentBuf::open(src, ctx, &want, parent_birth)?;
-        let mut layout = Layout::open(&extent.head).map_err(|fault| extent.fault(ctx, fault))?;
+        let mut layout = NodeLayout::open(&extent.head).map_err(|fault| extent.fault(ctx, fault))?;
         extent.touch(src, ctx, 0..layout.arrays_end())?;
         layout.close(extent.bytes()).map_err(|fault| extent.fault(ctx, fault))?;
         extent.touch(src, ctx, 0..layout.keys_end())?;
@@ -350,17 +366,17 @@ impl Node {
         &self.extent
     }
 
-    pub fn layout(&self) -> &Layout {
+    pub fn layout(&self) -> &NodeLayout {
         &self.layout
     }
 
     #[inline]
-    pub fn child(&self, ctx: &Ctx, index: usize) -> Result<NodePtr, Error> {
+    pub fn child(&self, ctx: &TreeContext, index: usize) -> Result<NodePtr, Error> {
         self.layout.child(self.extent.bytes(), index).map_err(|fault| self.extent.fault(ctx, fault))
     }
 
     /// Returns what the node stores for the value: the value's place, or its blob reference.
-    pub fn value_cell<S>(&self, src: &S, ctx: &Ctx, index: usize) -> Result<ValueCell, Error>
+    pub fn value_cell<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueCell, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -370,7 +386,7 @@ impl Node {
         self.layout.value_at(self.extent.bytes(), index, span).map_err(fault)
     }
 
-    pub fn value<S>(&self, src: &S, ctx: &Ctx, index: usize) -> Result<ValueRef, Error>
+    pub fn value<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -382,7 +398,7 @@ impl Node {
 
     /// Does the same as [`Node::value`], for a caller that no longer needs the node.
     #[inline]
-    pub fn into_value<S>(self, src: &S, ctx: &Ctx, index: usize) -> Result<ValueRef, Error>
+    pub fn into_value<S>(self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -394,7 +410,13 @@ impl Node {
 
     /// Does the same as [`Node::value`], but writes into `out`. This is cheap if `out` already holds a value of this
     /// node.
-    pub fn value_into<S>(&self, src: &S, ctx: &Ctx, index: usize, out: &mut ValueRef) -> Result<(), Error>
+    pub fn value_into<S>(
+        &self,
+        src: &S,
+        ctx: &TreeContext,
+        index: usize,
+        out: &mut ValueRef,
+    ) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
     {
@@ -413,7 +435,7 @@ impl Node {
     pub fn full_key<S>(
         &self,
         src: &S,
-        ctx: &Ctx,
+        ctx: &TreeContext,
         index: usize,
         out: &mut Vec<u8>,
     ) -> Result<Option<BlobRef>, Error>
@@ -435,13 +457,13 @@ impl Node {
     }
 
     /// Returns the blob with the rest of key `index`, if the key is long.
-    pub fn key_tail(&self, ctx: &Ctx, index: usize) -> Result<Option<BlobRef>, Error> {
+    pub fn key_tail(&self, ctx: &TreeContext, index: usize) -> Result<Option<BlobRef>, Error> {
         let cell = self.layout.key(self.extent.bytes(), index);
         cell.map(|cell| cell.tail).map_err(|fault| self.extent.fault(ctx, fault))
     }
 
     /// Returns the child that covers `key`.
-    pub fn child_index<S>(&self, src: &S, ctx: &Ctx, key: &[u8]) -> Result<usize, Error>
+    pub fn child_index<S>(&self, src: &S, ctx: &TreeContext, key: &[u8]) -> Result<usize, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -456,7 +478,7 @@ impl Node {
     pub fn search<S>(
         &self,
         src: &S,
-        ctx: &Ctx,
+        ctx: &TreeContext,
         key: &[u8],
         first: usize,
     ) -> Result<Result<usize, usize>, Error>
@@ -497,7 +519,7 @@ impl Node {
     fn compare<S>(
         &self,
         src: &S,
-        ctx: &Ctx,
+        ctx: &TreeContext,
         cell: &KeyCell<'_>,
         key: &[u8],
         rest: &[u8],
@@ -534,7 +556,7 @@ pub(crate) fn join_into(out: &mut Vec<u8>, head: &[u8], tail: &[u8]) {
 /// Walks the segments of a blob. Calls `each` with each extent and its content.
 pub(super) fn walk_blob<S>(
     src: &S,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     blob: &BlobRef,
     parent_birth: u64,
     mut each: impl FnMut(&ExtentBuf, &Segment) -> Result<(), Error>,
@@ -545,7 +567,7 @@ where
     let mut next = Some(*blob);
     let mut parent_birth = parent_birth;
     while let Some(BlobRef { len, page, npages, crc, birth }) = next {
-        let want = Expect { page, npages, crc, birth, blob: true, level: 0 };
+        let want = ExpectedExtent { page, npages, crc, birth, blob: true, level: 0 };
         let extent = ExtentBuf::open(src, ctx, &want, parent_birth)?;
         extent.touch(src, ctx, 0..extent.head.body_at() + BLOB_REF_BYTES)?;
         let segment =
@@ -559,7 +581,12 @@ where
 
 /// Returns the bytes of a blob: in place if it has one segment, otherwise joined. Memory grows only with the bytes
 /// that are really read, because a damaged length may be huge.
-pub(super) fn read_blob<S>(src: &S, ctx: &Ctx, blob: &BlobRef, parent_birth: u64) -> Result<PageBuf, Error>
+pub(super) fn read_blob<S>(
+    src: &S,
+    ctx: &TreeContext,
+    blob: &BlobRef,
+    parent_birth: u64,
+) -> Result<PageBuf, Error>
 where
     S: PageSource + ?Sized,
 {

@@ -10,10 +10,10 @@
 //! The walk reads all branches. A leaf outside the tail is opened only if blobs are to be moved too. Then only its
 //! header is read, unless the header says that the leaf refers to blobs.
 
-use super::Ctx;
-use super::build::Writer;
-use super::items::{Items, Payload};
-use super::read::{Expect, ExtentBuf, Node, read_blob, walk_blob};
+use super::TreeContext;
+use super::build::NodeWriter;
+use super::items::{ItemPayload, ItemQueue};
+use super::read::{ExpectedExtent, ExtentBuf, Node, read_blob, walk_blob};
 use crate::error::Error;
 use crate::format::blob::{BlobRef, SEGMENT_BYTES_MAX};
 use crate::format::node::ValueCell;
@@ -21,7 +21,7 @@ use crate::page::{NodePtr, PAGE_BYTES, PageId, PageSink, PageSource, TreeRoot};
 
 /// The extents to move.
 #[derive(Clone, Copy, Debug)]
-pub struct Tail<'k> {
+pub struct FileTail<'k> {
     /// Move extents that include this page or a later one.
     pub floor: PageId,
     /// Move blobs too, at the cost of reading the header of each leaf.
@@ -32,7 +32,7 @@ pub struct Tail<'k> {
 
 /// The result of a walk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Relocated {
+pub struct RelocateResult {
     pub root: TreeRoot,
     /// The key to continue from. `None` once the whole tree was walked.
     pub next: Option<Vec<u8>>,
@@ -46,28 +46,28 @@ pub struct Relocated {
 pub fn relocate<S, K>(
     src: &S,
     sink: &mut K,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
-    tail: Tail<'_>,
+    tail: FileTail<'_>,
     more: &mut dyn FnMut(u64) -> bool,
-) -> Result<Relocated, Error>
+) -> Result<RelocateResult, Error>
 where
     S: PageSource + ?Sized,
     K: PageSink + ?Sized,
 {
     let (Some(ptr), Some(level)) = (&root.ptr, root.height.checked_sub(1)) else {
-        return Ok(Relocated { root: *root, next: None });
+        return Ok(RelocateResult { root: *root, next: None });
     };
-    let writer = Writer::new(src, sink, ctx);
-    let mut walk = Walk { writer, tail, more, read: 0, stopped: false, next: None };
+    let writer = NodeWriter::new(src, sink, ctx);
+    let mut walk = RelocateWalk { writer, tail, more, read: 0, stopped: false, next: None };
     let moved = walk.node(ptr, level, ctx.seq, None)?;
     let next = walk.next;
-    Ok(Relocated { root: TreeRoot { ptr: moved.or(root.ptr), ..*root }, next })
+    Ok(RelocateResult { root: TreeRoot { ptr: moved.or(root.ptr), ..*root }, next })
 }
 
-struct Walk<'w, 'k, S: ?Sized, K: ?Sized> {
-    writer: Writer<'w, S, K>,
-    tail: Tail<'k>,
+struct RelocateWalk<'w, 'k, S: ?Sized, K: ?Sized> {
+    writer: NodeWriter<'w, S, K>,
+    tail: FileTail<'k>,
     more: &'w mut dyn FnMut(u64) -> bool,
     /// Pages read since the last call of `more`.
     read: u64,
@@ -75,7 +75,7 @@ struct Walk<'w, 'k, S: ?Sized, K: ?Sized> {
     next: Option<Vec<u8>>,
 }
 
-impl<S: PageSource + ?Sized, K: PageSink + ?Sized> Walk<'_, '_, S, K> {
+impl<S: PageSource + ?Sized, K: PageSink + ?Sized> RelocateWalk<'_, '_, S, K> {
     /// Moves a node and everything under it, as far as it lies in the tail. Its keys are below `upper`. Returns the
     /// new place of the node if it changed.
     fn node(
@@ -123,7 +123,7 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> Walk<'_, '_, S, K> {
                 return Ok(None);
             }
             let NodePtr { page, npages, crc, birth, .. } = *ptr;
-            let want = Expect { page, npages, crc, birth, blob: false, level: 0 };
+            let want = ExpectedExtent { page, npages, crc, birth, blob: false, level: 0 };
             self.read += 1;
             if !ExtentBuf::open(src, ctx, &want, parent_birth)?.head.has_blobs() {
                 return Ok(None);
@@ -144,7 +144,7 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> Walk<'_, '_, S, K> {
         changed: &[(usize, NodePtr)],
     ) -> Result<NodePtr, Error> {
         let (src, ctx) = (self.writer.src, self.writer.ctx);
-        let mut items = Items::new(node.level());
+        let mut items = ItemQueue::new(node.level());
         let mut key = Vec::new();
         for index in 0..node.count() {
             let tail = node.full_key(src, ctx, index, &mut key)?;
@@ -158,7 +158,7 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> Walk<'_, '_, S, K> {
 
     fn copy_leaf(&mut self, ptr: &NodePtr, node: &Node) -> Result<NodePtr, Error> {
         let (src, ctx) = (self.writer.src, self.writer.ctx);
-        let mut items = Items::new(0);
+        let mut items = ItemQueue::new(0);
         let mut key = Vec::new();
         for index in 0..node.count() {
             let tail = node.full_key(src, ctx, index, &mut key)?;
@@ -168,18 +168,18 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> Walk<'_, '_, S, K> {
             match node.value_cell(src, ctx, index)? {
                 ValueCell::Inline(span) => {
                     let bytes = &node.extent().bytes()[span];
-                    items.push(&key, tail, Payload { bytes, blob: false, weight });
+                    items.push(&key, tail, ItemPayload { bytes, blob: false, weight });
                 }
                 ValueCell::Blob(blob) => {
                     let blob = self.move_blob(blob, node.birth())?;
-                    items.push(&key, tail, Payload { bytes: &blob.encode(), blob: true, weight });
+                    items.push(&key, tail, ItemPayload { bytes: &blob.encode(), blob: true, weight });
                 }
             }
         }
         self.replace(ptr, items)
     }
 
-    fn replace(&mut self, ptr: &NodePtr, mut items: Items) -> Result<NodePtr, Error> {
+    fn replace(&mut self, ptr: &NodePtr, mut items: ItemQueue) -> Result<NodePtr, Error> {
         if !crate::mutants::planted("relocated-not-released") {
             self.writer.release_node(ptr);
         }
@@ -196,7 +196,7 @@ impl<S: PageSource + ?Sized, K: PageSink + ?Sized> Walk<'_, '_, S, K> {
                 self.writer.release_blob(&tail, parent_birth)?;
                 Ok(None)
             }
-            kept => Ok(kept),
+            other => Ok(other),
         }
     }
 

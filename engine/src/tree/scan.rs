@@ -7,7 +7,7 @@
 
 use std::ops::Bound;
 
-use super::Ctx;
+use super::TreeContext;
 use super::read::{Node, open_root};
 use crate::error::Result;
 use crate::page::{PageSource, TreeRoot};
@@ -18,23 +18,23 @@ pub type Bounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
 /// Calls `see` with each key and value within `bounds`, in order, until it returns false. Returns false if it did.
 pub(crate) fn scan<S: PageSource>(
     src: &S,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
     bounds: Bounds<'_>,
     see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
 ) -> Result<bool> {
     let Some((node, _)) = open_root(src, ctx, root)? else { return Ok(true) };
-    Scan { src, ctx, key: Vec::new(), see }.node(&node, bounds)
+    LeafScan { src, ctx, key: Vec::new(), see }.node(&node, bounds)
 }
 
-struct Scan<'a, S, F> {
+struct LeafScan<'a, S, F> {
     src: &'a S,
-    ctx: &'a Ctx,
+    ctx: &'a TreeContext,
     key: Vec<u8>,
     see: F,
 }
 
-impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> Scan<'_, S, F> {
+impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
     fn node(&mut self, node: &Node, (low, high): Bounds<'_>) -> Result<bool> {
         let Some(below) = node.level().checked_sub(1) else { return self.leaf(node, (low, high)) };
         let (src, ctx) = (self.src, self.ctx);

@@ -8,11 +8,11 @@
 //!           4. each call finishes at least one leaf or one blob.
 //! Never     looks at what keys and values mean; `verify` does.
 
-use super::Ctx;
+use super::TreeContext;
 use super::read::{Node, walk_blob};
 use super::verify::{ExtentKind, Visitor};
 use crate::error::Error;
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::format::blob::BlobRef;
 use crate::format::node::ValueCell;
 use crate::page::{NodePtr, PageSource, TreeRoot};
@@ -22,7 +22,7 @@ const REREADS_MAX: u32 = 3;
 
 /// The result of a call.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Scrubbed {
+pub struct ScrubResult {
     /// Pages read. Repeated reads do not count.
     pub pages: u64,
     /// Extents that were wrong at first and right when read again.
@@ -33,7 +33,7 @@ pub struct Scrubbed {
 
 /// The part of a tree to check in one call.
 #[derive(Clone, Copy, Debug)]
-pub struct Part<'p> {
+pub struct ScrubRange<'p> {
     /// The key to begin with.
     pub from: &'p [u8],
     /// The call ends once it has read this many pages.
@@ -49,37 +49,37 @@ pub struct Part<'p> {
 /// The errors that the visitor returns.
 pub fn scrub<S>(
     src: &S,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
-    part: Part<'_>,
+    part: ScrubRange<'_>,
     visitor: &mut impl Visitor,
-) -> Result<Scrubbed, Error>
+) -> Result<ScrubResult, Error>
 where
     S: PageSource + ?Sized,
 {
-    let Some(ptr) = &root.ptr else { return Ok(Scrubbed::default()) };
-    let mut walk = Walk { src, ctx, visitor, part, done: Scrubbed::default() };
+    let Some(ptr) = &root.ptr else { return Ok(ScrubResult::default()) };
+    let mut walk = ScrubWalk { src, ctx, visitor, part, done: ScrubResult::default() };
     let Some(level) = root.height.checked_sub(1) else {
-        let fault = ctx.corrupt(ptr.page, Fault::new("height of a tree with a root", 0, 1, 0));
+        let fault = ctx.corrupt(ptr.page, DecodeError::new("height of a tree with a root", 0, 1, 0));
         walk.visitor.damage(fault, &[], None)?;
         return Ok(walk.done);
     };
     let next = walk.node(ptr, level, ctx.seq, &[], None)?;
-    Ok(Scrubbed { next, ..walk.done })
+    Ok(ScrubResult { next, ..walk.done })
 }
 
-struct Walk<'w, S: ?Sized, V> {
+struct ScrubWalk<'w, S: ?Sized, V> {
     src: &'w S,
-    ctx: &'w Ctx,
+    ctx: &'w TreeContext,
     visitor: &'w mut V,
-    part: Part<'w>,
-    done: Scrubbed,
+    part: ScrubRange<'w>,
+    done: ScrubResult,
 }
 
 /// The key at which a call stops. `None` to continue.
 type Stop = Option<Vec<u8>>;
 
-impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
+impl<S: PageSource + ?Sized, V: Visitor> ScrubWalk<'_, S, V> {
     /// Checks the node that `ptr` leads to and everything under it. Its keys are from `low` to below `high`.
     fn node(
         &mut self,
@@ -91,7 +91,7 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
     ) -> Result<Stop, Error> {
         let (src, ctx) = (self.src, self.ctx);
         self.done.pages += u64::from(ptr.npages);
-        let opened = self.again(|| {
+        let opened = self.with_retries(|| {
             let node = Node::open(src, ctx, ptr, level, parent_birth)?;
             node.extent().touch(src, ctx, 0..node.extent().head.extent_bytes())?;
             let end = node.layout().check_end(node.extent().bytes());
@@ -99,7 +99,8 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
             Ok(node)
         });
         let stop = opened.map(|node| {
-            let extent = node.extent().shown(if level == 0 { ExtentKind::Leaf } else { ExtentKind::Branch });
+            let extent =
+                node.extent().describe(if level == 0 { ExtentKind::Leaf } else { ExtentKind::Branch });
             self.visitor.extent(&extent)?;
             if level == 0 { self.leaf(&node, low, high) } else { self.branch(&node, low, high) }
         });
@@ -164,7 +165,7 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
         let (mut key, mut got_on) = (Vec::new(), false);
         for index in 0..node.count() {
             let (src, ctx) = (self.src, self.ctx);
-            let cells = self.again(|| {
+            let cells = self.with_retries(|| {
                 let tail = node.full_key(src, ctx, index, &mut key)?;
                 Ok((tail, node.value_cell(src, ctx, index)?))
             });
@@ -201,17 +202,17 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
         high: Option<&[u8]>,
     ) -> Result<(), Error> {
         let (src, ctx) = (self.src, self.ctx);
-        let read = self.again(|| {
-            let mut shown = Vec::new();
+        let read = self.with_retries(|| {
+            let mut extents = Vec::new();
             walk_blob(src, ctx, blob, parent_birth, |extent, _| {
                 extent.touch(src, ctx, 0..extent.head.extent_bytes())?;
-                shown.push(extent.shown(ExtentKind::Blob));
+                extents.push(extent.describe(ExtentKind::Blob));
                 Ok(())
             })?;
-            Ok(shown)
+            Ok(extents)
         });
         match read {
-            Ok(shown) => shown.iter().try_for_each(|extent| {
+            Ok(extents) => extents.iter().try_for_each(|extent| {
                 self.done.pages += u64::from(extent.npages);
                 self.visitor.extent(extent)
             }),
@@ -223,7 +224,7 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
     }
 
     /// Calls `read`, and tries again if it returns an error.
-    fn again<T>(&mut self, mut read: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    fn with_retries<T>(&mut self, mut read: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
         let mut rereads = 0;
         loop {
             match read() {

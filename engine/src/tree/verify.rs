@@ -9,9 +9,9 @@
 //! Never     repairs.
 
 use super::read::{ExtentBuf, Node, open_root, read_blob, walk_blob};
-use super::{Ctx, Weight};
+use super::{TreeContext, Weight};
 use crate::error::Error;
-use crate::format::Fault;
+use crate::format::DecodeError;
 use crate::format::blob::BlobRef;
 use crate::format::node::ValueCell;
 use crate::page::{PageBuf, PageId, PageSource, TreeRoot};
@@ -73,9 +73,9 @@ pub trait Visitor {
 }
 
 /// A visitor that stops at the first damage.
-struct Strict<'v, V>(&'v mut V);
+struct StrictVisitor<'v, V>(&'v mut V);
 
-impl<V: FnMut(&Extent)> Visitor for Strict<'_, V> {
+impl<V: FnMut(&Extent)> Visitor for StrictVisitor<'_, V> {
     fn extent(&mut self, extent: &Extent) -> Result<(), Error> {
         (self.0)(extent);
         Ok(())
@@ -93,27 +93,32 @@ impl<V: FnMut(&Extent)> Visitor for Strict<'_, V> {
 /// The first [`Error::Corrupt`] in key order; and the errors of the source.
 pub fn verify<S>(
     src: &S,
-    ctx: &Ctx,
+    ctx: &TreeContext,
     root: &TreeRoot,
     visitor: &mut impl FnMut(&Extent),
 ) -> Result<TreeStats, Error>
 where
     S: PageSource + ?Sized,
 {
-    survey(src, ctx, root, &mut Strict(visitor))
+    survey(src, ctx, root, &mut StrictVisitor(visitor))
 }
 
 /// Does the walk of [`verify`], but continues after damage. The figures then cover only the part that was walked.
 ///
 /// # Errors
 /// The errors that the visitor returns.
-pub fn survey<S>(src: &S, ctx: &Ctx, root: &TreeRoot, visitor: &mut impl Visitor) -> Result<TreeStats, Error>
+pub fn survey<S>(
+    src: &S,
+    ctx: &TreeContext,
+    root: &TreeRoot,
+    visitor: &mut impl Visitor,
+) -> Result<TreeStats, Error>
 where
     S: PageSource + ?Sized,
 {
-    let src = Doubting(src);
+    let src = UncachedSource(src);
     let stats = TreeStats::default();
-    let mut walk = Walk { src: &src, ctx, visitor, stats, last: None, damages: 0, ended: false };
+    let mut walk = VerifyWalk { src: &src, ctx, visitor, stats, last: None, damages: 0, ended: false };
     let (node, weight) = match open_root(&src, ctx, root) {
         Ok(None) => return Ok(walk.stats),
         Ok(Some((node, _))) => {
@@ -135,7 +140,7 @@ where
         ("bytes of the root", root.bytes, walk.stats.bytes),
     ] {
         if walk.damages == 0 && expected != found {
-            let fault = node.extent().fault(ctx, Fault::new(what, 0, expected, found));
+            let fault = node.extent().fault(ctx, DecodeError::new(what, 0, expected, found));
             walk.settle(Err(fault), &[], None)?;
         }
     }
@@ -143,9 +148,9 @@ where
 }
 
 /// A source that forgets every earlier verification.
-struct Doubting<'s, S: ?Sized>(&'s S);
+struct UncachedSource<'s, S: ?Sized>(&'s S);
 
-impl<S: PageSource + ?Sized> PageSource for Doubting<'_, S> {
+impl<S: PageSource + ?Sized> PageSource for UncachedSource<'_, S> {
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         self.0.extent(first, npages)
     }
@@ -163,9 +168,9 @@ impl<S: PageSource + ?Sized> PageSource for Doubting<'_, S> {
     }
 }
 
-struct Walk<'w, S: ?Sized, V> {
-    src: &'w Doubting<'w, S>,
-    ctx: &'w Ctx,
+struct VerifyWalk<'w, S: ?Sized, V> {
+    src: &'w UncachedSource<'w, S>,
+    ctx: &'w TreeContext,
     visitor: &'w mut V,
     stats: TreeStats,
     /// The largest key so far.
@@ -175,7 +180,7 @@ struct Walk<'w, S: ?Sized, V> {
     ended: bool,
 }
 
-impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
+impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
     /// Reports an error between two keys to the visitor. Returns `None` if the walk continues after it.
     fn settle(
         &mut self,
@@ -188,9 +193,9 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
             Err(error) if self.ended => Err(error),
             Err(error) => {
                 self.damages += 1;
-                let told = self.visitor.damage(error, low, high);
-                self.ended = told.is_err();
-                told.map(|()| None)
+                let visited = self.visitor.damage(error, low, high);
+                self.ended = visited.is_err();
+                visited.map(|()| None)
             }
         }
     }
@@ -205,7 +210,7 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
 
     fn branch(&mut self, node: &Node, lower: &[u8], upper: Option<&[u8]>) -> Result<u64, Error> {
         let fault =
-            |what, expected, found| node.extent().fault(self.ctx, Fault::new(what, 0, expected, found));
+            |what, expected, found| node.extent().fault(self.ctx, DecodeError::new(what, 0, expected, found));
         let (mut next, mut sum) = (Vec::new(), 0u64);
         for index in 0..node.count() {
             let ptr = node.child(self.ctx, index)?;
@@ -230,7 +235,7 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
             let weight = child.and_then(|child| self.node(&child, low, high));
             let weight = self.settle(weight, low, high)?.unwrap_or(ptr.weight);
             if damages == self.damages && weight != ptr.weight {
-                let fault = Fault::new("weight of a child", 0, ptr.weight, weight);
+                let fault = DecodeError::new("weight of a child", 0, ptr.weight, weight);
                 return Err(node.extent().fault(self.ctx, fault));
             }
             sum = sum.saturating_add(weight);
@@ -245,7 +250,9 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
             let tail = node.full_key(self.src, self.ctx, index, &mut key)?;
             let in_order = self.last.as_ref().is_none_or(|last| *last < key);
             if !in_order || upper.is_some_and(|upper| &key[..] >= upper) {
-                return Err(node.extent().fault(self.ctx, Fault::new("order of keys", 0, 0, index as u64)));
+                return Err(node
+                    .extent()
+                    .fault(self.ctx, DecodeError::new("order of keys", 0, 0, index as u64)));
             }
             if let Some(tail) = &tail {
                 self.blob(tail, node.birth())?;
@@ -281,9 +288,10 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
         let head = &extent.head;
         extent.touch(self.src, self.ctx, 0..head.extent_bytes())?;
         if let Some(at) = extent.bytes()[head.used as usize..].iter().position(|byte| *byte != 0) {
-            return Err(
-                extent.fault(self.ctx, Fault::new("bytes behind the content", head.used as usize + at, 0, 1))
-            );
+            return Err(extent.fault(
+                self.ctx,
+                DecodeError::new("bytes behind the content", head.used as usize + at, 0, 1),
+            ));
         }
         match kind {
             ExtentKind::Leaf => self.stats.leaves += 1,
@@ -292,15 +300,15 @@ impl<S: PageSource + ?Sized, V: Visitor> Walk<'_, S, V> {
         }
         self.stats.pages += u64::from(head.npages);
         self.stats.used += u64::from(head.used);
-        let shown = self.visitor.extent(&extent.shown(kind));
-        self.ended |= shown.is_err();
-        shown
+        let visited = self.visitor.extent(&extent.describe(kind));
+        self.ended |= visited.is_err();
+        visited
     }
 }
 
 impl ExtentBuf {
     /// Describes the extent for a visitor.
-    pub(super) fn shown(&self, kind: ExtentKind) -> Extent {
+    pub(super) fn describe(&self, kind: ExtentKind) -> Extent {
         let head = &self.head;
         Extent {
             kind,

@@ -59,7 +59,7 @@ pub struct HardState {
 
 /// The point where the log begins. The tree file with this install id has everything up to `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Base {
+pub struct LogBase {
     /// The newest index that the tree file had when the base was made.
     pub index: u64,
     /// The term of that index.
@@ -76,14 +76,14 @@ pub enum Record {
     /// Replaces the hard state before it.
     HardState(HardState),
     /// Voids every earlier entry, because a snapshot replaced them.
-    Base(Base),
+    Base(LogBase),
 }
 
 /// The state that a new segment repeats, so that the segments before it can be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Carry {
+pub struct SegmentCarry {
     /// The newest base.
-    pub base: Base,
+    pub base: LogBase,
     /// The newest hard state.
     pub hard_state: HardState,
     /// The newest index before the segment.
@@ -94,11 +94,11 @@ pub struct Carry {
 
 /// A record as it is found in a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found<'a> {
+pub(super) enum RawRecord<'a> {
     Entry { index: u64, term: u64, kind: u8, data: &'a [u8] },
     HardState(HardState),
-    Base(Base),
-    Carry(Carry),
+    Base(LogBase),
+    Carry(SegmentCarry),
 }
 
 /// The header of a batch, after its own checksum was verified.
@@ -141,7 +141,7 @@ pub(super) fn push_record(buffer: &mut Vec<u8>, record: &Record) {
     }
 }
 
-pub(super) fn push_carry(buffer: &mut Vec<u8>, carry: &Carry) {
+pub(super) fn push_carry(buffer: &mut Vec<u8>, carry: &SegmentCarry) {
     let mut data = [0; CARRY_DATA_BYTES];
     let fields = [
         carry.base.index,
@@ -261,17 +261,17 @@ pub(super) fn decode(bytes: &[u8], salt: u64, offset: u64) -> Result<(BatchHeade
 }
 
 /// Iterates over the records of a payload, in order. It ends after the first error.
-pub(super) struct Records<'a> {
+pub(super) struct RecordIter<'a> {
     rest: &'a [u8],
     left: u32,
 }
 
-impl<'a> Records<'a> {
-    pub(super) fn new(header: &BatchHeader, payload: &'a [u8]) -> Records<'a> {
-        Records { rest: payload, left: header.records }
+impl<'a> RecordIter<'a> {
+    pub(super) fn new(header: &BatchHeader, payload: &'a [u8]) -> RecordIter<'a> {
+        RecordIter { rest: payload, left: header.records }
     }
 
-    fn take(&mut self) -> Result<Found<'a>, &'static str> {
+    fn take(&mut self) -> Result<RawRecord<'a>, &'static str> {
         let header = self.rest.first_chunk::<RECORD_HEADER_BYTES>().ok_or("a record ends past its batch")?;
         let len = u32_at(header, 0) as usize;
         let rest = &self.rest[RECORD_HEADER_BYTES..];
@@ -285,15 +285,15 @@ impl<'a> Records<'a> {
             return Err("an index out of range");
         }
         match header[24] {
-            KIND_ENTRY => Ok(Found::Entry { index, term, kind: header[25], data }),
+            KIND_ENTRY => Ok(RawRecord::Entry { index, term, kind: header[25], data }),
             KIND_HARD_STATE if len == 8 => {
-                Ok(Found::HardState(HardState { term, vote: u64_at(data, 0), commit: index }))
+                Ok(RawRecord::HardState(HardState { term, vote: u64_at(data, 0), commit: index }))
             }
             KIND_BASE if len == 8 => {
-                Ok(Found::Base(Base { index, term, install: InstallId(u64_at(data, 0)) }))
+                Ok(RawRecord::Base(LogBase { index, term, install: InstallId(u64_at(data, 0)) }))
             }
-            KIND_CARRY if len == CARRY_DATA_BYTES => Ok(Found::Carry(Carry {
-                base: Base {
+            KIND_CARRY if len == CARRY_DATA_BYTES => Ok(RawRecord::Carry(SegmentCarry {
+                base: LogBase {
                     index: u64_at(data, 0),
                     term: u64_at(data, 8),
                     install: InstallId(u64_at(data, 16)),
@@ -311,8 +311,8 @@ impl<'a> Records<'a> {
     }
 }
 
-impl<'a> Iterator for Records<'a> {
-    type Item = Result<Found<'a>, &'static str>;
+impl<'a> Iterator for RecordIter<'a> {
+    type Item = Result<RawRecord<'a>, &'static str>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
@@ -339,7 +339,7 @@ mod tests {
         let entry = Entry { index: 5, term: 2, kind: 1, data: Bytes::from_static(b"hello") };
         push_record(&mut buffer, &Record::Entry(entry));
         push_record(&mut buffer, &Record::HardState(HardState { term: 2, vote: 9, commit: 4 }));
-        push_record(&mut buffer, &Record::Base(Base { index: 7, term: 3, install: InstallId(11) }));
+        push_record(&mut buffer, &Record::Base(LogBase { index: 7, term: 3, install: InstallId(11) }));
         finish(&mut buffer, (77, 8192), 3, 6, 5, 0xabcd);
         buffer
     }
@@ -349,13 +349,13 @@ mod tests {
         let bytes = sample();
         let (header, payload) = decode(&bytes, 77, 8192).expect("valid");
         assert_eq!((header.batch_no, header.durable_no, header.chain), (6, 5, 0xabcd));
-        let records: Result<Vec<_>, _> = Records::new(&header, payload).collect();
+        let records: Result<Vec<_>, _> = RecordIter::new(&header, payload).collect();
         assert_eq!(
             records.expect("valid"),
             [
-                Found::Entry { index: 5, term: 2, kind: 1, data: b"hello" },
-                Found::HardState(HardState { term: 2, vote: 9, commit: 4 }),
-                Found::Base(Base { index: 7, term: 3, install: InstallId(11) }),
+                RawRecord::Entry { index: 5, term: 2, kind: 1, data: b"hello" },
+                RawRecord::HardState(HardState { term: 2, vote: 9, commit: 4 }),
+                RawRecord::Base(LogBase { index: 7, term: 3, install: InstallId(11) }),
             ]
         );
         assert_eq!(decode(&bytes, 78, 8192), Err(NotABatch::NoHeader), "another segment");
@@ -375,8 +375,8 @@ mod tests {
 
     #[test]
     fn a_carry_reads_back() {
-        let carry = Carry {
-            base: Base { index: 1, term: 2, install: InstallId(3) },
+        let carry = SegmentCarry {
+            base: LogBase { index: 1, term: 2, install: InstallId(3) },
             hard_state: HardState { term: 4, vote: 5, commit: 6 },
             last_index: 7,
             last_term: 8,
@@ -386,7 +386,7 @@ mod tests {
         push_carry(&mut buffer, &carry);
         finish(&mut buffer, (1, 4096), 1, 1, 0, 0);
         let (header, payload) = decode(&buffer, 1, 4096).expect("valid");
-        assert_eq!(Records::new(&header, payload).next(), Some(Ok(Found::Carry(carry))));
+        assert_eq!(RecordIter::new(&header, payload).next(), Some(Ok(RawRecord::Carry(carry))));
     }
 
     #[test]
@@ -396,7 +396,7 @@ mod tests {
         for (records, why) in
             [(2, "bytes after the last record of a batch"), (4, "a record ends past its batch")]
         {
-            let mut found = Records::new(&BatchHeader { records, ..header }, payload);
+            let mut found = RecordIter::new(&BatchHeader { records, ..header }, payload);
             assert_eq!(found.find_map(Result::err), Some(why));
             assert!(found.next().is_none());
         }

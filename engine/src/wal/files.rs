@@ -22,7 +22,7 @@ static ZEROS: [u8; FILL_BYTES] = [0; FILL_BYTES];
 
 /// A file with the name of a segment.
 #[derive(Debug)]
-pub(super) struct Segment {
+pub(super) struct SegmentFile {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn VFile>,
     pub(super) seq: u64,
@@ -33,7 +33,7 @@ pub(super) struct Segment {
 
 /// A file that can become a segment.
 #[derive(Debug)]
-pub(super) struct Spare {
+pub(super) struct SpareFile {
     path: PathBuf,
     file: Arc<dyn VFile>,
     pub(super) bytes: u64,
@@ -45,14 +45,14 @@ pub(super) struct Spare {
 pub(super) struct LogFiles {
     pub(super) vfs: Arc<dyn Vfs>,
     pub(super) dir: PathBuf,
-    spares: Mutex<Spares>,
+    spares: Mutex<SparePool>,
 }
 
 #[derive(Debug, Default)]
-struct Spares {
-    ready: Vec<Spare>,
+struct SparePool {
+    ready: Vec<SpareFile>,
     /// The spare that is being filled, and the number of bytes done.
-    filling: Option<(Spare, u64)>,
+    filling: Option<(SpareFile, u64)>,
     next_name: u64,
 }
 
@@ -81,7 +81,7 @@ impl LogFiles {
     /// file of `bytes` and only allocates the space, because a write waits and filling would take long. On a nearly
     /// full disk, the file gets smaller until it fits. If even `bytes_min` does not fit, all spares are removed to
     /// make room.
-    pub(super) fn take(&self, bytes: u64, bytes_min: u64) -> Result<Spare> {
+    pub(super) fn take(&self, bytes: u64, bytes_min: u64) -> Result<SpareFile> {
         let mut spares = self.lock();
         if let Some(at) = spares.ready.iter().position(|spare| spare.bytes >= bytes_min) {
             return Ok(spares.ready.remove(at));
@@ -104,7 +104,7 @@ impl LogFiles {
         self.remove_spares(&mut self.lock())
     }
 
-    fn remove_spares(&self, spares: &mut Spares) -> Result<u64> {
+    fn remove_spares(&self, spares: &mut SparePool) -> Result<u64> {
         let filling = spares.filling.take().map(|(spare, _)| spare);
         let mut bytes = 0;
         for spare in spares.ready.drain(..).chain(filling) {
@@ -117,12 +117,12 @@ impl LogFiles {
     /// Writes the header and first batch, which are `blocks`, into `spare`, and then gives it its name.
     pub(super) fn publish(
         &self,
-        spare: Spare,
+        spare: SpareFile,
         name: &str,
         seq: u64,
         salt: u64,
         blocks: &[u8],
-    ) -> Result<Segment> {
+    ) -> Result<SegmentFile> {
         let path = self.dir.join(name);
         spare.file.write_all_at(blocks, 0).map_err(|e| Error::io("write", &spare.path, Some(0), e))?;
         if !planted("wal-segment-named-before-sync") {
@@ -132,7 +132,7 @@ impl LogFiles {
         if !planted("wal-segment-name-not-synced") {
             self.sync_dir()?;
         }
-        Ok(Segment { path, file: spare.file, seq, salt, bytes: spare.bytes })
+        Ok(SegmentFile { path, file: spare.file, seq, salt, bytes: spare.bytes })
     }
 
     /// Prepares one spare of `bytes`, within `budget`, unless `wanted` spares are ready.
@@ -166,10 +166,10 @@ impl LogFiles {
     /// `keeps` says so, which gets its size and the sizes of the spares.
     pub(super) fn retire(
         &self,
-        segments: Vec<Arc<Segment>>,
+        segments: Vec<Arc<SegmentFile>>,
         keeps: impl Fn(u64, &[u64]) -> bool,
     ) -> Result<()> {
-        let mut recycled: Vec<Spare> = Vec::new();
+        let mut recycled: Vec<SpareFile> = Vec::new();
         for segment in segments {
             let mut spares = self.lock();
             let sizes: Vec<u64> = spares.ready.iter().chain(&recycled).map(|spare| spare.bytes).collect();
@@ -181,8 +181,8 @@ impl LogFiles {
                     self.vfs
                         .rename(&segment.path, &path)
                         .map_err(|e| Error::io("rename", &segment.path, None, e))?;
-                    let Segment { file, bytes, salt, .. } = segment;
-                    recycled.push(Spare { path, file, bytes, former_salt: salt });
+                    let SegmentFile { file, bytes, salt, .. } = segment;
+                    recycled.push(SpareFile { path, file, bytes, former_salt: salt });
                 }
                 Ok(segment) => self.remove(&segment.path)?,
                 Err(read) => self.remove(&read.path)?,
@@ -208,7 +208,7 @@ impl LogFiles {
     }
 
     /// Makes a new file of `bytes` with the name of a spare. If the disk is full, no file is left.
-    fn create(&self, spares: &mut Spares, bytes: u64) -> Result<Spare> {
+    fn create(&self, spares: &mut SparePool, bytes: u64) -> Result<SpareFile> {
         let path = self.dir.join(spare_name(spares.next_name));
         spares.next_name += 1;
         let file =
@@ -217,17 +217,17 @@ impl LogFiles {
             self.remove(&path)?;
             return Err(Error::io("allocate", &path, Some(0), e));
         }
-        Ok(Spare { path, file, bytes, former_salt: 0 })
+        Ok(SpareFile { path, file, bytes, former_salt: 0 })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Spares> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, SparePool> {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Writes zeros to a part of `spare` and syncs them at once. Otherwise a later sync of the log would have to wait for
 /// all of them.
-fn fill(spare: &Spare, from: u64, end: u64) -> Result<()> {
+fn fill(spare: &SpareFile, from: u64, end: u64) -> Result<()> {
     let mut at = from;
     while at < end {
         let n = (end - at).min(FILL_BYTES as u64);

@@ -9,10 +9,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::batch::{self, BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, Records};
-use super::recover::{Evidence, Recovered, Want, recover};
+use super::batch::{self, BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, RecordIter};
+use super::recover::{Evidence, ReadExtent, RecoveredLog, recover};
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, segment_name, u32_at, u64_at};
 use crate::error::Error;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::wal_fuzz::*;
 
 /// The member that owns the logs in the inputs.
 pub const MEMBER_ID: u64 = 1;
@@ -34,7 +37,7 @@ pub fn batch(input: &[u8]) -> bool {
     let (salt, offset) = PLACE;
     let Ok((header, payload)) = batch::decode(input, salt, offset) else { return false };
     let mut records = 0;
-    let whole = Records::new(&header, payload).all(|record| {
+    let whole = RecordIter::new(&header, payload).all(|record| {
         records += 1;
         record.is_ok()
     });
@@ -64,7 +67,7 @@ pub fn first_batch(segment: &[u8]) -> Option<Vec<u8>> {
 
 /// The result of one input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum FuzzOutcome {
     /// Recovery found a log with this number of live entries.
     Log(u64),
     /// Recovery refused the input.
@@ -75,41 +78,46 @@ pub enum Outcome {
 ///
 /// # Panics
 /// If recovery breaks one of its promises. The fuzzer looks for such inputs.
-pub fn recover_any(segments: &[Vec<u8>], evidence: &Evidence) -> Outcome {
+pub fn recover_any(segments: &[Vec<u8>], evidence: &Evidence) -> FuzzOutcome {
     let names: Vec<PathBuf> =
         (1..=segments.len() as u64).map(|seq| Path::new("fuzz").join(segment_name(seq, 1))).collect();
     let all = outcome(segments, &names, evidence, u64::MAX);
     let tail = outcome(segments, &names, evidence, 0);
-    if let (Outcome::Log(all), Outcome::Log(tail)) = (all, tail) {
+    if let (FuzzOutcome::Log(all), FuzzOutcome::Log(tail)) = (all, tail) {
         assert!(tail <= all, "{tail} entries of a log that has {all}");
     }
     tail
 }
 
-fn outcome(segments: &[Vec<u8>], names: &[PathBuf], evidence: &Evidence, entries_kept: u64) -> Outcome {
+fn outcome(
+    segments: &[Vec<u8>],
+    names: &[PathBuf],
+    evidence: &Evidence,
+    entries_retained: u64,
+) -> FuzzOutcome {
     let mut loads = [0, 0];
-    let found = recover(names, MEMBER_ID, Some(evidence), entries_kept, |at, want, bytes| {
-        loads[usize::from(want == Want::Whole)] += 1;
+    let found = recover(names, MEMBER_ID, Some(evidence), entries_retained, |at, want, bytes| {
+        loads[usize::from(want == ReadExtent::Whole)] += 1;
         bytes.clone_from(&segments[at]);
         Ok(())
     });
     assert!(loads.iter().all(|n| *n <= segments.len()), "{loads:?} loads of {} segments", segments.len());
     match found {
-        Ok(found) => Outcome::Log(read_back(&found, segments)),
+        Ok(found) => FuzzOutcome::Log(read_back(&found, segments)),
         Err(Error::Corrupt(damage)) => {
             assert!(damage.file.starts_with("fuzz") || segments.is_empty(), "{damage} names no file");
-            Outcome::Refused
+            FuzzOutcome::Refused
         }
         Err(Error::Format(mismatch)) => {
             assert!(mismatch.file.starts_with("fuzz"), "{mismatch} names no file");
-            Outcome::Refused
+            FuzzOutcome::Refused
         }
         Err(other) => panic!("recovery does no I/O: {other}"),
     }
 }
 
 /// Checks that every live entry is in the batch that the map names for it, and that every index has a term.
-fn read_back(found: &Recovered, segments: &[Vec<u8>]) -> u64 {
+fn read_back(found: &RecoveredLog, segments: &[Vec<u8>]) -> u64 {
     let (first, last) = (found.index.first(), found.index.last());
     assert!(found.index.term(first - 1).is_some(), "the term before the first entry is known");
     let mut term = 0;
@@ -117,13 +125,13 @@ fn read_back(found: &Recovered, segments: &[Vec<u8>]) -> u64 {
         let now = found.index.term(index).expect("every live index has a term");
         assert!(now >= term, "terms do not fall: {term} to {now} at {index}");
         term = now;
-        let place = found.batches.find(index).expect("every live entry has a batch");
+        let location = found.batches.find(index).expect("every live entry has a batch");
         let run =
-            found.run.iter().find(|run| run.seq == place.seq).expect("a batch is in a segment of the run");
-        let bytes = &segments[run.file][place.offset as usize..place.offset as usize + place.bytes];
-        let (header, payload) = batch::decode(bytes, run.salt, place.offset).expect("the batch was good");
-        let holds = Records::new(&header, payload).any(|record| {
-            matches!(record, Ok(batch::Found::Entry { index: i, term: t, .. }) if i == index && t == now)
+            found.run.iter().find(|run| run.seq == location.seq).expect("a batch is in a segment of the run");
+        let bytes = &segments[run.file][location.offset as usize..location.offset as usize + location.bytes];
+        let (header, payload) = batch::decode(bytes, run.salt, location.offset).expect("the batch was good");
+        let holds = RecordIter::new(&header, payload).any(|record| {
+            matches!(record, Ok(batch::RawRecord::Entry { index: i, term: t, .. }) if i == index && t == now)
         });
         assert!(holds, "entry {index} is not in its batch");
     }
@@ -157,8 +165,8 @@ fn fix_segment(segment: &mut [u8], chain: &mut Option<u32>) {
         let records = u32_at(segment, offset + 8);
         let (no, durable) = (u64_at(segment, offset + 16), u64_at(segment, offset + 24));
         let before = chain.unwrap_or_else(|| u32_at(segment, offset + 32));
-        let place = (salt, offset as u64);
-        *chain = Some(batch::finish(&mut segment[offset..end], place, records, no, durable, before));
+        let location = (salt, offset as u64);
+        *chain = Some(batch::finish(&mut segment[offset..end], location, records, no, durable, before));
         offset = end.next_multiple_of(BLOCK as usize);
     }
 }

@@ -9,12 +9,12 @@
 
 use std::collections::VecDeque;
 
-use super::batch::{Base, Carry, HardState};
+use super::batch::{HardState, LogBase, SegmentCarry};
 
 /// The live part of the log, without the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogOutline {
-    pub(super) base: Base,
+    pub(super) base: LogBase,
     pub(super) hard_state: HardState,
     /// The index before the first entry, and its term.
     before: (u64, u64),
@@ -34,7 +34,7 @@ pub(super) enum OutOfOrder {
 
 impl LogOutline {
     /// Returns a log that begins after `base` and has no entry.
-    pub(super) fn new(base: Base) -> LogOutline {
+    pub(super) fn new(base: LogBase) -> LogOutline {
         LogOutline {
             base,
             hard_state: HardState::default(),
@@ -45,7 +45,7 @@ impl LogOutline {
     }
 
     /// Returns the log that begins with this carry, after the segments before it were removed.
-    pub(super) fn from_carry(carry: &Carry) -> LogOutline {
+    pub(super) fn from_carry(carry: &SegmentCarry) -> LogOutline {
         LogOutline {
             base: carry.base,
             hard_state: carry.hard_state,
@@ -56,8 +56,8 @@ impl LogOutline {
     }
 
     /// Returns the state that a new segment has to repeat.
-    pub(super) fn carry(&self) -> Carry {
-        Carry {
+    pub(super) fn carry(&self) -> SegmentCarry {
+        SegmentCarry {
             base: self.base,
             hard_state: self.hard_state,
             last_index: self.last,
@@ -130,7 +130,7 @@ impl LogOutline {
     }
 
     /// Starts the log again after `base`. Keeps the hard state.
-    pub(super) fn reset(&mut self, base: Base) {
+    pub(super) fn reset(&mut self, base: LogBase) {
         *self = LogOutline { hard_state: self.hard_state, ..LogOutline::new(base) };
     }
 
@@ -154,7 +154,7 @@ impl LogOutline {
 
 /// One batch on disk that has entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BatchPlace {
+pub(super) struct BatchLocation {
     pub(super) seq: u64,
     pub(super) offset: u64,
     /// Length of header and payload, without the padding.
@@ -166,47 +166,48 @@ pub(super) struct BatchPlace {
 /// The batches that hold the live entries, ordered by index.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BatchMap {
-    places: VecDeque<BatchPlace>,
+    locations: VecDeque<BatchLocation>,
 }
 
 impl BatchMap {
     /// Adds a batch that was written after all others. It voids the entries in its range and above.
-    pub(super) fn push(&mut self, place: BatchPlace) {
-        self.void_from(place.first);
-        self.places.push_back(place);
+    pub(super) fn push(&mut self, location: BatchLocation) {
+        self.void_from(location.first);
+        self.locations.push_back(location);
     }
 
     pub(super) fn void_from(&mut self, index: u64) {
-        while self.places.back().is_some_and(|place| place.first >= index) {
-            self.places.pop_back();
+        while self.locations.back().is_some_and(|location| location.first >= index) {
+            self.locations.pop_back();
         }
-        if let Some(place) = self.places.back_mut() {
-            place.last = place.last.min(index - 1);
+        if let Some(location) = self.locations.back_mut() {
+            location.last = location.last.min(index - 1);
         }
     }
 
     /// Brings back the places of `before` that are above the last one.
     #[cfg(feature = "mutants")]
     pub(super) fn revive(&mut self, before: &BatchMap) {
-        let last = self.places.back().map_or(0, |place| place.last);
-        let above = before.places.iter().filter(|place| place.last > last);
-        self.places.extend(above.map(|place| BatchPlace { first: place.first.max(last + 1), ..*place }));
+        let last = self.locations.back().map_or(0, |location| location.last);
+        let above = before.locations.iter().filter(|location| location.last > last);
+        self.locations
+            .extend(above.map(|location| BatchLocation { first: location.first.max(last + 1), ..*location }));
     }
 
     /// Forgets the batches of segments before `seq`. Returns the last index that they had.
     pub(super) fn forget_before(&mut self, seq: u64) -> Option<u64> {
         let mut last = None;
-        while let Some(place) = self.places.front().filter(|place| place.seq < seq) {
-            last = Some(place.last);
-            self.places.pop_front();
+        while let Some(location) = self.locations.front().filter(|location| location.seq < seq) {
+            last = Some(location.last);
+            self.locations.pop_front();
         }
         last
     }
 
     /// Returns the batch that holds `index`.
-    pub(super) fn find(&self, index: u64) -> Option<BatchPlace> {
-        let at = self.places.partition_point(|place| place.last < index);
-        self.places.get(at).filter(|place| place.first <= index).copied()
+    pub(super) fn find(&self, index: u64) -> Option<BatchLocation> {
+        let at = self.locations.partition_point(|location| location.last < index);
+        self.locations.get(at).filter(|location| location.first <= index).copied()
     }
 }
 
@@ -233,7 +234,7 @@ mod tests {
     use crate::schema::InstallId;
 
     fn index_of(entries: &[(u64, u64)]) -> LogOutline {
-        let mut index = LogOutline::new(Base { index: 10, term: 2, install: InstallId(1) });
+        let mut index = LogOutline::new(LogBase { index: 10, term: 2, install: InstallId(1) });
         for (i, term) in entries {
             index.push(*i, *term).expect("in order");
         }
@@ -279,10 +280,10 @@ mod tests {
 
     #[test]
     fn a_batch_that_rewrites_takes_the_indexes_over() {
-        let place = |seq, first, last| BatchPlace { seq, offset: first * 4096, bytes: 1, first, last };
+        let location = |seq, first, last| BatchLocation { seq, offset: first * 4096, bytes: 1, first, last };
         let mut map = BatchMap::default();
         for (seq, first, last) in [(1, 1, 4), (1, 5, 9), (2, 7, 7), (2, 8, 8)] {
-            map.push(place(seq, first, last));
+            map.push(location(seq, first, last));
         }
         assert_eq!(map.find(6).map(|p| (p.first, p.last)), Some((5, 6)));
         assert_eq!(map.find(7).map(|p| p.seq), Some(2));

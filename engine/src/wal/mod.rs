@@ -17,7 +17,7 @@ mod files;
 #[cfg(feature = "sim")]
 pub mod fuzz;
 mod index;
-mod look;
+mod inspect;
 mod part;
 mod reader;
 mod recover;
@@ -30,19 +30,22 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::cache::EntryCache;
-use self::files::{LogFiles, Segment};
+use self::files::{LogFiles, SegmentFile};
 use self::index::{BatchMap, LogOutline};
-use self::recover::Want;
-use self::writer::{Pending, Writer};
+use self::recover::ReadExtent;
+use self::writer::{PendingBatch, SegmentWriter};
 use crate::error::{Error, Result};
 use crate::io::{Budget, OpenHow, Progress, VFile, Vfs};
 use crate::mutants::planted;
 
-pub use self::batch::{Base, Carry, Entry, HardState, Record};
-pub use self::look::{BatchLook, LogLook, LogRecord, SegmentLook};
+pub use self::batch::{Entry, HardState, LogBase, Record, SegmentCarry};
+pub use self::inspect::{BatchInfo, LogInspector, LogRecord, SegmentInfo};
 pub use self::part::LogPart;
-pub use self::recover::{Evidence, Tail};
+pub use self::recover::{Evidence, TailState};
 pub use self::salvage::{Salvage, salvage};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::wal::*;
 
 /// The records of one [`Wal::append`]. They become durable together or not at all.
 pub type RecordBatch = Vec<Record>;
@@ -113,7 +116,7 @@ pub struct DurablePoint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
     /// The point where the log begins.
-    pub base: Base,
+    pub base: LogBase,
     /// The newest hard state. Its commit index is at least the tree file's applied index.
     pub hard_state: HardState,
     /// The first index that can be read, or `last_index + 1` if the log has no entry.
@@ -121,7 +124,7 @@ pub struct Replay {
     /// The last index.
     pub last_index: u64,
     /// The state of the log's end.
-    pub tail: Tail,
+    pub tail: TailState,
 }
 
 /// Counts since the log was opened.
@@ -157,20 +160,20 @@ pub struct Wal {
     options: WalOptions,
     files: LogFiles,
     /// Locked before `shared`, and held during a sync.
-    writer: Mutex<Writer>,
+    writer: Mutex<SegmentWriter>,
     /// Never     held during I/O.
-    shared: Mutex<Shared>,
+    shared: Mutex<WalShared>,
     passed_over: Vec<Error>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct WalShared {
     /// The log with everything appended so far.
     index: LogOutline,
     cache: EntryCache,
     batches: BatchMap,
     /// Batches that are appended and not yet written, oldest first.
-    queue: VecDeque<Pending>,
+    queue: VecDeque<PendingBatch>,
     /// Buffers of written batches, for reuse.
     buffers: Vec<Vec<u8>>,
     /// Every segment of the log, oldest first. The last one is being written.
@@ -187,7 +190,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct LiveSegment {
-    segment: Arc<Segment>,
+    segment: Arc<SegmentFile>,
     /// The largest index of any entry in the segment, including void ones; 0 = none.
     max_index: u64,
     /// The length of the file.
@@ -228,7 +231,7 @@ impl Wal {
     ///
     /// # Errors
     /// [`Error::Io`] with `AlreadyExists` if `dir` has a log already. That log stays unchanged.
-    pub fn create(dir: &Path, options: WalOptions, base: Base) -> Result<Wal> {
+    pub fn create(dir: &Path, options: WalOptions, base: LogBase) -> Result<Wal> {
         let vfs = Arc::clone(&options.vfs);
         if Wal::exists(&*vfs, dir)? {
             return Err(Error::io("create a log in", dir, None, std::io::ErrorKind::AlreadyExists.into()));
@@ -239,9 +242,10 @@ impl Wal {
             files.remove(&stale)?;
         }
         let index = LogOutline::new(base);
-        let mut shared = Shared::new(&options, index.clone());
-        let start = writer::Start { seq: 1, carry: index.carry(), new_base: None, last_no: 0, chain: 0 };
-        let writer = Writer::begin(&options, &files, start, &mut shared)?;
+        let mut shared = WalShared::new(&options, index.clone());
+        let start =
+            writer::WritePosition { seq: 1, carry: index.carry(), new_base: None, last_no: 0, chain: 0 };
+        let writer = SegmentWriter::begin(&options, &files, start, &mut shared)?;
         writer.count(&mut shared);
         Ok(Wal::new(options, files, writer, shared, Vec::new()))
     }
@@ -264,20 +268,20 @@ impl Wal {
         if names.is_empty() {
             return Err(crate::error::Corruption::new(dir, "there is no log segment").into());
         }
-        let load = |at: usize, want: Want, bytes: &mut Vec<u8>| {
+        let load = |at: usize, want: ReadExtent, bytes: &mut Vec<u8>| {
             let file = match &mut handles[at] {
                 Some(file) => file,
                 none => none.insert(files.open(&names[at])?),
             };
-            if want == Want::Whole {
+            if want == ReadExtent::Whole {
                 make_durable(&names[at], &**file)?;
             }
             read(&names[at], &**file, want, bytes)
         };
-        let kept = options.entries_kept;
-        let found = recover::recover(&names, options.member_id, Some(&evidence), kept, load)?;
+        let retained = options.entries_kept;
+        let found = recover::recover(&names, options.member_id, Some(&evidence), retained, load)?;
 
-        let mut shared = Shared::new(&options, found.index.clone());
+        let mut shared = WalShared::new(&options, found.index.clone());
         shared.batches = found.batches;
         let newest = found.run.last().expect("a recovered log has a segment");
         for run in &found.run {
@@ -289,12 +293,12 @@ impl Wal {
             } else {
                 file.size().map_err(|e| Error::io("measure", &path, None, e))?
             };
-            let segment = Arc::new(Segment { path, file, seq: run.seq, salt: run.salt, bytes: 0 });
+            let segment = Arc::new(SegmentFile { path, file, seq: run.seq, salt: run.salt, bytes: 0 });
             shared.segments.push_back(LiveSegment { segment, max_index: run.max_index, file_bytes });
         }
         let sized = (2 * newest.end).next_power_of_two().min(DOUBLING_BYTES);
         shared.next_segment_bytes = sized.max(options.first_segment_bytes).min(options.segment_bytes);
-        let start = writer::Start {
+        let start = writer::WritePosition {
             seq: newest.seq + 1,
             carry: found.carry,
             new_base: found.new_base,
@@ -306,11 +310,11 @@ impl Wal {
         }
         #[cfg(feature = "mutants")]
         if planted("wal-append-to-a-recovered-tail") {
-            let writer = Writer::resume(newest.end, start, &shared);
+            let writer = SegmentWriter::resume(newest.end, start, &shared);
             let replay = replay(&found.index, &evidence, found.tail);
             return Ok((Wal::new(options, files, writer, shared, found.damaged), replay));
         }
-        let writer = Writer::begin(&options, &files, start, &mut shared)?;
+        let writer = SegmentWriter::begin(&options, &files, start, &mut shared)?;
         writer.count(&mut shared);
         trim(&names[newest.file], handles[newest.file].as_deref(), newest.end)?;
         for leftover in &found.leftovers {
@@ -323,8 +327,8 @@ impl Wal {
     fn new(
         options: WalOptions,
         files: LogFiles,
-        writer: Writer,
-        shared: Shared,
+        writer: SegmentWriter,
+        shared: WalShared,
         passed_over: Vec<Error>,
     ) -> Wal {
         Wal { options, files, writer: Mutex::new(writer), shared: Mutex::new(shared), passed_over }
@@ -351,7 +355,7 @@ impl Wal {
     }
 
     /// Returns the newest base and hard state appended.
-    pub fn state(&self) -> (Base, HardState) {
+    pub fn state(&self) -> (LogBase, HardState) {
         let shared = self.shared();
         (shared.index.base, shared.index.hard_state)
     }
@@ -438,10 +442,10 @@ impl Wal {
             return Ok(());
         }
         // A busy log keeps large segments beyond the wanted spares: each one saves the zeros of a new file.
-        let room = self.options.segment_bytes * SPARES_MAX as u64;
+        let spare_bytes = self.options.segment_bytes * SPARES_MAX as u64;
         let keeps = |size: u64, spares: &[u64]| {
             if size >= DOUBLING_BYTES {
-                size >= bytes / 2 && spares.iter().sum::<u64>() + size <= room
+                size >= bytes / 2 && spares.iter().sum::<u64>() + size <= spare_bytes
             } else {
                 size >= bytes && spares.len() < wanted
             }
@@ -462,7 +466,7 @@ impl Wal {
     }
 
     /// Returns how many spares are made ahead. A second one must be small, or a small part of the log.
-    fn spares_wanted(&self, shared: &Shared) -> usize {
+    fn spares_wanted(&self, shared: &WalShared) -> usize {
         let bytes = shared.next_segment_bytes;
         let small = (shared.segments_bytes() / SEGMENT_PART / SPARES_MAX as u64).max(DOUBLING_BYTES);
         if bytes < self.options.segment_bytes || bytes > small { 1 } else { SPARES_MAX }
@@ -475,14 +479,14 @@ impl Wal {
         error
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
+    fn shared(&self) -> MutexGuard<'_, WalShared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Shared {
-    fn new(options: &WalOptions, index: LogOutline) -> Shared {
-        Shared {
+impl WalShared {
+    fn new(options: &WalOptions, index: LogOutline) -> WalShared {
+        WalShared {
             durable: DurablePoint { batch_no: BatchNo(0), last_index: index.last() },
             index,
             cache: EntryCache::new(options.cache_bytes),
@@ -524,7 +528,7 @@ impl Shared {
     }
 }
 
-fn replay(index: &LogOutline, evidence: &Evidence, tail: Tail) -> Replay {
+fn replay(index: &LogOutline, evidence: &Evidence, tail: TailState) -> Replay {
     let commit = index.hard_state.commit.max(evidence.applied_index);
     Replay {
         base: index.base,
@@ -546,11 +550,11 @@ fn make_durable(path: &Path, file: &dyn VFile) -> Result<()> {
 }
 
 /// Reads the wanted part of a segment into `bytes`.
-fn read(path: &Path, file: &dyn VFile, want: Want, bytes: &mut Vec<u8>) -> Result<()> {
+fn read(path: &Path, file: &dyn VFile, want: ReadExtent, bytes: &mut Vec<u8>) -> Result<()> {
     let size = file.size().map_err(|e| Error::io("measure", path, None, e))?;
     let size = match want {
-        Want::Head => size.min(segment::HEAD_BYTES),
-        Want::Whole => size,
+        ReadExtent::Head => size.min(segment::HEAD_BYTES),
+        ReadExtent::Whole => size,
     };
     bytes.resize(usize::try_from(size).expect("a segment fits the address space"), 0);
     file.read_at(bytes, 0).map_err(|e| Error::io("read", path, Some(0), e))

@@ -12,9 +12,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::batch::{self, Base, Carry, Entry, Found, HardState, Record, Records};
+use super::batch::{self, Entry, HardState, LogBase, RawRecord, Record, RecordIter, SegmentCarry};
 use super::index::LogOutline;
-use super::look::{LogLook, LogRecord};
+use super::inspect::{LogInspector, LogRecord};
 use super::segment::{BLOCK, SegmentHeader, segment_name};
 use super::{RecordBatch, Wal, WalOptions};
 use crate::error::{Corruption, Error, Result};
@@ -35,27 +35,31 @@ pub struct LogPart {
     /// The member that owns the log.
     pub member_id: u64,
     /// The state of the checkpoint that these entries follow.
-    pub base: Base,
+    pub base: LogBase,
     pub hard_state: HardState,
     pub entries: Vec<Entry>,
 }
 
 impl LogPart {
-    /// Returns the entries that `look` found after the index of `base`. The log must reach back to that index.
+    /// Returns the entries that `inspector` found after the index of `base`. The log must reach back to that index.
     ///
     /// # Errors
     /// [`Error::Overtaken`] if the log no longer reaches back that far, or if a segment was recycled in the meantime.
-    pub fn behind(look: &LogLook, base: Base) -> Result<LogPart> {
-        let mut part =
-            LogPart { member_id: look.member_id, base, hard_state: look.hard_state, entries: Vec::new() };
-        if look.void {
+    pub fn behind(inspector: &LogInspector, base: LogBase) -> Result<LogPart> {
+        let mut part = LogPart {
+            member_id: inspector.member_id,
+            base,
+            hard_state: inspector.hard_state,
+            entries: Vec::new(),
+        };
+        if inspector.void {
             return Ok(part);
         }
-        if look.first_index > base.index + 1 {
-            let newest = look.segments.last().map(|segment| segment.path.clone());
+        if inspector.first_index > base.index + 1 {
+            let newest = inspector.segments.last().map(|segment| segment.path.clone());
             return Err(Error::Overtaken { file: newest.unwrap_or_default() });
         }
-        look.batches::<Error>(|_, batch| {
+        inspector.batches::<Error>(|_, batch| {
             for record in &batch.records {
                 match record {
                     LogRecord::Entry(entry) => part.push(entry),
@@ -76,13 +80,13 @@ impl LogPart {
     /// Adds an entry as a log does: it voids the entries with its index or a larger one. An entry that the checkpoint
     /// already has is not added, but it still voids all entries after it.
     pub(super) fn push(&mut self, entry: &Entry) {
-        let Some(place) = entry.index.checked_sub(self.base.index + 1) else {
+        let Some(position) = entry.index.checked_sub(self.base.index + 1) else {
             self.entries.clear();
             return;
         };
         // The log may contain entries of a later index before it reaches the base. Other entries void them later.
-        if place <= self.entries.len() as u64 {
-            self.entries.truncate(place as usize);
+        if position <= self.entries.len() as u64 {
+            self.entries.truncate(position as usize);
             self.entries.push(entry.clone());
         }
     }
@@ -108,7 +112,7 @@ impl LogPart {
         let mut buffer = Vec::new();
         batch::begin(&mut buffer);
         let (last_index, last_term) = (self.base.index, self.base.term);
-        let carry = Carry { base: self.base, hard_state: self.hard_state, last_index, last_term };
+        let carry = SegmentCarry { base: self.base, hard_state: self.hard_state, last_index, last_term };
         batch::push_carry(&mut buffer, &carry);
         put(&mut out, &mut buffer, 1);
         for records in self.batches() {
@@ -160,9 +164,9 @@ impl LogPart {
                 return Err(damaged("chain of the batches of the log's part"));
             }
             last = (batch.batch_no, batch.crc);
-            for record in Records::new(&batch, payload) {
+            for record in RecordIter::new(&batch, payload) {
                 match (record.map_err(damaged)?, &mut found) {
-                    (Found::Carry(carry), None) => {
+                    (RawRecord::Carry(carry), None) => {
                         if (carry.base.index, carry.base.term) != (carry.last_index, carry.last_term) {
                             return Err(damaged("where the log's part begins"));
                         }
@@ -170,7 +174,7 @@ impl LogPart {
                         let part = LogPart { member_id, base: carry.base, hard_state, entries: Vec::new() };
                         found = Some((part, LogOutline::from_carry(&carry)));
                     }
-                    (Found::Entry { index, term, kind, data }, Some((part, log))) => {
+                    (RawRecord::Entry { index, term, kind, data }, Some((part, log))) => {
                         if index != log.last() + 1 || log.push(index, term).is_err() {
                             return Err(damaged("order of the entries of the log's part"));
                         }
@@ -191,7 +195,7 @@ impl LogPart {
     /// As [`Wal::create`] and [`Wal::sync`].
     pub fn make_log(&self, dir: &Path, options: WalOptions, install: InstallId) -> Result<Wal> {
         let options = WalOptions { member_id: self.member_id, ..options };
-        let wal = Wal::create(dir, options, Base { install, ..self.base })?;
+        let wal = Wal::create(dir, options, LogBase { install, ..self.base })?;
         let last_term = self.entries.last().map_or(self.base.term, |entry| entry.term);
         let HardState { term, vote, commit } = self.hard_state;
         // A vote counts in its own term only.
@@ -232,7 +236,7 @@ mod tests {
     }
 
     fn part(entries: Vec<Entry>) -> LogPart {
-        let base = Base { index: 10, term: 2, install: InstallId(7) };
+        let base = LogBase { index: 10, term: 2, install: InstallId(7) };
         LogPart { member_id: 9, base, hard_state: HardState { term: 4, vote: 9, commit: 11 }, entries }
     }
 

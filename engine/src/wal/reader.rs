@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::batch::{self, Entry, Found, Records};
-use super::files::Segment;
-use super::index::BatchPlace;
-use super::{Shared, Wal};
+use super::batch::{self, Entry, RawRecord, RecordIter};
+use super::files::SegmentFile;
+use super::index::BatchLocation;
+use super::{Wal, WalShared};
 use crate::error::{Corruption, Error, Result};
 
 /// The place of the next entries.
-enum Source {
+enum EntrySource {
     Memory(Vec<Entry>),
-    Disk(Arc<Segment>, BatchPlace),
+    Disk(Arc<SegmentFile>, BatchLocation),
 }
 
 impl Wal {
@@ -47,8 +47,10 @@ impl Wal {
                 shared.locate(next, hi, left)
             };
             let found = match source {
-                Source::Memory(entries) => entries,
-                Source::Disk(segment, place) => read_batch(&segment, &place, next, hi.min(place.last + 1))?,
+                EntrySource::Memory(entries) => entries,
+                EntrySource::Disk(segment, location) => {
+                    read_batch(&segment, &location, next, hi.min(location.last + 1))?
+                }
             };
             for entry in found {
                 if !out.is_empty() && entry.data.len() > left {
@@ -63,8 +65,8 @@ impl Wal {
     }
 }
 
-impl Shared {
-    fn locate(&self, lo: u64, hi: u64, bytes_max: usize) -> Source {
+impl WalShared {
+    fn locate(&self, lo: u64, hi: u64, bytes_max: usize) -> EntrySource {
         if self.cache.get(lo).is_some() {
             let mut entries: Vec<Entry> = Vec::new();
             let mut bytes = 0;
@@ -76,35 +78,35 @@ impl Shared {
                     break;
                 }
             }
-            return Source::Memory(entries);
+            return EntrySource::Memory(entries);
         }
-        let place = self.batches.find(lo).expect("an entry is in memory or in a batch on disk");
+        let location = self.batches.find(lo).expect("an entry is in memory or in a batch on disk");
         let oldest = self.segments.front().expect("a log has a segment").segment.seq;
-        let live = &self.segments[(place.seq - oldest) as usize];
-        Source::Disk(Arc::clone(&live.segment), place)
+        let live = &self.segments[(location.seq - oldest) as usize];
+        EntrySource::Disk(Arc::clone(&live.segment), location)
     }
 }
 
 /// Returns the entries of `[lo, hi)` from one batch, which must hold all of them.
-fn read_batch(segment: &Segment, place: &BatchPlace, lo: u64, hi: u64) -> Result<Vec<Entry>> {
-    let mut bytes = vec![0; place.bytes];
+fn read_batch(segment: &SegmentFile, location: &BatchLocation, lo: u64, hi: u64) -> Result<Vec<Entry>> {
+    let mut bytes = vec![0; location.bytes];
     segment
         .file
-        .read_at(&mut bytes, place.offset)
-        .map_err(|e| Error::io("read", &segment.path, Some(place.offset), e))?;
+        .read_at(&mut bytes, location.offset)
+        .map_err(|e| Error::io("read", &segment.path, Some(location.offset), e))?;
     let bytes = Bytes::from(bytes);
-    let damaged = |what: String| Error::from(Corruption::new(&segment.path, what).at(place.offset));
-    let (header, payload) = batch::decode(&bytes, segment.salt, place.offset)
+    let damaged = |what: String| Error::from(Corruption::new(&segment.path, what).at(location.offset));
+    let (header, payload) = batch::decode(&bytes, segment.salt, location.offset)
         .map_err(|_| damaged("checksum of a batch that was good when the log was opened".into()))?;
     let mut entries: Vec<Entry> = Vec::new();
-    for record in Records::new(&header, payload) {
+    for record in RecordIter::new(&header, payload) {
         match record.map_err(|what| damaged(what.into()))? {
-            Found::Entry { index, term, kind, data } if (lo..hi).contains(&index) => {
+            RawRecord::Entry { index, term, kind, data } if (lo..hi).contains(&index) => {
                 // Within a batch, later records void earlier ones too.
                 entries.retain(|entry| entry.index < index);
                 entries.push(Entry { index, term, kind, data: bytes.slice_ref(data) });
             }
-            Found::Base(_) => entries.clear(),
+            RawRecord::Base(_) => entries.clear(),
             _ => {}
         }
     }

@@ -15,8 +15,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::batch::{self, BATCH_HEADER_BYTES, Base, BatchHeader, Carry, Found, Records};
-use super::index::{BatchMap, BatchPlace, BatchRange, LogOutline, OutOfOrder};
+use super::batch::{self, BATCH_HEADER_BYTES, BatchHeader, LogBase, RawRecord, RecordIter, SegmentCarry};
+use super::index::{BatchLocation, BatchMap, BatchRange, LogOutline, OutOfOrder};
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::marks::hit;
@@ -36,7 +36,7 @@ pub struct Evidence {
 
 /// The state of the log's end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Tail {
+pub enum TailState {
     /// Nothing follows the last batch.
     Clean,
     /// Bytes that are no batch follow the last one, and nothing proves that a batch was ever durable in their place.
@@ -65,7 +65,7 @@ pub(super) struct RunSegment {
 
 /// The part of a segment's file to read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Want {
+pub(super) enum ReadExtent {
     /// The first two blocks of a segment, or fewer if the file is shorter: the header and the first batch.
     Head,
     /// All of it, as it is on the disk.
@@ -74,23 +74,23 @@ pub(super) enum Want {
 
 /// The segments that are read as a whole. Older ones are passed over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Scope {
+pub(super) enum ReadScope {
     All,
     /// Those that have the entries above this index.
     After(u64),
     /// Those that a starting member needs for itself, and for members that are a little behind.
     Start {
         applied: u64,
-        entries_kept: u64,
+        entries_retained: u64,
     },
 }
 
 /// Some segments are needed only by members that are a little behind. Such segments are read up to this total size.
-const KEPT_BYTES_MAX: u64 = 64 << 20;
+const RETAINED_BYTES_MAX: u64 = 64 << 20;
 
 /// The content of the segments.
 #[derive(Debug)]
-pub(super) struct Recovered {
+pub(super) struct RecoveredLog {
     pub(super) index: LogOutline,
     pub(super) batches: BatchMap,
     pub(super) run: Vec<RunSegment>,
@@ -98,29 +98,31 @@ pub(super) struct Recovered {
     pub(super) leftovers: Vec<usize>,
     /// The damage found in segments that are no longer needed.
     pub(super) damaged: Vec<Error>,
-    pub(super) tail: Tail,
+    pub(super) tail: TailState,
     /// Number and checksum of the last batch.
     pub(super) last_no: u64,
     pub(super) chain: u32,
     /// The base to write if the tree file has another install id. The entries are void then, and `index` no longer
     /// has them. `carry` is the state before that.
-    pub(super) new_base: Option<Base>,
-    pub(super) carry: Carry,
+    pub(super) new_base: Option<LogBase>,
+    pub(super) carry: SegmentCarry,
 }
 
 /// Reads the log from `files`. Files without the name of a segment are ignored. `load` reads one file into a buffer.
 /// It is called once for the start of each segment of the run, and once for the whole of each segment that has an
-/// entry above the applied index minus `entries_kept`. Without `evidence`, all segments are read, and the log is
+/// entry above the applied index minus `entries_retained`. Without `evidence`, all segments are read, and the log is
 /// checked only against itself.
 pub(super) fn recover(
     files: &[PathBuf],
     member_id: u64,
     evidence: Option<&Evidence>,
-    entries_kept: u64,
-    load: impl FnMut(usize, Want, &mut Vec<u8>) -> Result<()>,
-) -> Result<Recovered> {
-    let scope = evidence
-        .map_or(Scope::All, |evidence| Scope::Start { applied: evidence.applied_index, entries_kept });
+    entries_retained: u64,
+    load: impl FnMut(usize, ReadExtent, &mut Vec<u8>) -> Result<()>,
+) -> Result<RecoveredLog> {
+    let scope = evidence.map_or(ReadScope::All, |evidence| ReadScope::Start {
+        applied: evidence.applied_index,
+        entries_retained,
+    });
     recover_scope(files, member_id, evidence, scope, load)
 }
 
@@ -129,36 +131,36 @@ pub(super) fn recover_scope(
     files: &[PathBuf],
     member_id: u64,
     evidence: Option<&Evidence>,
-    scope: Scope,
-    mut load: impl FnMut(usize, Want, &mut Vec<u8>) -> Result<()>,
-) -> Result<Recovered> {
+    scope: ReadScope,
+    mut load: impl FnMut(usize, ReadExtent, &mut Vec<u8>) -> Result<()>,
+) -> Result<RecoveredLog> {
     let (run, leftovers) = newest_run(files);
     if !leftovers.is_empty() {
         hit("log-leftovers");
     }
-    let mut reader = Reader::new(files, member_id, leftovers);
+    let mut reader = LogScanner::new(files, member_id, leftovers);
     let mut bytes = Vec::new();
     let mut heads = Vec::with_capacity(run.len());
     for &file in &run {
-        load(file, Want::Head, &mut bytes)?;
+        load(file, ReadExtent::Head, &mut bytes)?;
         heads.push(match reader.head(file, &bytes) {
             Err(damage) if damage.is_corrupt() => Err(damage),
             head => Ok(head?),
         });
     }
     let from = match scope {
-        Scope::All => 0,
-        Scope::After(index) => first_after(&heads, index),
-        Scope::Start { applied, entries_kept } => oldest_wanted(&heads, applied, entries_kept),
+        ReadScope::All => 0,
+        ReadScope::After(index) => first_after(&heads, index),
+        ReadScope::Start { applied, entries_retained } => oldest_wanted(&heads, applied, entries_retained),
     };
     for (at, head) in heads.iter().enumerate().take(from) {
         let next = heads[at + 1..].iter().flatten().next().expect("the first that is wanted is whole");
         reader.pass(run[at], head.as_ref().ok(), next);
     }
-    let wanted = heads.split_off(from).into_iter().collect::<Result<Vec<Head>>>()?;
+    let wanted = heads.split_off(from).into_iter().collect::<Result<Vec<SegmentHead>>>()?;
     reader.damaged = heads.into_iter().filter_map(Result::err).collect();
     for (at, head) in wanted.iter().enumerate() {
-        load(head.file, Want::Whole, &mut bytes)?;
+        load(head.file, ReadExtent::Whole, &mut bytes)?;
         reader.segment(head.file, &bytes, wanted.get(at + 1).map(|next| next.seal))?;
     }
     reader.finish(evidence)
@@ -166,22 +168,23 @@ pub(super) fn recover_scope(
 
 /// Returns the first segment that may have a valid entry above `index`. A segment's carry has the last index before
 /// it, so any entry above that index is in this segment or in a later one.
-fn first_after(heads: &[Result<Head>], index: u64) -> usize {
-    let begun_by = |head: &Result<Head>| head.as_ref().is_ok_and(|head| head.carry.last_index <= index);
+fn first_after(heads: &[Result<SegmentHead>], index: u64) -> usize {
+    let begun_by =
+        |head: &Result<SegmentHead>| head.as_ref().is_ok_and(|head| head.carry.last_index <= index);
     heads.iter().rposition(begun_by).unwrap_or(0)
 }
 
 /// Returns the first segment that a starting member reads as a whole.
-fn oldest_wanted(heads: &[Result<Head>], applied: u64, entries_kept: u64) -> usize {
+fn oldest_wanted(heads: &[Result<SegmentHead>], applied: u64, entries_retained: u64) -> usize {
     let began_after =
         |at: usize, index: u64| heads[at].as_ref().is_ok_and(|head| head.carry.last_index > index);
     let mut from = first_after(heads, applied);
-    let mut room = KEPT_BYTES_MAX;
-    let kept_from = applied.saturating_sub(entries_kept);
-    while from > 0 && began_after(from, kept_from) {
+    let mut bytes_left = RETAINED_BYTES_MAX;
+    let retained_from = applied.saturating_sub(entries_retained);
+    while from > 0 && began_after(from, retained_from) {
         let Ok(before) = &heads[from - 1] else { break };
-        let Some(left) = room.checked_sub(before.header.file_bytes) else { break };
-        (from, room) = (from - 1, left);
+        let Some(left) = bytes_left.checked_sub(before.header.file_bytes) else { break };
+        (from, bytes_left) = (from - 1, left);
     }
     if planted("wal-read-from-one-segment-late") { (from + 1).min(heads.len() - 1) } else { from }
 }
@@ -196,28 +199,28 @@ pub(super) fn newest_run(files: &[PathBuf]) -> (Vec<usize>, Vec<usize>) {
     while start > 0 && by_seq[start - 1].0.checked_add(1) == Some(by_seq[start].0) {
         start -= 1;
     }
-    let place = |(_, at): &(u64, usize)| *at;
-    (by_seq[start..].iter().map(place).collect(), by_seq[..start].iter().map(place).collect())
+    let position = |(_, at): &(u64, usize)| *at;
+    (by_seq[start..].iter().map(position).collect(), by_seq[..start].iter().map(position).collect())
 }
 
 /// The first batch of a segment. It is durable before the segment has its name, and it fixes the end of the segment
 /// before it.
 #[derive(Clone, Copy)]
-struct Seal {
+struct SegmentSeal {
     batch_no: u64,
     chain: u32,
 }
 
 /// The start of a segment.
-struct Head {
+struct SegmentHead {
     /// Its place in the list of files.
     file: usize,
     header: SegmentHeader,
-    seal: Seal,
-    carry: Carry,
+    seal: SegmentSeal,
+    carry: SegmentCarry,
 }
 
-struct Reader<'a> {
+struct LogScanner<'a> {
     files: &'a [PathBuf],
     member_id: u64,
     index: Option<LogOutline>,
@@ -225,14 +228,14 @@ struct Reader<'a> {
     run: Vec<RunSegment>,
     leftovers: Vec<usize>,
     damaged: Vec<Error>,
-    tail: Tail,
+    tail: TailState,
     last_no: u64,
     chain: u32,
 }
 
-impl<'a> Reader<'a> {
-    fn new(files: &'a [PathBuf], member_id: u64, leftovers: Vec<usize>) -> Reader<'a> {
-        Reader {
+impl<'a> LogScanner<'a> {
+    fn new(files: &'a [PathBuf], member_id: u64, leftovers: Vec<usize>) -> LogScanner<'a> {
+        LogScanner {
             files,
             member_id,
             index: None,
@@ -240,7 +243,7 @@ impl<'a> Reader<'a> {
             run: Vec::new(),
             leftovers,
             damaged: Vec::new(),
-            tail: Tail::Clean,
+            tail: TailState::Clean,
             last_no: 0,
             chain: 0,
         }
@@ -264,16 +267,16 @@ impl<'a> Reader<'a> {
         Ok(header)
     }
 
-    fn head(&self, file: usize, bytes: &[u8]) -> Result<Head> {
+    fn head(&self, file: usize, bytes: &[u8]) -> Result<SegmentHead> {
         let header = self.header(file, bytes)?;
         let damaged = |what: &str| Error::from(Corruption::new(&self.files[file], what).at(BLOCK));
         let first = bytes.get(BLOCK_BYTES..).unwrap_or_default();
         let (first, payload) =
             batch::decode(first, header.salt, BLOCK).map_err(|_| damaged("the first batch of a segment"))?;
-        match Records::new(&first, payload).next() {
-            Some(Ok(Found::Carry(carry))) => {
-                let seal = Seal { batch_no: first.batch_no, chain: first.chain };
-                Ok(Head { file, header, seal, carry })
+        match RecordIter::new(&first, payload).next() {
+            Some(Ok(RawRecord::Carry(carry))) => {
+                let seal = SegmentSeal { batch_no: first.batch_no, chain: first.chain };
+                Ok(SegmentHead { file, header, seal, carry })
             }
             _ => Err(damaged("a segment does not begin with the state carried over")),
         }
@@ -281,7 +284,7 @@ impl<'a> Reader<'a> {
 
     /// Passes over a segment whose entries are no longer needed. It may be damaged. It is kept for the checkpoint
     /// before the newest one.
-    fn pass(&mut self, file: usize, head: Option<&Head>, next: &Head) {
+    fn pass(&mut self, file: usize, head: Option<&SegmentHead>, next: &SegmentHead) {
         hit("log-passed-over");
         let seq = seq_of(&self.files[file]).expect("the run has names of segments alone");
         // The salt of a damaged segment is unknown. It is not needed, because this process never recycles the
@@ -294,14 +297,14 @@ impl<'a> Reader<'a> {
 
     /// Reads one segment of the run. Ends at `seal`, which is the first batch of the next segment, or at the end of
     /// the log if this is the newest segment.
-    fn segment(&mut self, file: usize, bytes: &[u8], seal: Option<Seal>) -> Result<()> {
+    fn segment(&mut self, file: usize, bytes: &[u8], seal: Option<SegmentSeal>) -> Result<()> {
         let header = self.header(file, bytes)?;
         if seal.is_none() && (bytes.len() as u64) < header.file_bytes {
             let short = "the newest segment was cut, or the one after it is missing: its length";
             let short = Corruption::new(&self.files[file], short).at(bytes.len() as u64);
             return Err(short.mismatch(header.file_bytes, bytes.len()).into());
         }
-        let Head { seal: first, .. } = self.head(file, bytes)?;
+        let SegmentHead { seal: first, .. } = self.head(file, bytes)?;
         if self.index.is_none() {
             // The batches before the oldest segment are unknown, so the chain begins with this segment's first batch.
             self.last_no = first.batch_no.wrapping_sub(1);
@@ -340,7 +343,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Decides what the unreadable block at `offset` of the newest segment means.
-    fn tail_at(&self, file: usize, bytes: &[u8], offset: u64, header: &SegmentHeader) -> Result<Tail> {
+    fn tail_at(&self, file: usize, bytes: &[u8], offset: u64, header: &SegmentHeader) -> Result<TailState> {
         let lost_no = self.last_no.wrapping_add(1);
         let rest = bytes.get(offset as usize..).unwrap_or_default();
         let mut later = false;
@@ -359,10 +362,10 @@ impl<'a> Reader<'a> {
                 .is_some_and(|_| header.former_salt != 0);
         if never_begun && !later {
             hit("log-clean");
-            return Ok(Tail::Clean);
+            return Ok(TailState::Clean);
         }
         hit("log-torn");
-        Ok(Tail::Torn { file: self.files[file].clone(), offset })
+        Ok(TailState::Torn { file: self.files[file].clone(), offset })
     }
 
     fn lost(&self, file: usize, offset: u64, witness: &str) -> Corruption {
@@ -379,10 +382,10 @@ impl<'a> Reader<'a> {
         let damaged = |what: String| Error::from(Corruption::new(path, what).at(offset));
         let segment = self.run.last_mut().expect("a batch is in a segment");
         let mut range = BatchRange::default();
-        let mut records = Records::new(header, payload);
+        let mut records = RecordIter::new(header, payload);
         if offset == BLOCK {
             match records.next() {
-                Some(Ok(Found::Carry(carry))) => match &self.index {
+                Some(Ok(RawRecord::Carry(carry))) => match &self.index {
                     None => self.index = Some(LogOutline::from_carry(&carry)),
                     Some(index) if index.carry() == carry => {}
                     Some(_) => {
@@ -397,7 +400,7 @@ impl<'a> Reader<'a> {
         let before = (index.clone(), self.batches.clone());
         for record in records {
             match record.map_err(|what| damaged(format!("{what}, in batch {}", header.batch_no)))? {
-                Found::Entry { index: i, term, .. } => {
+                RawRecord::Entry { index: i, term, .. } => {
                     if i <= index.last() {
                         hit("log-replaced");
                     }
@@ -405,18 +408,18 @@ impl<'a> Reader<'a> {
                     segment.max_index = segment.max_index.max(i);
                     range.entry(i);
                 }
-                Found::HardState(state) => index.hard_state = state,
-                Found::Base(base) => {
+                RawRecord::HardState(state) => index.hard_state = state,
+                RawRecord::Base(base) => {
                     index.reset(base);
                     self.batches.void_from(1);
                     range.base();
                 }
-                Found::Carry(_) => return Err(damaged("a carried state inside a segment".into())),
+                RawRecord::Carry(_) => return Err(damaged("a carried state inside a segment".into())),
             }
         }
         if let Some((first, last)) = range.0 {
             let bytes = BATCH_HEADER_BYTES + payload.len();
-            self.batches.push(BatchPlace { seq: segment.seq, offset, bytes, first, last });
+            self.batches.push(BatchLocation { seq: segment.seq, offset, bytes, first, last });
         }
         #[cfg(feature = "mutants")]
         if planted("wal-voided-entries-revived") && range.0.is_some_and(|(_, last)| last < before.0.last()) {
@@ -429,7 +432,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Compares the log with what the tree file proves.
-    fn finish(self, evidence: Option<&Evidence>) -> Result<Recovered> {
+    fn finish(self, evidence: Option<&Evidence>) -> Result<RecoveredLog> {
         let (Some(mut index), Some(first), Some(last)) = (self.index, self.run.first(), self.run.last())
         else {
             let dir = self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new("."));
@@ -442,7 +445,7 @@ impl<'a> Reader<'a> {
             .filter(|evidence| evidence.install != index.base.install && !planted("wal-install-not-noticed"))
         {
             let (applied, term) = (evidence.applied_index, evidence.applied_term);
-            let base = Base { index: applied, term, install: evidence.install };
+            let base = LogBase { index: applied, term, install: evidence.install };
             hit("log-rebased");
             index.reset(base);
             new_base = Some(base);
@@ -472,7 +475,7 @@ impl<'a> Reader<'a> {
             }
         }
         let batches = if new_base.is_some() { BatchMap::default() } else { self.batches };
-        Ok(Recovered {
+        Ok(RecoveredLog {
             index,
             batches,
             run: self.run,
@@ -487,8 +490,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn out_of_order(index: u64, term: u64, why: OutOfOrder) -> String {
-    match why {
+fn out_of_order(index: u64, term: u64, reason: OutOfOrder) -> String {
+    match reason {
         OutOfOrder::Gap { last } => format!("an entry of index {index} follows index {last}"),
         OutOfOrder::TermBack { before } => {
             format!("the entry of index {index} has term {term}, and the one before it term {before}")

@@ -11,8 +11,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::batch::{self, Base, HardState};
-use super::look::{LogRecord, batch_at};
+use super::batch::{self, HardState, LogBase};
+use super::inspect::{LogRecord, batch_at};
 use super::part::LogPart;
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, seq_of};
 use crate::error::{Corruption, Error, Result};
@@ -32,7 +32,7 @@ pub struct Salvage {
     pub complete: bool,
 }
 
-struct Search {
+struct BatchSearch {
     salvage: Salvage,
     /// Number and checksum of the batch before; `None` at the start and after a gap.
     chain: Option<(u64, u32)>,
@@ -48,13 +48,13 @@ struct Search {
 ///
 /// # Errors
 /// [`Error::Format`] for the log of a newer build; a directory or file that cannot be read at all.
-pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: Base) -> Result<Salvage> {
+pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: LogBase) -> Result<Salvage> {
     let listed = vfs.list(dir).map_err(|e| Error::io("list", dir, None, e))?;
     let mut segments: Vec<(u64, PathBuf)> =
         listed.into_iter().filter_map(|path| Some((seq_of(&path)?, path))).collect();
     segments.sort_unstable();
     let part = LogPart { member_id: 0, base, hard_state: HardState::default(), entries: Vec::new() };
-    let mut search = Search {
+    let mut search = BatchSearch {
         salvage: Salvage { part, damage: Vec::new(), known_index: 0, complete: false },
         chain: None,
         install: None,
@@ -74,7 +74,7 @@ pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: Base) -> Result<Salvage> {
         file.read_at(&mut bytes, 0).map_err(|e| Error::io("read", path, Some(0), e))?;
         search.segment(path, &bytes, Some(*seq) == newest)?;
     }
-    let Search { mut salvage, install, fresh, beyond, .. } = search;
+    let BatchSearch { mut salvage, install, fresh, beyond, .. } = search;
     let gap_closed = salvage.damage.is_empty() || !fresh && !beyond;
     salvage.complete = gap_closed && salvage.known_index >= base.index;
     salvage.complete &= salvage.known_index <= salvage.part.last_index();
@@ -87,7 +87,7 @@ pub fn salvage(vfs: &dyn Vfs, dir: &Path, base: Base) -> Result<Salvage> {
     Ok(salvage)
 }
 
-impl Search {
+impl BatchSearch {
     /// Records that something is missing at this place.
     fn gap(&mut self, damage: Corruption) {
         self.salvage.damage.push(damage);
@@ -142,8 +142,8 @@ impl Search {
     /// these bytes.
     fn next_batch(&self, bytes: &[u8], salt: u64, offset: u64, newest: bool) -> Option<u64> {
         let lost_no = self.chain.map(|(no, _)| no.wrapping_add(1));
-        let places = (offset + BLOCK..bytes.len() as u64).step_by(BLOCK_BYTES);
-        let mut later = places.filter_map(|at| {
+        let offsets = (offset + BLOCK..bytes.len() as u64).step_by(BLOCK_BYTES);
+        let mut later = offsets.filter_map(|at| {
             let header = batch::decode_header(&bytes[at as usize..], salt, at)?;
             Some((at, header))
         });

@@ -11,11 +11,11 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::{Arc, PoisonError};
 
-use super::batch::{self, Base, Carry, Record};
-use super::files::{LogFiles, Segment, Spare};
-use super::index::{BatchPlace, BatchRange};
+use super::batch::{self, LogBase, Record, SegmentCarry};
+use super::files::{LogFiles, SegmentFile, SpareFile};
+use super::index::{BatchLocation, BatchRange};
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, segment_name};
-use super::{BatchNo, DurablePoint, LiveSegment, RecordBatch, Shared, Wal, WalOptions};
+use super::{BatchNo, DurablePoint, LiveSegment, RecordBatch, Wal, WalOptions, WalShared};
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
 use crate::mutants::planted;
@@ -33,7 +33,7 @@ const OVERHEAD_BYTES: u64 = 3 * BLOCK;
 
 /// A batch that is not written yet.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingBatch {
     /// The newest append in it.
     no: BatchNo,
     /// Room for the header, then the records.
@@ -45,13 +45,13 @@ pub(super) struct Pending {
     /// True if it has a base, which voids all entries before it.
     resets: bool,
     /// The state of the log after this batch.
-    end: Carry,
+    end: SegmentCarry,
 }
 
 /// The end of the log on disk.
 #[derive(Debug)]
-pub(super) struct Writer {
-    segment: Arc<Segment>,
+pub(super) struct SegmentWriter {
+    segment: Arc<SegmentFile>,
     /// The bytes that the segment has for batches and a seal.
     capacity: u64,
     /// The place of the next batch.
@@ -62,7 +62,7 @@ pub(super) struct Writer {
     durable_no: u64,
     /// The newest append that is written, and the state of the log after it.
     written: BatchNo,
-    end: Carry,
+    end: SegmentCarry,
     /// True while written records, or the name of a new segment, may or may not survive a crash.
     dirty: bool,
     /// True while any written byte is not synced, including a seal.
@@ -75,11 +75,11 @@ pub(super) struct Writer {
 }
 
 /// The point where a log continues.
-pub(super) struct Start {
+pub(super) struct WritePosition {
     pub(super) seq: u64,
-    pub(super) carry: Carry,
+    pub(super) carry: SegmentCarry,
     /// A base that follows the carried state at once.
-    pub(super) new_base: Option<Base>,
+    pub(super) new_base: Option<LogBase>,
     pub(super) last_no: u64,
     pub(super) chain: u32,
 }
@@ -104,11 +104,11 @@ impl Wal {
         shared.healthy()?;
         let shared = &mut *shared;
         shared.appended.0 += 1;
-        let room = self.options.batch_bytes_max.saturating_sub(added);
-        if shared.queue.back().is_none_or(|pending| pending.buffer.len() > room) {
+        let bytes_left = self.options.batch_bytes_max.saturating_sub(added);
+        if shared.queue.back().is_none_or(|pending| pending.buffer.len() > bytes_left) {
             let mut buffer = shared.buffers.pop().unwrap_or_default();
             batch::begin(&mut buffer);
-            shared.queue.push_back(Pending {
+            shared.queue.push_back(PendingBatch {
                 no: shared.appended,
                 buffer,
                 records: 0,
@@ -209,7 +209,12 @@ impl Wal {
         Ok(shared.durable)
     }
 
-    fn write_queue(&self, writer: &mut Writer, queue: &mut VecDeque<Pending>, sync: bool) -> Result<()> {
+    fn write_queue(
+        &self,
+        writer: &mut SegmentWriter,
+        queue: &mut VecDeque<PendingBatch>,
+        sync: bool,
+    ) -> Result<()> {
         while let Some(next) = queue.front() {
             let fitting = writer.fitting(queue);
             if fitting == 0 {
@@ -218,33 +223,33 @@ impl Wal {
                 writer.change_segment(self, bytes_min)?;
                 continue;
             }
-            let places = writer.write_batches(queue.make_contiguous()[..fitting].iter_mut())?;
+            let locations = writer.write_batches(queue.make_contiguous()[..fitting].iter_mut())?;
             let mut shared = self.shared();
-            for (pending, place) in queue.drain(..fitting).zip(places) {
-                shared.take_written(pending, place);
+            for (pending, location) in queue.drain(..fitting).zip(locations) {
+                shared.take_written(pending, location);
             }
         }
         if sync { writer.sync() } else { Ok(()) }
     }
 }
 
-impl Pending {
+impl PendingBatch {
     /// Returns the number of bytes that the batch takes on disk.
     fn bytes(&self) -> u64 {
         (self.buffer.len() as u64).next_multiple_of(BLOCK)
     }
 }
 
-impl Shared {
+impl WalShared {
     /// Records the place of a written batch, and keeps its buffer for the next one.
-    fn take_written(&mut self, pending: Pending, place: BatchPlace) {
+    fn take_written(&mut self, pending: PendingBatch, location: BatchLocation) {
         let live = self.segments.back_mut().expect("a log has a segment");
         live.max_index = live.max_index.max(pending.span.1);
         if pending.resets {
             self.batches.void_from(1);
         }
         if let Some((first, last)) = pending.range.0 {
-            self.batches.push(BatchPlace { first, last, ..place });
+            self.batches.push(BatchLocation { first, last, ..location });
         }
         if self.buffers.len() < BUFFERS_MAX && pending.buffer.capacity() <= BUFFER_BYTES_MAX {
             self.buffers.push(pending.buffer);
@@ -252,39 +257,46 @@ impl Shared {
     }
 }
 
-impl Writer {
+impl SegmentWriter {
     /// Begins a log, or the first segment of this process after the segments that it found.
     pub(super) fn begin(
         options: &WalOptions,
         files: &LogFiles,
-        start: Start,
-        shared: &mut Shared,
-    ) -> Result<Writer> {
+        start: WritePosition,
+        shared: &mut WalShared,
+    ) -> Result<SegmentWriter> {
         let spare = files.take(shared.next_segment_bytes, OVERHEAD_BYTES)?;
         let (live, first) = name_segment(options, files, &start, spare)?;
-        let writer = Writer::at(Arc::clone(&live.segment), live.segment.bytes, 2 * BLOCK, &start, first);
+        let writer =
+            SegmentWriter::at(Arc::clone(&live.segment), live.segment.bytes, 2 * BLOCK, &start, first);
         shared.grow_segments(options, live);
         Ok(writer)
     }
 
     /// Appends to a recovered segment. This is the fault that a mutant plants.
     #[cfg(feature = "mutants")]
-    pub(super) fn resume(end: u64, start: Start, shared: &Shared) -> Writer {
+    pub(super) fn resume(end: u64, start: WritePosition, shared: &WalShared) -> SegmentWriter {
         let segment = Arc::clone(&shared.segments.back().expect("a log has a segment").segment);
         let capacity = segment.file.size().expect("the size was read before");
         let last = (start.last_no, start.chain);
-        Writer::at(segment, capacity, end, &start, last)
+        SegmentWriter::at(segment, capacity, end, &start, last)
     }
 
-    fn at(segment: Arc<Segment>, capacity: u64, offset: u64, start: &Start, last: (u64, u32)) -> Writer {
+    fn at(
+        segment: Arc<SegmentFile>,
+        capacity: u64,
+        offset: u64,
+        start: &WritePosition,
+        last: (u64, u32),
+    ) -> SegmentWriter {
         let base = start.new_base;
-        let end = base.map_or(start.carry, |base| Carry {
+        let end = base.map_or(start.carry, |base| SegmentCarry {
             base,
             last_index: base.index,
             last_term: base.term,
             ..start.carry
         });
-        Writer {
+        SegmentWriter {
             segment,
             capacity,
             offset,
@@ -303,7 +315,7 @@ impl Writer {
     }
 
     /// Returns how many batches at the front of `queue` fit the segment, with room for a seal after them.
-    fn fitting(&self, queue: &VecDeque<Pending>) -> usize {
+    fn fitting(&self, queue: &VecDeque<PendingBatch>) -> usize {
         let mut end = self.offset + BLOCK;
         queue
             .iter()
@@ -317,19 +329,26 @@ impl Writer {
     /// Writes batches one after the other, with one call.
     fn write_batches<'a>(
         &mut self,
-        batches: impl Iterator<Item = &'a mut Pending>,
-    ) -> Result<Vec<BatchPlace>> {
-        let mut places = Vec::new();
+        batches: impl Iterator<Item = &'a mut PendingBatch>,
+    ) -> Result<Vec<BatchLocation>> {
+        let mut locations = Vec::new();
         let mut slices = Vec::new();
         let start = self.offset;
         for pending in batches {
             self.last_no += 1;
             let bytes = pending.buffer.len();
-            let place = (self.segment.salt, self.offset);
+            let location = (self.segment.salt, self.offset);
             let (no, durable) = (self.last_no, self.durable_no);
-            self.chain = batch::finish(&mut pending.buffer, place, pending.records, no, durable, self.chain);
+            self.chain =
+                batch::finish(&mut pending.buffer, location, pending.records, no, durable, self.chain);
             pending.buffer.resize(bytes.next_multiple_of(BLOCK_BYTES), 0);
-            places.push(BatchPlace { seq: self.segment.seq, offset: self.offset, bytes, first: 0, last: 0 });
+            locations.push(BatchLocation {
+                seq: self.segment.seq,
+                offset: self.offset,
+                bytes,
+                first: 0,
+                last: 0,
+            });
             self.offset += pending.buffer.len() as u64;
             self.written = pending.no;
             self.end = pending.end;
@@ -343,9 +362,9 @@ impl Writer {
             .file
             .write_at(&slices, start)
             .map_err(|e| Error::io("write", &self.segment.path, Some(start), e))?;
-        self.batches += places.len() as u64;
+        self.batches += locations.len() as u64;
         self.written_bytes += self.offset - start;
-        Ok(places)
+        Ok(locations)
     }
 
     /// Makes the written records durable. Does not sync for a seal alone.
@@ -374,8 +393,8 @@ impl Writer {
         assert!(self.offset + BLOCK <= self.capacity, "each segment keeps room for a seal");
         let mut block = Vec::with_capacity(BLOCK_BYTES);
         batch::begin(&mut block);
-        let (no, place) = (self.last_no + 1, (self.segment.salt, self.offset));
-        let chain = batch::finish(&mut block, place, 0, no, self.durable_no, self.chain);
+        let (no, location) = (self.last_no + 1, (self.segment.salt, self.offset));
+        let chain = batch::finish(&mut block, location, 0, no, self.durable_no, self.chain);
         block.resize(BLOCK_BYTES, 0);
         self.segment
             .file
@@ -396,7 +415,7 @@ impl Writer {
     fn change_segment(&mut self, wal: &Wal, bytes_min: u64) -> Result<()> {
         assert!(!self.unsynced, "a segment is durable before the next one exists");
         let bytes = wal.shared().next_segment_bytes;
-        let start = Start {
+        let start = WritePosition {
             seq: self.segment.seq + 1,
             carry: self.end,
             new_base: None,
@@ -420,7 +439,7 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) fn count(&self, shared: &mut Shared) {
+    pub(super) fn count(&self, shared: &mut WalShared) {
         shared.stats.batches = self.batches;
         shared.stats.written_bytes = self.written_bytes;
         shared.stats.syncs = self.syncs;
@@ -434,8 +453,8 @@ impl Writer {
 fn name_segment(
     options: &WalOptions,
     files: &LogFiles,
-    start: &Start,
-    spare: Spare,
+    start: &WritePosition,
+    spare: SpareFile,
 ) -> Result<(LiveSegment, (u64, u32))> {
     let salt = salt(options.salt_seed, start.seq);
     let header = SegmentHeader {

@@ -2,7 +2,7 @@
 //! Power losses: at every moment of a member's life, every possible image of the disk opens and holds at least
 //! everything that was acknowledged.
 
-use cairn_engine::sim::{Explorer, Failure, Limits};
+use cairn_engine::sim::{Explorer, ImageFailure, SearchLimits};
 
 use crate::model::runs;
 use crate::pair::{History, Pair};
@@ -27,7 +27,7 @@ pub const SCRIPTS: &[&str] = &[
 ];
 
 /// Runs one script and checks all its images.
-pub fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), Failure> {
+pub fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), ImageFailure> {
     let history = History::new(seed, 60);
     let purges = script.contains('p');
     explorer.run(
@@ -41,7 +41,7 @@ pub fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), F
 }
 
 /// Runs one script. In each of its images the newest slot is damaged too.
-pub fn explore_with_a_bad_slot(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), Failure> {
+pub fn explore_with_a_bad_slot(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), ImageFailure> {
     let history = History::new(seed, 60);
     explorer.run(
         |disk| {
@@ -52,8 +52,8 @@ pub fn explore_with_a_bad_slot(explorer: &mut Explorer, seed: u64, script: &str)
     )
 }
 
-pub fn limits() -> Limits {
-    Limits {
+pub fn limits() -> SearchLimits {
+    SearchLimits {
         images_per_point: runs(24, 200) as usize,
         subsets_up_to: 5,
         recovery_one_in: runs(60, 24),
@@ -93,7 +93,7 @@ fn no_power_loss_loses_an_acknowledged_commit_or_the_store() {
 
 #[test]
 fn a_power_loss_and_a_rotten_slot_together_cost_a_longer_replay_and_nothing_else() {
-    let limits = Limits { images_per_point: runs(8, 100) as usize, recovery_one_in: 0, ..limits() };
+    let limits = SearchLimits { images_per_point: runs(8, 100) as usize, recovery_one_in: 0, ..limits() };
     let mut explorer = Explorer::new(0xbad5, limits);
     for script in SCRIPTS {
         explore_with_a_bad_slot(&mut explorer, 2, script)

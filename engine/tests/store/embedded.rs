@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cairn_engine::embedded::{RevisionStore, Revisions};
+use cairn_engine::embedded::{RevisionStore, RevisionView};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Error, Options};
 
@@ -15,7 +15,7 @@ fn open(disk: &Arc<SimVfs>) -> RevisionStore {
     RevisionStore::open_with("/store", options).expect("it opens")
 }
 
-fn all(revisions: &Revisions) -> Vec<(u64, Vec<u8>)> {
+fn all(revisions: &RevisionView) -> Vec<(u64, Vec<u8>)> {
     let (mut scan, mut all) = (revisions.scan(0), Vec::new());
     while let Some((revision, value)) = scan.next().expect("it reads") {
         all.push((revision, value.to_vec()));
@@ -51,9 +51,10 @@ fn every_acknowledged_write_and_compaction_survives_a_power_loss() {
                 }
             }
             assert!(all(&store.read()) == model && all(&earlier) == model_earlier);
-            let asked = rng.below(newest + 2);
-            let wanted = model.iter().find(|(revision, _)| *revision == asked).map(|(_, value)| &value[..]);
-            assert_eq!(store.read().get(asked).expect("it reads").as_deref(), wanted);
+            let requested = rng.below(newest + 2);
+            let wanted =
+                model.iter().find(|(revision, _)| *revision == requested).map(|(_, value)| &value[..]);
+            assert_eq!(store.read().get(requested).expect("it reads").as_deref(), wanted);
         }
     }
 }

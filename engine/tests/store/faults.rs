@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_engine::io::{Budget, OpenHow, Progress, Vfs};
-use cairn_engine::sim::{Explorer, Fault, Limits, SimVfs, SplitMix};
+use cairn_engine::sim::{Explorer, Fault, SearchLimits, SimVfs, SplitMix};
 use cairn_engine::{Db, Error, PurgeRequest};
 
 use crate::model::{Commit, LOG, Model, SCHEMA, create, key, runs, tiny};
@@ -19,7 +19,7 @@ const SCRIPT: &str = "w3 c w2 c r w2 f s y w2 p r u2 w1 c";
 
 #[test]
 fn every_fault_at_every_call_of_a_short_life_loses_nothing() {
-    let limits = Limits {
+    let limits = SearchLimits {
         images_per_point: runs(3, 12) as usize,
         subsets_up_to: 2,
         recovery_one_in: 0,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cairn_engine::page::PAGE_BYTES;
 use cairn_engine::sim::SimVfs;
 use cairn_engine::{
-    CommitMeta, Db, HOLD_ENTRIES_MAX, InstallId, Lock, Options, PurgeRequest, Schema, Stopwatch, TreeDef,
+    CommitMeta, Db, HOLD_ENTRIES_MAX, InstallId, LockKind, Options, PurgeRequest, Schema, Stopwatch, TreeDef,
     TreeKind, View,
 };
 
@@ -85,12 +85,12 @@ fn a_batch_a_count_and_a_freeze_of_any_size_are_cut_into_bounded_holds() {
     db.checkpoint().expect("makes a checkpoint");
     let locks = db.stats().locks;
     assert!(locks.entries_max >= 512 && locks.entries_max <= HOLD_ENTRIES_MAX, "{locks:?}");
-    let merges = locks.of(Lock::Merge).holds;
+    let merges = locks.of(LockKind::Merge).holds;
     assert!((2 * LARGE / HOLD_ENTRIES_MAX..2 * LARGE / 100).contains(&merges), "{locks:?}");
-    for lock in Lock::ALL {
+    for lock in LockKind::ALL {
         let stats = locks.of(lock);
         // A freeze also publishes, which reads the stopwatch twice more.
-        let looks = if lock == Lock::Freeze { 3 } else { 1 };
+        let looks = if lock == LockKind::Freeze { 3 } else { 1 };
         assert!(
             stats.holds > 0 && stats.longest_ns == looks && stats.long == 0,
             "{}: {stats:?}",
@@ -135,7 +135,7 @@ fn readers_beside_a_large_batch_see_all_of_it_or_nothing_and_wait_for_no_long_ho
         ended.store(true, Ordering::Release);
         readers.map(|reader| reader.join().expect("a reader")).into_iter().sum()
     });
-    let merge = db.stats().locks.of(Lock::Merge);
+    let merge = db.stats().locks.of(LockKind::Merge);
     println!(
         "{looks} looks beside 10 batches of {LARGE}: {} holds, the longest {} us",
         merge.holds,

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_engine::inspect::{Findings, Store, look};
+use cairn_engine::inspect::{Findings, Store, with_store};
 use cairn_engine::io::{Budget, Progress, Vfs};
-use cairn_engine::sim::{Beside, SimVfs, SplitMix};
+use cairn_engine::sim::{InterleavedVfs, SimVfs, SplitMix};
 use cairn_engine::{Db, Error};
 
 use crate::model::{Commit, MAP, Model, SCHEMA, create, read, seeds, tiny};
@@ -137,7 +137,7 @@ fn a_look_whose_pages_are_written_again_is_overtaken_and_begins_anew() {
 
     let vfs = Arc::clone(&world.vfs);
     let mut looks = 0;
-    let (seq, findings) = look(&vfs, Path::new(DIR), SCHEMA, |store| {
+    let (seq, findings) = with_store(&vfs, Path::new(DIR), SCHEMA, |store| {
         looks += 1;
         let mut first = looks == 1;
         let findings = check(store, &mut || {
@@ -160,7 +160,7 @@ fn a_store_that_is_written_between_its_slots_and_its_roots_is_opened_anew() {
     let (disk, mut before) = (world.disk.clone(), 0);
     let (made, mut left) = (Arc::new(AtomicU64::new(0)), 8);
     let counted = Arc::clone(&made);
-    let beside = Beside::new(disk, move |at| {
+    let beside = InterleavedVfs::new(disk, move |at| {
         if std::mem::replace(&mut before, at) == LAST_SLOT_AT {
             // From now on every slot is a new one, and pages of older checkpoints are reused.
             for _ in 0..std::mem::take(&mut left) {

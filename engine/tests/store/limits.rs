@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use cairn_engine::format::slot::{self, Slot};
+use cairn_engine::format::slot::{self, CommitSlot};
 use cairn_engine::format::superblock::{SUPERBLOCKS, Superblock};
 use cairn_engine::io::{FileLock, MapView, OpenHow, VFile, Vfs};
 use cairn_engine::page::{PAGE_BYTES, PageBuf, PageId, PageSink, PageSource, TreeRoot};
-use cairn_engine::tree::{self, Ctx, Shape, Weight};
+use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 use cairn_engine::{CommitMeta, Db, Error, InstallId, Options, Schema, TreeDef, TreeKind};
 
 const EXBIBYTE: u64 = 1 << 60;
@@ -148,9 +148,9 @@ impl PageSink for Downwards {
     fn release(&mut self, _: PageId, _: u32, _: u64) {}
 }
 
-fn ctx(tree: &TreeDef, shape: Shape) -> Ctx {
+fn ctx(tree: &TreeDef, shape: Shape) -> TreeContext {
     let file = Arc::from(Path::new("engine.db"));
-    Ctx { file, uuid: UUID, seq: 1, tree: tree.id, shape, weight: Weight::One }
+    TreeContext { file, uuid: UUID, seq: 1, tree: tree.id, shape, weight: Weight::One }
 }
 
 fn revision(n: u64) -> [u8; 16] {
@@ -173,7 +173,7 @@ fn build() -> Far {
     for copy in 0..SUPERBLOCKS {
         file.write_page(copy, &Superblock { uuid: UUID, install: INSTALL }.encode());
     }
-    let slot = Slot {
+    let slot = CommitSlot {
         seq: 1,
         meta: CommitMeta::default(),
         stamp: 0,

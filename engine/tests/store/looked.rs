@@ -9,7 +9,7 @@ use cairn_engine::inspect::{Findings, Store};
 use cairn_engine::io::{OpenHow, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::snapshot::{BackupFiles, RestoreTo, backup, restore};
-use cairn_engine::wal::{Base, Entry, Evidence, HardState, LogLook, LogPart};
+use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, LogInspector, LogPart};
 use cairn_engine::{Db, Error, InstallId};
 
 use crate::model::{Commit, Model, SCHEMA, create, tiny};
@@ -41,7 +41,7 @@ fn store(commits: u64) -> (SimVfs, Db, Model) {
 /// Makes a backup of the newest checkpoint, followed by three entries of a log.
 fn back_up(disk: &SimVfs, db: &Db) -> LogPart {
     let meta = db.view().meta().clone();
-    let base = Base { index: meta.applied_index, term: meta.applied_term, install: INSTALL };
+    let base = LogBase { index: meta.applied_index, term: meta.applied_term, install: INSTALL };
     let entry =
         |n| Entry { index: base.index + n, term: base.term, kind: 0, data: vec![n as u8; 5000].into() };
     let hard_state = HardState { term: base.term, vote: 9, commit: base.index };
@@ -105,7 +105,7 @@ fn a_backup_reads_as_the_store_and_the_log_that_a_restore_would_make() {
     let (applied_index, applied_term) = (log.base.index, log.base.term);
     let evidence = Evidence { applied_index, applied_term, install: INSTALL };
     let log_dir = files.log_dir().expect("it has a log");
-    let found = LogLook::open(&*files, &log_dir, || Ok(Some(evidence))).expect("a log");
+    let found = LogInspector::open(&*files, &log_dir, || Ok(Some(evidence))).expect("a log");
     assert!(!found.void && found.member_id == 9, "{found:?}");
     assert_eq!(LogPart::behind(&found, log.base).expect("reads").entries, log.entries);
 

@@ -2,7 +2,7 @@
 //! The tests are tested: one of them must catch each mistake that is planted in the store.
 
 use cairn_engine::mutants;
-use cairn_engine::sim::{Explorer, Limits};
+use cairn_engine::sim::{Explorer, SearchLimits};
 
 use crate::{crash, faults, random, rot};
 
@@ -31,7 +31,7 @@ const CAUGHT_BY: &[(&str, &str, Search)] = &[
 ];
 
 fn explorer(images_per_point: usize) -> Explorer {
-    Explorer::new(0x5ab0, Limits { images_per_point, recovery_one_in: 0, ..crash::limits() })
+    Explorer::new(0x5ab0, SearchLimits { images_per_point, recovery_one_in: 0, ..crash::limits() })
 }
 
 /// Returns the scripts that contain `word`. The other lives cannot show the mistake and would only cost time.
@@ -66,7 +66,7 @@ fn full_disk() -> Result<(), String> {
 }
 
 fn refused_slot() -> Result<(), String> {
-    let limits = Limits { images_per_point: 40, recovery_one_in: 0, ..Limits::default() };
+    let limits = SearchLimits { images_per_point: 40, recovery_one_in: 0, ..SearchLimits::default() };
     rot::a_refused_slot_stays_refused(&mut Explorer::new(5, limits)).map_err(|failure| failure.brief())
 }
 

@@ -21,8 +21,8 @@ use bytes::Bytes;
 use cairn_engine::io::{Budget, Progress, StdVfs};
 use cairn_engine::sim::SplitMix;
 use cairn_engine::{
-    Aim, CommitMeta, Db, HOLD_ENTRIES_MAX, InstallId, LONG_HOLD_NS, Lock, Options, PurgeRequest, Schema,
-    Shrinking, Stats, Stopwatch, TreeDef, TreeKind,
+    CommitMeta, Db, HOLD_ENTRIES_MAX, InstallId, LONG_HOLD_NS, LockKind, Options, PurgeRequest, Schema,
+    ShrinkStep, ShrinkUrgency, Stats, Stopwatch, TreeDef, TreeKind,
 };
 
 use crate::model::{key, runs};
@@ -231,8 +231,8 @@ impl Load {
                 let begin = Instant::now();
                 if turn == SHRINKS {
                     let now_ms = clock.elapsed().as_millis() as u64;
-                    let answer = twin.db.shrink(now_ms, Aim::Goal).expect("goes on");
-                    small = (answer == Shrinking::Done).then(|| twin.db.stats());
+                    let response = twin.db.shrink(now_ms, ShrinkUrgency::Goal).expect("goes on");
+                    small = (response == ShrinkStep::Done).then(|| twin.db.stats());
                 }
                 twin.purge();
                 twin.checkpoint();
@@ -300,7 +300,7 @@ fn a_half_empty_store_shrinks_beside_a_writer_and_readers_whose_stalls_do_not_gr
         let [without, with] = [0, SHRINKS].map(|twin| latencies.quantile(twin, 1.0));
         score(&format!("shrink_{who}_longest_stall"), with / without, STALL_TIMES_MAX);
     }
-    for lock in Lock::ALL {
+    for lock in LockKind::ALL {
         let held_ms = after.locks.of(lock).longest_ns as f64 / 1e6;
         score(&format!("shrink_{}_longest_hold_ms", lock.name()), held_ms, LONG_HOLD_NS as f64 / 1e6);
     }

@@ -9,12 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_engine::format::slot::{self, Slot};
+use cairn_engine::format::slot::{self, CommitSlot};
 use cairn_engine::format::superblock::Superblock;
 use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_engine::wal::{Base, Entry, Evidence, Record, Wal, WalOptions};
-use cairn_engine::{Aim, Db, Error, PurgeRequest, Shrinking};
+use cairn_engine::wal::{Entry, Evidence, LogBase, Record, Wal, WalOptions};
+use cairn_engine::{Db, Error, PurgeRequest, ShrinkStep, ShrinkUrgency};
 
 use crate::model::{Commit, INSTALL, LOG, Model, SCHEMA, key, tiny};
 
@@ -46,7 +46,7 @@ impl Pair {
     /// Creates the log first and the store last, because a store without a log is refused.
     pub fn create(disk: &SimVfs, seed: u64) -> Result<Pair, Error> {
         disk.submit(1);
-        let base = Base { index: 0, term: 0, install: INSTALL };
+        let base = LogBase { index: 0, term: 0, install: INSTALL };
         let wal = if Wal::exists(disk, Path::new(LOG_DIR))? {
             let evidence = Evidence { applied_index: 0, applied_term: 0, install: INSTALL };
             Wal::open(Path::new(LOG_DIR), wal_options(disk, 3), evidence)?.0
@@ -176,7 +176,7 @@ impl Pair {
                     }
                     "d" => {
                         disk.phase("shrink");
-                        if self.db.shrink(self.now_ms, Aim::Goal)? == Shrinking::Checkpoint {
+                        if self.db.shrink(self.now_ms, ShrinkUrgency::Goal)? == ShrinkStep::Checkpoint {
                             self.db.checkpoint()?;
                         }
                     }
@@ -258,7 +258,7 @@ impl History {
         let newest = slot::positions()
             .filter_map(|at| {
                 let page = bytes.get(at.byte_offset() as usize..)?.first_chunk()?;
-                Slot::decode(page, Superblock::decode(bytes.first_chunk()?).ok()?.uuid, at)
+                CommitSlot::decode(page, Superblock::decode(bytes.first_chunk()?).ok()?.uuid, at)
             })
             .max_by_key(|slot| slot.seq);
         // The first checkpoint has none before it.

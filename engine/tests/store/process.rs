@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use cairn_engine::inspect::{Store, look};
+use cairn_engine::inspect::{Store, with_store};
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::sim::SplitMix;
 use cairn_engine::{Db, Error, PurgeRequest};
@@ -184,7 +184,7 @@ fn a_file_system_that_may_not_be_written_is_told_and_can_be_looked_at() {
     let text = error.to_string();
     assert!(matches!(error, Error::Io(_)) && text.contains("mount the file system writable"), "{text}");
     let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
-    let seen = look(&vfs, &dir.join("member"), SCHEMA, |store: &Store| {
+    let seen = with_store(&vfs, &dir.join("member"), SCHEMA, |store: &Store| {
         model.check(&store.view(), &mut SplitMix::new(2)).expect("the store is the model");
         Ok(())
     });

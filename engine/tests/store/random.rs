@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cairn_engine::io::{Budget, Progress, StdVfs, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_engine::{Aim, CommitSeq, Db, Options, PageSourceKind, PurgeRequest, Shrinking, View};
+use cairn_engine::{CommitSeq, Db, Options, PageSourceKind, PurgeRequest, ShrinkStep, ShrinkUrgency, View};
 
 use crate::model::{Commit, INSTALL, LOG, MAP, Model, SCHEMA, WIDE, key, read, runs, seeds, tiny};
 
@@ -202,12 +202,12 @@ impl Run {
     }
 
     fn shrink(&mut self) -> &'static str {
-        let aim = if self.rng.one_in(3) { Aim::Goal } else { Aim::Background };
+        let aim = if self.rng.one_in(3) { ShrinkUrgency::Goal } else { ShrinkUrgency::Background };
         for _ in 0..self.rng.below(12) {
             self.now_ms += 1;
             match self.db().shrink(self.now_ms, aim).expect("goes on") {
-                Shrinking::Checkpoint => self.whole_checkpoint(),
-                Shrinking::Done | Shrinking::Readers | Shrinking::Stuck => break,
+                ShrinkStep::Checkpoint => self.whole_checkpoint(),
+                ShrinkStep::Done | ShrinkStep::Readers | ShrinkStep::Stuck => break,
             };
         }
         "shrink"

@@ -5,8 +5,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_engine::sim::{Explorer, Failure, Limits, SimVfs, SplitMix};
-use cairn_engine::{Db, Error, InstallId, Recovered};
+use cairn_engine::sim::{Explorer, ImageFailure, SearchLimits, SimVfs, SplitMix};
+use cairn_engine::{Db, Error, InstallId, RecoveryReport};
 
 use crate::model::{Commit, INSTALL, Model, SCHEMA, tiny};
 
@@ -47,12 +47,12 @@ fn on_disk(bytes: &[u8]) -> SimVfs {
     disk
 }
 
-fn open(disk: &SimVfs) -> Result<(Db, Recovered), Error> {
+fn open(disk: &SimVfs) -> Result<(Db, RecoveryReport), Error> {
     Db::open(Path::new(DIR), SCHEMA, tiny(Arc::new(disk.clone())))
 }
 
 /// Opens the store, compares it with the model of its checkpoint, and then makes a few more checkpoints.
-fn opens_at(disk: &SimVfs, models: &[Model], seq: u64) -> Recovered {
+fn opens_at(disk: &SimVfs, models: &[Model], seq: u64) -> RecoveryReport {
     let (db, recovered) = open(disk).expect("opens");
     assert_eq!(recovered.slot_seq, seq, "{recovered:?}");
     let mut model = models[seq as usize].clone();
@@ -217,7 +217,7 @@ fn a_page_of_another_file_is_taken_nowhere() {
 
 /// A root of the newest checkpoint was misread once, so that checkpoint is refused. It must stay refused even if the
 /// power fails before the next checkpoint and the root reads well again.
-pub fn a_refused_slot_stays_refused(explorer: &mut Explorer) -> Result<(), Failure> {
+pub fn a_refused_slot_stays_refused(explorer: &mut Explorer) -> Result<(), ImageFailure> {
     let (bytes, models) = rotten_base();
     let root = root_of(&bytes, CHECKPOINTS, 1);
     let mut misread = bytes.clone();
@@ -259,7 +259,7 @@ pub fn a_refused_slot_stays_refused(explorer: &mut Explorer) -> Result<(), Failu
 
 #[test]
 fn a_refused_slot_does_not_come_back() {
-    let limits = Limits { images_per_point: 40, recovery_one_in: 0, ..Limits::default() };
+    let limits = SearchLimits { images_per_point: 40, recovery_one_in: 0, ..SearchLimits::default() };
     let mut explorer = Explorer::new(5, limits);
     a_refused_slot_stays_refused(&mut explorer).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{}", explorer.report());

@@ -10,7 +10,7 @@ use cairn_engine::inspect::Store;
 use cairn_engine::io::{Budget, Progress, StdVfs, Vfs};
 use cairn_engine::page::PAGE_BYTES;
 use cairn_engine::sim::{Fault, SimVfs, SplitMix};
-use cairn_engine::{Damage, Db, Error, PageSourceKind, Scrub, Scrubbed, TreeDef, View};
+use cairn_engine::{Damage, Db, Error, PageSourceKind, Scrub, ScrubStep, TreeDef, View};
 
 use crate::model::{Commit, INSTALL, LOG, MAP, Model, SCHEMA, WIDE, create, runs, seeds, tiny};
 
@@ -63,10 +63,10 @@ impl World {
 }
 
 /// Runs one pass in steps of `budget` bytes. Calls `beside` between them.
-fn pass(db: &Db, budget: u64, mut beside: impl FnMut()) -> Scrubbed {
-    let (mut scrub, mut all) = (Scrub::default(), Scrubbed::default());
+fn pass(db: &Db, budget: u64, mut beside: impl FnMut()) -> ScrubStep {
+    let (mut scrub, mut all) = (Scrub::default(), ScrubStep::default());
     for _ in 0..100_000 {
-        let Scrubbed { bytes, reread, damage, pass_ended } = db.scrub(&mut scrub, Budget::bytes(budget));
+        let ScrubStep { bytes, reread, damage, pass_ended } = db.scrub(&mut scrub, Budget::bytes(budget));
         all.bytes += bytes;
         all.reread += reread;
         all.damage.extend(damage);

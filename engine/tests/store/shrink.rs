@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cairn_engine::io::Vfs;
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_engine::{Aim, Db, PurgeRequest, Shrinking};
+use cairn_engine::{Db, PurgeRequest, ShrinkStep, ShrinkUrgency};
 
 use crate::model::{Commit, LOG, Model, SCHEMA, key, read, tiny};
 
@@ -61,11 +61,11 @@ impl Store {
     }
 
     /// Makes checkpoints as long as they help. Returns how many, and the final answer of `shrink`.
-    fn shrink(&mut self, aim: Aim, mut beside: impl FnMut(&mut Store)) -> (u64, Shrinking) {
+    fn shrink(&mut self, aim: ShrinkUrgency, mut beside: impl FnMut(&mut Store)) -> (u64, ShrinkStep) {
         for made in 0..200 {
             self.now_ms += 1;
             match self.db.shrink(self.now_ms, aim).expect("goes on") {
-                Shrinking::Checkpoint => {
+                ShrinkStep::Checkpoint => {
                     assert!(self.db.checkpoint().expect("makes a checkpoint"), "it was asked for");
                 }
                 end => return (made, end),
@@ -92,7 +92,7 @@ fn a_half_empty_file_shrinks_to_its_goal_beside_a_writer() {
     let before = store.db.stats();
     assert!(before.file_bytes > before.used_bytes * 3 / 2, "{before:?}");
     let mut writes = 0;
-    let (checkpoints, end) = store.shrink(Aim::Goal, |store| {
+    let (checkpoints, end) = store.shrink(ShrinkUrgency::Goal, |store| {
         if writes < 10 {
             store.write();
             writes += 1;
@@ -107,7 +107,7 @@ fn a_half_empty_file_shrinks_to_its_goal_beside_a_writer() {
         after.used_bytes >> 10
     );
     assert!(
-        end == Shrinking::Done && store.is_at_goal() && checkpoints > 4 && writes > 2,
+        end == ShrinkStep::Done && store.is_at_goal() && checkpoints > 4 && writes > 2,
         "{end:?} {after:?}"
     );
     store.check();
@@ -119,8 +119,8 @@ fn a_store_of_any_size_reaches_its_goal_in_a_few_checkpoints() {
     for round in 0..60 {
         store.write();
         store.db.checkpoint().expect("makes a checkpoint");
-        let (checkpoints, end) = store.shrink(Aim::Goal, |_| {});
-        assert!(end == Shrinking::Done && checkpoints <= 40, "round {round}: {end:?} after {checkpoints}");
+        let (checkpoints, end) = store.shrink(ShrinkUrgency::Goal, |_| {});
+        assert!(end == ShrinkStep::Done && checkpoints <= 40, "round {round}: {end:?} after {checkpoints}");
         assert!(store.is_at_goal(), "round {round}: {:?}", store.db.stats());
     }
 }
@@ -130,8 +130,8 @@ fn a_reader_in_the_tail_ends_the_attempt_and_is_served_on() {
     let mut store = half_empty();
     let view = store.db.view();
     let log = read(&view, &LOG).expect("reads");
-    let (_, end) = store.shrink(Aim::Goal, |_| {});
-    assert!(end == Shrinking::Readers && !store.is_at_goal(), "{end:?}");
+    let (_, end) = store.shrink(ShrinkUrgency::Goal, |_| {});
+    assert!(end == ShrinkStep::Readers && !store.is_at_goal(), "{end:?}");
     assert!(store.db.stats().pinned_bytes > 0);
     assert!(!store.db.tidy_due(), "no checkpoint would help");
     assert_eq!(read(&view, &LOG).expect("reads"), log);
@@ -139,8 +139,8 @@ fn a_reader_in_the_tail_ends_the_attempt_and_is_served_on() {
     // The next checkpoint frees the space that the reader held.
     store.write();
     store.db.checkpoint().expect("makes a checkpoint");
-    let (_, end) = store.shrink(Aim::Goal, |_| {});
-    assert!(end == Shrinking::Done && store.is_at_goal(), "{end:?} {:?}", store.db.stats());
+    let (_, end) = store.shrink(ShrinkUrgency::Goal, |_| {});
+    assert!(end == ShrinkStep::Done && store.is_at_goal(), "{end:?} {:?}", store.db.stats());
     store.check();
 }
 
@@ -149,17 +149,21 @@ fn the_background_waits_and_gives_up_a_part_at_a_time() {
     let mut store = half_empty();
     let before = store.db.stats().file_bytes;
     assert_eq!(
-        store.db.shrink(1, Aim::Background).expect("looks"),
-        Shrinking::Done,
+        store.db.shrink(1, ShrinkUrgency::Background).expect("looks"),
+        ShrinkStep::Done,
         "seen for the first time"
     );
-    assert_eq!(store.db.shrink(2, Aim::Background).expect("looks"), Shrinking::Done, "not for long enough");
+    assert_eq!(
+        store.db.shrink(2, ShrinkUrgency::Background).expect("looks"),
+        ShrinkStep::Done,
+        "not for long enough"
+    );
     store.now_ms = 2;
     let mut rounds = 0;
     while !store.is_at_goal() {
         let size = store.db.stats().file_bytes;
-        let (_, end) = store.shrink(Aim::Background, |_| {});
-        assert_eq!(end, Shrinking::Done);
+        let (_, end) = store.shrink(ShrinkUrgency::Background, |_| {});
+        assert_eq!(end, ShrinkStep::Done);
         rounds += u64::from(store.db.stats().file_bytes < size);
         assert!(store.now_ms < 1000, "{:?}", store.db.stats());
     }
@@ -174,7 +178,7 @@ fn a_store_that_is_written_keeps_the_room_that_it_needs() {
     for _ in 0..60 {
         store.write();
         store.now_ms += 1;
-        store.db.shrink(store.now_ms, Aim::Background).expect("looks");
+        store.db.shrink(store.now_ms, ShrinkUrgency::Background).expect("looks");
         store.db.checkpoint().expect("makes a checkpoint");
         sizes.push(store.db.stats().file_bytes);
     }
@@ -190,8 +194,8 @@ fn real_files_lose_blocks_and_length() {
     let path = dir.path().join("member/engine.db");
     let size = || std::fs::metadata(&path).expect("is there").len();
     let before = size();
-    let (_, end) = store.shrink(Aim::Goal, |_| {});
-    assert_eq!(end, Shrinking::Done);
+    let (_, end) = store.shrink(ShrinkUrgency::Goal, |_| {});
+    assert_eq!(end, ShrinkStep::Done);
     assert!(size() == store.db.stats().file_bytes && size() < before * 3 / 4, "{before} to {}", size());
     store.check();
 }

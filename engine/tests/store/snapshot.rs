@@ -8,13 +8,13 @@ use std::sync::Arc;
 use cairn_engine::inspect::Store;
 use cairn_engine::io::Vfs;
 use cairn_engine::page::PAGE_BYTES;
-use cairn_engine::sim::{Explorer, Limits, SimVfs, SplitMix};
+use cairn_engine::sim::{Explorer, SearchLimits, SimVfs, SplitMix};
 use cairn_engine::snapshot::format::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, HEADER_BYTES};
 use cairn_engine::snapshot::{
-    Position, Receiver, RestoreLog, RestoreTo, Snapshot, SnapshotLimits, backup, clone_store, read_head,
-    restore,
+    RestoreLog, RestoreTo, Snapshot, SnapshotLimits, SnapshotReceiver, StreamPosition, backup, clone_store,
+    read_head, restore,
 };
-use cairn_engine::wal::{Base, Entry, Evidence, HardState, LogPart, Wal, WalOptions};
+use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, LogPart, Wal, WalOptions};
 use cairn_engine::{Db, Error, InstallId, Options};
 
 use crate::model::{Commit, Model, SCHEMA, create, tiny};
@@ -76,7 +76,7 @@ impl Original {
     /// Returns a log that continues after the newest checkpoint.
     fn log(&self) -> LogPart {
         let meta = self.db.view().meta().clone();
-        let base = Base { index: meta.applied_index, term: meta.applied_term, install: InstallId(4) };
+        let base = LogBase { index: meta.applied_index, term: meta.applied_term, install: InstallId(4) };
         let entry = |n: u64| Entry {
             index: base.index + n,
             term: base.term + n,
@@ -109,12 +109,12 @@ fn all(snapshot: &Snapshot) -> Vec<Vec<u8>> {
     pieces
 }
 
-fn receiver(disk: &SimVfs) -> Receiver {
+fn receiver(disk: &SimVfs) -> SnapshotReceiver {
     disk.create_dir(Path::new(COPY)).expect("a directory");
-    Receiver::new(Path::new(TEMP), options(disk)).expect("a file")
+    SnapshotReceiver::new(Path::new(TEMP), options(disk)).expect("a file")
 }
 
-fn install(receiver: &mut Receiver) -> Result<(), Error> {
+fn install(receiver: &mut SnapshotReceiver) -> Result<(), Error> {
     let received = receiver.verify(SCHEMA, &mut |_| {})?;
     received.install(&Path::new(COPY).join("engine.db"), INSTALL).map(drop)
 }
@@ -267,7 +267,7 @@ trait Nth {
     fn nth_frame(self) -> Result<(), Error>;
 }
 
-impl Nth for cairn_engine::snapshot::Stream<'_> {
+impl Nth for cairn_engine::snapshot::SnapshotStream<'_> {
     /// Reads the header and the first frame.
     fn nth_frame(mut self) -> Result<(), Error> {
         self.next()?;
@@ -542,7 +542,12 @@ fn a_power_loss_during_a_restore_leaves_no_store_or_the_whole_one() {
     let snapshot = original.snapshot();
     backup(&snapshot, None, &original.disk, Path::new(BACKUP), &mut |_| {}).expect("a backup");
     let bytes = original.disk.contents(Path::new(BACKUP)).expect("is there");
-    let limits = Limits { images_per_point: 12, subsets_up_to: 3, recovery_one_in: 0, ..Limits::default() };
+    let limits = SearchLimits {
+        images_per_point: 12,
+        subsets_up_to: 3,
+        recovery_one_in: 0,
+        ..SearchLimits::default()
+    };
     let mut explorer = Explorer::new(9, limits);
     let to = |disk: &SimVfs| RestoreTo { options: options(disk), ..original.to(COPY) };
     let run = explorer.run(
@@ -578,7 +583,7 @@ fn a_position_is_where_the_next_frame_begins() {
     let snapshot = original.snapshot();
     let pieces = all(&snapshot);
     let mut stream = snapshot.stream();
-    assert_eq!(stream.position(), Position::default());
+    assert_eq!(stream.position(), StreamPosition::default());
     for nth in 0..pieces.len() - 2 {
         stream.next().expect("a sound store");
         let mut resumed = snapshot.resume(stream.position());

@@ -8,7 +8,7 @@
 use std::ops::Bound;
 
 use cairn_engine::page::{PAGE_BYTES, TreeRoot};
-use cairn_engine::tree::{self, Ctx, Shape, Weight};
+use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
 use crate::support::*;
 
@@ -22,7 +22,7 @@ fn revision(main: u64) -> [u8; 16] {
 }
 
 /// Makes a tree of revisions with leaves of 32 KiB.
-fn revisions() -> (MemFile, Ctx, TreeRoot) {
+fn revisions() -> (MemFile, TreeContext, TreeRoot) {
     let (file, ctx) = (MemFile::new(), ctx(Shape::append(8), Weight::One));
     file.begin(1);
     let entries = (0..ENTRIES).map(|main| (revision(main), [main as u8; VALUE_BYTES]));

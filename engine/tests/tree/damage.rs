@@ -10,9 +10,9 @@
 use std::ops::Bound;
 
 use cairn_engine::Error;
-use cairn_engine::format::header::Header;
+use cairn_engine::format::header::PageHeader;
 use cairn_engine::page::{PAGE_BYTES, TreeRoot};
-use cairn_engine::tree::{self, Ctx, ExtentKind, Shape, Weight};
+use cairn_engine::tree::{self, ExtentKind, Shape, TreeContext, Weight};
 
 use crate::support::*;
 
@@ -22,7 +22,7 @@ const PAGE_CASES_FULL: u64 = 200_000;
 
 struct Tree {
     file: MemFile,
-    ctx: Ctx,
+    ctx: TreeContext,
     root: TreeRoot,
     model: Model,
 }
@@ -287,8 +287,8 @@ fn damage(
         "stale page" => image[page.clone()].copy_from_slice(&from(rng.pick(images), &page)),
         "stale extent" => {
             let stale = from(rng.pick(images), &extent);
-            whole =
-                Header::decode(&stale).is_ok_and(|head| head.npages == npages && head.page.get() == first);
+            whole = PageHeader::decode(&stale)
+                .is_ok_and(|head| head.npages == npages && head.page.get() == first);
             image[extent].copy_from_slice(&stale);
         }
         "foreign page" => {

@@ -9,10 +9,10 @@ use std::ops::Bound;
 
 use cairn_engine::Error;
 use cairn_engine::format::blob::Segment;
-use cairn_engine::format::header::{Header, Kind, seal};
-use cairn_engine::format::node::Layout;
+use cairn_engine::format::header::{HeaderKind, PageHeader, seal};
+use cairn_engine::format::node::NodeLayout;
 use cairn_engine::page::{NodePtr, PAGE_BYTES, PageId, TreeRoot};
-use cairn_engine::tree::{self, Ctx, Shape, Weight};
+use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
 use crate::support::*;
 
@@ -23,12 +23,12 @@ const STEPS_MAX: u64 = 5_000;
 
 /// Decodes one extent of arbitrary bytes in every possible way.
 fn decode_all(bytes: &[u8]) -> bool {
-    let Ok(header) = Header::decode(bytes) else { return false };
-    if header.kind == Kind::Blob {
+    let Ok(header) = PageHeader::decode(bytes) else { return false };
+    if header.kind == HeaderKind::Blob {
         let sound = [0, 1, 1000, u32::MAX].map(|len| Segment::decode(&header, bytes, len).is_ok());
         return sound.contains(&true);
     }
-    let Ok(mut layout) = Layout::open(&header) else { return false };
+    let Ok(mut layout) = NodeLayout::open(&header) else { return false };
     if layout.close(bytes).is_err() {
         return false;
     }
@@ -67,7 +67,7 @@ fn mutate(rng: &mut Rng, bytes: &mut [u8]) {
 /// A tree with every kind of node, and all of its extents.
 struct Corpus {
     file: MemFile,
-    ctx: Ctx,
+    ctx: TreeContext,
     root: TreeRoot,
     extents: Vec<(PageId, u16)>,
     image: Vec<u8>,
@@ -124,7 +124,7 @@ fn correct(corpus: &Corpus, bytes: &mut [u8], page: PageId, npages: u16, root: &
 }
 
 /// Runs every operation on a damaged tree. Returns true if any of them noticed the damage.
-fn use_all(file: &MemFile, ctx: &Ctx, root: &TreeRoot, rng: &mut Rng) -> bool {
+fn use_all(file: &MemFile, ctx: &TreeContext, root: &TreeRoot, rng: &mut Rng) -> bool {
     let mut noticed = false;
     let mut judge = |error: Option<Error>| match error {
         Some(Error::Corrupt(place)) => {
@@ -238,9 +238,10 @@ fn each_field_of_a_header_is_looked_at_when_its_checksum_is_right() {
         (16, 2, 0, ["page count"; 3]),
     ];
     let corpus = corpus(500);
-    let kinds = [Kind::Leaf, Kind::Branch, Kind::Blob].map(|kind| {
+    let kinds = [HeaderKind::Leaf, HeaderKind::Branch, HeaderKind::Blob].map(|kind| {
         let of_kind = |(page, _): &&(PageId, u16)| {
-            Header::decode(&corpus.image[page.byte_offset() as usize..]).is_ok_and(|head| head.kind == kind)
+            PageHeader::decode(&corpus.image[page.byte_offset() as usize..])
+                .is_ok_and(|head| head.kind == kind)
         };
         *corpus.extents.iter().find(of_kind).expect("a node of each kind")
     });

@@ -10,14 +10,14 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use cairn_engine::page::{PAGE_BYTES, TreeRoot};
-use cairn_engine::tree::{self, Ctx, Shape, Weight};
+use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
 use crate::support::*;
 
 const ROW: usize = 32;
 
 /// Makes a tree with nodes of every kind. Also returns the input.
-fn build(name: &str) -> (MemFile, Ctx, TreeRoot, Model) {
+fn build(name: &str) -> (MemFile, TreeContext, TreeRoot, Model) {
     let (file, mut model) = (MemFile::new(), Model::new());
     let mut ctx = ctx(Shape::ordered(1), Weight::Of(by_first_byte));
     match name {

@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use cairn_engine::Error;
 use cairn_engine::page::{PageId, TreeRoot};
-use cairn_engine::tree::{self, Ctx, Shape, Weight};
+use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
 use crate::support::*;
 
@@ -20,7 +20,7 @@ const STEPS: u64 = 14;
 
 struct Run {
     file: MemFile,
-    ctx: Ctx,
+    ctx: TreeContext,
     root: TreeRoot,
     model: Model,
     rng: Rng,
@@ -200,7 +200,7 @@ impl Run {
         let blobs = !self.rng.one_in(4);
         let mut from = Some(Vec::new());
         while let Some(key) = from {
-            let tail = tree::Tail { floor: PageId::new(floor), blobs, from: &key };
+            let tail = tree::FileTail { floor: PageId::new(floor), blobs, from: &key };
             let mut rng = self.rng.clone();
             let mut more = |_| !rng.one_in(3);
             let moved =

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use cairn_engine::io::{MapView, OpenHow, StdVfs, VFile, Vfs};
 use cairn_engine::page::{PAGE_BYTES, PageBuf, PageId, PageSink, PageSource, TreeRoot};
 use cairn_engine::random::SplitMix;
-use cairn_engine::tree::{self, Ctx, Shape, Weight};
+use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 use cairn_engine::{Corruption, Error};
 
 /// The first page that a tree may use, as in a real file.
@@ -275,11 +275,18 @@ pub fn by_first_byte(_: &[u8], value: &[u8]) -> u64 {
     value.first().map_or(0, |byte| u64::from(*byte % 3))
 }
 
-pub fn ctx(shape: Shape, weight: Weight) -> Ctx {
-    Ctx { file: Arc::from(Path::new("test.db")), uuid: 0x1122_3344_5566_7788, seq: 1, tree: 7, shape, weight }
+pub fn ctx(shape: Shape, weight: Weight) -> TreeContext {
+    TreeContext {
+        file: Arc::from(Path::new("test.db")),
+        uuid: 0x1122_3344_5566_7788,
+        seq: 1,
+        tree: 7,
+        shape,
+        weight,
+    }
 }
 
-pub fn weigh(ctx: &Ctx, key: &[u8], value: &[u8]) -> u64 {
+pub fn weigh(ctx: &TreeContext, key: &[u8], value: &[u8]) -> u64 {
     match ctx.weight {
         Weight::One => 1,
         Weight::Of(weight) => weight(key, value),
@@ -287,7 +294,7 @@ pub fn weigh(ctx: &Ctx, key: &[u8], value: &[u8]) -> u64 {
 }
 
 /// Reads the whole tree through a cursor.
-pub fn read_all(file: &MemFile, ctx: &Ctx, root: &TreeRoot) -> Result<Model, Error> {
+pub fn read_all(file: &MemFile, ctx: &TreeContext, root: &TreeRoot) -> Result<Model, Error> {
     let mut cursor = tree::Cursor::new(file, ctx, root);
     let mut found = Model::new();
     while let Some(entry) = cursor.next()? {
@@ -297,7 +304,7 @@ pub fn read_all(file: &MemFile, ctx: &Ctx, root: &TreeRoot) -> Result<Model, Err
 }
 
 /// Verifies the tree, and checks that the live extents of the file are exactly the extents that the tree reaches.
-pub fn check_whole(file: &MemFile, ctx: &Ctx, root: &TreeRoot, model: &Model) -> tree::TreeStats {
+pub fn check_whole(file: &MemFile, ctx: &TreeContext, root: &TreeRoot, model: &Model) -> tree::TreeStats {
     let mut reached = BTreeMap::new();
     let stats = tree::verify(file, ctx, root, &mut |extent| {
         let twice = reached.insert(extent.page.get(), (u32::from(extent.npages), extent.birth));

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use cairn_engine::InstallId;
 use cairn_engine::io::Budget;
-use cairn_engine::sim::{Explorer, Failure, Limits, SimVfs, SplitMix};
-use cairn_engine::wal::{Base, Record, Wal};
+use cairn_engine::sim::{Explorer, ImageFailure, SearchLimits, SimVfs, SplitMix};
+use cairn_engine::wal::{LogBase, Record, Wal};
 
 use crate::model::{History, random_records};
 use crate::script::{BASE, DIR, entry, options, reopening};
@@ -114,7 +114,7 @@ fn restart(disk: &SimVfs, history: &mut History, seed: u64) -> Result<Wal, ()> {
 /// Replaces the log by a snapshot: the tree file comes first, then the base.
 fn install(disk: &SimVfs, wal: &Wal, history: &mut History) -> cairn_engine::Result<()> {
     let mut state = history.now().clone();
-    let base = Base {
+    let base = LogBase {
         index: state.last() + 10,
         term: state.term(state.last()) + 1,
         install: InstallId(state.install.0 + 1),
@@ -135,7 +135,7 @@ fn install(disk: &SimVfs, wal: &Wal, history: &mut History) -> cairn_engine::Res
     Ok(())
 }
 
-pub fn explore(explorer: &mut Explorer, seed: u64) -> Result<(), Failure> {
+pub fn explore(explorer: &mut Explorer, seed: u64) -> Result<(), ImageFailure> {
     let history = RefCell::new(History::new());
     explorer.run(
         |disk| random_workload(disk, &history, seed),
@@ -145,7 +145,7 @@ pub fn explore(explorer: &mut Explorer, seed: u64) -> Result<(), Failure> {
 
 #[test]
 fn no_acknowledged_step_is_lost_by_any_crash() {
-    let mut explorer = Explorer::new(1, Limits::default());
+    let mut explorer = Explorer::new(1, SearchLimits::default());
     for seed in 0..runs() {
         explore(&mut explorer, seed).unwrap_or_else(|failure| panic!("workload {seed}: {failure}"));
     }
@@ -192,7 +192,7 @@ fn scenario(disk: &SimVfs, history: &RefCell<History>) {
     }
 }
 
-pub fn explore_faults(explorer: &mut Explorer) -> Result<u64, Failure> {
+pub fn explore_faults(explorer: &mut Explorer) -> Result<u64, ImageFailure> {
     let history = RefCell::new(History::new());
     explorer.run_faults(
         |disk| scenario(disk, &history),
@@ -202,7 +202,7 @@ pub fn explore_faults(explorer: &mut Explorer) -> Result<u64, Failure> {
 
 #[test]
 fn after_any_failed_call_nothing_acknowledged_is_lost_and_no_sync_is_tried_again() {
-    let limits = Limits { images_per_point: 40, recovery_one_in: 0, ..Limits::default() };
+    let limits = SearchLimits { images_per_point: 40, recovery_one_in: 0, ..SearchLimits::default() };
     let mut explorer = Explorer::new(2, limits);
     let runs = explore_faults(&mut explorer).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{runs} failures: {}", explorer.report());

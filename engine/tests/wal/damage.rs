@@ -7,7 +7,7 @@ use std::path::Path;
 use cairn_engine::Error;
 use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_engine::wal::{Evidence, Tail, Wal, WalOptions};
+use cairn_engine::wal::{Evidence, TailState, Wal, WalOptions};
 
 use crate::model::{History, random_records};
 use crate::script::{BASE, DIR, INSTALL, entry, options};
@@ -67,7 +67,7 @@ fn outcome(disk: &SimVfs, bytes: u64, history: &History, place: &str) -> &'stati
     match differs(newest) {
         None => "equal",
         Some(difference) => {
-            assert!(matches!(replay.tail, Tail::Torn { .. }), "{place}: {difference} and no torn tail");
+            assert!(matches!(replay.tail, TailState::Torn { .. }), "{place}: {difference} and no torn tail");
             assert!(
                 (0..newest).any(|n| differs(n).is_none()),
                 "{place}: {difference}, and no earlier step either"

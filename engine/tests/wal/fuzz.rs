@@ -6,7 +6,7 @@ use std::path::Path;
 
 use cairn_engine::io::Vfs;
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_engine::wal::fuzz::{Outcome, fix_checksums, recover_any};
+use cairn_engine::wal::fuzz::{FuzzOutcome, fix_checksums, recover_any};
 use cairn_engine::wal::{Evidence, Wal};
 
 use crate::model::{History, random_records};
@@ -107,9 +107,9 @@ fn recovery_reads_or_refuses_any_bytes() {
             install: INSTALL,
         };
         let outcome = match recover_any(&segments, &evidence) {
-            Outcome::Log(0) => "empty log",
-            Outcome::Log(_) => "log",
-            Outcome::Refused => "refused",
+            FuzzOutcome::Log(0) => "empty log",
+            FuzzOutcome::Log(_) => "log",
+            FuzzOutcome::Refused => "refused",
         };
         *counts.entry(outcome).or_default() += 1;
     }

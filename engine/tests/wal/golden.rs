@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use cairn_engine::InstallId;
 use cairn_engine::io::Vfs;
 use cairn_engine::sim::SimVfs;
-use cairn_engine::wal::{Base, HardState, Record, Wal};
+use cairn_engine::wal::{HardState, LogBase, Record, Wal};
 
 use crate::model::State;
 use crate::script::{BASE, DIR, entry, options};
@@ -24,7 +24,7 @@ fn build() -> (SimVfs, State) {
     let disk = SimVfs::new();
     let mut state = State::new();
     let wal = Wal::create(Path::new(DIR), options(&disk, 1), BASE).expect("a new log");
-    let base = Base { index: 10, term: 2, install: InstallId(9) };
+    let base = LogBase { index: 10, term: 2, install: InstallId(9) };
     let steps: [Vec<Record>; 4] = [
         vec![entry(1, 1, 100), entry(2, 1, 0)],
         vec![entry(2, 2, 50), Record::HardState(HardState { term: 2, vote: 3, commit: 1 })],

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use cairn_engine::Error;
 use cairn_engine::io::{Budget, Progress, Vfs};
-use cairn_engine::sim::{Beside, SimVfs, SplitMix};
-use cairn_engine::wal::{Evidence, HardState, LogLook, LogRecord, Record, Wal};
+use cairn_engine::sim::{InterleavedVfs, SimVfs, SplitMix};
+use cairn_engine::wal::{Evidence, HardState, LogInspector, LogRecord, Record, Wal};
 
 use crate::script::{BASE, DIR, INSTALL, entry, options};
 
@@ -55,14 +55,14 @@ fn a_log_that_is_written_released_and_recycled_beside_a_look_is_never_called_dam
         }
         wal.sync().expect("syncs");
         let (pace, writer, now) = (1 + rng.below(40), Arc::clone(&wal), Arc::clone(&applied));
-        let beside = Beside::new(disk, move |_| {
+        let beside = InterleavedVfs::new(disk, move |_| {
             if rng.one_in(pace) {
                 work(&writer, &now, &mut rng);
             }
         });
         for _ in 0..5 {
             let durable = wal.durable().last_index;
-            let looked = LogLook::open(&beside, Path::new(DIR), || {
+            let looked = LogInspector::open(&beside, Path::new(DIR), || {
                 let applied_index = *applied.lock().expect("no one panics");
                 Ok(Some(Evidence {
                     applied_index,
@@ -124,15 +124,15 @@ fn a_look_at_a_damaged_log_says_what_an_open_would_say() {
         let evidence = Evidence { applied_index: rng.below(40), applied_term: 1, install: INSTALL };
         let evidence =
             if evidence.applied_index == 0 { Evidence { applied_term: 0, ..evidence } } else { evidence };
-        let beside = Beside::new(disk.clone(), |_| ());
-        let look = LogLook::open(&beside, Path::new(DIR), || Ok(Some(evidence)));
+        let beside = InterleavedVfs::new(disk.clone(), |_| ());
+        let look = LogInspector::open(&beside, Path::new(DIR), || Ok(Some(evidence)));
         let look = look.map(|look| (look.first_index, look.last_index, look.tail));
         let open = Wal::open(Path::new(DIR), options(&disk, 3), evidence);
         let open = open.map(|(_, replay)| (replay.first_index, replay.last_index, replay.tail));
         let text = |found: &Result<_, Error>| format!("{:?}", found.as_ref().map_err(ToString::to_string));
         assert_eq!(text(&look), text(&open), "seed {seed}");
         refused += u64::from(open.is_err());
-        torn += u64::from(matches!(open, Ok((_, _, cairn_engine::wal::Tail::Torn { .. }))));
+        torn += u64::from(matches!(open, Ok((_, _, cairn_engine::wal::TailState::Torn { .. }))));
     }
     println!("{refused} refused, {torn} torn");
     assert!(refused > 50, "{refused}");
@@ -149,7 +149,7 @@ fn what_is_whole_of_a_damaged_log_is_all_that_comes_before_the_damage() {
     drop(wal);
     let all = |disk: &SimVfs| {
         let mut indexes = Vec::new();
-        let end = LogLook::whole_batches(disk, Path::new(DIR), |_, batch| {
+        let end = LogInspector::whole_batches(disk, Path::new(DIR), |_, batch| {
             indexes.extend(batch.records.iter().filter_map(|record| match record {
                 LogRecord::Entry(entry) => Some(entry.index),
                 _ => None,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use cairn_engine::Error;
 use cairn_engine::io::Vfs;
 use cairn_engine::sim::SimVfs;
-use cairn_engine::wal::{Evidence, HardState, Record, Tail, Wal, WalOptions};
+use cairn_engine::wal::{Evidence, HardState, Record, TailState, Wal, WalOptions};
 use expect_test::expect_file;
 
 use crate::script::{BASE, DIR, INSTALL, entry, options};
@@ -130,8 +130,8 @@ fn outcome(disk: &SimVfs, applied: u64) -> String {
     match Wal::open(Path::new(DIR), narrow(disk, 99), evidence(applied)) {
         Ok((wal, replay)) => {
             let tail = match replay.tail {
-                Tail::Clean => "clean".into(),
-                Tail::Torn { offset, .. } => format!("torn at {offset}"),
+                TailState::Clean => "clean".into(),
+                TailState::Torn { offset, .. } => format!("torn at {offset}"),
             };
             let last = wal.last_index();
             if replay.first_index <= last {

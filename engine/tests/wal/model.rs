@@ -6,14 +6,14 @@ use std::path::Path;
 
 use cairn_engine::InstallId;
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_engine::wal::{Base, Evidence, HardState, Record, Wal};
+use cairn_engine::wal::{Evidence, HardState, LogBase, Record, Wal};
 
 use crate::script::{BASE, DIR, entry, reopening};
 
 /// The expected log after one step.
 #[derive(Clone, Debug, PartialEq)]
 pub struct State {
-    pub base: Base,
+    pub base: LogBase,
     pub hard: HardState,
     /// Live entries by index.
     pub entries: BTreeMap<u64, Record>,

@@ -2,7 +2,7 @@
 //! The tests are tested: the crash search must find each planted mistake of the log.
 
 use cairn_engine::mutants;
-use cairn_engine::sim::{Explorer, Limits};
+use cairn_engine::sim::{Explorer, SearchLimits};
 
 use crate::crash::{explore, explore_faults, runs};
 use crate::damage;
@@ -12,7 +12,7 @@ const FLIPPED_BYTES: u64 = 64 << 10;
 
 /// Searches with failing calls first, then with random lives of a log.
 fn search() -> Result<(), String> {
-    let mut explorer = Explorer::new(1, Limits { recovery_one_in: 4, ..Limits::default() });
+    let mut explorer = Explorer::new(1, SearchLimits { recovery_one_in: 4, ..SearchLimits::default() });
     explore_faults(&mut explorer).map_err(|failure| format!("failing calls, {}", failure.brief()))?;
     (0..4 * runs()).try_for_each(|life| {
         let explored = explore(&mut explorer, life);

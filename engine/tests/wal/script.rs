@@ -23,13 +23,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::io::{Budget, Vfs};
 use cairn_engine::sim::{Fault, SimVfs};
-use cairn_engine::wal::{Base, Entry, Evidence, HardState, Record, Replay, Tail, Wal, WalOptions};
+use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, Record, Replay, TailState, Wal, WalOptions};
 use cairn_engine::{Error, InstallId};
 use expect_test::Expect;
 
 pub const DIR: &str = "/wal";
 pub const INSTALL: InstallId = InstallId(7);
-pub const BASE: Base = Base { index: 0, term: 0, install: INSTALL };
+pub const BASE: LogBase = LogBase { index: 0, term: 0, install: INSTALL };
 
 /// Makes the segments small, so that they change after a few batches. With an odd seed they do not grow, and released
 /// ones can be recycled.
@@ -65,8 +65,8 @@ pub fn describe(opened: &Result<(Wal, Replay), Error>) -> String {
         Ok((_, replay)) => {
             let HardState { term, vote, commit } = replay.hard_state;
             let tail = match &replay.tail {
-                Tail::Clean => "clean".into(),
-                Tail::Torn { offset, .. } => format!("torn at {offset}"),
+                TailState::Clean => "clean".into(),
+                TailState::Torn { offset, .. } => format!("torn at {offset}"),
             };
             format!("{}..={} t{term} v{vote} c{commit} {tail}", replay.first_index, replay.last_index)
         }
@@ -83,7 +83,7 @@ pub fn check(script: &str, expect: Expect) {
         let number = |at: usize| -> u64 {
             words[at].trim_start_matches(|c: char| c.is_ascii_alphabetic()).parse().expect("a number")
         };
-        let answer = if matches!(words[0], "reopen" | "crash") {
+        let response = if matches!(words[0], "reopen" | "crash") {
             drop(wal.take());
             disk = if words[0] == "crash" { disk.after_power_loss() } else { disk.restarted() };
             processes += 1;
@@ -104,7 +104,7 @@ pub fn check(script: &str, expect: Expect) {
         } else {
             run(wal.as_ref().expect("an open log"), &disk, &words, number)
         };
-        writeln!(out, "{line} -> {answer}").expect("text grows");
+        writeln!(out, "{line} -> {response}").expect("text grows");
     }
     drop(wal);
     expect.assert_eq(&out);
@@ -124,7 +124,7 @@ fn run(wal: &Wal, disk: &SimVfs, words: &[&str], number: impl Fn(usize) -> u64) 
             told(wal.append(vec![Record::HardState(state)]).map(|no| format!("append {}", no.0)))
         }
         "base" => {
-            let base = Base { index: number(1), term: number(2), install: InstallId(number(3)) };
+            let base = LogBase { index: number(1), term: number(2), install: InstallId(number(3)) };
             told(wal.append(vec![Record::Base(base)]).map(|no| format!("append {}", no.0)))
         }
         "sync" => {

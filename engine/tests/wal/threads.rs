@@ -8,7 +8,7 @@ use std::thread;
 use cairn_engine::Error;
 use cairn_engine::io::{Budget, StdVfs};
 use cairn_engine::sim::SplitMix;
-use cairn_engine::wal::{Evidence, Tail, Wal, WalOptions};
+use cairn_engine::wal::{Evidence, TailState, Wal, WalOptions};
 
 use crate::script::{BASE, INSTALL, data, entry};
 
@@ -84,8 +84,8 @@ fn appends_syncs_reads_and_releases_go_on_side_by_side() {
     assert_eq!(replay.last_index, ENTRIES);
     // The newest segment is a recycled one, so parts of older batches may follow its last batch.
     match replay.tail {
-        Tail::Clean => {}
-        Tail::Torn { file, .. } => assert!(file.starts_with(&path), "{}", file.display()),
+        TailState::Clean => {}
+        TailState::Torn { file, .. } => assert!(file.starts_with(&path), "{}", file.display()),
     }
     let entries = wal.read(replay.first_index, ENTRIES + 1, usize::MAX).expect("readable");
     assert!(entries.iter().all(|found| found.data == data(found.index, found.term, size(found.index))));

@@ -18,14 +18,14 @@ pub enum Credentials {
     #[default]
     None,
     /// A token that the client cannot renew.
-    Token(String),
+    AuthToken(String),
     /// The client logs in, and again whenever its token ends.
     Password { user: String, password: String },
 }
 
 /// The result of one login.
 #[derive(Clone)]
-pub struct Token {
+pub struct AuthToken {
     /// `None` if the client has no credentials, or if the cluster has authentication off.
     pub header: Option<HeaderValue>,
     /// Counts the logins.
@@ -35,12 +35,12 @@ pub struct Token {
 #[derive(Default)]
 pub struct TokenCache {
     pub credentials: Credentials,
-    state: Mutex<State>,
+    state: Mutex<TokenState>,
 }
 
 #[derive(Default)]
-struct State {
-    token: Option<Token>,
+struct TokenState {
+    token: Option<AuthToken>,
     logins: u64,
 }
 
@@ -53,7 +53,7 @@ impl TokenCache {
     pub async fn get(
         &self,
         log_in: impl Future<Output = Result<Option<String>, Status>>,
-    ) -> Result<Token, Status> {
+    ) -> Result<AuthToken, Status> {
         let mut state = self.state.lock().await;
         if let Some(token) = &state.token {
             return Ok(token.clone());
@@ -62,23 +62,23 @@ impl TokenCache {
         let mut header = header.map_err(|_| Status::invalid_argument("the token can be in no header"))?;
         header.iter_mut().for_each(|header| header.set_sensitive(true));
         state.logins += 1;
-        let token = Token { header, generation: state.logins };
+        let token = AuthToken { header, generation: state.logins };
         Ok(state.token.insert(token).clone())
     }
 
     /// Returns true if an attempt after [`TokenCache::forget`] may mend the error with this text.
-    pub fn can_mend(&self, text: &str) -> bool {
-        let mendable: &[_] = match self.credentials {
+    pub fn can_recover_from(&self, text: &str) -> bool {
+        let recoverable: &[_] = match self.credentials {
             Credentials::Password { .. } => &[INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, USER_EMPTY],
             // The users have changed while a call with a certificate was under way.
             Credentials::None => &[AUTH_OLD_REVISION],
-            Credentials::Token(_) => &[],
+            Credentials::AuthToken(_) => &[],
         };
-        mendable.iter().any(|error| text.ends_with(error.text))
+        recoverable.iter().any(|error| text.ends_with(error.text))
     }
 
     /// Makes the next call log in. With `ended`, it does so only if that is still the present token.
-    pub async fn forget(&self, ended: Option<&Token>) {
+    pub async fn forget(&self, ended: Option<&AuthToken>) {
         let mut state = self.state.lock().await;
         if ended.is_none_or(|ended| ended.generation == state.logins) {
             state.token = None;

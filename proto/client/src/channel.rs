@@ -10,10 +10,10 @@
 //! Never     limits the time of a call that a member is working on. The caller does.
 
 use crate::{
-    Backoff, Credentials, Dialer, Endpoint, Options, TransportError,
-    auth::{Token, TokenCache},
+    Backoff, ConnectionOptions, Credentials, Dialer, Endpoint, TransportError,
+    auth::{AuthToken, TokenCache},
     exchange::{AttemptError, RequestBody, attempt},
-    pool::Pool,
+    pool::ConnectionPool,
     race::HEAD_START,
     retry::{self, MethodPolicy},
 };
@@ -45,7 +45,7 @@ const RECONNECTS_MAX: u32 = 2;
 /// Sends calls to the members of a cluster. Clones share their connections and their token.
 #[derive(Clone)]
 pub struct Channel {
-    pool: Arc<Pool>,
+    pool: Arc<ConnectionPool>,
     pub(crate) tokens: Arc<TokenCache>,
     pub(crate) retry_timeout: Duration,
     pub(crate) requires_leader: bool,
@@ -54,9 +54,9 @@ pub struct Channel {
 
 impl Channel {
     /// Makes a channel without credentials, whose calls make one round. The first call dials.
-    pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: Options) -> Channel {
+    pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: ConnectionOptions) -> Channel {
         Channel {
-            pool: Arc::new(Pool::new(endpoints, dialer, options)),
+            pool: Arc::new(ConnectionPool::new(endpoints, dialer, options)),
             tokens: Arc::default(),
             retry_timeout: Duration::ZERO,
             requires_leader: false,
@@ -85,7 +85,7 @@ impl Channel {
 
     /// Returns a channel to one endpoint, with a connection of its own and with this channel's token.
     pub fn to_endpoint(&self, endpoint: &Endpoint) -> Channel {
-        let pool = Pool::new(vec![endpoint.clone()], self.pool.dialer.clone(), self.pool.options);
+        let pool = ConnectionPool::new(vec![endpoint.clone()], self.pool.dialer.clone(), self.pool.options);
         Channel { pool: Arc::new(pool), ..self.clone() }
     }
 
@@ -131,11 +131,11 @@ impl Channel {
         Channel { requires_leader, ..self.clone() }
     }
 
-    async fn token(&self) -> Result<Token, Status> {
+    async fn token(&self) -> Result<AuthToken, Status> {
         let log_in = async {
             let request = match &self.tokens.credentials {
                 Credentials::None => return Ok(None),
-                Credentials::Token(token) => return Ok(Some(token.clone())),
+                Credentials::AuthToken(token) => return Ok(Some(token.clone())),
                 Credentials::Password { user, password } => {
                     AuthenticateRequest { name: user.clone(), password: password.clone() }
                 }
@@ -143,7 +143,7 @@ impl Channel {
             match AuthClient::new(self.with_credentials(Credentials::None)).authenticate(request).await {
                 Ok(response) => Ok(Some(response.into_inner().token)),
                 // Like etcd's client, this one ignores its user while the cluster has authentication off.
-                Err(status) if retry::is(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
+                Err(status) if retry::is_error(&status, errors::AUTH_NOT_ENABLED) => Ok(None),
                 Err(status) => Err(status),
             }
         };
@@ -151,7 +151,7 @@ impl Channel {
     }
 
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, Status> {
-        let mut call = Call::new(&self, request).await?;
+        let mut call = PendingCall::new(&self, request).await?;
         let mut backoff = Backoff::new(self.retry_timeout);
         let mut leader_search = Backoff::new(LEADER_SEARCH_TIMEOUT);
         loop {
@@ -159,7 +159,7 @@ impl Channel {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
-            if call.prefers_leader && retry::is(&status, errors::NO_LEADER) {
+            if call.prefers_leader && retry::is_error(&status, errors::NO_LEADER) {
                 call.prefers_leader = leader_search.wait().await;
             } else if call.is_final(&status) || !backoff.wait().await {
                 return Err(status);
@@ -183,7 +183,7 @@ impl tower::Service<Request<Body>> for Channel {
 }
 
 /// A call over all its attempts.
-struct Call<'a> {
+struct PendingCall<'a> {
     channel: &'a Channel,
     path: PathAndQuery,
     headers: HeaderMap,
@@ -195,12 +195,12 @@ struct Call<'a> {
     logins: u32,
 }
 
-impl<'a> Call<'a> {
-    async fn new(channel: &'a Channel, request: Request<Body>) -> Result<Call<'a>, Status> {
+impl<'a> PendingCall<'a> {
+    async fn new(channel: &'a Channel, request: Request<Body>) -> Result<PendingCall<'a>, Status> {
         let (head, body) = request.into_parts();
         let path =
             head.uri.path_and_query().cloned().ok_or_else(|| Status::internal("a call has no path"))?;
-        let (policy, mut headers) = (MethodPolicy::of(path.path()), head.headers);
+        let (policy, mut headers) = (MethodPolicy::for_path(path.path()), head.headers);
         let body = RequestBody::new(policy.kind(), body).await?;
         headers.entry("client-api-version").or_insert(HeaderValue::from_static(API_VERSION));
         if channel.requires_leader {
@@ -210,7 +210,7 @@ impl<'a> Call<'a> {
             && channel.pool.has_several_endpoints()
             && policy.needs_leader(&body.taken);
         let is_repeatable = channel.repeats_writes || policy.is_repeatable();
-        Ok(Call { channel, path, headers, body, policy, is_repeatable, prefers_leader, logins: 0 })
+        Ok(PendingCall { channel, path, headers, body, policy, is_repeatable, prefers_leader, logins: 0 })
     }
 
     /// Tries each endpoint. The outer error ends the call, and the inner one allows another round.
@@ -257,13 +257,13 @@ impl<'a> Call<'a> {
                 };
             skipped.push(endpoint);
             // A learner's refusal says least about the cluster.
-            if failure.is_none() || !retry::is(&status, errors::NOT_SUPPORTED_FOR_LEARNER) {
+            if failure.is_none() || !retry::is_error(&status, errors::NOT_SUPPORTED_FOR_LEARNER) {
                 failure = Some(status);
             }
         }
     }
 
-    fn headers_with(&self, token: &Token) -> HeaderMap {
+    fn headers_with(&self, token: &AuthToken) -> HeaderMap {
         let mut headers = self.headers.clone();
         if let Some(token) = &token.header {
             headers.insert("token", token.clone());
@@ -276,18 +276,18 @@ impl<'a> Call<'a> {
 
     fn may_log_in_after(&self, status: &Status) -> bool {
         let has_own_token = ["token", "authorization"].iter().any(|name| self.headers.contains_key(*name));
-        !has_own_token && self.logins < LOGINS_MAX && self.channel.tokens.can_mend(status.message())
+        !has_own_token && self.logins < LOGINS_MAX && self.channel.tokens.can_recover_from(status.message())
     }
 
     fn may_repeat_after(&self, status: &Status) -> bool {
-        retry::is_refusal(status) || self.is_repeatable && status.code() == Code::Unavailable
+        retry::is_rejection(status) || self.is_repeatable && status.code() == Code::Unavailable
     }
 
     /// Returns true if a round that ends with this error is the last one, whatever time is left.
     fn is_final(&self, status: &Status) -> bool {
         let is_alone = !self.channel.pool.has_several_endpoints();
-        retry::is(status, errors::NO_LEADER) && self.headers.contains_key(HAS_LEADER)
-            || retry::is(status, errors::NOT_SUPPORTED_FOR_LEARNER) && is_alone
-            || matches!(TransportError::of(status), Some(TransportError::NoEndpoint))
+        retry::is_error(status, errors::NO_LEADER) && self.headers.contains_key(HAS_LEADER)
+            || retry::is_error(status, errors::NOT_SUPPORTED_FOR_LEARNER) && is_alone
+            || matches!(TransportError::from_status(status), Some(TransportError::NoEndpoint))
     }
 }

@@ -10,10 +10,10 @@
 //! Never     chooses a member, or repeats a call.
 
 use crate::{
-    Address, Dialer, Endpoint, Event,
+    Dialer, Endpoint, EndpointAddress, EndpointEvent,
     error::timed_out,
     race,
-    socket::{LastRead, Socket},
+    socket::{LastRead, TrackedSocket},
 };
 use bytes::Bytes;
 use h2::{Ping, PingPong, client::SendRequest};
@@ -51,7 +51,7 @@ const PROBE_BODY: &[u8] = &[0; 5];
 /// The settings of connections.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub struct Options {
+pub struct ConnectionOptions {
     /// The time for the socket and for TLS.
     pub dial_timeout: Duration,
     /// The time after that for the member's SETTINGS.
@@ -70,9 +70,9 @@ pub struct Options {
     pub frame_bytes_max: u32,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for ConnectionOptions {
+    fn default() -> ConnectionOptions {
+        ConnectionOptions {
             dial_timeout: Duration::from_secs(5),
             handshake_timeout: Duration::from_secs(5),
             keep_alive_interval: None,
@@ -88,11 +88,11 @@ impl Default for Options {
 
 /// An open connection. A task of its own drives it until this value is dropped.
 pub struct Connection {
-    shared: Arc<Shared>,
+    shared: Arc<ConnectionState>,
     task: AbortHandle,
 }
 
-struct Shared {
+struct ConnectionState {
     endpoint: Endpoint,
     dialer: Arc<dyn Dialer>,
     origin: Uri,
@@ -108,7 +108,7 @@ struct Shared {
     unresponsive: watch::Sender<bool>,
 }
 
-type Driver = h2::client::Connection<Socket, Bytes>;
+type Driver = h2::client::Connection<TrackedSocket, Bytes>;
 
 impl Connection {
     /// Connects to the first address of `endpoint` that sends its SETTINGS.
@@ -118,17 +118,17 @@ impl Connection {
     pub async fn open(
         endpoint: &Endpoint,
         dialer: Arc<dyn Dialer>,
-        options: Options,
+        options: ConnectionOptions,
     ) -> io::Result<Connection> {
         let addresses = timeout(options.dial_timeout, addresses(endpoint)).await.map_err(|_| timed_out())?;
         let attempts: Vec<_> =
             addresses.into_iter().map(|address| handshake(endpoint, address, &*dialer, &options)).collect();
         let (sender, mut driver, last_read) = race::first_ok(attempts).await.map_err(|errors| {
-            errors.into_iter().min_by_key(is_plain_refusal).expect("each attempt has an error")
+            errors.into_iter().min_by_key(is_connection_refused).expect("each attempt has an error")
         })?;
         let scheme = if dialer.uses_tls(endpoint) { "https" } else { "http" };
         let origin = format!("{scheme}://{}", endpoint.authority()).parse();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConnectionState {
             origin: origin.unwrap_or_else(|_| Uri::from_static("http://localhost")),
             endpoint: endpoint.clone(),
             dialer,
@@ -176,14 +176,14 @@ impl Drop for Connection {
 }
 
 /// Returns true for the error that says least: nothing listens at this one of several addresses.
-pub(crate) fn is_plain_refusal(error: &io::Error) -> bool {
+pub(crate) fn is_connection_refused(error: &io::Error) -> bool {
     use io::ErrorKind::{AddrNotAvailable, ConnectionRefused, NetworkUnreachable};
     matches!(error.kind(), ConnectionRefused | AddrNotAvailable | NetworkUnreachable)
 }
 
 /// Returns the addresses of a name that has several. In every other case the dialer resolves the endpoint.
 async fn addresses(endpoint: &Endpoint) -> Vec<Option<SocketAddr>> {
-    if let Address::Tcp(authority) = endpoint.address()
+    if let EndpointAddress::Tcp(authority) = endpoint.address()
         && let Ok(found) = race::resolve(authority).await
         && found.len() > 1
     {
@@ -196,11 +196,11 @@ async fn handshake(
     endpoint: &Endpoint,
     address: Option<SocketAddr>,
     dialer: &dyn Dialer,
-    options: &Options,
+    options: &ConnectionOptions,
 ) -> io::Result<(SendRequest<Bytes>, Driver, LastRead)> {
     let io =
         timeout(options.dial_timeout, dialer.dial(endpoint, address)).await.map_err(|_| timed_out())??;
-    let (socket, last_read) = Socket::new(io);
+    let (socket, last_read) = TrackedSocket::new(io);
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(options.stream_window_bytes)
@@ -225,8 +225,8 @@ async fn handshake(
     timeout(options.handshake_timeout, settled).await.map_err(|_| timed_out())?
 }
 
-impl Shared {
-    async fn drive(self: Arc<Self>, driver: Driver, pings: PingPong, options: Options) {
+impl ConnectionState {
+    async fn drive(self: Arc<Self>, driver: Driver, pings: PingPong, options: ConnectionOptions) {
         tokio::select! {
             biased;
             // Each call gets the connection's error as its own.
@@ -238,7 +238,7 @@ impl Shared {
     }
 
     /// Returns when a ping has got no answer.
-    async fn keep_alive(&self, mut pings: PingPong, options: Options) {
+    async fn keep_alive(&self, mut pings: PingPong, options: ConnectionOptions) {
         let Some(interval) = options.keep_alive_interval else { return pending().await };
         let mut pause = interval;
         loop {
@@ -281,7 +281,7 @@ impl Shared {
                 || self.streams.load(Relaxed) >= self.sender.current_max_send_streams()
         };
         if !is_settled() {
-            let _turn = self.probing.lock().await;
+            let _guard = self.probing.lock().await;
             let last_read = self.last_read.get();
             if !is_settled()
                 && timeout(PROBE_TIMEOUT, self.probe()).await.is_err()
@@ -289,7 +289,7 @@ impl Shared {
             {
                 self.retired.store(true, Relaxed);
                 self.unresponsive.send_replace(true);
-                self.dialer.report(&self.endpoint, Event::Failed(&timed_out()));
+                self.dialer.report(&self.endpoint, EndpointEvent::Failed(&timed_out()));
             }
         }
         !*self.unresponsive.borrow()

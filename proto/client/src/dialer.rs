@@ -4,7 +4,7 @@
 //! Owns      the trait, and the plain socket that most programs begin with.
 //! Never     speaks TLS or HTTP.
 
-use crate::{Address, Endpoint};
+use crate::{Endpoint, EndpointAddress};
 use futures_util::future::BoxFuture;
 use std::{io, net::SocketAddr};
 use tokio::{
@@ -33,13 +33,13 @@ pub trait Dialer: Send + Sync {
     }
 
     /// Hears what happens to an endpoint.
-    fn report(&self, _endpoint: &Endpoint, _event: Event<'_>) {}
+    fn report(&self, _endpoint: &Endpoint, _event: EndpointEvent<'_>) {}
 }
 
 /// A change in the state of an endpoint.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub enum Event<'a> {
+pub enum EndpointEvent<'a> {
     Connected,
     /// The first of a row of dials has failed, or a connection has stopped answering.
     Failed(&'a io::Error),
@@ -51,9 +51,9 @@ pub enum Event<'a> {
 /// If nothing listens there.
 pub async fn open_socket(endpoint: &Endpoint, address: Option<SocketAddr>) -> io::Result<Box<dyn Io>> {
     let stream = match (endpoint.address(), address) {
-        (Address::Unix(path), _) => return Ok(Box::new(UnixStream::connect(path).await?)),
-        (Address::Tcp(_), Some(address)) => TcpStream::connect(address).await?,
-        (Address::Tcp(authority), None) => TcpStream::connect(authority.as_str()).await?,
+        (EndpointAddress::Unix(path), _) => return Ok(Box::new(UnixStream::connect(path).await?)),
+        (EndpointAddress::Tcp(_), Some(address)) => TcpStream::connect(address).await?,
+        (EndpointAddress::Tcp(authority), None) => TcpStream::connect(authority.as_str()).await?,
     };
     stream.set_nodelay(true)?;
     Ok(Box::new(stream))

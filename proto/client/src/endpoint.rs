@@ -14,14 +14,14 @@ const LOCALHOST: &str = "localhost";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
     name: String,
-    address: Address,
+    address: EndpointAddress,
     tls: Option<bool>,
 }
 
 /// Where an endpoint listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Address {
+pub enum EndpointAddress {
     /// `HOST:PORT`.
     Tcp(String),
     Unix(PathBuf),
@@ -34,8 +34,8 @@ impl Endpoint {
         let socket = name.split_once(':').filter(|(scheme, _)| matches!(*scheme, "unix" | "unixs"));
         let (scheme, rest) = name.split_once("://").or(socket).unwrap_or(("", name));
         let (address, tls) = match scheme.to_ascii_lowercase().as_str() {
-            "unix" => (Address::Unix(rest.into()), None),
-            "unixs" => (Address::Unix(rest.into()), Some(true)),
+            "unix" => (EndpointAddress::Unix(rest.into()), None),
+            "unixs" => (EndpointAddress::Unix(rest.into()), Some(true)),
             "http" => (tcp_address(rest), Some(false)),
             "https" => (tcp_address(rest), Some(true)),
             _ => (tcp_address(rest), None),
@@ -53,7 +53,7 @@ impl Endpoint {
         &self.name
     }
 
-    pub fn address(&self) -> &Address {
+    pub fn address(&self) -> &EndpointAddress {
         &self.address
     }
 
@@ -65,8 +65,8 @@ impl Endpoint {
     /// Returns the host and the port, as a request names them.
     pub fn authority(&self) -> &str {
         match &self.address {
-            Address::Tcp(authority) => authority,
-            Address::Unix(_) => LOCALHOST,
+            EndpointAddress::Tcp(authority) => authority,
+            EndpointAddress::Unix(_) => LOCALHOST,
         }
     }
 
@@ -81,17 +81,21 @@ impl Endpoint {
     pub fn to_url(&self, tls_by_default: bool) -> String {
         let suffix = |tls: bool| if tls { "s" } else { "" };
         match &self.address {
-            Address::Tcp(authority) => format!("http{}://{authority}", suffix(self.uses_tls(tls_by_default))),
-            Address::Unix(path) => format!("unix{}://{}", suffix(self.uses_tls(false)), path.display()),
+            EndpointAddress::Tcp(authority) => {
+                format!("http{}://{authority}", suffix(self.uses_tls(tls_by_default)))
+            }
+            EndpointAddress::Unix(path) => {
+                format!("unix{}://{}", suffix(self.uses_tls(false)), path.display())
+            }
         }
     }
 }
 
-fn tcp_address(text: &str) -> Address {
+fn tcp_address(text: &str) -> EndpointAddress {
     let authority = text.split(['/', '?', '#']).next().unwrap_or(text);
     let authority = authority.rsplit('@').next().unwrap_or(authority);
     let host = if authority.starts_with(':') { LOCALHOST } else { "" };
-    Address::Tcp(format!("{host}{authority}"))
+    EndpointAddress::Tcp(format!("{host}{authority}"))
 }
 
 impl fmt::Display for Endpoint {

@@ -24,7 +24,7 @@ pub enum TransportError {
 
 impl TransportError {
     /// Returns the failure behind a status, unless a member has sent the status.
-    pub fn of(status: &Status) -> Option<&TransportError> {
+    pub fn from_status(status: &Status) -> Option<&TransportError> {
         status.source()?.downcast_ref()
     }
 

@@ -11,7 +11,7 @@ use crate::{
     connection::{SILENCE_MAX, StreamPermit},
 };
 use bytes::Bytes;
-use cairn_proto::methods::Kind;
+use cairn_proto::methods::MethodKind;
 use futures_util::future::BoxFuture;
 use h2::{Reason, RecvStream, SendStream, client::ResponseFuture};
 use http::{Request, Response, StatusCode};
@@ -57,9 +57,9 @@ pub struct RequestBody {
 }
 
 impl RequestBody {
-    pub async fn new(kind: Kind, body: Body) -> Result<RequestBody, Status> {
+    pub async fn new(kind: MethodKind, body: Body) -> Result<RequestBody, Status> {
         Ok(match kind {
-            Kind::BidiStream => RequestBody { taken: Vec::new(), rest: Some(body) },
+            MethodKind::BidiStream => RequestBody { taken: Vec::new(), rest: Some(body) },
             _ => RequestBody { taken: vec![body.collect().await?.to_bytes()], rest: None },
         })
     }
@@ -119,7 +119,7 @@ pub async fn attempt(
     permit: StreamPermit,
     head: Request<()>,
     body: &mut RequestBody,
-    kind: Kind,
+    kind: MethodKind,
     may_move: bool,
     prefetch_bytes: usize,
 ) -> Result<Response<Body>, AttemptError> {
@@ -132,12 +132,12 @@ pub async fn attempt(
     })?;
     let exchange = async {
         let (head, stream) = body.send(&mut stream, response).await?.into_parts();
-        if let Some(status) = refusal(head.status, &head.headers) {
+        if let Some(status) = error_status(head.status, &head.headers) {
             return Err(AttemptError::Failed(status));
         }
-        let mut receiver = Receiver { stream, prefetched: VecDeque::new() };
+        let mut receiver = ResponseReceiver { stream, prefetched: VecDeque::new() };
         // The first message of a stream may be far off, and its caller needs the head now.
-        if kind == Kind::Unary {
+        if kind == MethodKind::Unary {
             receiver.prefetch(prefetch_bytes).await.map_err(AttemptError::Failed)?;
         }
         Ok((head, receiver))
@@ -153,12 +153,13 @@ pub async fn attempt(
         () = watchdog, if may_move => return Err(AttemptError::Failed(TransportError::broken(UNRESPONSIVE))),
     };
     let pump = body.rest.take().map(|rest| tokio::spawn(pump(rest, stream)).abort_handle());
-    let unresponsive = (may_move && kind == Kind::BidiStream).then(|| Box::pin(permit.unresponsive()) as _);
+    let unresponsive =
+        (may_move && kind == MethodKind::BidiStream).then(|| Box::pin(permit.unresponsive()) as _);
     Ok(Response::from_parts(head, Body::new(ResponseBody { receiver, pump, unresponsive, _permit: permit })))
 }
 
 /// Returns the error in the head of a response. A proxy in between may answer by HTTP alone.
-fn refusal(status: StatusCode, headers: &http::HeaderMap) -> Option<Status> {
+fn error_status(status: StatusCode, headers: &http::HeaderMap) -> Option<Status> {
     if let Some(status) = Status::from_header_map(headers) {
         return (status.code() != Code::Ok).then_some(status);
     }
@@ -174,18 +175,19 @@ fn refusal(status: StatusCode, headers: &http::HeaderMap) -> Option<Status> {
     Some(Status::new(code, format!("the endpoint answered with the HTTP status {status}")))
 }
 
-struct Receiver {
+struct ResponseReceiver {
     stream: RecvStream,
     prefetched: VecDeque<Frame<Bytes>>,
 }
 
-impl Receiver {
+impl ResponseReceiver {
     /// Reads the response of a unary call as far as an error can still be mended by another attempt.
     async fn prefetch(&mut self, mut bytes_left: usize) -> Result<(), Status> {
         while bytes_left > 0
             && let Some(frame) = poll_fn(|cx| self.poll_stream(cx)).await.transpose()?
         {
-            if let Some(status) = frame.trailers_ref().and_then(|trailers| refusal(StatusCode::OK, trailers))
+            if let Some(status) =
+                frame.trailers_ref().and_then(|trailers| error_status(StatusCode::OK, trailers))
             {
                 return Err(status);
             }
@@ -209,7 +211,7 @@ impl Receiver {
 
 /// The messages of a response. Dropping it cancels the call.
 struct ResponseBody {
-    receiver: Receiver,
+    receiver: ResponseReceiver,
     pump: Option<AbortHandle>,
     unresponsive: Option<BoxFuture<'static, ()>>,
     _permit: StreamPermit,

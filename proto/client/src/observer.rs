@@ -6,8 +6,8 @@
 //! Never     takes part in the election.
 
 use crate::{
-    Channel, Watcher,
-    queue::{first_of, read_one},
+    Channel, ResumingWatcher,
+    queue::{head_request, read_one},
     retry,
 };
 use cairn_proto::{
@@ -19,20 +19,20 @@ use std::collections::VecDeque;
 use tonic::Status;
 
 /// Reports each leader of an election, and each value that it proclaims.
-pub struct Observer {
+pub struct ElectionObserver {
     channel: Channel,
     first: pb::RangeRequest,
     /// Watches the leader's key, or the whole queue while it is empty.
-    watcher: Option<Watcher>,
+    watcher: Option<ResumingWatcher>,
     /// The leaders of one response of the watch.
     unreported: VecDeque<LeaderResponse>,
     last: Option<KeyValue>,
 }
 
-impl Observer {
-    pub fn new(channel: &Channel, name: &[u8]) -> Observer {
-        let (channel, first) = (channel.clone(), first_of(name));
-        Observer { channel, first, watcher: None, unreported: VecDeque::new(), last: None }
+impl ElectionObserver {
+    pub fn new(channel: &Channel, name: &[u8]) -> ElectionObserver {
+        let (channel, first) = (channel.clone(), head_request(name));
+        ElectionObserver { channel, first, watcher: None, unreported: VecDeque::new(), last: None }
     }
 
     /// Waits for the next leader or value.
@@ -50,7 +50,7 @@ impl Observer {
             };
             match watcher.next_events().await {
                 Ok(response) => self.take_events(response),
-                Err(status) if retry::is(&status, errors::COMPACTED) => self.watcher = None,
+                Err(status) if retry::is_error(&status, errors::COMPACTED) => self.watcher = None,
                 Err(status) => return Err(status),
             }
         }
@@ -68,7 +68,7 @@ impl Observer {
             start_revision: header.revision + 1,
             ..Default::default()
         };
-        self.watcher = Some(Watcher::new(&self.channel, create));
+        self.watcher = Some(ResumingWatcher::new(&self.channel, create));
         match leader {
             Some(leader) => self.report(header, leader),
             None => self.last = None,

@@ -7,8 +7,8 @@
 //! Never     sends a call.
 
 use crate::{
-    Backoff, Connection, Dialer, Endpoint, Event, Options, TransportError,
-    connection::{StreamPermit, is_plain_refusal},
+    Backoff, Connection, ConnectionOptions, Dialer, Endpoint, EndpointEvent, TransportError,
+    connection::{StreamPermit, is_connection_refused},
     lock,
 };
 use std::{
@@ -27,19 +27,19 @@ const CONNECTIONS_MAX: usize = 256;
 /// How often a call that waits looks for a free stream, and for an endpoint whose pause has ended.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-pub struct Pool {
+pub struct ConnectionPool {
     pub dialer: Arc<dyn Dialer>,
-    pub options: Options,
-    state: Mutex<State>,
+    pub options: ConnectionOptions,
+    state: Mutex<PoolState>,
     dial_ended: Notify,
 }
 
-struct State {
-    slots: Vec<Slot>,
-    turn: usize,
+struct PoolState {
+    slots: Vec<EndpointSlot>,
+    next_slot: usize,
 }
 
-struct Slot {
+struct EndpointSlot {
     endpoint: Endpoint,
     connections: Vec<Arc<Connection>>,
     is_dialling: bool,
@@ -54,15 +54,19 @@ struct DialFailure {
     backoff: Backoff,
 }
 
-impl Pool {
-    pub fn new(endpoints: Vec<Endpoint>, dialer: Arc<dyn Dialer>, options: Options) -> Pool {
+impl ConnectionPool {
+    pub fn new(
+        endpoints: Vec<Endpoint>,
+        dialer: Arc<dyn Dialer>,
+        options: ConnectionOptions,
+    ) -> ConnectionPool {
         // Clients begin at different endpoints, so that short ones spread too.
-        let turn = fastrand::usize(..endpoints.len().max(1));
-        let state = State { slots: endpoints.into_iter().map(Slot::new).collect(), turn };
-        Pool { dialer, options, state: Mutex::new(state), dial_ended: Notify::new() }
+        let next_slot = fastrand::usize(..endpoints.len().max(1));
+        let state = PoolState { slots: endpoints.into_iter().map(EndpointSlot::new).collect(), next_slot };
+        ConnectionPool { dialer, options, state: Mutex::new(state), dial_ended: Notify::new() }
     }
 
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &ConnectionOptions {
         &self.options
     }
 
@@ -79,8 +83,8 @@ impl Pool {
         let mut state = lock(&self.state);
         let mut old = std::mem::take(&mut state.slots);
         let slot = |endpoint| match old.iter().position(|slot| slot.endpoint == endpoint) {
-            Some(place) => old.swap_remove(place),
-            None => Slot::new(endpoint),
+            Some(index) => old.swap_remove(index),
+            None => EndpointSlot::new(endpoint),
         };
         state.slots = endpoints.into_iter().map(slot).collect();
     }
@@ -112,14 +116,14 @@ impl Pool {
         began: Instant,
     ) -> Result<Option<StreamPermit>, TransportError> {
         let mut state = lock(&self.state);
-        let (count, turn) = (state.slots.len(), state.turn);
+        let (count, next_slot) = (state.slots.len(), state.next_slot);
         let mut permit = None;
-        for place in (turn..turn + count).map(|place| place % count) {
-            let slot = &mut state.slots[place];
+        for index in (next_slot..next_slot + count).map(|index| index % count) {
+            let slot = &mut state.slots[index];
             match slot.free_connection() {
                 Some(connection) if permit.is_none() && !skipped.contains(&slot.endpoint) => {
                     permit = Some(StreamPermit::new(connection, count > 1));
-                    state.turn = place + 1;
+                    state.next_slot = index + 1;
                 }
                 None if slot.failure.as_ref().is_none_or(|failure| failure.retry_at <= Instant::now()) => {
                     self.start_dial(slot);
@@ -141,7 +145,7 @@ impl Pool {
         if may_succeed { Ok(None) } else { Err(state.last_failure().unwrap_or(TransportError::NoEndpoint)) }
     }
 
-    fn start_dial(self: &Arc<Self>, slot: &mut Slot) {
+    fn start_dial(self: &Arc<Self>, slot: &mut EndpointSlot) {
         if slot.is_dialling || slot.connections.len() >= CONNECTIONS_MAX {
             return;
         }
@@ -164,12 +168,12 @@ impl Pool {
             slot.is_dialling = false;
             match (opened, slot.failure.take()) {
                 (Ok(connection), _) => {
-                    self.dialer.report(endpoint, Event::Connected);
+                    self.dialer.report(endpoint, EndpointEvent::Connected);
                     slot.connections.push(Arc::new(connection));
                 }
                 (Err(cause), earlier) => {
                     if earlier.is_none() {
-                        self.dialer.report(endpoint, Event::Failed(&cause));
+                        self.dialer.report(endpoint, EndpointEvent::Failed(&cause));
                     }
                     slot.failure = Some(DialFailure::new(cause, earlier));
                 }
@@ -179,17 +183,17 @@ impl Pool {
     }
 }
 
-impl State {
+impl PoolState {
     fn last_failure(&self) -> Option<TransportError> {
         let failures = self.slots.iter().rev().filter_map(|slot| Some((slot, slot.failure.as_ref()?)));
-        let (slot, failure) = failures.min_by_key(|(_, failure)| is_plain_refusal(&failure.cause))?;
+        let (slot, failure) = failures.min_by_key(|(_, failure)| is_connection_refused(&failure.cause))?;
         Some(TransportError::Connect { endpoint: slot.endpoint.clone(), cause: failure.cause.clone() })
     }
 }
 
-impl Slot {
-    fn new(endpoint: Endpoint) -> Slot {
-        Slot { endpoint, connections: Vec::new(), is_dialling: false, failure: None }
+impl EndpointSlot {
+    fn new(endpoint: Endpoint) -> EndpointSlot {
+        EndpointSlot { endpoint, connections: Vec::new(), is_dialling: false, failure: None }
     }
 
     /// Returns the first connection with a free stream. It drops retired ones, and a spare one that is idle.

@@ -8,7 +8,7 @@
 //! Holds     a turn begins only when a linearizable read has found no older key, and the session's own.
 //! Never     removes a key. The end of the session does.
 
-use crate::{Channel, Session, Watcher, retry};
+use crate::{Channel, LeaseSession, ResumingWatcher, retry};
 use bytes::Bytes;
 use cairn_proto::{
     errors,
@@ -28,7 +28,7 @@ use tonic::Status;
 /// The place of a session at the head of a queue.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Turn {
+pub struct QueueHead {
     pub key: Bytes,
     /// A revision at which the session had its turn. It grows from one turn to the next.
     pub revision: i64,
@@ -38,7 +38,11 @@ pub struct Turn {
 ///
 /// # Errors
 /// If the session is lost meanwhile, or the cluster refuses.
-pub async fn wait_for_turn(session: &mut Session, name: &[u8], value: Bytes) -> Result<Turn, Status> {
+pub async fn wait_until_first(
+    session: &mut LeaseSession,
+    name: &[u8],
+    value: Bytes,
+) -> Result<QueueHead, Status> {
     let (channel, lease) = (session.channel().clone(), session.lease());
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
     let expired = || retry::to_status(errors::SESSION_EXPIRED);
@@ -46,16 +50,16 @@ pub async fn wait_for_turn(session: &mut Session, name: &[u8], value: Bytes) -> 
         let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
         let (create_revision, first, revision) = enqueue(&channel, name, put).await?;
         if first.is_some_and(|first| first.key == key) {
-            return Ok(Turn { key, revision });
+            return Ok(QueueHead { key, revision });
         }
         while wait_for_predecessor(&channel, name, create_revision).await? {}
         match read_one(&channel, pb::RangeRequest { key: key.clone(), ..Default::default() }).await? {
-            (Some(_), header) => Ok(Turn { key, revision: header.revision }),
+            (Some(_), header) => Ok(QueueHead { key, revision: header.revision }),
             (None, _) => Err(expired()),
         }
     };
     tokio::select! {
-        turn = wait => turn,
+        head = wait => head,
         () = session.lost() => Err(expired()),
     }
 }
@@ -74,7 +78,7 @@ async fn enqueue(
         ..Default::default()
     };
     let own = pb::RangeRequest { key: put.key.clone(), ..Default::default() };
-    let reads = [own, first_of(name)].map(|read| operation(Request::RequestRange(read)));
+    let reads = [own, head_request(name)].map(|read| operation(Request::RequestRange(read)));
     let success = [operation(Request::RequestPut(put))].into_iter().chain(reads.clone()).collect();
     let request = pb::TxnRequest { compare: vec![is_new], success, failure: reads.into() };
     let response = KvClient::new(channel.repeating_writes()).txn(request).await?.into_inner();
@@ -91,7 +95,7 @@ async fn wait_for_predecessor(channel: &Channel, name: &[u8], create_revision: i
     let last_before = pb::RangeRequest {
         sort_order: SortOrder::Descend.into(),
         max_create_revision: create_revision - 1,
-        ..first_of(name)
+        ..head_request(name)
     };
     let (Some(predecessor), header) = read_one(channel, last_before).await? else { return Ok(false) };
     let create = pb::WatchCreateRequest {
@@ -101,14 +105,14 @@ async fn wait_for_predecessor(channel: &Channel, name: &[u8], create_revision: i
         filters: vec![FilterType::Noput.into()],
         ..Default::default()
     };
-    match Watcher::new(channel, create).next_events().await {
-        Err(status) if !retry::is(&status, errors::COMPACTED) => Err(status),
+    match ResumingWatcher::new(channel, create).next_events().await {
+        Err(status) if !retry::is_error(&status, errors::COMPACTED) => Err(status),
         _ => Ok(true),
     }
 }
 
 /// Returns the read of the key that has its turn.
-pub(crate) fn first_of(name: &[u8]) -> pb::RangeRequest {
+pub(crate) fn head_request(name: &[u8]) -> pb::RangeRequest {
     pb::RangeRequest {
         key: [name, b"/"].concat().into(),
         // The byte after the slash.

@@ -15,7 +15,7 @@ use tokio::{
 /// How long an address is tried alone. Then the next one is tried at the same time.
 pub const HEAD_START: Duration = Duration::from_millis(250);
 /// When an address has refused, the others get this many times the time that the refusal took.
-const ANSWERS: u32 = 4;
+const RESPONSE_TIME_FACTOR: u32 = 4;
 /// Most addresses of one name that are tried.
 const ADDRESSES_MAX: usize = 16;
 
@@ -24,12 +24,12 @@ const ADDRESSES_MAX: usize = 16;
 /// # Errors
 /// If no address answers: the error of the address that failed last.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
-    first_of(resolve(authority).await?, TcpStream::connect).await
+    connect_first(resolve(authority).await?, TcpStream::connect).await
 }
 
 /// Returns the addresses of a host and a port, in the order in which they are tried.
 pub(crate) async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(in_turns(lookup_host(authority).await?))
+    Ok(interleave_families(lookup_host(authority).await?))
 }
 
 /// Returns the first success. Each attempt begins when the one before has failed or has had its head start.
@@ -53,17 +53,17 @@ pub async fn first_ok<T, E>(
 
 /// Alternates between IPv4 and IPv6, and begins with the family of the first address. A name may have many addresses
 /// of a family that does not work here.
-fn in_turns(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let addresses: Vec<SocketAddr> = addresses.collect();
     let first_is_v4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     let (mut first, mut second): (VecDeque<_>, VecDeque<_>) =
         addresses.into_iter().partition(|address| address.is_ipv4() == first_is_v4);
-    let mut turns = Vec::new();
-    while turns.len() < ADDRESSES_MAX && !(first.is_empty() && second.is_empty()) {
-        turns.extend(first.pop_front());
-        turns.extend(second.pop_front());
+    let mut interleaved = Vec::new();
+    while interleaved.len() < ADDRESSES_MAX && !(first.is_empty() && second.is_empty()) {
+        interleaved.extend(first.pop_front());
+        interleaved.extend(second.pop_front());
     }
-    turns
+    interleaved
 }
 
 /// Returns the first connection that is made. When an address fails, the next one is tried at once.
@@ -71,24 +71,24 @@ fn in_turns(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
 /// A refusal means that the host is up and nothing listens there yet. The other addresses then get only the time that
 /// an answer takes. It is better that the caller tries again soon than that it waits for an address that loses
 /// packets.
-async fn first_of<T, F: Future<Output = io::Result<T>>>(
+async fn connect_first<T, F: Future<Output = io::Result<T>>>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     let mut waiting = addresses.into_iter();
     let mut trying = FuturesUnordered::new();
     let mut error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    let mut patience = None;
+    let mut grace_period = None;
     loop {
         trying.extend(waiting.next().map(|address| timed(connect(address))));
         let more = waiting.len() > 0;
-        let wait = if more { Some(HEAD_START) } else { patience };
+        let wait = if more { Some(HEAD_START) } else { grace_period };
         tokio::select! {
             result = trying.next() => match result {
                 Some((Ok(connection), _)) => return Ok(connection),
                 Some((Err(failed), took)) => {
                     if failed.kind() == io::ErrorKind::ConnectionRefused {
-                        patience = Some(HEAD_START.max(took * ANSWERS));
+                        grace_period = Some(HEAD_START.max(took * RESPONSE_TIME_FACTOR));
                     }
                     error = failed;
                 }
@@ -121,10 +121,10 @@ mod tests {
     #[test]
     fn the_families_of_a_name_take_turns() {
         let found = addresses(&["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1", "1.1.1.2:1"]);
-        let turns = addresses(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"]);
-        assert_eq!(in_turns(found.into_iter()), turns);
+        let interleaved = addresses(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"]);
+        assert_eq!(interleave_families(found.into_iter()), interleaved);
         let many = vec![SocketAddr::from(([10, 0, 0, 1], 1)); 100];
-        assert_eq!(in_turns(many.into_iter()).len(), ADDRESSES_MAX);
+        assert_eq!(interleave_families(many.into_iter()).len(), ADDRESSES_MAX);
     }
 
     /// Plays an address that answers after a time, refuses, or loses every packet.
@@ -141,7 +141,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_address_that_loses_packets_costs_a_quarter_of_a_second() {
-        for (ports, answers, after_ms, tried) in [
+        for (ports, expected, after_ms, tried) in [
             (vec![10], Some(10), 10, 1),
             (vec![0, 10], Some(10), 260, 2),
             (vec![0, 0, 10], Some(10), 510, 3),
@@ -156,14 +156,14 @@ mod tests {
             (vec![], None, 0, 0),
         ] {
             let (begin, count) = (Instant::now(), Mutex::new(0));
-            let places = ports.iter().map(|port| SocketAddr::from(([10, 0, 0, 1], *port))).collect();
-            let connected = first_of(places, |address| {
+            let addresses = ports.iter().map(|port| SocketAddr::from(([10, 0, 0, 1], *port))).collect();
+            let connected = connect_first(addresses, |address| {
                 *count.lock().expect("a number") += 1;
                 act(address.port())
             });
             let (connected, took) = (connected.await.ok(), begin.elapsed().as_millis());
             let tried_addresses = *count.lock().expect("a number");
-            assert_eq!((connected, took, tried_addresses), (answers, after_ms, tried), "{ports:?}");
+            assert_eq!((connected, took, tried_addresses), (expected, after_ms, tried), "{ports:?}");
         }
     }
 }

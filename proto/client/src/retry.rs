@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb as pb,
-    methods::{self, Kind, Method, Route},
+    methods::{self, ExecutionPath, Method, MethodKind},
 };
 use prost::Message;
 use tonic::{Code, Status};
@@ -47,12 +47,12 @@ const REPEATABLE: [&str; 21] = [
 pub struct MethodPolicy(Option<&'static Method>);
 
 impl MethodPolicy {
-    pub fn of(path: &str) -> MethodPolicy {
+    pub fn for_path(path: &str) -> MethodPolicy {
         MethodPolicy(methods::served().find(|method| method.path == path))
     }
 
-    pub fn kind(self) -> Kind {
-        self.0.map_or(Kind::BidiStream, |method| method.kind)
+    pub fn kind(self) -> MethodKind {
+        self.0.map_or(MethodKind::BidiStream, |method| method.kind)
     }
 
     pub fn is_repeatable(self) -> bool {
@@ -65,13 +65,15 @@ impl MethodPolicy {
     pub fn needs_leader(self, body: &[Bytes]) -> bool {
         let Some(method) = self.0 else { return false };
         // A watch and a keep-alive need one for as long as they last, and their callers open them again.
-        let (Kind::Unary, [body]) = (method.kind, body) else { return method.kind == Kind::BidiStream };
+        let (MethodKind::Unary, [body]) = (method.kind, body) else {
+            return method.kind == MethodKind::BidiStream;
+        };
         match method.route {
-            Route::Local => false,
-            Route::ReadIndexOrLocal => {
+            ExecutionPath::Local => false,
+            ExecutionPath::ReadIndexOrLocal => {
                 decode::<pb::RangeRequest>(body).is_some_and(|read| !read.serializable)
             }
-            Route::LocalOrReadIndex => {
+            ExecutionPath::LocalOrReadIndex => {
                 decode::<pb::MemberListRequest>(body).is_some_and(|list| list.linearizable)
             }
             _ => true,
@@ -83,22 +85,22 @@ fn decode<M: Message + Default>(body: &Bytes) -> Option<M> {
     M::decode(body.get(MESSAGE_HEAD_BYTES..)?).ok()
 }
 
-pub fn is(status: &Status, error: WireError) -> bool {
+pub fn is_error(status: &Status, error: WireError) -> bool {
     status.message() == error.text
 }
 
 /// Returns true if the member has refused the call before it began, and another member may serve it.
-pub fn is_refusal(status: &Status) -> bool {
+pub fn is_rejection(status: &Status) -> bool {
     [errors::NO_LEADER, errors::NOT_SUPPORTED_FOR_LEARNER, errors::RETRY_NO_CONNECTION]
         .into_iter()
-        .any(|error| is(status, error))
+        .any(|error| is_error(status, error))
 }
 
 /// Returns true if the same request may succeed later. Members end their streams in many ways when they stop.
 pub fn is_transient(status: &Status) -> bool {
     use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     matches!(status.code(), Unavailable | DeadlineExceeded | Aborted | Unknown | Internal | Cancelled)
-        || is(status, errors::REQUEST_TOO_MANY_REQUESTS)
+        || is_error(status, errors::REQUEST_TOO_MANY_REQUESTS)
 }
 
 pub fn to_status(error: WireError) -> Status {
@@ -111,8 +113,9 @@ mod tests {
 
     #[test]
     fn each_repeatable_name_is_one_method() {
-        let repeatable = methods::served().filter(|method| MethodPolicy::of(method.path).is_repeatable());
+        let repeatable =
+            methods::served().filter(|method| MethodPolicy::for_path(method.path).is_repeatable());
         assert_eq!(repeatable.count(), REPEATABLE.len());
-        assert!(!MethodPolicy::of("/unknown.KV/Range").is_repeatable());
+        assert!(!MethodPolicy::for_path("/unknown.KV/Range").is_repeatable());
     }
 }

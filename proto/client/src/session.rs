@@ -34,7 +34,7 @@ pub enum SessionEnd {
 }
 
 /// A lease that a task renews.
-pub struct Session {
+pub struct LeaseSession {
     lease: i64,
     ttl: Duration,
     channel: Channel,
@@ -42,16 +42,16 @@ pub struct Session {
     keeper: JoinHandle<()>,
 }
 
-impl Session {
+impl LeaseSession {
     /// # Errors
     /// If no lease is granted.
-    pub async fn begin(channel: &Channel, ttl_s: i64) -> Result<Session, Status> {
+    pub async fn begin(channel: &Channel, ttl_s: i64) -> Result<LeaseSession, Status> {
         // A second grant leaves a lease without keys, which expires.
         let mut leases = LeaseClient::new(channel.repeating_writes());
         let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: ttl_s, id: 0 }).await?.into_inner();
         let ttl = Duration::from_secs(granted.ttl.max(1).unsigned_abs());
-        let keeper = tokio::spawn(keep(channel.clone(), granted.id, ttl));
-        Ok(Session { lease: granted.id, ttl, channel: channel.clone(), keeper })
+        let keeper = tokio::spawn(keep_alive(channel.clone(), granted.id, ttl));
+        Ok(LeaseSession { lease: granted.id, ttl, channel: channel.clone(), keeper })
     }
 
     pub fn lease(&self) -> i64 {
@@ -84,7 +84,7 @@ impl Session {
                 match leases.lease_revoke(request).await {
                     Ok(_) => return Ok(SessionEnd::Revoked),
                     // An earlier attempt may have revoked it.
-                    Err(status) if retry::is(&status, errors::LEASE_NOT_FOUND) => {
+                    Err(status) if retry::is_error(&status, errors::LEASE_NOT_FOUND) => {
                         return Ok(if is_first { SessionEnd::Lost } else { SessionEnd::Revoked });
                     }
                     Err(status) if retry::is_transient(&status) && backoff.wait().await => is_first = false,
@@ -96,13 +96,13 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for LeaseSession {
     fn drop(&mut self) {
         self.keeper.abort();
     }
 }
 
-async fn keep(channel: Channel, id: i64, mut time_left: Duration) {
+async fn keep_alive(channel: Channel, id: i64, mut time_left: Duration) {
     while let Ok(response) = renew_lease(&channel, id, time_left).await
         && response.ttl > 0
     {
@@ -138,7 +138,7 @@ pub async fn renew_lease(
             match attempt.await {
                 Ok(Some(response)) => return Ok(response),
                 Ok(None) => attempt_timeout *= 2,
-                Err(status) if channel.tokens.can_mend(status.message()) && logins < LOGINS_MAX => {
+                Err(status) if channel.tokens.can_recover_from(status.message()) && logins < LOGINS_MAX => {
                     logins += 1;
                     channel.tokens.forget(None).await;
                 }

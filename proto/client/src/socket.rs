@@ -33,16 +33,16 @@ impl LastRead {
     }
 }
 
-pub struct Socket {
+pub struct TrackedSocket {
     io: Box<dyn Io>,
     last_read: LastRead,
     has_read: bool,
 }
 
-impl Socket {
-    pub fn new(io: Box<dyn Io>) -> (Socket, LastRead) {
+impl TrackedSocket {
+    pub fn new(io: Box<dyn Io>) -> (TrackedSocket, LastRead) {
         let last_read = LastRead(Arc::new(Mutex::new(Instant::now())));
-        (Socket { io, last_read: last_read.clone(), has_read: false }, last_read)
+        (TrackedSocket { io, last_read: last_read.clone(), has_read: false }, last_read)
     }
 
     fn or_until_read<T>(&self, written: io::Result<T>, pretended: T) -> Poll<io::Result<T>> {
@@ -50,7 +50,7 @@ impl Socket {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for TrackedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -68,7 +68,7 @@ impl AsyncRead for Socket {
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for TrackedSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes));
         self.or_until_read(written, bytes.len())

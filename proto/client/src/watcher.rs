@@ -19,7 +19,7 @@ use tonic::{Status, Streaming};
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One watch on a stream of its own.
-pub struct Watcher {
+pub struct ResumingWatcher {
     channel: Channel,
     create: pb::WatchCreateRequest,
     response_bytes_max: usize,
@@ -28,10 +28,10 @@ pub struct Watcher {
     progress: Arc<Notify>,
 }
 
-impl Watcher {
+impl ResumingWatcher {
     /// Makes a watcher. It gives up when it has failed for the channel's retry timeout.
-    pub fn new(channel: &Channel, create: pb::WatchCreateRequest) -> Watcher {
-        Watcher {
+    pub fn new(channel: &Channel, create: pb::WatchCreateRequest) -> ResumingWatcher {
+        ResumingWatcher {
             channel: channel.clone(),
             // A fragment is no place at which a watch could continue.
             create: pb::WatchCreateRequest { fragment: false, ..create },
@@ -42,8 +42,8 @@ impl Watcher {
         }
     }
 
-    pub fn with_response_bytes_max(self, response_bytes_max: usize) -> Watcher {
-        Watcher { response_bytes_max, ..self }
+    pub fn with_response_bytes_max(self, response_bytes_max: usize) -> ResumingWatcher {
+        ResumingWatcher { response_bytes_max, ..self }
     }
 
     /// Returns a handle. Each notification asks the member for its progress.
@@ -60,19 +60,19 @@ impl Watcher {
         let (mut election, mut logins) = (Backoff::new(ELECTION_TIMEOUT), 0);
         loop {
             let received = self.receive().await;
-            let why = match &received {
+            let reason = match &received {
                 Ok(response) if !response.canceled => return received,
                 Ok(response) => &response.cancel_reason,
                 Err(status) => status.message(),
             };
             self.responses = None;
             let goes_on = match &received {
-                _ if self.channel.tokens.can_mend(why) && logins < LOGINS_MAX => {
+                _ if self.channel.tokens.can_recover_from(reason) && logins < LOGINS_MAX => {
                     logins += 1;
                     self.channel.tokens.forget(None).await;
                     true
                 }
-                Err(status) if self.channel.requires_leader && retry::is(status, errors::NO_LEADER) => {
+                Err(status) if self.channel.requires_leader && retry::is_error(status, errors::NO_LEADER) => {
                     self.has_begun && election.wait().await
                 }
                 Err(status) => retry::is_transient(status) && backoff.wait().await,
@@ -87,7 +87,7 @@ impl Watcher {
     /// Returns the next response that has events.
     ///
     /// # Errors
-    /// Those of [`Watcher::next`], and the reason of a cancellation.
+    /// Those of [`ResumingWatcher::next`], and the reason of a cancellation.
     pub async fn next_events(&mut self) -> Result<pb::WatchResponse, Status> {
         loop {
             match self.next().await? {

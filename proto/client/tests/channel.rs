@@ -2,7 +2,7 @@
 //! The channel against scripted members, in memory and in virtual time.
 
 use bytes::Bytes;
-use cairn_client::{Channel, Credentials, Dialer, Endpoint, Io, Options, TransportError, race};
+use cairn_client::{Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, TransportError, race};
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
@@ -26,7 +26,7 @@ use tokio::{
 use tonic::{Code, Status};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Health {
+enum MemberHealth {
     Well,
     Down,
     /// Accepts connections, and sends nothing.
@@ -39,8 +39,8 @@ enum Health {
     Refusing,
 }
 
-struct Member {
-    health: watch::Sender<Health>,
+struct FakeMember {
+    health: watch::Sender<MemberHealth>,
     streams_max: u32,
     /// The methods of all calls that have arrived, except probes.
     calls: Mutex<Vec<String>>,
@@ -49,22 +49,28 @@ struct Member {
     token: Mutex<Option<String>>,
 }
 
-struct Cluster(Vec<Arc<Member>>);
+struct FakeCluster(Vec<Arc<FakeMember>>);
 
-impl Cluster {
-    fn start(healths: &[Health], streams_max: u32) -> (Arc<Cluster>, Channel) {
-        let member = |health: &Health| {
+impl FakeCluster {
+    fn start(healths: &[MemberHealth], streams_max: u32) -> (Arc<FakeCluster>, Channel) {
+        let member = |health: &MemberHealth| {
             let (calls, connections, token) = Default::default();
-            Arc::new(Member { health: watch::Sender::new(*health), streams_max, calls, connections, token })
+            Arc::new(FakeMember {
+                health: watch::Sender::new(*health),
+                streams_max,
+                calls,
+                connections,
+                token,
+            })
         };
-        let cluster = Arc::new(Cluster(healths.iter().map(member).collect()));
+        let cluster = Arc::new(FakeCluster(healths.iter().map(member).collect()));
         let endpoints = (0..healths.len()).map(|number| Endpoint::new(&format!("unix:{number}"))).collect();
-        (cluster.clone(), Channel::new(endpoints, cluster, Options::default()))
+        (cluster.clone(), Channel::new(endpoints, cluster, ConnectionOptions::default()))
     }
 
     /// Starts well members, and waits until each has served a call.
-    async fn connected(size: usize) -> (Arc<Cluster>, Channel) {
-        let (cluster, channel) = Cluster::start(&vec![Health::Well; size], 100);
+    async fn connected(size: usize) -> (Arc<FakeCluster>, Channel) {
+        let (cluster, channel) = FakeCluster::start(&vec![MemberHealth::Well; size], 100);
         while cluster.count("Range").contains(&0) {
             get(&channel).await.expect("all are well");
         }
@@ -79,16 +85,16 @@ impl Cluster {
             .collect()
     }
 
-    fn set(&self, member: usize, health: Health) {
+    fn set(&self, member: usize, health: MemberHealth) {
         self.0[member].health.send_replace(health);
     }
 }
 
-impl Dialer for Cluster {
+impl Dialer for FakeCluster {
     fn dial<'a>(&'a self, to: &'a Endpoint, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         let member = self.0[to.name()["unix:".len()..].parse::<usize>().expect("a number")].clone();
         Box::pin(async move {
-            if *member.health.borrow() == Health::Down {
+            if *member.health.borrow() == MemberHealth::Down {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             *lock(&member.connections) += 1;
@@ -99,16 +105,19 @@ impl Dialer for Cluster {
     }
 }
 
-impl Member {
+impl FakeMember {
     async fn run(self: Arc<Self>, io: DuplexStream) {
         let mut health = self.health.subscribe();
         let mut serving = Box::pin(self.clone().serve(io));
         let stop = async {
-            *health.wait_for(|now| [Health::Down, Health::Frozen].contains(now)).await.expect("it lives")
+            *health
+                .wait_for(|now| [MemberHealth::Down, MemberHealth::Frozen].contains(now))
+                .await
+                .expect("it lives")
         };
         tokio::select! {
             biased;
-            stopped = stop => if stopped == Health::Frozen { pending::<()>().await },
+            stopped = stop => if stopped == MemberHealth::Frozen { pending::<()>().await },
             _ = &mut serving => {}
         }
     }
@@ -117,12 +126,12 @@ impl Member {
         let mut connection =
             h2::server::Builder::new().max_concurrent_streams(self.streams_max).handshake(io).await?;
         while let Some((request, respond)) = connection.accept().await.transpose()? {
-            tokio::spawn(self.clone().answer(request, respond));
+            tokio::spawn(self.clone().respond(request, respond));
         }
         Ok(())
     }
 
-    async fn answer(
+    async fn respond(
         self: Arc<Self>,
         request: Request<RecvStream>,
         mut respond: SendResponse<Bytes>,
@@ -136,13 +145,15 @@ impl Member {
         let mut message = Vec::new();
         let error = match health {
             _ if method == "Check" => None,
-            Health::Refusing => {
+            MemberHealth::Refusing => {
                 respond.send_reset(h2::Reason::REFUSED_STREAM);
                 return Ok(());
             }
-            Health::Leaderless if request.headers().contains_key("hasleader") => Some(errors::NO_LEADER),
-            Health::Leaderless => pending().await,
-            Health::Failing(error) => Some(error),
+            MemberHealth::Leaderless if request.headers().contains_key("hasleader") => {
+                Some(errors::NO_LEADER)
+            }
+            MemberHealth::Leaderless => pending().await,
+            MemberHealth::Failing(error) => Some(error),
             _ if method == "Authenticate" => {
                 message =
                     pb::AuthenticateResponse { header: None, token: token.expect("a token") }.encode_to_vec();
@@ -191,7 +202,7 @@ async fn watch(channel: &Channel) -> tonic::Streaming<pb::WatchResponse> {
 
 #[tokio::test(start_paused = true)]
 async fn calls_take_turns_among_the_members() {
-    let (cluster, channel) = Cluster::connected(3).await;
+    let (cluster, channel) = FakeCluster::connected(3).await;
     for _ in 0..30 {
         put(&channel).await.expect("all are well");
     }
@@ -200,11 +211,18 @@ async fn calls_take_turns_among_the_members() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_is_sick_from_the_start_delays_no_write() {
-    let learner = Health::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
+    let learner = MemberHealth::Failing(errors::NOT_SUPPORTED_FOR_LEARNER);
     let stopping =
-        Health::Failing(WireError { code: Code::Unavailable as u32, ..errors::RETRY_NO_CONNECTION });
-    for sick in [Health::Down, Health::Frozen, Health::Leaderless, Health::Refusing, learner, stopping] {
-        let (cluster, channel) = Cluster::start(&[sick, Health::Well], 100);
+        MemberHealth::Failing(WireError { code: Code::Unavailable as u32, ..errors::RETRY_NO_CONNECTION });
+    for sick in [
+        MemberHealth::Down,
+        MemberHealth::Frozen,
+        MemberHealth::Leaderless,
+        MemberHealth::Refusing,
+        learner,
+        stopping,
+    ] {
+        let (cluster, channel) = FakeCluster::start(&[sick, MemberHealth::Well], 100);
         let began = Instant::now();
         for _ in 0..10 {
             put(&channel).await.unwrap_or_else(|status| panic!("{sick:?}: {status}"));
@@ -215,8 +233,8 @@ async fn a_member_that_is_sick_from_the_start_delays_no_write() {
 
 #[tokio::test(start_paused = true)]
 async fn reads_leave_a_member_that_freezes_and_wait_for_it_only_once() {
-    let (cluster, channel) = Cluster::connected(2).await;
-    cluster.set(0, Health::Frozen);
+    let (cluster, channel) = FakeCluster::connected(2).await;
+    cluster.set(0, MemberHealth::Frozen);
     let began = Instant::now();
     for _ in 0..10 {
         get(&channel).await.expect("one is well");
@@ -226,8 +244,8 @@ async fn reads_leave_a_member_that_freezes_and_wait_for_it_only_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_is_not_lost_to_a_member_that_froze_while_the_client_was_idle() {
-    let (cluster, channel) = Cluster::connected(2).await;
-    cluster.set(0, Health::Frozen);
+    let (cluster, channel) = FakeCluster::connected(2).await;
+    cluster.set(0, MemberHealth::Frozen);
     sleep(Duration::from_secs(1)).await;
     for _ in 0..4 {
         timeout(Duration::from_secs(2), put(&channel)).await.expect("in time").expect("one is well");
@@ -237,9 +255,9 @@ async fn a_write_is_not_lost_to_a_member_that_froze_while_the_client_was_idle() 
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_comes_back_gets_calls_again() {
-    let (cluster, channel) = Cluster::start(&[Health::Down, Health::Well], 100);
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Down, MemberHealth::Well], 100);
     put(&channel).await.expect("one is well");
-    cluster.set(0, Health::Well);
+    cluster.set(0, MemberHealth::Well);
     for _ in 0..10 {
         sleep(Duration::from_millis(100)).await;
         put(&channel).await.expect("both are well");
@@ -250,9 +268,9 @@ async fn a_member_that_comes_back_gets_calls_again() {
 #[tokio::test(start_paused = true)]
 async fn a_write_that_may_have_been_executed_is_sent_once_and_a_read_to_each_member() {
     for error in [errors::TIMEOUT, errors::STOPPED, errors::LEADER_CHANGED] {
-        let (cluster, channel) = Cluster::start(&[Health::Failing(error); 3], 100);
-        let patient = channel.with_retry_timeout(Duration::from_secs(60));
-        assert_eq!(put(&patient).await.expect_err("all fail").message(), error.text);
+        let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(error); 3], 100);
+        let retrying = channel.with_retry_timeout(Duration::from_secs(60));
+        assert_eq!(put(&retrying).await.expect_err("all fail").message(), error.text);
         assert_eq!(cluster.count("Put").iter().sum::<usize>(), 1);
         assert_eq!(get(&channel).await.expect_err("all fail").message(), error.text);
         assert_eq!(cluster.count("Range"), [1, 1, 1]);
@@ -261,28 +279,29 @@ async fn a_write_that_may_have_been_executed_is_sent_once_and_a_read_to_each_mem
 
 #[tokio::test(start_paused = true)]
 async fn a_write_whose_connection_breaks_is_not_sent_again() {
-    let (cluster, channel) = Cluster::connected(1).await;
-    cluster.set(0, Health::Leaderless);
-    let patient = channel.with_retry_timeout(Duration::from_secs(60));
+    let (cluster, channel) = FakeCluster::connected(1).await;
+    cluster.set(0, MemberHealth::Leaderless);
+    let retrying = channel.with_retry_timeout(Duration::from_secs(60));
     let restart = async {
         sleep(Duration::from_secs(1)).await;
-        cluster.set(0, Health::Down);
+        cluster.set(0, MemberHealth::Down);
         sleep(Duration::from_secs(1)).await;
-        cluster.set(0, Health::Well);
+        cluster.set(0, MemberHealth::Well);
     };
-    let (written, read, ()) = tokio::join!(put(&patient), get(&patient), restart);
+    let (written, read, ()) = tokio::join!(put(&retrying), get(&retrying), restart);
     let status = written.expect_err("its member went down");
-    assert!(matches!(TransportError::of(&status), Some(TransportError::Broken(_))), "{status:?}");
+    assert!(matches!(TransportError::from_status(&status), Some(TransportError::Broken(_))), "{status:?}");
     read.expect("the member came back");
     assert_eq!((cluster.count("Put"), cluster.count("Range")), (vec![1], vec![2]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_for_an_election_beside_the_frozen_leader() {
-    let (cluster, channel) = Cluster::start(&[Health::Frozen, Health::Leaderless, Health::Leaderless], 100);
+    let (cluster, channel) =
+        FakeCluster::start(&[MemberHealth::Frozen, MemberHealth::Leaderless, MemberHealth::Leaderless], 100);
     let election = async {
         sleep(Duration::from_secs(1)).await;
-        cluster.set(2, Health::Well);
+        cluster.set(2, MemberHealth::Well);
     };
     let (written, ()) = tokio::join!(timeout(Duration::from_secs(3), put(&channel)), election);
     written.expect("in time").expect("one has a leader");
@@ -290,7 +309,7 @@ async fn a_write_waits_for_an_election_beside_the_frozen_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn a_caller_that_requires_a_leader_hears_at_once_that_there_is_none() {
-    let (_, channel) = Cluster::start(&[Health::Leaderless; 3], 100);
+    let (_, channel) = FakeCluster::start(&[MemberHealth::Leaderless; 3], 100);
     let (channel, began) = (channel.with_retry_timeout(Duration::from_secs(60)), Instant::now());
     let status = put(&channel.requiring_leader()).await.expect_err("no leader");
     assert_eq!((status.message(), began.elapsed()), (errors::NO_LEADER.text, Duration::ZERO));
@@ -298,33 +317,36 @@ async fn a_caller_that_requires_a_leader_hears_at_once_that_there_is_none() {
 
 #[tokio::test(start_paused = true)]
 async fn attempts_pause_and_end_with_the_cause() {
-    let (_, channel) = Cluster::start(&[Health::Down; 2], 100);
+    let (_, channel) = FakeCluster::start(&[MemberHealth::Down; 2], 100);
     let began = Instant::now();
     let status = put(&channel.with_retry_timeout(Duration::from_secs(10))).await.expect_err("all are down");
-    assert!(matches!(TransportError::of(&status), Some(TransportError::Connect { .. })), "{status:?}");
+    assert!(
+        matches!(TransportError::from_status(&status), Some(TransportError::Connect { .. })),
+        "{status:?}"
+    );
     assert_eq!(began.elapsed().as_secs(), 10);
 
-    let (cluster, channel) = Cluster::start(&[Health::Failing(errors::STOPPED)], 100);
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(errors::STOPPED)], 100);
     get(&channel.with_retry_timeout(Duration::from_secs(10))).await.expect_err("it is stopped");
     assert!((12..=32).contains(&cluster.count("Range")[0]), "{:?}", cluster.count("Range"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn calls_whose_token_has_ended_share_one_login() {
-    let (cluster, channel) = Cluster::start(&[Health::Well], 100);
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 100);
     let channel = channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() });
     for (token, logins) in [("first", 1), ("second", 2)] {
         *lock(&cluster.0[0].token) = Some(token.to_owned());
         assert!(join_all((0..20).map(|_| put(&channel))).await.iter().all(Result::is_ok));
         assert_eq!(cluster.count("Authenticate"), [logins]);
     }
-    let fixed = channel.with_credentials(Credentials::Token("first".into()));
+    let fixed = channel.with_credentials(Credentials::AuthToken("first".into()));
     assert_eq!(put(&fixed).await.expect_err("it cannot log in").code(), Code::Unauthenticated);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_full_connection_gets_a_neighbour() {
-    let (cluster, channel) = Cluster::start(&[Health::Well], 11);
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Well], 11);
     let streams = join_all((0..25).map(|_| watch(&channel))).await;
     put(&channel).await.expect("a stream is free");
     assert_eq!((streams.len(), *lock(&cluster.0[0].connections)), (25, 3));
@@ -332,9 +354,9 @@ async fn a_full_connection_gets_a_neighbour() {
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_stream_ends_only_on_the_member_that_freezes() {
-    let (cluster, channel) = Cluster::connected(2).await;
+    let (cluster, channel) = FakeCluster::connected(2).await;
     let streams = [watch(&channel).await, watch(&channel).await];
-    cluster.set(0, Health::Frozen);
+    cluster.set(0, MemberHealth::Frozen);
     let ends =
         join_all(streams.map(async |mut stream| timeout(Duration::from_secs(5), stream.message()).await))
             .await;
@@ -356,8 +378,8 @@ async fn an_attempt_that_hangs_delays_the_next_by_its_head_start() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_under_way_at_a_member_that_freezes_fails_without_a_deadline() {
-    let (cluster, channel) = Cluster::connected(2).await;
-    cluster.set(0, Health::Frozen);
+    let (cluster, channel) = FakeCluster::connected(2).await;
+    cluster.set(0, MemberHealth::Frozen);
     let writes = timeout(Duration::from_secs(15), join_all([put(&channel), put(&channel)])).await;
     assert_eq!(writes.expect("both end").iter().filter(|write| write.is_err()).count(), 1);
     assert_eq!(cluster.count("Put"), [0, 1]);
@@ -365,15 +387,15 @@ async fn a_write_under_way_at_a_member_that_freezes_fails_without_a_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn streams_pass_over_a_member_without_a_leader() {
-    let (cluster, channel) = Cluster::start(&[Health::Leaderless, Health::Well], 100);
+    let (cluster, channel) = FakeCluster::start(&[MemberHealth::Leaderless, MemberHealth::Well], 100);
     timeout(Duration::from_secs(1), join_all((0..4).map(|_| watch(&channel)))).await.expect("all are open");
     assert_eq!(cluster.count("Watch")[1], 4);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_write_that_meets_a_change_of_the_users_is_repeated_unless_its_token_is_fixed() {
-    for (credentials, puts) in [(Credentials::None, 21), (Credentials::Token("t".into()), 1)] {
-        let (cluster, channel) = Cluster::start(&[Health::Failing(errors::AUTH_OLD_REVISION)], 100);
+    for (credentials, puts) in [(Credentials::None, 21), (Credentials::AuthToken("t".into()), 1)] {
+        let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(errors::AUTH_OLD_REVISION)], 100);
         put(&channel.with_credentials(credentials)).await.expect_err("the users never rest");
         assert_eq!(cluster.count("Put"), [puts]);
     }

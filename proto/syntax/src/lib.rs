@@ -228,14 +228,14 @@ mod tests {
 
     #[test]
     fn what_a_file_left_in_a_value_is_named() {
-        for (text, why) in [
+        for (text, expected) in [
             ("\"/var/lib/etcd\"", "quotes"),
             ("'m1'", "quotes"),
             ("m1\r", "carriage return"),
             ("m1\0", "control character"),
             ("\u{1b}[32mm1", "control character"),
         ] {
-            assert!(wrapping(text).is_some_and(|said| said.contains(why)), "{text:?}");
+            assert!(wrapping(text).is_some_and(|message| message.contains(expected)), "{text:?}");
         }
         for text in ["", "\"", "a\"b\"", "m1=http://a:1,\n m2=http://b:1\n"] {
             assert_eq!(wrapping(text), None, "{text:?}");

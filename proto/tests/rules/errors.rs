@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Checks that the error texts equal those of `errors.tsv`, row by row.
 
-use cairn_proto::errors::{self, Kind, WireError};
+use cairn_proto::errors::{self, ErrorKind, WireError};
 
 /// Returns the rows: kind, symbol, code on the wire, text.
 fn page() -> Vec<(&'static str, &'static str, u32, &'static str)> {
@@ -47,8 +47,13 @@ fn the_codes_are_those_of_tonic() {
     for (kind, WireError { symbol, code, .. }) in errors::ALL {
         let named = tonic::Code::from_i32(i32::try_from(*code).expect("codes are small"));
         assert_eq!(named as u32, *code, "{symbol}");
-        let has_status =
-            !matches!(kind, Kind::CancelReason | Kind::StatusErrors | Kind::ClientOnly | Kind::ClientRetry);
+        let has_status = !matches!(
+            kind,
+            ErrorKind::CancelReason
+                | ErrorKind::StatusErrors
+                | ErrorKind::ClientOnly
+                | ErrorKind::ClientRetry
+        );
         assert_eq!(*code != errors::NO_STATUS, has_status, "{symbol}");
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::support;
-use cairn_proto::methods::{self, Kind, Method, Permission, Route};
+use cairn_proto::methods::{self, ExecutionPath, Method, MethodKind, Permission};
 
 #[test]
 fn every_rpc_of_the_compiled_services_has_its_row_and_every_row_its_rpc() {
@@ -18,9 +18,9 @@ fn every_rpc_of_the_compiled_services_has_its_row_and_every_row_its_rpc() {
                     full.strip_prefix(&format!("{}.", file.package())).map_or(full.clone(), str::to_owned)
                 };
                 let kind = match (m.client_streaming(), m.server_streaming()) {
-                    (false, false) => Kind::Unary,
-                    (false, true) => Kind::ServerStream,
-                    (true, true) => Kind::BidiStream,
+                    (false, false) => MethodKind::Unary,
+                    (false, true) => MethodKind::ServerStream,
+                    (true, true) => MethodKind::BidiStream,
                     (true, false) => panic!("{} streams to the server alone", m.name()),
                 };
                 let path = format!("/{}.{}/{}", file.package(), service.name(), m.name());
@@ -74,9 +74,9 @@ fn parse(line: &'static str) -> Option<Method> {
     Some(Method {
         path,
         kind: match *kind {
-            "unary" => Kind::Unary,
-            "server-stream" => Kind::ServerStream,
-            "bidi-stream" => Kind::BidiStream,
+            "unary" => MethodKind::Unary,
+            "server-stream" => MethodKind::ServerStream,
+            "bidi-stream" => MethodKind::BidiStream,
             other => panic!("{path}: kind {other}"),
         },
         request,
@@ -87,25 +87,27 @@ fn parse(line: &'static str) -> Option<Method> {
     })
 }
 
-fn route_of(words: &str) -> Route {
+fn route_of(words: &str) -> ExecutionPath {
     match words {
-        "read-index, or local if serializable" => Route::ReadIndexOrLocal,
-        "raft" => Route::Raft,
-        "raft; read-only: read-index, or local if every op is a serializable range" => Route::RaftOrReadIndex,
-        "local" => Route::Local,
-        "leader, forwarded over peer HTTP" => Route::Leader,
-        "raft conf change" => Route::ConfChange,
-        "local, read-index if linearizable" => Route::LocalOrReadIndex,
-        "leader, forwarded over peer HTTP, then raft conf change" => Route::LeaderThenConfChange,
-        "raft, GET included" => Route::Raft,
-        "must be called on the leader" => Route::LeaderOnly,
-        "read-index, ENABLE and CANCEL then raft" => Route::ReadIndexThenRaft,
-        "read-index, then raft" => Route::ReadIndexThenRaft,
-        "lease grant + txn + watch" => Route::Composed,
-        "raft delete" => Route::Raft,
-        "raft txn" => Route::Raft,
-        "read-index" => Route::ReadIndex,
-        "read-index + watch" => Route::Composed,
+        "read-index, or local if serializable" => ExecutionPath::ReadIndexOrLocal,
+        "raft" => ExecutionPath::Raft,
+        "raft; read-only: read-index, or local if every op is a serializable range" => {
+            ExecutionPath::RaftOrReadIndex
+        }
+        "local" => ExecutionPath::Local,
+        "leader, forwarded over peer HTTP" => ExecutionPath::Leader,
+        "raft conf change" => ExecutionPath::ConfChange,
+        "local, read-index if linearizable" => ExecutionPath::LocalOrReadIndex,
+        "leader, forwarded over peer HTTP, then raft conf change" => ExecutionPath::LeaderThenConfChange,
+        "raft, GET included" => ExecutionPath::Raft,
+        "must be called on the leader" => ExecutionPath::LeaderOnly,
+        "read-index, ENABLE and CANCEL then raft" => ExecutionPath::ReadIndexThenRaft,
+        "read-index, then raft" => ExecutionPath::ReadIndexThenRaft,
+        "lease grant + txn + watch" => ExecutionPath::Composed,
+        "raft delete" => ExecutionPath::Raft,
+        "raft txn" => ExecutionPath::Raft,
+        "read-index" => ExecutionPath::ReadIndex,
+        "read-index + watch" => ExecutionPath::Composed,
         other => panic!("no route for {other}"),
     }
 }

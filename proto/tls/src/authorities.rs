@@ -9,7 +9,7 @@
 //! Never     reads a file or a clock.
 
 use super::{
-    chain::{End, Invalid, Link, Search},
+    chain::{ChainCertificate, ChainError, ChainSearch, ConnectionSide},
     x509,
 };
 use rustls::{
@@ -23,22 +23,22 @@ use std::{net::IpAddr, sync::Arc};
 
 /// The trusted certificates of one file, or of the system's store.
 #[derive(Debug)]
-pub struct Authorities {
-    anchors: Vec<Anchor>,
+pub struct TrustStore {
+    anchors: Vec<TrustedCertificate>,
     /// Those anchors that the `chain` module can read.
-    links: Vec<Link>,
+    links: Vec<ChainCertificate>,
     subjects: Vec<DistinguishedName>,
     provider: Arc<CryptoProvider>,
 }
 
 #[derive(Debug)]
-struct Anchor {
+struct TrustedCertificate {
     trusted: TrustAnchor<'static>,
     /// `None` if only webpki can read the certificate.
-    link: Option<Link>,
+    link: Option<ChainCertificate>,
 }
 
-impl Authorities {
+impl TrustStore {
     /// Takes the certificates of a file.
     ///
     /// # Errors
@@ -46,23 +46,23 @@ impl Authorities {
     pub fn new(
         file: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Authorities, Error> {
+    ) -> Result<TrustStore, Error> {
         let mut store = RootCertStore::empty();
         let mut links = Vec::new();
         for certificate in file {
-            links.push(Link::read(&certificate));
+            links.push(ChainCertificate::read(&certificate));
             store.add(certificate)?;
         }
         let subjects = store.subjects();
         let anchors = store.roots.into_iter().zip(links.iter().cloned());
-        let anchors = anchors.map(|(trusted, link)| Anchor { trusted, link }).collect();
-        Ok(Authorities { anchors, links: links.into_iter().flatten().collect(), subjects, provider })
+        let anchors = anchors.map(|(trusted, link)| TrustedCertificate { trusted, link }).collect();
+        Ok(TrustStore { anchors, links: links.into_iter().flatten().collect(), subjects, provider })
     }
 
     /// Takes the certificates of the system's store. As in Go, one that cannot be read does not count.
-    pub fn of_system(mut store: Vec<CertificateDer<'static>>, provider: Arc<CryptoProvider>) -> Authorities {
+    pub fn from_system(mut store: Vec<CertificateDer<'static>>, provider: Arc<CryptoProvider>) -> TrustStore {
         store.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
-        Authorities::new(store, provider).expect("each certificate was read before")
+        TrustStore::new(store, provider).expect("each certificate was read before")
     }
 
     /// Their names. A client with several certificates chooses by them.
@@ -79,10 +79,10 @@ impl Authorities {
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-        end: End,
+        end: ConnectionSide,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let leaf = Link::read(certificate);
+        let leaf = ChainCertificate::read(certificate);
         if let Some(leaf) = &leaf {
             leaf.check_key(self.algorithms().all)?;
         }
@@ -91,16 +91,17 @@ impl Authorities {
             Err(refused) => refused,
         };
         let Some(leaf) = leaf else { return Err(refused) };
-        let others: Vec<Link> = others.iter().filter_map(|other| Link::read(other)).collect();
-        let search = Search {
+        let others: Vec<ChainCertificate> =
+            others.iter().filter_map(|other| ChainCertificate::read(other)).collect();
+        let search = ChainSearch {
             end,
             now_s: seconds(now),
             authorities: &self.links,
             others: &others,
             algorithms: self.algorithms().all,
         };
-        search.run(&leaf).map_err(|why| match why {
-            Invalid::NotInForce => leaf.date_error(seconds(now)).into(),
+        search.run(&leaf).map_err(|error| match error {
+            ChainError::NotInForce => leaf.date_error(seconds(now)).into(),
             other => other.into(),
         })
     }
@@ -109,22 +110,22 @@ impl Authorities {
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
-        end: End,
+        end: ConnectionSide,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let counts = |link: &Link| {
-            let has_room = link.path_max.is_none_or(|max| others.len() <= max as usize);
-            has_room && link.may_sign(end, seconds(now))
+        let counts = |link: &ChainCertificate| {
+            let is_within_path_max = link.path_max.is_none_or(|max| others.len() <= max as usize);
+            is_within_path_max && link.may_sign(end, seconds(now))
         };
         let anchors = self.anchors.iter().filter(|anchor| anchor.link.as_ref().is_none_or(counts));
         let store: RootCertStore = anchors.map(|anchor| anchor.trusted.clone()).collect();
         match end {
-            End::Server => {
+            ConnectionSide::Server => {
                 let parsed = ParsedCertificate::try_from(certificate)?;
                 let algorithms = self.algorithms().all;
                 verify_server_cert_signed_by_trust_anchor(&parsed, &store, others, now, algorithms)
             }
-            End::Client => {
+            ConnectionSide::Client => {
                 let builder =
                     WebPkiClientVerifier::builder_with_provider(Arc::new(store), self.provider.clone());
                 // This fails if no authority counts.
@@ -157,7 +158,7 @@ pub fn check_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> Re
     }
     let facts = x509::read(certificate).ok_or(CertificateError::BadEncoding)?;
     let is_named = match host {
-        ServerName::DnsName(name) => facts.dns_names.iter().any(|known| fits(known, name.as_ref())),
+        ServerName::DnsName(name) => facts.dns_names.iter().any(|known| matches_host(known, name.as_ref())),
         ServerName::IpAddress(address) => facts.ip_addresses.contains(&IpAddr::from(*address)),
         _ => false,
     };
@@ -172,7 +173,7 @@ pub fn check_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> Re
 }
 
 /// Compares a host name with a pattern, in which a `*` stands for the first label.
-fn fits(pattern: &str, name: &str) -> bool {
+fn matches_host(pattern: &str, name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     match pattern.strip_prefix("*.") {
         Some(domain) => name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),

@@ -12,8 +12,8 @@
 //! Never     checks the name of a host, reads a file or a clock.
 
 use super::{
-    keys::{bits, public, why_not_public},
-    x509::{Uses, common_name},
+    keys::{bits, explain_unusable_public_key, public},
+    x509::{KeyPurposes, common_name},
 };
 use rustls::{
     CertificateError, Error, OtherError,
@@ -31,7 +31,7 @@ const CHECKS_MAX: usize = 32;
 
 /// The end of the connection that a certificate belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum ConnectionSide {
     Server,
     Client,
 }
@@ -39,7 +39,7 @@ pub enum End {
 /// Why a chain is refused.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Invalid {
+pub enum ChainError {
     #[error("certificate has expired or is not yet valid")]
     NotInForce,
     #[error("certificate has expired or is not yet valid: that of its authority {0:?}")]
@@ -73,19 +73,19 @@ pub enum Invalid {
 }
 
 /// rustls shows this form to people, so it is the sentence too.
-impl fmt::Debug for Invalid {
+impl fmt::Debug for ChainError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, formatter)
     }
 }
 
-impl From<Invalid> for Error {
-    fn from(why: Invalid) -> Error {
-        Error::InvalidCertificate(match why {
-            Invalid::NotInForce => CertificateError::Expired,
-            Invalid::Unknown => CertificateError::UnknownIssuer,
-            Invalid::OtherKey => CertificateError::BadSignature,
-            Invalid::Purpose => CertificateError::InvalidPurpose,
+impl From<ChainError> for Error {
+    fn from(error: ChainError) -> Error {
+        Error::InvalidCertificate(match error {
+            ChainError::NotInForce => CertificateError::Expired,
+            ChainError::Unknown => CertificateError::UnknownIssuer,
+            ChainError::OtherKey => CertificateError::BadSignature,
+            ChainError::Purpose => CertificateError::InvalidPurpose,
             other => CertificateError::Other(OtherError(Arc::new(other))),
         })
     }
@@ -93,7 +93,7 @@ impl From<Invalid> for Error {
 
 /// The parts of a certificate that matter in a chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Link {
+pub struct ChainCertificate {
     der: Vec<u8>,
     /// The common name of its subject.
     name: String,
@@ -106,19 +106,19 @@ pub struct Link {
     /// True if its key may sign certificates, according to its constraints, version and key usage.
     pub signs: bool,
     pub path_max: Option<u32>,
-    uses: Uses,
+    uses: KeyPurposes,
     has_unknown: bool,
     is_limited: bool,
 }
 
-impl Link {
+impl ChainCertificate {
     /// Reads a certificate. Returns `None` if that fails.
-    pub fn read(der: &[u8]) -> Option<Link> {
+    pub fn read(der: &[u8]) -> Option<ChainCertificate> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         // This fails if an extension appears twice.
         certificate.extensions_map().ok()?;
         let validity = certificate.validity();
-        let mut link = Link {
+        let mut link = ChainCertificate {
             der: der.to_vec(),
             name: common_name(&certificate),
             subject: certificate.subject().as_raw().to_vec(),
@@ -128,7 +128,7 @@ impl Link {
             is_authority: false,
             signs: certificate.version() != X509Version::V3,
             path_max: None,
-            uses: Uses { server: true, client: true },
+            uses: KeyPurposes { server: true, client: true },
             has_unknown: false,
             is_limited: false,
         };
@@ -142,8 +142,10 @@ impl Link {
                 }
                 ParsedExtension::KeyUsage(usage) => may_sign = usage.flags == 0 || usage.key_cert_sign(),
                 ParsedExtension::ExtendedKeyUsage(uses) => {
-                    link.uses =
-                        Uses { server: uses.any || uses.server_auth, client: uses.any || uses.client_auth };
+                    link.uses = KeyPurposes {
+                        server: uses.any || uses.server_auth,
+                        client: uses.any || uses.client_auth,
+                    };
                 }
                 ParsedExtension::NameConstraints(_) => link.is_limited = true,
                 ParsedExtension::PolicyConstraints(policies) => {
@@ -178,69 +180,73 @@ impl Link {
         }
     }
 
-    pub fn is_for(&self, end: End) -> bool {
+    pub fn is_for(&self, end: ConnectionSide) -> bool {
         match end {
-            End::Server => self.uses.server,
-            End::Client => self.uses.client,
+            ConnectionSide::Server => self.uses.server,
+            ConnectionSide::Client => self.uses.client,
         }
     }
 
     /// Returns true if it may now sign certificates for this end.
-    pub fn may_sign(&self, end: End, now_s: i64) -> bool {
+    pub fn may_sign(&self, end: ConnectionSide, now_s: i64) -> bool {
         self.signs && self.is_in_force(now_s) && self.is_for(end) && !self.has_unknown
     }
 
     /// Checks that its key can be used.
     ///
     /// # Errors
-    /// [`Invalid::Key`] with the reason.
-    pub fn check_key(&self, known: &[&dyn SignatureVerificationAlgorithm]) -> Result<(), Invalid> {
-        why_not_public(&self.key, known).map_or(Ok(()), |why| Err(Invalid::Key(why)))
+    /// [`ChainError::Key`] with the reason.
+    pub fn check_key(&self, known: &[&dyn SignatureVerificationAlgorithm]) -> Result<(), ChainError> {
+        explain_unusable_public_key(&self.key, known).map_or(Ok(()), |error| Err(ChainError::Key(error)))
     }
 
-    fn is(&self, other: &Link) -> bool {
+    fn is(&self, other: &ChainCertificate) -> bool {
         (&self.subject, &self.key) == (&other.subject, &other.key)
     }
 }
 
 /// A search for a chain, and its conditions.
-pub struct Search<'a> {
-    pub end: End,
+pub struct ChainSearch<'a> {
+    pub end: ConnectionSide,
     pub now_s: i64,
     /// The certificates in the file of authorities.
-    pub authorities: &'a [Link],
+    pub authorities: &'a [ChainCertificate],
     /// The certificates that came with the one to check.
-    pub others: &'a [Link],
+    pub others: &'a [ChainCertificate],
     pub algorithms: &'a [&'a dyn SignatureVerificationAlgorithm],
 }
 
-impl Search<'_> {
+impl ChainSearch<'_> {
     /// Searches for a chain from this certificate to one in the file.
     ///
     /// # Errors
     /// Why no chain is valid.
-    pub fn run(&self, leaf: &Link) -> Result<(), Invalid> {
+    pub fn run(&self, leaf: &ChainCertificate) -> Result<(), ChainError> {
         if leaf.has_unknown {
-            return Err(Invalid::Critical);
+            return Err(ChainError::Critical);
         }
         if !leaf.is_in_force(self.now_s) {
-            return Err(Invalid::NotInForce);
+            return Err(ChainError::NotInForce);
         }
         leaf.check_key(self.algorithms)?;
         if self.authorities.iter().any(|known| known.der == leaf.der) {
-            return if leaf.is_for(self.end) { Ok(()) } else { Err(Invalid::Purpose) };
+            return if leaf.is_for(self.end) { Ok(()) } else { Err(ChainError::Purpose) };
         }
         let mut checks = 0;
         match self.extend(&mut vec![leaf], &mut checks) {
-            Err(Invalid::Unknown) if leaf.subject == leaf.issuer => Err(Invalid::SelfMade),
+            Err(ChainError::Unknown) if leaf.subject == leaf.issuer => Err(ChainError::SelfMade),
             result => result,
         }
     }
 
     /// Looks for the signer of the last certificate in a chain, in the file first, as Go does.
-    fn extend<'l>(&'l self, chain: &mut Vec<&'l Link>, checks: &mut usize) -> Result<(), Invalid> {
+    fn extend<'l>(
+        &'l self,
+        chain: &mut Vec<&'l ChainCertificate>,
+        checks: &mut usize,
+    ) -> Result<(), ChainError> {
         let last = *chain.last().expect("it begins with the certificate that is judged");
-        let mut why = None;
+        let mut error = None;
         let in_file = self.authorities.iter().map(|link| (link, true));
         let candidates = in_file.chain(self.others.iter().map(|link| (link, false)));
         for (parent, is_last) in candidates.filter(|(parent, _)| parent.subject == last.issuer) {
@@ -249,50 +255,56 @@ impl Search<'_> {
             }
             *checks += 1;
             if *checks > CHECKS_MAX {
-                return Err(Invalid::Unknown);
+                return Err(ChainError::Unknown);
             }
-            let judged = self.judge(chain, last, parent, is_last).and_then(|()| {
+            let checked = self.check_issuer(chain, last, parent, is_last).and_then(|()| {
                 chain.push(parent);
-                let result = if is_last { self.judge_whole(chain) } else { self.extend(chain, checks) };
+                let result = if is_last { self.check_whole_chain(chain) } else { self.extend(chain, checks) };
                 chain.pop();
                 result
             });
-            match judged {
+            match checked {
                 Ok(()) => return Ok(()),
                 // The first reason is kept, because it concerns the authority in the file.
-                Err(reason) => drop(why.get_or_insert(reason)),
+                Err(reason) => drop(error.get_or_insert(reason)),
             }
         }
-        Err(why.unwrap_or(Invalid::Unknown))
+        Err(error.unwrap_or(ChainError::Unknown))
     }
 
     /// Checks that `parent` signed the last certificate of a chain, and was allowed to.
-    fn judge(&self, chain: &[&Link], last: &Link, parent: &Link, in_file: bool) -> Result<(), Invalid> {
+    fn check_issuer(
+        &self,
+        chain: &[&ChainCertificate],
+        last: &ChainCertificate,
+        parent: &ChainCertificate,
+        in_file: bool,
+    ) -> Result<(), ChainError> {
         if !parent.signs {
-            return Err(Invalid::Unknown);
+            return Err(ChainError::Unknown);
         }
         parent.check_key(self.algorithms)?;
         check_signature(self.algorithms, &last.der, &parent.key)?;
         if parent.has_unknown {
-            return Err(Invalid::Critical);
+            return Err(ChainError::Critical);
         }
         if !parent.is_in_force(self.now_s) {
-            return Err(Invalid::AuthorityNotInForce(parent.name.clone()));
+            return Err(ChainError::AuthorityNotInForce(parent.name.clone()));
         }
         if !in_file && !parent.is_authority {
-            return Err(Invalid::NoAuthority);
+            return Err(ChainError::NoAuthority);
         }
         if parent.path_max.is_some_and(|max| chain.len() - 1 > max as usize) {
-            return Err(Invalid::TooLong);
+            return Err(ChainError::TooLong);
         }
         Ok(())
     }
 
-    fn judge_whole(&self, chain: &[&Link]) -> Result<(), Invalid> {
+    fn check_whole_chain(&self, chain: &[&ChainCertificate]) -> Result<(), ChainError> {
         if chain[1..].iter().any(|link| link.is_limited) {
-            return Err(Invalid::Limited);
+            return Err(ChainError::Limited);
         }
-        if chain.iter().all(|link| link.is_for(self.end)) { Ok(()) } else { Err(Invalid::Purpose) }
+        if chain.iter().all(|link| link.is_for(self.end)) { Ok(()) } else { Err(ChainError::Purpose) }
     }
 }
 
@@ -301,7 +313,7 @@ fn check_signature(
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     certificate: &[u8],
     key: &[u8],
-) -> Result<(), Invalid> {
+) -> Result<(), ChainError> {
     let parts = || {
         let (_, whole) = Any::from_der(certificate).ok()?;
         let (rest, _) = Any::from_der(whole.data).ok()?;
@@ -310,13 +322,13 @@ fn check_signature(
         let (_, signature) = Any::from_der(rest).ok()?;
         Some((signed, how.data, bits(&signature)?))
     };
-    let (signed, how, signature) = parts().ok_or(Invalid::Unknown)?;
+    let (signed, how, signature) = parts().ok_or(ChainError::Unknown)?;
     let fitting: Vec<_> =
         algorithms.iter().copied().filter(|known| known.signature_alg_id().as_ref() == how).collect();
     if fitting.is_empty() {
-        return Err(Invalid::Algorithm);
+        return Err(ChainError::Algorithm);
     }
-    if is_signed(&fitting, key, signed, signature) { Ok(()) } else { Err(Invalid::OtherKey) }
+    if is_signed(&fitting, key, signed, signature) { Ok(()) } else { Err(ChainError::OtherKey) }
 }
 
 /// Returns true if the signature was made with the key's private half, by any of these algorithms.

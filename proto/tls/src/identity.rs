@@ -4,7 +4,7 @@
 //! Owns      the check that the two belong together. rustls's own check refuses certificates of version 1.
 //! Never     puts a part of a private key into an error.
 
-use super::{keys::why_not_private, x509};
+use super::{keys::explain_unusable_private_key, x509};
 use rustls::{
     crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
@@ -33,7 +33,7 @@ pub fn certified_key(
 ) -> Result<CertifiedKey, IdentityError> {
     let private = PrivateKeyDer::from_pem_slice(key_pem).ok();
     let private = private.and_then(|private| provider.key_provider.load_private_key(private).ok());
-    let private = private.ok_or_else(|| IdentityError::Key(why_not_private(key_pem)))?;
+    let private = private.ok_or_else(|| IdentityError::Key(explain_unusable_private_key(key_pem)))?;
     let public = chain.first().and_then(|leaf| x509::public_key(leaf)).ok_or(IdentityError::Certificate)?;
     if private.public_key().is_some_and(|key| key.as_ref() != public) {
         return Err(IdentityError::Mismatch);

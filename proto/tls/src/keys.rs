@@ -87,20 +87,23 @@ fn too_short(bits: usize) -> Option<String> {
 }
 
 /// Says why signatures by a public key are refused, or returns `None` if the key can be used.
-pub fn why_not_public(key: &[u8], known: &[&dyn SignatureVerificationAlgorithm]) -> Option<String> {
+pub fn explain_unusable_public_key(
+    key: &[u8],
+    known: &[&dyn SignatureVerificationAlgorithm],
+) -> Option<String> {
     let (kind, key) = public(key)?;
     if is_rsa(kind)
         && let Some(modulus) = inside(key).next()
-        && let Some(why) = too_short(length(&modulus))
+        && let Some(reason) = too_short(length(&modulus))
     {
-        return Some(why);
+        return Some(reason);
     }
     let is_known = known.iter().any(|known| known.public_key_alg_id().as_ref() == kind);
     (!is_known).then(|| format!("its key is of a kind that is not known here: {}", name(kind)))
 }
 
 /// Says why the private key of a PEM file cannot be used.
-pub fn why_not_private(pem: &[u8]) -> String {
+pub fn explain_unusable_private_key(pem: &[u8]) -> String {
     const ENCRYPTED: &[u8] = b"ENCRYPTED";
     if pem.windows(ENCRYPTED.len()).any(|part| part == ENCRYPTED) {
         return "the key is encrypted, and Cairn does not ask for a password: write it without one, with \
@@ -110,8 +113,8 @@ pub fn why_not_private(pem: &[u8]) -> String {
     let unknown =
         |kind: &str| format!("the key is of a kind that is not known here: {kind}; give an RSA or EC one");
     let rsa = |der: &[u8]| inside(der).nth(1).and_then(|modulus| too_short(length(&modulus)));
-    let why = match PrivateKeyDer::from_pem_slice(pem) {
-        Err(why) => return format!("no private key in PEM: {why}"),
+    let reason = match PrivateKeyDer::from_pem_slice(pem) {
+        Err(reason) => return format!("no private key in PEM: {reason}"),
         Ok(PrivateKeyDer::Pkcs1(key)) => rsa(key.secret_pkcs1_der()),
         Ok(PrivateKeyDer::Sec1(key)) => {
             // The curve follows the private number.
@@ -128,7 +131,7 @@ pub fn why_not_private(pem: &[u8]) -> String {
         }
         Ok(_) => None,
     };
-    why.unwrap_or_else(|| "the private key is damaged".to_owned())
+    reason.unwrap_or_else(|| "the private key is damaged".to_owned())
 }
 
 #[cfg(test)]
@@ -156,7 +159,7 @@ mod tests {
         let (ed448, secp256k1) = (b"\x06\x03\x2b\x65\x71", b"\x06\x05\x2b\x81\x04\x00\x0a");
         let ec = [b"\x06\x07\x2a\x86\x48\xce\x3d\x02\x01", &secp256k1[..]].concat();
         let sec1 = value(0x30, &[b"\x02\x01\x01", b"\x04\x01\x01", &value(0xa0, &[secp256k1])]);
-        for (label, der, why) in [
+        for (label, der, reason) in [
             ("RSA PRIVATE KEY", rsa.clone(), "its RSA key of 1024 bits is too short"),
             ("PRIVATE KEY", wrapped(RSA, &rsa), "its RSA key of 1024 bits is too short"),
             ("PRIVATE KEY", wrapped(ed448, b"\x04\x00"), "of a kind that is not known here: Ed448"),
@@ -166,8 +169,8 @@ mod tests {
             ("PRIVATE KEY", vec![], "the private key is damaged"),
             ("CERTIFICATE", vec![], "no private key in PEM"),
         ] {
-            let told = why_not_private(&pem(label, &der));
-            assert!(told.contains(why), "{label}: {told}");
+            let message = explain_unusable_private_key(&pem(label, &der));
+            assert!(message.contains(reason), "{label}: {message}");
         }
     }
 }

@@ -15,9 +15,9 @@ mod servers;
 mod signatures;
 pub mod x509;
 
-pub use authorities::{Authorities, check_host};
-pub use chain::{End, Invalid, Link};
+pub use authorities::{TrustStore, check_host};
+pub use chain::{ChainCertificate, ChainError, ConnectionSide};
 pub use identity::{IdentityError, certified_key};
-pub use reasons::reason;
-pub use servers::Anyone;
+pub use reasons::describe_error;
+pub use servers::AcceptAnyServer;
 pub use signatures::{check_tls12, check_tls13};

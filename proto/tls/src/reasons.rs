@@ -8,15 +8,15 @@ use rustls::CertificateError;
 use std::net::IpAddr;
 
 /// Says why a certificate is refused, as Go does after `x509: `.
-pub fn reason(why: &CertificateError) -> String {
-    match why {
+pub fn describe_error(error: &CertificateError) -> String {
+    match error {
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".into(),
         CertificateError::BadSignature => {
             "certificate signed by unknown authority (a trusted authority has its name, but another key)"
                 .into()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            of_host(&expected.to_str(), presented)
+            describe_host_mismatch(&expected.to_str(), presented)
         }
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
@@ -26,13 +26,13 @@ pub fn reason(why: &CertificateError) -> String {
             "certificate specifies an incompatible key usage".into()
         }
         CertificateError::BadEncoding => "malformed certificate".into(),
-        CertificateError::Other(why) => why.to_string(),
+        CertificateError::Other(error) => error.to_string(),
         other => other.to_string(),
     }
 }
 
 /// Explains that a certificate is for other hosts. Each of `presented` is a kind with a name in brackets.
-fn of_host(expected: &str, presented: &[String]) -> String {
+fn describe_host_mismatch(expected: &str, presented: &[String]) -> String {
     let is_address = expected.parse::<IpAddr>().is_ok();
     let name = |text: &String| {
         let (kind, name) = text.strip_suffix(')')?.split_once('(')?;
@@ -62,7 +62,7 @@ mod tests {
             ("::1", &all[..2], "cannot validate certificate for ::1 because it doesn't contain any IP SANs"),
             ("c.example", &[], "certificate is not valid for any names, but wanted to match c.example"),
         ] {
-            assert_eq!(of_host(expected, presented), text);
+            assert_eq!(describe_host_mismatch(expected, presented), text);
         }
     }
 }

@@ -6,8 +6,8 @@
 //! Never     reads a file.
 
 use super::{
-    authorities::{Authorities, check_host},
-    chain::End,
+    authorities::{TrustStore, check_host},
+    chain::ConnectionSide,
     signatures::{check_tls12, check_tls13},
 };
 use rustls::{
@@ -18,7 +18,7 @@ use rustls::{
 };
 
 /// Accepts a certificate for the dialled host that is trusted itself, or comes from a trusted authority.
-impl ServerCertVerifier for Authorities {
+impl ServerCertVerifier for TrustStore {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -27,7 +27,7 @@ impl ServerCertVerifier for Authorities {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(end_entity, intermediates, End::Server, now)?;
+        self.check(end_entity, intermediates, ConnectionSide::Server, now)?;
         check_host(end_entity, host)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -57,9 +57,9 @@ impl ServerCertVerifier for Authorities {
 
 /// Accepts any certificate: for members that make their own (TL-8), and for `--insecure-skip-tls-verify`.
 #[derive(Debug)]
-pub struct Anyone(pub WebPkiSupportedAlgorithms);
+pub struct AcceptAnyServer(pub WebPkiSupportedAlgorithms);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -19,7 +19,7 @@ pub const DAY_S: u64 = 24 * 60 * 60;
 
 /// The facts of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Facts {
+pub struct CertificateInfo {
     /// The common name of its subject; empty if it has none.
     pub common_name: String,
     pub dns_names: Vec<String>,
@@ -29,12 +29,12 @@ pub struct Facts {
     /// The encoded names of its subject and its issuer.
     pub subject: Vec<u8>,
     pub issuer: Vec<u8>,
-    pub uses: Uses,
+    pub uses: KeyPurposes,
     /// Unix time of the last second in which it is valid.
     pub not_after_s: i64,
 }
 
-impl Facts {
+impl CertificateInfo {
     /// Returns the number of whole days until it expires, negative after that.
     pub fn days_left(&self, now: SystemTime) -> i64 {
         days_until(self.not_after_s, now)
@@ -43,15 +43,15 @@ impl Facts {
 
 /// The ends of a connection that may show the certificate, if it says so.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Uses {
+pub struct KeyPurposes {
     pub server: bool,
     pub client: bool,
 }
 
 /// Reads the facts of a certificate. Returns `None` if that fails.
-pub fn read(der: &[u8]) -> Option<Facts> {
+pub fn read(der: &[u8]) -> Option<CertificateInfo> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    let mut facts = Facts {
+    let mut info = CertificateInfo {
         common_name: common_name(&certificate),
         serial: certificate.tbs_certificate.serial.to_bytes_be(),
         subject: certificate.subject().as_raw().to_vec(),
@@ -60,21 +60,21 @@ pub fn read(der: &[u8]) -> Option<Facts> {
             .extended_key_usage()
             .ok()
             .flatten()
-            .map(|uses| Uses { server: uses.value.server_auth, client: uses.value.client_auth })
+            .map(|uses| KeyPurposes { server: uses.value.server_auth, client: uses.value.client_auth })
             .unwrap_or_default(),
         not_after_s: certificate.validity().not_after.timestamp(),
-        ..Facts::default()
+        ..CertificateInfo::default()
     };
     if let Some(names) = certificate.subject_alternative_name().ok()? {
         for name in &names.value.general_names {
             match name {
-                GeneralName::DNSName(name) => facts.dns_names.push((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => facts.ip_addresses.extend(address(bytes)),
+                GeneralName::DNSName(name) => info.dns_names.push((*name).to_owned()),
+                GeneralName::IPAddress(bytes) => info.ip_addresses.extend(address(bytes)),
                 _ => {}
             }
         }
     }
-    Some(facts)
+    Some(info)
 }
 
 /// Returns the common name of its subject; empty if it has none.
@@ -148,9 +148,8 @@ mod tests {
 
     #[test]
     fn days_are_whole_and_negative_after_the_end() {
-        let facts = Facts { not_after_s: 1_000_000, ..Facts::default() };
-        let days =
-            |before_s| facts.days_left(UNIX_EPOCH + Duration::from_secs((1_000_000 - before_s) as u64));
+        let info = CertificateInfo { not_after_s: 1_000_000, ..CertificateInfo::default() };
+        let days = |before_s| info.days_left(UNIX_EPOCH + Duration::from_secs((1_000_000 - before_s) as u64));
         let day_s = DAY_S as i64;
         assert_eq!([days(day_s), days(day_s - 1), days(0), days(-1)], [1, 0, 0, -1]);
     }

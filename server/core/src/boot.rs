@@ -9,23 +9,23 @@
 //! Never     starts a thread, or touches a file except through the engine.
 
 use crate::{
-    force::{ForceRefused, Forcing, forcing},
+    force::{ForceError, ForcePlan, forcing},
     ids::{ClusterId, EntryId, MemberId},
     lessor::{Lessor, min_ttl_s},
     marks::hit,
     mutants::planted,
     repair::{self, KnownLog},
     replica::{
-        Replica, ReplicaConfig, StartRefused, bootstrap_entries,
-        conf::{ConfChange, Kind},
-        log::{Log, LogError, Promise, append_whole},
+        Replica, ReplicaConfig, ReplicaStartError, bootstrap_entries,
+        conf::{ChangeKind, ConfChange},
+        log::{LogError, Promise, RaftLog, append_whole},
     },
-    state::{Carried, Fatal, State},
+    state::{FatalError, ProposalContext, State},
 };
 pub use cairn_engine::random::draw;
 use cairn_engine::{
     Db, Error as EngineError, InstallId, Options,
-    wal::{Base, Evidence, HardState, Wal, WalOptions},
+    wal::{Evidence, HardState, LogBase, Wal, WalOptions},
 };
 use cairn_mvcc::{SCHEMA, Store};
 use cairn_proto::membershippb::{Member as MemberRecord, RaftAttributes};
@@ -33,6 +33,9 @@ use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::boot::*;
 
 /// The settings with which a member is made or opened.
 #[derive(Clone, Debug)]
@@ -44,7 +47,7 @@ pub struct BootConfig {
     pub peer_urls: Vec<String>,
     pub cluster_token: String,
     /// How a member without a log joins its cluster.
-    pub start: Start,
+    pub start: StartMode,
     /// Makes this member the only one of its cluster, because the others are lost for good.
     pub force_new_cluster: bool,
     pub heartbeat_ms: u64,
@@ -67,7 +70,7 @@ impl PartialEq for BootConfig {
 
 /// How a member joins its cluster. A member with a log has joined already.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Start {
+pub enum StartMode {
     /// The member begins a new cluster with these others, each given by its peer URLs. All of them write the same
     /// first entries.
     New { others: Vec<Vec<String>> },
@@ -120,11 +123,11 @@ pub enum BootError {
     #[error("{0}")]
     Log(#[from] LogError),
     #[error("{0}")]
-    Replica(#[from] StartRefused),
+    Replica(#[from] ReplicaStartError),
     #[error("{0}")]
-    State(#[from] Fatal),
+    State(#[from] FatalError),
     #[error("{0}")]
-    Force(#[from] ForceRefused),
+    Force(#[from] ForceError),
     #[error("the first entry of the log: {0}")]
     FirstEntry(String),
 }
@@ -134,14 +137,16 @@ impl BootError {
     pub fn is_of_store(&self) -> bool {
         match self {
             BootError::StoreAside { .. } | BootError::StoreBehind { .. } => true,
-            BootError::Engine(error) | BootError::State(Fatal::Engine(error)) => repair::is_of_store(error),
+            BootError::Engine(error) | BootError::State(FatalError::Engine(error)) => {
+                repair::is_of_store(error)
+            }
             _ => false,
         }
     }
 }
 
 /// A member that is ready to run.
-pub struct Booted<A, R> {
+pub struct BootedMember<A, R> {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     /// Set if the boot made this the only member of its cluster. The entries for that are committed up to this index.
@@ -150,10 +155,10 @@ pub struct Booted<A, R> {
     pub wal: Arc<Wal>,
     pub state: State,
     pub lessor: Arc<Mutex<Lessor>>,
-    pub replica: Replica<Carried<A>, R>,
+    pub replica: Replica<ProposalContext<A>, R>,
 }
 
-struct Files {
+struct MemberFiles {
     db: Db,
     wal: Wal,
     applied: EntryId,
@@ -163,15 +168,15 @@ struct Files {
 ///
 /// # Errors
 /// See [`BootError`].
-pub fn boot<A, R>(config: BootConfig) -> Result<Booted<A, R>, BootError> {
+pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
     let vfs = config.options.vfs.clone();
-    let told = match &config.start {
-        Start::New { .. } => MemberId::at_bootstrap(&config.peer_urls, &config.cluster_token),
-        Start::Join { member_id, .. } => *member_id,
+    let configured = match &config.start {
+        StartMode::New { .. } => MemberId::at_bootstrap(&config.peer_urls, &config.cluster_token),
+        StartMode::Join { member_id, .. } => *member_id,
     };
     let owner = Wal::owner(&*vfs, &config.wal_dir)
         .map_err(|error| if error.is_corrupt() { BootError::LogDamaged(error) } else { error.into() })?;
-    let member_id = owner.map_or(told, MemberId);
+    let member_id = owner.map_or(configured, MemberId);
     if member_id.0 == 0 {
         return Err(BootError::IdZero);
     }
@@ -181,13 +186,13 @@ pub fn boot<A, R>(config: BootConfig) -> Result<Booted<A, R>, BootError> {
     let store = repair::store_file(&config.dir);
     let has_store = vfs.exists(&store).map_err(|e| EngineError::io("look for", &store, None, e))?;
     let has_log = Wal::exists(&*vfs, &config.wal_dir)?;
-    let Files { db, wal, applied } = match (has_store, has_log) {
+    let MemberFiles { db, wal, applied } = match (has_store, has_log) {
         (true, true) => open_both(&config, wal_options)?,
-        (false, true) if repair::is_aside(&*vfs, &config.dir)? => {
-            let aside = repair::aside_file(&config.dir);
-            return Err(BootError::StoreAside { dir: config.dir, aside });
+        (false, true) if repair::is_quarantined(&*vfs, &config.dir)? => {
+            let quarantined = repair::quarantine_file(&config.dir);
+            return Err(BootError::StoreAside { dir: config.dir, aside: quarantined });
         }
-        (false, false) if repair::is_aside(&*vfs, &config.dir)? => {
+        (false, false) if repair::is_quarantined(&*vfs, &config.dir)? => {
             return Err(BootError::LogMissing { dir: config.dir, wal_dir: config.wal_dir });
         }
         (true, false) => {
@@ -203,10 +208,10 @@ pub fn boot<A, R>(config: BootConfig) -> Result<Booted<A, R>, BootError> {
     let cluster_id = match (state.cluster().cluster_id, &config.start) {
         (Some(id), _) => id,
         (None, _) if config.force_new_cluster && wal.last_index() == 0 => {
-            return Err(ForceRefused::Nothing(member_id).into());
+            return Err(ForceError::Nothing(member_id).into());
         }
         // The leader has not sent anything yet.
-        (None, Start::Join { cluster_id, .. }) if wal.last_index() == 0 => *cluster_id,
+        (None, StartMode::Join { cluster_id, .. }) if wal.last_index() == 0 => *cluster_id,
         (None, _) => cluster_in_log(&*wal)?,
     };
     let forced = if config.force_new_cluster { force(&config, &wal, &state, member_id)? } else { None };
@@ -230,9 +235,9 @@ pub fn boot<A, R>(config: BootConfig) -> Result<Booted<A, R>, BootError> {
         learners,
         promise: promise_of(&wal),
     };
-    let log: Arc<dyn Log> = wal.clone();
+    let log: Arc<dyn RaftLog> = wal.clone();
     let replica = Replica::new(replica_config, log)?;
-    Ok(Booted { member_id, cluster_id, forced, db, wal, state, lessor, replica })
+    Ok(BootedMember { member_id, cluster_id, forced, db, wal, state, lessor, replica })
 }
 
 /// Returns this member's promise. A store from a peer may end in a later term than the promise. This member never
@@ -260,25 +265,25 @@ fn force(
     let members = state.cluster().members.clone();
     let applied = state.last_applied().index.0;
     let forcing = forcing(wal, members, member_id, &config.peer_urls, applied, promise)?;
-    let Some(Forcing { entries, promise }) = forcing else { return Ok(None) };
+    let Some(ForcePlan { entries, promise }) = forcing else { return Ok(None) };
     append_whole(wal, &entries, promise)?;
     wal.sync()?;
     Ok(Some(promise.commit))
 }
 
-fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<Files, BootError> {
+fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles, BootError> {
     let (db, recovered) = Db::open(&config.dir, SCHEMA, config.options.clone())?;
     let (applied_index, applied_term) = (recovered.meta.applied_index, recovered.meta.applied_term);
     let evidence = Evidence { applied_index, applied_term, install: recovered.install_id };
     let (wal, _) = Wal::open(&config.wal_dir, wal_options, evidence).map_err(|error| {
-        if error.is_corrupt() { judge(config, applied_index, error) } else { error.into() }
+        if error.is_corrupt() { classify_damage(config, applied_index, error) } else { error.into() }
     })?;
-    Ok(Files { db, wal, applied: EntryId::from(&recovered.meta) })
+    Ok(MemberFiles { db, wal, applied: EntryId::from(&recovered.meta) })
 }
 
 /// Decides what is wrong when log and store do not fit. If the log is whole, no entry is lost, and the fault is in
 /// the store.
-fn judge(config: &BootConfig, applied: u64, damage: EngineError) -> BootError {
+fn classify_damage(config: &BootConfig, applied: u64, damage: EngineError) -> BootError {
     match KnownLog::read(&*config.options.vfs, &config.wal_dir) {
         Ok(log) if applied < log.wanted() => {
             BootError::StoreBehind { dir: config.dir.clone(), applied, first: log.wanted() + 1 }
@@ -288,7 +293,7 @@ fn judge(config: &BootConfig, applied: u64, damage: EngineError) -> BootError {
 }
 
 /// Makes a member, or finishes after a crash.
-fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<Files, BootError> {
+fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<MemberFiles, BootError> {
     let member_id = MemberId(wal_options.member_id);
     // The number of the first store in this directory. A store from a snapshot gets another number.
     let install = InstallId(member_id.0);
@@ -296,25 +301,25 @@ fn make(config: &BootConfig, wal_options: WalOptions, has_log: bool) -> Result<F
         let evidence = Evidence { applied_index: 0, applied_term: 0, install };
         Wal::open(&config.wal_dir, wal_options, evidence)?.0
     } else {
-        Wal::create(&config.wal_dir, wal_options, Base { index: 0, term: 0, install })?
+        Wal::create(&config.wal_dir, wal_options, LogBase { index: 0, term: 0, install })?
     };
     let (entries, promise) = match &config.start {
-        Start::New { others } => {
+        StartMode::New { others } => {
             let all: Vec<&[String]> = others.iter().chain([&config.peer_urls]).map(Vec::as_slice).collect();
             bootstrap_entries(&founders(&all, &config.cluster_token)?)
         }
-        Start::Join { .. } => (Vec::new(), Promise::default()),
+        StartMode::Join { .. } => (Vec::new(), Promise::default()),
     };
     if wal.last_index() > entries.len() as u64 {
         let (dir, wal_dir) = (config.dir.clone(), config.wal_dir.clone());
         return Err(BootError::StoreMissing { dir, wal_dir });
     }
     if wal.last_index() == 0 && !entries.is_empty() {
-        Log::append(&wal, &entries, Some(promise))?;
+        RaftLog::append(&wal, &entries, Some(promise))?;
         wal.sync()?;
     }
     let db = Db::create(&config.dir, SCHEMA, install, config.options.clone())?;
-    Ok(Files { db, wal, applied: EntryId::default() })
+    Ok(MemberFiles { db, wal, applied: EntryId::default() })
 }
 
 /// Makes the log of a member that is its own cluster and has applied nothing. Its store was filled by other means,
@@ -332,8 +337,8 @@ pub fn first_log(
     let (entries, promise) = bootstrap_entries(&founders(&[peer_urls], cluster_token)?);
     let member_id = MemberId::at_bootstrap(peer_urls, cluster_token);
     wal_options.member_id = member_id.0;
-    let wal = Wal::create(wal_dir, wal_options, Base { index: 0, term: 0, install })?;
-    Log::append(&wal, &entries, Some(promise))?;
+    let wal = Wal::create(wal_dir, wal_options, LogBase { index: 0, term: 0, install })?;
+    RaftLog::append(&wal, &entries, Some(promise))?;
     wal.sync()?;
     Ok(member_id)
 }
@@ -354,7 +359,7 @@ pub(crate) fn founders(all: &[&[String]], cluster_token: &str) -> Result<Vec<Con
             MemberRecord { id: id.0, raft_attributes: Some(raft_attributes), member_attributes: None };
         ConfChange {
             request_id: 0,
-            kind: Kind::AddVoter,
+            kind: ChangeKind::AddVoter,
             member_id: id.0,
             cluster_id: cluster_id.0,
             member: Some(member),
@@ -376,7 +381,7 @@ fn check_ids(ids: &[MemberId]) -> Result<(), BootError> {
 }
 
 /// Reads the cluster's id from the first entry, which is not applied yet.
-fn cluster_in_log(log: &dyn Log) -> Result<ClusterId, BootError> {
+fn cluster_in_log(log: &dyn RaftLog) -> Result<ClusterId, BootError> {
     let missing = || BootError::FirstEntry("missing".to_owned());
     if log.last_index() == 0 {
         return Err(missing());
@@ -404,14 +409,14 @@ mod tests {
     // rule: ID-4
     #[test]
     fn initial_members_have_ids_of_their_own_and_none_is_zero() {
-        let told = |ids: &[u64]| {
+        let check = |ids: &[u64]| {
             let ids: Vec<MemberId> = ids.iter().copied().map(MemberId).collect();
             check_ids(&ids).map_err(|refused| refused.to_string())
         };
-        assert_eq!(told(&[1, 2, 3]), Ok(()));
-        assert_eq!(told(&[0, 2]), Err("cannot use 0 as member id: change a peer URL".to_owned()));
+        assert_eq!(check(&[1, 2, 3]), Ok(()));
+        assert_eq!(check(&[0, 2]), Err("cannot use 0 as member id: change a peer URL".to_owned()));
         let twice = "member exists with identical ID 2: two initial members have the same peer URLs";
-        assert_eq!(told(&[1, 2, 2]), Err(twice.to_owned()));
+        assert_eq!(check(&[1, 2, 2]), Err(twice.to_owned()));
         let urls = |host: &str| vec![format!("http://{host}:2380")];
         assert!(founders(&[&urls("a"), &urls("b")], "t").is_ok());
         assert!(matches!(founders(&[&urls("a"), &urls("a")], "t"), Err(BootError::IdTwice(_))));

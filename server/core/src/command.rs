@@ -164,7 +164,7 @@ pub enum BadCommand {
 
 /// A revoke in the log.
 #[derive(Clone, PartialEq, Message)]
-struct Revoke {
+struct RevokeEntry {
     #[prost(int64, tag = "1")]
     id: i64,
     #[prost(uint64, tag = "15")]
@@ -173,7 +173,7 @@ struct Revoke {
 
 /// A compaction in the log.
 #[derive(Clone, PartialEq, Message)]
-struct Compaction {
+struct CompactionEntry {
     #[prost(int64, tag = "1")]
     revision: i64,
     #[prost(bool, tag = "2")]
@@ -184,7 +184,7 @@ struct Compaction {
 
 /// An alarm in the log.
 #[derive(Clone, PartialEq, Message)]
-struct Alarm {
+struct AlarmEntry {
     #[prost(enumeration = "pb::alarm_request::AlarmAction", tag = "1")]
     action: i32,
     #[prost(uint64, tag = "2")]
@@ -197,15 +197,15 @@ struct Alarm {
 
 /// The fields of `InternalRaftRequest` for which Cairn has extra fields.
 #[derive(Clone, PartialEq, Message)]
-struct Wider {
+struct ExtendedRequest {
     #[prost(message, optional, tag = "7")]
-    compaction: Option<Compaction>,
+    compaction: Option<CompactionEntry>,
     #[prost(message, optional, tag = "9")]
-    revoke: Option<Revoke>,
+    revoke: Option<RevokeEntry>,
     #[prost(message, optional, tag = "10")]
-    alarm: Option<Alarm>,
+    alarm: Option<AlarmEntry>,
     #[prost(message, optional, tag = "15000")]
-    gated: Option<Gated>,
+    gated: Option<VersionedRequest>,
     #[prost(message, optional, tag = "15100")]
     mirror: Option<StepRequest>,
 }
@@ -213,16 +213,16 @@ struct Wider {
 /// A request that a later version added, as it is in the log. The version comes first, so that members that do not
 /// know the request can read it.
 #[derive(Clone, PartialEq, Message)]
-struct Gated {
+struct VersionedRequest {
     #[prost(uint32, tag = "1")]
     major: u32,
     #[prost(uint32, tag = "2")]
     minor: u32,
 }
 
-impl Gated {
-    fn since(Version { major, minor }: Version) -> Gated {
-        Gated { major, minor }
+impl VersionedRequest {
+    fn since(Version { major, minor }: Version) -> VersionedRequest {
+        VersionedRequest { major, minor }
     }
 
     fn command(self) -> Command {
@@ -293,13 +293,13 @@ impl Command {
             Command::Txn(r) => write(field::TXN, r, &header),
             Command::Compact(r) => write(field::COMPACTION, r, &header),
             Command::Skip { by } => {
-                let skip = Compaction { skip: *by, ..Default::default() };
+                let skip = CompactionEntry { skip: *by, ..Default::default() };
                 write(field::COMPACTION, &skip, &header)
             }
             Command::LeaseGrant(r) => write(field::LEASE_GRANT, r, &header),
             Command::LeaseRevoke(r) => write(field::LEASE_REVOKE, r, &header),
             Command::LeaseEnd { id, granted_index } => {
-                let revoke = Revoke { id: *id, granted_index: *granted_index };
+                let revoke = RevokeEntry { id: *id, granted_index: *granted_index };
                 write(field::LEASE_REVOKE, &revoke, &header)
             }
             Command::LeaseCheckpoint(r) => write(field::LEASE_CHECKPOINT, r, &header),
@@ -307,14 +307,14 @@ impl Command {
             Command::NoRoom { member_id } => {
                 let (action, alarm) = (pb::alarm_request::AlarmAction::Activate, pb::AlarmType::Nospace);
                 let (action, alarm, member_id) = (action as i32, alarm as i32, *member_id);
-                write(field::ALARM, &Alarm { action, member_id, alarm, until_room: true }, &header)
+                write(field::ALARM, &AlarmEntry { action, member_id, alarm, until_room: true }, &header)
             }
             Command::ClusterVersion(r) => write(field::CLUSTER_VERSION_SET, r, &header),
             Command::MemberAttributes(r) => write(field::CLUSTER_MEMBER_ATTR_SET, r, &header),
             Command::Downgrade(r) => write(field::DOWNGRADE_INFO_SET, r, &header),
-            Command::Later { since } => write(field::GATED, &Gated::since(*since), &header),
+            Command::Later { since } => write(field::GATED, &VersionedRequest::since(*since), &header),
             #[cfg(feature = "next")]
-            Command::Next { number } => write(field::GATED, &crate::next::Gated::new(*number), &header),
+            Command::Next { number } => write(field::GATED, &crate::next::NextRequest::new(*number), &header),
             Command::Auth(command) => command.encode(&header),
             Command::Mirror(r) => write(field::MIRROR, &**r, &header),
         }
@@ -356,17 +356,20 @@ impl Command {
             ..
         } = r;
         if lease_revoke.is_some() {
-            let Revoke { id, granted_index } = Wider::decode(bytes.clone())?.revoke.unwrap_or_default();
+            let RevokeEntry { id, granted_index } =
+                ExtendedRequest::decode(bytes.clone())?.revoke.unwrap_or_default();
             if granted_index != 0 {
                 return Ok((Command::LeaseEnd { id, granted_index }, by));
             }
         } else if compaction.is_some() {
-            let Compaction { skip, .. } = Wider::decode(bytes.clone())?.compaction.unwrap_or_default();
+            let CompactionEntry { skip, .. } =
+                ExtendedRequest::decode(bytes.clone())?.compaction.unwrap_or_default();
             if skip != 0 {
                 return Ok((Command::Skip { by: skip }, by));
             }
         } else if alarm.is_some() {
-            let Alarm { until_room, member_id, .. } = Wider::decode(bytes.clone())?.alarm.unwrap_or_default();
+            let AlarmEntry { until_room, member_id, .. } =
+                ExtendedRequest::decode(bytes.clone())?.alarm.unwrap_or_default();
             if until_room {
                 return Ok((Command::NoRoom { member_id }, by));
             }
@@ -387,9 +390,9 @@ impl Command {
         let known = known.or_else(|| crate::next::number_in(&bytes).map(|number| Command::Next { number }));
         let command = match known {
             Some(command) => command,
-            None => match Wider::decode(bytes)? {
-                Wider { mirror: Some(step), .. } => Command::Mirror(Box::new(step)),
-                Wider { gated, .. } => gated.ok_or(BadCommand::Unknown)?.command(),
+            None => match ExtendedRequest::decode(bytes)? {
+                ExtendedRequest { mirror: Some(step), .. } => Command::Mirror(Box::new(step)),
+                ExtendedRequest { gated, .. } => gated.ok_or(BadCommand::Unknown)?.command(),
             },
         };
         Ok((command, by))
@@ -544,7 +547,7 @@ mod tests {
         let bytes = later.encode_by(5, Some(&by));
         assert_eq!(Command::decode_by(bytes.clone()).expect("it is one"), (later, Some(by)));
         assert_eq!(request_id(&bytes), Some(5));
-        let unknown = write(15_001, &Gated::since(Version::OWN), &pb::RequestHeader::default());
+        let unknown = write(15_001, &VersionedRequest::since(Version::OWN), &pb::RequestHeader::default());
         assert!(matches!(Command::decode(unknown), Err(BadCommand::Unknown)));
     }
 

@@ -31,20 +31,20 @@ pub enum AutoCompaction {
 /// Decides when to compact the history. See the module.
 #[derive(Debug)]
 pub struct Compactor {
-    mode: Mode,
+    mode: CompactorMode,
     /// The last revision whose compaction succeeded or was already done.
     done: Option<i64>,
 }
 
 #[derive(Debug)]
-enum Mode {
+enum CompactorMode {
     Off,
-    Periodic(Periodic),
+    Periodic(PeriodicCompactor),
     Revision { retention: i64, next_ms: u64 },
 }
 
 #[derive(Debug)]
-struct Periodic {
+struct PeriodicCompactor {
     /// Time between two compactions: min(period, 1 h).
     interval_ms: u64,
     sample_ms: u64,
@@ -63,12 +63,12 @@ impl Compactor {
     /// Makes a compactor at `now_ms`, when the store is at `revision`.
     pub fn new(mode: AutoCompaction, now_ms: u64, revision: i64) -> Compactor {
         let mode = match mode {
-            AutoCompaction::Off => Mode::Off,
-            AutoCompaction::Periodic { period_ms: 0 } => Mode::Off,
+            AutoCompaction::Off => CompactorMode::Off,
+            AutoCompaction::Periodic { period_ms: 0 } => CompactorMode::Off,
             AutoCompaction::Periodic { period_ms } => {
                 let interval_ms = period_ms.min(HOUR_MS);
                 let sample_ms = (interval_ms / SAMPLES_PER_INTERVAL).max(1);
-                Mode::Periodic(Periodic {
+                CompactorMode::Periodic(PeriodicCompactor {
                     interval_ms,
                     sample_ms,
                     window: usize::try_from(period_ms / sample_ms).unwrap_or(usize::MAX - 1) + 1,
@@ -80,9 +80,9 @@ impl Compactor {
                     compacted_once: false,
                 })
             }
-            AutoCompaction::Revision { retention: 0 } => Mode::Off,
+            AutoCompaction::Revision { retention: 0 } => CompactorMode::Off,
             AutoCompaction::Revision { retention } => {
-                Mode::Revision { retention, next_ms: now_ms + REVISION_INTERVAL_MS }
+                CompactorMode::Revision { retention, next_ms: now_ms + REVISION_INTERVAL_MS }
             }
         };
         Compactor { mode, done: None }
@@ -91,9 +91,9 @@ impl Compactor {
     /// Returns when [`Compactor::tick`] next has work.
     pub fn next_ms(&self) -> Option<u64> {
         match &self.mode {
-            Mode::Off => None,
-            Mode::Periodic(p) => Some(p.next_sample_ms),
-            Mode::Revision { next_ms, .. } => Some(*next_ms),
+            CompactorMode::Off => None,
+            CompactorMode::Periodic(p) => Some(p.next_sample_ms),
+            CompactorMode::Revision { next_ms, .. } => Some(*next_ms),
         }
     }
 
@@ -101,9 +101,9 @@ impl Compactor {
     /// [`Compactor::succeeded`].
     pub fn tick(&mut self, now_ms: u64, revision: i64, leads: bool) -> Option<i64> {
         let candidate = match &mut self.mode {
-            Mode::Off => None,
-            Mode::Periodic(p) => p.tick(now_ms, revision),
-            Mode::Revision { retention, next_ms } => {
+            CompactorMode::Off => None,
+            CompactorMode::Periodic(p) => p.tick(now_ms, revision),
+            CompactorMode::Revision { retention, next_ms } => {
                 if now_ms < *next_ms {
                     return None;
                 }
@@ -117,14 +117,14 @@ impl Compactor {
     /// Records that the compaction at `revision` is done, now or earlier (AUTOC-6).
     pub fn succeeded(&mut self, now_ms: u64, revision: i64) {
         self.done = Some(revision);
-        if let Mode::Periodic(p) = &mut self.mode {
+        if let CompactorMode::Periodic(p) = &mut self.mode {
             p.last_ms = now_ms;
             p.compacted_once = true;
         }
     }
 }
 
-impl Periodic {
+impl PeriodicCompactor {
     fn tick(&mut self, now_ms: u64, revision: i64) -> Option<i64> {
         if now_ms < self.next_sample_ms {
             return None;

@@ -5,11 +5,11 @@
 //! Holds     zeros and empty strings that mean "absent" on the wire end here. Stored pairs pass through as bytes.
 //! Never     checks what a client may ask: `door` did.
 
-use crate::Refusal;
+use crate::RpcError;
 use bytes::Bytes;
 use cairn_mvcc::{
-    Compare, CompareResult, CompareTarget, Deferred, DeleteDone, DeleteOp, KeyRange, Op, OpDone, OpError,
-    PutDone, PutOp, RangeDone, RangeEnd, RangeOp, SortOrder, SortTarget, TxnDone, TxnOp,
+    Compare, CompareResult, CompareTarget, DeferredRange, DeleteDone, DeleteOp, KeyRange, Op, OpDone,
+    OpError, PutDone, PutOp, RangeDone, RangeEnd, RangeOp, SortOrder, SortTarget, TxnDone, TxnOp,
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
 use pb::{
@@ -20,8 +20,11 @@ use pb::{
 };
 use serve::response_op::Response;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::convert::*;
+
 /// Converts an error into the refusal for the client. Returns the engine's own failures as errors.
-pub fn refusal(error: OpError) -> Result<Refusal, cairn_engine::Error> {
+pub fn rpc_error(error: OpError) -> Result<RpcError, cairn_engine::Error> {
     match error {
         OpError::KeyNotFound => Ok(errors::KEY_NOT_FOUND),
         OpError::LeaseNotFound => Ok(errors::LEASE_NOT_FOUND),
@@ -137,17 +140,17 @@ pub fn delete_response(
     serve::DeleteRangeResponse { header: Some(header), deleted, prev_kvs }
 }
 
-/// Builds the response of a transaction. `answer` reads its ranges.
+/// Builds the response of a transaction. `read_range` reads its ranges.
 ///
 /// # Errors
-/// The errors of `answer`.
+/// The errors of `read_range`.
 pub fn txn_response<E>(
     done: TxnDone,
     header: ResponseHeader,
-    answer: &mut dyn FnMut(Deferred) -> Result<RangeDone, E>,
+    read_range: &mut dyn FnMut(DeferredRange) -> Result<RangeDone, E>,
 ) -> Result<serve::TxnResponse, E> {
     let responses: Result<Vec<serve::ResponseOp>, E> =
-        done.responses.into_iter().map(|done| response_op(done, answer)).collect();
+        done.responses.into_iter().map(|done| response_op(done, read_range)).collect();
     Ok(serve::TxnResponse { header: Some(header), succeeded: done.succeeded, responses: responses? })
 }
 
@@ -176,15 +179,17 @@ pub fn write_response(done: OpDone) -> serve::ResponseOp {
 /// Builds the response of one operation. A nested transaction has a header with only zeros (HDR-9).
 fn response_op<E>(
     done: OpDone,
-    answer: &mut dyn FnMut(Deferred) -> Result<RangeDone, E>,
+    read_range: &mut dyn FnMut(DeferredRange) -> Result<RangeDone, E>,
 ) -> Result<serve::ResponseOp, E> {
     let response = match done {
         OpDone::Range(deferred) => {
             let header = header_inside(deferred.revision);
-            Response::ResponseRange(range_response(answer(deferred)?, header))
+            Response::ResponseRange(range_response(read_range(deferred)?, header))
         }
         write @ (OpDone::Put(_) | OpDone::Delete(_)) => return Ok(write_response(write)),
-        OpDone::Txn(done) => Response::ResponseTxn(txn_response(done, ResponseHeader::default(), answer)?),
+        OpDone::Txn(done) => {
+            Response::ResponseTxn(txn_response(done, ResponseHeader::default(), read_range)?)
+        }
     };
     Ok(serve::ResponseOp { response: Some(response) })
 }

@@ -13,9 +13,12 @@
 use cairn_mvcc::HashDone;
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::divergence::*;
+
 /// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum HashComparison {
     /// All members have equal stores.
     Equal,
     /// All comparable members have equal stores. Some could not be compared.
@@ -29,20 +32,20 @@ pub enum Verdict {
 /// The member id of an alarm that does not say which member is corrupt (AL-1).
 pub const NOBODY: u64 = 0;
 
-impl Verdict {
+impl HashComparison {
     /// Returns the members to raise the alarm for.
     pub fn blamed(&self) -> &[u64] {
         match self {
-            Verdict::Equal | Verdict::Open => &[],
-            Verdict::Odd(members) => members,
-            Verdict::Divided => &[NOBODY],
+            HashComparison::Equal | HashComparison::Open => &[],
+            HashComparison::Odd(members) => members,
+            HashComparison::Divided => &[NOBODY],
         }
     }
 }
 
 /// What a member reports, as far as it is comparable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Claim {
+enum HashClaim {
     Hash(u32),
     /// The member has applied revisions that its leader, which commits them, does not have.
     Ahead,
@@ -50,34 +53,35 @@ enum Claim {
 
 /// Compares the hashes from one compaction: this member's own, and those of all its peers. `None` means that a peer
 /// sent no hash (CO-4).
-pub fn judge_compaction(own: (u64, HashDone), peers: &[(u64, Option<HashDone>)]) -> Verdict {
-    let claim = |told: &HashDone| comparable(&own.1, told).then_some(Claim::Hash(told.hash));
+pub fn compare_compaction(own: (u64, HashDone), peers: &[(u64, Option<HashDone>)]) -> HashComparison {
+    let claim = |reported: &HashDone| comparable(&own.1, reported).then_some(HashClaim::Hash(reported.hash));
     by_majority(own, peers, claim)
 }
 
 /// Compares the hashes of whole stores at one revision. The leader hashes its own store before it asks its peers.
 /// Then it confirms that it still leads, and hashes its newest revision again as `second` (CO-3).
-pub fn judge_stores(
+pub fn compare_stores(
     (id, first): (u64, HashDone),
     second: HashDone,
     peers: &[(u64, Option<HashDone>)],
-) -> Verdict {
+) -> HashComparison {
     if comparable(&first, &second) && first.hash != second.hash {
-        return Verdict::Odd(vec![id]);
+        return HashComparison::Odd(vec![id]);
     }
-    let claim = |told: &HashDone| {
-        let ahead = told.revision > second.revision || told.compact_revision > second.compact_revision;
+    let claim = |reported: &HashDone| {
+        let ahead =
+            reported.revision > second.revision || reported.compact_revision > second.compact_revision;
         if ahead {
-            return Some(Claim::Ahead);
+            return Some(HashClaim::Ahead);
         }
-        comparable(&first, told).then_some(Claim::Hash(told.hash))
+        comparable(&first, reported).then_some(HashClaim::Hash(reported.hash))
     };
     by_majority((id, first), peers, claim)
 }
 
 /// What a starting member learns from its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StartVerdict {
+pub struct StartComparison {
     /// The peers whose stores differ.
     pub differs_from: Vec<u64>,
     /// The member must not start.
@@ -86,17 +90,21 @@ pub struct StartVerdict {
 
 /// Compares the store of a starting member with those of its peers at the same revision. Refuses the start if a
 /// majority of all members agrees on another hash. With `strict`, one different peer is enough (CO-1).
-pub fn judge_start(own: &HashDone, peers: &[(u64, Option<HashDone>)], strict: bool) -> StartVerdict {
+pub fn compare_at_start(own: &HashDone, peers: &[(u64, Option<HashDone>)], strict: bool) -> StartComparison {
     let mut others: BTreeMap<u32, usize> = BTreeMap::new();
     let mut differs_from = Vec::new();
-    for (id, told) in peers {
-        let Some(told) = told.filter(|told| comparable(own, told) && told.hash != own.hash) else { continue };
-        *others.entry(told.hash).or_default() += 1;
+    for (id, reported) in peers {
+        let Some(reported) =
+            reported.filter(|reported| comparable(own, reported) && reported.hash != own.hash)
+        else {
+            continue;
+        };
+        *others.entry(reported.hash).or_default() += 1;
         differs_from.push(*id);
     }
     let most = others.into_values().max().unwrap_or_default();
     let refuses = if strict { most > 0 } else { is_majority(most, peers.len() + 1) };
-    StartVerdict { differs_from, refuses }
+    StartComparison { differs_from, refuses }
 }
 
 /// Returns whether equal stores must have equal hashes here.
@@ -111,20 +119,20 @@ fn is_majority(count: usize, members: usize) -> bool {
 fn by_majority(
     (id, own): (u64, HashDone),
     peers: &[(u64, Option<HashDone>)],
-    claim: impl Fn(&HashDone) -> Option<Claim>,
-) -> Verdict {
-    let claims = peers.iter().filter_map(|(id, told)| Some((*id, claim(told.as_ref()?)?)));
-    let claims: Vec<(u64, Claim)> = [(id, Claim::Hash(own.hash))].into_iter().chain(claims).collect();
-    let mut groups: BTreeMap<Claim, usize> = BTreeMap::new();
+    claim: impl Fn(&HashDone) -> Option<HashClaim>,
+) -> HashComparison {
+    let claims = peers.iter().filter_map(|(id, reported)| Some((*id, claim(reported.as_ref()?)?)));
+    let claims: Vec<(u64, HashClaim)> = [(id, HashClaim::Hash(own.hash))].into_iter().chain(claims).collect();
+    let mut groups: BTreeMap<HashClaim, usize> = BTreeMap::new();
     for (_, claim) in &claims {
         *groups.entry(*claim).or_default() += 1;
     }
     if groups.len() == 1 {
-        return if claims.len() == peers.len() + 1 { Verdict::Equal } else { Verdict::Open };
+        return if claims.len() == peers.len() + 1 { HashComparison::Equal } else { HashComparison::Open };
     }
     let right = groups.into_iter().find(|(_, count)| is_majority(*count, peers.len() + 1));
-    let Some((right, _)) = right else { return Verdict::Divided };
-    Verdict::Odd(claims.into_iter().filter(|(_, claim)| *claim != right).map(|(id, _)| id).collect())
+    let Some((right, _)) = right else { return HashComparison::Divided };
+    HashComparison::Odd(claims.into_iter().filter(|(_, claim)| *claim != right).map(|(id, _)| id).collect())
 }
 
 #[cfg(test)]
@@ -135,7 +143,7 @@ mod tests {
 
     /// Parses `hash@revision/compact`. `!now` at the end gives the newest revision, if it is not the hashed one. `-`
     /// means no hash.
-    fn told(text: &str) -> Option<HashDone> {
+    fn reported(text: &str) -> Option<HashDone> {
         let (hash, rest) = text.split_once('@')?;
         let (revision, rest) = rest.split_once('/').expect("a compact revision");
         let (compact, now) = rest.split_once('!').unwrap_or((rest, revision));
@@ -150,7 +158,7 @@ mod tests {
 
     /// Parses a row of members, numbered from 1. The first is the member that judges.
     fn members(row: &str) -> (HashDone, Vec<(u64, Option<HashDone>)>) {
-        let mut all = row.split_whitespace().zip(1..).map(|(text, id)| (id, told(text)));
+        let mut all = row.split_whitespace().zip(1..).map(|(text, id)| (id, reported(text)));
         let own = all.next().and_then(|(_, own)| own).expect("a hash of its own");
         (own, all.collect())
     }
@@ -186,7 +194,7 @@ mod tests {
              a@9/2 a@9/2 b@9/2 b@9/2",
             |row| {
                 let (own, peers) = members(row);
-                format!("{:?}", judge_compaction((1, own), &peers))
+                format!("{:?}", compare_compaction((1, own), &peers))
             },
             expect![[r#"
                 a@9/2 -> Equal
@@ -229,7 +237,7 @@ mod tests {
             |row| {
                 let (first, mut others) = members(row);
                 let (_, second) = others.remove(0);
-                let verdict = judge_stores((1, first), second.expect("a hash of its own"), &others);
+                let verdict = compare_stores((1, first), second.expect("a hash of its own"), &others);
                 format!("{verdict:?}")
             },
             expect![[r#"
@@ -265,7 +273,7 @@ mod tests {
              a@9/2 b@9/2 b@9/2 - -",
             |row| {
                 let (own, peers) = members(row);
-                let [lenient, strict] = [false, true].map(|strict| judge_start(&own, &peers, strict));
+                let [lenient, strict] = [false, true].map(|strict| compare_at_start(&own, &peers, strict));
                 assert_eq!(lenient.differs_from, strict.differs_from);
                 let refuses = (lenient.refuses, strict.refuses);
                 format!("{:?} refused {refuses:?}", lenient.differs_from)
@@ -289,10 +297,10 @@ mod tests {
     #[test]
     fn an_alarm_names_the_odd_ones_or_nobody() {
         for (verdict, blamed) in [
-            (Verdict::Equal, vec![]),
-            (Verdict::Open, vec![]),
-            (Verdict::Odd(vec![3, 4]), vec![3, 4]),
-            (Verdict::Divided, vec![NOBODY]),
+            (HashComparison::Equal, vec![]),
+            (HashComparison::Open, vec![]),
+            (HashComparison::Odd(vec![3, 4]), vec![3, 4]),
+            (HashComparison::Divided, vec![NOBODY]),
         ] {
             assert_eq!(verdict.blamed(), blamed);
         }

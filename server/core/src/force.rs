@@ -11,23 +11,26 @@
 //! Never     touches the store: the member applies the new entries like all others.
 
 use crate::{
-    Refusal,
+    RpcError,
     ids::MemberId,
     mutants::planted,
     replica::{
-        conf::{ConfChange, Kind},
-        log::{EntryKind, Log, LogEntry, LogError, Promise},
+        conf::{ChangeKind, ConfChange},
+        log::{EntryKind, LogEntry, LogError, Promise, RaftLog},
     },
     state::members::{Members, is_learner, peer_urls_of},
 };
 use cairn_proto::membershippb::{Member as MemberRecord, RaftAttributes};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::force::*;
+
 /// The bytes of entries in one read of the log.
-const LOOK_BYTES: usize = 4 << 20;
+const READ_BYTES: usize = 4 << 20;
 
 /// Why a member cannot become the only one of its cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum ForceRefused {
+pub enum ForceError {
     #[error(
         "member {0} was removed from its cluster, so it cannot continue alone: force another of its members, or \
          restore from a backup"
@@ -48,7 +51,7 @@ pub enum ForceRefused {
 
 /// The entries and the promise that make the member the only one.
 #[derive(Debug)]
-pub(crate) struct Forcing {
+pub(crate) struct ForcePlan {
     /// The entries follow the log, or replace its end. The list may be empty.
     pub entries: Vec<LogEntry>,
     /// This promise commits the whole log.
@@ -63,24 +66,25 @@ pub(crate) struct Forcing {
 /// # Errors
 /// If the cluster is known to have removed the member, or if the log is empty or unreadable.
 pub(crate) fn forcing(
-    log: &dyn Log,
+    log: &dyn RaftLog,
     mut members: Members,
     own: MemberId,
     peer_urls: &[String],
     applied: u64,
     promise: Promise,
-) -> Result<Option<Forcing>, ForceRefused> {
+) -> Result<Option<ForcePlan>, ForceError> {
     let last = log.last_index();
     let committed = promise.commit.max(applied);
     if last == 0 && committed == 0 {
-        return Err(ForceRefused::Nothing(own));
+        return Err(ForceError::Nothing(own));
     }
     if applied + 1 < log.first_index() || committed > last {
         return Ok(None);
     }
-    let Tail { has_pending, own_removals } = catch_up(log, &mut members, own, applied, committed)?;
+    let UncommittedChanges { has_pending, own_removals } =
+        catch_up(log, &mut members, own, applied, committed)?;
     if members.is_removed(own.0) {
-        return Err(ForceRefused::Removed(own));
+        return Err(ForceError::Removed(own));
     }
     let changes = changes(&members, own.0, peer_urls);
     if changes.is_empty() && (!has_pending || planted("force-leaves-changes-pending")) {
@@ -89,18 +93,18 @@ pub(crate) fn forcing(
     let term = promise.term.max(log.term(last).unwrap_or(0));
     let mut entries = without(log, &own_removals)?;
     for (change, index) in changes.into_iter().zip(last + 1..) {
-        let refused = |refusal: Refusal| ForceRefused::Change { own, why: refusal.text };
+        let refused = |error: RpcError| ForceError::Change { own, why: error.text };
         members.check(&change).map_err(refused)?;
         members.apply(&change);
         entries.push(LogEntry { index, term, kind: EntryKind::ConfChangeV2, data: change.encode() });
     }
     let commit = entries.last().map_or(last, |entry| entry.index);
-    Ok(Some(Forcing { entries, promise: Promise { term, commit, ..promise } }))
+    Ok(Some(ForcePlan { entries, promise: Promise { term, commit, ..promise } }))
 }
 
 /// Changes of the membership in the log that may not be committed.
 #[derive(Default)]
-struct Tail {
+struct UncommittedChanges {
     has_pending: bool,
     /// Entries that would remove the forced member. They are dropped, because no other member remains that could
     /// insist on them.
@@ -110,26 +114,26 @@ struct Tail {
 /// Applies the changes in the log after `applied` to the members, as the state will do. Skips removals of `own` that
 /// may not be committed.
 fn catch_up(
-    log: &dyn Log,
+    log: &dyn RaftLog,
     members: &mut Members,
     own: MemberId,
     applied: u64,
     committed: u64,
-) -> Result<Tail, ForceRefused> {
-    let mut tail = Tail::default();
+) -> Result<UncommittedChanges, ForceError> {
+    let mut tail = UncommittedChanges::default();
     let (mut next, end) = (applied + 1, log.last_index() + 1);
     while next < end {
-        let entries = log.entries(next, end, LOOK_BYTES)?;
+        let entries = log.entries(next, end, READ_BYTES)?;
         next += entries.len() as u64;
         for entry in entries.iter().filter(|entry| entry.kind != EntryKind::Normal) {
             let change = ConfChange::decode(&entry.data)
-                .map_err(|why| ForceRefused::Entry { index: entry.index, why: why.to_string() })?;
+                .map_err(|why| ForceError::Entry { index: entry.index, why: why.to_string() })?;
             let is_pending = entry.index > committed;
             tail.has_pending |= is_pending;
             if members.check(&change).is_err() {
                 continue;
             }
-            if is_pending && (change.kind, change.member_id) == (Kind::Remove, own.0) {
+            if is_pending && (change.kind, change.member_id) == (ChangeKind::Remove, own.0) {
                 tail.own_removals.push(entry.index);
             } else {
                 members.apply(&change);
@@ -140,12 +144,12 @@ fn catch_up(
 }
 
 /// Returns the end of the log from the first index in `voided` on. Replaces the entries in `voided` with empty ones.
-fn without(log: &dyn Log, voided: &[u64]) -> Result<Vec<LogEntry>, ForceRefused> {
+fn without(log: &dyn RaftLog, voided: &[u64]) -> Result<Vec<LogEntry>, ForceError> {
     let mut entries = Vec::new();
     let Some(first) = voided.first() else { return Ok(entries) };
     let (mut next, end) = (*first, log.last_index() + 1);
     while next < end {
-        entries.append(&mut log.entries(next, end, LOOK_BYTES)?);
+        entries.append(&mut log.entries(next, end, READ_BYTES)?);
         next = entries.last().map_or(end, |entry| entry.index + 1);
     }
     for entry in entries.iter_mut().filter(|entry| voided.contains(&entry.index)) {
@@ -176,15 +180,15 @@ fn changes(members: &Members, own: u64, peer_urls: &[String]) -> Vec<ConfChange>
         None => {
             taken = members.iter().flat_map(peer_urls_of).any(|url| peer_urls.contains(&url));
             let urls = if taken { Vec::new() } else { peer_urls.to_vec() };
-            changes.push(change(Kind::AddVoter, own, record(urls)));
+            changes.push(change(ChangeKind::AddVoter, own, record(urls)));
         }
-        Some(member) if is_learner(member) => changes.push(change(Kind::Promote, own, None)),
+        Some(member) if is_learner(member) => changes.push(change(ChangeKind::Promote, own, None)),
         Some(_) => {}
     }
     let others = members.iter().map(|member| member.id).filter(|id| *id != own);
-    changes.extend(others.map(|id| change(Kind::Remove, id, None)));
+    changes.extend(others.map(|id| change(ChangeKind::Remove, id, None)));
     if taken {
-        changes.push(change(Kind::Update, own, record(peer_urls.to_vec())));
+        changes.push(change(ChangeKind::Update, own, record(peer_urls.to_vec())));
     }
     changes
 }
@@ -196,7 +200,7 @@ mod tests {
 
     struct Entries(Mutex<Vec<LogEntry>>);
 
-    impl Log for Entries {
+    impl RaftLog for Entries {
         fn append(&self, entries: &[LogEntry], _promise: Option<Promise>) -> Result<u64, LogError> {
             let mut all = self.0.lock().expect("one thread");
             for entry in entries {
@@ -224,9 +228,9 @@ mod tests {
 
     const OWN: MemberId = MemberId(1);
 
-    type Changes = [(Kind, u64)];
+    type Changes = [(ChangeKind, u64)];
 
-    fn change(kind: Kind, id: u64) -> ConfChange {
+    fn change(kind: ChangeKind, id: u64) -> ConfChange {
         let raft_attributes =
             RaftAttributes { peer_urls: vec![format!("http://m{id}:1")], is_learner: false };
         let member = MemberRecord { id, raft_attributes: Some(raft_attributes), member_attributes: None };
@@ -242,7 +246,7 @@ mod tests {
 
     /// Forces member 1 on a log with these changes. The first `applied` are applied, and the first `commit` are known
     /// to be committed. Returns the changes that this adds to the log.
-    fn force(changes: &Changes, applied: usize, commit: u64) -> Result<Vec<(Kind, u64)>, ForceRefused> {
+    fn force(changes: &Changes, applied: usize, commit: u64) -> Result<Vec<(ChangeKind, u64)>, ForceError> {
         let mut members = Members::default();
         let mut entries = Vec::new();
         for (index, (kind, id)) in (1..).zip(changes) {
@@ -257,7 +261,7 @@ mod tests {
         let again = |promise| {
             forcing(&log, members.clone(), OWN, &["http://own:1".to_owned()], applied as u64, promise)
         };
-        let Some(Forcing { entries, promise }) = again(promise)? else { return Ok(Vec::new()) };
+        let Some(ForcePlan { entries, promise }) = again(promise)? else { return Ok(Vec::new()) };
         log.append(&entries, Some(promise)).expect("memory");
         assert_eq!((promise.term, promise.vote, promise.commit), (4, 9, log.last_index()));
         let new = log.0.lock().expect("one thread").split_off(changes.len());
@@ -278,7 +282,7 @@ mod tests {
         let promise = Promise { term: 4, vote: 9, commit };
         let urls = ["http://m1:1".to_owned()];
         let forced = forcing(&log, Members::default(), OWN, &urls, 0, promise).expect("it fits");
-        let Forcing { entries, promise } = forced.expect("there is something to do");
+        let ForcePlan { entries, promise } = forced.expect("there is something to do");
         log.append(&entries, Some(promise)).expect("memory");
         assert_eq!(promise.commit, log.last_index());
         let mut members = Members::default();
@@ -288,7 +292,7 @@ mod tests {
 
     #[test]
     fn who_is_left_becomes_a_voter_and_all_others_go() {
-        use Kind::*;
+        use ChangeKind::*;
         let three = [(AddVoter, 1), (AddVoter, 2), (AddVoter, 3)];
         let both = vec![(Remove, 2), (Remove, 3)];
         for (applied, commit) in [(0, 0), (0, 3), (2, 2), (3, 3)] {
@@ -315,7 +319,7 @@ mod tests {
     // rule: FN-2
     #[test]
     fn changes_that_wait_for_members_that_are_gone_are_committed() {
-        use Kind::*;
+        use ChangeKind::*;
         // Only the removal remains to be done, and the log already contains it.
         let added: &Changes = &[(AddVoter, 1), (AddVoter, 2), (Remove, 2)];
         assert_eq!(left(added, 2).voters_and_learners(), (vec![1], vec![]));
@@ -330,8 +334,8 @@ mod tests {
 
     #[test]
     fn a_member_that_took_the_place_of_another_gets_its_urls_once_the_other_is_gone() {
-        let mut other = change(Kind::AddVoter, 2);
-        other.member = change(Kind::AddVoter, 1).member.map(|record| MemberRecord { id: 2, ..record });
+        let mut other = change(ChangeKind::AddVoter, 2);
+        other.member = change(ChangeKind::AddVoter, 1).member.map(|record| MemberRecord { id: 2, ..record });
         let first = LogEntry { index: 1, term: 3, kind: EntryKind::ConfChangeV2, data: other.encode() };
         let log = Entries(Mutex::new(vec![first]));
         let (urls, promise) = (["http://m1:1".to_owned()], Promise { term: 4, vote: 9, commit: 1 });
@@ -345,12 +349,12 @@ mod tests {
 
     #[test]
     fn who_was_removed_is_refused_and_a_log_that_lost_entries_is_left_alone() {
-        use Kind::*;
+        use ChangeKind::*;
         let removed = [(AddVoter, 1), (AddVoter, 2), (Remove, 1)];
         for applied in [0, 3] {
-            assert!(matches!(force(&removed, applied, 3), Err(ForceRefused::Removed(OWN))), "{applied}");
+            assert!(matches!(force(&removed, applied, 3), Err(ForceError::Removed(OWN))), "{applied}");
         }
-        assert!(matches!(force(&[], 0, 0), Err(ForceRefused::Nothing(OWN))));
+        assert!(matches!(force(&[], 0, 0), Err(ForceError::Nothing(OWN))));
         assert!(force(&[(AddVoter, 1), (AddVoter, 2)], 2, 7).expect("left alone").is_empty());
     }
 }

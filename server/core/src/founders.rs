@@ -13,20 +13,23 @@ use crate::{
 use cairn_proto::membershippb::{Attributes, Member as MemberRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::founders::*;
+
 /// Members by name, with the peer URLs of each.
-pub type Named = BTreeMap<String, Vec<String>>;
+pub type InitialCluster = BTreeMap<String, Vec<String>>;
 
 /// Parses `--initial-cluster`.
 ///
 /// # Errors
 /// One line that says which URL is wrong or occurs twice.
-pub fn members_named(text: &str) -> Result<Named, String> {
-    let mut members = Named::new();
+pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, String> {
+    let mut members = InitialCluster::new();
     let mut urls = BTreeSet::new();
     // Templates often leave a comma at the end.
     for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
         let (name, url) = entry.split_once('=').unwrap_or((entry, ""));
-        check_announced(url).map_err(|why| format!("error setting up initial cluster: {why}"))?;
+        check_announced(url).map_err(|error| format!("error setting up initial cluster: {error}"))?;
         let url = printed(url);
         if !urls.insert(url.clone()) {
             return Err(format!("--initial-cluster {text} has duplicate url {url}"));
@@ -49,13 +52,13 @@ impl Founders {
     ///
     /// # Errors
     /// If two members have the same id, or one has the id 0 (ID-4).
-    pub fn new(named: &Named, cluster_token: &str) -> Result<Founders, BootError> {
-        let urls: Vec<&[String]> = named.values().map(Vec::as_slice).collect();
+    pub fn new(initial: &InitialCluster, cluster_token: &str) -> Result<Founders, BootError> {
+        let urls: Vec<&[String]> = initial.values().map(Vec::as_slice).collect();
         let changes = founders(&urls, cluster_token)?;
         let cluster_id = ClusterId(changes.first().map_or(0, |change| change.cluster_id));
         let members = changes.into_iter().filter_map(|change| change.member).map(|member| {
             let urls = member.raft_attributes.as_ref().map_or(&[][..], |attributes| &attributes.peer_urls);
-            let name = named.iter().find(|(_, own)| own.as_slice() == urls).map(|(name, _)| name.clone());
+            let name = initial.iter().find(|(_, own)| own.as_slice() == urls).map(|(name, _)| name.clone());
             let attributes = Attributes { name: name.unwrap_or_default(), client_urls: Vec::new() };
             MemberRecord { member_attributes: Some(attributes), ..member }
         });
@@ -80,29 +83,29 @@ mod tests {
     // rule: BO-2
     #[test]
     fn names_that_come_again_have_more_urls() {
-        let named = members_named("a=HTTP://h:1, b=http://h:2,a=http://h:3,").expect("members");
+        let initial = parse_initial_cluster("a=HTTP://h:1, b=http://h:2,a=http://h:3,").expect("members");
         let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
-        assert_eq!(named["a"], urls(&["http://h:1", "http://h:3"]));
-        assert_eq!(named["b"], urls(&["http://h:2"]));
-        for (text, why) in [
+        assert_eq!(initial["a"], urls(&["http://h:1", "http://h:3"]));
+        assert_eq!(initial["b"], urls(&["http://h:2"]));
+        for (text, error) in [
             ("a", "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: "),
             ("a=http://h", "error setting up initial cluster: URL address does not have the form"),
             ("a=http://h:1,b=http://h:1", "--initial-cluster a=http://h:1,b=http://h:1 has duplicate url"),
         ] {
-            let refused = members_named(text).expect_err("it is wrong");
-            assert!(refused.starts_with(why), "{text}: {refused}");
+            let refused = parse_initial_cluster(text).expect_err("it is wrong");
+            assert!(refused.starts_with(error), "{text}: {refused}");
         }
     }
 
     // rule: ID-1, ID-3
     #[test]
     fn founders_have_the_ids_that_etcd_gives_them() {
-        let named = members_named("default=http://localhost:2380").expect("members");
-        let alone = Founders::new(&named, "etcd-cluster").expect("ids");
+        let initial = parse_initial_cluster("default=http://localhost:2380").expect("members");
+        let alone = Founders::new(&initial, "etcd-cluster").expect("ids");
         assert_eq!((alone.members.len(), alone.members[0].id), (1, 0x8e9e_05c5_2164_694d));
         assert_eq!(alone.cluster_id.to_string(), "cdf818194e3a8c32");
-        let named = members_named("m2=http://h:2,m1=http://h:1,m3=http://h:3").expect("members");
-        let three = Founders::new(&named, "t").expect("ids");
+        let initial = parse_initial_cluster("m2=http://h:2,m1=http://h:1,m3=http://h:3").expect("members");
+        let three = Founders::new(&initial, "t").expect("ids");
         assert!(three.members.is_sorted_by_key(|member| member.id));
         let m2 = three.get("m2").expect("it was named");
         assert_eq!(m2.raft_attributes.as_ref().expect("URLs").peer_urls, ["http://h:2"]);

@@ -4,15 +4,18 @@
 //!
 //! Owns      the last reported leader, and the time since when there is no leader.
 //! Holds     1. each leader of each term is reported once when it is elected, and once when it is lost;
-//!           2. a member without a leader reports this after each full `patience_ms`, starting when the member
+//!           2. a member without a leader reports this after each full `report_after_ms`, starting when the member
 //!              starts.
 //! Never     reads a clock or writes a log line: the caller does.
 
 use crate::replica::Leadership;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::leaders::*;
+
 /// An event to report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum News {
+pub enum LeaderEvent {
     Lost {
         leader: u64,
         /// The term in which this member noticed the loss.
@@ -34,46 +37,51 @@ pub enum News {
 
 /// See the module.
 #[derive(Debug)]
-pub struct Leaders {
+pub struct LeaderTracker {
     known: Leadership,
     /// The time without a leader until the first report, and between two reports.
-    patience_ms: u64,
+    report_after_ms: u64,
     /// When the member lost its leader, or started.
     since_ms: u64,
     /// When the next report is due.
     due_ms: u64,
 }
 
-impl Leaders {
+impl LeaderTracker {
     /// Starts at `now_ms` without a known leader.
-    pub fn new(now_ms: u64, patience_ms: u64) -> Leaders {
-        assert!(patience_ms > 0, "a wait that is reported takes some time");
-        Leaders { known: Leadership::default(), patience_ms, since_ms: now_ms, due_ms: now_ms + patience_ms }
+    pub fn new(now_ms: u64, report_after_ms: u64) -> LeaderTracker {
+        assert!(report_after_ms > 0, "a wait that is reported takes some time");
+        LeaderTracker {
+            known: Leadership::default(),
+            report_after_ms,
+            since_ms: now_ms,
+            due_ms: now_ms + report_after_ms,
+        }
     }
 
     /// Records the current leader, and returns the events to report, in order.
-    pub fn follow(&mut self, now_ms: u64, now: Leadership) -> Vec<News> {
+    pub fn follow(&mut self, now_ms: u64, now: Leadership) -> Vec<LeaderEvent> {
         let before = std::mem::replace(&mut self.known, now);
         let (led, leads) = ((before.leader, before.term), (now.leader, now.term));
-        let mut news = Vec::new();
+        let mut events = Vec::new();
         // If the same member leads in a later term, it was elected again.
         let lost = before.leader != 0 && if now.leader == 0 { true } else { led != leads };
         if lost {
-            news.push(News::Lost { leader: before.leader, term: now.term });
+            events.push(LeaderEvent::Lost { leader: before.leader, term: now.term });
             self.since_ms = now_ms;
-            self.due_ms = now_ms + self.patience_ms;
+            self.due_ms = now_ms + self.report_after_ms;
         }
         if before.leads && (lost || !now.leads) {
-            news.push(News::Follows { term: now.term });
+            events.push(LeaderEvent::Follows { term: now.term });
         }
         let elected = now.leader != 0 && (before.leader == 0 || led != leads);
         if elected {
-            news.push(News::Elected { leader: now.leader, term: now.term });
+            events.push(LeaderEvent::Elected { leader: now.leader, term: now.term });
         }
         if now.leads && (elected || !before.leads) {
-            news.push(News::Leads { term: now.term });
+            events.push(LeaderEvent::Leads { term: now.term });
         }
-        news
+        events
     }
 
     /// Returns how long there has been no leader, if a report is due.
@@ -81,11 +89,11 @@ impl Leaders {
         if self.known.leader != 0 || now_ms < self.due_ms {
             return None;
         }
-        self.due_ms = now_ms + self.patience_ms;
+        self.due_ms = now_ms + self.report_after_ms;
         Some(now_ms - self.since_ms)
     }
 
-    /// Returns when [`Leaders::overdue`] next has work, or `None` while there is a leader.
+    /// Returns when [`LeaderTracker::overdue`] next has work, or `None` while there is a leader.
     pub fn next_ms(&self) -> Option<u64> {
         (self.known.leader == 0).then_some(self.due_ms)
     }
@@ -101,33 +109,33 @@ mod tests {
 
     #[test]
     fn each_leader_of_each_term_is_reported_once_when_it_comes_and_once_when_it_is_lost() {
-        let mut leaders = Leaders::new(0, 10_000);
+        let mut leaders = LeaderTracker::new(0, 10_000);
         assert_eq!(leaders.follow(5, led_by(0, 1)), [], "there never was one");
-        assert_eq!(leaders.follow(10, led_by(2, 2)), [News::Elected { leader: 2, term: 2 }]);
+        assert_eq!(leaders.follow(10, led_by(2, 2)), [LeaderEvent::Elected { leader: 2, term: 2 }]);
         let same = Leadership { alone: true, ..led_by(2, 2) };
         assert_eq!(leaders.follow(11, same), [], "something else changed");
-        assert_eq!(leaders.follow(20, led_by(0, 2)), [News::Lost { leader: 2, term: 2 }]);
+        assert_eq!(leaders.follow(20, led_by(0, 2)), [LeaderEvent::Lost { leader: 2, term: 2 }]);
         assert_eq!(leaders.follow(21, led_by(0, 3)), [], "it is lost once");
-        let own = [News::Elected { leader: 1, term: 3 }, News::Leads { term: 3 }];
+        let own = [LeaderEvent::Elected { leader: 1, term: 3 }, LeaderEvent::Leads { term: 3 }];
         assert_eq!(leaders.follow(22, led_by(1, 3)), own);
         let again = [
-            News::Lost { leader: 1, term: 5 },
-            News::Follows { term: 5 },
-            News::Elected { leader: 1, term: 5 },
-            News::Leads { term: 5 },
+            LeaderEvent::Lost { leader: 1, term: 5 },
+            LeaderEvent::Follows { term: 5 },
+            LeaderEvent::Elected { leader: 1, term: 5 },
+            LeaderEvent::Leads { term: 5 },
         ];
         assert_eq!(leaders.follow(30, led_by(1, 5)), again, "nobody saw the time between the two terms");
         let next = [
-            News::Lost { leader: 1, term: 6 },
-            News::Follows { term: 6 },
-            News::Elected { leader: 3, term: 6 },
+            LeaderEvent::Lost { leader: 1, term: 6 },
+            LeaderEvent::Follows { term: 6 },
+            LeaderEvent::Elected { leader: 3, term: 6 },
         ];
         assert_eq!(leaders.follow(40, led_by(3, 6)), next);
     }
 
     #[test]
-    fn a_member_without_a_leader_says_so_after_each_patience_from_its_start_on() {
-        let mut leaders = Leaders::new(500, 10_000);
+    fn a_member_without_a_leader_reports_it_at_each_interval_from_its_start_on() {
+        let mut leaders = LeaderTracker::new(500, 10_000);
         assert_eq!((leaders.next_ms(), leaders.overdue(10_499)), (Some(10_500), None));
         assert_eq!(leaders.overdue(10_500), Some(10_000));
         assert_eq!(leaders.overdue(10_501), None, "it was just said");

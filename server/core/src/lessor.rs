@@ -9,7 +9,7 @@
 //!              says. The clock only moves deadlines.
 //! Never     proposes a revoke: it lists the expired leases, and the member proposes to revoke them.
 
-use crate::{looks, mutants::planted};
+use crate::{mutants::planted, scanned};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest TTL that a client can request (LEASE-3).
@@ -117,8 +117,8 @@ impl Lessor {
 
     /// Returns the TTL that a grant gets, or `None` if the requested one is too large (LEASE-3, LEASE-4). The
     /// proposer calls this, so every member stores the same TTL.
-    pub fn effective_ttl_s(&self, asked_s: i64) -> Option<i64> {
-        (asked_s <= MAX_TTL_S).then(|| asked_s.max(self.min_ttl_s))
+    pub fn effective_ttl_s(&self, requested_s: i64) -> Option<i64> {
+        (requested_s <= MAX_TTL_S).then(|| requested_s.max(self.min_ttl_s))
     }
 
     pub fn contains(&self, id: i64) -> bool {
@@ -210,7 +210,7 @@ impl Lessor {
     /// Returns all ids. The leader sorts them by deadline, and equal deadlines by the order of grants and renewals
     /// (LEASE-24).
     pub fn ids(&self) -> Vec<i64> {
-        looks::add(self.leases.len());
+        scanned::add(self.leases.len());
         if self.primary {
             self.by_deadline.iter().map(|&(_, _, id)| id).collect()
         } else {

@@ -11,9 +11,10 @@ pub mod auth;
 pub mod boot;
 pub mod command;
 pub mod compactor;
+mod compat;
 pub mod convert;
+pub mod data_dir_owner;
 pub mod divergence;
-pub mod door;
 pub mod etcd;
 pub mod force;
 pub mod founders;
@@ -21,7 +22,6 @@ pub mod ids;
 pub mod leaders;
 pub mod lessor;
 pub mod limits;
-pub mod looks;
 #[cfg(not(feature = "mutants"))]
 mod marks;
 #[cfg(feature = "mutants")]
@@ -37,22 +37,26 @@ pub mod quota;
 pub mod repair;
 pub mod replay;
 pub mod replica;
+pub mod scanned;
 pub mod state;
 pub mod urls;
+pub mod validate;
 pub mod version;
 pub mod watch;
-pub mod whose;
 
 /// Why a request failed: one row in the table of error texts and codes.
-pub use cairn_proto::errors::WireError as Refusal;
+pub use cairn_proto::errors::WireError as RpcError;
 pub use command::Command;
 pub use compactor::AutoCompaction;
 pub use ids::{ClusterId, EntryId, LogIndex, MemberId, Term};
 pub use version::Version;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::root::*;
+
 /// Refuses a request because this member stops or restarts. Its code and text are the only ones after which etcd's Go
 /// client repeats a write. So a write that may have been executed must never get it.
-pub const RETRY_ELSEWHERE: Refusal = Refusal {
+pub const RETRY_ELSEWHERE: RpcError = RpcError {
     symbol: "retry elsewhere",
     code: cairn_proto::errors::STOPPED.code,
     text: cairn_proto::errors::RETRY_NO_CONNECTION.text,

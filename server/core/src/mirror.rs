@@ -6,11 +6,14 @@
 //!           arrives twice changes no key twice.
 //! Never     applies a step: `state::mirroring` does.
 
-use crate::Refusal;
+use crate::RpcError;
 use bytes::Bytes;
 use cairn_mvcc::{KvRef, Revision};
 use cairn_proto::{authpb, mvccpb::KeyValue};
 use prost::{Enumeration, Message, Oneof};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::mirror::*;
 
 /// The size of a part of a large step.
 pub const PART_BYTES: usize = 512 << 10;
@@ -24,37 +27,37 @@ pub const FIRST_COPY_LEASE: i64 = 0x7fff_ffff_c0b1_ed00;
 const FAILED_PRECONDITION: u32 = 9;
 const ABORTED: u32 = 10;
 
-const fn refusal(symbol: &'static str, text: &'static str) -> Refusal {
-    Refusal { symbol, code: FAILED_PRECONDITION, text }
+const fn rpc_error(symbol: &'static str, text: &'static str) -> RpcError {
+    RpcError { symbol, code: FAILED_PRECONDITION, text }
 }
 
-pub const READ_ONLY: Refusal = refusal(
+pub const READ_ONLY: RpcError = rpc_error(
     "MirrorReadOnly",
     "cairn: this cluster mirrors another one and takes no writes until `cairnctl migrate live --cut-over`",
 );
-pub const NOT_EMPTY: Refusal = refusal(
+pub const NOT_EMPTY: RpcError = rpc_error(
     "MirrorNotEmpty",
     "cairn: this cluster has had keys, leases or users: a migration needs a new, empty cluster",
 );
-pub const HALF_COPIED: Refusal = refusal(
+pub const HALF_COPIED: RpcError = rpc_error(
     "MirrorHalfCopied",
     "cairn: this cluster has only a part of its source's data: wait until `cairnctl migrate live` says `following`",
 );
-pub const OTHER_SOURCE: Refusal =
-    refusal("MirrorOtherSource", "cairn: this cluster does not mirror that source");
-pub const OUT_OF_TURN: Refusal = Refusal {
+pub const OTHER_SOURCE: RpcError =
+    rpc_error("MirrorOtherSource", "cairn: this cluster does not mirror that source");
+pub const OUT_OF_TURN: RpcError = RpcError {
     symbol: "MirrorOutOfTurn",
     code: ABORTED,
     text: "cairn: the mirror is at another revision than the step expects",
 };
-pub const MISFIT: Refusal = refusal(
+pub const MISFIT: RpcError = rpc_error(
     "MirrorMisfit",
     "cairn: the changes of the source do not continue the history of this cluster: begin again with an empty cluster",
 );
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
 #[repr(i32)]
-pub enum Phase {
+pub enum MirrorPhase {
     /// No migration has begun.
     Unused = 0,
     /// The cluster has only a part of the source's keys.
@@ -78,22 +81,22 @@ pub struct Mirror {
 impl Mirror {
     /// Returns whether only the migration may write.
     pub fn is_active(&self) -> bool {
-        matches!(self.phase(), Phase::Copying | Phase::Following)
+        matches!(self.phase(), MirrorPhase::Copying | MirrorPhase::Following)
     }
 
     /// Returns whether a store with this revision and these leases has only a part of its source's data.
     pub fn is_half_copied(&self, revision: i64, mut leases: impl Iterator<Item = i64>) -> bool {
         match self.phase() {
-            Phase::Copying => true,
-            Phase::Following => revision == 1 || leases.any(|id| id == FIRST_COPY_LEASE),
-            Phase::Unused | Phase::Open => false,
+            MirrorPhase::Copying => true,
+            MirrorPhase::Following => revision == 1 || leases.any(|id| id == FIRST_COPY_LEASE),
+            MirrorPhase::Unused | MirrorPhase::Open => false,
         }
     }
 }
 
 /// The answer to each step: where the cluster stands after it.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Standing {
+pub struct MirrorStatus {
     #[prost(message, required, tag = "1")]
     pub mirror: Mirror,
     #[prost(int64, tag = "2")]
@@ -116,26 +119,26 @@ pub struct StepRequest {
     pub after: i64,
     /// Without a step the request only asks for the standing, and does not go through the log.
     #[prost(oneof = "Step", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
-    pub step: Option<Step>,
+    pub step: Option<MirrorStep>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
-pub enum Step {
+pub enum MirrorStep {
     /// Makes an empty cluster a mirror.
     #[prost(message, tag = "3")]
     Begin(()),
     #[prost(message, tag = "4")]
-    Leap(Leap),
+    Leap(LeapStep),
     #[prost(message, tag = "5")]
-    Repeat(Repeat),
+    Repeat(RepeatStep),
     #[prost(int64, tag = "6")]
     Compact(i64),
     #[prost(message, tag = "7")]
-    Leases(Leases),
+    Leases(LeasesStep),
     #[prost(message, tag = "8")]
-    Users(Users),
+    Users(UsersStep),
     #[prost(message, tag = "9")]
-    Part(Part),
+    Part(StepPart),
     /// Ends the migration. Clients may write, and each lease begins its full TTL.
     #[prost(message, tag = "10")]
     Open(()),
@@ -143,7 +146,7 @@ pub enum Step {
 
 /// One change of one key. The mod revision of the pair is the revision of the change, also for a deletion.
 #[derive(Clone, PartialEq, Message)]
-pub struct Change {
+pub struct MirrorChange {
     #[prost(message, required, tag = "1")]
     pub kv: KeyValue,
     #[prost(int64, tag = "2")]
@@ -152,8 +155,10 @@ pub struct Change {
     pub delete: bool,
 }
 
-impl Change {
-    pub fn of(cairn_mvcc::Change { revision, delete, kv }: cairn_mvcc::Change<'_>) -> Change {
+impl MirrorChange {
+    pub fn of(
+        cairn_mvcc::StoredChange { revision, delete, kv }: cairn_mvcc::StoredChange<'_>,
+    ) -> MirrorChange {
         let kv = KeyValue {
             key: Bytes::copy_from_slice(kv.key),
             create_revision: kv.create,
@@ -162,27 +167,31 @@ impl Change {
             value: Bytes::copy_from_slice(kv.value),
             lease: kv.lease,
         };
-        Change { kv, sub: revision.sub, delete }
+        MirrorChange { kv, sub: revision.sub, delete }
     }
 
     /// Returns the change as the store takes it.
-    pub fn borrowed(&self) -> cairn_mvcc::Change<'_> {
+    pub fn borrowed(&self) -> cairn_mvcc::StoredChange<'_> {
         let KeyValue { ref key, create_revision: create, mod_revision: modified, version, ref value, lease } =
             self.kv;
         let kv = KvRef { key, create, modified, version, value, lease };
-        cairn_mvcc::Change { revision: Revision { main: modified, sub: self.sub }, delete: self.delete, kv }
+        cairn_mvcc::StoredChange {
+            revision: Revision { main: modified, sub: self.sub },
+            delete: self.delete,
+            kv,
+        }
     }
 }
 
 /// Revisions that the source has compacted. See [`cairn_mvcc::Batch::leap`].
 #[derive(Clone, PartialEq, Message)]
-pub struct Leap {
+pub struct LeapStep {
     #[prost(int64, tag = "1")]
     pub to: i64,
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub stale: Vec<Bytes>,
     #[prost(message, repeated, tag = "3")]
-    pub kept: Vec<Change>,
+    pub kept: Vec<MirrorChange>,
     /// Whether `to` is the source's compact revision.
     #[prost(bool, tag = "4")]
     pub last: bool,
@@ -190,14 +199,14 @@ pub struct Leap {
 
 /// The next whole revisions of the source.
 #[derive(Clone, PartialEq, Message)]
-pub struct Repeat {
+pub struct RepeatStep {
     #[prost(message, repeated, tag = "1")]
-    pub changes: Vec<Change>,
+    pub changes: Vec<MirrorChange>,
 }
 
 /// Leases that began or ended at the source. The deletions of their keys arrive as changes.
 #[derive(Clone, PartialEq, Message)]
-pub struct Leases {
+pub struct LeasesStep {
     /// The granted TTL in seconds, by id.
     #[prost(btree_map = "int64, int64", tag = "1")]
     pub granted: std::collections::BTreeMap<i64, i64>,
@@ -207,7 +216,7 @@ pub struct Leases {
 
 /// All users and roles of the source.
 #[derive(Clone, PartialEq, Message)]
-pub struct Users {
+pub struct UsersStep {
     #[prost(bool, tag = "1")]
     pub enabled: bool,
     #[prost(uint64, tag = "2")]
@@ -221,7 +230,7 @@ pub struct Users {
 /// A part of an encoded [`StepRequest`] that is too large for one entry of the log. One revision may delete millions
 /// of keys. The mirror stores the parts, and applies the step with the last one.
 #[derive(Clone, PartialEq, Message)]
-pub struct Part {
+pub struct StepPart {
     /// Counts from 0.
     #[prost(uint32, tag = "1")]
     pub number: u32,
@@ -242,8 +251,8 @@ impl StepRequest {
         let count = whole.len().div_ceil(PART_BYTES);
         let part = |(number, bytes): (usize, &[u8])| {
             let checksum = (number + 1 == count).then(|| crc32c::crc32c(&whole));
-            let part = Part { number: number as u32, bytes: whole.slice_ref(bytes), checksum };
-            StepRequest { source: self.source, after: self.after, step: Some(Step::Part(part)) }
+            let part = StepPart { number: number as u32, bytes: whole.slice_ref(bytes), checksum };
+            StepRequest { source: self.source, after: self.after, step: Some(MirrorStep::Part(part)) }
         };
         whole.chunks(PART_BYTES).enumerate().map(part).collect()
     }

@@ -15,7 +15,7 @@ pub const SINCE: Version = Version::OWN;
 
 /// The request in the log, inside the envelope.
 #[derive(Clone, PartialEq, Message)]
-pub struct Gated {
+pub struct NextRequest {
     #[prost(uint32, tag = "1")]
     pub major: u32,
     #[prost(uint32, tag = "2")]
@@ -24,20 +24,20 @@ pub struct Gated {
     pub number: u64,
 }
 
-impl Gated {
-    pub fn new(number: u64) -> Gated {
-        Gated { major: SINCE.major, minor: SINCE.minor, number }
+impl NextRequest {
+    pub fn new(number: u64) -> NextRequest {
+        NextRequest { major: SINCE.major, minor: SINCE.minor, number }
     }
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Whole {
+struct NextEnvelope {
     #[prost(message, optional, tag = "15000")]
-    gated: Option<Gated>,
+    gated: Option<NextRequest>,
 }
 
 /// Returns the number in a request, if this version knows the request.
 pub fn number_in(bytes: &[u8]) -> Option<u64> {
-    let gated = Whole::decode(bytes).ok()?.gated?;
+    let gated = NextEnvelope::decode(bytes).ok()?.gated?;
     (Version::new(gated.major, gated.minor) == SINCE).then_some(gated.number)
 }

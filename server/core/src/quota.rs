@@ -10,6 +10,9 @@
 
 use crate::{MemberId, state::ClusterView};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::quota::*;
+
 /// From this share of its quota on, a store is full.
 pub const FULL_PERCENT: u64 = 90;
 /// The shares of the quota at which the operator gets a warning.
@@ -19,13 +22,13 @@ const CALM_PERCENT: u64 = 5;
 
 /// The usage of a store, and its quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Usage {
+pub struct QuotaUsage {
     /// The bytes in use that cannot be reused.
     pub held_bytes: u64,
     pub quota_bytes: u64,
 }
 
-impl Usage {
+impl QuotaUsage {
     /// Returns whether a write with this cost fits (ALARM-1).
     pub fn admits(self, cost: u64) -> bool {
         self.held_bytes.saturating_add(cost) < self.quota_bytes
@@ -49,19 +52,19 @@ impl Usage {
 /// Remembers which warnings were given.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Warnings {
-    given: usize,
+    issued: usize,
 }
 
 impl Warnings {
     /// Returns the step that the store has reached, in percent, if a warning is due.
-    pub fn next(&mut self, usage: Usage) -> Option<u64> {
+    pub fn next(&mut self, usage: QuotaUsage) -> Option<u64> {
         let reached = WARN_PERCENTS.iter().take_while(|percent| usage.is_at(**percent)).count();
-        if reached > self.given {
-            self.given = reached;
+        if reached > self.issued {
+            self.issued = reached;
             return Some(WARN_PERCENTS[reached - 1]);
         }
-        while self.given > reached && !usage.is_at(WARN_PERCENTS[self.given - 1] - CALM_PERCENT) {
-            self.given -= 1;
+        while self.issued > reached && !usage.is_at(WARN_PERCENTS[self.issued - 1] - CALM_PERCENT) {
+            self.issued -= 1;
         }
         None
     }
@@ -70,9 +73,9 @@ impl Warnings {
 /// Returns the members whose alarm should end, from the point of view of `own`. A member ends its own alarm once it
 /// has room. The leader also ends the alarms of members that are gone. Alarms that an operator raised are not
 /// included.
-pub fn alarms_over(cluster: &ClusterView, own: MemberId, leads: bool, has_room: bool) -> Vec<u64> {
+pub fn alarms_over(cluster: &ClusterView, own: MemberId, leads: bool, has_space: bool) -> Vec<u64> {
     let is_over = |member: &u64| {
-        if *member == own.0 { has_room } else { leads && cluster.members.get(*member).is_none() }
+        if *member == own.0 { has_space } else { leads && cluster.members.get(*member).is_none() }
     };
     cluster.alarms.until_room().filter(is_over).collect()
 }
@@ -81,8 +84,8 @@ pub fn alarms_over(cluster: &ClusterView, own: MemberId, leads: bool, has_room: 
 mod tests {
     use super::*;
 
-    fn usage(held_bytes: u64) -> Usage {
-        Usage { held_bytes, quota_bytes: 1000 }
+    fn usage(held_bytes: u64) -> QuotaUsage {
+        QuotaUsage { held_bytes, quota_bytes: 1000 }
     }
 
     // rule: ALARM-1
@@ -91,7 +94,7 @@ mod tests {
         assert!(usage(0).admits(999) && !usage(0).admits(1000) && !usage(1000).admits(0));
         assert!(!usage(899).is_full() && usage(900).is_full());
         assert_eq!((usage(899).percent(), usage(2000).percent()), (89, 200));
-        let huge = Usage { held_bytes: u64::MAX, quota_bytes: u64::MAX };
+        let huge = QuotaUsage { held_bytes: u64::MAX, quota_bytes: u64::MAX };
         assert!(huge.is_full() && huge.percent() == 100 && !huge.admits(1));
     }
 
@@ -126,7 +129,7 @@ mod tests {
         cluster.alarms.set_until_room(own.0);
         cluster.alarms.set_until_room(gone);
         cluster.alarms.set(by_hand, cairn_proto::etcdserverpb::AlarmType::Nospace as i32);
-        let over = |leads, has_room| alarms_over(&cluster, own, leads, has_room);
+        let over = |leads, has_space| alarms_over(&cluster, own, leads, has_space);
         assert!(over(false, false).is_empty());
         assert_eq!(over(false, true), [1]);
         assert_eq!(over(true, false), [2]);

@@ -14,7 +14,7 @@ use cairn_engine::{
     Error, InstallId, Result,
     inspect::Store,
     io::Vfs,
-    wal::{LogLook, LogRecord},
+    wal::{LogInspector, LogRecord},
 };
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
@@ -24,8 +24,11 @@ use std::{
     sync::Arc,
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::repair::*;
+
 const STORE: &str = "engine.db";
-const ASIDE: &str = "engine.db.damaged";
+const QUARANTINE_FILE: &str = "engine.db.damaged";
 
 /// Returns the path of a member's store.
 pub fn store_file(dir: &Path) -> PathBuf {
@@ -33,8 +36,8 @@ pub fn store_file(dir: &Path) -> PathBuf {
 }
 
 /// Returns the path where a damaged store is kept.
-pub fn aside_file(dir: &Path) -> PathBuf {
-    dir.join(ASIDE)
+pub fn quarantine_file(dir: &Path) -> PathBuf {
+    dir.join(QUARANTINE_FILE)
 }
 
 /// Returns whether the error reports damage of the store itself. Damage of the log, or of a file that will become a
@@ -47,9 +50,9 @@ pub fn is_of_store(error: &Error) -> bool {
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn is_aside(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
+pub fn is_quarantined(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
     let exists = |path: PathBuf| vfs.exists(&path).map_err(|e| Error::io("look for", &path, None, e));
-    Ok(!exists(store_file(dir))? && exists(aside_file(dir))?)
+    Ok(!exists(store_file(dir))? && exists(quarantine_file(dir))?)
 }
 
 /// Sets the store in `dir` aside, and replaces an older one that was set aside. No process may have the store open.
@@ -57,21 +60,21 @@ pub fn is_aside(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
 ///
 /// # Errors
 /// If the rename or the sync fails. The next start finds the store under either name.
-pub fn set_aside(vfs: &dyn Vfs, dir: &Path) -> Result<PathBuf> {
-    let (store, aside) = (store_file(dir), aside_file(dir));
-    vfs.rename(&store, &aside).map_err(|e| Error::io("rename", &store, None, e))?;
+pub fn quarantine(vfs: &dyn Vfs, dir: &Path) -> Result<PathBuf> {
+    let (store, quarantined) = (store_file(dir), quarantine_file(dir));
+    vfs.rename(&store, &quarantined).map_err(|e| Error::io("rename", &store, None, e))?;
     vfs.sync_dir(dir).map_err(|e| Error::io("sync", dir, None, e))?;
-    Ok(aside)
+    Ok(quarantined)
 }
 
 /// Returns the members that the store in `dir` still names, even if it is damaged or set aside. The list is empty if
 /// the store cannot be read.
-pub fn members_named(vfs: &Arc<dyn Vfs>, dir: &Path) -> Vec<Member> {
+pub fn recorded_members(vfs: &Arc<dyn Vfs>, dir: &Path) -> Vec<Member> {
     let read = |path: PathBuf| {
         let store = Store::open_file(vfs, path, SCHEMA).ok()?;
         InspectedStore::new(store.view()).ok()?.small_scan(SmallTree::Member).ok()
     };
-    let records = read(store_file(dir)).or_else(|| read(aside_file(dir))).unwrap_or_default();
+    let records = read(store_file(dir)).or_else(|| read(quarantine_file(dir))).unwrap_or_default();
     let living = records.into_iter().filter(|(_, value)| value != REMOVED);
     living.filter_map(|(_, value)| Member::decode(value).ok()).collect()
 }
@@ -92,7 +95,7 @@ pub struct KnownLog {
 
 /// How a peer's store fits this member's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fit {
+pub enum StoreFit {
     /// Install the store under this id. If it is the id in the log, the entries after the store count. With another
     /// id the log restarts after the store, and keeps its term and vote.
     Install(InstallId),
@@ -108,9 +111,9 @@ impl KnownLog {
     /// # Errors
     /// If the log is damaged: this member then cannot know what it promised.
     pub fn read(vfs: &dyn Vfs, wal_dir: &Path) -> Result<KnownLog> {
-        let look = LogLook::open(vfs, wal_dir, || Ok(None))?;
-        let mut terms = vec![(LogIndex(look.base.index), Term(look.base.term))];
-        look.batches::<Error>(|_, batch| {
+        let inspector = LogInspector::open(vfs, wal_dir, || Ok(None))?;
+        let mut terms = vec![(LogIndex(inspector.base.index), Term(inspector.base.term))];
+        inspector.batches::<Error>(|_, batch| {
             for record in &batch.records {
                 match record {
                     LogRecord::Entry(entry) => {
@@ -131,11 +134,11 @@ impl KnownLog {
             Ok(())
         })?;
         Ok(KnownLog {
-            member_id: look.member_id,
-            install: look.base.install,
-            first: look.first_index,
-            last: look.last_index,
-            commit: look.hard_state.commit,
+            member_id: inspector.member_id,
+            install: inspector.base.install,
+            first: inspector.first_index,
+            last: inspector.last_index,
+            commit: inspector.hard_state.commit,
             terms,
         })
     }
@@ -152,30 +155,30 @@ impl KnownLog {
 
     /// As [`KnownLog::fit_store`], with bare numbers.
     #[deprecated(note = "use `fit_store`")]
-    pub fn fit(&self, applied: u64, term: u64, other: InstallId) -> Fit {
+    pub fn fit(&self, applied: u64, term: u64, other: InstallId) -> StoreFit {
         self.fit_store(LogIndex(applied), Term(term), other)
     }
 
     /// Decides how a store fits whose last entry is `applied`, of this term. `other` is an id that no store of this
     /// member has had.
-    pub fn fit_store(&self, LogIndex(applied): LogIndex, term: Term, other: InstallId) -> Fit {
+    pub fn fit_store(&self, LogIndex(applied): LogIndex, term: Term, other: InstallId) -> StoreFit {
         if applied < self.wanted() && !planted("repair-takes-an-old-store") {
-            return Fit::TooOld { wanted: self.wanted() };
+            return StoreFit::TooOld { wanted: self.wanted() };
         }
         if planted("repair-drops-the-log") {
-            return Fit::Install(other);
+            return StoreFit::Install(other);
         }
         match self.term(applied) {
             Some(ours) if ours == term => {
                 hit("repair-under-the-log");
-                Fit::Install(self.install)
+                StoreFit::Install(self.install)
             }
             // The entries of the log from here on were never committed. Those in the store are.
-            Some(_) if applied > self.commit => Fit::Install(other),
-            Some(_) => Fit::Foreign,
+            Some(_) if applied > self.commit => StoreFit::Install(other),
+            Some(_) => StoreFit::Foreign,
             None => {
                 hit("repair-behind-the-log");
-                Fit::Install(other)
+                StoreFit::Install(other)
             }
         }
     }
@@ -203,13 +206,13 @@ mod tests {
     #[test]
     fn the_log_goes_on_from_every_store_that_it_reaches_and_matches() {
         for (applied, term, fit) in [
-            (9, 2, Fit::TooOld { wanted: 10 }),
-            (10, 2, Fit::Install(OURS)),
-            (15, 2, Fit::Install(OURS)),
-            (16, 4, Fit::Install(OURS)),
-            (20, 4, Fit::Install(OURS)),
-            (21, 4, Fit::Install(OTHER)),
-            (500, 9, Fit::Install(OTHER)),
+            (9, 2, StoreFit::TooOld { wanted: 10 }),
+            (10, 2, StoreFit::Install(OURS)),
+            (15, 2, StoreFit::Install(OURS)),
+            (16, 4, StoreFit::Install(OURS)),
+            (20, 4, StoreFit::Install(OURS)),
+            (21, 4, StoreFit::Install(OTHER)),
+            (500, 9, StoreFit::Install(OTHER)),
         ] {
             assert_eq!(
                 log().fit_store(LogIndex(applied), Term(term), OTHER),
@@ -221,11 +224,11 @@ mod tests {
 
     #[test]
     fn another_entry_where_one_is_committed_is_of_another_history() {
-        assert_eq!(log().fit_store(LogIndex(15), Term(4), OTHER), Fit::Foreign);
-        assert_eq!(log().fit_store(LogIndex(17), Term(5), OTHER), Fit::Foreign);
+        assert_eq!(log().fit_store(LogIndex(15), Term(4), OTHER), StoreFit::Foreign);
+        assert_eq!(log().fit_store(LogIndex(17), Term(5), OTHER), StoreFit::Foreign);
         assert_eq!(
             log().fit_store(LogIndex(18), Term(5), OTHER),
-            Fit::Install(OTHER),
+            StoreFit::Install(OTHER),
             "only what is committed is sure"
         );
     }

@@ -9,8 +9,8 @@
 
 use crate::{
     lessor::Lessor,
-    replica::{Committed, log::LogEntry},
-    state::{Carried, Fatal, Outcome, State},
+    replica::{CommittedEntry, log::LogEntry},
+    state::{BatchOutcome, FatalError, ProposalContext, State},
 };
 use cairn_engine::{Db, Error, wal::Entry};
 use cairn_mvcc::Store;
@@ -30,7 +30,7 @@ pub fn replay(
     db: &Db,
     entries: Vec<Entry>,
     mut applied: impl FnMut(u64) -> Result<(), Error>,
-) -> Result<State, Fatal> {
+) -> Result<State, FatalError> {
     let (index, term) = {
         let view = db.view();
         (view.meta().applied_index, view.meta().applied_term)
@@ -49,16 +49,17 @@ pub fn replay(
             batch.push(committed(entry)?);
         }
         let count = batch.len() as u64;
-        state.apply(0, batch, &mut Outcome::default(), |_, _| {})?;
+        state.apply(0, batch, &mut BatchOutcome::default(), |_, _| {})?;
         applied(count)?;
     }
     Ok(state)
 }
 
-fn committed(entry: Entry) -> Result<Committed<Carried<()>>, Fatal> {
+fn committed(entry: Entry) -> Result<CommittedEntry<ProposalContext<()>>, FatalError> {
     let index = entry.index;
-    let entry = LogEntry::try_from(entry).map_err(|why| Fatal::Entry { index, why: why.to_string() })?;
-    Ok(Committed { entry, carried: None })
+    let entry =
+        LogEntry::try_from(entry).map_err(|error| FatalError::Entry { index, why: error.to_string() })?;
+    Ok(CommittedEntry { entry, carried: None })
 }
 
 #[cfg(test)]
@@ -67,8 +68,8 @@ mod tests {
     use crate::{
         Command,
         auth::command::AuthCommand,
-        founders::{Founders, members_named},
-        replica::conf::{ConfChange, Kind},
+        founders::{Founders, parse_initial_cluster},
+        replica::conf::{ChangeKind, ConfChange},
         state::members::REMOVED,
     };
     use cairn_engine::{InstallId, Options, inspect, io::Vfs, sim::SimVfs};
@@ -84,10 +85,10 @@ mod tests {
     const SMALL: [SmallTree; 5] =
         [SmallTree::Lease, SmallTree::Alarm, SmallTree::Member, SmallTree::Auth, SmallTree::Meta];
 
-    fn member(kind: Kind, id: u64) -> (u8, bytes::Bytes) {
+    fn member(kind: ChangeKind, id: u64) -> (u8, bytes::Bytes) {
         let raft_attributes = RaftAttributes { peer_urls: vec![format!("http://h:{id}")], is_learner: false };
         let member = Member { id, raft_attributes: Some(raft_attributes), member_attributes: None };
-        let cluster_id = u64::from(kind == Kind::AddVoter) * 99;
+        let cluster_id = u64::from(kind == ChangeKind::AddVoter) * 99;
         let change = ConfChange {
             request_id: 0,
             kind,
@@ -118,12 +119,12 @@ mod tests {
             ..Default::default()
         };
         let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 600 };
-        let mut all: Vec<(u8, bytes::Bytes)> = (1..=3).map(|id| member(Kind::AddVoter, id)).collect();
+        let mut all: Vec<(u8, bytes::Bytes)> = (1..=3).map(|id| member(ChangeKind::AddVoter, id)).collect();
         all.push(request(Command::LeaseGrant(grant)));
         all.extend((0..300).map(|n| request(put(n))));
         all.push(request(Command::Compact(pb::CompactionRequest { revision: 120, physical: false })));
         all.push(request(Command::Auth(Box::new(AuthCommand::UserAdd(user)))));
-        all.push(member(Kind::Remove, 3));
+        all.push(member(ChangeKind::Remove, 3));
         all.extend((300..2_500).map(|n| request(put(n))));
         all.push(alarm(1, AlarmType::Nospace));
         all.push(alarm(2, AlarmType::Corrupt));
@@ -180,9 +181,9 @@ mod tests {
     fn what_is_no_request_ends_the_replay_with_its_index() {
         let (_, db) = disk();
         let entry = |kind, data: &'static [u8]| Entry { index: 1, term: 1, kind, data: data.into() };
-        for (entry, why) in [(entry(0, b"\xff"), "entry 1 of the log: "), (entry(9, b""), "is of kind 9")] {
+        for (entry, error) in [(entry(0, b"\xff"), "entry 1 of the log: "), (entry(9, b""), "is of kind 9")] {
             let refused = replay(&db, vec![entry], |_| Ok(())).err().expect("no request").to_string();
-            assert!(refused.contains(why), "{refused}");
+            assert!(refused.contains(error), "{refused}");
         }
     }
 
@@ -192,7 +193,7 @@ mod tests {
         let mut state = replay(&db, log(), |_| Ok(())).expect("applies");
         let (hash, before) = content(&state);
         assert!(before[2].iter().any(|(_, value)| value == REMOVED), "one was removed");
-        let named = members_named("m1=http://h:1,m2=http://h:2").expect("members");
+        let named = parse_initial_cluster("m1=http://h:1,m2=http://h:2").expect("members");
         let founders = Founders::new(&named, "restored").expect("ids");
         state.refound(&founders).expect("commits");
         // Members start from the stored data, so it must be complete.

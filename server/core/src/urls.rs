@@ -6,6 +6,9 @@
 //!           hashes of these texts (ID-1).
 //! Never     resolves a name.
 
+#[doc(hidden)]
+pub use crate::compat::aliases::urls::*;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scheme {
     Http,
@@ -31,7 +34,7 @@ impl Scheme {
 
 /// The parts of a URL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Parts<'a> {
+pub struct UrlParts<'a> {
     pub scheme: Scheme,
     pub authority: &'a str,
     pub path: &'a str,
@@ -41,13 +44,13 @@ pub struct Parts<'a> {
 ///
 /// # Errors
 /// One line, if the scheme is not one of the four.
-pub fn split(text: &str) -> Result<Parts<'_>, String> {
+pub fn split(text: &str) -> Result<UrlParts<'_>, String> {
     let known = |name: &str| Scheme::NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     let parts = text.split_once("://").and_then(|(name, rest)| Some((known(name)?.1, rest)));
     let (scheme, rest) =
         parts.ok_or_else(|| format!("URL scheme must be http, https, unix, or unixs: {text}"))?;
     let cut = rest.find('/').unwrap_or(rest.len());
-    Ok(Parts { scheme, authority: &rest[..cut], path: &rest[cut..] })
+    Ok(UrlParts { scheme, authority: &rest[..cut], path: &rest[cut..] })
 }
 
 /// Returns a URL as Go prints it, with the scheme in lower case.
@@ -73,7 +76,7 @@ pub fn split_port(authority: &str) -> Option<(&str, u16)> {
 /// # Errors
 /// One line, with the URL.
 pub fn check_announced(text: &str) -> Result<(), String> {
-    let Parts { scheme, authority, path } = split(text)?;
+    let UrlParts { scheme, authority, path } = split(text)?;
     if !scheme.has_port() {
         return Ok(());
     }

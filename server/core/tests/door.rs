@@ -7,7 +7,7 @@
 //! Never     needs a store.
 
 use bytes::Bytes;
-use cairn_core::door::{
+use cairn_core::validate::{
     TXN_DEPTH_MAX, TXN_TOTAL_FACTOR, TxnPath, check_put, check_range, check_range_stream, check_txn,
     txn_cost, txn_path,
 };
@@ -87,12 +87,12 @@ fn check(table: &str) {
     let mut lines = 0;
     for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (request, expected) = line.split_once("=>").expect("request => answer");
-        let answer = match check_txn(&txn(request.trim()), 128) {
+        let response = match check_txn(&txn(request.trim()), 128) {
             Ok(()) => "ok",
-            Err(refusal) if refusal == errors::DUPLICATE_KEY => "duplicate",
-            Err(refusal) => refusal.text,
+            Err(rejection) if rejection == errors::DUPLICATE_KEY => "duplicate",
+            Err(rejection) => rejection.text,
         };
-        assert_eq!(answer, expected.trim(), "{line}");
+        assert_eq!(response, expected.trim(), "{line}");
         lines += 1;
     }
     assert!(lines > 1, "the table is empty");

@@ -9,7 +9,7 @@ use cairn_bbolt::Database;
 use cairn_core::{
     Version,
     auth::records::{role_record, state_record, user_record},
-    etcd::{Image, Source, log::LogReader},
+    etcd::{DatabaseImage, EtcdDatabase, log::LogReader},
     lessor::StoredLease,
     state::{lease_entry, stored_auth, stored_lease},
 };
@@ -80,7 +80,7 @@ fn changed(seed: u64, requests: u64) -> Store {
 
 fn image_of(store: &Store) -> Vec<u8> {
     let stored = store.reader().stored().expect("reads");
-    let image = Image::of(stored, Version::new(3, 7), Box::new(|| true)).expect("a layout");
+    let image = DatabaseImage::of(stored, Version::new(3, 7), Box::new(|| true)).expect("a layout");
     let mut file = Vec::new();
     image.write(&mut file).expect("writes");
     assert_eq!(file.len() as u64, image.bytes());
@@ -89,7 +89,7 @@ fn image_of(store: &Store) -> Vec<u8> {
 
 fn load(file: &[u8]) -> Store {
     let db = new_db();
-    let source = Source::open(file).expect("a database of etcd");
+    let source = EtcdDatabase::open(file).expect("a database of etcd");
     source.load(&db, &mut |db, _| db.checkpoint().map(drop)).expect("loads");
     Store::open(db).expect("opens")
 }
@@ -134,9 +134,9 @@ fn a_lease_goes_back_to_etcd_without_its_remaining_time() {
     };
     assert_eq!(record(&image_of(&changed(1, 10))), Some(whole.to_vec()));
     let fill =
-        |pairs: &mut cairn_bbolt::Pairs<'_>| pairs.bucket(b"lease").and_then(|()| pairs.pair(&id, &aged));
+        |pairs: &mut cairn_bbolt::PairSink<'_>| pairs.bucket(b"lease").and_then(|()| pairs.pair(&id, &aged));
     let (mut old, mut converted) = (Vec::new(), Vec::new());
-    cairn_bbolt::Layout::of(fill).and_then(|layout| layout.write(&mut old, fill)).expect("writes");
+    cairn_bbolt::Layout::measure(fill).and_then(|layout| layout.write(&mut old, fill)).expect("writes");
     cairn_core::etcd::convert(&old[..], Version::new(3, 7), &mut converted).expect("converts");
     assert_eq!(record(&converted), Some(whole.to_vec()));
 }
@@ -150,7 +150,7 @@ fn a_database_whose_compaction_did_not_end_is_loaded_as_after_its_end() {
     let database = Database::open(&file[..]).expect("sound");
     let last = store.revision().expect("reads") + 1_000;
     let raised = [&last.to_be_bytes()[..], b"_", &[0; 8]].concat();
-    let copy = |pairs: &mut cairn_bbolt::Pairs<'_>| {
+    let copy = |pairs: &mut cairn_bbolt::PairSink<'_>| {
         for name in database.buckets().expect("sound") {
             pairs.bucket(&name)?;
             let bucket = database.bucket(&name).expect("sound").expect("listed");
@@ -165,7 +165,7 @@ fn a_database_whose_compaction_did_not_end_is_loaded_as_after_its_end() {
         Ok::<_, cairn_bbolt::WriteError>(())
     };
     let mut raised_file = Vec::new();
-    let layout = cairn_bbolt::Layout::of(copy).expect("in order");
+    let layout = cairn_bbolt::Layout::measure(copy).expect("in order");
     layout.write(&mut raised_file, copy).expect("writes");
     let back = load(&raised_file);
     assert_eq!((back.revision().expect("reads"), back.compact_revision().expect("reads")), (last, last));
@@ -180,7 +180,7 @@ fn an_image_shows_one_moment_while_keys_leases_and_the_compact_revision_change()
     let mut store = changed(3, 300);
     let before = image_of(&store);
     let stored = store.reader().stored().expect("reads");
-    let image = Image::of(stored, Version::new(3, 7), Box::new(|| true)).expect("a layout");
+    let image = DatabaseImage::of(stored, Version::new(3, 7), Box::new(|| true)).expect("a layout");
     // More changes of each key than its cell in the index remembers.
     for round in 0..100 {
         apply(&mut store, 300 + round, |batch| {
@@ -212,7 +212,7 @@ fn an_image_leaves_out_the_records_that_wait_for_their_purge() {
         });
     }
     let file = image_of(&store);
-    let loaded = Source::open(&file[..]).and_then(|source| source.load(&new_db(), &mut |_, _| Ok(())));
+    let loaded = EtcdDatabase::open(&file[..]).and_then(|source| source.load(&new_db(), &mut |_, _| Ok(())));
     assert_eq!(loaded.expect("loads").changes, 10_100);
 }
 

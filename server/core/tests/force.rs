@@ -5,18 +5,18 @@
 //! Never     needs a second thread.
 
 use cairn_core::{
-    boot::{BootConfig, Booted, Start, boot},
+    boot::{BootConfig, BootedMember, StartMode, boot},
     replica::{
         Effects, Input,
-        conf::{ConfChange, Kind},
-        log::{EntryKind, Log, LogEntry, Promise},
+        conf::{ChangeKind, ConfChange},
+        log::{EntryKind, LogEntry, Promise, RaftLog},
     },
-    state::Outcome,
+    state::BatchOutcome,
 };
 use cairn_engine::{
     Options,
     io::Vfs,
-    sim::{Explorer, Limits, SimVfs},
+    sim::{Explorer, SearchLimits, SimVfs},
     wal::WalOptions,
 };
 use std::{
@@ -33,7 +33,7 @@ fn urls(member: u64) -> Vec<String> {
     vec![format!("http://m{member}:2380")]
 }
 
-fn start(disk: &SimVfs, force_new_cluster: bool) -> Result<Booted<(), ()>, String> {
+fn start(disk: &SimVfs, force_new_cluster: bool) -> Result<BootedMember<(), ()>, String> {
     let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
     vfs.create_dir(Path::new(DIR)).map_err(|error| error.to_string())?;
     let mut options = Options::default();
@@ -45,7 +45,7 @@ fn start(disk: &SimVfs, force_new_cluster: bool) -> Result<Booted<(), ()>, Strin
         wal_dir: Path::new(DIR).join("wal"),
         peer_urls: urls(0),
         cluster_token: "t".to_owned(),
-        start: Start::New { others: (1..FOUNDERS).map(urls).collect() },
+        start: StartMode::New { others: (1..FOUNDERS).map(urls).collect() },
         force_new_cluster,
         heartbeat_ms: 100,
         election_ms: 1000,
@@ -64,12 +64,12 @@ fn run_before(disk: &SimVfs) {
     let entry = |index| LogEntry { index, term: 2, kind: EntryKind::Normal, data: Default::default() };
     let tail: Vec<LogEntry> = (FOUNDERS + 1..=FOUNDERS + TAIL).map(entry).collect();
     let promise = Promise { term: 2, vote: member.member_id.0, commit: FOUNDERS };
-    Log::append(&*member.wal, &tail, Some(promise)).expect("there is room");
+    RaftLog::append(&*member.wal, &tail, Some(promise)).expect("there is room");
     member.wal.sync().expect("a sync");
 }
 
 /// Applies the committed entries, and performs the replica's effects, until nothing is left to do.
-fn settle(member: &mut Booted<(), ()>) -> Result<(), String> {
+fn settle(member: &mut BootedMember<(), ()>) -> Result<(), String> {
     let mut effects = Effects::default();
     member.replica.step(0, Input::Applied { index: 0 }, &mut effects);
     for _ in 0..20 {
@@ -84,7 +84,7 @@ fn settle(member: &mut Booted<(), ()>) -> Result<(), String> {
         let Some(last) = committed.last().map(|committed| committed.entry.index) else {
             continue;
         };
-        let mut outcome = Outcome::default();
+        let mut outcome = BatchOutcome::default();
         member.state.apply(0, committed, &mut outcome, |_, _| ()).map_err(|error| error.to_string())?;
         for (index, change) in outcome.conf {
             member.replica.step(0, Input::ConfApplied { index, change }, &mut effects);
@@ -95,12 +95,12 @@ fn settle(member: &mut Booted<(), ()>) -> Result<(), String> {
 }
 
 /// Returns the changes at the end of the log, after the tail.
-fn removals(member: &Booted<(), ()>) -> Vec<Kind> {
+fn removals(member: &BootedMember<(), ()>) -> Vec<ChangeKind> {
     let (low, high) = (FOUNDERS + TAIL + 1, member.wal.last_index() + 1);
     if low >= high {
         return Vec::new();
     }
-    let entries = Log::entries(&*member.wal, low, high, usize::MAX).expect("readable");
+    let entries = RaftLog::entries(&*member.wal, low, high, usize::MAX).expect("readable");
     let changes = entries.iter().filter(|entry| entry.kind != EntryKind::Normal);
     changes.map(|entry| ConfChange::decode(&entry.data).expect("a change").kind).collect()
 }
@@ -128,7 +128,7 @@ fn check(image: &SimVfs, acked: u64, submitted: u64) -> Result<(), String> {
         return Err(format!("forced again, to {again}"));
     }
     settle(&mut member)?;
-    if removals(&member) != [Kind::Remove, Kind::Remove] {
+    if removals(&member) != [ChangeKind::Remove, ChangeKind::Remove] {
         return Err(format!("the log has {:?}", removals(&member)));
     }
     let members = member.state.cluster().members.voters_and_learners();
@@ -145,8 +145,12 @@ fn check(image: &SimVfs, acked: u64, submitted: u64) -> Result<(), String> {
 // rule: FN-1, FN-2, FN-3, FN-5
 #[test]
 fn a_power_loss_while_a_member_is_made_the_only_one_leaves_all_of_that_or_nothing() {
-    let limits =
-        Limits { images_per_point: 40, subsets_up_to: 5, recovery_one_in: 0, images_per_recovery_point: 0 };
+    let limits = SearchLimits {
+        images_per_point: 40,
+        subsets_up_to: 5,
+        recovery_one_in: 0,
+        images_per_recovery_point: 0,
+    };
     let mut explorer = Explorer::new(5, limits);
     let workload = |disk: &SimVfs| {
         disk.submit(1);

@@ -11,9 +11,9 @@ mod memlog;
 
 use bytes::Bytes;
 use cairn_core::replica::{
-    Effects, Input, Proposal, Replica, ReplicaConfig, StartRefused, bootstrap_entries,
-    conf::{ConfChange, Kind},
-    log::{EntryKind, Log},
+    Effects, Input, Proposal, Replica, ReplicaConfig, ReplicaStartError, bootstrap_entries,
+    conf::{ChangeKind, ConfChange},
+    log::{EntryKind, RaftLog},
 };
 use memlog::MemLog;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ impl Host {
         let log = Arc::new(MemLog::default());
         let change = ConfChange {
             request_id: 0,
-            kind: Kind::AddVoter,
+            kind: ChangeKind::AddVoter,
             member_id: ID,
             cluster_id: 5,
             member: None,
@@ -211,7 +211,7 @@ fn lost_entries_and_gaps_are_refused_before_raft_sees_them() {
     let log = Host::fresh().log;
     let last = log.last_index();
     let lost = Replica::<(), ()>::new(config(&log, last + 5, vec![ID]), log.clone());
-    assert!(matches!(lost, Err(StartRefused::EntriesLost { .. })));
+    assert!(matches!(lost, Err(ReplicaStartError::EntriesLost { .. })));
 }
 
 // rule: RT-10

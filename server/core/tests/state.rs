@@ -13,11 +13,11 @@ use cairn_core::{
     Command, EntryId, Version,
     lessor::Lessor,
     replica::{
-        Committed,
-        conf::{ConfChange, Kind},
+        CommittedEntry,
+        conf::{ChangeKind, ConfChange},
         log::{EntryKind, LogEntry},
     },
-    state::{Applied, Carried, Fatal, Outcome, State},
+    state::{ApplyResult, BatchOutcome, FatalError, ProposalContext, State},
 };
 use cairn_engine::{Db, InstallId, Options, sim::SimVfs};
 use cairn_mvcc::{EventKind, SCHEMA, SmallTree, Store};
@@ -62,7 +62,7 @@ impl World {
         (lessor, state)
     }
 
-    fn entry(&mut self, kind: EntryKind, data: Bytes, command: Option<Command>) -> Outcome<()> {
+    fn entry(&mut self, kind: EntryKind, data: Bytes, command: Option<Command>) -> BatchOutcome<()> {
         self.try_entry(kind, data, command).expect("it applies")
     }
 
@@ -71,12 +71,12 @@ impl World {
         kind: EntryKind,
         data: Bytes,
         command: Option<Command>,
-    ) -> Result<Outcome<()>, Fatal> {
+    ) -> Result<BatchOutcome<()>, FatalError> {
         self.index += 1;
         let entry = LogEntry { index: self.index, term: 1, kind, data };
-        let carried = command.map(|command| Carried { command: Some(command), by: None, answer: () });
-        let mut outcome = Outcome::default();
-        let entries = vec![Committed { entry, carried }];
+        let carried = command.map(|command| ProposalContext { command: Some(command), by: None, answer: () });
+        let mut outcome = BatchOutcome::default();
+        let entries = vec![CommittedEntry { entry, carried }];
         self.state.apply(self.now_ms, entries, &mut outcome, |_, _| {})?;
         Ok(outcome)
     }
@@ -94,7 +94,7 @@ impl World {
         let decoded = Command::decode(data.clone()).expect("it is one");
         let mut outcome = self.entry(EntryKind::Normal, data, Some(decoded));
         let told = match outcome.answers.pop().expect("one answer").1 {
-            Err(refusal) => format!("error: {}", refusal.text),
+            Err(rejection) => format!("error: {}", rejection.text),
             Ok(applied) => self.told(applied),
         };
         write!(out, "{told}").expect("a string takes all");
@@ -106,22 +106,22 @@ impl World {
         }
     }
 
-    fn told(&self, applied: Applied) -> String {
+    fn told(&self, applied: ApplyResult) -> String {
         let pair = |kv: &Bytes| {
             let kv = mvccpb::KeyValue::decode(&kv[..]).expect("a stored pair");
             let lease = if kv.lease == 0 { String::new() } else { format!(" lease {}", kv.lease) };
             format!("{}={}@{}v{}{lease}", text(&kv.key), text(&kv.value), kv.mod_revision, kv.version)
         };
         match applied {
-            Applied::Put { revision, prev_kv } => {
+            ApplyResult::Put { revision, prev_kv } => {
                 let prev = prev_kv.map(|kv| format!(" (was {})", pair(&kv))).unwrap_or_default();
                 format!("rev {revision}{prev}")
             }
-            Applied::DeleteRange { revision, deleted, prev_kvs } => {
+            ApplyResult::DeleteRange { revision, deleted, prev_kvs } => {
                 let prev: String = prev_kvs.iter().map(|kv| format!(" (was {})", pair(kv))).collect();
                 format!("rev {revision} deleted {deleted}{prev}")
             }
-            Applied::Txn(done) => {
+            ApplyResult::Txn(done) => {
                 let reader = self.state.reader();
                 let header = pb::ResponseHeader { revision: done.revision, ..Default::default() };
                 let response =
@@ -145,16 +145,22 @@ impl World {
                 let revision = response.header.expect("one").revision;
                 format!("rev {revision} {} [{}]", response.succeeded, parts.join(", "))
             }
-            Applied::Compact { revision } | Applied::LeaseRevoke { revision } => format!("rev {revision}"),
-            Applied::LeaseGrant { revision, id, ttl_s } => format!("rev {revision} lease {id} ttl {ttl_s}"),
-            Applied::Alarm { revision, alarms } => {
+            ApplyResult::Compact { revision } | ApplyResult::LeaseRevoke { revision } => {
+                format!("rev {revision}")
+            }
+            ApplyResult::LeaseGrant { revision, id, ttl_s } => {
+                format!("rev {revision} lease {id} ttl {ttl_s}")
+            }
+            ApplyResult::Alarm { revision, alarms } => {
                 let alarms: Vec<String> =
                     alarms.iter().map(|a| format!("{}:{}", a.member_id, a.alarm)).collect();
                 format!("rev {revision} alarms {alarms:?}")
             }
-            Applied::Members(members) => format!("{} members", members.len()),
-            Applied::Authenticate { .. } | Applied::Auth { .. } => unreachable!("no line asks for it"),
-            Applied::Done => "done".to_owned(),
+            ApplyResult::Members(members) => format!("{} members", members.len()),
+            ApplyResult::Authenticate { .. } | ApplyResult::Auth { .. } => {
+                unreachable!("no line asks for it")
+            }
+            ApplyResult::Done => "done".to_owned(),
         }
     }
 
@@ -569,7 +575,7 @@ fn members_come_with_the_first_entry_and_survive_a_restart() {
         membershippb::Member { id: 7, raft_attributes: Some(raft_attributes), member_attributes: None };
     let change = ConfChange {
         request_id: 0,
-        kind: Kind::AddVoter,
+        kind: ChangeKind::AddVoter,
         member_id: 7,
         cluster_id: 5,
         member: Some(record),

@@ -5,13 +5,13 @@
 //! Never     runs a replica.
 
 use cairn_core::{
-    boot::{BootConfig, Booted, Start, boot},
-    whose::{Claim, Found, give_up, is_given_up},
+    boot::{BootConfig, BootedMember, StartMode, boot},
+    data_dir_owner::{DataDirOwner, OwnerClaim, abandon, is_abandoned},
 };
 use cairn_engine::{
     Options,
     io::Vfs,
-    sim::{Explorer, Limits, SimVfs},
+    sim::{Explorer, SearchLimits, SimVfs},
     wal::WalOptions,
 };
 use std::{
@@ -27,7 +27,7 @@ fn urls(member: u64) -> Vec<String> {
 }
 
 /// Starts member 0 of three for the first time.
-fn start(disk: &SimVfs) -> Result<Booted<(), ()>, String> {
+fn start(disk: &SimVfs) -> Result<BootedMember<(), ()>, String> {
     let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
     vfs.create_dir(Path::new(DIR)).map_err(|error| error.to_string())?;
     let mut options = Options::default();
@@ -39,7 +39,7 @@ fn start(disk: &SimVfs) -> Result<Booted<(), ()>, String> {
         wal_dir: PathBuf::from(WAL_DIR),
         peer_urls: urls(0),
         cluster_token: "t".to_owned(),
-        start: Start::New { others: vec![urls(1), urls(2)] },
+        start: StartMode::New { others: vec![urls(1), urls(2)] },
         force_new_cluster: false,
         heartbeat_ms: 100,
         election_ms: 1000,
@@ -52,9 +52,10 @@ fn start(disk: &SimVfs) -> Result<Booted<(), ()>, String> {
     boot(config).map_err(|error| error.to_string())
 }
 
-fn look(disk: &SimVfs) -> Option<Found> {
+fn look(disk: &SimVfs) -> Option<DataDirOwner> {
     let vfs: Arc<dyn Vfs> = Arc::new(disk.clone());
-    let mut found = Found::look(&vfs, Path::new(DIR), Path::new(WAL_DIR)).expect("it can be read")?;
+    let mut found =
+        DataDirOwner::inspect(&vfs, Path::new(DIR), Path::new(WAL_DIR)).expect("it can be read")?;
     found.read_log(&*vfs, Path::new(WAL_DIR)).expect("it can be read");
     Some(found)
 }
@@ -63,10 +64,10 @@ fn look(disk: &SimVfs) -> Option<Found> {
 fn a_directory_says_whose_it_is_and_whether_anybody_used_it() {
     let disk = SimVfs::new();
     assert!(look(&disk).is_none());
-    let Booted { member_id, cluster_id, .. } = start(&disk).expect("a new member");
+    let BootedMember { member_id, cluster_id, .. } = start(&disk).expect("a new member");
     let found = look(&disk).expect("there is one");
     assert_eq!((found.member_id, found.cluster_id, found.is_used), (member_id, Some(cluster_id), false));
-    let claim = |at| Claim { name: "m".to_owned(), peer_urls: urls(at) };
+    let claim = |at| OwnerClaim { name: "m".to_owned(), peer_urls: urls(at) };
     assert!(found.is_of(&claim(0)) && found.other_than(&claim(0)).is_none());
     let (own, other) = found.other_than(&claim(2)).expect("another member of the same cluster");
     assert!(own.id == member_id.0 && other.id != own.id);
@@ -75,15 +76,19 @@ fn a_directory_says_whose_it_is_and_whether_anybody_used_it() {
 
 #[test]
 fn a_power_loss_while_a_directory_is_given_up_leaves_it_whole_or_marked() {
-    let limits =
-        Limits { images_per_point: 40, subsets_up_to: 5, recovery_one_in: 0, images_per_recovery_point: 0 };
+    let limits = SearchLimits {
+        images_per_point: 40,
+        subsets_up_to: 5,
+        recovery_one_in: 0,
+        images_per_recovery_point: 0,
+    };
     let mut explorer = Explorer::new(5, limits);
     let workload = |disk: &SimVfs| {
         disk.submit(1);
         drop(start(disk).expect("a new member"));
         disk.ack(1);
         disk.submit(2);
-        give_up(disk, Path::new(DIR), Path::new(WAL_DIR)).expect("no fault");
+        abandon(disk, Path::new(DIR), Path::new(WAL_DIR)).expect("no fault");
         disk.ack(2);
     };
     let check = |image: &SimVfs, acked: u64, _submitted: u64| {
@@ -91,12 +96,12 @@ fn a_power_loss_while_a_directory_is_given_up_leaves_it_whole_or_marked() {
             return Ok(());
         }
         image.stop_recording();
-        let marked = is_given_up(image, Path::new(DIR)).map_err(|error| error.to_string())?;
+        let marked = is_abandoned(image, Path::new(DIR)).map_err(|error| error.to_string())?;
         let exists = image.exists(&Path::new(DIR).join("engine.db")).map_err(|error| error.to_string())?;
         if marked || acked == 2 {
-            give_up(image, Path::new(DIR), Path::new(WAL_DIR)).map_err(|error| error.to_string())?;
+            abandon(image, Path::new(DIR), Path::new(WAL_DIR)).map_err(|error| error.to_string())?;
             let left = image.list(Path::new(WAL_DIR)).map_err(|error| error.to_string())?;
-            if exists || !left.is_empty() || is_given_up(image, Path::new(DIR)).unwrap_or(true) {
+            if exists || !left.is_empty() || is_abandoned(image, Path::new(DIR)).unwrap_or(true) {
                 return Err(format!("not empty: {left:?}"));
             }
         }

@@ -16,23 +16,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A connection with at most `UNNOTICED` units of debt is left alone. `Budget::noticed` drops by `FORGOTTEN` in a
+#[doc(hidden)]
+pub use crate::compat::aliases::budget::*;
+
+/// A connection with at most `UNNOTICED` units of debt is left alone. `FrameBudget::noticed` drops by `FORGOTTEN` in a
 /// second.
 const UNNOTICED: f64 = 64.0;
 const FORGOTTEN: f64 = 8.0;
 /// With more debt than this, the connection is not read.
 const BURST: f64 = 512.0;
-/// `Budget::debt` drops by this in a second.
+/// `FrameBudget::debt` drops by this in a second.
 const FORGIVEN: f64 = 4_000.0;
 /// `FORGIVEN` and `BURST` for the summed debt of all connections of a listener.
 const FORGIVEN_ALL: f64 = 8_000.0;
 const BURST_ALL: f64 = 512.0;
 /// Answers can pay at most this much in advance.
 const CREDIT_MAX: f64 = 4_096.0;
-/// One frame of an answer pays this much, and one unit more for each `ANSWER_BYTES` of it. A client sends a few
+/// One frame of an answer pays this much, and one unit more for each `RESPONSE_BYTES_PER_CREDIT` of it. A client sends a few
 /// frames for each frame that it gets, and one frame can hold the answers to many messages.
-const ANSWER_PAYS: f64 = 32.0;
-const ANSWER_BYTES: f64 = 16.0;
+const RESPONSE_FRAME_CREDIT: f64 = 32.0;
+const RESPONSE_BYTES_PER_CREDIT: f64 = 16.0;
 /// A frame of headers costs one unit, and one more for each this many bytes.
 const HEADER_BYTES: f64 = 512.0;
 /// DATA frames of at least this length are free, because flow-control windows limit them.
@@ -42,7 +45,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// A frame that came, as far as its cost depends on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Came {
+pub enum FrameCost {
     /// Headers of this many bytes.
     Headers(usize),
     /// Data of this many bytes, and whether they end the request.
@@ -50,19 +53,19 @@ pub enum Came {
     Other,
 }
 
-impl Came {
+impl FrameCost {
     pub(crate) fn units(self) -> f64 {
         match self {
-            Came::Headers(len) => 1.0 + len as f64 / HEADER_BYTES,
-            Came::Data(len, last) if last || len >= DATA_BYTES_CHARGED => 0.0,
-            Came::Data(..) | Came::Other => 1.0,
+            FrameCost::Headers(len) => 1.0 + len as f64 / HEADER_BYTES,
+            FrameCost::Data(len, last) if last || len >= DATA_BYTES_CHARGED => 0.0,
+            FrameCost::Data(..) | FrameCost::Other => 1.0,
         }
     }
 }
 
 /// How much of a connection's input may be handled now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Allowance {
+pub enum ReadAllowance {
     Plenty,
     Little,
     NothingUntil(Instant),
@@ -70,15 +73,15 @@ pub enum Allowance {
 
 /// The summed debt of a listener's connections. It limits many connections that each have only a little debt.
 #[derive(Default)]
-pub struct Debts(Mutex<Sum>);
+pub struct ListenerDebt(Mutex<DebtSum>);
 
 #[derive(Default)]
-struct Sum {
+struct DebtSum {
     debt: f64,
     since: Option<Instant>,
 }
 
-impl Debts {
+impl ListenerDebt {
     /// Adds to the sum. Returns how far it is above `BURST_ALL`.
     fn add(&self, units: f64, now: Instant) -> f64 {
         let mut sum = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -90,8 +93,8 @@ impl Debts {
 }
 
 /// The budget of one connection.
-pub struct Budget {
-    shared: Arc<Debts>,
+pub struct FrameBudget {
+    shared: Arc<ListenerDebt>,
     /// The current debt. Negative if answers have paid in advance.
     debt: f64,
     /// The same debt, but dropped much more slowly. A connection that owes again and again is noticed by it, and
@@ -102,26 +105,26 @@ pub struct Budget {
     /// When time last reduced the debt.
     since: Instant,
     /// True once any request was answered with a message.
-    answered: bool,
+    has_responded: bool,
     paused_until: Option<Instant>,
 }
 
-impl Budget {
-    pub fn new(shared: Arc<Debts>, now: Instant) -> Budget {
-        Budget {
+impl FrameBudget {
+    pub fn new(shared: Arc<ListenerDebt>, now: Instant) -> FrameBudget {
+        FrameBudget {
             shared,
             debt: 0.0,
             noticed: 0.0,
             unshared: 0.0,
             since: now,
-            answered: false,
+            has_responded: false,
             paused_until: None,
         }
     }
 
     /// Adds the cost of one frame.
-    pub fn charge(&mut self, came: Came) {
-        let units = came.units();
+    pub fn charge(&mut self, cost: FrameCost) {
+        let units = cost.units();
         self.debt += units;
         self.noticed += units;
         self.unshared += units;
@@ -129,8 +132,8 @@ impl Budget {
 
     /// Records that a part of an answer's message was sent, which pays some of the debt and may end a pause.
     pub fn pay(&mut self, len: usize) {
-        self.answered = true;
-        let paid = ANSWER_PAYS + len as f64 / ANSWER_BYTES;
+        self.has_responded = true;
+        let paid = RESPONSE_FRAME_CREDIT + len as f64 / RESPONSE_BYTES_PER_CREDIT;
         self.debt = (self.debt - paid).max(-CREDIT_MAX);
         self.noticed = (self.noticed - paid).max(0.0);
         if self.debt < BURST {
@@ -138,16 +141,16 @@ impl Budget {
         }
     }
 
-    pub fn allowance(&mut self, now: Instant) -> Allowance {
-        if self.answered && self.debt <= UNNOTICED {
+    pub fn allowance(&mut self, now: Instant) -> ReadAllowance {
+        if self.has_responded && self.debt <= UNNOTICED {
             self.unshared = 0.0;
-            return Allowance::Plenty;
+            return ReadAllowance::Plenty;
         }
         if self.paused_until.is_none_or(|until| until <= now) {
             let over_s = self.over_s(now);
             self.paused_until = (over_s > 0.0).then(|| now + Duration::from_secs_f64(over_s).max(PAUSE_MIN));
         }
-        self.paused_until.map_or(Allowance::Little, Allowance::NothingUntil)
+        self.paused_until.map_or(ReadAllowance::Little, ReadAllowance::NothingUntil)
     }
 
     /// Returns for how many seconds the connection must not be read.

@@ -6,7 +6,7 @@
 //! Never     ends anything itself.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Code {
+pub enum ErrorCode {
     NoError = 0,
     Protocol = 1,
     Internal = 2,
@@ -22,13 +22,13 @@ pub enum Code {
 /// The end of a connection. The client gets both fields in a GOAWAY frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{reason}")]
-pub struct Error {
-    pub code: Code,
+pub struct ConnectionError {
+    pub code: ErrorCode,
     pub reason: &'static str,
 }
 
-impl Code {
-    pub(crate) const fn because(self, reason: &'static str) -> Error {
-        Error { code: self, reason }
+impl ErrorCode {
+    pub(crate) const fn because(self, reason: &'static str) -> ConnectionError {
+        ConnectionError { code: self, reason }
     }
 }

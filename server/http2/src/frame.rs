@@ -6,9 +6,12 @@
 //! Never     knows the state of a stream, or copies a payload.
 
 use crate::{
-    error::{Code, Error},
+    error::{ConnectionError, ErrorCode},
     limits::FRAME_BYTES_MAX,
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::frame::*;
 
 /// The first bytes of every client.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -44,23 +47,23 @@ pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// slower on AMD's Zen 3 and 4 if the target lies a few bytes later in its page than the source (bug 30994).
 const COPY_BYTES: usize = 2 << 10;
 
-const WRONG_SIZE: Error = Code::FrameSize.because("a frame has the wrong size for its type");
+const WRONG_SIZE: ConnectionError = ErrorCode::FrameSize.because("a frame has the wrong size for its type");
 
 /// The number of a stream. 0 stands for the connection.
 pub type StreamId = u32;
 
 /// The first nine bytes of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct FrameHeader {
     pub len: usize,
     pub kind: u8,
     pub flags: u8,
     pub stream: StreamId,
 }
 
-impl Header {
-    pub fn decode([a, b, c, kind, flags, stream @ ..]: [u8; HEADER_BYTES]) -> Header {
-        Header { len: u32::from_be_bytes([0, a, b, c]) as usize, kind, flags, stream: u31(stream) }
+impl FrameHeader {
+    pub fn decode([a, b, c, kind, flags, stream @ ..]: [u8; HEADER_BYTES]) -> FrameHeader {
+        FrameHeader { len: u32::from_be_bytes([0, a, b, c]) as usize, kind, flags, stream: u31(stream) }
     }
 
     pub fn encode(self) -> [u8; HEADER_BYTES] {
@@ -91,26 +94,26 @@ pub enum Frame<'a> {
 ///
 /// # Errors
 /// If no client may send this frame.
-pub fn read<'a>(input: &mut &'a [u8]) -> Result<Option<(Header, Frame<'a>)>, Error> {
+pub fn read<'a>(input: &mut &'a [u8]) -> Result<Option<(FrameHeader, Frame<'a>)>, ConnectionError> {
     let Some((header, rest)) = input.split_first_chunk() else { return Ok(None) };
-    let header = Header::decode(*header);
+    let header = FrameHeader::decode(*header);
     if header.len > FRAME_BYTES_MAX {
-        return Err(Code::FrameSize.because("a frame is larger than the settings allow"));
+        return Err(ErrorCode::FrameSize.because("a frame is larger than the settings allow"));
     }
     let Some((payload, rest)) = rest.split_at_checked(header.len) else { return Ok(None) };
     *input = rest;
     Ok(Some((header, parse(header, payload)?)))
 }
 
-fn parse(header: Header, payload: &[u8]) -> Result<Frame<'_>, Error> {
+fn parse(header: FrameHeader, payload: &[u8]) -> Result<Frame<'_>, ConnectionError> {
     match (header.kind, header.stream) {
         (DATA | HEADERS | PRIORITY | RST_STREAM | CONTINUATION, 0) => {
-            Err(Code::Protocol.because("a frame for a stream names no stream"))
+            Err(ErrorCode::Protocol.because("a frame for a stream names no stream"))
         }
         (SETTINGS | PING | GOAWAY, 1..) => {
-            Err(Code::Protocol.because("a frame for the connection names a stream"))
+            Err(ErrorCode::Protocol.because("a frame for the connection names a stream"))
         }
-        (PUSH_PROMISE, _) => Err(Code::Protocol.because("a client may not push")),
+        (PUSH_PROMISE, _) => Err(ErrorCode::Protocol.because("a client may not push")),
         (DATA, _) => unpadded(header, payload).map(Frame::Data),
         (HEADERS, _) if header.has(PRIORITIZED) => {
             let (priority, fragment) = unpadded(header, payload)?.split_first_chunk().ok_or(WRONG_SIZE)?;
@@ -136,22 +139,22 @@ fn u31(bytes: [u8; 4]) -> u32 {
     u32::from_be_bytes(bytes) & U31_MAX
 }
 
-fn exactly<const LEN: usize>(payload: &[u8]) -> Result<[u8; LEN], Error> {
+fn exactly<const LEN: usize>(payload: &[u8]) -> Result<[u8; LEN], ConnectionError> {
     payload.try_into().map_err(|_| WRONG_SIZE)
 }
 
-fn unpadded(header: Header, payload: &[u8]) -> Result<&[u8], Error> {
+fn unpadded(header: FrameHeader, payload: &[u8]) -> Result<&[u8], ConnectionError> {
     if !header.has(PADDED) {
         return Ok(payload);
     }
     let (&padding, rest) = payload.split_first().ok_or(WRONG_SIZE)?;
     let len = rest.len().checked_sub(padding.into());
-    len.map(|len| &rest[..len]).ok_or(Code::Protocol.because("the padding is longer than its frame"))
+    len.map(|len| &rest[..len]).ok_or(ErrorCode::Protocol.because("the padding is longer than its frame"))
 }
 
-fn check_priority(header: Header, [parent @ .., _weight]: [u8; 5]) -> Result<(), Error> {
+fn check_priority(header: FrameHeader, [parent @ .., _weight]: [u8; 5]) -> Result<(), ConnectionError> {
     if u31(parent) == header.stream {
-        Err(Code::Protocol.because("a stream depends on itself"))
+        Err(ErrorCode::Protocol.because("a stream depends on itself"))
     } else {
         Ok(())
     }
@@ -159,12 +162,12 @@ fn check_priority(header: Header, [parent @ .., _weight]: [u8; 5]) -> Result<(),
 
 /// Appends a frame to `out`.
 pub fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
-    out.extend_from_slice(&Header { len: payload.len(), kind, flags, stream }.encode());
+    out.extend_from_slice(&FrameHeader { len: payload.len(), kind, flags, stream }.encode());
     out.reserve(payload.len());
     payload.chunks(COPY_BYTES).for_each(|piece| out.extend_from_slice(piece));
 }
 
 /// Returns the payload of a GOAWAY frame. The server has served no stream after `last`.
-pub fn goaway(last: StreamId, why: Error) -> Vec<u8> {
-    [&last.to_be_bytes(), &(why.code as u32).to_be_bytes(), why.reason.as_bytes()].concat()
+pub fn goaway(last: StreamId, error: ConnectionError) -> Vec<u8> {
+    [&last.to_be_bytes(), &(error.code as u32).to_be_bytes(), error.reason.as_bytes()].concat()
 }

@@ -7,42 +7,47 @@
 //! Never     slows a connection down: `budget` and `resets` do. Only the deprecated `Meter` lets it count resets.
 
 use crate::{
-    error::{Code, Error},
-    frame::{ACK, DATA, END_STREAM, Header, PING, RST_STREAM, SETTINGS},
-    limits::{COUNT_PERIOD, EMPTY_DATA_MAX, IDLE_PING_MIN, Pings, RESETS_MAX, SETTINGS_MAX, STRIKES_MAX},
+    error::{ConnectionError, ErrorCode},
+    frame::{ACK, DATA, END_STREAM, FrameHeader, PING, RST_STREAM, SETTINGS},
+    limits::{
+        COUNT_PERIOD, EMPTY_DATA_MAX, IDLE_PING_MIN, PingPolicy, RESETS_MAX, SETTINGS_MAX, STRIKES_MAX,
+    },
 };
 use std::time::{Duration, Instant};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::guard::*;
 
 /// gRPC clients look for this text, and then ping half as often.
 const TOO_MANY_PINGS: &str = "too_many_pings";
 
-pub struct Guard {
-    pings: Pings,
+pub struct FloodGuard {
+    pings: PingPolicy,
     last_ping: Option<Instant>,
     strikes: u32,
     /// True if a part of an answer was written since the client's last ping.
     forgiven: bool,
     period_began: Instant,
-    counts: Counts,
+    counts: FrameCounts,
 }
 
 #[derive(Default)]
-struct Counts {
+struct FrameCounts {
     pings: u32,
     settings: u32,
     resets: u32,
     empty_data: u32,
 }
 
-impl Guard {
-    pub fn new(pings: Pings, now: Instant) -> Guard {
-        Guard {
+impl FloodGuard {
+    pub fn new(pings: PingPolicy, now: Instant) -> FloodGuard {
+        FloodGuard {
             pings,
             last_ping: None,
             strikes: 0,
             forgiven: false,
             period_began: now,
-            counts: Counts::default(),
+            counts: FrameCounts::default(),
         }
     }
 
@@ -50,11 +55,13 @@ impl Guard {
     ///
     /// # Errors
     /// If it is one too many.
-    pub fn count(&mut self, header: Header, is_idle: bool, now: Instant) -> Result<(), Error> {
+    pub fn count(&mut self, header: FrameHeader, is_idle: bool, now: Instant) -> Result<(), ConnectionError> {
         let (count, max, reason) = match (header.kind, self.pings) {
             (PING | SETTINGS, _) if header.has(ACK) => return Ok(()),
-            (PING, Pings::Apart(min)) => return self.ping(if is_idle { IDLE_PING_MIN } else { min }, now),
-            (PING, Pings::Counted(max)) => (&mut self.counts(now).pings, max, TOO_MANY_PINGS),
+            (PING, PingPolicy::Apart(min)) => {
+                return self.ping(if is_idle { IDLE_PING_MIN } else { min }, now);
+            }
+            (PING, PingPolicy::Counted(max)) => (&mut self.counts(now).pings, max, TOO_MANY_PINGS),
             (SETTINGS, _) => (&mut self.counts(now).settings, SETTINGS_MAX, "too_many_settings"),
             (RST_STREAM, _) => (&mut self.counts(now).resets, RESETS_MAX, "too_many_resets"),
             (DATA, _) if header.len == 0 && !header.has(END_STREAM) => {
@@ -75,14 +82,14 @@ impl Guard {
         self.counts.resets = self.counts.resets.saturating_sub(1);
     }
 
-    fn counts(&mut self, now: Instant) -> &mut Counts {
+    fn counts(&mut self, now: Instant) -> &mut FrameCounts {
         if now.duration_since(self.period_began) >= COUNT_PERIOD {
-            (self.period_began, self.counts) = (now, Counts::default());
+            (self.period_began, self.counts) = (now, FrameCounts::default());
         }
         &mut self.counts
     }
 
-    fn ping(&mut self, min: Duration, now: Instant) -> Result<(), Error> {
+    fn ping(&mut self, min: Duration, now: Instant) -> Result<(), ConnectionError> {
         let last = self.last_ping.replace(now);
         if std::mem::take(&mut self.forgiven) {
             self.strikes = 0;
@@ -93,7 +100,7 @@ impl Guard {
     }
 }
 
-pub(crate) fn one_more(count: &mut u32, max: u32, reason: &'static str) -> Result<(), Error> {
+pub(crate) fn one_more(count: &mut u32, max: u32, reason: &'static str) -> Result<(), ConnectionError> {
     *count += 1;
-    if *count > max { Err(Code::EnhanceYourCalm.because(reason)) } else { Ok(()) }
+    if *count > max { Err(ErrorCode::EnhanceYourCalm.because(reason)) } else { Ok(()) }
 }

@@ -7,7 +7,7 @@
 //! Holds     no field has a control character other than a tab, so none can forge a line in a log.
 //! Never     parses `:authority`. Clients put paths of sockets and whole lists of members there.
 
-use crate::hpack::Fields;
+use crate::hpack::HeaderFields;
 
 const METHOD: &[u8] = b":method";
 const PATH: &[u8] = b":path";
@@ -15,8 +15,8 @@ const SCHEME: &[u8] = b":scheme";
 const AUTHORITY: &[u8] = b":authority";
 
 #[derive(Debug)]
-pub struct Head {
-    fields: Fields,
+pub struct RequestHead {
+    fields: HeaderFields,
     /// The number of pseudo-headers. They come first.
     pseudo: usize,
     is_grpc_call: bool,
@@ -24,12 +24,12 @@ pub struct Head {
     pub content_length: Option<u64>,
 }
 
-impl Head {
+impl RequestHead {
     /// Returns `None` if the request is malformed.
-    pub(crate) fn new(fields: Fields) -> Option<Head> {
+    pub(crate) fn new(fields: HeaderFields) -> Option<RequestHead> {
         let (mut seen, mut pseudo, mut is_post) = ([false; 4], 0, false);
         for (name, value) in fields.iter().take_while(|(name, _)| name.starts_with(b":")) {
-            let place = match name {
+            let index = match name {
                 AUTHORITY => 3,
                 _ if value.is_empty() => return None,
                 METHOD => 0,
@@ -37,7 +37,7 @@ impl Head {
                 SCHEME => 2,
                 _ => return None,
             };
-            if std::mem::replace(&mut seen[place], true) {
+            if std::mem::replace(&mut seen[index], true) {
                 return None;
             }
             is_post |= name == METHOD && value == b"POST";
@@ -54,7 +54,7 @@ impl Head {
         }
         let [has_method, has_path, has_scheme, _] = seen;
         (has_method && has_path && (has_scheme || is_grpc_call) && are_regular(&fields, pseudo, is_grpc_call))
-            .then_some(Head { fields, pseudo, is_grpc_call, content_length })
+            .then_some(RequestHead { fields, pseudo, is_grpc_call, content_length })
     }
 
     /// Returns true for a POST with a content type of gRPC.
@@ -91,7 +91,7 @@ fn is_grpc_type(content_type: &[u8]) -> bool {
 }
 
 /// Returns true if no field has a control character, and HTTP/2 allows those from `first` on as ordinary headers.
-pub(crate) fn are_regular(fields: &Fields, first: usize, is_grpc_call: bool) -> bool {
+pub(crate) fn are_regular(fields: &HeaderFields, first: usize, is_grpc_call: bool) -> bool {
     every(fields.text(), |byte| !byte.is_ascii_control() | (byte == b'\t'))
         && fields.iter().skip(first).all(|(name, value)| match name {
             b"" | b"connection" => false,

@@ -7,6 +7,7 @@
 //! Never     touches a socket, a thread or a clock.
 
 pub mod budget;
+mod compat;
 mod connection;
 mod error;
 pub mod frame;
@@ -18,9 +19,12 @@ mod output;
 mod resets;
 mod window;
 
-pub use connection::{Connection, Event, Next, Patience, StreamMap, Then};
-pub use error::{Code, Error};
+pub use connection::{AfterData, Connection, InputAction, StallPolicy, StreamEvent, StreamMap};
+pub use error::{ConnectionError, ErrorCode};
 pub use frame::{PREFACE, StreamId};
-pub use head::Head;
-pub use hpack::Block;
-pub use limits::{KeepAlive, Pings, Settings};
+pub use head::RequestHead;
+pub use hpack::HeaderBlock;
+pub use limits::{KeepAlive, PingPolicy, Settings};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::root::*;

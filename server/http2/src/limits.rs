@@ -7,6 +7,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::limits::*;
+
 /// The largest payload of a frame that a client may send.
 pub const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Large enough for a whole request of the default size, so that it does not wait for a window update.
@@ -37,7 +40,7 @@ pub const TURN_BYTES: usize = 64 << 10;
 pub const PROGRESS_BYTES: u64 = 16 << 10;
 
 /// The connection remembers this many streams that it has reset, and ignores their late frames.
-pub const RESETS_KEPT: usize = 1024;
+pub const RESET_HISTORY_MAX: usize = 1024;
 /// A client may make the server reset this many streams for its errors (CVE-2025-8671).
 pub const STREAM_ERRORS_MAX: u32 = 1024;
 
@@ -60,21 +63,21 @@ pub const STRIKES_MAX: u32 = 2;
 pub const IDLE_PING_MIN: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The time for the preface and the client's first settings.
-pub const PREFACE_LIMIT: Duration = Duration::from_secs(10);
+pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that shuts down accepts new streams until the client has heard of it, and at most for this time.
-pub const NOTICE_LIMIT: Duration = Duration::from_secs(1);
+pub const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limits that an operator chooses.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     pub streams_max: u32,
-    pub pings: Pings,
+    pub pings: PingPolicy,
     pub keep_alive: Option<KeepAlive>,
 }
 
 /// How often the other end may ping.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Pings {
+pub enum PingPolicy {
     /// At least this long after the last ping. Earlier pings are strikes, as in grpc-go.
     Apart(Duration),
     /// At most this many pings in [`COUNT_PERIOD`]. Members use pings to test whether a connection still works, and

@@ -6,23 +6,23 @@
 //! Never     decides what is sent.
 
 use crate::{
-    error::Code,
+    error::ErrorCode,
     frame::{self, CONTINUATION, END_HEADERS, HEADERS, RST_STREAM, StreamId, WINDOW_UPDATE},
-    hpack::{Block, Encoder},
+    hpack::{HeaderBlock, HpackEncoder},
     limits::{FRAME_BYTES_MAX, OUTPUT_BYTES, TURN_BYTES},
 };
 
 /// An idle connection keeps a buffer up to this size.
-const KEPT_BYTES_MAX: usize = 16 << 10;
+const IDLE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default)]
-pub(crate) struct Output {
+pub(crate) struct OutputBuffer {
     bytes: Vec<u8>,
     written: usize,
-    pub encoder: Encoder,
+    pub encoder: HpackEncoder,
 }
 
-impl Output {
+impl OutputBuffer {
     pub fn unwritten(&self) -> &[u8] {
         &self.bytes[self.written..]
     }
@@ -36,20 +36,20 @@ impl Output {
     }
 
     pub fn shrink(&mut self) {
-        if self.bytes.is_empty() && self.bytes.capacity() > KEPT_BYTES_MAX {
+        if self.bytes.is_empty() && self.bytes.capacity() > IDLE_BYTES_MAX {
             self.bytes = Vec::new();
         }
     }
 
     pub fn frame(&mut self, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
-        if payload.len() >= KEPT_BYTES_MAX && self.bytes.capacity() < OUTPUT_BYTES {
+        if payload.len() >= IDLE_BYTES_MAX && self.bytes.capacity() < OUTPUT_BYTES {
             // A large answer begins. Growing in steps would copy it several times.
             self.bytes.reserve_exact(OUTPUT_BYTES + TURN_BYTES + frame::HEADER_BYTES);
         }
         frame::write(&mut self.bytes, kind, flags, stream, payload);
     }
 
-    pub fn headers(&mut self, stream: StreamId, block: &Block, flags: u8) {
+    pub fn headers(&mut self, stream: StreamId, block: &HeaderBlock, flags: u8) {
         let joined;
         let mut rest = match self.encoder.encode(block) {
             [[], bytes] => bytes,
@@ -67,7 +67,7 @@ impl Output {
         self.frame(kind, flags | END_HEADERS, stream, rest);
     }
 
-    pub fn reset(&mut self, stream: StreamId, code: Code) {
+    pub fn reset(&mut self, stream: StreamId, code: ErrorCode) {
         self.frame(RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
     }
 

@@ -5,14 +5,14 @@
 //! Holds     a client whose window is used up hears of every byte that becomes free.
 //! Never     holds data.
 
-pub(crate) struct Window {
+pub(crate) struct ReceiveWindow {
     /// What the client may still send. New settings can make it negative.
     open: i64,
 }
 
-impl Window {
-    pub fn new(bytes: usize) -> Window {
-        Window { open: bytes as i64 }
+impl ReceiveWindow {
+    pub fn new(bytes: usize) -> ReceiveWindow {
+        ReceiveWindow { open: bytes as i64 }
     }
 
     pub fn open_bytes(&self) -> usize {

@@ -4,7 +4,8 @@
 mod client;
 
 use cairn_http2::{
-    Code, Connection, KeepAlive, PREFACE, Patience, Pings, Settings, frame::*, hpack::Decoder, limits::*,
+    Connection, ErrorCode, KeepAlive, PREFACE, PingPolicy, Settings, StallPolicy, frame::*,
+    hpack::HpackDecoder, limits::*,
 };
 use client::{Client, Seen, USUAL, frame, note, request, setting, window};
 use std::{
@@ -46,20 +47,20 @@ fn an_authority_is_any_text_without_control_characters() {
     for authority in ["a\nb", "a\rb", "\0", "\x1b[2J", "\x7f"] {
         let mut client = Client::usual();
         client.say(&request(1, 0, &[(":authority", authority)]));
-        assert_eq!(client.numbers(RST_STREAM), [(1, Code::Protocol as u32)], "{authority:?}");
+        assert_eq!(client.numbers(RST_STREAM), [(1, ErrorCode::Protocol as u32)], "{authority:?}");
         assert_eq!(client.seen, []);
     }
 }
 
 #[test]
 fn good_answers_have_three_bytes_of_headers_unless_the_client_wants_no_table() {
-    let (mut client, mut decoder) = (Client::usual(), Decoder::default());
+    let (mut client, mut decoder) = (Client::usual(), HpackDecoder::default());
     let sizes = [1, 3, 5, 7].map(|id| {
         if id == 5 {
             client.say(&setting(HEADER_TABLE_SIZE, 0));
         }
         client.say(&request(id, END_STREAM, &[]));
-        client.answer(id, 5, Patience::Endless);
+        client.answer(id, 5, StallPolicy::Endless);
         let (mut text, mut size) = (Vec::new(), 0);
         for (_, block) in client.read().iter().filter(|(header, _)| header.kind == HEADERS) {
             text.extend(
@@ -83,7 +84,7 @@ fn a_new_answer_waits_for_one_frame_of_each_large_one() {
     client.say(&[setting(INITIAL_WINDOW_SIZE, 1 << 30), window(0, 1 << 30)].concat());
     for id in (1..=21).step_by(2) {
         client.say(&request(id, END_STREAM, &[]));
-        client.answer(id, if id == 21 { 10 } else { 1 << 20 }, Patience::Endless);
+        client.answer(id, if id == 21 { 10 } else { 1 << 20 }, StallPolicy::Endless);
     }
     let before = client.numbers(DATA).iter().position(|(id, _)| *id == 21);
     assert_eq!(before, Some(OUTPUT_BYTES / FRAME_BYTES_MAX + 10));
@@ -93,15 +94,17 @@ fn a_new_answer_waits_for_one_frame_of_each_large_one() {
 fn only_streams_of_limited_patience_whose_data_stands_still_are_abandoned() {
     let mut client = Client::usual();
     client.say(&setting(INITIAL_WINDOW_SIZE, 0));
-    for (id, patience) in [(1, Patience::Limited), (3, Patience::Limited), (5, Patience::Endless)] {
+    for (id, stall_policy) in
+        [(1, StallPolicy::Limited), (3, StallPolicy::Limited), (5, StallPolicy::Endless)]
+    {
         client.say(&request(id, END_STREAM, &[]));
-        client.answer(id, 20_000, patience);
+        client.answer(id, 20_000, stall_policy);
     }
     client.wait(SECOND).expect("it stays");
     client.say(&[window(1, 1), window(3, 17_000)].concat());
     client.read();
     client.server.abandon(SECOND, &mut note(&mut client.seen));
-    assert_eq!(client.numbers(RST_STREAM), [(1, Code::Cancel as u32)]);
+    assert_eq!(client.numbers(RST_STREAM), [(1, ErrorCode::Cancel as u32)]);
     assert_eq!(client.server.unsent_bytes(), 23_000);
 }
 
@@ -128,7 +131,7 @@ fn the_third_early_ping_ends_a_connection() {
 fn pings_are_forgiven_by_each_piece_of_an_answer_that_is_written() {
     let mut client = Client::usual();
     client.say(&request(1, END_STREAM, &[]));
-    client.answer(1, 50_000, Patience::Endless);
+    client.answer(1, 50_000, StallPolicy::Endless);
     for _ in 0..50 {
         client.server.wrote(1_000);
         client.say(&ping());
@@ -143,7 +146,7 @@ fn pings_are_forgiven_by_each_piece_of_an_answer_that_is_written() {
 
 #[test]
 fn pings_of_a_peer_may_come_in_heaps_and_are_bounded_all_the_same() {
-    let mut client = Client::with(Settings { pings: Pings::Counted(10), ..USUAL }, None, Instant::now());
+    let mut client = Client::with(Settings { pings: PingPolicy::Counted(10), ..USUAL }, None, Instant::now());
     for _ in 0..10 {
         client.say(&ping().repeat(10));
         client.now += COUNT_PERIOD;
@@ -152,7 +155,7 @@ fn pings_of_a_peer_may_come_in_heaps_and_are_bounded_all_the_same() {
 }
 
 #[test]
-fn s23_each_flood_ends_at_its_bound() {
+fn each_flood_ends_at_its_bound() {
     let after = |first: &[u8], step: fn(StreamId) -> Vec<u8>| {
         let mut client = Client::usual();
         client.now += COUNT_PERIOD;
@@ -175,7 +178,7 @@ fn s23_each_flood_ends_at_its_bound() {
 }
 
 #[test]
-fn s23_rapid_resets_slow_a_connection_down_and_never_end_it() {
+fn rapid_resets_slow_a_connection_down_and_never_end_it() {
     let seconds = |debts, has_answers: bool| {
         let begin = Instant::now();
         let mut client = Client::with(USUAL, debts, begin);
@@ -185,7 +188,12 @@ fn s23_rapid_resets_slow_a_connection_down_and_never_end_it() {
             client.say(&ids.flat_map(|id| [request(id, 0, &[]), reset(id)].concat()).collect::<Vec<_>>());
             if has_answers {
                 // These four frames pay the whole debt.
-                client.server.send(1, vec![0; 64 << 10].into(), cairn_http2::Then::More, Patience::Endless);
+                client.server.send(
+                    1,
+                    vec![0; 64 << 10].into(),
+                    cairn_http2::AfterData::More,
+                    StallPolicy::Endless,
+                );
                 client.read();
             }
         }
@@ -216,7 +224,7 @@ fn after_a_grpc_call_a_connection_forgives_the_frames_that_grpc_go_forgives() {
         client.say(&[request(1, 0, &[GRPC]), stray, window(1, U31_MAX), request(5, 0, &[GRPC])].concat());
         assert_eq!(client.seen, [(1, Seen::Head), (5, Seen::Head)]);
         assert_eq!(client.read(), []);
-        client.answer(1, 5, Patience::Endless);
+        client.answer(1, 5, StallPolicy::Endless);
         assert_eq!(client.numbers(DATA).len(), 1);
     }
 }
@@ -252,13 +260,13 @@ fn a_list_of_headers_above_the_limit_gets_status_431() {
 }
 
 #[test]
-fn s23_a_client_that_gets_answers_is_neither_slowed_down_nor_ended() {
+fn a_client_that_gets_responses_is_neither_slowed_down_nor_ended() {
     let begin = Instant::now();
     let mut client = Client::with(USUAL, Some(Arc::default()), begin);
     let token = "t".repeat(8 << 10);
     for id in (1..6 * RESETS_MAX).step_by(2) {
         client.say(&request(id, 0, &[("token", &token)]));
-        client.answer(id, 20, Patience::Endless);
+        client.answer(id, 20, StallPolicy::Endless);
         client.read();
         // These frames cross the answer on their way.
         client.say(&[frame(DATA, END_STREAM, id, &[]), ping(), window(0, 20), reset(id)].concat());
@@ -268,7 +276,7 @@ fn s23_a_client_that_gets_answers_is_neither_slowed_down_nor_ended() {
 }
 
 #[test]
-fn s23_frames_without_answers_are_handled_at_a_rate_and_those_of_a_member_are_not() {
+fn frames_without_responses_are_handled_at_a_rate_and_those_of_a_member_are_not() {
     let seconds = [Some(Arc::default()), None].map(|debts| {
         let begin = Instant::now();
         let mut client = Client::with(USUAL, debts, begin);
@@ -279,7 +287,7 @@ fn s23_frames_without_answers_are_handled_at_a_rate_and_those_of_a_member_are_no
 }
 
 #[test]
-fn s23_connections_with_debts_share_a_rate_and_a_new_one_does_not_wait_for_them() {
+fn connections_with_debts_share_a_rate_and_a_new_one_does_not_wait_for_them() {
     let (debts, begin) = (Some(Arc::default()), Instant::now());
     let mut now = begin;
     for _ in 0..100 {
@@ -294,18 +302,18 @@ fn s23_connections_with_debts_share_a_rate_and_a_new_one_does_not_wait_for_them(
 
 #[test]
 fn an_answer_ends_a_pause() {
-    use cairn_http2::budget::{Allowance, Budget, Came};
+    use cairn_http2::budget::{FrameBudget, FrameCost, ReadAllowance};
     let now = Instant::now();
-    let mut budget = Budget::new(Arc::default(), now);
-    (0..2_000).for_each(|_| budget.charge(Came::Data(10, false)));
-    assert!(matches!(budget.allowance(now), Allowance::NothingUntil(_)));
+    let mut budget = FrameBudget::new(Arc::default(), now);
+    (0..2_000).for_each(|_| budget.charge(FrameCost::Data(10, false)));
+    assert!(matches!(budget.allowance(now), ReadAllowance::NothingUntil(_)));
     // One frame that holds as many small answers.
     budget.pay(32 << 10);
-    assert_eq!(budget.allowance(now), Allowance::Plenty);
+    assert_eq!(budget.allowance(now), ReadAllowance::Plenty);
 }
 
 #[test]
-fn s19_the_first_settings_must_arrive_in_ten_seconds() {
+fn the_first_settings_must_arrive_in_ten_seconds() {
     let now = Instant::now();
     let mut client = Client { server: Connection::new(USUAL, None, now), now, seen: Vec::new() };
     client.say(PREFACE);
@@ -339,12 +347,12 @@ fn a_shutdown_serves_the_requests_that_were_on_their_way() {
         if answers_ping {
             client.say(&frame(PING, ACK, 0, &payload));
         } else {
-            client.wait(NOTICE_LIMIT).expect("it stays");
+            client.wait(NOTICE_TIMEOUT).expect("it stays");
         }
         assert_eq!(client.numbers(GOAWAY), [(0, 1)]);
         client.say(&request(3, END_STREAM, &[]));
-        assert_eq!(client.numbers(RST_STREAM), [(3, Code::RefusedStream as u32)]);
-        client.answer(1, 5, Patience::Endless);
+        assert_eq!(client.numbers(RST_STREAM), [(3, ErrorCode::RefusedStream as u32)]);
+        client.answer(1, 5, StallPolicy::Endless);
         assert!(!client.server.is_finished());
         client.read();
         assert!(client.server.is_finished());
@@ -358,7 +366,7 @@ fn a_client_may_cancel_any_number_of_watches_or_late_calls_at_once() {
         for id in ids.clone() {
             client.say(&request(id, 0, &[]));
             if are_watches {
-                client.server.send(id, "created".into(), cairn_http2::Then::More, Patience::Endless);
+                client.server.send(id, "created".into(), cairn_http2::AfterData::More, StallPolicy::Endless);
             }
         }
         client.now += if are_watches { Duration::ZERO } else { RAPID_RESET };
@@ -398,7 +406,7 @@ fn a_throttle_frees_the_window_once_the_client_has_confirmed_it_and_only_for_all
 
     client.say(&[request(5, 0, &[GRPC]), frame(DATA, 0, 5, &[0; THROTTLED_WINDOW_BYTES])].concat());
     client.say(&[1, 3, 5].map(|id| frame(DATA, 0, id, &[0])).concat());
-    let flow_control = Code::FlowControl as u32;
+    let flow_control = ErrorCode::FlowControl as u32;
     assert_eq!(client.numbers(RST_STREAM), [(1, flow_control), (5, flow_control)]);
     client.server.set_throttled(false);
     client.say(&[request(7, 0, &[GRPC]), frame(DATA, 0, 7, &[0; FRAME_BYTES_MAX])].concat());

@@ -4,7 +4,7 @@
 
 mod client;
 
-use cairn_http2::{Code, Next, Patience, frame::*, limits::*};
+use cairn_http2::{ErrorCode, InputAction, StallPolicy, frame::*, limits::*};
 use client::{Client, Seen, USUAL, frame, request, window};
 
 /// Each case repeats its step often enough that a leak of four bytes would show.
@@ -49,8 +49,8 @@ fn unfinished_block(client: &mut Client) {
 fn closed_streams(client: &mut Client) {
     for id in ids(OFTEN) {
         client.say(&frame(HEADERS, END_HEADERS, id, b"\x83\x84\x86\x40\x01x\x01y"));
-        client.answer(id, 100, Patience::Endless);
-        client.server.reset(id, Code::Cancel);
+        client.answer(id, 100, StallPolicy::Endless);
+        client.server.reset(id, ErrorCode::Cancel);
         client.read();
         client.seen.clear();
     }
@@ -59,7 +59,7 @@ fn closed_streams(client: &mut Client) {
 fn unread_requests(client: &mut Client) {
     open(client, 10, &[]);
     let mut steps = ids(OFTEN).map(|n| client.try_say(&frame(DATA, 0, n % 20, &[0; FRAME_BYTES_MAX])));
-    assert_eq!(steps.find_map(Result::err).map(|error| error.code), Some(Code::FlowControl));
+    assert_eq!(steps.find_map(Result::err).map(|error| error.code), Some(ErrorCode::FlowControl));
     let passed_on = client.seen.iter().filter(|(_, seen)| *seen == Seen::Data(FRAME_BYTES_MAX)).count();
     assert_eq!(passed_on * FRAME_BYTES_MAX, CONNECTION_WINDOW_BYTES);
 }
@@ -68,10 +68,10 @@ fn unread_output(client: &mut Client) {
     client.say(&window(0, 1 << 30));
     for id in ids(OFTEN) {
         client.say(&request(id, 0, &[]));
-        client.server.reset(id, Code::Cancel);
+        client.server.reset(id, ErrorCode::Cancel);
         client.seen.clear();
     }
-    assert_eq!(client.server.next_input(), Next::Write);
+    assert_eq!(client.server.next_input(), InputAction::Write);
 }
 
 #[test]

@@ -5,23 +5,27 @@
 //! Holds     the translation follows the descriptors of `cairn-proto`, so a new field needs no code here.
 //! Never     opens a socket, or knows what a request means.
 
+mod compat;
 mod parse;
 mod print;
 pub mod routes;
 mod schema;
-mod values;
+mod split;
 
 pub use parse::parse;
-pub use print::Printer;
-pub use schema::Shape;
-pub use values::Values;
+pub use print::JsonPrinter;
+pub use schema::MessageType;
+pub use split::JsonSplitter;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::root::*;
 
 /// The head of a gRPC frame: whether its message is compressed, and its length.
 pub const HEAD_BYTES: usize = 5;
 
 /// Why a message cannot be translated.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum JsonError {
     #[error("{0}")]
     Json(#[from] serde_json::Error),
     #[error("the request is larger than {bytes_max} bytes of JSON")]

@@ -7,8 +7,8 @@
 //! Never     checks what a request means.
 
 use crate::{
-    Error, HEAD_BYTES,
-    schema::{Field, Kind, Shape},
+    HEAD_BYTES, JsonError,
+    schema::{FieldKind, FieldSchema, MessageType},
 };
 use base64::{
     Engine as _, alphabet,
@@ -32,16 +32,17 @@ const EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 ///
 /// # Errors
 /// If the value is not JSON, or does not fit the message.
-pub fn parse(shape: Shape, json: &[u8]) -> Result<Vec<u8>, Error> {
+pub fn parse(message_type: MessageType, json: &[u8]) -> Result<Vec<u8>, JsonError> {
     let mut out = vec![0; HEAD_BYTES];
     if !json.trim_ascii().is_empty() {
-        serde_json::Deserializer::from_slice(json).deserialize_any(Object { shape, out: &mut out })?;
+        serde_json::Deserializer::from_slice(json)
+            .deserialize_any(MessageVisitor { message_type, out: &mut out })?;
     }
     if is_too_deep(json) {
-        return Err(Error::Json(de::Error::custom("recursion limit exceeded")));
+        return Err(JsonError::Json(de::Error::custom("recursion limit exceeded")));
     }
     let len = u32::try_from(out.len() - HEAD_BYTES)
-        .map_err(|_| Error::TooLarge { bytes_max: u32::MAX as usize })?;
+        .map_err(|_| JsonError::TooLarge { bytes_max: u32::MAX as usize })?;
     out[1..HEAD_BYTES].copy_from_slice(&len.to_be_bytes());
     Ok(out)
 }
@@ -67,12 +68,12 @@ fn is_too_deep(json: &[u8]) -> bool {
 }
 
 /// Writes the fields of one message.
-struct Object<'a> {
-    shape: Shape,
+struct MessageVisitor<'a> {
+    message_type: MessageType,
     out: &'a mut Vec<u8>,
 }
 
-impl<'de> Visitor<'de> for Object<'_> {
+impl<'de> Visitor<'de> for MessageVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -86,7 +87,8 @@ impl<'de> Visitor<'de> for Object<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let (mut seen, mut oneofs) = (Vec::new(), Vec::new());
         while let Some(name) = map.next_key::<String>()? {
-            let Some(field) = self.shape.fields().iter().find(|f| f.name == name || f.camel_name == name)
+            let Some(field) =
+                self.message_type.fields().iter().find(|f| f.name == name || f.camel_name == name)
             else {
                 map.next_value::<IgnoredAny>()?;
                 continue;
@@ -96,7 +98,7 @@ impl<'de> Visitor<'de> for Object<'_> {
             }
             seen.push(field.number);
             let before = self.out.len();
-            map.next_value_seed(Value { field, is_list: field.repeated, out: self.out })?;
+            map.next_value_seed(FieldVisitor { field, is_list: field.repeated, out: self.out })?;
             if let Some(oneof) = field.oneof.filter(|_| self.out.len() > before) {
                 if let Some((_, other)) = oneofs.iter().find(|(taken, _)| *taken == oneof) {
                     return Err(de::Error::custom(format!("fields {other} and {name} exclude each other")));
@@ -109,45 +111,45 @@ impl<'de> Visitor<'de> for Object<'_> {
 }
 
 /// Writes the value of a field, or one element of its list.
-struct Value<'a> {
-    field: &'static Field,
+struct FieldVisitor<'a> {
+    field: &'static FieldSchema,
     is_list: bool,
     out: &'a mut Vec<u8>,
 }
 
-impl Value<'_> {
+impl FieldVisitor<'_> {
     /// Returns the kind of the single value that must come now.
-    fn kind(&self) -> Option<&'static Kind> {
+    fn kind(&self) -> Option<&'static FieldKind> {
         (!self.is_list).then_some(&self.field.kind)
     }
 
     fn wanted(&self) -> &'static str {
         match self.kind() {
             None => "a list",
-            Some(Kind::Bool) => "true or false",
-            Some(Kind::Int64) => "a whole number of 64 bits",
-            Some(Kind::Uint64) => "a whole number of 64 bits without a sign",
-            Some(Kind::Uint32) => "a whole number of 32 bits without a sign",
-            Some(Kind::Enum(_)) => "a name or its number",
-            Some(Kind::Text) => "a string",
-            Some(Kind::Bytes) => "a string in base64",
-            Some(Kind::Message(_)) => "an object",
+            Some(FieldKind::Bool) => "true or false",
+            Some(FieldKind::Int64) => "a whole number of 64 bits",
+            Some(FieldKind::Uint64) => "a whole number of 64 bits without a sign",
+            Some(FieldKind::Uint32) => "a whole number of 32 bits without a sign",
+            Some(FieldKind::Enum(_)) => "a name or its number",
+            Some(FieldKind::Text) => "a string",
+            Some(FieldKind::Bytes) => "a string in base64",
+            Some(FieldKind::Message(_)) => "an object",
         }
     }
 
-    fn wrong<E: de::Error>(&self) -> E {
+    fn type_error<E: de::Error>(&self) -> E {
         E::custom(format!("field {} must be {}", self.field.name, self.wanted()))
     }
 
     fn number<E: de::Error>(self, number: Option<i128>) -> Result<(), E> {
         let fits = |number: &i128| match self.kind() {
-            Some(Kind::Int64) => i64::try_from(*number).is_ok(),
-            Some(Kind::Uint64) => u64::try_from(*number).is_ok(),
-            Some(Kind::Uint32) => u32::try_from(*number).is_ok(),
-            Some(Kind::Enum(_)) => i32::try_from(*number).is_ok(),
+            Some(FieldKind::Int64) => i64::try_from(*number).is_ok(),
+            Some(FieldKind::Uint64) => u64::try_from(*number).is_ok(),
+            Some(FieldKind::Uint32) => u32::try_from(*number).is_ok(),
+            Some(FieldKind::Enum(_)) => i32::try_from(*number).is_ok(),
             _ => false,
         };
-        let number = number.filter(fits).ok_or_else(|| self.wrong())?;
+        let number = number.filter(fits).ok_or_else(|| self.type_error())?;
         self.varint(number as u64);
         Ok(())
     }
@@ -164,7 +166,7 @@ impl Value<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Value<'_> {
+impl<'de> DeserializeSeed<'de> for FieldVisitor<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
@@ -172,7 +174,7 @@ impl<'de> DeserializeSeed<'de> for Value<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Value<'_> {
+impl<'de> Visitor<'de> for FieldVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -181,11 +183,11 @@ impl<'de> Visitor<'de> for Value<'_> {
 
     /// `null` leaves a field out, but is no element of a list.
     fn visit_unit<E: de::Error>(self) -> Result<(), E> {
-        if self.field.repeated && !self.is_list { Err(self.wrong()) } else { Ok(()) }
+        if self.field.repeated && !self.is_list { Err(self.type_error()) } else { Ok(()) }
     }
 
     fn visit_bool<E: de::Error>(self, value: bool) -> Result<(), E> {
-        let Some(Kind::Bool) = self.kind() else { return Err(self.wrong()) };
+        let Some(FieldKind::Bool) = self.kind() else { return Err(self.type_error()) };
         self.varint(value.into());
         Ok(())
     }
@@ -204,13 +206,13 @@ impl<'de> Visitor<'de> for Value<'_> {
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
         match self.kind() {
-            Some(Kind::Text) => self.bytes(text.as_bytes()),
-            Some(Kind::Bytes) => {
-                let bytes = base64(text).ok_or_else(|| self.wrong())?;
+            Some(FieldKind::Text) => self.bytes(text.as_bytes()),
+            Some(FieldKind::Bytes) => {
+                let bytes = base64(text).ok_or_else(|| self.type_error())?;
                 self.bytes(&bytes);
             }
             // etcd ignores a name that it does not know.
-            Some(Kind::Enum(values)) => {
+            Some(FieldKind::Enum(values)) => {
                 if let Some((_, number)) = values.iter().find(|(name, _)| name == text) {
                     self.varint(*number as u64);
                 }
@@ -222,16 +224,19 @@ impl<'de> Visitor<'de> for Value<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         if !self.is_list {
-            return Err(self.wrong());
+            return Err(self.type_error());
         }
-        while list.next_element_seed(Value { field: self.field, is_list: false, out: self.out })?.is_some() {}
+        while list
+            .next_element_seed(FieldVisitor { field: self.field, is_list: false, out: self.out })?
+            .is_some()
+        {}
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<(), A::Error> {
-        let Some(Kind::Message(shape)) = self.kind() else { return Err(self.wrong()) };
+        let Some(FieldKind::Message(message_type)) = self.kind() else { return Err(self.type_error()) };
         let mut inner = Vec::new();
-        Object { shape: *shape, out: &mut inner }.visit_map(map)?;
+        MessageVisitor { message_type: *message_type, out: &mut inner }.visit_map(map)?;
         self.bytes(&inner);
         Ok(())
     }

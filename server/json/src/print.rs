@@ -7,8 +7,8 @@
 //! Never     sorts fields: the elements of a list must follow each other, as every encoder writes them.
 
 use crate::{
-    Error, HEAD_BYTES,
-    schema::{Field, Kind, Shape},
+    HEAD_BYTES, JsonError,
+    schema::{FieldKind, FieldSchema, MessageType},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use prost::encoding::{WireType, decode_varint};
@@ -16,32 +16,32 @@ use prost::encoding::{WireType, decode_varint};
 const VARINT_BYTES_MAX: usize = 10;
 
 /// Prints the messages of one call.
-pub struct Printer {
-    shape: Shape,
+pub struct JsonPrinter {
+    message_type: MessageType,
     /// The text before and after each message.
     around: (&'static str, &'static str),
     /// Input that ends inside a field.
     pending: Vec<u8>,
     /// The messages that have begun, outermost first.
-    open: Vec<Open>,
+    open: Vec<OpenMessage>,
 }
 
-struct Open {
-    shape: Shape,
+struct OpenMessage {
+    message_type: MessageType,
     /// Its bytes that have not come yet, without those of an open inner message.
     left: u64,
-    last: Option<&'static Field>,
+    last: Option<&'static FieldSchema>,
 }
 
-impl Printer {
+impl JsonPrinter {
     /// Prints a message as a bare object.
-    pub fn unary(shape: Shape) -> Printer {
-        Printer { shape, around: ("", ""), pending: Vec::new(), open: Vec::new() }
+    pub fn unary(message_type: MessageType) -> JsonPrinter {
+        JsonPrinter { message_type, around: ("", ""), pending: Vec::new(), open: Vec::new() }
     }
 
     /// Prints each message as a line `{"result":...}`.
-    pub fn stream(shape: Shape) -> Printer {
-        Printer { around: ("{\"result\":", "}\n"), ..Printer::unary(shape) }
+    pub fn stream(message_type: MessageType) -> JsonPrinter {
+        JsonPrinter { around: ("{\"result\":", "}\n"), ..JsonPrinter::unary(message_type) }
     }
 
     /// Returns true if the input so far ends with a whole message.
@@ -53,7 +53,7 @@ impl Printer {
     ///
     /// # Errors
     /// If the input is not a sequence of frames of this printer's message.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<String, Error> {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<String, JsonError> {
         let mut input = std::mem::take(&mut self.pending);
         input.extend_from_slice(bytes);
         let (mut out, mut at) = (String::new(), 0);
@@ -66,25 +66,29 @@ impl Printer {
     }
 
     /// Prints one field, or begins a message. Returns the bytes that it used, or `None` if it needs more.
-    fn step(&mut self, input: &[u8], out: &mut String) -> Result<Option<usize>, Error> {
+    fn step(&mut self, input: &[u8], out: &mut String) -> Result<Option<usize>, JsonError> {
         let Some(open) = self.open.last_mut() else { return self.begin(input, out) };
         let mut rest = input;
         let Some(key) = varint(&mut rest)? else { return Ok(None) };
         let Some(value) = varint(&mut rest)? else { return Ok(None) };
         let head = input.len() - rest.len();
-        let field =
-            open.shape.fields().iter().find(|f| u64::from(f.number) == key >> 3).ok_or(Error::Wire)?;
+        let field = open
+            .message_type
+            .fields()
+            .iter()
+            .find(|f| u64::from(f.number) == key >> 3)
+            .ok_or(JsonError::Wire)?;
         match (WireType::try_from(key & 7), &field.kind) {
             (Ok(WireType::Varint), _) => {
                 open.take(head, 0)?;
                 open.number(field, value, out)?;
                 Ok(Some(head))
             }
-            (Ok(WireType::LengthDelimited), Kind::Message(shape)) => {
+            (Ok(WireType::LengthDelimited), FieldKind::Message(message_type)) => {
                 open.take(head, value)?;
                 open.name(field, out);
                 out.push('{');
-                self.open.push(Open { shape: *shape, left: value, last: None });
+                self.open.push(OpenMessage { message_type: *message_type, left: value, last: None });
                 Ok(Some(head))
             }
             (Ok(WireType::LengthDelimited), _) => {
@@ -93,15 +97,19 @@ impl Printer {
                 open.bytes(field, bytes, out)?;
                 Ok(Some(head + bytes.len()))
             }
-            _ => Err(Error::Wire),
+            _ => Err(JsonError::Wire),
         }
     }
 
-    fn begin(&mut self, input: &[u8], out: &mut String) -> Result<Option<usize>, Error> {
+    fn begin(&mut self, input: &[u8], out: &mut String) -> Result<Option<usize>, JsonError> {
         let Some(head) = input.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
-        let [0, len @ ..] = *head else { return Err(Error::Wire) };
+        let [0, len @ ..] = *head else { return Err(JsonError::Wire) };
         out.extend([self.around.0, "{"]);
-        self.open.push(Open { shape: self.shape, left: u32::from_be_bytes(len).into(), last: None });
+        self.open.push(OpenMessage {
+            message_type: self.message_type,
+            left: u32::from_be_bytes(len).into(),
+            last: None,
+        });
         Ok(Some(HEAD_BYTES))
     }
 
@@ -116,14 +124,14 @@ impl Printer {
     }
 }
 
-impl Open {
-    fn take(&mut self, head: usize, content: u64) -> Result<(), Error> {
-        self.left = self.left.checked_sub(content.saturating_add(head as u64)).ok_or(Error::Wire)?;
+impl OpenMessage {
+    fn take(&mut self, head: usize, content: u64) -> Result<(), JsonError> {
+        self.left = self.left.checked_sub(content.saturating_add(head as u64)).ok_or(JsonError::Wire)?;
         Ok(())
     }
 
     /// Prints what stands between the last value and the next one.
-    fn name(&mut self, field: &'static Field, out: &mut String) {
+    fn name(&mut self, field: &'static FieldSchema, out: &mut String) {
         match self.last.replace(field) {
             Some(last) if last.repeated && last.number == field.number => return out.push(','),
             Some(last) => out.push_str(if last.repeated { "]," } else { "," }),
@@ -132,17 +140,17 @@ impl Open {
         out.extend(["\"", &field.name, if field.repeated { "\":[" } else { "\":" }]);
     }
 
-    fn number(&mut self, field: &'static Field, value: u64, out: &mut String) -> Result<(), Error> {
+    fn number(&mut self, field: &'static FieldSchema, value: u64, out: &mut String) -> Result<(), JsonError> {
         let text = match &field.kind {
-            Kind::Bool => (value != 0).to_string(),
-            Kind::Int64 => format!("\"{}\"", value.cast_signed()),
-            Kind::Uint64 => format!("\"{value}\""),
-            Kind::Uint32 => (value as u32).to_string(),
-            Kind::Enum(values) => match values.iter().find(|(_, number)| *number == value as i32) {
+            FieldKind::Bool => (value != 0).to_string(),
+            FieldKind::Int64 => format!("\"{}\"", value.cast_signed()),
+            FieldKind::Uint64 => format!("\"{value}\""),
+            FieldKind::Uint32 => (value as u32).to_string(),
+            FieldKind::Enum(values) => match values.iter().find(|(_, number)| *number == value as i32) {
                 Some((name, _)) => format!("\"{name}\""),
                 None => (value as i32).to_string(),
             },
-            Kind::Text | Kind::Bytes | Kind::Message(_) => return Err(Error::Wire),
+            FieldKind::Text | FieldKind::Bytes | FieldKind::Message(_) => return Err(JsonError::Wire),
         };
         if value != 0 || shows_zero(field) {
             self.name(field, out);
@@ -151,14 +159,19 @@ impl Open {
         Ok(())
     }
 
-    fn bytes(&mut self, field: &'static Field, mut bytes: &[u8], out: &mut String) -> Result<(), Error> {
+    fn bytes(
+        &mut self,
+        field: &'static FieldSchema,
+        mut bytes: &[u8],
+        out: &mut String,
+    ) -> Result<(), JsonError> {
         match field.kind {
             _ if bytes.is_empty() && !shows_zero(field) => {}
-            Kind::Text => {
+            FieldKind::Text => {
                 self.name(field, out);
                 out.push_str(&serde_json::to_string(&String::from_utf8_lossy(bytes))?);
             }
-            Kind::Bytes => {
+            FieldKind::Bytes => {
                 self.name(field, out);
                 out.push('"');
                 STANDARD.encode_string(bytes, out);
@@ -167,7 +180,7 @@ impl Open {
             // A packed list of numbers.
             _ => {
                 while !bytes.is_empty() {
-                    self.number(field, varint(&mut bytes)?.ok_or(Error::Wire)?, out)?;
+                    self.number(field, varint(&mut bytes)?.ok_or(JsonError::Wire)?, out)?;
                 }
             }
         }
@@ -175,14 +188,14 @@ impl Open {
     }
 }
 
-fn shows_zero(field: &Field) -> bool {
+fn shows_zero(field: &FieldSchema) -> bool {
     field.repeated || field.oneof.is_some()
 }
 
 /// Returns `None` if the input ends inside the number.
-fn varint(input: &mut &[u8]) -> Result<Option<u64>, Error> {
+fn varint(input: &mut &[u8]) -> Result<Option<u64>, JsonError> {
     if input.len() < VARINT_BYTES_MAX && input.iter().all(|byte| *byte >= 0x80) {
         return Ok(None);
     }
-    decode_varint(input).map(Some).map_err(|_| Error::Wire)
+    decode_varint(input).map(Some).map_err(|_| JsonError::Wire)
 }

@@ -5,16 +5,19 @@
 //! Holds     a route names a row of `cairn_proto::methods`, so JSON and gRPC need the same rights.
 //! Never     serves a path.
 
-use crate::Shape;
+use crate::MessageType;
 use cairn_proto::methods::{self, Method};
 use std::sync::LazyLock;
 
-pub struct Route {
+#[doc(hidden)]
+pub use crate::compat::aliases::routes::*;
+
+pub struct GatewayRoute {
     /// The path after `/v3/`.
     pub path: &'static str,
     pub method: &'static Method,
-    pub request: Shape,
-    pub response: Shape,
+    pub request: MessageType,
+    pub response: MessageType,
 }
 
 const PATHS: &[(&str, &str)] = &[
@@ -71,13 +74,13 @@ const PATHS: &[(&str, &str)] = &[
     ("election/resign", "/v3electionpb.Election/Resign"),
 ];
 
-pub static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
+pub static ALL: LazyLock<Vec<GatewayRoute>> = LazyLock::new(|| {
     let route = |&(path, method): &(&'static str, &str)| {
         let method = methods::find(method)?;
         let (package, _) = method.service().rsplit_once('.')?;
         let (request, response) =
-            (Shape::named(package, method.request)?, Shape::named(package, method.response)?);
-        Some(Route { path, method, request, response })
+            (MessageType::find(package, method.request)?, MessageType::find(package, method.response)?);
+        Some(GatewayRoute { path, method, request, response })
     };
     PATHS.iter().map(|row| route(row).expect("each row names a method")).collect()
 });
@@ -87,7 +90,7 @@ pub fn below_version(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-pub fn find(path: &str) -> Option<&'static Route> {
+pub fn find(path: &str) -> Option<&'static GatewayRoute> {
     let path = below_version(path)?;
     ALL.iter().find(|route| route.path == path)
 }

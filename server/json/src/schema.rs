@@ -14,18 +14,18 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 /// The type of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shape(usize);
+pub struct MessageType(usize);
 
-pub(crate) struct Field {
+pub(crate) struct FieldSchema {
     pub name: String,
     pub camel_name: String,
     pub number: u32,
-    pub kind: Kind,
+    pub kind: FieldKind,
     pub repeated: bool,
     pub oneof: Option<i32>,
 }
 
-pub(crate) enum Kind {
+pub(crate) enum FieldKind {
     Bool,
     Int64,
     Uint64,
@@ -33,13 +33,13 @@ pub(crate) enum Kind {
     Enum(Vec<(String, i32)>),
     Text,
     Bytes,
-    Message(Shape),
+    Message(MessageType),
 }
 
 /// Each message with its full name, sorted by name.
-static MESSAGES: LazyLock<Vec<(String, Vec<Field>)>> = LazyLock::new(|| {
+static MESSAGES: LazyLock<Vec<(String, Vec<FieldSchema>)>> = LazyLock::new(|| {
     let set = FileDescriptorSet::decode(cairn_proto::DESCRIPTOR_SET).expect("the build encoded it");
-    let mut types = Types::default();
+    let mut types = TypeIndex::default();
     for file in &set.file {
         types.add(&format!(".{}", file.package()), &file.message_type, &file.enum_type);
     }
@@ -47,24 +47,24 @@ static MESSAGES: LazyLock<Vec<(String, Vec<Field>)>> = LazyLock::new(|| {
     types.messages.iter().map(|(name, message)| (name.clone(), fields(message))).collect()
 });
 
-impl Shape {
-    pub(crate) fn named(package: &str, name: &str) -> Option<Shape> {
+impl MessageType {
+    pub(crate) fn find(package: &str, name: &str) -> Option<MessageType> {
         let full = format!(".{package}.{name}");
-        MESSAGES.binary_search_by(|(name, _)| name.cmp(&full)).ok().map(Shape)
+        MESSAGES.binary_search_by(|(name, _)| name.cmp(&full)).ok().map(MessageType)
     }
 
-    pub(crate) fn fields(self) -> &'static [Field] {
+    pub(crate) fn fields(self) -> &'static [FieldSchema] {
         &MESSAGES[self.0].1
     }
 }
 
 #[derive(Default)]
-struct Types<'a> {
+struct TypeIndex<'a> {
     messages: BTreeMap<String, &'a DescriptorProto>,
     enums: BTreeMap<String, &'a EnumDescriptorProto>,
 }
 
-impl<'a> Types<'a> {
+impl<'a> TypeIndex<'a> {
     fn add(&mut self, scope: &str, messages: &'a [DescriptorProto], enums: &'a [EnumDescriptorProto]) {
         self.enums.extend(enums.iter().map(|one| (format!("{scope}.{}", one.name()), one)));
         for message in messages {
@@ -74,25 +74,25 @@ impl<'a> Types<'a> {
         }
     }
 
-    fn field(&self, field: &FieldDescriptorProto) -> Field {
+    fn field(&self, field: &FieldDescriptorProto) -> FieldSchema {
         let kind = match field.r#type() {
-            Type::Bool => Kind::Bool,
-            Type::Int64 => Kind::Int64,
-            Type::Uint64 => Kind::Uint64,
-            Type::Uint32 => Kind::Uint32,
-            Type::String => Kind::Text,
-            Type::Bytes => Kind::Bytes,
+            Type::Bool => FieldKind::Bool,
+            Type::Int64 => FieldKind::Int64,
+            Type::Uint64 => FieldKind::Uint64,
+            Type::Uint32 => FieldKind::Uint32,
+            Type::String => FieldKind::Text,
+            Type::Bytes => FieldKind::Bytes,
             Type::Enum => {
                 let values = self.enums[field.type_name()].value.iter();
-                Kind::Enum(values.map(|value| (value.name().to_owned(), value.number())).collect())
+                FieldKind::Enum(values.map(|value| (value.name().to_owned(), value.number())).collect())
             }
             Type::Message => {
-                let place = self.messages.keys().position(|name| name == field.type_name());
-                Kind::Message(Shape(place.expect("the set has every type that it names")))
+                let index = self.messages.keys().position(|name| name == field.type_name());
+                FieldKind::Message(MessageType(index.expect("the set has every type that it names")))
             }
             other => unreachable!("no message of the API has a field of type {other:?}"),
         };
-        Field {
+        FieldSchema {
             name: field.name().to_owned(),
             camel_name: field.json_name().to_owned(),
             number: field.number().cast_unsigned(),

@@ -1,18 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests the translation between JSON and frames against `tests/rules/gateway.md`.
 
-use cairn_json::{Printer, Shape, Values, parse, routes};
+use cairn_json::{JsonPrinter, JsonSplitter, MessageType, parse, routes};
 
 const TXN: &str = r#"{"compare":[{"target":"MOD","key":"aw==","mod_revision":"0"},{"key":"bA=="}],"success":[{"request_txn":{"failure":[{"request_put":{"key":"aw==","lease":"-1","prev_kv":true}},{}]}}]}"#;
 
-fn shape(path: &str) -> Shape {
+fn shape(path: &str) -> MessageType {
     routes::find(&format!("/v3/{path}")).expect("a route").request
 }
 
 /// Returns a request in the form of answers, or its error without the place.
 fn check(path: &str, json: &str) -> String {
     match parse(shape(path), json.as_bytes()) {
-        Ok(frame) => Printer::unary(shape(path)).push(&frame).expect("a frame"),
+        Ok(frame) => JsonPrinter::unary(shape(path)).push(&frame).expect("a frame"),
         Err(error) => error.to_string().split(" at line").take(1).collect(),
     }
 }
@@ -55,7 +55,7 @@ fn a_request_has_many_spellings_and_an_answer_has_one() {
 fn the_text_does_not_depend_on_where_the_frames_are_cut() {
     let frames = parse(shape("kv/txn"), TXN.as_bytes()).expect("a request").repeat(2);
     for size in 1..=frames.len() {
-        let mut printer = Printer::stream(shape("kv/txn"));
+        let mut printer = JsonPrinter::stream(shape("kv/txn"));
         let text: String = frames.chunks(size).map(|part| printer.push(part).expect("frames")).collect();
         assert_eq!(text, format!("{{\"result\":{TXN}}}\n").repeat(2), "parts of {size}");
         assert!(printer.is_between_messages());
@@ -80,12 +80,12 @@ fn objects_are_found_wherever_a_body_is_cut() {
     let objects = [r#"{"a":"}\"\\","b":{}}"#, "{}", "{ }"];
     let body = format!(" {}{}\r\n{} ", objects[0], objects[1], objects[2]);
     for size in 1..=body.len() {
-        let (mut values, mut found) = (Values::new(objects[0].len()), Vec::new());
+        let (mut values, mut found) = (JsonSplitter::new(objects[0].len()), Vec::new());
         for mut part in body.as_bytes().chunks(size) {
             found.extend(std::iter::from_fn(|| values.take(&mut part).expect("short enough")));
         }
         assert_eq!(found, objects.map(str::as_bytes));
         assert_eq!(values.rest(), None);
     }
-    assert!(Values::new(objects[0].len() - 1).take(&mut body.as_bytes()).is_err());
+    assert!(JsonSplitter::new(objects[0].len() - 1).take(&mut body.as_bytes()).is_err());
 }

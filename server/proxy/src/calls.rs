@@ -7,21 +7,21 @@
 //! Never     caches an answer: a cache would serve a client whose rights have ended.
 
 use crate::{
-    Dialling, Host, Registration,
-    codec::{self, Answers, Raw, decode, head},
-    feeds::Feeds,
+    DialSettings, ProxyHost, ProxyRegistration,
+    codec::{self, RawDecoder, ResponseChunks, decode, head},
+    feeds::SharedWatches,
     members,
-    memory::{Memory, Unlimited},
+    memory::{MemoryShare, UnlimitedMemory},
     namespace::{Namespace, edit},
     pages,
-    responses::{Payer, Responses, no_answer},
+    responses::{MemoryPayer, ResponseReader, no_response},
     upstream::Upstream,
     watch,
 };
 use bytes::Bytes;
 use cairn_proto::{
     errors, etcdserverpb as pb,
-    methods::{self, Kind, Method},
+    methods::{self, Method, MethodKind},
     serve, txn,
 };
 use futures_util::{
@@ -39,7 +39,7 @@ use std::{
 use tonic::{Code, Status, Streaming, body::Body, codec::CompressionEncoding, metadata::MetadataMap};
 
 /// The metadata that a member gets from the proxy's client.
-const PASSED_ON: [&str; 6] =
+const FORWARDED_METADATA: [&str; 6] =
     ["token", "authorization", "hasleader", "client-api-version", "grpc-timeout", "traceparent"];
 
 /// The most compares and operations of a transaction that the proxy decodes. It does not know the members' limit, which
@@ -47,15 +47,15 @@ const PASSED_ON: [&str; 6] =
 const TXN_PARTS_MAX: usize = 1 << 16;
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct ProxySettings {
     /// The URLs of members, at least one.
     pub endpoints: Vec<String>,
     /// How often to take the endpoints from the cluster's list of members.
     pub sync_every: Option<Duration>,
-    pub dialling: Dialling,
+    pub dialling: DialSettings,
     pub namespace: Bytes,
     /// How the proxy shows itself in the list of members. With `None`, clients see the real members.
-    pub registration: Option<Registration>,
+    pub registration: Option<ProxyRegistration>,
     pub request_bytes_max: usize,
     /// True if a read must not be older than an earlier one.
     pub ordered_reads: bool,
@@ -64,17 +64,17 @@ pub struct Settings {
 
 /// The gRPC proxy.
 pub struct Proxy {
-    settings: Settings,
+    settings: ProxySettings,
     namespace: Namespace,
     upstream: Arc<Upstream>,
-    feeds: Arc<Feeds>,
+    feeds: Arc<SharedWatches>,
     /// The newest revision of an ordered read.
     newest_read: AtomicI64,
 }
 
 impl Proxy {
     /// Makes a proxy, and starts its background tasks on the current runtime.
-    pub fn start(settings: Settings, host: Arc<dyn Host>) -> Arc<Proxy> {
+    pub fn start(settings: ProxySettings, host: Arc<dyn ProxyHost>) -> Arc<Proxy> {
         let upstream = Arc::new(Upstream::new(host, settings.dialling, &settings.endpoints));
         let namespace = Namespace(settings.namespace.clone());
         if let Some(every) = settings.sync_every {
@@ -83,17 +83,17 @@ impl Proxy {
         if let Some(registration) = settings.registration.clone() {
             tokio::spawn(registration.keep(upstream.clone(), namespace.clone()));
         }
-        let feeds = Arc::new(Feeds::new(upstream.clone()));
+        let feeds = Arc::new(SharedWatches::new(upstream.clone()));
         Arc::new(Proxy { settings, namespace, upstream, feeds, newest_read: AtomicI64::new(0) })
     }
 
     /// Serves a gRPC call or a page.
     pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
-        self.serve_within(request, Arc::new(Unlimited)).await
+        self.serve_within(request, Arc::new(UnlimitedMemory)).await
     }
 
     /// Does the same within a client's share of the memory.
-    pub async fn serve_within(&self, request: Request<Body>, memory: Arc<dyn Memory>) -> Response<Body> {
+    pub async fn serve_within(&self, request: Request<Body>, memory: Arc<dyn MemoryShare>) -> Response<Body> {
         let content_type = request.headers().get(header::CONTENT_TYPE);
         if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
             return self.page(request.uri().path()).await;
@@ -101,15 +101,15 @@ impl Proxy {
         let Some(method) = methods::find(request.uri().path()) else {
             return Status::unimplemented(format!("unknown method {}", request.uri().path())).into_http();
         };
-        let answers = self.answer(method, request, memory).await;
+        let chunks = self.dispatch(method, request, memory).await;
         if self.settings.logs_calls {
-            let code = answers.as_ref().err().map_or(Code::Ok, Status::code);
+            let code = chunks.as_ref().err().map_or(Code::Ok, Status::code);
             self.upstream.host.info(
                 "passed on a call",
                 &[("method", method.path.into()), ("code", format!("{code:?}").into())],
             );
         }
-        answers.map_or_else(Status::into_http, codec::response)
+        chunks.map_or_else(Status::into_http, codec::response)
     }
 
     /// Serves health and metrics.
@@ -117,24 +117,24 @@ impl Proxy {
         pages::serve(&self.upstream, &self.feeds, path).await
     }
 
-    async fn answer(
+    async fn dispatch(
         &self,
         method: &'static Method,
         request: Request<Body>,
-        memory: Arc<dyn Memory>,
-    ) -> Result<Answers, Status> {
+        memory: Arc<dyn MemoryShare>,
+    ) -> Result<ResponseChunks, Status> {
         let (head, body) = request.into_parts();
         let bytes_max = Some(self.settings.request_bytes_max);
-        let mut requests = Streaming::new_request(Raw, body, compression(&head.headers)?, bytes_max);
-        let given = MetadataMap::from_headers(head.headers);
+        let mut requests = Streaming::new_request(RawDecoder, body, compression(&head.headers)?, bytes_max);
+        let client_metadata = MetadataMap::from_headers(head.headers);
         let mut metadata = MetadataMap::new();
-        for name in PASSED_ON {
-            if let Some(value) = given.get(name) {
+        for name in FORWARDED_METADATA {
+            if let Some(value) = client_metadata.get(name) {
                 metadata.insert(name, value.clone());
             }
         }
         let responses = match method.kind {
-            Kind::BidiStream if method.name() == "Watch" => {
+            MethodKind::BidiStream if method.name() == "Watch" => {
                 return Ok(watch::serve(
                     self.feeds.clone(),
                     self.namespace.clone(),
@@ -143,16 +143,16 @@ impl Proxy {
                     memory,
                 ));
             }
-            Kind::BidiStream => {
+            MethodKind::BidiStream => {
                 let requests = tokio_stream::StreamExt::map_while(requests, Result::ok);
                 self.upstream.call(method.path, &metadata, requests.boxed(), &*memory).await?
             }
-            Kind::ServerStream => {
-                let request = self.only(method, &mut requests).await?;
+            MethodKind::ServerStream => {
+                let request = self.read_single_request(method, &mut requests).await?;
                 self.upstream.send(method.path, &metadata, request, &*memory).await?
             }
-            Kind::Unary => {
-                let request = self.only(method, &mut requests).await?;
+            MethodKind::Unary => {
+                let request = self.read_single_request(method, &mut requests).await?;
                 return self.unary(method, &metadata, request, &*memory).await;
             }
         };
@@ -160,7 +160,7 @@ impl Proxy {
             return Ok(pieces(responses));
         }
         let messages = stream::try_unfold((responses, memory), |(mut responses, memory)| async move {
-            let message = responses.message(Payer::Client(&*memory)).await?;
+            let message = responses.message(MemoryPayer::Client(&*memory)).await?;
             Ok::<_, Status>(message.map(|message| (message, (responses, memory))))
         });
         Ok(self.rewritten(method, messages.boxed()))
@@ -171,7 +171,7 @@ impl Proxy {
         &self,
         method: &'static Method,
         messages: BoxStream<'static, Result<Bytes, Status>>,
-    ) -> Answers {
+    ) -> ResponseChunks {
         let namespace = self.namespace.clone();
         let framed = messages.map(move |message| {
             let message = namespace.response(method, message?)?;
@@ -180,7 +180,11 @@ impl Proxy {
         framed.try_flatten().boxed()
     }
 
-    async fn only(&self, method: &Method, requests: &mut Streaming<Bytes>) -> Result<Bytes, Status> {
+    async fn read_single_request(
+        &self,
+        method: &Method,
+        requests: &mut Streaming<Bytes>,
+    ) -> Result<Bytes, Status> {
         let request = requests.message().await.map_err(|status| match status.code() {
             Code::OutOfRange => Status::resource_exhausted(format!(
                 "the request is larger than the proxy's --max-send-bytes={}",
@@ -201,36 +205,39 @@ impl Proxy {
         method: &'static Method,
         metadata: &MetadataMap,
         request: Bytes,
-        memory: &dyn Memory,
-    ) -> Result<Answers, Status> {
+        memory: &dyn MemoryShare,
+    ) -> Result<ResponseChunks, Status> {
         let whole = |request| async move {
-            self.upstream.send(method.path, metadata, request, memory).await?.only(memory).await
+            self.upstream.send(method.path, metadata, request, memory).await?.single_message(memory).await
         };
-        let answer = match (method.name(), &self.settings.registration) {
+        let response = match (method.name(), &self.settings.registration) {
             ("MemberList", Some(registration)) => {
                 codec::encode(&registration.list(&self.upstream, &self.namespace).await)
             }
             ("Range", _) if self.settings.ordered_reads => {
                 let floor = self.newest_read.load(Relaxed);
-                let mut answer = whole(request.clone()).await?;
+                let mut response = whole(request.clone()).await?;
                 // A member that lags has answered, so the range is repeated with a quorum.
-                if self.note_read(decode::<serve::RangeResponse>(answer.clone())?.header) < floor {
+                if self.note_read(decode::<serve::RangeResponse>(response.clone())?.header) < floor {
                     // Its memory must be free before the next answer waits for some.
-                    drop(answer);
-                    answer = whole(edit(request, |r: &mut pb::RangeRequest| r.serializable = false)?).await?;
-                    self.note_read(decode::<serve::RangeResponse>(answer.clone())?.header);
+                    drop(response);
+                    response =
+                        whole(edit(request, |r: &mut pb::RangeRequest| r.serializable = false)?).await?;
+                    self.note_read(decode::<serve::RangeResponse>(response.clone())?.header);
                 }
-                answer
+                response
             }
             ("Txn", _) if self.settings.ordered_reads => {
-                let answer = whole(edit(request, linearize)?).await?;
-                self.note_read(decode::<serve::TxnResponse>(answer.clone())?.header);
-                answer
+                let response = whole(edit(request, linearize)?).await?;
+                self.note_read(decode::<serve::TxnResponse>(response.clone())?.header);
+                response
             }
             _ if self.namespace.rewrites_response(method) => whole(request).await?,
-            _ => return passed_on(self.upstream.send(method.path, metadata, request, memory).await?).await,
+            _ => {
+                return forward_unary(self.upstream.send(method.path, metadata, request, memory).await?).await;
+            }
         };
-        Ok(self.rewritten(method, stream::iter([Ok(answer)]).boxed()))
+        Ok(self.rewritten(method, stream::iter([Ok(response)]).boxed()))
     }
 
     fn note_read(&self, header: Option<pb::ResponseHeader>) -> i64 {
@@ -257,15 +264,15 @@ fn compression(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Statu
 }
 
 /// Passes on the only response of a call. A small one waits for its status, so that an error comes alone.
-async fn passed_on(mut responses: Responses) -> Result<Answers, Status> {
-    let first = responses.piece().await?.ok_or_else(no_answer)?;
+async fn forward_unary(mut responses: ResponseReader) -> Result<ResponseChunks, Status> {
+    let first = responses.piece().await?.ok_or_else(no_response)?;
     if responses.is_between_messages() {
         responses.finish().await?;
     }
     Ok(stream::iter([Ok(first)]).chain(pieces(responses)).boxed())
 }
 
-fn pieces(responses: Responses) -> Answers {
+fn pieces(responses: ResponseReader) -> ResponseChunks {
     let pieces = stream::try_unfold(responses, |mut responses| async {
         Ok(responses.piece().await?.map(|piece| (piece, responses)))
     });

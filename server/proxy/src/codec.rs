@@ -25,7 +25,7 @@ pub const HEAD_BYTES: usize = 5;
 pub const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// The responses of a call with their headers, in pieces of any size.
-pub type Answers = BoxStream<'static, Result<Bytes, Status>>;
+pub type ResponseChunks = BoxStream<'static, Result<Bytes, Status>>;
 
 pub fn head(len: usize) -> [u8; HEAD_BYTES] {
     let [a, b, c, d] = u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes();
@@ -42,11 +42,11 @@ pub fn frame(message: &impl Message) -> Bytes {
 }
 
 /// Returns the response of a call that has begun. The first error becomes its status.
-pub fn response(answers: Answers) -> Response<Body> {
-    let frames = stream::unfold(Some(answers), |answers| async {
-        let mut answers = answers?;
-        let status = match answers.next().await {
-            Some(Ok(piece)) => return Some((Ok(Frame::data(piece)), Some(answers))),
+pub fn response(chunks: ResponseChunks) -> Response<Body> {
+    let frames = stream::unfold(Some(chunks), |chunks| async {
+        let mut chunks = chunks?;
+        let status = match chunks.next().await {
+            Some(Ok(piece)) => return Some((Ok(Frame::data(piece)), Some(chunks))),
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
@@ -67,9 +67,9 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling a message: {error}")))
 }
 
-pub struct Raw;
+pub struct RawDecoder;
 
-impl Decoder for Raw {
+impl Decoder for RawDecoder {
     type Item = Bytes;
     type Error = Status;
 

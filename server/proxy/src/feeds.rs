@@ -10,9 +10,9 @@
 use crate::{
     codec::{decode, encode},
     lock,
-    memory::Memory,
-    responses::{self, Payer},
-    upstream::{PATIENCE, Upstream},
+    memory::MemoryShare,
+    responses::{self, MemoryPayer},
+    upstream::{UPSTREAM_TIMEOUT, Upstream},
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{self as pb, WatchResponse, watch_request::RequestUnion};
@@ -45,42 +45,42 @@ pub type Caller = Vec<(&'static str, AsciiMetadataValue)>;
 
 /// What two watchers must have in common to share a feed.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Subject {
+pub struct WatchSpec {
     pub caller: Caller,
     /// Without an id, a start revision or fragments.
     pub create: pb::WatchCreateRequest,
 }
 
 /// Where a watcher's responses come from.
-pub struct Source {
+pub struct WatchSource {
     requests: mpsc::Sender<Bytes>,
-    responses: Responses,
+    responses: WatchResponses,
 }
 
-enum Responses {
-    Own(responses::Responses),
+enum WatchResponses {
+    Own(responses::ResponseReader),
     Ended,
     Shared(broadcast::Receiver<WatchResponse>),
 }
 
-struct Feed {
+struct SharedWatch {
     /// The feed will bring every event from this revision on.
     next: i64,
     requests: mpsc::Sender<Bytes>,
     watchers: broadcast::Sender<WatchResponse>,
 }
 
-pub struct Feeds {
+pub struct SharedWatches {
     upstream: Arc<Upstream>,
-    all: Mutex<HashMap<Subject, Feed>>,
+    all: Mutex<HashMap<WatchSpec, SharedWatch>>,
     events_saved: AtomicUsize,
-    memory: Arc<dyn Memory>,
+    memory: Arc<dyn MemoryShare>,
 }
 
-impl Feeds {
-    pub fn new(upstream: Arc<Upstream>) -> Feeds {
+impl SharedWatches {
+    pub fn new(upstream: Arc<Upstream>) -> SharedWatches {
         let memory = upstream.host.shared_memory();
-        Feeds { upstream, memory, all: Mutex::default(), events_saved: AtomicUsize::new(0) }
+        SharedWatches { upstream, memory, all: Mutex::default(), events_saved: AtomicUsize::new(0) }
     }
 
     /// Returns how many watchers the members are spared now, and how many events so far.
@@ -93,41 +93,41 @@ impl Feeds {
     /// Opens a watch on a member. Also returns the member's first response, which may be a refusal.
     pub async fn open(
         &self,
-        subject: &Subject,
+        spec: &WatchSpec,
         start_revision: i64,
-        memory: &dyn Memory,
-    ) -> Result<(Source, WatchResponse), Status> {
+        memory: &dyn MemoryShare,
+    ) -> Result<(WatchSource, WatchResponse), Status> {
         let mut metadata = MetadataMap::new();
-        for (name, value) in &subject.caller {
+        for (name, value) in &spec.caller {
             metadata.insert(*name, value.clone());
         }
-        let create = pb::WatchCreateRequest { start_revision, ..subject.create.clone() };
+        let create = pb::WatchCreateRequest { start_revision, ..spec.create.clone() };
         let (requests, later) = mpsc::channel(1);
         let all =
             stream::iter([request(RequestUnion::CreateRequest(create))]).chain(ReceiverStream::new(later));
-        let answers = self.upstream.call("/etcdserverpb.Watch/Watch", &metadata, all.boxed(), memory).await?;
-        let mut source = Source { requests, responses: Responses::Own(answers) };
-        let created = source.next(Payer::Client(memory)).await?;
+        let stream = self.upstream.call("/etcdserverpb.Watch/Watch", &metadata, all.boxed(), memory).await?;
+        let mut source = WatchSource { requests, responses: WatchResponses::Own(stream) };
+        let created = source.next(MemoryPayer::Client(memory)).await?;
         Ok((source, created))
     }
 
     /// Replaces a watcher's own watch by a feed, if one fits. Without a feed, a watch that `is_current` becomes one.
-    pub fn share(self: &Arc<Self>, subject: &Subject, source: &mut Source, next: i64, is_current: bool) {
+    pub fn share(self: &Arc<Self>, spec: &WatchSpec, source: &mut WatchSource, next: i64, is_current: bool) {
         if source.is_shared() {
             return;
         }
         let mut all = lock(&self.all);
-        match all.get(subject) {
+        match all.get(spec) {
             Some(feed) if feed.next <= next => *source = feed.join(),
             None if is_current => {
-                let feed = Feed {
+                let feed = SharedWatch {
                     next,
                     requests: source.requests.clone(),
                     watchers: broadcast::Sender::new(BEHIND_MAX),
                 };
                 let own = std::mem::replace(source, feed.join());
-                tokio::spawn(self.clone().pump(subject.clone(), own, feed.watchers.clone()));
-                all.insert(subject.clone(), feed);
+                tokio::spawn(self.clone().pump(spec.clone(), own, feed.watchers.clone()));
+                all.insert(spec.clone(), feed);
             }
             _ => {}
         }
@@ -136,19 +136,19 @@ impl Feeds {
     /// Runs a feed. If it fails or is cancelled, each watcher opens a watch of its own and learns the reason there.
     async fn pump(
         self: Arc<Self>,
-        subject: Subject,
-        mut source: Source,
+        spec: WatchSpec,
+        mut source: WatchSource,
         watchers: broadcast::Sender<WatchResponse>,
     ) {
         loop {
             let response = tokio::select! {
-                response = source.next(Payer::Shared(&*self.memory)) => response,
+                response = source.next(MemoryPayer::Shared(&*self.memory)) => response,
                 () = watchers.closed() => break,
             };
             let Some(response) = response.ok().filter(|response| !response.canceled) else { break };
             {
                 let mut all = lock(&self.all);
-                let feed = all.get_mut(&subject).expect("only this task removes its feed");
+                let feed = all.get_mut(&spec).expect("only this task removes its feed");
                 feed.next = feed.next.max(last_event(&response).unwrap_or(0) + 1);
                 let events = response.events.len();
                 let reached = watchers.send(response).unwrap_or(0);
@@ -157,38 +157,41 @@ impl Feeds {
             // The watchers run now. Otherwise a burst would put all of them behind.
             tokio::task::yield_now().await;
         }
-        lock(&self.all).remove(&subject);
+        lock(&self.all).remove(&spec);
     }
 }
 
-impl Feed {
-    fn join(&self) -> Source {
-        Source { requests: self.requests.clone(), responses: Responses::Shared(self.watchers.subscribe()) }
+impl SharedWatch {
+    fn join(&self) -> WatchSource {
+        WatchSource {
+            requests: self.requests.clone(),
+            responses: WatchResponses::Shared(self.watchers.subscribe()),
+        }
     }
 }
 
-impl Source {
+impl WatchSource {
     pub fn is_shared(&self) -> bool {
-        matches!(self.responses, Responses::Shared(_))
+        matches!(self.responses, WatchResponses::Shared(_))
     }
 
     /// Returns the next response. The future may be dropped without losing one.
-    pub async fn next(&mut self, payer: Payer<'_>) -> Result<WatchResponse, Status> {
+    pub async fn next(&mut self, payer: MemoryPayer<'_>) -> Result<WatchResponse, Status> {
         let ended = || Status::unavailable("the proxy's watch on a member ended");
         match &mut self.responses {
-            Responses::Own(answers) => {
-                let response: WatchResponse = decode(answers.message(payer).await?.ok_or_else(ended)?)?;
+            WatchResponses::Own(stream) => {
+                let response: WatchResponse = decode(stream.message(payer).await?.ok_or_else(ended)?)?;
                 if response.canceled {
-                    self.responses = Responses::Ended;
+                    self.responses = WatchResponses::Ended;
                 }
                 Ok(response)
             }
-            Responses::Ended => Err(ended()),
-            Responses::Shared(feed) => feed.recv().await.map_err(|_| ended()),
+            WatchResponses::Ended => Err(ended()),
+            WatchResponses::Shared(feed) => feed.recv().await.map_err(|_| ended()),
         }
     }
 
-    pub fn ask_progress(&self) {
+    pub fn request_progress(&self) {
         // A full queue already holds this request.
         self.requests.try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))).ok();
     }
@@ -196,9 +199,10 @@ impl Source {
 
 /// Cancels a watch before its stream is reset. A member takes thousands of resets without answers between them for a
 /// flood, and would end the connection that all clients of the proxy share.
-impl Drop for Source {
+impl Drop for WatchSource {
     fn drop(&mut self) {
-        let Responses::Own(mut answers) = std::mem::replace(&mut self.responses, Responses::Ended) else {
+        let WatchResponses::Own(mut stream) = std::mem::replace(&mut self.responses, WatchResponses::Ended)
+        else {
             return;
         };
         let requests = self.requests.clone();
@@ -207,14 +211,14 @@ impl Drop for Source {
                 .send(request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })))
                 .await
                 .ok()?;
-            while !decode::<WatchResponse>(answers.small_message().await.ok()??).ok()?.canceled {}
+            while !decode::<WatchResponse>(stream.small_message().await.ok()??).ok()?.canceled {}
             Some(())
         };
         // Without a runtime the process is ending.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async {
-                let _turn = CLOSING.acquire().await;
-                timeout(PATIENCE, cancelled).await
+                let _permit = CLOSING.acquire().await;
+                timeout(UPSTREAM_TIMEOUT, cancelled).await
             });
         }
     }

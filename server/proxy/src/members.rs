@@ -23,7 +23,7 @@ const PROXIES_MAX: i64 = 1024;
 
 /// How a proxy shows itself to clients.
 #[derive(Clone, Debug)]
-pub struct Registration {
+pub struct ProxyRegistration {
     pub name: String,
     pub url: String,
     /// The prefix under which all proxies register, and the TTL of an entry in seconds.
@@ -37,7 +37,7 @@ pub async fn sync(upstream: Arc<Upstream>, every: Duration) {
     loop {
         sleep(every).await;
         let request = pb::MemberListRequest { linearizable: true };
-        match upstream.ask::<pb::MemberListResponse>("/etcdserverpb.Cluster/MemberList", request).await {
+        match upstream.own_call::<pb::MemberListResponse>("/etcdserverpb.Cluster/MemberList", request).await {
             Ok(list) => {
                 let urls = list.members.into_iter().filter(|m| !m.is_learner).flat_map(|m| m.client_urls);
                 let urls: Vec<String> = urls.filter(|url| !needs_tls || is_secure(url)).collect();
@@ -55,7 +55,7 @@ pub async fn sync(upstream: Arc<Upstream>, every: Duration) {
     }
 }
 
-impl Registration {
+impl ProxyRegistration {
     /// Keeps this proxy's entry alive, for as long as the process runs.
     pub(crate) async fn keep(self, upstream: Arc<Upstream>, namespace: Namespace) {
         let Some((prefix, ttl_s)) = &self.shared else { return };
@@ -70,17 +70,18 @@ impl Registration {
 
     async fn register(&self, upstream: &Upstream, key: Bytes, ttl_s: u32) -> Result<Infallible, Status> {
         let grant = pb::LeaseGrantRequest { ttl: ttl_s.into(), id: 0 };
-        let lease = upstream.ask::<pb::LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant).await?.id;
+        let lease =
+            upstream.own_call::<pb::LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant).await?.id;
         // The resolver of etcd's Go client reads this form.
         let value = json!({"Op": 0, "Addr": self.url, "Metadata": json!({"name": self.name}).to_string()});
         let put = pb::PutRequest { key, value: value.to_string().into(), lease, ..Default::default() };
-        upstream.ask::<pb::PutResponse>("/etcdserverpb.KV/Put", put).await?;
+        upstream.own_call::<pb::PutResponse>("/etcdserverpb.KV/Put", put).await?;
         upstream.host.info("registered session with lease", &[("addr", self.url.as_str().into())]);
         loop {
             sleep(Duration::from_secs(ttl_s.into()) / RENEWALS_PER_TTL).await;
             let renew = pb::LeaseKeepAliveRequest { id: lease };
             let renewed: pb::LeaseKeepAliveResponse =
-                upstream.ask("/etcdserverpb.Lease/LeaseKeepAlive", renew).await?;
+                upstream.own_call("/etcdserverpb.Lease/LeaseKeepAlive", renew).await?;
             if renewed.ttl <= 0 {
                 return Err(Status::not_found("its lease has ended"));
             }
@@ -96,7 +97,7 @@ impl Registration {
             let range =
                 pb::RangeRequest { range_end: end_of(&key), key, limit: PROXIES_MAX, ..Default::default() };
             let found: pb::RangeResponse =
-                upstream.ask("/etcdserverpb.KV/Range", range).await.unwrap_or_default();
+                upstream.own_call("/etcdserverpb.KV/Range", range).await.unwrap_or_default();
             members.extend(found.kvs.iter().filter_map(|pair| registered(&pair.value)));
         }
         if members.is_empty() {

@@ -12,28 +12,28 @@ use std::{any::Any, future::ready};
 pub const STREAM_WINDOW_BYTES: usize = 64 << 10;
 
 /// Memory that is counted until this is dropped.
-pub type Reserved = Box<dyn Any + Send + Sync>;
+pub type MemoryGuard = Box<dyn Any + Send + Sync>;
 
 /// One client's share of the memory.
-pub trait Memory: Send + Sync {
+pub trait MemoryShare: Send + Sync {
     /// Waits for the memory of a response.
-    fn reserve_response(&self, bytes: usize) -> BoxFuture<'_, Reserved>;
+    fn reserve_response(&self, bytes: usize) -> BoxFuture<'_, MemoryGuard>;
     /// Returns the memory of a response if it is free now.
-    fn try_reserve_response(&self, bytes: usize) -> Option<Reserved>;
+    fn try_reserve_response(&self, bytes: usize) -> Option<MemoryGuard>;
     /// Returns the memory of a watcher, or `None` if the watcher must be refused.
-    fn try_reserve_watcher(&self, bytes: usize) -> Option<Reserved>;
+    fn try_reserve_watcher(&self, bytes: usize) -> Option<MemoryGuard>;
     /// Returns true if the client has several calls under way, or responses that it has not read.
     fn has_backlog(&self) -> bool;
 }
 
-pub struct Unlimited;
+pub struct UnlimitedMemory;
 
-impl Memory for Unlimited {
-    fn reserve_response(&self, _: usize) -> BoxFuture<'_, Reserved> {
-        Box::pin(ready(Box::new(()) as Reserved))
+impl MemoryShare for UnlimitedMemory {
+    fn reserve_response(&self, _: usize) -> BoxFuture<'_, MemoryGuard> {
+        Box::pin(ready(Box::new(()) as MemoryGuard))
     }
 
-    fn try_reserve_response(&self, _: usize) -> Option<Reserved> {
+    fn try_reserve_response(&self, _: usize) -> Option<MemoryGuard> {
         Some(Box::new(()))
     }
 
@@ -41,7 +41,7 @@ impl Memory for Unlimited {
         false
     }
 
-    fn try_reserve_watcher(&self, _: usize) -> Option<Reserved> {
+    fn try_reserve_watcher(&self, _: usize) -> Option<MemoryGuard> {
         Some(Box::new(()))
     }
 }

@@ -6,8 +6,8 @@
 //! Never     passes on a path that a client chose.
 
 use crate::{
-    feeds::Feeds,
-    upstream::{PATIENCE, Upstream},
+    feeds::SharedWatches,
+    upstream::{UPSTREAM_TIMEOUT, Upstream},
 };
 use bytes::Bytes;
 use cairn_client::race;
@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::time::timeout;
 use tonic::body::Body;
 
-pub async fn serve(upstream: &Upstream, feeds: &Feeds, path: &str) -> Response<Body> {
+pub async fn serve(upstream: &Upstream, feeds: &SharedWatches, path: &str) -> Response<Body> {
     match path {
         "/health" | "/proxy/health" => health(upstream).await,
         "/proxy/metrics" => own_metrics(feeds),
@@ -35,7 +35,7 @@ pub async fn serve(upstream: &Upstream, feeds: &Feeds, path: &str) -> Response<B
 
 async fn health(upstream: &Upstream) -> Response<Body> {
     let read = pb::RangeRequest { key: "a".into(), count_only: true, ..Default::default() };
-    match upstream.ask::<pb::RangeResponse>("/etcdserverpb.KV/Range", read).await {
+    match upstream.own_call::<pb::RangeResponse>("/etcdserverpb.KV/Range", read).await {
         Err(status)
             if ![errors::USER_EMPTY.text, errors::PERMISSION_DENIED.text].contains(&status.message()) =>
         {
@@ -46,7 +46,7 @@ async fn health(upstream: &Upstream) -> Response<Body> {
     }
 }
 
-fn own_metrics(feeds: &Feeds) -> Response<Body> {
+fn own_metrics(feeds: &SharedWatches) -> Response<Body> {
     let (watchers, events) = feeds.saved();
     let families = [
         (
@@ -69,7 +69,7 @@ fn own_metrics(feeds: &Feeds) -> Response<Body> {
 }
 
 async fn metrics_in_time(upstream: &Upstream, url: &str) -> Result<Response<Body>, ()> {
-    timeout(PATIENCE, metrics_of(upstream, url)).await.ok().flatten().ok_or(())
+    timeout(UPSTREAM_TIMEOUT, metrics_of(upstream, url)).await.ok().flatten().ok_or(())
 }
 
 async fn metrics_of(upstream: &Upstream, url: &str) -> Option<Response<Body>> {

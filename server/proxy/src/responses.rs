@@ -9,7 +9,7 @@
 
 use crate::{
     codec::HEAD_BYTES,
-    memory::{Memory, Reserved},
+    memory::{MemoryGuard, MemoryShare},
 };
 use bytes::Bytes;
 use cairn_client::TransportError;
@@ -27,14 +27,14 @@ const FIRST_PIECE_BYTES: usize = 32 << 10;
 
 /// The share of the memory that a whole message uses.
 #[derive(Clone, Copy)]
-pub enum Payer<'m> {
+pub enum MemoryPayer<'m> {
     /// The message waits for memory.
-    Client(&'m dyn Memory),
+    Client(&'m dyn MemoryShare),
     /// Many clients read the message. It fails if it finds no memory, because it must not wait for the slowest.
-    Shared(&'m dyn Memory),
+    Shared(&'m dyn MemoryShare),
 }
 
-pub struct Responses {
+pub struct ResponseReader {
     /// `None` after the status.
     body: Option<Body>,
     bytes_max: usize,
@@ -42,14 +42,14 @@ pub struct Responses {
     unread: Bytes,
     /// The beginning of the next message, with its header.
     frame: Vec<u8>,
-    reserved: Option<Reserved>,
+    reserved: Option<MemoryGuard>,
     /// What is missing of a message whose beginning was passed on.
     passing: usize,
 }
 
 struct ReservedFrame {
     frame: Vec<u8>,
-    _reserved: Option<Reserved>,
+    _reserved: Option<MemoryGuard>,
 }
 
 impl AsRef<[u8]> for ReservedFrame {
@@ -58,26 +58,26 @@ impl AsRef<[u8]> for ReservedFrame {
     }
 }
 
-impl Responses {
-    pub fn new(response: Result<Response<Body>, Status>, bytes_max: usize) -> Result<Responses, Status> {
+impl ResponseReader {
+    pub fn new(response: Result<Response<Body>, Status>, bytes_max: usize) -> Result<ResponseReader, Status> {
         let (head, body) = response.map_err(for_client)?.into_parts();
         let has_ended = has_succeeded(&head.headers)?;
         if head.status != StatusCode::OK {
             return Err(Status::unavailable(format!("the proxy's endpoint answered with {}", head.status)));
         }
         let (body, unread, frame) = ((!has_ended).then_some(body), Bytes::new(), Vec::new());
-        Ok(Responses { body, bytes_max, unread, frame, reserved: None, passing: 0 })
+        Ok(ResponseReader { body, bytes_max, unread, frame, reserved: None, passing: 0 })
     }
 
     /// Returns the next message without its header, or `None` after a good end.
-    pub async fn message(&mut self, payer: Payer<'_>) -> Result<Option<Bytes>, Status> {
+    pub async fn message(&mut self, payer: MemoryPayer<'_>) -> Result<Option<Bytes>, Status> {
         let Some(len) = self.next_len().await? else { return Ok(None) };
         if self.reserved.is_none() {
             let full = || Status::unavailable("the proxy has no memory for a shared watch");
             self.reserved = match payer {
-                Payer::Client(_) if len <= FREE_BYTES => None,
-                Payer::Client(memory) => Some(memory.reserve_response(COPIES * len).await),
-                Payer::Shared(memory) => Some(memory.try_reserve_response(len).ok_or_else(full)?),
+                MemoryPayer::Client(_) if len <= FREE_BYTES => None,
+                MemoryPayer::Client(memory) => Some(memory.reserve_response(COPIES * len).await),
+                MemoryPayer::Shared(memory) => Some(memory.try_reserve_response(len).ok_or_else(full)?),
             };
         }
         self.fill(HEAD_BYTES + len).await?;
@@ -85,8 +85,8 @@ impl Responses {
     }
 
     /// Returns the only message of a call.
-    pub async fn only(mut self, memory: &dyn Memory) -> Result<Bytes, Status> {
-        let message = self.message(Payer::Client(memory)).await?.ok_or_else(no_answer)?;
+    pub async fn single_message(mut self, memory: &dyn MemoryShare) -> Result<Bytes, Status> {
+        let message = self.message(MemoryPayer::Client(memory)).await?.ok_or_else(no_response)?;
         self.finish().await?;
         Ok(message)
     }
@@ -181,7 +181,7 @@ impl Responses {
     }
 }
 
-pub fn no_answer() -> Status {
+pub fn no_response() -> Status {
     Status::internal("the member sent no answer")
 }
 
@@ -199,7 +199,7 @@ fn has_succeeded(headers: &HeaderMap) -> Result<bool, Status> {
 
 /// Keeps a member's own error. A broken connection is Unavailable, the code after which clients try again.
 fn for_client(status: Status) -> Status {
-    match TransportError::of(&status) {
+    match TransportError::from_status(&status) {
         Some(TransportError::Connect { cause, .. }) => {
             Status::unavailable(format!("the proxy reaches no member: {cause}"))
         }

@@ -8,13 +8,13 @@
 //! Never     logs in: each call has its client's token, or none.
 
 use crate::{
-    Host,
+    ProxyHost,
     codec::{GRPC, decode, encode, head},
-    memory::{Memory, STREAM_WINDOW_BYTES, Unlimited},
-    responses::Responses,
+    memory::{MemoryShare, STREAM_WINDOW_BYTES, UnlimitedMemory},
+    responses::ResponseReader,
 };
 use bytes::Bytes;
-use cairn_client::{Channel, Dialer, Endpoint, Event, Options};
+use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, EndpointEvent};
 use futures_util::{
     StreamExt as _,
     future::BoxFuture,
@@ -30,7 +30,7 @@ use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::ServiceExt as _;
 
 /// The time for a connection, and for a request that the proxy makes for itself.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connection's window is far larger than a stream's, so that clients that do not read hold up no others.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// The channel holds this much of a response, whether or not the client reads it.
@@ -38,7 +38,7 @@ const PREFETCH_BYTES: usize = 16 << 10;
 
 /// The settings of the connections to members.
 #[derive(Clone, Copy, Debug)]
-pub struct Dialling {
+pub struct DialSettings {
     pub ping_every: Option<Duration>,
     pub ping_timeout: Duration,
     pub pings_while_idle: bool,
@@ -46,16 +46,16 @@ pub struct Dialling {
 }
 
 pub struct Upstream {
-    pub host: Arc<dyn Host>,
+    pub host: Arc<dyn ProxyHost>,
     channel: Channel,
     backlog_channel: Channel,
     response_bytes_max: usize,
 }
 
 impl Upstream {
-    pub fn new(host: Arc<dyn Host>, dialling: Dialling, urls: &[String]) -> Upstream {
-        let mut options = Options::default();
-        (options.dial_timeout, options.handshake_timeout) = (PATIENCE, PATIENCE);
+    pub fn new(host: Arc<dyn ProxyHost>, dialling: DialSettings, urls: &[String]) -> Upstream {
+        let mut options = ConnectionOptions::default();
+        (options.dial_timeout, options.handshake_timeout) = (UPSTREAM_TIMEOUT, UPSTREAM_TIMEOUT);
         options.keep_alive_interval = dialling.ping_every;
         options.keep_alive_timeout = dialling.ping_timeout;
         options.keep_alive_while_idle = dialling.pings_while_idle;
@@ -82,8 +82,8 @@ impl Upstream {
         path: &'static str,
         metadata: &MetadataMap,
         requests: BoxStream<'static, Bytes>,
-        memory: &dyn Memory,
-    ) -> Result<Responses, Status> {
+        memory: &dyn MemoryShare,
+    ) -> Result<ResponseReader, Status> {
         let frames = requests.map(|message| {
             Ok::<_, Status>(Frame::data(Bytes::from([&head(message.len())[..], &message].concat())))
         });
@@ -96,7 +96,7 @@ impl Upstream {
         request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
         let channel = if memory.has_backlog() { &self.backlog_channel } else { &self.channel };
         let response: BoxFuture<'static, _> = Box::pin(channel.clone().oneshot(request));
-        Responses::new(response.await, self.response_bytes_max)
+        ResponseReader::new(response.await, self.response_bytes_max)
     }
 
     /// Makes a call with one request.
@@ -105,22 +105,26 @@ impl Upstream {
         path: &'static str,
         metadata: &MetadataMap,
         request: Bytes,
-        memory: &dyn Memory,
-    ) -> Result<Responses, Status> {
+        memory: &dyn MemoryShare,
+    ) -> Result<ResponseReader, Status> {
         self.call(path, metadata, stream::iter([request]).boxed(), memory).await
     }
 
     /// Makes a call with one response for the proxy itself, without a token.
-    pub async fn ask<M: Message + Default>(
+    pub async fn own_call<M: Message + Default>(
         &self,
         path: &'static str,
         request: impl Message,
     ) -> Result<M, Status> {
         let request = encode(&request);
-        let answer =
-            async { self.send(path, &MetadataMap::new(), request, &Unlimited).await?.only(&Unlimited).await };
-        let answer = timeout(PATIENCE, answer).await;
-        decode(answer.map_err(|_| Status::deadline_exceeded("the member did not answer in time"))??)
+        let response = async {
+            self.send(path, &MetadataMap::new(), request, &UnlimitedMemory)
+                .await?
+                .single_message(&UnlimitedMemory)
+                .await
+        };
+        let response = timeout(UPSTREAM_TIMEOUT, response).await;
+        decode(response.map_err(|_| Status::deadline_exceeded("the member did not answer in time"))??)
     }
 }
 
@@ -129,7 +133,7 @@ fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     urls.iter().map(|url| Endpoint::new(url)).collect()
 }
 
-struct HostDialer(Arc<dyn Host>);
+struct HostDialer(Arc<dyn ProxyHost>);
 
 impl Dialer for HostDialer {
     fn dial<'a>(
@@ -146,8 +150,8 @@ impl Dialer for HostDialer {
         })
     }
 
-    fn report(&self, endpoint: &Endpoint, event: Event<'_>) {
-        if let Event::Failed(cause) = event {
+    fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
+        if let EndpointEvent::Failed(cause) = event {
             let fields = [("endpoint", endpoint.name().into()), ("error", cause.to_string().into())];
             self.0.warn("cannot reach an endpoint", &fields);
         }

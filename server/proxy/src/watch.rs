@@ -7,11 +7,11 @@
 //! Never     talks to a member: its watchers do.
 
 use crate::{
-    codec::{Answers, decode, frame},
-    feeds::{Caller, Feeds, Subject, last_event, revision},
-    memory::{Memory, Reserved},
+    codec::{ResponseChunks, decode, frame},
+    feeds::{Caller, SharedWatches, WatchSpec, last_event, revision},
+    memory::{MemoryGuard, MemoryShare},
     namespace::Namespace,
-    watcher::Watcher,
+    watcher::ClientWatcher,
 };
 use bytes::Bytes;
 use cairn_proto::{
@@ -46,84 +46,83 @@ const FRAGMENT_BYTES: usize = 1 << 20;
 const PROGRESS_ROUNDS_MAX: u32 = 8;
 
 /// A response of a watcher, with the watcher's id and its task. A client may give an id to a later watcher.
-type Heard = (i64, tokio::task::Id, Result<(WatchResponse, Option<Reserved>), Status>);
+type WatcherMessage = (i64, tokio::task::Id, Result<(WatchResponse, Option<MemoryGuard>), Status>);
 
-struct Watching {
-    feeds: Arc<Feeds>,
+struct WatchStream {
+    feeds: Arc<SharedWatches>,
     namespace: Namespace,
     caller: Caller,
-    memory: Arc<dyn Memory>,
-    watchers: HashMap<i64, Running>,
+    memory: Arc<dyn MemoryShare>,
+    watchers: HashMap<i64, WatcherTask>,
     next_id: i64,
-    tell: mpsc::Sender<Heard>,
-    heard: mpsc::Receiver<Heard>,
+    sender: mpsc::Sender<WatcherMessage>,
+    receiver: mpsc::Receiver<WatcherMessage>,
     ready: VecDeque<WatchResponse>,
     /// The header of the last response, and the newest revision that any watcher has shown to the client.
     header: pb::ResponseHeader,
-    shown: i64,
-    progress: Option<Progress>,
+    sent_revision: i64,
+    progress: Option<PendingProgress>,
 }
 
-struct Running {
+struct WatcherTask {
     task: JoinHandle<()>,
     progress_wanted: Arc<Notify>,
     fragments: bool,
-    _memory: Reserved,
+    _memory: MemoryGuard,
 }
 
-impl Drop for Running {
+impl Drop for WatcherTask {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// A progress request that waits for watchers.
-struct Progress {
+struct PendingProgress {
     missing: HashSet<i64>,
     lowest: i64,
     round: u32,
 }
 
 pub fn serve(
-    feeds: Arc<Feeds>,
+    feeds: Arc<SharedWatches>,
     namespace: Namespace,
     metadata: &MetadataMap,
     requests: Streaming<Bytes>,
-    memory: Arc<dyn Memory>,
-) -> Answers {
+    memory: Arc<dyn MemoryShare>,
+) -> ResponseChunks {
     let names = ["token", "authorization", "hasleader"].into_iter();
     let caller = names.filter_map(|name| Some((name, metadata.get(name)?.clone()))).collect();
-    let (tell, heard) = mpsc::channel(QUEUED_MAX);
-    let watching = Watching {
+    let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+    let watch = WatchStream {
         feeds,
         namespace,
         caller,
         memory,
         watchers: HashMap::new(),
         next_id: 0,
-        tell,
-        heard,
+        sender,
+        receiver,
         ready: VecDeque::new(),
         header: pb::ResponseHeader::default(),
-        shown: 0,
+        sent_revision: 0,
         progress: None,
     };
-    let answers =
-        stream::try_unfold((watching, requests.fuse()), |(mut watching, mut requests)| async move {
-            loop {
-                if let Some(response) = watching.ready.pop_front() {
-                    return Ok(Some((frame(&response), (watching, requests))));
-                }
-                tokio::select! {
-                    Some(request) = requests.next() => watching.on_request(decode(request?)?).await?,
-                    Some(heard) = watching.heard.recv() => watching.on_response(heard)?,
-                }
+    let chunks = stream::try_unfold((watch, requests.fuse()), |(mut watch, mut requests)| async move {
+        loop {
+            if let Some(response) = watch.ready.pop_front() {
+                return Ok(Some((frame(&response), (watch, requests))));
             }
-        });
-    answers.boxed()
+            tokio::select! {
+                Some(request) = requests.next() => watch.on_request(decode(request?)?).await?,
+                Some(message) = watch.receiver.recv() => watch.on_response(message)?,
+            }
+        }
+    });
+    chunks.boxed()
 }
 
-impl Watching {
+impl WatchStream {
     async fn on_request(&mut self, request: pb::WatchRequest) -> Result<(), Status> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await?,
@@ -132,7 +131,7 @@ impl Watching {
             {
                 self.end(WatchResponse { canceled: true, ..self.response(watch_id) });
             }
-            Some(RequestUnion::ProgressRequest(_)) => self.ask_progress(0),
+            Some(RequestUnion::ProgressRequest(_)) => self.request_progress(0),
             _ => {}
         }
         Ok(())
@@ -143,14 +142,14 @@ impl Watching {
     }
 
     async fn create(&mut self, mut create: pb::WatchCreateRequest) -> Result<(), Status> {
-        let (asked_id, fragments) =
+        let (requested_id, fragments) =
             (std::mem::take(&mut create.watch_id), std::mem::take(&mut create.fragment));
-        let memory = match self.admit(asked_id, &create) {
+        let memory = match self.admit(requested_id, &create) {
             Ok(memory) => memory,
             Err(cancel_reason) => {
-                let refusal =
+                let rejection =
                     WatchResponse { created: true, canceled: true, cancel_reason, ..self.response(NO_ID) };
-                self.ready.push_back(refusal);
+                self.ready.push_back(rejection);
                 return Ok(());
             }
         };
@@ -159,30 +158,30 @@ impl Watching {
         }
         self.namespace.range(&mut create.key, &mut create.range_end);
         let start_revision = std::mem::take(&mut create.start_revision);
-        let subject = Subject { caller: self.caller.clone(), create };
+        let subject = WatchSpec { caller: self.caller.clone(), create };
         let (mut created, watcher) =
-            Watcher::open(self.feeds.clone(), subject, start_revision, self.memory.clone()).await?;
+            ClientWatcher::open(self.feeds.clone(), subject, start_revision, self.memory.clone()).await?;
         if let Some(watcher) = watcher {
-            created.watch_id = if asked_id == 0 { self.free_id() } else { asked_id };
+            created.watch_id = if requested_id == 0 { self.free_id() } else { requested_id };
             self.header = created.header.unwrap_or_default();
-            self.shown = self.shown.max(revision(&created));
+            self.sent_revision = self.sent_revision.max(revision(&created));
             let progress_wanted = Arc::new(Notify::new());
             let task =
-                tokio::spawn(run(watcher, created.watch_id, progress_wanted.clone(), self.tell.clone()));
+                tokio::spawn(run(watcher, created.watch_id, progress_wanted.clone(), self.sender.clone()));
             if let Some(progress) = &mut self.progress {
                 progress.missing.insert(created.watch_id);
                 progress_wanted.notify_one();
             }
             self.watchers
-                .insert(created.watch_id, Running { task, progress_wanted, fragments, _memory: memory });
+                .insert(created.watch_id, WatcherTask { task, progress_wanted, fragments, _memory: memory });
         }
         self.ready.push_back(created);
         Ok(())
     }
 
     /// Returns the memory of a new watcher, or the `cancel_reason` of its refusal.
-    fn admit(&self, asked_id: i64, create: &pb::WatchCreateRequest) -> Result<Reserved, String> {
-        if asked_id != 0 && self.watchers.contains_key(&asked_id) {
+    fn admit(&self, requested_id: i64, create: &pb::WatchCreateRequest) -> Result<MemoryGuard, String> {
+        if requested_id != 0 && self.watchers.contains_key(&requested_id) {
             return Err(errors::CANCEL_WATCHER_DUPLICATE_ID.text.to_owned());
         }
         if self.watchers.len() >= WATCHERS_MAX {
@@ -201,7 +200,7 @@ impl Watching {
         self.next_id - 1
     }
 
-    fn on_response(&mut self, (watch_id, task, response): Heard) -> Result<(), Status> {
+    fn on_response(&mut self, (watch_id, task, response): WatcherMessage) -> Result<(), Status> {
         let Some(running) = self.watchers.get(&watch_id).filter(|running| running.task.id() == task) else {
             return Ok(());
         };
@@ -213,7 +212,8 @@ impl Watching {
             self.on_progress(watch_id, revision(&response));
         } else {
             response.watch_id = watch_id;
-            self.shown = self.shown.max(last_event(&response).unwrap_or_else(|| revision(&response)));
+            self.sent_revision =
+                self.sent_revision.max(last_event(&response).unwrap_or_else(|| revision(&response)));
             self.namespace
                 .strip_pairs(response.events.iter_mut().flat_map(|e| e.kv.iter_mut().chain(&mut e.prev_kv)));
             if running.fragments { self.push_fragments(response) } else { self.ready.push_back(response) }
@@ -242,36 +242,44 @@ impl Watching {
         self.ready.push_back(response);
     }
 
-    fn ask_progress(&mut self, round: u32) {
+    fn request_progress(&mut self, round: u32) {
         if round < PROGRESS_ROUNDS_MAX && !self.watchers.is_empty() {
             self.watchers.values().for_each(|running| running.progress_wanted.notify_one());
-            self.progress =
-                Some(Progress { missing: self.watchers.keys().copied().collect(), lowest: i64::MAX, round });
+            self.progress = Some(PendingProgress {
+                missing: self.watchers.keys().copied().collect(),
+                lowest: i64::MAX,
+                round,
+            });
         }
     }
 
     fn on_progress(&mut self, watch_id: i64, reached: i64) {
-        let is_complete = |progress: &mut Progress| {
+        let is_complete = |progress: &mut PendingProgress| {
             if progress.missing.remove(&watch_id) {
                 progress.lowest = progress.lowest.min(reached);
             }
             progress.missing.is_empty()
         };
-        let Some(Progress { lowest, round, .. }) = self.progress.take_if(is_complete) else { return };
+        let Some(PendingProgress { lowest, round, .. }) = self.progress.take_if(is_complete) else { return };
         // A client resumes all watchers after this revision. One that has passed it would get events twice.
-        if lowest < self.shown || self.watchers.is_empty() {
-            return self.ask_progress(round + 1);
+        if lowest < self.sent_revision || self.watchers.is_empty() {
+            return self.request_progress(round + 1);
         }
-        (self.header.revision, self.shown) = (lowest, lowest);
+        (self.header.revision, self.sent_revision) = (lowest, lowest);
         self.ready.push_back(self.response(NO_ID));
     }
 }
 
-async fn run(mut watcher: Watcher, id: i64, progress_wanted: Arc<Notify>, tell: mpsc::Sender<Heard>) {
+async fn run(
+    mut watcher: ClientWatcher,
+    id: i64,
+    progress_wanted: Arc<Notify>,
+    sender: mpsc::Sender<WatcherMessage>,
+) {
     loop {
         let response = watcher.next(&progress_wanted).await;
         let goes_on = response.as_ref().is_ok_and(|(response, _)| !response.canceled);
-        if tell.send((id, tokio::task::id(), response)).await.is_err() || !goes_on {
+        if sender.send((id, tokio::task::id(), response)).await.is_err() || !goes_on {
             return;
         }
     }

@@ -7,9 +7,9 @@
 //! Never     keeps events for a slow client: it reads them from a member again.
 
 use crate::{
-    feeds::{Feeds, Source, Subject, last_event, revision},
-    memory::{Memory, Reserved},
-    responses::{FREE_BYTES, Payer},
+    feeds::{SharedWatches, WatchSource, WatchSpec, last_event, revision},
+    memory::{MemoryGuard, MemoryShare},
+    responses::{FREE_BYTES, MemoryPayer},
 };
 use cairn_client::Backoff;
 use cairn_proto::{errors, etcdserverpb::WatchResponse};
@@ -21,28 +21,28 @@ use tonic::{Code, Status};
 /// A lost watch is opened again for this long. Then the client's stream ends, and the client resumes it.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct Watcher {
-    feeds: Arc<Feeds>,
-    subject: Subject,
-    source: Source,
+pub struct ClientWatcher {
+    feeds: Arc<SharedWatches>,
+    spec: WatchSpec,
+    source: WatchSource,
     next: i64,
-    memory: Arc<dyn Memory>,
+    memory: Arc<dyn MemoryShare>,
 }
 
-impl Watcher {
+impl ClientWatcher {
     /// Returns the member's first response, and the watcher unless the member refused it.
     pub async fn open(
-        feeds: Arc<Feeds>,
-        subject: Subject,
+        feeds: Arc<SharedWatches>,
+        spec: WatchSpec,
         start_revision: i64,
-        memory: Arc<dyn Memory>,
-    ) -> Result<(WatchResponse, Option<Watcher>), Status> {
-        let (source, created) = feeds.open(&subject, start_revision, &*memory).await?;
+        memory: Arc<dyn MemoryShare>,
+    ) -> Result<(WatchResponse, Option<ClientWatcher>), Status> {
+        let (source, created) = feeds.open(&spec, start_revision, &*memory).await?;
         if created.canceled {
             return Ok((created, None));
         }
         let next = if start_revision == 0 { revision(&created) + 1 } else { start_revision };
-        let mut watcher = Watcher { feeds, subject, source, next, memory };
+        let mut watcher = ClientWatcher { feeds, spec, source, next, memory };
         watcher.share(&created);
         Ok((created, Some(watcher)))
     }
@@ -52,12 +52,12 @@ impl Watcher {
     pub async fn next(
         &mut self,
         progress_wanted: &Notify,
-    ) -> Result<(WatchResponse, Option<Reserved>), Status> {
+    ) -> Result<(WatchResponse, Option<MemoryGuard>), Status> {
         loop {
             let response = tokio::select! {
-                response = self.source.next(Payer::Client(&*self.memory)) => response,
+                response = self.source.next(MemoryPayer::Client(&*self.memory)) => response,
                 () = progress_wanted.notified() => {
-                    self.source.ask_progress();
+                    self.source.request_progress();
                     continue;
                 }
             };
@@ -68,12 +68,12 @@ impl Watcher {
             if response.canceled {
                 return Ok((WatchResponse { created: false, ..response }, None));
             }
-            let is_news = !response.created && self.advance(&mut response);
+            let has_update = !response.created && self.advance(&mut response);
             let copy_bytes = if self.source.is_shared() { response.encoded_len() } else { 0 };
             self.share(&response);
-            if is_news && copy_bytes > FREE_BYTES {
+            if has_update && copy_bytes > FREE_BYTES {
                 return Ok((response, Some(self.memory.reserve_response(copy_bytes).await)));
-            } else if is_news {
+            } else if has_update {
                 return Ok((response, None));
             }
         }
@@ -92,26 +92,26 @@ impl Watcher {
     }
 
     fn share(&mut self, newest: &WatchResponse) {
-        self.feeds.share(&self.subject, &mut self.source, self.next, self.next == revision(newest) + 1);
+        self.feeds.share(&self.spec, &mut self.source, self.next, self.next == revision(newest) + 1);
     }
 
-    async fn reopen(&mut self, mut why: Status) -> Result<WatchResponse, Status> {
+    async fn reopen(&mut self, mut error: Status) -> Result<WatchResponse, Status> {
         let mut backoff = Backoff::new(REOPEN_TIMEOUT);
         // A member ends a watch with this text only after a long time without a leader.
-        let has_lost_leader = why.message() == errors::NO_LEADER.text;
-        while why.code() == Code::Unavailable {
-            match self.feeds.open(&self.subject, self.next, &*self.memory).await {
+        let has_lost_leader = error.message() == errors::NO_LEADER.text;
+        while error.code() == Code::Unavailable {
+            match self.feeds.open(&self.spec, self.next, &*self.memory).await {
                 Ok((source, created)) => {
                     self.source = source;
                     return Ok(created);
                 }
-                Err(status) => why = status,
+                Err(status) => error = status,
             }
             // A client that requires a leader wants to hear that no member has one.
-            if has_lost_leader && why.message() == errors::NO_LEADER.text || !backoff.wait().await {
+            if has_lost_leader && error.message() == errors::NO_LEADER.text || !backoff.wait().await {
                 break;
             }
         }
-        Err(why)
+        Err(error)
     }
 }

@@ -11,13 +11,13 @@
 //!           4. no new certificate outlives the authority.
 //! Never     prints.
 
-use super::revoked::Revoked;
+use super::revoked::RevocationList;
 use crate::{
     text,
     tls::{
         load::{TlsError, certificates},
-        made::put,
-        x509::{self, DAY_S, Facts, Uses},
+        self_signed::put,
+        x509::{self, CertificateInfo, DAY_S, KeyPurposes},
     },
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -44,7 +44,7 @@ const OTHERS_AND_GROUP: u32 = 0o022;
 
 /// The purpose of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
+pub enum CertificatePurpose {
     /// For a member, to show to its clients.
     Server,
     /// For a member, to show to other members. Both ends of such a connection show one.
@@ -53,51 +53,54 @@ pub enum Purpose {
     Client,
 }
 
-impl Purpose {
-    pub const ALL: [Purpose; 3] = [Purpose::Server, Purpose::Peer, Purpose::Client];
+impl CertificatePurpose {
+    pub const ALL: [CertificatePurpose; 3] =
+        [CertificatePurpose::Server, CertificatePurpose::Peer, CertificatePurpose::Client];
 
     pub fn name(self) -> &'static str {
         match self {
-            Purpose::Server => "server",
-            Purpose::Peer => "peer",
-            Purpose::Client => "client",
+            CertificatePurpose::Server => "server",
+            CertificatePurpose::Peer => "peer",
+            CertificatePurpose::Client => "client",
         }
     }
 
-    pub fn named(name: &str) -> Option<Purpose> {
+    pub fn named(name: &str) -> Option<CertificatePurpose> {
         Self::ALL.into_iter().find(|purpose| purpose.name() == name)
     }
 
     fn uses(self) -> Vec<ExtendedKeyUsagePurpose> {
         match self {
-            Purpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
-            Purpose::Peer => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            CertificatePurpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
+            CertificatePurpose::Peer => {
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+            }
+            CertificatePurpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         }
     }
 
-    fn of(uses: Uses) -> Option<Purpose> {
+    fn from_uses(uses: KeyPurposes) -> Option<CertificatePurpose> {
         match (uses.server, uses.client) {
-            (true, true) => Some(Purpose::Peer),
-            (true, false) => Some(Purpose::Server),
-            (false, true) => Some(Purpose::Client),
+            (true, true) => Some(CertificatePurpose::Peer),
+            (true, false) => Some(CertificatePurpose::Server),
+            (false, true) => Some(CertificatePurpose::Client),
             (false, false) => None,
         }
     }
 }
 
 /// A certificate in the directory.
-pub struct Found {
+pub struct StoredCertificate {
     /// The name of its files.
     pub name: String,
-    pub facts: Facts,
-    pub purpose: Option<Purpose>,
+    pub facts: CertificateInfo,
+    pub purpose: Option<CertificatePurpose>,
     /// True if this authority issued it.
     pub ours: bool,
     pub revoked: bool,
 }
 
-impl Found {
+impl StoredCertificate {
     pub fn hosts(&self) -> Vec<String> {
         let addresses = self.facts.ip_addresses.iter().map(ToString::to_string);
         self.facts.dns_names.iter().cloned().chain(addresses).collect()
@@ -110,11 +113,11 @@ impl Found {
 }
 
 /// The authority of a directory.
-pub struct Authority {
+pub struct CertificateAuthority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
-    own: Facts,
-    revoked: Revoked,
+    own: CertificateInfo,
+    revoked: RevocationList,
 }
 
 /// Returns the files of a name: certificate and key.
@@ -122,16 +125,16 @@ pub fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")))
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Makes an authority in a directory that has none.
-    pub fn init(dir: &Path, common_name: &str, days: u32) -> Result<Authority, TlsError> {
+    pub fn init(dir: &Path, common_name: &str, days: u32) -> Result<CertificateAuthority, TlsError> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(dir)
             .map_err(|source| TlsError::Write { file: dir.to_path_buf(), source })?;
-        refuse_open(dir, OTHERS_AND_GROUP)?;
-        refuse_existing(dir, NAME)?;
+        check_not_writable_by_others(dir, OTHERS_AND_GROUP)?;
+        check_absent(dir, NAME)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = Default::default();
         params.distinguished_name.push(DnType::CommonName, common_name);
@@ -148,49 +151,60 @@ impl Authority {
     }
 
     /// Opens the authority of a directory.
-    pub fn open(dir: &Path) -> Result<Authority, TlsError> {
-        refuse_open(dir, OTHERS)?;
+    pub fn open(dir: &Path) -> Result<CertificateAuthority, TlsError> {
+        check_not_writable_by_others(dir, OTHERS)?;
         let (cert, key) = paths(dir, NAME);
         let pem = read(&cert)?;
         let pair = KeyPair::from_pem(&read(&key)?)
-            .map_err(|why| TlsError::Content { file: key.clone(), why: why.to_string() })?;
+            .map_err(|error| TlsError::Content { file: key.clone(), why: error.to_string() })?;
         let issuer = Issuer::from_ca_cert_pem(&pem, pair)
-            .map_err(|why| TlsError::Content { file: cert.clone(), why: why.to_string() })?;
-        let own = facts_of(&cert)?;
-        let revoked = Revoked::open(dir, &own.subject)?;
-        Ok(Authority { dir: dir.to_path_buf(), issuer, own, revoked })
+            .map_err(|error| TlsError::Content { file: cert.clone(), why: error.to_string() })?;
+        let own = read_info(&cert)?;
+        let revoked = RevocationList::open(dir, &own.subject)?;
+        Ok(CertificateAuthority { dir: dir.to_path_buf(), issuer, own, revoked })
     }
 
     /// Returns true if a renewal cannot make the certificate last longer.
-    pub fn limits(&self, found: &Found) -> bool {
-        found.facts.not_after_s >= self.own.not_after_s
+    pub fn limits(&self, stored: &StoredCertificate) -> bool {
+        stored.facts.not_after_s >= self.own.not_after_s
     }
 
     /// Issues a certificate for a name that has none, or whose certificate is revoked.
-    pub fn issue(&self, name: &str, purpose: Purpose, hosts: &[String], days: u32) -> Result<(), TlsError> {
-        if !self.found(name.to_owned()).is_ok_and(|found| found.revoked) {
-            refuse_existing(&self.dir, name)?;
+    pub fn issue(
+        &self,
+        name: &str,
+        purpose: CertificatePurpose,
+        hosts: &[String],
+        days: u32,
+    ) -> Result<(), TlsError> {
+        if !self.read_certificate(name.to_owned()).is_ok_and(|stored| stored.revoked) {
+            check_absent(&self.dir, name)?;
         }
         self.put(name, name, purpose, hosts, days)
     }
 
     /// Issues a new certificate with a new key for the same name.
-    pub fn rotate(&self, found: &Found, purpose: Purpose, days: u32) -> Result<(), TlsError> {
-        self.keep_rotated(&found.name)?;
-        self.put(&found.name, &found.facts.common_name, purpose, &found.hosts(), days)
+    pub fn rotate(
+        &self,
+        stored: &StoredCertificate,
+        purpose: CertificatePurpose,
+        days: u32,
+    ) -> Result<(), TlsError> {
+        self.keep_rotated(&stored.name)?;
+        self.put(&stored.name, &stored.facts.common_name, purpose, &stored.hosts(), days)
     }
 
     /// Revokes the certificates of these names, and also their rotated ones that are still valid.
     pub fn revoke(&mut self, names: &[String]) -> Result<(), TlsError> {
         let rotated = self.rotated()?;
         for name in names {
-            let found = self.found(name.clone())?;
-            if !found.ours {
+            let stored = self.read_certificate(name.clone())?;
+            if !stored.ours {
                 let text = format!("{} is of another authority", paths(&self.dir, name).0.display());
                 return Err(TlsError::Unusable(text));
             }
-            let of_holder = |facts: &&Facts| facts.common_name == found.facts.common_name;
-            let all = rotated.iter().map(|(_, facts)| facts).filter(of_holder).chain([&found.facts]);
+            let of_holder = |facts: &&CertificateInfo| facts.common_name == stored.facts.common_name;
+            let all = rotated.iter().map(|(_, facts)| facts).filter(of_holder).chain([&stored.facts]);
             all.for_each(|facts| self.revoked.add(facts.serial.clone(), SystemTime::now()));
         }
         self.write_revoked()
@@ -205,7 +219,7 @@ impl Authority {
     }
 
     /// Returns the rotated certificates that have not expired.
-    fn rotated(&self) -> Result<Vec<(CertificateDer<'static>, Facts)>, TlsError> {
+    fn rotated(&self) -> Result<Vec<(CertificateDer<'static>, CertificateInfo)>, TlsError> {
         let file = self.rotated_file();
         if !file.exists() {
             return Ok(Vec::new());
@@ -228,7 +242,7 @@ impl Authority {
         &self,
         name: &str,
         common_name: &str,
-        purpose: Purpose,
+        purpose: CertificatePurpose,
         hosts: &[String],
         days: u32,
     ) -> Result<(), TlsError> {
@@ -253,7 +267,7 @@ impl Authority {
     }
 
     /// Lists the certificates of the directory by name, the authority's own last.
-    pub fn list(&self) -> Result<Vec<Found>, TlsError> {
+    pub fn list(&self) -> Result<Vec<StoredCertificate>, TlsError> {
         let unreadable = |source| TlsError::Read { file: self.dir.clone(), source };
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.dir).map_err(unreadable)? {
@@ -263,14 +277,15 @@ impl Authority {
         }
         names.sort();
         names.push(NAME.into());
-        names.into_iter().map(|name| self.found(name)).collect()
+        names.into_iter().map(|name| self.read_certificate(name)).collect()
     }
 
-    fn found(&self, name: String) -> Result<Found, TlsError> {
-        let facts = facts_of(&paths(&self.dir, &name).0)?;
-        let (purpose, ours) = (Purpose::of(facts.uses), name != NAME && facts.issuer == self.own.subject);
+    fn read_certificate(&self, name: String) -> Result<StoredCertificate, TlsError> {
+        let facts = read_info(&paths(&self.dir, &name).0)?;
+        let (purpose, ours) =
+            (CertificatePurpose::from_uses(facts.uses), name != NAME && facts.issuer == self.own.subject);
         let revoked = ours && self.revoked.contains(&facts.serial);
-        Ok(Found { name, facts, purpose, ours, revoked })
+        Ok(StoredCertificate { name, facts, purpose, ours, revoked })
     }
 }
 
@@ -296,9 +311,9 @@ fn store(dir: &Path, name: &str, cert: &str, key: &KeyPair) -> Result<(), TlsErr
 }
 
 /// Refuses a directory that other users can change. They could read new keys there, or replace the authority.
-fn refuse_open(dir: &Path, others: u32) -> Result<(), TlsError> {
+fn check_not_writable_by_others(dir: &Path, others: u32) -> Result<(), TlsError> {
     match fs::metadata(dir) {
-        Ok(found) if found.permissions().mode() & others != 0 => Err(TlsError::Unusable(format!(
+        Ok(stored) if stored.permissions().mode() & others != 0 => Err(TlsError::Unusable(format!(
             "{0} can be written by others: close it with `chmod go-w {0}`, and check its files",
             dir.display()
         ))),
@@ -307,7 +322,7 @@ fn refuse_open(dir: &Path, others: u32) -> Result<(), TlsError> {
     }
 }
 
-fn refuse_existing(dir: &Path, name: &str) -> Result<(), TlsError> {
+fn check_absent(dir: &Path, name: &str) -> Result<(), TlsError> {
     let (cert, key) = paths(dir, name);
     match [cert, key].into_iter().find(|file| file.exists()) {
         None => Ok(()),
@@ -317,8 +332,8 @@ fn refuse_existing(dir: &Path, name: &str) -> Result<(), TlsError> {
     }
 }
 
-fn facts_of(file: &Path) -> Result<Facts, TlsError> {
-    let bad = |why: &str| TlsError::Content { file: file.to_path_buf(), why: why.into() };
+fn read_info(file: &Path) -> Result<CertificateInfo, TlsError> {
+    let bad = |error: &str| TlsError::Content { file: file.to_path_buf(), why: error.into() };
     let pem = read(file)?;
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| bad("no certificate in PEM"))?;
     x509::read(&der).ok_or_else(|| bad("the certificate cannot be read"))
@@ -328,9 +343,9 @@ fn read(file: &Path) -> Result<Zeroizing<String>, TlsError> {
     let bytes = fs::read(file).map(Zeroizing::new);
     let bytes = bytes.map_err(|source| TlsError::Read { file: file.to_path_buf(), source })?;
     let text = text::decode(&bytes).map(Zeroizing::new);
-    text.map_err(|why| TlsError::Content { file: file.to_path_buf(), why })
+    text.map_err(|error| TlsError::Content { file: file.to_path_buf(), why: error })
 }
 
-fn unusable(why: rcgen::Error) -> TlsError {
-    TlsError::Unusable(format!("cannot make a certificate: {why}"))
+fn unusable(error: rcgen::Error) -> TlsError {
+    TlsError::Unusable(format!("cannot make a certificate: {error}"))
 }

@@ -10,13 +10,16 @@ mod authority;
 mod revoked;
 
 use crate::tls::load::TlsError;
-use authority::{Authority, Found, Purpose, paths};
+use authority::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
 use rustls::pki_types::ServerName;
 use serde_json::json;
 use std::{
     fmt::Write as _,
     path::{Path, PathBuf},
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::cert::*;
 
 const USAGE: &str = "\
 Usage: cairn cert init   [--dir=certs] [--name=NAME] [--days=3650]
@@ -45,7 +48,7 @@ const CUT: &str = "made: ends with its authority";
 
 /// The result of a command.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum CertOutcome {
     /// The command succeeded, with this output.
     Done(String),
     /// The command failed, for this reason.
@@ -54,35 +57,35 @@ pub enum Outcome {
 }
 
 /// Runs the command. `arguments` are those after `cert`.
-pub fn run(arguments: &[String]) -> Outcome {
-    match Options::read(arguments) {
-        Ok(None) => Outcome::Done(USAGE.into()),
-        Ok(Some(options)) => match carry_out(&options) {
-            Ok(text) => Outcome::Done(text),
-            Err(error) => Outcome::Failed(format!("cairn cert: {error}")),
+pub fn run(arguments: &[String]) -> CertOutcome {
+    match CertOptions::read(arguments) {
+        Ok(None) => CertOutcome::Done(USAGE.into()),
+        Ok(Some(options)) => match execute(&options) {
+            Ok(text) => CertOutcome::Done(text),
+            Err(error) => CertOutcome::Failed(format!("cairn cert: {error}")),
         },
-        Err(why) => Outcome::Usage(format!("cairn cert: {why}\n{USAGE}")),
+        Err(error) => CertOutcome::Usage(format!("cairn cert: {error}\n{USAGE}")),
     }
 }
 
-enum Command {
+enum CertCommand {
     Init { name: String },
-    Issue { purpose: Purpose, name: String, hosts: Vec<String> },
+    Issue { purpose: CertificatePurpose, name: String, hosts: Vec<String> },
     Rotate { within: u32 },
     Revoke { names: Vec<String> },
 }
 
-struct Options {
-    command: Command,
+struct CertOptions {
+    command: CertCommand,
     dir: PathBuf,
     days: u32,
     json: bool,
 }
 
-impl Options {
+impl CertOptions {
     /// Returns `None` if the arguments ask for help.
-    fn read(arguments: &[String]) -> Result<Option<Options>, String> {
-        let (mut words, mut given) = (Vec::new(), Vec::new());
+    fn read(arguments: &[String]) -> Result<Option<CertOptions>, String> {
+        let (mut words, mut flags) = (Vec::new(), Vec::new());
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
             let Some(flag) = argument.strip_prefix("--") else {
@@ -91,15 +94,15 @@ impl Options {
             };
             match (flag, flag.split_once('=')) {
                 ("help", _) => return Ok(None),
-                ("json", _) => given.push(("json", "")),
-                (_, Some((name, value))) => given.push((name, value)),
-                (name, None) => given.push((name, rest.next().ok_or(format!("--{name} needs a value"))?)),
+                ("json", _) => flags.push(("json", "")),
+                (_, Some((name, value))) => flags.push((name, value)),
+                (name, None) => flags.push((name, rest.next().ok_or(format!("--{name} needs a value"))?)),
             }
         }
         let mut take = |name: &str| {
-            let at = given.iter().rposition(|(known, _)| *known == name)?;
-            let value = given[at].1.to_owned();
-            given.retain(|(known, _)| *known != name);
+            let at = flags.iter().rposition(|(known, _)| *known == name)?;
+            let value = flags[at].1.to_owned();
+            flags.retain(|(known, _)| *known != name);
             Some(value)
         };
         let days = |value: Option<String>, name: &str, default: u32| match value {
@@ -115,10 +118,10 @@ impl Options {
             [] | ["help"] => return Ok(None),
             ["init"] => {
                 let name = take("name").unwrap_or_else(|| "Cairn authority".into());
-                (Command::Init { name }, days(take("days"), "days", 3650)?)
+                (CertCommand::Init { name }, days(take("days"), "days", 3650)?)
             }
             ["issue", purpose, name] => {
-                let purpose = Purpose::named(purpose)
+                let purpose = CertificatePurpose::named(purpose)
                     .ok_or(format!("a certificate is for a server, a peer or a client, not {purpose:?}"))?;
                 let hosts = crate::value::parse_list(&take("hosts").unwrap_or_default());
                 if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
@@ -127,7 +130,7 @@ impl Options {
                         host_advice(host)
                     ));
                 }
-                if purpose != Purpose::Client && hosts.is_empty() {
+                if purpose != CertificatePurpose::Client && hosts.is_empty() {
                     return Err(format!(
                         "a {} needs --hosts: the names and addresses that callers use",
                         purpose.name()
@@ -136,12 +139,12 @@ impl Options {
                 if !is_name(name) {
                     return Err(format!("{name:?} cannot be the name of a certificate and its files"));
                 }
-                let command = Command::Issue { purpose, name: (*name).to_owned(), hosts };
+                let command = CertCommand::Issue { purpose, name: (*name).to_owned(), hosts };
                 (command, days(take("days"), "days", 365)?)
             }
             ["rotate"] => {
                 let within = days(take("within"), "within", 30)?;
-                (Command::Rotate { within }, days(take("days"), "days", 365)?)
+                (CertCommand::Rotate { within }, days(take("days"), "days", 365)?)
             }
             ["revoke", names @ ..] => {
                 if names.is_empty() {
@@ -150,13 +153,13 @@ impl Options {
                 if let Some(name) = names.iter().find(|name| !is_name(name)) {
                     return Err(format!("{name:?} cannot be the name of a certificate and its files"));
                 }
-                (Command::Revoke { names: names.iter().map(|name| (*name).to_owned()).collect() }, 0)
+                (CertCommand::Revoke { names: names.iter().map(|name| (*name).to_owned()).collect() }, 0)
             }
             other => return Err(format!("{:?} is no command", other.join(" "))),
         };
-        match given.first() {
+        match flags.first() {
             Some((name, _)) => Err(format!("--{name} is not a flag of this command")),
-            None => Ok(Some(Options { command, dir, days, json })),
+            None => Ok(Some(CertOptions { command, dir, days, json })),
         }
     }
 }
@@ -181,23 +184,24 @@ fn host_advice(text: &str) -> String {
     host.filter(|host| is_host(host)).map(|host| format!(": write {host}")).unwrap_or_default()
 }
 
-fn carry_out(options: &Options) -> Result<String, TlsError> {
-    let Options { command, dir, days, json } = options;
+fn execute(options: &CertOptions) -> Result<String, TlsError> {
+    let CertOptions { command, dir, days, json } = options;
     match command {
-        Command::Init { name } => {
-            let authority = Authority::init(dir, name, *days)?;
+        CertCommand::Init { name } => {
+            let authority = CertificateAuthority::init(dir, name, *days)?;
             print(dir, authority.list()?, |_| "made", *json)
         }
-        Command::Issue { purpose, name, hosts } => {
-            let authority = Authority::open(dir)?;
+        CertCommand::Issue { purpose, name, hosts } => {
+            let authority = CertificateAuthority::open(dir)?;
             authority.issue(name, *purpose, hosts, *days)?;
             let mut made = authority.list()?;
             made.retain(|found| found.name == *name);
-            let done = |found: &Found| if is_cut(&authority, found, *days) { CUT } else { "made" };
+            let done =
+                |found: &StoredCertificate| if is_cut(&authority, found, *days) { CUT } else { "made" };
             print(dir, made, done, *json)
         }
-        Command::Rotate { within } => {
-            let authority = Authority::open(dir)?;
+        CertCommand::Rotate { within } => {
+            let authority = CertificateAuthority::open(dir)?;
             let mut fresh = Vec::new();
             for found in authority.list()? {
                 let is_due = found.ours && !found.revoked && found.days() < i64::from(*within);
@@ -206,7 +210,7 @@ fn carry_out(options: &Options) -> Result<String, TlsError> {
                     fresh.push(found.name);
                 }
             }
-            let done = |found: &Found| match found {
+            let done = |found: &StoredCertificate| match found {
                 _ if fresh.contains(&found.name) && is_cut(&authority, found, *days) => CUT,
                 _ if fresh.contains(&found.name) => "made anew",
                 _ if found.revoked => "left: revoked",
@@ -216,8 +220,8 @@ fn carry_out(options: &Options) -> Result<String, TlsError> {
             };
             print(dir, authority.list()?, done, *json)
         }
-        Command::Revoke { names } => {
-            let mut authority = Authority::open(dir)?;
+        CertCommand::Revoke { names } => {
+            let mut authority = CertificateAuthority::open(dir)?;
             authority.revoke(names)?;
             let mut all = authority.list()?;
             all.retain(|found| names.contains(&found.name));
@@ -227,18 +231,18 @@ fn carry_out(options: &Options) -> Result<String, TlsError> {
 }
 
 /// Returns true if the end of the authority has made a new certificate shorter than `days`.
-fn is_cut(authority: &Authority, found: &Found, days: u32) -> bool {
+fn is_cut(authority: &CertificateAuthority, found: &StoredCertificate, days: u32) -> bool {
     authority.limits(found) && found.days() < i64::from(days)
 }
 
 /// Prints a line for each certificate.
 fn print(
     dir: &Path,
-    all: Vec<Found>,
-    done: impl Fn(&Found) -> &'static str,
+    all: Vec<StoredCertificate>,
+    done: impl Fn(&StoredCertificate) -> &'static str,
     as_json: bool,
 ) -> Result<String, TlsError> {
-    let purpose = |found: &Found| found.purpose.map_or("authority", Purpose::name);
+    let purpose = |found: &StoredCertificate| found.purpose.map_or("authority", CertificatePurpose::name);
     let mut out = String::new();
     if as_json {
         for found in &all {
@@ -279,12 +283,12 @@ mod tests {
     use expect_test::{Expect, expect};
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
-    fn cert(line: &str) -> Outcome {
+    fn cert(line: &str) -> CertOutcome {
         run(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
     fn check(line: &str, dir: &Path, expected: Expect) {
-        let Outcome::Done(text) = cert(&format!("{line} --dir={}", dir.display())) else {
+        let CertOutcome::Done(text) = cert(&format!("{line} --dir={}", dir.display())) else {
             panic!("{line} is not done")
         };
         // The width of the columns depends on the path of the directory.
@@ -338,7 +342,7 @@ mod tests {
             assert_eq!(mode & 0o777, 0o600, "{name}");
         }
         assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o777, 0o700);
-        let Outcome::Done(lines) = cert(&format!("rotate --json --dir={}", dir.display())) else {
+        let CertOutcome::Done(lines) = cert(&format!("rotate --json --dir={}", dir.display())) else {
             panic!("rotated")
         };
         let first: serde_json::Value =
@@ -356,7 +360,7 @@ mod tests {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().join("certs");
         let done = |line: &str| match cert(&format!("{line} --dir={}", dir.display())) {
-            Outcome::Done(text) => text,
+            CertOutcome::Done(text) => text,
             other => panic!("{line}: {other:?}"),
         };
         done("init");
@@ -400,7 +404,7 @@ mod tests {
         ] {
             open(mode);
             let outcome = cert(&format!("{line} --dir={dir}"));
-            assert_eq!(matches!(outcome, Outcome::Done(_)), is_done, "{mode:o} {line}: {outcome:?}");
+            assert_eq!(matches!(outcome, CertOutcome::Done(_)), is_done, "{mode:o} {line}: {outcome:?}");
         }
     }
 
@@ -408,13 +412,13 @@ mod tests {
     fn an_authority_that_an_editor_saved_issues_as_before() {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().display().to_string();
-        assert!(matches!(cert(&format!("init --dir={dir}")), Outcome::Done(_)));
+        assert!(matches!(cert(&format!("init --dir={dir}")), CertOutcome::Done(_)));
         let read = |name: &str| fs::read_to_string(home.path().join(name)).expect("there");
         fs::write(home.path().join("ca.pem"), format!("\u{feff}{}", read("ca.pem"))).expect("written");
         let key = format!("\u{feff}{}", read("ca.key"));
         let key: Vec<u8> = key.encode_utf16().flat_map(u16::to_le_bytes).collect();
         fs::write(home.path().join("ca.key"), key).expect("written");
-        assert!(matches!(cert(&format!("issue client alice --dir={dir}")), Outcome::Done(_)));
+        assert!(matches!(cert(&format!("issue client alice --dir={dir}")), CertOutcome::Done(_)));
     }
 
     #[test]
@@ -422,17 +426,17 @@ mod tests {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().display().to_string();
         let failed = |line: &str| match cert(&format!("{line} --dir={dir}")) {
-            Outcome::Failed(why) => why,
+            CertOutcome::Failed(error) => error,
             other => panic!("{line}: {other:?}"),
         };
         assert!(failed("issue client alice").contains("ca.pem: No such file"));
-        assert!(matches!(cert(&format!("init --dir={dir}")), Outcome::Done(_)));
+        assert!(matches!(cert(&format!("init --dir={dir}")), CertOutcome::Done(_)));
         assert!(failed("init").contains("ca.pem already exists and was not changed"));
-        assert!(matches!(cert(&format!("issue client alice --dir={dir}")), Outcome::Done(_)));
+        assert!(matches!(cert(&format!("issue client alice --dir={dir}")), CertOutcome::Done(_)));
         assert!(failed("issue server alice --hosts=a").contains("alice.pem already exists"));
         assert!(failed("revoke alice bob").contains("bob.pem: No such file"));
         assert_eq!(revoked(home.path()), 0, "all or none");
-        for (line, why) in [
+        for (line, error) in [
             ("frob", "\"frob\" is no command"),
             ("issue", "\"issue\" is no command"),
             ("issue gateway x", "not \"gateway\""),
@@ -446,12 +450,12 @@ mod tests {
             ("revoke ca", "\"ca\" cannot be the name"),
         ] {
             match cert(line) {
-                Outcome::Usage(text) => assert!(text.contains(why), "{line}: {text}"),
+                CertOutcome::Usage(text) => assert!(text.contains(error), "{line}: {text}"),
                 other => panic!("{line}: {other:?}"),
             }
         }
         for line in ["", "help", "rotate --help"] {
-            assert!(matches!(cert(line), Outcome::Done(text) if text == USAGE), "{line}");
+            assert!(matches!(cert(line), CertOutcome::Done(text) if text == USAGE), "{line}");
         }
     }
 }

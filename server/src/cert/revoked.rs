@@ -7,7 +7,7 @@
 
 use crate::tls::{
     load::{NOT_REVOCATION_LISTS, TlsError},
-    made::put,
+    self_signed::put,
     x509,
 };
 use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber};
@@ -20,7 +20,7 @@ use std::{
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 /// The list of one directory.
-pub struct Revoked {
+pub struct RevocationList {
     file: PathBuf,
     number: u64,
     /// The time at which each certificate was revoked, in Unix seconds, by serial number.
@@ -29,15 +29,15 @@ pub struct Revoked {
     foreign: Vec<u8>,
 }
 
-impl Revoked {
+impl RevocationList {
     /// Reads the list of the authority with this encoded name. Returns an empty one if the file is missing.
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn open(dir: &Path, subject: &[u8]) -> Result<Revoked, TlsError> {
+    pub fn open(dir: &Path, subject: &[u8]) -> Result<RevocationList, TlsError> {
         let file = dir.join("ca.crl");
         let mut revoked =
-            Revoked { file: file.clone(), number: 0, since_s: BTreeMap::new(), foreign: Vec::new() };
+            RevocationList { file: file.clone(), number: 0, since_s: BTreeMap::new(), foreign: Vec::new() };
         let bytes = match fs::read(&file) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(revoked),
@@ -92,8 +92,8 @@ impl Revoked {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let list = list.signed_by(issuer);
-        let list =
-            list.map_err(|why| TlsError::Unusable(format!("cannot make {}: {why}", self.file.display())))?;
+        let list = list
+            .map_err(|error| TlsError::Unusable(format!("cannot make {}: {error}", self.file.display())))?;
         let bytes = [list.der().as_ref(), self.foreign.as_slice()].concat();
         put(&self.file, &bytes).map_err(|source| TlsError::Write { file: self.file.clone(), source })
     }

@@ -6,15 +6,15 @@
 //! Never     binds an address.
 
 use super::{
-    ConfigError, Reader,
+    ConfigError, FlagReader,
     cluster::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL, announce_host},
-    given::Remark,
+    raw::ConfigWarning,
     refuse,
 };
 use crate::urls::ListenUrl;
 use std::{cell::LazyCell, net::IpAddr};
 
-pub(super) struct Addresses {
+pub(super) struct MemberAddresses {
     pub listen_client: Vec<ListenUrl>,
     pub listen_peer: Vec<ListenUrl>,
     pub advertise_peer: Vec<String>,
@@ -23,14 +23,14 @@ pub(super) struct Addresses {
     pub listen_metrics: Vec<ListenUrl>,
 }
 
-impl Addresses {
+impl MemberAddresses {
     /// `host` returns the machine's own address.
     pub fn new(
-        read: &Reader<'_>,
+        read: &FlagReader<'_>,
         host: impl FnOnce() -> Option<IpAddr>,
-        remarks: &mut Vec<Remark>,
-    ) -> Result<Addresses, ConfigError> {
-        let mut all = Addresses {
+        warnings: &mut Vec<ConfigWarning>,
+    ) -> Result<MemberAddresses, ConfigError> {
+        let mut all = MemberAddresses {
             listen_client: read.listeners("listen-client-urls")?,
             listen_peer: read.listeners("listen-peer-urls")?,
             advertise_peer: read.announced("initial-advertise-peer-urls")?,
@@ -44,15 +44,15 @@ impl Addresses {
             announce_host(&mut all.advertise_client, DEFAULT_CLIENT_URL, &all.listen_client, || *host);
         if let Some(host) = for_peers.or(for_clients) {
             let message = "detected default host for advertise";
-            remarks.push(Remark { warning: false, message, field: "host", value: host.to_string() });
+            warnings.push(ConfigWarning { warning: false, message, field: "host", value: host.to_string() });
         }
         Ok(all)
     }
 
-    pub fn check(&self, read: &Reader<'_>) -> Result<(), ConfigError> {
-        let has = |flag| read.given.text(flag).is_some();
+    pub fn check(&self, read: &FlagReader<'_>) -> Result<(), ConfigError> {
+        let has = |flag| read.raw.text(flag).is_some();
         // In a config file, etcd does not require the second URL if the first is set.
-        if !read.given.is_of_file() && has("listen-client-urls") && !has("advertise-client-urls") {
+        if !read.raw.is_of_file() && has("listen-client-urls") && !has("advertise-client-urls") {
             return refuse("--advertise-client-urls is required when --listen-client-urls is set explicitly");
         }
         if self.listen_client.is_empty() || self.listen_peer.is_empty() {

@@ -4,30 +4,33 @@
 //! Owns      the syntax of `--auth-token`, and the range of `--bcrypt-cost`.
 //! Never     reads a key's file: `jwt` does.
 
-use super::{ConfigError, Reader, given::Remark, refuse, warn};
+use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
 use crate::{
-    jwt::{JwtConfig, Method},
+    jwt::{JwtConfig, SigningMethod},
     member::{AuthConfig, TokenKind},
     value,
 };
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// Reads the settings of authentication (AU-6, AU-25, AU-28, AU-29).
-pub(super) fn auth_config(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<AuthConfig, ConfigError> {
+pub(super) fn auth_config(
+    read: &FlagReader<'_>,
+    warnings: &mut Vec<ConfigWarning>,
+) -> Result<AuthConfig, ConfigError> {
     let defaults = AuthConfig::default();
     let text = read.text("auth-token");
     let mut parts = text.split(',');
     let tokens = match parts.next().unwrap_or_default() {
         "" if text.is_empty() => TokenKind::None,
         "simple" if parts.all(|option| option.contains('=')) => TokenKind::Simple,
-        "jwt" => TokenKind::Jwt(jwt_config(text, parts, remarks)?),
+        "jwt" => TokenKind::Jwt(jwt_config(text, parts, warnings)?),
         _ => return refuse(format!("--auth-token={text}: auth: invalid auth options")),
     };
     let cost = read.uint("bcrypt-cost");
     let bcrypt_cost = match u32::try_from(cost) {
         Ok(cost @ 4..=31) => cost,
         _ => {
-            remarks.push(warn(
+            warnings.push(warn(
                 "use default bcrypt cost instead of the invalid given cost",
                 "given-cost",
                 cost,
@@ -46,20 +49,20 @@ pub(super) fn auth_config(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Resul
 fn jwt_config<'a>(
     text: &str,
     options: impl Iterator<Item = &'a str>,
-    remarks: &mut Vec<Remark>,
+    warnings: &mut Vec<ConfigWarning>,
 ) -> Result<JwtConfig, ConfigError> {
-    let refused = |why: &str| ConfigError(format!("--auth-token={text}: {why}"));
-    let mut given = BTreeMap::new();
+    let refused = |reason: &str| ConfigError(format!("--auth-token={text}: {reason}"));
+    let mut values = BTreeMap::new();
     for option in options {
         let (name, value) = option.split_once('=').ok_or_else(|| refused("auth: invalid auth options"))?;
-        if given.insert(name, value).is_some() {
+        if values.insert(name, value).is_some() {
             return Err(refused("auth: invalid auth options"));
         }
     }
-    let mut take = |name: &str| given.remove(name).filter(|value| !value.is_empty());
+    let mut take = |name: &str| values.remove(name).filter(|value| !value.is_empty());
     let ttl = take("ttl").unwrap_or("5m");
     let converted = super::units::days_as_hours(ttl);
-    remarks.extend(converted.iter().map(|text| Remark::etcd_form("ttl", text)));
+    warnings.extend(converted.iter().map(|text| ConfigWarning::etcd_form("ttl", text)));
     let ttl_s = value::parse_duration_ns(converted.as_deref().unwrap_or(ttl))
         .and_then(|ns| u64::try_from(ns).ok())
         .map(|ns| ns.div_ceil(1_000_000_000))
@@ -68,13 +71,13 @@ fn jwt_config<'a>(
         public: take("pub-key").map(PathBuf::from),
         private: take("priv-key").map(PathBuf::from),
         method: take("sign-method")
-            .and_then(Method::named)
+            .and_then(SigningMethod::named)
             .ok_or_else(|| refused("auth: invalid auth signature method"))?,
         ttl_s,
     };
-    if !given.is_empty() {
-        let names = given.into_keys().collect::<Vec<_>>().join(",");
-        remarks.push(warn("unknown JWT options", "keys", names));
+    if !values.is_empty() {
+        let names = values.into_keys().collect::<Vec<_>>().join(",");
+        warnings.push(warn("unknown JWT options", "keys", names));
     }
     Ok(config)
 }

@@ -10,7 +10,7 @@ use crate::{
     urls::{self, ListenUrl},
     value,
 };
-use cairn_core::founders::members_named;
+use cairn_core::founders::parse_initial_cluster;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
@@ -48,7 +48,8 @@ pub fn announce_host(
 ) -> Option<IpAddr> {
     let [announced] = announced else { return None };
     let first = listen.first()?;
-    let urls::Place::Tcp { host: urls::Host::Address(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port } = first.place
+    let urls::ListenAddress::Tcp { host: urls::ListenHost::Address(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port } =
+        first.place
     else {
         return None;
     };
@@ -65,10 +66,10 @@ pub fn announce_host(
 /// only this member.
 pub fn initial_cluster(
     config: &Config,
-    given: Option<&str>,
+    listed: Option<&str>,
 ) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
-    let given = given.filter(|text| !text.is_empty() && !config.has_member() && config.discovery.is_none());
-    match given {
+    let listed = listed.filter(|text| !text.is_empty() && !config.has_member() && config.discovery.is_none());
+    match listed {
         Some(text) => check_members(config, text),
         None => Ok(BTreeMap::from([(config.name.clone(), config.advertise_peer.clone())])),
     }
@@ -76,7 +77,7 @@ pub fn initial_cluster(
 
 /// Checks a list of members (BO-2, BO-3).
 pub fn check_members(config: &Config, text: &str) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
-    let members = members_named(text).map_err(ConfigError)?;
+    let members = parse_initial_cluster(text).map_err(ConfigError)?;
     let Some(own) = members.get(&config.name) else {
         return refuse(format!(
             "couldn't find local name {:?} in the initial cluster configuration",
@@ -85,7 +86,7 @@ pub fn check_members(config: &Config, text: &str) -> Result<BTreeMap<String, Vec
     };
     // A member that joins a cluster was announced when an operator added it, so its URLs need not match the flag.
     if !config.found_cluster {
-        return check_reach(config, members);
+        return check_dialable(config, members);
     }
     let (listed, announced) = (own.join(","), config.advertise_peer.join(","));
     for (urls, others, text) in [
@@ -99,7 +100,7 @@ pub fn check_members(config: &Config, text: &str) -> Result<BTreeMap<String, Vec
             ));
         }
     }
-    check_reach(config, members)
+    check_dialable(config, members)
 }
 
 /// Returns the peer URLs in `--initial-cluster` of the other members, except those that cannot be parsed.
@@ -113,7 +114,7 @@ pub fn others_named(config: &Config, text: &str) -> Vec<String> {
 }
 
 /// Checks that this member can dial the others: a secure URL needs settings for TLS.
-fn check_reach(
+fn check_dialable(
     config: &Config,
     members: BTreeMap<String, Vec<String>>,
 ) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
@@ -141,17 +142,18 @@ pub fn same_url(a: &str, b: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::given::{Asked, Given};
+    use crate::config::raw::{Invocation, RawConfig};
     use std::path::PathBuf;
 
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 1, 2, 3));
 
-    fn judge(line: &str) -> (Config, Vec<&'static str>) {
+    fn parse_config(line: &str) -> (Config, Vec<&'static str>) {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        match Given::read(&arguments, std::iter::empty()) {
-            Ok(Asked::Serve(given)) => {
-                let (config, remarks) = Config::on_host(&given, || Some(ADDRESS)).expect("it can be served");
-                (config, remarks.iter().map(|remark| remark.message).collect())
+        match RawConfig::read(&arguments, std::iter::empty()) {
+            Ok(Invocation::Serve(listed)) => {
+                let (config, warnings) =
+                    Config::on_host(&listed, || Some(ADDRESS)).expect("it can be served");
+                (config, warnings.iter().map(|warning| warning.message).collect())
             }
             other => panic!("{line}: {other:?}"),
         }
@@ -161,7 +163,7 @@ mod tests {
     #[test]
     fn names_and_urls_follow_from_each_other_where_they_are_not_given() {
         let detected = "detected default host for advertise";
-        for (line, name, urls, remark) in [
+        for (line, name, urls, warning) in [
             ("", "default", DEFAULT_PEER_URL, Some(NAME_ADVICE)),
             ("--name=a", "a", DEFAULT_PEER_URL, None),
             ("--name=a --listen-peer-urls=http://0.0.0.0:7380", "a", "http://10.1.2.3:7380", Some(detected)),
@@ -173,19 +175,19 @@ mod tests {
                 None,
             ),
         ] {
-            let (config, remarks) = judge(line);
+            let (config, warnings) = parse_config(line);
             assert_eq!(config.advertise_peer, [urls], "{line}");
             let members = BTreeMap::from([(name.to_owned(), vec![urls.to_owned()])]);
             assert_eq!(config.initial_cluster, members, "{line}");
             assert_eq!(config.data_dir, PathBuf::from(format!("{name}.etcd")), "{line}");
             assert_eq!(config.advertise_client, [DEFAULT_CLIENT_URL], "{line}");
-            assert_eq!(remarks, Vec::from_iter(remark), "{line}");
+            assert_eq!(warnings, Vec::from_iter(warning), "{line}");
         }
         let line =
             "--name=a --listen-client-urls=http://0.0.0.0:1 --advertise-client-urls=http://localhost:2379";
-        let (config, remarks) = judge(line);
+        let (config, warnings) = parse_config(line);
         assert_eq!(
-            (config.member.advertise_client, remarks),
+            (config.member.advertise_client, warnings),
             (vec!["http://10.1.2.3:1".to_owned()], vec![detected])
         );
     }

@@ -5,23 +5,23 @@
 //! Holds     a discovery service with an https URL is only contacted over TLS, with a known authority, or not at all.
 //! Never     contacts a server.
 
-use super::{ConfigError, Reader, refuse};
+use super::{ConfigError, FlagReader, refuse};
 use crate::{
-    tls::settings::{Allowed, Dialled, Protocol, Trust},
+    tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
     urls,
 };
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 /// How to find the other members (BO-11).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Discovery {
-    Srv(Domain),
-    Service(Box<Service>),
+pub enum DiscoveryMethod {
+    Srv(SrvDomain),
+    Service(Box<DiscoveryService>),
 }
 
 /// The settings of `--discovery-srv` and its related flags.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Domain {
+pub struct SrvDomain {
     pub name: String,
     /// `--discovery-srv-name`: added to the names of the services.
     pub suffix: String,
@@ -31,7 +31,7 @@ pub struct Domain {
 
 /// The settings of the flags `--discovery-*`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Service {
+pub struct DiscoveryService {
     pub token: String,
     /// The URLs of the cluster that keeps the registry.
     pub endpoints: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Service {
     pub keepalive_time: Duration,
     pub keepalive_timeout: Duration,
     /// `None` for a connection without TLS.
-    pub tls: Option<Dialled>,
+    pub tls: Option<DialTlsSettings>,
     /// Name and password.
     pub user: Option<(String, Password)>,
 }
@@ -61,41 +61,41 @@ const INCOMPLETE: &str = "both --discovery-token and --discovery-endpoints must 
 
 /// Returns how to find the other members, if the flags ask for it. `founds` is true if the member may begin a
 /// cluster.
-pub(super) fn discovery(read: &Reader<'_>, founds: bool) -> Result<Option<Discovery>, ConfigError> {
-    let given = |name: &str| !read.text(name).is_empty();
-    let listed = read.given.text("initial-cluster").is_some_and(|text| !text.is_empty());
-    let ways = [listed, given("discovery-srv"), given("discovery-endpoints")];
+pub(super) fn discovery(read: &FlagReader<'_>, founds: bool) -> Result<Option<DiscoveryMethod>, ConfigError> {
+    let is_set = |name: &str| !read.text(name).is_empty();
+    let listed = read.raw.text("initial-cluster").is_some_and(|text| !text.is_empty());
+    let ways = [listed, is_set("discovery-srv"), is_set("discovery-endpoints")];
     if ways.into_iter().filter(|way| *way).count() > 1 {
         return refuse(CONFLICT);
     }
-    if given("discovery-token") || given("discovery-endpoints") {
-        return service(read, founds).map(|service| Some(Discovery::Service(Box::new(service))));
+    if is_set("discovery-token") || is_set("discovery-endpoints") {
+        return service(read, founds).map(|service| Some(DiscoveryMethod::Service(Box::new(service))));
     }
-    if given("discovery-srv") {
-        return domain(read).map(|domain| Some(Discovery::Srv(domain)));
+    if is_set("discovery-srv") {
+        return domain(read).map(|domain| Some(DiscoveryMethod::Srv(domain)));
     }
     for name in ["discovery-srv-name", "discovery-srv-server"] {
-        if given(name) {
+        if is_set(name) {
             return refuse(format!("--{name} needs --discovery-srv, the domain that is asked about"));
         }
     }
     Ok(None)
 }
 
-fn domain(read: &Reader<'_>) -> Result<Domain, ConfigError> {
+fn domain(read: &FlagReader<'_>) -> Result<SrvDomain, ConfigError> {
     let server = read.text("discovery-srv-server");
     let server = Some(server).filter(|text| !text.is_empty()).map(|text| {
         text.parse()
             .map_err(|_| ConfigError(format!("--discovery-srv-server must be ADDRESS:PORT, not {text:?}")))
     });
-    Ok(Domain {
+    Ok(SrvDomain {
         name: read.text("discovery-srv").to_owned(),
         suffix: read.text("discovery-srv-name").to_owned(),
         server: server.transpose()?,
     })
 }
 
-fn service(read: &Reader<'_>, founds: bool) -> Result<Service, ConfigError> {
+fn service(read: &FlagReader<'_>, founds: bool) -> Result<DiscoveryService, ConfigError> {
     let token = read.text("discovery-token").to_owned();
     let endpoints = read.text("discovery-endpoints").split(',').map(|endpoint| endpoint.trim().to_owned());
     if token.is_empty() || read.text("discovery-endpoints").is_empty() {
@@ -118,7 +118,7 @@ fn service(read: &Reader<'_>, founds: bool) -> Result<Service, ConfigError> {
         }
         let url = cairn_client::Endpoint::new(&endpoint).to_url(wants_tls);
         let secure = urls::parse_peer(&url)
-            .map_err(|why| ConfigError(format!("--discovery-endpoints: {why}")))?
+            .map_err(|reason| ConfigError(format!("--discovery-endpoints: {reason}")))?
             .secure;
         if secure && authorities.is_none() && !verifies_nobody {
             return refuse(format!(
@@ -132,18 +132,18 @@ fn service(read: &Reader<'_>, founds: bool) -> Result<Service, ConfigError> {
         }
         urls.push(url);
     }
-    let shown = match (file("discovery-cert"), file("discovery-key")) {
+    let identity = match (file("discovery-cert"), file("discovery-key")) {
         (Some(cert), Some(key)) => Some((cert, key)),
         (None, None) => None,
         _ => return refuse("--discovery-cert and --discovery-key must both be present, or both absent"),
     };
     let trust = match authorities {
-        _ if verifies_nobody => Some(Trust::Anyone),
-        Some(file) => Some(Trust::Authorities { file, revoked: None, allowed: Allowed::Any }),
+        _ if verifies_nobody => Some(ServerTrust::Anyone),
+        Some(file) => Some(ServerTrust::Authorities { file, revoked: None, allowed: AllowedSubjects::Any }),
         None => None,
     };
-    let tls = trust.map(|trust| Dialled { shown, trust, protocol: Protocol::default() });
-    Ok(Service {
+    let tls = trust.map(|trust| DialTlsSettings { shown: identity, trust, protocol: TlsProtocol::default() });
+    Ok(DiscoveryService {
         token,
         endpoints: urls,
         dial_timeout: read.duration("discovery-dial-timeout")?,
@@ -156,7 +156,7 @@ fn service(read: &Reader<'_>, founds: bool) -> Result<Service, ConfigError> {
 }
 
 /// Splits `--discovery-user`, which may hold the password after a colon.
-fn user(read: &Reader<'_>) -> Result<Option<(String, Password)>, ConfigError> {
+fn user(read: &FlagReader<'_>) -> Result<Option<(String, Password)>, ConfigError> {
     let (user, password) = (read.text("discovery-user"), read.text("discovery-password"));
     if user.is_empty() {
         return if password.is_empty() {
@@ -180,14 +180,14 @@ mod tests {
     use super::*;
     use crate::config::{
         Config,
-        given::{Asked, Given},
+        raw::{Invocation, RawConfig},
     };
 
-    fn judge(line: &str) -> Result<Option<Discovery>, String> {
+    fn parse_discovery(line: &str) -> Result<Option<DiscoveryMethod>, String> {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        match Given::read(&arguments, std::iter::empty()) {
-            Ok(Asked::Serve(given)) => {
-                Config::new(&given).map(|(config, _)| config.discovery).map_err(|error| error.0)
+        match RawConfig::read(&arguments, std::iter::empty()) {
+            Ok(Invocation::Serve(raw)) => {
+                Config::new(&raw).map(|(config, _)| config.discovery).map_err(|error| error.0)
             }
             other => panic!("{line}: {other:?}"),
         }
@@ -196,7 +196,7 @@ mod tests {
     // rule: BO-11, DI-1
     #[test]
     fn one_way_of_finding_others_is_taken_and_a_whole_one() {
-        for (line, why) in [
+        for (line, reason) in [
             ("--initial-cluster=default=http://localhost:2380 --discovery-srv=example.com", CONFLICT),
             ("--discovery-srv=example.com --discovery-token=t --discovery-endpoints=http://a:1", CONFLICT),
             ("--initial-cluster=default=http://localhost:2380 --discovery-endpoints=http://a:1", CONFLICT),
@@ -223,23 +223,23 @@ mod tests {
                 "--discovery-srv-server must be ADDRESS:PORT, not \"b\"",
             ),
         ] {
-            assert_eq!(judge(line), Err(why.to_owned()), "{line}");
+            assert_eq!(parse_discovery(line), Err(reason.to_owned()), "{line}");
         }
         // An empty `--initial-cluster` counts as not given, and so does the default value.
         assert!(matches!(
-            judge("--initial-cluster= --discovery-srv=example.com"),
-            Ok(Some(Discovery::Srv(_)))
+            parse_discovery("--initial-cluster= --discovery-srv=example.com"),
+            Ok(Some(DiscoveryMethod::Srv(_)))
         ));
-        assert_eq!(judge(""), Ok(None));
+        assert_eq!(parse_discovery(""), Ok(None));
     }
 
     // rule: DI-4
     #[test]
     fn a_register_is_talked_to_as_its_urls_and_flags_say() {
-        let service = |more: &str| match judge(&format!("--discovery-token=t {more}")) {
-            Ok(Some(Discovery::Service(service))) => Ok(*service),
+        let service = |more: &str| match parse_discovery(&format!("--discovery-token=t {more}")) {
+            Ok(Some(DiscoveryMethod::Service(service))) => Ok(*service),
             Ok(other) => panic!("{other:?}"),
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
         let plain = service("--discovery-endpoints=a:1,http://b:2").expect("it can be asked");
         assert_eq!(plain.endpoints, ["http://a:1", "http://b:2"]);
@@ -255,8 +255,8 @@ mod tests {
             service("--discovery-endpoints=a:1 --discovery-user=u:v --discovery-password=p").expect("asked");
         assert_eq!(apart.user, Some(("u:v".to_owned(), Password("p".to_owned()))));
         let anyone = service("--discovery-endpoints=https://a:1 --discovery-insecure-skip-tls-verify");
-        assert_eq!(anyone.expect("asked").tls.expect("under TLS").trust, Trust::Anyone);
-        for (more, why) in [
+        assert_eq!(anyone.expect("asked").tls.expect("under TLS").trust, ServerTrust::Anyone);
+        for (more, reason) in [
             ("--discovery-endpoints=https://a:1", "needs --discovery-cacert"),
             ("--discovery-endpoints=http://a:1 --discovery-insecure-transport=false", "is not under TLS"),
             ("--discovery-endpoints=a", "does not have the form \"host:port\""),
@@ -265,7 +265,7 @@ mod tests {
             ("--discovery-endpoints=http://a:1 --discovery-password=p", "needs --discovery-user"),
         ] {
             let refused = service(more).expect_err(more);
-            assert!(refused.contains(why), "{more}: {refused}");
+            assert!(refused.contains(reason), "{more}: {refused}");
         }
     }
 }

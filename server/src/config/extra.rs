@@ -3,9 +3,9 @@
 //!
 //! Owns      [`ExtraConfig`].
 //! Holds     it can get new fields in any release.
-//! Never     refuses a value: `given` has checked its type.
+//! Never     refuses a value: `raw` has checked its type.
 
-use super::{Reader, given::Given};
+use super::{FlagReader, raw::RawConfig};
 
 /// The settings of the daemon beside [`Config`](super::Config).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,8 +18,8 @@ pub struct ExtraConfig {
 }
 
 impl ExtraConfig {
-    pub fn new(given: &Given) -> ExtraConfig {
-        let read = Reader { given };
+    pub fn new(raw: &RawConfig) -> ExtraConfig {
+        let read = FlagReader { raw };
         ExtraConfig {
             gather_revisions: read.bool("watch-gather-revisions"),
             memory_budget_bytes: read.uint("memory-budget-bytes"),

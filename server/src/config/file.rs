@@ -9,36 +9,39 @@
 //! Never     opens a file.
 
 use super::{
-    flags::{FILE_ONLY, FLAGS, Flag, Kind},
-    given::Remark,
-    old::{self, Old},
-    tree::{self, Node},
+    flags::{FILE_ONLY, FLAGS, Flag, FlagKind},
+    raw::ConfigWarning,
+    removed::{self, RemovedFlag},
+    tree::{self, ConfigNode},
 };
 use crate::value;
 use std::rc::Rc;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::config_file::*;
+
 /// The settings of a file, and the log lines about them.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct FileSettings {
     /// Each flag once, with its value as on a command line.
     pub values: Vec<(&'static Flag, String)>,
-    pub remarks: Vec<Remark>,
+    pub remarks: Vec<ConfigWarning>,
 }
 
 /// Returns the flags that a file sets, in the order of the file.
 pub fn read(text: &str) -> Result<Vec<(&'static Flag, String)>, String> {
-    find(text).map(|found| found.values)
+    find(text).map(|settings| settings.values)
 }
 
 /// Returns the flags that a file sets, and the warnings about old keys.
 ///
 /// # Errors
 /// All keys and values that are not understood, in one line.
-pub fn find(text: &str) -> Result<Found, String> {
-    let mut walk = Walk::default();
+pub fn find(text: &str) -> Result<FileSettings, String> {
+    let mut walk = FileWalker::default();
     match &*tree::parse(text)? {
-        Node::Null => {}
-        Node::Mapping(entries) => walk.mapping("", entries),
+        ConfigNode::Null => {}
+        ConfigNode::Mapping(entries) => walk.mapping("", entries),
         _ => walk.errors.push("it is not a mapping of keys to values".into()),
     }
     if walk.errors.is_empty() { Ok(walk.finish()) } else { Err(walk.errors.join("; ")) }
@@ -46,16 +49,16 @@ pub fn find(text: &str) -> Result<Found, String> {
 
 /// The state of the walk through a file.
 #[derive(Default)]
-struct Walk {
-    found: Found,
+struct FileWalker {
+    settings: FileSettings,
     /// The flags that old keys set, with their values.
     meant: Vec<(&'static str, String)>,
     errors: Vec<String>,
 }
 
-impl Walk {
+impl FileWalker {
     /// Reads a mapping. `prefix` is the path of the mapping with a dot at its end, or empty.
-    fn mapping(&mut self, prefix: &str, entries: &[(String, Rc<Node>)]) {
+    fn mapping(&mut self, prefix: &str, entries: &[(String, Rc<ConfigNode>)]) {
         for (key, node) in entries {
             let path = format!("{prefix}{key}");
             // Go's JSON ignores the case of keys.
@@ -63,14 +66,14 @@ impl Walk {
             let section = format!("{path}.").to_ascii_lowercase();
             if let Some(flag) = FLAGS.iter().find(|flag| !flag.key.is_empty() && is_known(flag.key)) {
                 self.flag(flag, node);
-            } else if let Some((key, why)) = FILE_ONLY.iter().find(|(known, _)| is_known(known)) {
-                self.remark("configuration key has no effect", format!("{key}: {why}"));
-            } else if let Some(old) = old::key(&path) {
+            } else if let Some((key, reason)) = FILE_ONLY.iter().find(|(known, _)| is_known(known)) {
+                self.warn("configuration key has no effect", format!("{key}: {reason}"));
+            } else if let Some(old) = removed::key(&path) {
                 self.old(old, &path, node);
             } else if FLAGS.iter().any(|flag| flag.key.to_ascii_lowercase().starts_with(&section)) {
                 match &**node {
-                    Node::Null => {}
-                    Node::Mapping(entries) => self.mapping(&format!("{path}."), entries),
+                    ConfigNode::Null => {}
+                    ConfigNode::Mapping(entries) => self.mapping(&format!("{path}."), entries),
                     _ => self.errors.push(format!("{path} must be a mapping")),
                 }
             } else {
@@ -81,35 +84,35 @@ impl Walk {
         }
     }
 
-    fn flag(&mut self, flag: &'static Flag, node: &Node) {
-        let value = match written(flag.kind, flag.key, node) {
+    fn flag(&mut self, flag: &'static Flag, node: &ConfigNode) {
+        let value = match to_flag_value(flag.kind, flag.key, node) {
             Ok(value) => value,
-            Err(why) => return self.errors.push(why),
+            Err(reason) => return self.errors.push(reason),
         };
-        let before = self.found.values.iter().position(|(known, _)| known.name == flag.name);
+        let before = self.settings.values.iter().position(|(known, _)| known.name == flag.name);
         if let Some(before) = before {
-            self.found.values.remove(before);
-            self.remark("configuration key stands twice, and its last value counts", flag.key.to_owned());
+            self.settings.values.remove(before);
+            self.warn("configuration key stands twice, and its last value counts", flag.key.to_owned());
         }
-        self.found.values.extend(value.map(|value| (flag, value)));
+        self.settings.values.extend(value.map(|value| (flag, value)));
     }
 
-    fn old(&mut self, old: &Old, path: &str, node: &Node) {
-        match written(old.kind(), path, node) {
+    fn old(&mut self, old: &RemovedFlag, path: &str, node: &ConfigNode) {
+        match to_flag_value(old.kind(), path, node) {
             Ok(value) => self.meant.extend(value.iter().flat_map(|value| old.meant(value))),
-            Err(why) => return self.errors.push(why),
+            Err(reason) => return self.errors.push(reason),
         }
-        self.remark("configuration key is deprecated", format!("{path}: {}", old.advice_in_file()));
+        self.warn("configuration key is deprecated", format!("{path}: {}", old.advice_in_file()));
     }
 
-    fn remark(&mut self, message: &'static str, value: String) {
-        self.found.remarks.push(Remark { warning: true, message, field: "key", value });
+    fn warn(&mut self, message: &'static str, value: String) {
+        self.settings.remarks.push(ConfigWarning { warning: true, message, field: "key", value });
     }
 
     /// Adds the flags that old keys set. If the file also has the current key, that one wins.
-    fn finish(mut self) -> Found {
+    fn finish(mut self) -> FileSettings {
         for (name, value) in self.meant {
-            let values = &mut self.found.values;
+            let values = &mut self.settings.values;
             match values.iter_mut().find(|(flag, _)| flag.name == name) {
                 // If a gate is named twice, the last value counts. So the old key's gate goes first.
                 Some((_, gates)) if name == "feature-gates" => *gates = format!("{value},{gates}"),
@@ -117,18 +120,18 @@ impl Walk {
                 None => values.push((super::flags::find(name).expect("a replacement is a flag"), value)),
             }
         }
-        self.found
+        self.settings
     }
 }
 
 /// Returns a value as on a command line, or `None` if the key has no value.
-fn written(kind: Kind, path: &str, node: &Node) -> Result<Option<String>, String> {
+fn to_flag_value(kind: FlagKind, path: &str, node: &ConfigNode) -> Result<Option<String>, String> {
     let text = match (kind, node) {
-        (_, Node::Null) => return Ok(None),
-        (_, Node::Scalar(text)) => text,
-        (Kind::Urls | Kind::List | Kind::Gates, Node::List(items)) => {
-            let text = |item: &Rc<Node>| match &**item {
-                Node::Scalar(text) => Some(text.clone()),
+        (_, ConfigNode::Null) => return Ok(None),
+        (_, ConfigNode::Scalar(text)) => text,
+        (FlagKind::Urls | FlagKind::List | FlagKind::Gates, ConfigNode::List(items)) => {
+            let text = |item: &Rc<ConfigNode>| match &**item {
+                ConfigNode::Scalar(text) => Some(text.clone()),
                 _ => None,
             };
             let items: Option<Vec<String>> = items.iter().map(text).collect();
@@ -138,18 +141,18 @@ fn written(kind: Kind, path: &str, node: &Node) -> Result<Option<String>, String
     };
     let number = || value::parse_int(text).map(|_| text.clone()).or_else(|| value::whole_number(text));
     Ok(Some(match kind {
-        Kind::Bool => match text.to_ascii_lowercase().as_str() {
+        FlagKind::Bool => match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => "true".to_owned(),
             "false" | "no" | "off" => "false".to_owned(),
             _ => return Err(format!("{path} must be true or false")),
         },
-        Kind::Uint | Kind::Uint32 | Kind::Int => number().unwrap_or_else(|| text.clone()),
+        FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => number().unwrap_or_else(|| text.clone()),
         // A bare number is nanoseconds, as in etcd.
-        Kind::Duration => {
+        FlagKind::Duration => {
             let ns = number().and_then(|number| value::parse_int(&number));
             ns.map_or_else(|| text.clone(), |ns| format!("{ns}ns"))
         }
-        Kind::Text | Kind::Urls | Kind::List | Kind::Gates => text.clone(),
+        FlagKind::Text | FlagKind::Urls | FlagKind::List | FlagKind::Gates => text.clone(),
     }))
 }
 
@@ -187,16 +190,17 @@ wal-dir:
             ("socket-reuse-port", "true"),
             ("cert-file", ""),
         ];
-        let found = read_names(text).expect("a good file");
-        let found: Vec<(&str, &str)> = found.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        assert_eq!(found, expected);
+        let settings = read_names(text).expect("a good file");
+        let settings: Vec<(&str, &str)> =
+            settings.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        assert_eq!(settings, expected);
         assert_eq!(read_names("").expect("an empty file"), []);
         assert_eq!(read_names("{\"name\": \"j\"}").expect("JSON"), [("name", "j".to_owned())]);
     }
 
     #[test]
     fn what_is_not_understood_is_refused_by_name() {
-        for (text, why) in [
+        for (text, reason) in [
             ("data-dri: x", "unknown key data-dri, the nearest is data-dir"),
             ("frobnicate: 1", "unknown key frobnicate"),
             ("socket-options: {frob: true}", "unknown key socket-options.frob"),
@@ -211,7 +215,7 @@ wal-dir:
             ("name: [a]", "name must be a single value"),
             ("name: a\n---\nname: b", "it holds more than one document"),
         ] {
-            assert_eq!(read_names(text), Err(why.to_owned()), "{text}");
+            assert_eq!(read_names(text), Err(reason.to_owned()), "{text}");
         }
         assert!(read_names("name: \"unclosed").is_err());
     }
@@ -240,7 +244,7 @@ wal-dir:
     // rule: FL-6
     #[test]
     fn old_keys_mean_what_they_meant_and_name_their_replacement() {
-        let found = find(
+        let settings = find(
             "experimental-initial-corrupt-check: true
 experimental-compact-hash-check-enabled: true
 feature-gates: CompactHashCheck=false
@@ -256,7 +260,7 @@ peer-transport-security:
         )
         .expect("a good file");
         let mut values: Vec<(&str, &str)> =
-            found.values.iter().map(|(flag, value)| (flag.name, value.as_str())).collect();
+            settings.values.iter().map(|(flag, value)| (flag.name, value.as_str())).collect();
         values.sort_unstable();
         let expected = [
             ("corrupt-check-time", "2h"),
@@ -267,12 +271,12 @@ peer-transport-security:
             ("watch-progress-notify-interval", "5000000000ns"),
         ];
         assert_eq!(values, expected);
-        let said: Vec<&str> = found.remarks.iter().map(|remark| remark.value.as_str()).collect();
-        assert_eq!(said.len(), 8, "{said:?}");
+        let warned: Vec<&str> = settings.remarks.iter().map(|warn| warn.value.as_str()).collect();
+        assert_eq!(warned.len(), 8, "{warned:?}");
         assert_eq!(
-            said[0],
+            warned[0],
             "experimental-initial-corrupt-check: use feature-gates: InitialCorruptCheck=true"
         );
-        assert!(found.remarks.iter().all(|remark| remark.warning));
+        assert!(settings.remarks.iter().all(|warn| warn.warning));
     }
 }

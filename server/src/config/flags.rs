@@ -5,11 +5,14 @@
 //! Holds     every row of `tests/rules/flags.tsv` has a row here with the same class (`tests/flags.rs` checks it).
 //! Never     parses a value.
 
-use self::{Class::*, Group::*, Kind::*};
+use self::{FlagGroup::*, FlagKind::*, FlagSupport::*};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::config_flags::*;
 
 /// The effect of a flag in Cairn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Class {
+pub enum FlagSupport {
     /// Works as in etcd.
     AsEtcd,
     /// Has the same purpose, but works in another way or has another default. The text says how.
@@ -26,15 +29,15 @@ pub enum Class {
     Own,
 }
 
-impl Class {
+impl FlagSupport {
     /// Returns the class as it is written in the column `cairn` of the rules.
     pub fn describe(self) -> String {
         match self {
             AsEtcd => "as-etcd".into(),
             Maps(how) => format!("maps: {how}"),
             Part(which) => format!("part: {which}"),
-            NoEffect(why) => format!("no-effect: {why}"),
-            Refused(why) => format!("refused: {why}"),
+            NoEffect(reason) => format!("no-effect: {reason}"),
+            Refused(reason) => format!("refused: {reason}"),
             Ignored => "ignored".into(),
             Own => "own".into(),
         }
@@ -43,7 +46,7 @@ impl Class {
 
 /// A section of `--help`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Group {
+pub enum FlagGroup {
     Member,
     Listeners,
     Clustering,
@@ -54,8 +57,8 @@ pub enum Group {
     Old,
 }
 
-impl Group {
-    pub const ALL: [Group; 8] = [Member, Listeners, Clustering, History, Security, Observing, Other, Old];
+impl FlagGroup {
+    pub const ALL: [FlagGroup; 8] = [Member, Listeners, Clustering, History, Security, Observing, Other, Old];
 
     pub const fn title(self) -> &'static str {
         match self {
@@ -73,7 +76,7 @@ impl Group {
 
 /// The form of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum FlagKind {
     Text,
     Bool,
     Uint,
@@ -88,7 +91,7 @@ pub enum Kind {
     Gates,
 }
 
-impl Kind {
+impl FlagKind {
     /// Returns the placeholder for the value in `--help`.
     pub const fn word(self) -> &'static str {
         match self {
@@ -108,13 +111,13 @@ impl Kind {
 pub struct Flag {
     /// The name without dashes.
     pub name: &'static str,
-    pub group: Group,
-    pub kind: Kind,
+    pub group: FlagGroup,
+    pub kind: FlagKind,
     /// The default, as on the command line.
     pub default: &'static str,
     /// The key in the config file, with dots between its levels; empty if it has none.
     pub key: &'static str,
-    pub class: Class,
+    pub class: FlagSupport,
     pub help: &'static str,
 }
 
@@ -133,13 +136,13 @@ pub fn variable_of(name: &str) -> String {
 
 /// One feature gate.
 #[derive(Clone, Copy, Debug)]
-pub struct Gate {
+pub struct FeatureGate {
     pub name: &'static str,
     /// The default in etcd.
     pub default: bool,
     /// `alpha` or `beta`.
     pub stage: &'static str,
-    pub class: Class,
+    pub class: FlagSupport,
 }
 
 /// Finds a flag by its name.
@@ -149,18 +152,18 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 
 const fn flag(
     name: &'static str,
-    group: Group,
-    kind: Kind,
+    group: FlagGroup,
+    kind: FlagKind,
     default: &'static str,
     key: &'static str,
-    class: Class,
+    class: FlagSupport,
     help: &'static str,
 ) -> Flag {
     Flag { name, group, kind, default, key, class, help }
 }
 
-const fn gate(name: &'static str, default: bool, stage: &'static str, class: Class) -> Gate {
-    Gate { name, default, stage, class }
+const fn gate(name: &'static str, default: bool, stage: &'static str, class: FlagSupport) -> FeatureGate {
+    FeatureGate { name, default, stage, class }
 }
 
 /// Keys of etcd's config file that have no flag or no effect here, with the reason.
@@ -457,7 +460,7 @@ pub const FLAGS: &[Flag] = &[
 ];
 
 #[rustfmt::skip]
-pub const GATES: &[Gate] = &[
+pub const GATES: &[FeatureGate] = &[
     gate("StopGRPCServiceOnDefrag", false, "alpha", AsEtcd),
     gate("InitialCorruptCheck", false, "alpha", Maps("without it stores below 256 MiB are compared, and a majority of other data is needed to refuse a start")),
     gate("CompactHashCheck", false, "alpha", Maps("on by default")),

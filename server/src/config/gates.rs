@@ -6,15 +6,15 @@
 
 use super::{
     ConfigError,
-    flags::{Class, GATES},
-    given::Remark,
+    flags::{FlagSupport, GATES},
+    raw::ConfigWarning,
 };
 use crate::{member::AtStart, value};
 use std::collections::BTreeMap;
 
 /// The gates that have an effect here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gates {
+pub struct FeatureGates {
     /// The health service reports NOT_SERVING during a defragmentation.
     pub stop_grpc_on_defrag: bool,
     /// The remaining times of leases are written to the log. On by default, unlike in etcd.
@@ -26,22 +26,22 @@ pub struct Gates {
     pub compare_at_start: AtStart,
 }
 
-impl Gates {
+impl FeatureGates {
     /// Reads the flag. Returns a warning for each gate without effect.
-    pub fn new(text: &str) -> Result<(Gates, Vec<Remark>), ConfigError> {
-        let given = parse(text)?;
+    pub fn new(text: &str) -> Result<(FeatureGates, Vec<ConfigWarning>), ConfigError> {
+        let values = parse(text)?;
         let stage_of = |stage: &str| if stage == "alpha" { "AllAlpha" } else { "AllBeta" };
         let value = |name: &str| {
             let gate = GATES.iter().find(|gate| gate.name == name).expect("a gate of the table");
-            given.get(name).or_else(|| given.get(stage_of(gate.stage))).copied()
+            values.get(name).or_else(|| values.get(stage_of(gate.stage))).copied()
         };
-        let asked_for_persist = value("LeaseCheckpointPersist").unwrap_or(false);
-        if asked_for_persist && value("LeaseCheckpoint") == Some(false) {
+        let wants_persist = value("LeaseCheckpointPersist").unwrap_or(false);
+        if wants_persist && value("LeaseCheckpoint") == Some(false) {
             return Err(ConfigError(
                 "--feature-gates: LeaseCheckpointPersist=true needs LeaseCheckpoint=true".into(),
             ));
         }
-        let gates = Gates {
+        let gates = FeatureGates {
             stop_grpc_on_defrag: value("StopGRPCServiceOnDefrag").unwrap_or(false),
             lease_checkpoint: value("LeaseCheckpoint").unwrap_or(true),
             compare_compactions: value("CompactHashCheck").unwrap_or(true),
@@ -51,22 +51,22 @@ impl Gates {
                 Some(false) => AtStart::Never,
             },
         };
-        let remarks =
-            GATES.iter().filter(|gate| given.contains_key(gate.name)).filter_map(|gate| match gate.class {
-                Class::NoEffect(why) => Some(Remark {
+        let warnings =
+            GATES.iter().filter(|gate| values.contains_key(gate.name)).filter_map(|gate| match gate.class {
+                FlagSupport::NoEffect(reason) => Some(ConfigWarning {
                     warning: true,
                     message: "feature gate has no effect",
                     field: "feature-gate",
-                    value: format!("{}: {why}", gate.name),
+                    value: format!("{}: {reason}", gate.name),
                 }),
                 _ => None,
             });
-        Ok((gates, remarks.collect()))
+        Ok((gates, warnings.collect()))
     }
 }
 
 fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, ConfigError> {
-    let mut given = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for entry in value::parse_list(text).iter().filter(|entry| !entry.is_empty()) {
         let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
         let name = name.trim();
@@ -76,9 +76,9 @@ fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, ConfigError> {
         let value = value::parse_bool(value.trim()).ok_or_else(|| {
             ConfigError(format!("--feature-gates: invalid value of {name}: {entry}, it takes true or false"))
         })?;
-        given.insert(gate.name, value);
+        values.insert(gate.name, value);
     }
-    Ok(given)
+    Ok(values)
 }
 
 #[cfg(test)]
@@ -88,8 +88,8 @@ mod tests {
     // rule: FL-5
     #[test]
     fn gates_are_named_one_by_one_or_by_stage() {
-        let gates = |text: &str| Gates::new(text).map(|(gates, remarks)| (gates, remarks.len()));
-        let default = Gates {
+        let gates = |text: &str| FeatureGates::new(text).map(|(gates, warnings)| (gates, warnings.len()));
+        let default = FeatureGates {
             stop_grpc_on_defrag: false,
             lease_checkpoint: true,
             compare_compactions: true,
@@ -98,12 +98,12 @@ mod tests {
         assert_eq!(gates(""), Ok((default, 0)));
         assert_eq!(
             gates("LeaseCheckpoint=false, CompactHashCheck=false,PriorityRequest=true"),
-            Ok((Gates { lease_checkpoint: false, compare_compactions: false, ..default }, 1))
+            Ok((FeatureGates { lease_checkpoint: false, compare_compactions: false, ..default }, 1))
         );
         assert_eq!(
             gates("AllAlpha=true,LeaseCheckpoint=false,LeaseCheckpointPersist=false"),
             Ok((
-                Gates {
+                FeatureGates {
                     stop_grpc_on_defrag: true,
                     lease_checkpoint: false,
                     compare_at_start: AtStart::Anyone,
@@ -112,7 +112,7 @@ mod tests {
                 1
             ))
         );
-        for (text, why) in [
+        for (text, reason) in [
             ("Frob=true", "--feature-gates: unrecognized feature gate: Frob"),
             ("AllAlpha", "--feature-gates: invalid value of AllAlpha: AllAlpha, it takes true or false"),
             (
@@ -120,7 +120,7 @@ mod tests {
                 "--feature-gates: LeaseCheckpointPersist=true needs LeaseCheckpoint=true",
             ),
         ] {
-            assert_eq!(gates(text), Err(ConfigError(why.into())));
+            assert_eq!(gates(text), Err(ConfigError(reason.into())));
         }
     }
 }

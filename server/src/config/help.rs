@@ -5,7 +5,7 @@
 //! Holds     every flag of the table is listed, with its effect here if that differs from etcd.
 //! Never     writes to a stream.
 
-use super::flags::{Class, FLAGS, Flag, Group, Kind};
+use super::flags::{FLAGS, Flag, FlagGroup, FlagKind, FlagSupport};
 use crate::exit::ExitStatus;
 
 /// The width of a line, in characters.
@@ -23,9 +23,9 @@ pub fn help() -> String {
          of etcd: -name value, --name=value, booleans as --flag or --flag=false, the last one wins. Each can\n\
          also be given as a variable, ETCD_ and its name in capitals: ETCD_DATA_DIR.\n",
     );
-    for group in Group::ALL {
+    for group in FlagGroup::ALL {
         out.push_str(&format!("\n{}\n", group.title()));
-        if group == Group::Old {
+        if group == FlagGroup::Old {
             let names: Vec<String> = flags_of(group).map(|flag| format!("--{}", flag.name)).collect();
             wrap(&mut out, &names.join(", "), 2);
             continue;
@@ -44,25 +44,25 @@ pub fn help() -> String {
     out
 }
 
-fn flags_of(group: Group) -> impl Iterator<Item = &'static Flag> {
+fn flags_of(group: FlagGroup) -> impl Iterator<Item = &'static Flag> {
     FLAGS.iter().filter(move |flag| flag.group == group)
 }
 
 fn describe(out: &mut String, flag: &Flag) {
     let default = match (flag.kind, flag.default) {
         (_, "") => String::new(),
-        (Kind::Bool, "false") => String::new(),
+        (FlagKind::Bool, "false") => String::new(),
         (_, default) => format!(" ({default})"),
     };
     let word = if flag.kind.word().is_empty() { String::new() } else { format!(" {}", flag.kind.word()) };
     out.push_str(&format!("  --{}{word}{default}\n", flag.name));
     wrap(out, flag.help, INDENT);
     match flag.class {
-        Class::Maps(how) => wrap(out, &format!("Here: {how}."), INDENT),
-        Class::Part(which) => wrap(out, &format!("Here: {which}."), INDENT),
-        Class::NoEffect(why) => wrap(out, &format!("No effect here: {why}."), INDENT),
-        Class::Refused(why) => wrap(out, &format!("Refused here: {why}."), INDENT),
-        Class::AsEtcd | Class::Ignored | Class::Own => {}
+        FlagSupport::Maps(how) => wrap(out, &format!("Here: {how}."), INDENT),
+        FlagSupport::Part(which) => wrap(out, &format!("Here: {which}."), INDENT),
+        FlagSupport::NoEffect(reason) => wrap(out, &format!("No effect here: {reason}."), INDENT),
+        FlagSupport::Refused(reason) => wrap(out, &format!("Refused here: {reason}."), INDENT),
+        FlagSupport::AsEtcd | FlagSupport::Ignored | FlagSupport::Own => {}
     }
 }
 

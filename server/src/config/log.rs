@@ -4,9 +4,9 @@
 //! Owns      the names of formats and outputs, and the keys for rotation.
 //! Never     opens an output.
 
-use super::{ConfigError, Reader, refuse};
+use super::{ConfigError, FlagReader, refuse};
 use crate::{
-    log::{Level, LogConfig, LogOutput, Rotation},
+    log::{LogConfig, LogLevel, LogOutput, LogRotation},
     value,
 };
 use std::{path::PathBuf, time::Duration};
@@ -15,12 +15,12 @@ use std::{path::PathBuf, time::Duration};
 const MEGABYTES_DEFAULT: u64 = 100;
 const DAY: Duration = Duration::from_hours(24);
 
-pub(super) fn log_config(read: &Reader<'_>) -> Result<LogConfig, ConfigError> {
+pub(super) fn log_config(read: &FlagReader<'_>) -> Result<LogConfig, ConfigError> {
     if read.text("logger") != "zap" {
         return refuse(format!("--logger must be zap, not {:?}", read.text("logger")));
     }
     let level = read.text("log-level");
-    let level = Level::named(level).ok_or_else(|| {
+    let level = LogLevel::named(level).ok_or_else(|| {
         ConfigError(format!("--log-level must be debug, info, warn, error, panic or fatal, not {level:?}"))
     })?;
     let console = match read.text("log-format") {
@@ -48,24 +48,24 @@ pub(super) fn log_config(read: &Reader<'_>) -> Result<LogConfig, ConfigError> {
 }
 
 /// Reads the flags of rotation (LG-3).
-pub(super) fn rotation(read: &Reader<'_>) -> Result<Option<Rotation>, ConfigError> {
+pub(super) fn rotation(read: &FlagReader<'_>) -> Result<Option<LogRotation>, ConfigError> {
     if !read.bool("enable-log-rotation") {
         return Ok(None);
     }
     if log_config(read)?.outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count() != 1 {
         return refuse("--enable-log-rotation needs exactly one file in --log-outputs");
     }
-    let invalid = |why: String| ConfigError(format!("--log-rotation-config-json: {why}"));
-    let given: serde_json::Map<_, _> = serde_json::from_str(read.text("log-rotation-config-json"))
+    let invalid = |reason: String| ConfigError(format!("--log-rotation-config-json: {reason}"));
+    let keys: serde_json::Map<_, _> = serde_json::from_str(read.text("log-rotation-config-json"))
         .map_err(|error| invalid(error.to_string()))?;
-    let mut rotation = Rotation {
+    let mut rotation = LogRotation {
         bytes_max: MEGABYTES_DEFAULT << 20,
         age_max: None,
         backups_max: None,
         local_time: false,
         compress: false,
     };
-    for (key, value) in given {
+    for (key, value) in keys {
         let switch = || value.as_bool().ok_or_else(|| invalid(format!("{key} must be true or false")));
         let limit = || match value.as_u64().and_then(|number| u32::try_from(number).ok()) {
             Some(number) => Ok((number > 0).then_some(number)),

@@ -6,7 +6,8 @@
 //! Never     reads a flag about sockets.
 
 use super::{
-    ConfigError, Gates, MESSAGE_OVERHEAD_BYTES, Reader, cluster, given::Remark, refuse, units, warn,
+    ConfigError, FeatureGates, FlagReader, MESSAGE_OVERHEAD_BYTES, cluster, raw::ConfigWarning, refuse,
+    units, warn,
 };
 use crate::{
     member::{CompareConfig, config::MemberConfig},
@@ -24,9 +25,9 @@ const PROGRESS_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
 
 pub(super) fn member_config(
-    read: &Reader<'_>,
-    gates: Gates,
-    remarks: &mut Vec<Remark>,
+    read: &FlagReader<'_>,
+    gates: FeatureGates,
+    warnings: &mut Vec<ConfigWarning>,
 ) -> Result<MemberConfig, ConfigError> {
     let name = read.text("name").to_owned();
     let data_dir = match read.text("data-dir") {
@@ -49,18 +50,22 @@ pub(super) fn member_config(
         learners_max: u32::try_from(read.int("max-learners"))
             .map_err(|_| ConfigError("--max-learners must not be negative, nor above 2^32".to_owned()))?,
         downgrade_check: read.duration("downgrade-check-time")?,
-        auto_compaction: auto_compaction(read, remarks)?,
+        auto_compaction: auto_compaction(read, warnings)?,
         progress_interval: match read.duration("watch-progress-notify-interval")? {
             Duration::ZERO => PROGRESS_DEFAULT,
             interval => interval.max(PROGRESS_MIN),
         },
         ..defaults
     };
-    advise(&config, remarks);
+    advise(&config, warnings);
     Ok(config)
 }
 
-fn boot_config(read: &Reader<'_>, gates: Gates, defaults: BootConfig) -> Result<BootConfig, ConfigError> {
+fn boot_config(
+    read: &FlagReader<'_>,
+    gates: FeatureGates,
+    defaults: BootConfig,
+) -> Result<BootConfig, ConfigError> {
     let (heartbeat_ms, election_ms) = (read.uint("heartbeat-interval"), read.uint("election-timeout"));
     check_times(heartbeat_ms, election_ms)?;
     Ok(BootConfig {
@@ -75,19 +80,19 @@ fn boot_config(read: &Reader<'_>, gates: Gates, defaults: BootConfig) -> Result<
 }
 
 /// Warns about values that work, but that etcd advises against.
-fn advise(config: &MemberConfig, remarks: &mut Vec<Remark>) {
+fn advise(config: &MemberConfig, warnings: &mut Vec<ConfigWarning>) {
     if config.name == cluster::DEFAULT_NAME {
-        remarks.push(warn(cluster::NAME_ADVICE, "name", &config.name));
+        warnings.push(warn(cluster::NAME_ADVICE, "name", &config.name));
     }
     if config.max_request_bytes as u64 > REQUEST_BYTES_RECOMMENDED {
-        remarks.push(warn(
+        warnings.push(warn(
             "exceeded recommended request limit",
             "max-request-bytes",
             config.max_request_bytes,
         ));
     }
     if config.quota_bytes > QUOTA_RECOMMENDED {
-        remarks.push(warn("quota exceeds the maximum value", "quota-backend-bytes", config.quota_bytes));
+        warnings.push(warn("quota exceeds the maximum value", "quota-backend-bytes", config.quota_bytes));
     }
 }
 
@@ -119,7 +124,7 @@ fn check_times(heartbeat_ms: u64, election_ms: u64) -> Result<(), ConfigError> {
 }
 
 /// Reads the settings for comparing stores (CO-1, CO-3, CO-4).
-fn compare_config(read: &Reader<'_>, gates: Gates) -> Result<CompareConfig, ConfigError> {
+fn compare_config(read: &FlagReader<'_>, gates: FeatureGates) -> Result<CompareConfig, ConfigError> {
     let compactions_every = read.duration("compact-hash-check-time")?;
     if compactions_every.is_zero() {
         return refuse("--compact-hash-check-time must be >0 (set to 0s)");
@@ -132,7 +137,10 @@ fn compare_config(read: &Reader<'_>, gates: Gates) -> Result<CompareConfig, Conf
 }
 
 /// Reads the settings of automatic compaction (AUTOC-1, AUTOC-2, FL-10).
-fn auto_compaction(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<AutoCompaction, ConfigError> {
+fn auto_compaction(
+    read: &FlagReader<'_>,
+    warnings: &mut Vec<ConfigWarning>,
+) -> Result<AutoCompaction, ConfigError> {
     let retention = read.text("auto-compaction-retention");
     let mode = read.text("auto-compaction-mode");
     let bad = || {
@@ -156,8 +164,9 @@ fn auto_compaction(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<AutoC
         },
         "periodic" => {
             let converted = units::days_as_hours(retention);
-            remarks
-                .extend(converted.iter().map(|text| Remark::etcd_form("--auto-compaction-retention", text)));
+            warnings.extend(
+                converted.iter().map(|text| ConfigWarning::etcd_form("--auto-compaction-retention", text)),
+            );
             let ns = match value::parse_int(retention) {
                 Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or_else(bad)?,
                 None if retention.is_empty() => 0,

@@ -14,12 +14,12 @@ mod extra;
 pub mod file;
 pub mod flags;
 mod gates;
-pub mod given;
 pub mod help;
 mod log;
 mod member;
-pub mod old;
+pub mod raw;
 mod reader;
+pub mod removed;
 pub mod tls;
 pub mod traces;
 pub mod tree;
@@ -31,15 +31,15 @@ pub use crate::{
 };
 pub use cluster::{DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url};
 pub use extra::ExtraConfig;
-pub use gates::Gates;
+pub use gates::FeatureGates;
 
-use crate::{member::config::MemberConfig, tls::settings::Dialled, urls::ListenUrl};
-use addresses::Addresses;
+use crate::{member::config::MemberConfig, tls::settings::DialTlsSettings, urls::ListenUrl};
+use addresses::MemberAddresses;
 use cairn_core::repair;
-use discovery::Discovery;
-use flags::Class;
-use given::{Given, Remark};
-use reader::Reader;
+use discovery::DiscoveryMethod;
+use flags::FlagSupport;
+use raw::{ConfigWarning, RawConfig};
+use reader::FlagReader;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -47,6 +47,9 @@ use std::{
     time::Duration,
 };
 use tls::TlsConfig;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::config::*;
 
 /// The default limit of streams in one connection. API servers open thousands. etcd's default, 2^32-1, is no limit at
 /// all.
@@ -63,7 +66,7 @@ pub struct Config {
     pub tick_advance: bool,
     /// The store is defragmented at start if that frees at least this much; 0 turns it off.
     pub defrag_threshold_mb: u64,
-    pub gates: Gates,
+    pub gates: FeatureGates,
     pub listen_peer: Vec<ListenUrl>,
     pub listen_client: Vec<ListenUrl>,
     pub listen_client_http: Vec<ListenUrl>,
@@ -72,7 +75,7 @@ pub struct Config {
     pub client_tls: Option<TlsConfig>,
     pub peer_tls: Option<TlsConfig>,
     /// TLS of connections to other members, if the flags name an authority.
-    pub dialled_tls: Option<Dialled>,
+    pub dialled_tls: Option<DialTlsSettings>,
     /// True if a peer's certificate may come from an address that it does not name.
     pub peer_skip_address: bool,
     /// The same for the certificate of a client. Listeners for metrics ask for one.
@@ -94,7 +97,7 @@ pub struct Config {
     /// True if the first start may found a cluster.
     pub found_cluster: bool,
     /// How to find the members of a new cluster, if they are not listed.
-    pub discovery: Option<Discovery>,
+    pub discovery: Option<DiscoveryMethod>,
     /// The members of a new cluster by name, from `--initial-cluster`.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     /// The peer URLs of the other members in `--initial-cluster`, also if this member has data and otherwise ignores
@@ -108,8 +111,8 @@ pub struct Config {
     pub auth_failures_s: u32,
     pub metrics_extensive: bool,
     pub log: LogConfig,
-    pub log_rotation: Option<crate::log::Rotation>,
-    pub traces: Option<traces::Traces>,
+    pub log_rotation: Option<crate::log::LogRotation>,
+    pub traces: Option<traces::TracingConfig>,
     pub warn_apply: Duration,
     pub warn_unary: Duration,
 }
@@ -160,40 +163,40 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, ConfigError> {
 
 impl Config {
     /// Checks the settings. Returns the configuration, and the warnings about it.
-    pub fn new(given: &Given) -> Result<(Config, Vec<Remark>), ConfigError> {
-        Config::on_host(given, cluster::default_host)
+    pub fn new(raw: &RawConfig) -> Result<(Config, Vec<ConfigWarning>), ConfigError> {
+        Config::on_host(raw, cluster::default_host)
     }
 
     /// Does the same with a given function for the machine's own address.
     pub fn on_host(
-        given: &Given,
+        raw: &RawConfig,
         address: impl FnOnce() -> Option<IpAddr>,
-    ) -> Result<(Config, Vec<Remark>), ConfigError> {
-        let mut remarks = carry_out_classes(given)?;
-        let read = Reader { given };
-        let (gates, gate_remarks) = Gates::new(read.text("feature-gates"))?;
-        remarks.extend(gate_remarks);
-        let member = member::member_config(&read, gates, &mut remarks)?;
-        let addresses = Addresses::new(&read, address, &mut remarks)?;
-        let mut config = Config::around(member, addresses, gates, &read, &mut remarks)?;
-        config.auth = auth::auth_config(&read, &mut remarks)?;
-        config.initial_cluster = cluster::initial_cluster(&config, given.text("initial-cluster"))?;
+    ) -> Result<(Config, Vec<ConfigWarning>), ConfigError> {
+        let mut warnings = check_flag_support(raw)?;
+        let read = FlagReader { raw };
+        let (gates, gate_warnings) = FeatureGates::new(read.text("feature-gates"))?;
+        warnings.extend(gate_warnings);
+        let member = member::member_config(&read, gates, &mut warnings)?;
+        let addresses = MemberAddresses::new(&read, address, &mut warnings)?;
+        let mut config = Config::from_member_config(member, addresses, gates, &read, &mut warnings)?;
+        config.auth = auth::auth_config(&read, &mut warnings)?;
+        config.initial_cluster = cluster::initial_cluster(&config, raw.text("initial-cluster"))?;
         config.others_named = cluster::others_named(&config, &config.initial_cluster_given);
-        Ok((config, remarks))
+        Ok((config, warnings))
     }
 
     /// Reads the flags of the daemon around a member.
-    fn around(
+    fn from_member_config(
         member: MemberConfig,
-        at: Addresses,
-        gates: Gates,
-        read: &Reader<'_>,
-        remarks: &mut Vec<Remark>,
+        at: MemberAddresses,
+        gates: FeatureGates,
+        read: &FlagReader<'_>,
+        warnings: &mut Vec<ConfigWarning>,
     ) -> Result<Config, ConfigError> {
         let of_clients: Vec<&ListenUrl> = at.listen_client.iter().chain(&at.listen_client_http).collect();
-        let client_tls = tls::client(read, &of_clients, &at.listen_metrics, &member.data_dir, remarks)?;
+        let client_tls = tls::client(read, &of_clients, &at.listen_metrics, &member.data_dir, warnings)?;
         let of_peers: Vec<&ListenUrl> = at.listen_peer.iter().collect();
-        let (peer_tls, dialled_tls) = tls::peer(read, &of_peers, &member.data_dir, remarks)?;
+        let (peer_tls, dialled_tls) = tls::peer(read, &of_peers, &member.data_dir, warnings)?;
         at.check(read)?;
         let ping_interval = read.duration("grpc-keepalive-interval")?;
         let ping_timeout = read.duration("grpc-keepalive-timeout")?;
@@ -222,13 +225,13 @@ impl Config {
             gateway: read.bool("enable-grpc-gateway"),
             rest_prefix: rest_prefix(read.text("rest-prefix"))?,
             cors: cors(read.text("cors"))?,
-            cors_given: read.given.text("cors").is_some_and(|text| !value::parse_list(text).is_empty()),
+            cors_given: read.raw.text("cors").is_some_and(|text| !value::parse_list(text).is_empty()),
             hosts: AllowList::new(read.text("host-whitelist")),
             found_cluster,
             discovery: discovery::discovery(read, found_cluster)?,
             initial_cluster: BTreeMap::new(),
             others_named: Vec::new(),
-            initial_cluster_given: read.given.text("initial-cluster").unwrap_or_default().to_owned(),
+            initial_cluster_given: read.raw.text("initial-cluster").unwrap_or_default().to_owned(),
             memory_lock: read.bool("memory-mlock"),
             auth_failures_s: u32::try_from(read.uint("auth-failure-rate")).expect("checked as given"),
             metrics_extensive: metrics_extensive(read)?,
@@ -244,7 +247,7 @@ impl Config {
     /// (BO-1).
     pub fn has_member(&self) -> bool {
         let dir = self.data_dir.join("member");
-        repair::store_file(&dir).exists() || repair::aside_file(&dir).exists()
+        repair::store_file(&dir).exists() || repair::quarantine_file(&dir).exists()
     }
 
     /// Returns true if the member dials others with a certificate that none of its listeners uses.
@@ -256,23 +259,23 @@ impl Config {
 }
 
 /// Returns the warnings and refusals that follow from a flag's class alone.
-fn carry_out_classes(given: &Given) -> Result<Vec<Remark>, ConfigError> {
-    let (mut remarks, mut refused) = (given.remarks.clone(), Vec::new());
-    for (flag, value) in given.iter() {
+fn check_flag_support(raw: &RawConfig) -> Result<Vec<ConfigWarning>, ConfigError> {
+    let (mut warnings, mut refused) = (raw.remarks.clone(), Vec::new());
+    for (flag, value) in raw.iter() {
         match flag.class {
-            Class::Refused(why) if !same_value(flag.kind, value, flag.default) => {
-                refused.push(format!("--{}={value} is refused: {why}", flag.name));
+            FlagSupport::Refused(reason) if !same_value(flag.kind, value, flag.default) => {
+                refused.push(format!("--{}={value} is refused: {reason}", flag.name));
             }
-            Class::NoEffect(why) => {
-                remarks.push(Remark {
+            FlagSupport::NoEffect(reason) => {
+                warnings.push(ConfigWarning {
                     warning: true,
                     message: "flag has no effect",
                     field: "flag",
-                    value: format!("--{}: {why}", flag.name),
+                    value: format!("--{}: {reason}", flag.name),
                 });
             }
-            Class::Ignored => {
-                remarks.push(warn(
+            FlagSupport::Ignored => {
+                warnings.push(warn(
                     "flag is no longer supported and is ignored",
                     "flag",
                     format!("--{}", flag.name),
@@ -281,26 +284,26 @@ fn carry_out_classes(given: &Given) -> Result<Vec<Remark>, ConfigError> {
             _ => {}
         }
     }
-    if refused.is_empty() { Ok(remarks) } else { refuse(refused.join("; ")) }
+    if refused.is_empty() { Ok(warnings) } else { refuse(refused.join("; ")) }
 }
 
 /// Returns true if two well-formed values have the same meaning.
-fn same_value(kind: flags::Kind, a: &str, b: &str) -> bool {
-    use flags::Kind;
+fn same_value(kind: flags::FlagKind, a: &str, b: &str) -> bool {
+    use flags::FlagKind;
     match kind {
-        Kind::Bool => value::parse_bool(a) == value::parse_bool(b),
-        Kind::Uint | Kind::Uint32 => value::parse_uint(a) == value::parse_uint(b),
-        Kind::Int => value::parse_int(a) == value::parse_int(b),
-        Kind::Duration => value::parse_duration_ns(a) == value::parse_duration_ns(b),
-        Kind::Text | Kind::Urls | Kind::List | Kind::Gates => a == b,
+        FlagKind::Bool => value::parse_bool(a) == value::parse_bool(b),
+        FlagKind::Uint | FlagKind::Uint32 => value::parse_uint(a) == value::parse_uint(b),
+        FlagKind::Int => value::parse_int(a) == value::parse_int(b),
+        FlagKind::Duration => value::parse_duration_ns(a) == value::parse_duration_ns(b),
+        FlagKind::Text | FlagKind::Urls | FlagKind::List | FlagKind::Gates => a == b,
     }
 }
 
-fn warn(message: &'static str, field: &'static str, value: impl ToString) -> Remark {
-    Remark { warning: true, message, field, value: value.to_string() }
+fn warn(message: &'static str, field: &'static str, value: impl ToString) -> ConfigWarning {
+    ConfigWarning { warning: true, message, field, value: value.to_string() }
 }
 
-fn found_cluster(read: &Reader<'_>) -> Result<bool, ConfigError> {
+fn found_cluster(read: &FlagReader<'_>) -> Result<bool, ConfigError> {
     match read.text("initial-cluster-state") {
         "new" => Ok(true),
         "existing" => Ok(false),
@@ -312,7 +315,7 @@ fn cors(text: &str) -> Result<AllowList, ConfigError> {
     let list = AllowList::new(text);
     if let AllowList::Only(origins) = &list {
         for origin in origins {
-            urls::check_announced(origin).map_err(|why| ConfigError(format!("--cors: {why}")))?;
+            urls::check_announced(origin).map_err(|reason| ConfigError(format!("--cors: {reason}")))?;
         }
     }
     Ok(list)
@@ -331,14 +334,14 @@ fn rest_prefix(text: &str) -> Result<Option<String>, ConfigError> {
     Ok(Some(format!("/{path}/")))
 }
 
-fn concurrent_streams(read: &Reader<'_>) -> u32 {
-    match read.given.text("max-concurrent-streams") {
+fn concurrent_streams(read: &FlagReader<'_>) -> u32 {
+    match read.raw.text("max-concurrent-streams") {
         Some(_) => u32::try_from(read.uint("max-concurrent-streams")).expect("checked as given"),
         None => CONCURRENT_STREAMS_DEFAULT,
     }
 }
 
-fn metrics_extensive(read: &Reader<'_>) -> Result<bool, ConfigError> {
+fn metrics_extensive(read: &FlagReader<'_>) -> Result<bool, ConfigError> {
     match read.text("metrics") {
         "basic" | "" => Ok(false),
         "extensive" => Ok(true),

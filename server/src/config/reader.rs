@@ -5,7 +5,7 @@
 //! Holds     a flag that was not given has the default of its row in the table.
 //! Never     knows what a flag means.
 
-use super::{ConfigError, flags::FLAGS, given::Given};
+use super::{ConfigError, flags::FLAGS, raw::RawConfig};
 use crate::{
     urls::{self, ListenUrl},
     value,
@@ -13,13 +13,13 @@ use crate::{
 use std::time::Duration;
 
 /// Reads values by flag name, and uses the default if none was given.
-pub(super) struct Reader<'a> {
-    pub given: &'a Given,
+pub(super) struct FlagReader<'a> {
+    pub raw: &'a RawConfig,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> FlagReader<'a> {
     pub fn text(&self, name: &str) -> &'a str {
-        self.given.text(name).unwrap_or_else(|| {
+        self.raw.text(name).unwrap_or_else(|| {
             FLAGS.iter().find(|flag| flag.name == name).expect("a flag of the table").default
         })
     }
@@ -46,14 +46,14 @@ impl<'a> Reader<'a> {
     pub fn listeners(&self, name: &str) -> Result<Vec<ListenUrl>, ConfigError> {
         value::parse_list(self.text(name))
             .iter()
-            .map(|url| urls::parse_listen(url).map_err(|why| ConfigError(format!("--{name}: {why}"))))
+            .map(|url| urls::parse_listen(url).map_err(|reason| ConfigError(format!("--{name}: {reason}"))))
             .collect()
     }
 
     pub fn announced(&self, name: &str) -> Result<Vec<String>, ConfigError> {
         let urls = value::parse_list(self.text(name));
         for url in &urls {
-            urls::check_announced(url).map_err(|why| ConfigError(format!("--{name}: {why}")))?;
+            urls::check_announced(url).map_err(|reason| ConfigError(format!("--{name}: {reason}")))?;
         }
         Ok(urls.iter().map(|url| urls::printed(url)).collect())
     }

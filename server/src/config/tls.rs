@@ -6,34 +6,40 @@
 //!           that its flags ask for, and no member is dialled over TLS unless the flags name an authority.
 //! Never     reads a file.
 
-use super::{ConfigError, Reader, given::Remark, refuse, warn};
+use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
 use crate::{
     tls::{
-        made,
-        settings::{Allowed, Dialled, Protocol, Settings, Suite, Trust, Version},
+        self_signed,
+        settings::{
+            AllowedSubjects, DialTlsSettings, ListenerTlsSettings, ServerTrust, SuiteSupport, TlsProtocol,
+            TlsVersion,
+        },
     },
     urls::ListenUrl,
     value,
 };
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::config_tls::*;
+
 /// TLS for one kind of listener.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsConfig {
-    pub settings: Settings,
+    pub settings: ListenerTlsSettings,
     /// Set if the certificate should be made when it is missing: for which hosts, and for how many years (TL-8).
-    pub make: Option<Make>,
+    pub make: Option<SelfSignedConfig>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Make {
+pub struct SelfSignedConfig {
     pub dir: PathBuf,
     pub hosts: Vec<String>,
     pub years: u32,
 }
 
 /// The names of the flags for one kind of listener.
-struct Names {
+struct TlsFlagNames {
     /// The name of the kind in messages.
     kind: &'static str,
     cert: &'static str,
@@ -49,7 +55,7 @@ struct Names {
     ignoring_auto: &'static str,
 }
 
-const CLIENT: Names = Names {
+const CLIENT: TlsFlagNames = TlsFlagNames {
     kind: "client",
     cert: "cert-file",
     key: "key-file",
@@ -63,7 +69,7 @@ const CLIENT: Names = Names {
     ignoring_auto: "ignoring client auto TLS since certs given",
 };
 
-const PEER: Names = Names {
+const PEER: TlsFlagNames = TlsFlagNames {
     kind: "peer",
     cert: "peer-cert-file",
     key: "peer-key-file",
@@ -79,11 +85,11 @@ const PEER: Names = Names {
 
 /// Reads TLS for clients. Listeners for metrics use the same certificate.
 pub(super) fn client(
-    read: &Reader<'_>,
+    read: &FlagReader<'_>,
     urls: &[&ListenUrl],
     metrics: &[ListenUrl],
     data_dir: &Path,
-    remarks: &mut Vec<Remark>,
+    warnings: &mut Vec<ConfigWarning>,
 ) -> Result<Option<TlsConfig>, ConfigError> {
     let secure_metrics = metrics.iter().any(|url| url.secure);
     if secure_metrics && path(read, CLIENT.cert).is_none() && !read.bool(CLIENT.auto) {
@@ -91,18 +97,18 @@ pub(super) fn client(
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
         );
     }
-    of_kind(&CLIENT, read, urls, secure_metrics, data_dir, remarks)
+    listener_tls(&CLIENT, read, urls, secure_metrics, data_dir, warnings)
 }
 
 /// Reads TLS for peers: for those that call this member, and for those that it dials.
 pub(super) fn peer(
-    read: &Reader<'_>,
+    read: &FlagReader<'_>,
     urls: &[&ListenUrl],
     data_dir: &Path,
-    remarks: &mut Vec<Remark>,
-) -> Result<(Option<TlsConfig>, Option<Dialled>), ConfigError> {
-    let listening = of_kind(&PEER, read, urls, false, data_dir, remarks)?;
-    Ok((listening, dialled(read, remarks)?))
+    warnings: &mut Vec<ConfigWarning>,
+) -> Result<(Option<TlsConfig>, Option<DialTlsSettings>), ConfigError> {
+    let listening = listener_tls(&PEER, read, urls, false, data_dir, warnings)?;
+    Ok((listening, dialled(read, warnings)?))
 }
 
 const CLIENT_CERT: &str = "peer-client-cert-file";
@@ -111,7 +117,10 @@ const VERIFIES_NOBODY: &str =
     "peer auto TLS encrypts and verifies nobody: whoever reaches a peer port can pose as a member";
 
 /// Reads TLS for dialled members (TL-8, TL-12). Returns `None` if no flag names an authority.
-fn dialled(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<Option<Dialled>, ConfigError> {
+fn dialled(
+    read: &FlagReader<'_>,
+    warnings: &mut Vec<ConfigWarning>,
+) -> Result<Option<DialTlsSettings>, ConfigError> {
     let pair = |cert, key| match (path(read, cert), path(read, key)) {
         (Some(cert), Some(key)) => Ok(Some((cert, key))),
         (None, None) => Ok(None),
@@ -136,58 +145,58 @@ fn dialled(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<Option<Dialle
     let trust = match authorities {
         _ if makes_its_own => {
             let advice = "give certificates of an authority: cairn cert makes both";
-            remarks.push(warn(VERIFIES_NOBODY, "advice", advice));
-            Trust::Anyone
+            warnings.push(warn(VERIFIES_NOBODY, "advice", advice));
+            ServerTrust::Anyone
         }
         Some(file) => {
             let (revoked, allowed) = (path(read, PEER.revoked), allowed(&PEER, read)?);
-            Trust::Authorities { file, revoked, allowed }
+            ServerTrust::Authorities { file, revoked, allowed }
         }
         None => return Ok(None),
     };
     // The listeners have already reported what is wrong with versions and suites.
     let protocol = protocol(read, &mut Vec::new())?;
-    Ok(Some(Dialled { shown: of_client.or(own), trust, protocol }))
+    Ok(Some(DialTlsSettings { shown: of_client.or(own), trust, protocol }))
 }
 
-fn of_kind(
-    names: &Names,
-    read: &Reader<'_>,
+fn listener_tls(
+    names: &TlsFlagNames,
+    read: &FlagReader<'_>,
     urls: &[&ListenUrl],
     others: bool,
     data_dir: &Path,
-    remarks: &mut Vec<Remark>,
+    warnings: &mut Vec<ConfigWarning>,
 ) -> Result<Option<TlsConfig>, ConfigError> {
     let (cert, key) = (path(read, names.cert), path(read, names.key));
     if cert.is_some() != key.is_some() {
         return refuse(format!("--{} and --{} must both be present, or both absent", names.cert, names.key));
     }
     let asks_for_certificates = read.bool(names.client_auth) || path(read, names.authorities).is_some();
-    let given = cert.is_some() || read.bool(names.auto);
+    let has_certificate = cert.is_some() || read.bool(names.auto);
     for url in urls {
-        if url.secure && !given {
+        if url.secure && !has_certificate {
             return refuse(format!(
                 "TLS key/cert (--{}, --{}) must be provided for {} url {url} with HTTPS scheme",
                 names.cert, names.key, names.kind
             ));
         }
         if !url.secure && cert.is_some() {
-            remarks.push(warn(
+            warnings.push(warn(
                 "scheme is http or unix while key and cert files are present; ignoring key and cert files",
                 "url",
                 url,
             ));
         }
         if !url.secure && read.bool(names.client_auth) {
-            remarks.push(warn(
+            warnings.push(warn(
                 "scheme is http or unix while client certificates are required; this URL asks for none",
                 "url",
                 url,
             ));
         }
     }
-    let protocol = protocol(read, remarks)?;
-    if !given || !(others || urls.iter().any(|url| url.secure)) {
+    let protocol = protocol(read, warnings)?;
+    if !has_certificate || !(others || urls.iter().any(|url| url.secure)) {
         return Ok(None);
     }
     let authorities = path(read, names.authorities);
@@ -202,12 +211,12 @@ fn of_kind(
         return refuse(format!("--{} needs --{}", names.revoked, names.authorities));
     }
     let allowed = allowed(names, read)?;
-    if allowed != Allowed::Any && authorities.is_none() {
+    if allowed != AllowedSubjects::Any && authorities.is_none() {
         return refuse(format!("--{} needs --{}", names.hosts, names.authorities));
     }
     let make = match (&cert, read.bool(names.auto)) {
         (Some(_), true) => {
-            remarks.push(Remark {
+            warnings.push(ConfigWarning {
                 warning: true,
                 message: names.ignoring_auto,
                 field: "flag",
@@ -216,7 +225,7 @@ fn of_kind(
             None
         }
         (Some(_), false) => None,
-        (None, _) => Some(Make {
+        (None, _) => Some(SelfSignedConfig {
             dir: data_dir.join("fixtures").join(names.kind),
             hosts: urls.iter().map(|url| url.host()).collect(),
             years: years(read)?,
@@ -224,27 +233,27 @@ fn of_kind(
     };
     let (cert, key) = match (cert, key, &make) {
         (Some(cert), Some(key), _) => (cert, key),
-        (_, _, Some(make)) => made::paths(&make.dir),
+        (_, _, Some(make)) => self_signed::paths(&make.dir),
         _ => unreachable!("certificates are given, or to be made"),
     };
     let names_users = read.bool(names.client_auth);
-    let allowed = if allowed == Allowed::Any { callers(names, read, remarks) } else { allowed };
-    let settings = Settings { cert, key, authorities, revoked, allowed, names_users, protocol };
+    let allowed = if allowed == AllowedSubjects::Any { callers(names, read, warnings) } else { allowed };
+    let settings = ListenerTlsSettings { cert, key, authorities, revoked, allowed, names_users, protocol };
     Ok(Some(TlsConfig { settings, make }))
 }
 
-fn path(read: &Reader<'_>, name: &str) -> Option<PathBuf> {
+fn path(read: &FlagReader<'_>, name: &str) -> Option<PathBuf> {
     Some(read.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
 }
 
 /// Reads which certificates are allowed (TL-6).
-fn allowed(names: &Names, read: &Reader<'_>) -> Result<Allowed, ConfigError> {
+fn allowed(names: &TlsFlagNames, read: &FlagReader<'_>) -> Result<AllowedSubjects, ConfigError> {
     let list = |name: &str| value::parse_list(read.text(name));
     let (common_names, hosts) = (list(names.common_names), list(names.hosts));
     match (common_names.is_empty(), hosts.is_empty()) {
-        (true, true) => Ok(Allowed::Any),
-        (false, true) => Ok(Allowed::CommonNames(common_names)),
-        (true, false) => Ok(Allowed::Hosts(hosts)),
+        (true, true) => Ok(AllowedSubjects::Any),
+        (false, true) => Ok(AllowedSubjects::CommonNames(common_names)),
+        (true, false) => Ok(AllowedSubjects::Hosts(hosts)),
         (false, false) => refuse(format!(
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])",
             common_names.join(" "),
@@ -258,72 +267,76 @@ const OPEN_TO_CLIENTS: &str =
 
 /// Decides which callers count as members if the flags list no certificates by name (TL-14). If they list any, no
 /// other test is needed.
-fn callers(names: &Names, read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Allowed {
+fn callers(
+    names: &TlsFlagNames,
+    read: &FlagReader<'_>,
+    warnings: &mut Vec<ConfigWarning>,
+) -> AllowedSubjects {
     if names.any_client.is_empty() {
-        return Allowed::Any;
+        return AllowedSubjects::Any;
     }
     if read.bool(names.any_client) {
         let advice = format!("name the members by --{}, or by --{}", names.common_names, names.hosts);
-        remarks.push(warn(OPEN_TO_CLIENTS, "advice", advice));
-        return Allowed::Any;
+        warnings.push(warn(OPEN_TO_CLIENTS, "advice", advice));
+        return AllowedSubjects::Any;
     }
-    Allowed::Members { own: path(read, CLIENT_CERT) }
+    AllowedSubjects::Members { own: path(read, CLIENT_CERT) }
 }
 
 /// Reads the versions and cipher suites (TL-10).
-fn protocol(read: &Reader<'_>, remarks: &mut Vec<Remark>) -> Result<Protocol, ConfigError> {
+fn protocol(read: &FlagReader<'_>, warnings: &mut Vec<ConfigWarning>) -> Result<TlsProtocol, ConfigError> {
     let suites = value::parse_list(read.text("cipher-suites"));
-    protocol_of(read.text("tls-min-version"), read.text("tls-max-version"), &suites, remarks)
+    protocol_of(read.text("tls-min-version"), read.text("tls-max-version"), &suites, warnings)
 }
 
 pub(crate) fn protocol_of(
     min_text: &str,
     max_text: &str,
     names: &[String],
-    remarks: &mut Vec<Remark>,
-) -> Result<Protocol, ConfigError> {
-    let version = |name: &str, text: &str, default: Version| match text {
+    warnings: &mut Vec<ConfigWarning>,
+) -> Result<TlsProtocol, ConfigError> {
+    let version = |name: &str, text: &str, default: TlsVersion| match text {
         "" => Ok(default),
-        text => Version::named(text).ok_or_else(|| {
+        text => TlsVersion::named(text).ok_or_else(|| {
             ConfigError(format!("--{name}: unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)"))
         }),
     };
-    let min = version("tls-min-version", min_text, Version::Tls12)?;
-    let max = version("tls-max-version", max_text, Version::Tls13)?;
+    let min = version("tls-min-version", min_text, TlsVersion::Tls12)?;
+    let max = version("tls-max-version", max_text, TlsVersion::Tls13)?;
     if min > max {
         return refuse(format!("min version ({min_text}) is greater than max version ({max_text})"));
     }
-    if !names.is_empty() && min == Version::Tls13 {
+    if !names.is_empty() && min == TlsVersion::Tls13 {
         return refuse("cipher suites cannot be configured when only TLS1.3 is enabled");
     }
     let mut suites = Vec::new();
     for name in names {
-        match Suite::named(name) {
-            Some(Suite::Offered(suite)) => suites.push(suite),
-            Some(Suite::Tls13) => {}
-            Some(Suite::Weak) => {
-                let known = remarks.iter().any(|r| r.message == WEAK_SUITE && r.value == *name);
+        match SuiteSupport::named(name) {
+            Some(SuiteSupport::Offered(suite)) => suites.push(suite),
+            Some(SuiteSupport::Tls13) => {}
+            Some(SuiteSupport::Weak) => {
+                let known = warnings.iter().any(|r| r.message == WEAK_SUITE && r.value == *name);
                 if !known {
-                    remarks.push(warn(WEAK_SUITE, "cipher-suite", name));
+                    warnings.push(warn(WEAK_SUITE, "cipher-suite", name));
                 }
             }
             None => return refuse(format!("unexpected TLS cipher suite {name:?}")),
         }
     }
-    if !names.is_empty() && suites.is_empty() && max == Version::Tls12 {
+    if !names.is_empty() && suites.is_empty() && max == TlsVersion::Tls12 {
         return refuse(format!(
             "--cipher-suites={} leaves no suite of TLS1.2 that is offered: name one with ECDHE and GCM or CHACHA20",
             names.join(",")
         ));
     }
     // The flags name only TLS 1.2 suites that are not offered, so only TLS 1.3 remains.
-    let min = if !names.is_empty() && suites.is_empty() { Version::Tls13 } else { min };
-    Ok(Protocol { min, max, suites })
+    let min = if !names.is_empty() && suites.is_empty() { TlsVersion::Tls13 } else { min };
+    Ok(TlsProtocol { min, max, suites })
 }
 
 const WEAK_SUITE: &str = "cipher suite is not offered: it lacks forward secrecy or authenticated encryption";
 
-fn years(read: &Reader<'_>) -> Result<u32, ConfigError> {
+fn years(read: &FlagReader<'_>) -> Result<u32, ConfigError> {
     match u32::try_from(read.uint("self-signed-cert-validity")) {
         Ok(years @ 1..=100) => Ok(years),
         _ => refuse(format!(

@@ -5,13 +5,16 @@
 //! Holds     a build without the feature `traces` refuses to start with them.
 //! Never     contacts the collector.
 
-use super::{ConfigError, Reader, refuse};
+use super::{ConfigError, FlagReader, refuse};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::config_traces::*;
 
 /// The sampling rate counts calls in this many.
 pub const RATE_MAX: u64 = 1_000_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Traces {
+pub struct TracingConfig {
     /// The collector, which speaks OTLP over gRPC without TLS.
     pub url: http::Uri,
     pub service: String,
@@ -19,7 +22,7 @@ pub struct Traces {
     pub rate: u64,
 }
 
-pub(super) fn traces(read: &Reader<'_>) -> Result<Option<Traces>, ConfigError> {
+pub(super) fn traces(read: &FlagReader<'_>) -> Result<Option<TracingConfig>, ConfigError> {
     if !read.bool("enable-distributed-tracing") {
         return Ok(None);
     }
@@ -35,5 +38,10 @@ pub(super) fn traces(read: &Reader<'_>) -> Result<Option<Traces>, ConfigError> {
         return refuse(format!("--distributed-tracing-address must be HOST:PORT, not {address:?}"));
     };
     let service = read.text("distributed-tracing-service-name").to_owned();
-    Ok(Some(Traces { url, service, instance: read.text("distributed-tracing-instance-id").to_owned(), rate }))
+    Ok(Some(TracingConfig {
+        url,
+        service,
+        instance: read.text("distributed-tracing-instance-id").to_owned(),
+        rate,
+    }))
 }

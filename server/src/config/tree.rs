@@ -13,29 +13,32 @@ use yaml_rust2::{
     scanner::{Marker, ScanError, TScalarStyle},
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::config_tree::*;
+
 /// The deepest allowed nesting. No config file needs five levels.
 const DEPTH_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Node {
+pub enum ConfigNode {
     Null,
     Scalar(String),
-    List(Vec<Rc<Node>>),
+    List(Vec<Rc<ConfigNode>>),
     /// In the order of the file. A repeated key is kept twice.
-    Mapping(Vec<(String, Rc<Node>)>),
+    Mapping(Vec<(String, Rc<ConfigNode>)>),
 }
 
 /// Parses the only document of a text. Returns `Null` if the text has none.
-pub fn parse(text: &str) -> Result<Rc<Node>, String> {
+pub fn parse(text: &str) -> Result<Rc<ConfigNode>, String> {
     // JSON may escape a letter as a surrogate pair, which YAML does not know. So JSON is tried first.
     if let Ok(json) = serde_json::from_str(text) {
-        return Ok(of_json(json));
+        return Ok(from_json(json));
     }
-    let mut reader = Reader { parser: Parser::new_from_str(text), anchors: HashMap::new() };
+    let mut reader = YamlReader { parser: Parser::new_from_str(text), anchors: HashMap::new() };
     let documents = reader.documents().map_err(|error| format!("{error}{}", no_break_space(text)))?;
-    let mut full = documents.into_iter().filter(|document| **document != Node::Null);
+    let mut full = documents.into_iter().filter(|document| **document != ConfigNode::Null);
     match (full.next(), full.next()) {
-        (document, None) => Ok(document.unwrap_or_else(|| Rc::new(Node::Null))),
+        (document, None) => Ok(document.unwrap_or_else(|| Rc::new(ConfigNode::Null))),
         (_, Some(_)) => Err("it holds more than one document".to_owned()),
     }
 }
@@ -46,25 +49,25 @@ fn no_break_space(text: &str) -> String {
     line.map_or_else(String::new, |line| format!(" (line {} has a no-break space: type it again)", line + 1))
 }
 
-fn of_json(json: Value) -> Rc<Node> {
+fn from_json(json: Value) -> Rc<ConfigNode> {
     Rc::new(match json {
-        Value::Null => Node::Null,
-        Value::String(text) => Node::Scalar(text),
-        Value::Bool(_) | Value::Number(_) => Node::Scalar(json.to_string()),
-        Value::Array(items) => Node::List(items.into_iter().map(of_json).collect()),
+        Value::Null => ConfigNode::Null,
+        Value::String(text) => ConfigNode::Scalar(text),
+        Value::Bool(_) | Value::Number(_) => ConfigNode::Scalar(json.to_string()),
+        Value::Array(items) => ConfigNode::List(items.into_iter().map(from_json).collect()),
         Value::Object(entries) => {
-            Node::Mapping(entries.into_iter().map(|(key, value)| (key, of_json(value))).collect())
+            ConfigNode::Mapping(entries.into_iter().map(|(key, value)| (key, from_json(value))).collect())
         }
     })
 }
 
-struct Reader<'a> {
+struct YamlReader<'a> {
     parser: Parser<std::str::Chars<'a>>,
-    anchors: HashMap<usize, Rc<Node>>,
+    anchors: HashMap<usize, Rc<ConfigNode>>,
 }
 
-impl Reader<'_> {
-    fn documents(&mut self) -> Result<Vec<Rc<Node>>, ScanError> {
+impl YamlReader<'_> {
+    fn documents(&mut self) -> Result<Vec<Rc<ConfigNode>>, ScanError> {
         let mut documents = Vec::new();
         loop {
             match self.parser.next_token()? {
@@ -75,7 +78,7 @@ impl Reader<'_> {
         }
     }
 
-    fn node(&mut self, event: Event, mark: Marker, depth: usize) -> Result<Rc<Node>, ScanError> {
+    fn node(&mut self, event: Event, mark: Marker, depth: usize) -> Result<Rc<ConfigNode>, ScanError> {
         if depth > DEPTH_MAX {
             return Err(ScanError::new(mark, "too many mappings and lists within each other"));
         }
@@ -96,17 +99,17 @@ impl Reader<'_> {
         Ok(node)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Node, ScanError> {
+    fn list(&mut self, depth: usize) -> Result<ConfigNode, ScanError> {
         let mut items = Vec::new();
         loop {
             match self.parser.next_token()? {
-                (Event::SequenceEnd, _) => return Ok(Node::List(items)),
+                (Event::SequenceEnd, _) => return Ok(ConfigNode::List(items)),
                 (event, mark) => items.push(self.node(event, mark, depth + 1)?),
             }
         }
     }
 
-    fn mapping(&mut self, depth: usize) -> Result<Node, ScanError> {
+    fn mapping(&mut self, depth: usize) -> Result<ConfigNode, ScanError> {
         let (mut entries, mut merged) = (Vec::new(), Vec::new());
         loop {
             let (event, mark) = self.parser.next_token()?;
@@ -119,7 +122,7 @@ impl Reader<'_> {
             let (event, mark) = self.parser.next_token()?;
             let value = self.node(event, mark, depth + 1)?;
             match &*value {
-                Node::Mapping(more) if key == "<<" && style == TScalarStyle::Plain => {
+                ConfigNode::Mapping(more) if key == "<<" && style == TScalarStyle::Plain => {
                     merged.extend(more.iter().cloned());
                 }
                 _ => entries.push((key, value)),
@@ -128,15 +131,15 @@ impl Reader<'_> {
         // The mapping's own entries override the merged ones.
         merged.retain(|(key, _)| entries.iter().all(|(own, _)| own != key));
         merged.append(&mut entries);
-        Ok(Node::Mapping(merged))
+        Ok(ConfigNode::Mapping(merged))
     }
 }
 
-fn scalar(text: String, style: TScalarStyle, tag: Option<&Tag>) -> Node {
+fn scalar(text: String, style: TScalarStyle, tag: Option<&Tag>) -> ConfigNode {
     let is_text = style != TScalarStyle::Plain || tag.is_some_and(|tag| tag.suffix == "str");
     match text.as_str() {
-        "" | "~" | "null" | "Null" | "NULL" if !is_text => Node::Null,
-        _ => Node::Scalar(text),
+        "" | "~" | "null" | "Null" | "NULL" if !is_text => ConfigNode::Null,
+        _ => ConfigNode::Scalar(text),
     }
 }
 
@@ -144,16 +147,16 @@ fn scalar(text: String, style: TScalarStyle, tag: Option<&Tag>) -> Node {
 mod tests {
     use super::*;
 
-    fn shown(node: &Node) -> String {
+    fn render(node: &ConfigNode) -> String {
         match node {
-            Node::Null => "-".to_owned(),
-            Node::Scalar(text) => format!("{text:?}"),
-            Node::List(items) => {
-                format!("[{}]", items.iter().map(|item| shown(item)).collect::<Vec<_>>().join(" "))
+            ConfigNode::Null => "-".to_owned(),
+            ConfigNode::Scalar(text) => format!("{text:?}"),
+            ConfigNode::List(items) => {
+                format!("[{}]", items.iter().map(|item| render(item)).collect::<Vec<_>>().join(" "))
             }
-            Node::Mapping(entries) => {
+            ConfigNode::Mapping(entries) => {
                 let entries: Vec<String> =
-                    entries.iter().map(|(key, value)| format!("{key}={}", shown(value))).collect();
+                    entries.iter().map(|(key, value)| format!("{key}={}", render(value))).collect();
                 format!("{{{}}}", entries.join(" "))
             }
         }
@@ -173,12 +176,14 @@ mod tests {
             ("# nothing\n---\n...\n---\na: b\n---\n", r#"{a="b"}"#),
             ("", "-"),
         ] {
-            assert_eq!(parse(text).as_deref().map(shown).as_deref(), Ok(tree), "{text}");
+            assert_eq!(parse(text).as_deref().map(render).as_deref(), Ok(tree), "{text}");
         }
-        assert!(parse("a: 1\n---\nb: 1\n").is_err_and(|why| why.contains("more than one document")));
-        assert!(parse("a: 1\nb:\u{a0}2\n").is_err_and(|why| why.contains("line 2 has a no-break space")));
-        assert!(parse("? [a]\n: b\n").is_err_and(|why| why.contains("a key must be text")));
+        assert!(parse("a: 1\n---\nb: 1\n").is_err_and(|reason| reason.contains("more than one document")));
+        assert!(
+            parse("a: 1\nb:\u{a0}2\n").is_err_and(|reason| reason.contains("line 2 has a no-break space"))
+        );
+        assert!(parse("? [a]\n: b\n").is_err_and(|reason| reason.contains("a key must be text")));
         let deep = "[".repeat(DEPTH_MAX + 2);
-        assert!(parse(&deep).is_err_and(|why| why.contains("within each other")));
+        assert!(parse(&deep).is_err_and(|reason| reason.contains("within each other")));
     }
 }

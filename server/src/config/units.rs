@@ -5,7 +5,7 @@
 //! Holds     the log names that form, because a configuration must also work on the way back to etcd.
 //! Never     changes a value that etcd reads.
 
-use super::flags::{Flag, Kind};
+use super::flags::{Flag, FlagKind};
 use cairn_syntax::{
     TimeUnits, format_duration, parse_duration_ns, parse_int, parse_periods, parse_size, parse_time_ns,
     parse_uint,
@@ -16,30 +16,32 @@ const HOURS: [(&str, f64); 5] =
     [("day", 24.0), ("days", 24.0), ("w", 168.0), ("week", 168.0), ("weeks", 168.0)];
 
 /// What a flag that takes a number counts.
-enum Quantity {
+enum FlagUnit {
     Bytes,
     Periods(Duration),
     Other,
 }
 
-fn quantity(flag: &Flag) -> Quantity {
+fn quantity(flag: &Flag) -> FlagUnit {
     match flag.name {
-        name if name.ends_with("-bytes") || name == "scrub-rate" => Quantity::Bytes,
-        "heartbeat-interval" | "election-timeout" => Quantity::Periods(Duration::from_millis(1)),
-        "auth-token-ttl" => Quantity::Periods(Duration::from_secs(1)),
-        _ => Quantity::Other,
+        name if name.ends_with("-bytes") || name == "scrub-rate" => FlagUnit::Bytes,
+        "heartbeat-interval" | "election-timeout" => FlagUnit::Periods(Duration::from_millis(1)),
+        "auth-token-ttl" => FlagUnit::Periods(Duration::from_secs(1)),
+        _ => FlagUnit::Other,
     }
 }
 
 /// Returns etcd's form of a value that only Cairn reads, and `None` for any other value.
 pub(super) fn in_etcd_form(flag: &Flag, text: &str) -> Option<String> {
     match flag.kind {
-        Kind::Duration => days_as_hours(text),
-        Kind::Uint | Kind::Uint32 | Kind::Int if parse_int(text).is_none() && parse_uint(text).is_none() => {
+        FlagKind::Duration => days_as_hours(text),
+        FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int
+            if parse_int(text).is_none() && parse_uint(text).is_none() =>
+        {
             let number = match quantity(flag) {
-                Quantity::Bytes => parse_size(text),
-                Quantity::Periods(period) => parse_periods(text, period),
-                Quantity::Other => None,
+                FlagUnit::Bytes => parse_size(text),
+                FlagUnit::Periods(period) => parse_periods(text, period),
+                FlagUnit::Other => None,
             };
             number.map(|number| number.to_string())
         }
@@ -58,13 +60,13 @@ pub(super) fn days_as_hours(text: &str) -> Option<String> {
 pub(super) fn advice(flag: &Flag, text: &str) -> Option<String> {
     let (_, unit) = split(text)?;
     match flag.kind {
-        Kind::Duration => Some(duration_advice(text)),
-        Kind::Uint | Kind::Uint32 | Kind::Int if !unit.is_empty() => Some(match quantity(flag) {
-            Quantity::Bytes => "write a number of bytes, or a size such as 512MiB or 8GB".to_owned(),
-            Quantity::Periods(period) => {
+        FlagKind::Duration => Some(duration_advice(text)),
+        FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int if !unit.is_empty() => Some(match quantity(flag) {
+            FlagUnit::Bytes => "write a number of bytes, or a size such as 512MiB or 8GB".to_owned(),
+            FlagUnit::Periods(period) => {
                 format!("write a multiple of {}, such as 90s", format_duration(period))
             }
-            Quantity::Other => "write a whole number without a unit".to_owned(),
+            FlagUnit::Other => "write a whole number without a unit".to_owned(),
         }),
         _ => None,
     }

@@ -12,8 +12,8 @@ use crate::{log::Log, member::config::MemberConfig};
 use cairn_core::{
     ClusterId,
     etcd::{
-        Source,
-        log::{LogReader, Tail},
+        EtcdDatabase,
+        log::{LogReader, LogTail},
         membership,
     },
     founders::Founders,
@@ -21,7 +21,7 @@ use cairn_core::{
 };
 use cairn_engine::{
     Db, InstallId,
-    wal::{Base, Entry, HardState, LogPart, WalOptions},
+    wal::{Entry, HardState, LogBase, LogPart, WalOptions},
 };
 use cairn_mvcc::SCHEMA;
 use std::{
@@ -32,14 +32,14 @@ use std::{
 };
 
 const CONVERTING: &str = "member.converting";
-const KEPT: &str = "member.etcd";
+const ETCD_FILES: &str = "member.etcd";
 /// The only segment of a log that a restore made (EX-4).
 const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
 /// A start may choose any of this many checkpoints, so all of them must have the whole state.
 const CHECKPOINTS: u32 = 4;
 
 /// Converts the data directory if a restore made it. Does nothing to any other directory.
-pub(super) fn restored(config: &MemberConfig, log: &Log) -> Result<(), String> {
+pub(super) fn convert_if_restored(config: &MemberConfig, log: &Log) -> Result<(), String> {
     take_over(config, log).map_err(|error| {
         let dir = config.data_dir.display();
         format!("cannot convert {dir}, which etcdutl restored: {error}: use `cairnctl snapshot restore`")
@@ -48,35 +48,35 @@ pub(super) fn restored(config: &MemberConfig, log: &Log) -> Result<(), String> {
 
 fn take_over(config: &MemberConfig, log: &Log) -> Result<(), Box<dyn Error>> {
     let dir = &config.data_dir;
-    let (member, converting, kept) = (dir.join("member"), dir.join(CONVERTING), dir.join(KEPT));
+    let (member, converting, etcd_files) = (dir.join("member"), dir.join(CONVERTING), dir.join(ETCD_FILES));
     let rename = |from: &Path, to: &Path| -> io::Result<()> {
         fs::rename(from, to)?;
         File::open(dir)?.sync_all()
     };
     if config.wal_dir.is_none()
-        && let Some((source, tail)) = unused(&member)
+        && let Some((source, tail)) = open_unused(&member)
     {
-        if kept.exists() {
-            return Err(format!("{} is in the way", kept.display()).into());
+        if etcd_files.exists() {
+            return Err(format!("{} is in the way", etcd_files.display()).into());
         }
         log.info(
             "converting a data directory that etcdutl restored",
-            &[("kept-as", kept.display().to_string().into())],
+            &[("kept-as", etcd_files.display().to_string().into())],
         );
         if converting.exists() {
             fs::remove_dir_all(&converting)?;
         }
         convert(&source, &tail, &converting, config)?;
-        rename(&member, &kept)?;
+        rename(&member, &etcd_files)?;
     }
-    if !member.exists() && kept.exists() && converting.exists() {
+    if !member.exists() && etcd_files.exists() && converting.exists() {
         rename(&converting, &member)?;
     }
     Ok(())
 }
 
 /// Opens and locks etcd's database, if a restore made it and no election has followed.
-fn unused(member: &Path) -> Option<(Source<File>, Tail)> {
+fn open_unused(member: &Path) -> Option<(EtcdDatabase<File>, LogTail)> {
     let file = File::open(member.join("snap/db")).ok()?;
     file.try_lock().ok()?;
     let mut reader = LogReader::after(0);
@@ -85,13 +85,13 @@ fn unused(member: &Path) -> Option<(Source<File>, Tail)> {
     let tail = reader.finish().ok()?;
     let is_fresh =
         tail.hard_state.term == 1 && snapshot_index > 0 && tail.entries.len() as u64 == snapshot_index;
-    is_fresh.then_some((Source::open(file).ok()?, tail))
+    is_fresh.then_some((EtcdDatabase::open(file).ok()?, tail))
 }
 
 /// Makes a store and a log in `dir`, with the members and ids that the restore chose.
 fn convert(
-    source: &Source<File>,
-    tail: &Tail,
+    source: &EtcdDatabase<File>,
+    tail: &LogTail,
     dir: &Path,
     config: &MemberConfig,
 ) -> Result<(), Box<dyn Error>> {
@@ -117,7 +117,8 @@ fn convert(
         db.checkpoint()?;
     }
     db.confirm()?;
-    let (base, hard_state) = (Base { index: 1, term: 1, install }, HardState { term: 1, vote: 0, commit: 1 });
+    let (base, hard_state) =
+        (LogBase { index: 1, term: 1, install }, HardState { term: 1, vote: 0, commit: 1 });
     let part = LogPart { member_id: owner.member_id, base, hard_state, entries: Vec::new() };
     part.make_log(
         &dir.join("wal"),

@@ -6,7 +6,7 @@
 //! Never     reads a request.
 
 use crate::{
-    front::{Front, Role},
+    front::{ApiState, ListenerRole},
     listen::Listener,
     log::Log,
 };
@@ -17,41 +17,47 @@ use tokio::{
     task::JoinHandle,
 };
 
-pub(super) struct Listeners {
-    front: Arc<Front>,
+pub(super) struct ListenerTasks {
+    api: Arc<ApiState>,
     workers: Arc<[Handle]>,
     connections_max: usize,
     /// These close last, when the member owes its peers nothing more (SD-3).
-    pub peers: Group,
-    pub others: Group,
+    pub peers: ListenerGroup,
+    pub others: ListenerGroup,
 }
 
 /// Listeners that close together.
 #[derive(Default)]
-pub(super) struct Group {
+pub(super) struct ListenerGroup {
     closing: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Listeners {
+impl ListenerTasks {
     /// Starts the worker threads.
-    pub fn new(front: Arc<Front>, connections_max: usize) -> Listeners {
+    pub fn new(api: Arc<ApiState>, connections_max: usize) -> ListenerTasks {
         let workers = thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let workers = (0..workers).map(|i| start_worker(i, front.log.clone())).collect();
-        Listeners { front, workers, connections_max, peers: Group::default(), others: Group::default() }
+        let workers = (0..workers).map(|i| start_worker(i, api.log.clone())).collect();
+        ListenerTasks {
+            api,
+            workers,
+            connections_max,
+            peers: ListenerGroup::default(),
+            others: ListenerGroup::default(),
+        }
     }
 
     pub fn start(&mut self, listeners: Vec<Listener>) {
         for listener in listeners {
-            let (front, workers) = (self.front.clone(), self.workers.clone());
-            let group = if listener.role == Role::Peer { &mut self.peers } else { &mut self.others };
-            let serving = listener.serve(front, workers, self.connections_max, group.closing.subscribe());
+            let (api, workers) = (self.api.clone(), self.workers.clone());
+            let group = if listener.role == ListenerRole::Peer { &mut self.peers } else { &mut self.others };
+            let serving = listener.serve(api, workers, self.connections_max, group.closing.subscribe());
             group.tasks.push(tokio::spawn(serving));
         }
     }
 }
 
-impl Group {
+impl ListenerGroup {
     /// Closes the listeners, and waits until their connections have ended. A second call waits for those that are left.
     pub async fn close(&mut self) {
         self.closing.send_replace(true);

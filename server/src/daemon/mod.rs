@@ -12,57 +12,64 @@ mod start;
 mod stop;
 mod tls;
 
-pub use crate::exit::End;
-pub use serve::{watch_log, watch_room};
+pub use crate::exit::DaemonExit;
+pub use serve::{watch_disk_space, watch_log};
 pub use stop::STOP_LIMIT;
 
 use crate::{
-    config::{Config, ExtraConfig, given::Remark},
+    config::{Config, ExtraConfig, raw::ConfigWarning},
     exit::ExitStatus,
-    failed::failed,
-    front::Front,
+    failed::report_failure,
+    front::ApiState,
     limits,
     log::{Log, LogOutput, Value},
     member::Member,
     metrics, signals,
 };
 use cairn_engine::io::install_sigbus_handler;
-use listeners::Listeners;
-use serve::Cause;
+use listeners::ListenerTasks;
+use serve::StopCause;
 use std::{panic::Location, sync::Arc};
 use tokio::{runtime::Builder, task::JoinSet};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::daemon::*;
 
 /// A member needs this many files besides its connections (SD-9).
 const DESCRIPTORS_RESERVED: u64 = 150;
 
 /// The daemon between its start and its stop.
-struct Running {
-    front: Arc<Front>,
+struct RunningDaemon {
+    api: Arc<ApiState>,
     member: Member,
-    listeners: Listeners,
+    listeners: ListenerTasks,
     /// Background tasks, which the stop ends first.
     tasks: JoinSet<()>,
 }
 
 /// Runs a member until it ends, with the defaults of [`ExtraConfig`].
-pub fn run(config: Config, remarks: &[Remark], log: Log) -> End {
-    run_with(config, &ExtraConfig::default(), remarks, log)
+pub fn run(config: Config, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
+    run_with(config, &ExtraConfig::default(), warnings, log)
 }
 
 /// Runs a member until it ends.
-pub fn run_with(config: Config, extra: &ExtraConfig, remarks: &[Remark], log: Log) -> End {
+pub fn run_with(config: Config, extra: &ExtraConfig, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
     install_panic_hook(log.clone());
     if let Err(error) = install_sigbus_handler() {
-        return failed(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}"));
+        return report_failure(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}"));
     }
     if let Err(error) = keep_log_files(&config, &log) {
-        return failed(&log, ExitStatus::Refused, &format!("cannot rotate or reopen --log-outputs: {error}"));
+        return report_failure(
+            &log,
+            ExitStatus::Refused,
+            &format!("cannot rotate or reopen --log-outputs: {error}"),
+        );
     }
-    for remark in remarks {
-        let fields = [(remark.field, Value::from(remark.value.as_str()))];
-        if remark.warning { log.warn(remark.message, &fields) } else { log.info(remark.message, &fields) }
+    for warning in warnings {
+        let fields = [(warning.field, Value::from(warning.value.as_str()))];
+        if warning.warning { log.warn(warning.message, &fields) } else { log.info(warning.message, &fields) }
     }
-    if let Err(error) = limits::forbid_images() {
+    if let Err(error) = limits::disable_core_dumps() {
         let fields = [("error", Value::from(error.to_string()))];
         log.warn("a crash may leave an image of the memory, with keys and tokens", &fields);
     }
@@ -76,7 +83,7 @@ pub fn run_with(config: Config, extra: &ExtraConfig, remarks: &[Remark], log: Lo
             "--memory-mlock: the process may not keep its pages in memory: {error}: set LimitMEMLOCK=infinity in its \
              unit, or give it CAP_IPC_LOCK"
         );
-        return failed(&log, ExitStatus::Refused, &text);
+        return report_failure(&log, ExitStatus::Refused, &text);
     }
     let limit = metrics::descriptor_limit().unwrap_or(u64::MAX);
     if limit <= DESCRIPTORS_RESERVED {
@@ -84,29 +91,31 @@ pub fn run_with(config: Config, extra: &ExtraConfig, remarks: &[Remark], log: Lo
             "file descriptor limit of etcd process is too low; please set higher: it is {limit}, and must be above \
              {DESCRIPTORS_RESERVED} (ulimit -n)"
         );
-        return failed(&log, ExitStatus::Descriptors, &text);
+        return report_failure(&log, ExitStatus::Descriptors, &text);
     }
     let connections_max = usize::try_from(limit - DESCRIPTORS_RESERVED).unwrap_or(usize::MAX);
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&log, ExitStatus::Descriptors, &format!("cannot start: {error}")),
+        Err(error) => {
+            return report_failure(&log, ExitStatus::Descriptors, &format!("cannot start: {error}"));
+        }
     };
-    runtime.block_on(live(config, extra, log, connections_max))
+    runtime.block_on(run_to_exit(config, extra, log, connections_max))
 }
 
-async fn live(config: Config, extra: &ExtraConfig, log: Log, connections_max: usize) -> End {
-    let (mut running, clients) = match start::start(config, extra, &log, connections_max).await {
+async fn run_to_exit(config: Config, extra: &ExtraConfig, log: Log, connections_max: usize) -> DaemonExit {
+    let (mut daemon, clients) = match start::start(config, extra, &log, connections_max).await {
         Ok(started) => started,
         Err(end) => return end,
     };
-    running.member.set_watch_gathering(extra.gather_revisions);
-    running.member.set_event_bytes_max(running.front.budget().event_bytes());
-    let cause = serve::serve(&mut running, clients).await;
-    stop::stop(&mut running).await;
+    daemon.member.set_watch_gathering(extra.gather_revisions);
+    daemon.member.set_event_bytes_max(daemon.api.budget().event_bytes());
+    let cause = serve::serve(&mut daemon, clients).await;
+    stop::stop(&mut daemon).await;
     match cause {
-        Ok(Cause::Signal(signal)) => End::Signal(signal),
-        Ok(Cause::Member(ended)) => stop::ended_by_itself(&log, running.member, &ended).await,
-        Err(error) => failed(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}")),
+        Ok(StopCause::Signal(signal)) => DaemonExit::Signal(signal),
+        Ok(StopCause::Member(ended)) => stop::exit_after_member(&log, daemon.member, &ended).await,
+        Err(error) => report_failure(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}")),
     }
 }
 
@@ -123,7 +132,7 @@ fn keep_log_files(config: &Config, log: &Log) -> std::io::Result<()> {
 fn install_panic_hook(log: Log) {
     std::panic::set_hook(Box::new(move |info| {
         let text = info.payload_as_str().unwrap_or("a panic without a text");
-        let place = info.location().unwrap_or_else(|| Location::caller());
-        log.write(crate::log::Level::Panic, place, text, &[]);
+        let location = info.location().unwrap_or_else(|| Location::caller());
+        log.write(crate::log::LogLevel::Panic, location, text, &[]);
     }));
 }

@@ -5,14 +5,14 @@
 //! Holds     the init system hears that the daemon is ready only after the listeners for clients have started.
 //! Never     serves a request itself.
 
-use super::Running;
+use super::RunningDaemon;
 use crate::{
-    front::{Front, Unhealthy, watch_leader},
-    listen::{Listener, Protection},
+    front::{ApiState, UnhealthyReason, watch_leader},
+    listen::{Listener, ListenerSecurity},
     log::Log,
-    member::{Ended, HungWrite, Member, Shortage},
+    member::{DiskShortage, EndReason, HungWrite, Member},
     metrics, notify,
-    signals::{self, Signal},
+    signals::{self, StopSignal},
 };
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -23,68 +23,68 @@ const DESCRIPTORS_INTERVAL: Duration = Duration::from_secs(600);
 const KEYS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why the daemon stops serving.
-pub(super) enum Cause {
-    Signal(Signal),
-    Member(Ended),
+pub(super) enum StopCause {
+    Signal(StopSignal),
+    Member(EndReason),
 }
 
 /// Serves clients until a signal comes or the member ends. Fails if it cannot handle signals.
-pub(super) async fn serve(running: &mut Running, clients: Vec<Listener>) -> io::Result<Cause> {
-    let Running { front, member, listeners, tasks } = running;
-    let log = &front.log;
-    if let Err(error) = front.metrics.read_repair_time(&front.config.data_dir) {
+pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) -> io::Result<StopCause> {
+    let RunningDaemon { api, member, listeners, tasks } = daemon;
+    let log = &api.log;
+    if let Err(error) = api.metrics.read_repair_time(&api.config.data_dir) {
         log.warn("cannot read the time of the last repair", &[("error", error.to_string().into())]);
     }
-    front.open(member.clone());
+    api.open(member.clone());
     let signalled = signals::install()?;
     for client in &clients {
-        say_ready(log, client);
+        log_ready(log, client);
     }
     listeners.start(clients);
-    notify::init(log);
-    let asked = member.clone();
-    tasks.spawn(watch_leader(front.clone(), move || asked.has_leader()));
+    notify::notify_ready(log);
+    let observed = member.clone();
+    tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
     tasks.spawn(watch_descriptors(log.clone()));
-    tasks.spawn(watch_log(front.clone(), member.hung_write()));
-    tasks.spawn(watch_room(front.clone(), member.shortage()));
-    tasks.spawn(member.clone().watch_room());
+    tasks.spawn(watch_log(api.clone(), member.hung_write()));
+    tasks.spawn(watch_disk_space(api.clone(), member.shortage()));
+    tasks.spawn(member.clone().monitor_disk_space());
     tasks.spawn(watch_keys(log.clone(), member.clone()));
     tasks.spawn(member.clone().compare_with_peers());
     tokio::select! {
         Ok(signal) = signalled => {
             log.info("received signal; shutting down", &[("signal", signal.name().into())]);
-            Ok(Cause::Signal(signal))
+            Ok(StopCause::Signal(signal))
         }
-        ended = member.ended() => Ok(Cause::Member(ended)),
+        ended = member.ended() => Ok(StopCause::Member(ended)),
     }
 }
 
-fn say_ready(log: &Log, client: &Listener) {
+fn log_ready(log: &Log, client: &Listener) {
     log.info("ready to serve client requests", &[]);
     let fields = [("traffic", client.role.traffic().into()), ("address", client.address.as_str().into())];
-    if client.protection() != Protection::Plain {
+    if client.protection() != ListenerSecurity::Plain {
         log.info("serving client traffic securely", &fields);
     }
-    if client.protection() != Protection::Tls {
+    if client.protection() != ListenerSecurity::Tls {
         log.info("serving client traffic insecurely; this is strongly discouraged!", &fields);
     }
 }
 
 /// Reports to the health service when a write to the log hangs, until the member is gone.
-pub async fn watch_log(front: Arc<Front>, mut hung: watch::Receiver<Option<HungWrite>>) {
+pub async fn watch_log(api: Arc<ApiState>, mut hung: watch::Receiver<Option<HungWrite>>) {
     hung.mark_changed();
     while hung.changed().await.is_ok() {
         let hangs = hung.borrow_and_update().is_some();
-        front.set_unhealthy(Unhealthy::HungWrite, hangs);
+        api.set_unhealthy(UnhealthyReason::HungWrite, hangs);
     }
 }
 
 /// Reports to the health service when the disk has no room for writes, until the member is gone.
-pub async fn watch_room(front: Arc<Front>, mut shortage: watch::Receiver<Option<Shortage>>) {
+pub async fn watch_disk_space(api: Arc<ApiState>, mut shortage: watch::Receiver<Option<DiskShortage>>) {
     shortage.mark_changed();
     while shortage.changed().await.is_ok() {
         let short = shortage.borrow_and_update().is_some();
-        front.set_unhealthy(Unhealthy::NoRoom, short);
+        api.set_unhealthy(UnhealthyReason::NoRoom, short);
     }
 }
 
@@ -94,12 +94,12 @@ async fn watch_keys(log: Log, member: Member) {
     loop {
         interval.tick().await;
         let member = member.clone();
-        match tokio::task::spawn_blocking(move || member.look_at_keys()).await {
+        match tokio::task::spawn_blocking(move || member.reload_keys()).await {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => log.info("loaded changed keys of tokens", &[]),
-            Ok(Err(why)) => log.warn(
+            Ok(Err(error)) => log.warn(
                 "cannot load changed keys of tokens; those loaded before stay in force",
-                &[("error", why.to_string().into())],
+                &[("error", error.to_string().into())],
             ),
             Err(_) => return,
         }

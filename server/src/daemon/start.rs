@@ -6,30 +6,30 @@
 //! Never     accepts a client: `serve` does.
 
 use super::{
-    Running,
-    listeners::Listeners,
-    stop::{ended_by_itself, say_aside},
+    RunningDaemon,
+    listeners::ListenerTasks,
+    stop::{exit_after_member, log_quarantine},
     tls::{open_tls, watch_certificates},
 };
 use crate::{
     ETCD_VERSION,
-    bootstrap::{self, Beginning},
+    bootstrap::{self, BootstrapPlan},
     config::{Config, ExtraConfig, help::go_arch},
     discovery,
-    exit::{End, ExitStatus},
+    exit::{DaemonExit, ExitStatus},
     expiry,
-    failed::{not_started, status_of},
-    front::{Front, Role},
+    failed::{report_start_failure, status_of},
+    front::{ApiState, ListenerRole},
     listen::{self, Listener},
     log::{Log, Value},
-    member::{Member, StartError, TokenKind, config::MemberConfig, peers::reach::Reach},
+    member::{Member, StartError, TokenKind, config::MemberConfig, peers::dialer::PeerDialer},
     memory,
-    metrics::{Metrics, Shown},
-    observe::Watcher,
+    metrics::{CertificateRole, Metrics},
+    observe::MetricsObserver,
     value::format_duration,
     whose,
 };
-use cairn_core::{boot::BootError, whose::UNFINISHED_DIR};
+use cairn_core::{boot::BootError, data_dir_owner::UNFINISHED_DIR};
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -45,99 +45,104 @@ pub(super) async fn start(
     extra: &ExtraConfig,
     log: &Log,
     connections_max: usize,
-) -> Result<(Running, Vec<Listener>), End> {
+) -> Result<(RunningDaemon, Vec<Listener>), DaemonExit> {
     let budget_bytes = memory::budget_bytes(extra.memory_budget_bytes)
-        .map_err(|error| not_started(log, ExitStatus::Refused, &error.to_string()))?;
-    say_configuration(log, &config, budget_bytes);
+        .map_err(|error| report_start_failure(log, ExitStatus::Refused, &error.to_string()))?;
+    log_configuration(log, &config, budget_bytes);
     let bound = listen::bind_all(&config)
-        .map_err(|error| not_started(log, ExitStatus::Listen, &error.to_string()))?;
-    super::adopt::restored(&config.member, log)
-        .map_err(|text| not_started(log, ExitStatus::DataForeign, &text))?;
-    keep_to_owner(&config, log)?;
+        .map_err(|error| report_start_failure(log, ExitStatus::Listen, &error.to_string()))?;
+    super::adopt::convert_if_restored(&config.member, log)
+        .map_err(|text| report_start_failure(log, ExitStatus::DataForeign, &text))?;
+    restrict_permissions(&config, log)?;
     warn_of_leftover(&config, log);
-    let (secure, reach) = open_tls(&config, log)?;
-    let refused = |text: String| not_started(log, ExitStatus::Refused, &text);
-    let config = whose::look(config, &reach, log).await.map_err(refused)?;
+    let (secure, dialer) = open_tls(&config, log)?;
+    let refused = |text: String| report_start_failure(log, ExitStatus::Refused, &text);
+    let config = whose::check_owner(config, &dialer, log).await.map_err(refused)?;
     let config = discovery::complete(config, log).await.map_err(|error| refused(error.to_string()))?;
-    let beginning = bootstrap::beginning(&config, &reach).await.map_err(refused)?;
+    let plan = bootstrap::plan(&config, &dialer).await.map_err(refused)?;
     let metrics = Arc::new(Metrics::new(config.metrics_extensive));
     watch_certificates(&secure, &metrics, log);
-    if let Some(dial) = reach.tls.as_ref().filter(|_| config.dials_with_another()) {
-        tokio::spawn(expiry::watch(dial.clone(), Shown::Dialled, metrics.clone(), log.clone()));
+    if let Some(dial) = dialer.tls.as_ref().filter(|_| config.dials_with_another()) {
+        tokio::spawn(expiry::watch(dial.clone(), CertificateRole::Dialled, metrics.clone(), log.clone()));
     }
-    let front = Arc::new(Front::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes));
-    let mut listeners = Listeners::new(front.clone(), connections_max);
-    let (early, clients): (Vec<_>, Vec<_>) =
-        bound.into_iter().partition(|listener| matches!(listener.role, Role::Peer | Role::Metrics));
+    let api =
+        Arc::new(ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes));
+    let mut listeners = ListenerTasks::new(api.clone(), connections_max);
+    let (early, clients): (Vec<_>, Vec<_>) = bound
+        .into_iter()
+        .partition(|listener| matches!(listener.role, ListenerRole::Peer | ListenerRole::Metrics));
     for listener in &early {
-        let message = if listener.role == Role::Peer { "serving peer traffic" } else { "serving metrics" };
+        let message =
+            if listener.role == ListenerRole::Peer { "serving peer traffic" } else { "serving metrics" };
         log.info(message, &[("address", listener.address.as_str().into())]);
     }
     listeners.start(early);
     let mut tasks = JoinSet::new();
-    let member = start_member(&front, beginning, reach, &mut tasks).await?;
-    Ok((Running { front, member, listeners, tasks }, clients))
+    let member = start_member(&api, plan, dialer, &mut tasks).await?;
+    Ok((RunningDaemon { api, member, listeners, tasks }, clients))
 }
 
 /// Opens the member, and waits until it has a leader and has published its name.
 async fn start_member(
-    front: &Front,
-    beginning: Beginning,
-    reach: Reach,
+    api: &ApiState,
+    plan: BootstrapPlan,
+    dialer: PeerDialer,
     tasks: &mut JoinSet<()>,
-) -> Result<Member, End> {
-    let (log, config, fresh) = (&front.log, &front.config, beginning.fresh);
+) -> Result<Member, DaemonExit> {
+    let (log, config, fresh) = (&api.log, &api.config, plan.fresh);
     let observer =
-        Watcher { log: log.clone(), metrics: front.metrics.clone(), warn_apply: config.warn_apply };
+        MetricsObserver { log: log.clone(), metrics: api.metrics.clone(), warn_apply: config.warn_apply };
     if config.auth.tokens == TokenKind::Simple {
         log.warn("simple token is not cryptographically signed", &[]);
     }
-    let member = open(front, beginning, reach, Arc::new(observer), log).await?;
-    front.admit_peers(member.clone());
+    let member = open(api, plan, dialer, Arc::new(observer), log).await?;
+    api.admit_peers(member.clone());
     let (advanced, wanted) = (member.clone(), config.tick_advance);
     tokio::spawn(async move { advanced.advance_ticks(wanted, fresh).await });
     tasks.spawn(member.clone().watch_versions());
     match member.publish_itself().await {
         Ok(()) => {}
-        Err(StartError::Again(why)) => return Err(ended_by_itself(log, member, &why).await),
-        Err(error) => return Err(not_started(log, status_of(&error), &error.to_string())),
+        Err(StartError::Again(error)) => return Err(exit_after_member(log, member, &error).await),
+        Err(error) => return Err(report_start_failure(log, status_of(&error), &error.to_string())),
     }
     defragment_if_worth_it(log, config, &member).await;
     Ok(member)
 }
 
 async fn open(
-    front: &Front,
-    beginning: Beginning,
-    reach: Reach,
-    observer: Arc<Watcher>,
+    api: &ApiState,
+    plan: BootstrapPlan,
+    dialer: PeerDialer,
+    observer: Arc<MetricsObserver>,
     log: &Log,
-) -> Result<Member, End> {
-    let config = &front.config;
-    let refused = |error: StartError| not_started(log, status_of(&error), &error.to_string());
-    let member = member_config(config, beginning, reach.clone());
+) -> Result<Member, DaemonExit> {
+    let config = &api.config;
+    let refused = |error: StartError| report_start_failure(log, status_of(&error), &error.to_string());
+    let member = member_config(config, plan, dialer.clone());
     match Member::open(member.clone(), observer.clone()).await {
         // The member was joining a cluster, and stopped before it received anything from it.
         Err(StartError::Boot(BootError::FirstEntry(_))) if !config.found_cluster => {}
         Err(StartError::Boot(error)) if error.is_of_store() && !config.force_new_cluster => {
-            return Err(repair(front, &member, &error, &observer, log).await);
+            return Err(repair(api, &member, &error, &observer, log).await);
         }
         opened => return opened.map_err(refused),
     }
-    let beginning =
-        bootstrap::join(config, &reach).await.map_err(|text| not_started(log, ExitStatus::Refused, &text))?;
-    Member::open(member_config(config, beginning, reach), observer).await.map_err(refused)
+    let plan = bootstrap::join(config, &dialer)
+        .await
+        .map_err(|text| report_start_failure(log, ExitStatus::Refused, &text))?;
+    Member::open(member_config(config, plan, dialer), observer).await.map_err(refused)
 }
 
 /// Completes the member's settings with what the start has found out.
-fn member_config(config: &Config, beginning: Beginning, reach: Reach) -> MemberConfig {
+fn member_config(config: &Config, plan: BootstrapPlan, dialer: PeerDialer) -> MemberConfig {
     let mut member = config.member.clone();
-    member.start = beginning.start;
-    member.known_peers = beginning.peers;
-    member.named_peers = bootstrap::others(config).flatten().chain(&config.others_named).cloned().collect();
-    member.names = bootstrap::names(config);
+    member.start = plan.start;
+    member.known_peers = plan.peers;
+    member.named_peers =
+        bootstrap::other_peer_urls(config).flatten().chain(&config.others_named).cloned().collect();
+    member.names = bootstrap::names_by_url(config);
     member.peer_urls = bootstrap::founder_urls(config).to_vec();
-    member.reach = reach;
+    member.reach = dialer;
     member.seed = seed();
     member
 }
@@ -151,37 +156,37 @@ fn seed() -> u64 {
 
 /// Replaces a damaged store by a peer's, and then starts the process again. A single member has no peer to ask.
 async fn repair(
-    front: &Front,
+    api: &ApiState,
     member: &MemberConfig,
     error: &BootError,
-    observer: &Watcher,
+    observer: &MetricsObserver,
     log: &Log,
-) -> End {
+) -> DaemonExit {
     let mut urls = member.named_peers.clone();
-    urls.extend(Member::others_named(member));
+    urls.extend(Member::peer_urls_in_store(member));
     urls.sort_unstable();
     urls.dedup();
-    let refused = |error: &StartError| not_started(log, status_of(error), &error.to_string());
+    let refused = |error: &StartError| report_start_failure(log, status_of(error), &error.to_string());
     if urls.is_empty() {
-        return not_started(log, ExitStatus::DataDamaged, &error.to_string());
+        return report_start_failure(log, ExitStatus::DataDamaged, &error.to_string());
     }
-    match Member::set_aside(member) {
-        Ok(aside) => say_aside(log, &aside, &error.to_string()),
+    match Member::quarantine_store(member) {
+        Ok(moved_to) => log_quarantine(log, &moved_to, &error.to_string()),
         Err(error) => return refused(&error),
     }
-    match Member::repair(member, &urls, observer, |taker| front.take_store(taker)).await {
+    match Member::repair(member, &urls, observer, |receiver| api.take_store(receiver)).await {
         Ok(()) => {
             log.info("the member starts anew from the store of a peer", &[]);
-            End::Again
+            DaemonExit::Again
         }
         Err(error) => refused(&error),
     }
 }
 
 /// Warns about directories that other users can read (DD-1), and closes the directory `member` to them (S06).
-fn keep_to_owner(config: &Config, log: &Log) -> Result<(), End> {
+fn restrict_permissions(config: &Config, log: &Log) -> Result<(), DaemonExit> {
     Member::check_owner(&config.member)
-        .map_err(|error| not_started(log, status_of(&error), &error.to_string()))?;
+        .map_err(|error| report_start_failure(log, status_of(&error), &error.to_string()))?;
     let wide = |dir: &Path| {
         fs::metadata(dir)
             .ok()
@@ -189,8 +194,8 @@ fn keep_to_owner(config: &Config, log: &Log) -> Result<(), End> {
             .filter(|mode| mode & 0o077 != 0)
     };
     let member = config.data_dir.join("member");
-    let told = [Some(&config.data_dir), Some(&member), config.wal_dir.as_ref()];
-    for dir in told.into_iter().flatten() {
+    let checked = [Some(&config.data_dir), Some(&member), config.wal_dir.as_ref()];
+    for dir in checked.into_iter().flatten() {
         let Some(mode) = wide(dir) else { continue };
         log.warn(
             "check file permission",
@@ -209,7 +214,7 @@ fn keep_to_owner(config: &Config, log: &Log) -> Result<(), End> {
             "{} can be read by others, and that cannot be changed: {error}: give it to the user that runs this member",
             member.display()
         );
-        not_started(log, ExitStatus::DataUnreadable, &text)
+        report_start_failure(log, ExitStatus::DataUnreadable, &text)
     })
 }
 
@@ -241,12 +246,12 @@ async fn defragment_if_worth_it(log: &Log, config: &Config, member: &Member) {
     log.info("starting defragment", &fields);
     match member.defragment().await {
         Ok(()) => log.info("finished defragment", &[]),
-        Err(why) => log.warn("failed to defragment", &[("error", why.into())]),
+        Err(error) => log.warn("failed to defragment", &[("error", error.into())]),
     }
 }
 
 /// Logs the configuration in the line that tools look for at the start of a log (LG-6).
-fn say_configuration(log: &Log, config: &Config, budget_bytes: usize) {
+fn log_configuration(log: &Log, config: &Config, budget_bytes: usize) {
     let urls = |urls: &[crate::urls::ListenUrl]| -> Value {
         urls.iter().map(|url| Value::from(url.text.as_str())).collect()
     };

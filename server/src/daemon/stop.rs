@@ -5,13 +5,13 @@
 //! Holds     the process ends within [`STOP_LIMIT`] after the signal.
 //! Never     ends the process: `main` does.
 
-use super::Running;
+use super::RunningDaemon;
 use crate::{
-    exit::{End, ExitStatus},
-    failed::{failed, status_of_failure},
-    front::Unhealthy,
+    exit::{DaemonExit, ExitStatus},
+    failed::{report_failure, status_of_failure},
+    front::UnhealthyReason,
     log::Log,
-    member::{Ended, Failure, FailureKind, Member},
+    member::{EndReason, FailureKind, Member, MemberFailure},
 };
 use futures_util::FutureExt as _;
 use std::{path::Path, time::Duration};
@@ -31,18 +31,18 @@ const PEERS_LIMIT: Duration = Duration::from_secs(1);
 const TRACES_LIMIT: Duration = PEERS_LIMIT;
 
 /// Stops the daemon (SD-3): active requests are answered, streams end, and the log is sealed, all within the limit.
-pub(super) async fn stop(running: &mut Running) {
-    let Running { front, member, listeners, tasks } = running;
-    let log = &front.log;
+pub(super) async fn stop(daemon: &mut RunningDaemon) {
+    let RunningDaemon { api, member, listeners, tasks } = daemon;
+    let log = &api.log;
     tasks.abort_all();
     let deadline = Instant::now() + STOP_LIMIT;
-    log.info("closing etcd server", &[("name", front.config.name.as_str().into())]);
-    front.set_unhealthy(Unhealthy::Stopping, true);
+    log.info("closing etcd server", &[("name", api.config.name.as_str().into())]);
+    api.set_unhealthy(UnhealthyReason::Stopping, true);
     let handed_over = hand_over(member, log, deadline - SEAL_LIMIT).shared();
     let clients = async {
         // After the limit, the hand-over goes on beside the end of the calls.
         timeout(HAND_OVER_LIMIT, handed_over.clone()).await.ok();
-        front.stop();
+        api.stop();
         timeout_at(deadline - SEAL_LIMIT, listeners.others.close()).await
     };
     if tokio::join!(handed_over.clone(), clients).1.is_err() {
@@ -55,7 +55,7 @@ pub(super) async fn stop(running: &mut Running) {
     let (_clients, peers, traces) = tokio::join!(
         timeout(REFUSALS_LIMIT, listeners.others.close()),
         timeout(PEERS_LIMIT, listeners.peers.close()),
-        timeout(TRACES_LIMIT, front.flush_traces())
+        timeout(TRACES_LIMIT, api.flush_traces())
     );
     if peers.is_err() {
         log.info("connections of peers are closed", &[]);
@@ -63,49 +63,51 @@ pub(super) async fn stop(running: &mut Running) {
     if traces.is_err() {
         log.warn("the collector did not take the last spans in time: they are lost", &[]);
     }
-    log.info("closed etcd server", &[("name", front.config.name.as_str().into())]);
+    log.info("closed etcd server", &[("name", api.config.name.as_str().into())]);
 }
 
 async fn hand_over(member: &Member, log: &Log, deadline: Instant) {
     match timeout_at(deadline, member.hand_over()).await {
         // The member has logged how.
         Ok(Ok(())) => {}
-        Ok(Err(why)) => log.info(why, &[]),
+        Ok(Err(error)) => log.info(error, &[]),
         Err(_) => log.warn("leadership transfer failed", &[("error", "it took too long".into())]),
     }
 }
 
-pub(super) async fn ended_by_itself(log: &Log, member: Member, ended: &Ended) -> End {
+pub(super) async fn exit_after_member(log: &Log, member: Member, ended: &EndReason) -> DaemonExit {
     match ended {
-        Ended::Stopped => End::Status(ExitStatus::Done),
+        EndReason::Stopped => DaemonExit::Status(ExitStatus::Done),
         // The cluster has removed the member (CL-4).
-        Ended::Removed => {
+        EndReason::Removed => {
             let error = "the member has been permanently removed from the cluster";
             log.warn("server error", &[("error", error.into())]);
             log.warn("data-dir used by this member must be removed", &[]);
-            End::Status(ExitStatus::Done)
+            DaemonExit::Status(ExitStatus::Done)
         }
-        Ended::Replaced => match member.install().await {
+        EndReason::Replaced => match member.install().await {
             Ok(()) => {
                 log.info("applied snapshot; the member starts anew from it", &[]);
-                End::Again
+                DaemonExit::Again
             }
-            Err(Failure { kind, text }) => {
-                failed(log, status_of_failure(kind), &format!("the snapshot cannot be installed: {text}"))
-            }
+            Err(MemberFailure { kind, text }) => report_failure(
+                log,
+                status_of_failure(kind),
+                &format!("the snapshot cannot be installed: {text}"),
+            ),
         },
-        Ended::Damaged(Failure { text, .. }) => match member.set_own_aside().await {
-            Ok(aside) => {
-                say_aside(log, &aside, text);
-                End::Again
+        EndReason::Damaged(MemberFailure { text, .. }) => match member.quarantine_own_store().await {
+            Ok(moved_to) => {
+                log_quarantine(log, &moved_to, text);
+                DaemonExit::Again
             }
-            Err(Failure { kind, text }) => failed(
+            Err(MemberFailure { kind, text }) => report_failure(
                 log,
                 status_of_failure(kind),
                 &format!("the damaged store cannot be set aside: {text}"),
             ),
         },
-        Ended::Failed(Failure { kind, text }) => {
+        EndReason::Failed(MemberFailure { kind, text }) => {
             let advice = match kind {
                 // The error's own text has the advice.
                 FailureKind::DiskFull
@@ -114,12 +116,12 @@ pub(super) async fn ended_by_itself(log: &Log, member: Member, ended: &Ended) ->
                 | FailureKind::FilesGone => "",
                 FailureKind::Other => ": start it again to recover from its log",
             };
-            failed(log, status_of_failure(*kind), &format!("the member stopped: {text}{advice}"))
+            report_failure(log, status_of_failure(*kind), &format!("the member stopped: {text}{advice}"))
         }
     }
 }
 
-pub(super) fn say_aside(log: &Log, aside: &Path, error: &str) {
-    let fields = [("file", aside.display().to_string().into()), ("error", error.into())];
+pub(super) fn log_quarantine(log: &Log, moved_to: &Path, error: &str) {
+    let fields = [("file", moved_to.display().to_string().into()), ("error", error.into())];
     log.warn("the store is damaged and set aside; the member gets another one from a peer", &fields);
 }

@@ -6,39 +6,39 @@
 
 use crate::{
     config::{Config, tls::TlsConfig},
-    exit::{End, ExitStatus},
+    exit::{DaemonExit, ExitStatus},
     expiry,
-    failed::not_started,
-    front::Secure,
+    failed::report_start_failure,
+    front::TlsByRole,
     log::Log,
-    member::peers::reach::Reach,
-    metrics::{Metrics, Shown},
-    tls::{Dial, Tls, load::TlsError, made, settings::Dialled},
+    member::peers::dialer::PeerDialer,
+    metrics::{CertificateRole, Metrics},
+    tls::{DialTls, ListenerTls, load::TlsError, self_signed, settings::DialTlsSettings},
 };
 use std::sync::Arc;
 
 /// Loads the TLS settings for listeners and for dialling members. Makes missing certificates if the flags ask for it.
-pub(super) fn open_tls(config: &Config, log: &Log) -> Result<(Secure, Reach), End> {
+pub(super) fn open_tls(config: &Config, log: &Log) -> Result<(TlsByRole, PeerDialer), DaemonExit> {
     let open = |tls: &Option<TlsConfig>| tls.as_ref().map(|tls| open_one(tls, log)).transpose();
     let opened = open(&config.client_tls).and_then(|client| {
-        let secure = Secure { client, peer: open(&config.peer_tls)? };
-        let dial = |settings: &Dialled| Dial::open(settings.clone(), log.clone()).map(Arc::new);
-        Ok((secure, Reach { tls: config.dialled_tls.as_ref().map(dial).transpose()? }))
+        let secure = TlsByRole { client, peer: open(&config.peer_tls)? };
+        let dial = |settings: &DialTlsSettings| DialTls::open(settings.clone(), log.clone()).map(Arc::new);
+        Ok((secure, PeerDialer { tls: config.dialled_tls.as_ref().map(dial).transpose()? }))
     });
-    opened.map_err(|error| not_started(log, ExitStatus::Refused, &error.to_string()))
+    opened.map_err(|error| report_start_failure(log, ExitStatus::Refused, &error.to_string()))
 }
 
-fn open_one(config: &TlsConfig, log: &Log) -> Result<Arc<Tls>, TlsError> {
+fn open_one(config: &TlsConfig, log: &Log) -> Result<Arc<ListenerTls>, TlsError> {
     if let Some(make) = &config.make {
-        made::ensure(&make.dir, &make.hosts, make.years)?;
+        self_signed::ensure(&make.dir, &make.hosts, make.years)?;
     }
-    Ok(Arc::new(Tls::open(config.settings.clone(), log.clone())?))
+    Ok(Arc::new(ListenerTls::open(config.settings.clone(), log.clone())?))
 }
 
-pub(super) fn watch_certificates(secure: &Secure, metrics: &Arc<Metrics>, log: &Log) {
-    for (tls, shown) in [(&secure.client, Shown::Client), (&secure.peer, Shown::Peer)] {
+pub(super) fn watch_certificates(secure: &TlsByRole, metrics: &Arc<Metrics>, log: &Log) {
+    for (tls, role) in [(&secure.client, CertificateRole::Client), (&secure.peer, CertificateRole::Peer)] {
         if let Some(tls) = tls {
-            tokio::spawn(expiry::watch(tls.clone(), shown, metrics.clone(), log.clone()));
+            tokio::spawn(expiry::watch(tls.clone(), role, metrics.clone(), log.clone()));
         }
     }
 }

@@ -10,11 +10,14 @@
 pub mod service;
 pub mod srv;
 
-pub use crate::config::discovery::Discovery;
+pub use crate::config::discovery::DiscoveryMethod;
 use crate::{
     config::{Config, ConfigError, check_members},
     log::Log,
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::discovery::*;
 
 /// Why the members cannot be found, or cannot begin a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -39,9 +42,13 @@ pub async fn complete(mut config: Config, log: &Log) -> Result<Config, Discovery
         return Ok(config);
     }
     let (members, cluster_token) = match discovery {
-        Discovery::Srv(domain) => (srv::find(&config, domain, log).await?, config.cluster_token.clone()),
+        DiscoveryMethod::Srv(domain) => {
+            (srv::find(&config, domain, log).await?, config.cluster_token.clone())
+        }
         // The token also keeps clusters apart (DI-3).
-        Discovery::Service(service) => (service::join(&config, service, log).await?, service.token.clone()),
+        DiscoveryMethod::Service(service) => {
+            (service::join(&config, service, log).await?, service.token.clone())
+        }
     };
     config.cluster_token = cluster_token;
     let initial_cluster = check_members(&config, &members)?;

@@ -7,19 +7,24 @@
 //!           3. an entry is only ever read as a list of URLs, because anyone may have written it.
 //! Never     removes an entry from the registry: a token is good for one cluster.
 
-pub use crate::config::discovery::{Password, Service};
+pub use crate::config::discovery::{DiscoveryService, Password};
 use crate::{
     config::Config,
     log::Log,
-    member::{MemberId, peers::reach::Reach},
-    tls::{Dial, load::TlsError},
+    member::{MemberId, peers::dialer::PeerDialer},
+    tls::{DialTls, load::TlsError},
 };
 use bytes::Bytes;
-use cairn_client::{Channel, Credentials, Dialer, Endpoint, Event, Io, Options, Watcher};
+use cairn_client::{
+    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, EndpointEvent, Io, ResumingWatcher,
+};
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use futures_util::future::BoxFuture;
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 use tonic::Status;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::discovery_service::*;
 
 /// Why this member cannot register.
 #[derive(Debug, thiserror::Error)]
@@ -56,23 +61,27 @@ const REGISTRY: &str = "/_etcd/registry";
 const SIZE_MAX: usize = 1 << 10;
 
 /// The keys that the member reads and writes in the registry.
-struct Keys {
+struct RegistryKeys {
     size: String,
     /// The prefix of all members' entries, with a slash at its end.
     members: String,
     own: String,
 }
 
-impl Keys {
-    fn new(token: &str, own: MemberId) -> Keys {
+impl RegistryKeys {
+    fn new(token: &str, own: MemberId) -> RegistryKeys {
         let members = format!("{REGISTRY}/{token}/members/");
-        Keys { size: format!("{REGISTRY}/{token}/_config/size"), own: format!("{members}{own}"), members }
+        RegistryKeys {
+            size: format!("{REGISTRY}/{token}/_config/size"),
+            own: format!("{members}{own}"),
+            members,
+        }
     }
 }
 
 /// An entry of the registry.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Entry {
+struct RegistryEntry {
     create_revision: i64,
     key: String,
     /// `NAME=URL`, one or more, separated by commas.
@@ -83,18 +92,19 @@ struct Entry {
 ///
 /// # Errors
 /// If the cluster has no place for this member. Errors that may pass are retried without a limit.
-pub async fn join(config: &Config, service: &Service, log: &Log) -> Result<String, ServiceError> {
+pub async fn join(config: &Config, service: &DiscoveryService, log: &Log) -> Result<String, ServiceError> {
     let tls =
-        service.tls.clone().map(|dialled| Dial::open(dialled, log.clone()).map(Arc::new)).transpose()?;
-    let register = Register::new(service, RegistryDialer { reach: Reach { tls }, log: log.clone() });
+        service.tls.clone().map(|dialled| DialTls::open(dialled, log.clone()).map(Arc::new)).transpose()?;
+    let registry =
+        RegistryClient::new(service, RegistryDialer { dialer: PeerDialer { tls }, log: log.clone() });
     let own = MemberId::at_bootstrap(&config.advertise_peer, &service.token);
-    let keys = Keys::new(&service.token, own);
+    let keys = RegistryKeys::new(&service.token, own);
     let value: Vec<String> =
         config.advertise_peer.iter().map(|url| format!("{}={url}", config.name)).collect();
     let value = value.join(",");
     let mut failures: u32 = 0;
     loop {
-        let error = match attempt(&register, &keys, &value, log).await {
+        let error = match attempt(&registry, &keys, &value, log).await {
             Err(ServiceError::Asked(error)) => error,
             done => return done,
         };
@@ -110,17 +120,22 @@ pub async fn join(config: &Config, service: &Service, log: &Log) -> Result<Strin
     }
 }
 
-async fn attempt(register: &Register, keys: &Keys, value: &str, log: &Log) -> Result<String, ServiceError> {
-    let size = register.size(&keys.size).await?;
-    let (entries, _) = register.entries(&keys.members).await?;
-    place(&entries, size, &keys.own)?;
-    register.put(&keys.own, value).await?;
-    let (mut entries, revision) = register.entries(&keys.members).await?;
-    place(&entries, size, &keys.own)?;
+async fn attempt(
+    registry: &RegistryClient,
+    keys: &RegistryKeys,
+    value: &str,
+    log: &Log,
+) -> Result<String, ServiceError> {
+    let size = registry.size(&keys.size).await?;
+    let (entries, _) = registry.entries(&keys.members).await?;
+    check_capacity(&entries, size, &keys.own)?;
+    registry.put(&keys.own, value).await?;
+    let (mut entries, revision) = registry.entries(&keys.members).await?;
+    check_capacity(&entries, size, &keys.own)?;
     if entries.len() < size {
         let found = [("found", entries.len().into()), ("needed", size.into())];
         log.info("waiting for other members of the cluster at the discovery service", &found);
-        register.wait(&keys.members, revision + 1, size, &mut entries).await?;
+        registry.wait(&keys.members, revision + 1, size, &mut entries).await?;
     }
     let members = members(&entries, size)?;
     log.info("found all members at the discovery service", &[("members", members.as_str().into())]);
@@ -128,13 +143,13 @@ async fn attempt(register: &Register, keys: &Keys, value: &str, log: &Log) -> Re
 }
 
 /// Checks that this member is one of the first `size`, or would be.
-fn place(entries: &[Entry], size: usize, own: &str) -> Result<(), ServiceError> {
+fn check_capacity(entries: &[RegistryEntry], size: usize, own: &str) -> Result<(), ServiceError> {
     let ahead = entries.iter().position(|entry| entry.key == own).unwrap_or(entries.len());
     if ahead < size { Ok(()) } else { Err(ServiceError::Full(size)) }
 }
 
 /// Returns the first `size` entries. Refuses two members with the same name, because they would count as one.
-fn members(entries: &[Entry], size: usize) -> Result<String, ServiceError> {
+fn members(entries: &[RegistryEntry], size: usize) -> Result<String, ServiceError> {
     let mut owners: BTreeMap<&str, &str> = BTreeMap::new();
     let mut listed = Vec::new();
     for entry in entries.iter().take(size) {
@@ -150,7 +165,7 @@ fn members(entries: &[Entry], size: usize) -> Result<String, ServiceError> {
 }
 
 struct RegistryDialer {
-    reach: Reach,
+    dialer: PeerDialer,
     log: Log,
 }
 
@@ -161,13 +176,13 @@ impl Dialer for RegistryDialer {
         address: Option<SocketAddr>,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
-            let connection = self.reach.connect_at(endpoint.name(), address, "h2").await;
+            let connection = self.dialer.connect_at(endpoint.name(), address, "h2").await;
             Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
         })
     }
 
-    fn report(&self, endpoint: &Endpoint, event: Event<'_>) {
-        if let Event::Failed(cause) = event {
+    fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
+        if let EndpointEvent::Failed(cause) = event {
             let fields = [("endpoint", endpoint.name().into()), ("error", cause.to_string().into())];
             self.log.warn("failed to talk to the discovery service", &fields);
         }
@@ -175,14 +190,14 @@ impl Dialer for RegistryDialer {
 }
 
 /// A client of the cluster that keeps the registry.
-struct Register {
+struct RegistryClient {
     channel: Channel,
     request_timeout: Duration,
 }
 
-impl Register {
-    fn new(service: &Service, dialer: RegistryDialer) -> Register {
-        let mut options = Options::default();
+impl RegistryClient {
+    fn new(service: &DiscoveryService, dialer: RegistryDialer) -> RegistryClient {
+        let mut options = ConnectionOptions::default();
         (options.dial_timeout, options.handshake_timeout) = (service.dial_timeout, service.dial_timeout);
         options.keep_alive_interval = Some(service.keepalive_time).filter(|time| !time.is_zero());
         options.keep_alive_timeout = service.keepalive_timeout;
@@ -194,7 +209,7 @@ impl Register {
         let channel = Channel::new(endpoints, Arc::new(dialer), options);
         // The only write puts this member's own entry, which stays the same.
         let channel = channel.with_credentials(credentials).repeating_writes();
-        Register { channel, request_timeout: service.request_timeout }
+        RegistryClient { channel, request_timeout: service.request_timeout }
     }
 
     fn kv(&self) -> KvClient<Channel> {
@@ -211,21 +226,21 @@ impl Register {
 
     async fn size(&self, key: &str) -> Result<usize, ServiceError> {
         let range = pb::RangeRequest { key: Bytes::from(key.to_owned()), ..Default::default() };
-        let answer = self.in_time(self.kv().range(range)).await?;
-        let Some(pair) = answer.kvs.first() else { return Err(ServiceError::SizeNotFound(key.to_owned())) };
+        let response = self.in_time(self.kv().range(range)).await?;
+        let Some(pair) = response.kvs.first() else { return Err(ServiceError::SizeNotFound(key.to_owned())) };
         let value = String::from_utf8_lossy(&pair.value).into_owned();
         let size = value.parse().ok().filter(|size| (1..=SIZE_MAX).contains(size));
         size.ok_or_else(|| ServiceError::SizeBad { key: key.to_owned(), value })
     }
 
     /// Returns all registered members, the first one first, and the revision of the answer.
-    async fn entries(&self, prefix: &str) -> Result<(Vec<Entry>, i64), ServiceError> {
+    async fn entries(&self, prefix: &str) -> Result<(Vec<RegistryEntry>, i64), ServiceError> {
         let (key, range_end) = interval(prefix);
         let range = pb::RangeRequest { key, range_end, ..Default::default() };
-        let answer = self.in_time(self.kv().range(range)).await?;
-        let mut entries: Vec<Entry> = answer.kvs.iter().filter_map(entry).collect();
+        let response = self.in_time(self.kv().range(range)).await?;
+        let mut entries: Vec<RegistryEntry> = response.kvs.iter().filter_map(entry).collect();
         entries.sort_unstable();
-        Ok((entries, answer.header.unwrap_or_default().revision))
+        Ok((entries, response.header.unwrap_or_default().revision))
     }
 
     async fn put(&self, key: &str, value: &str) -> Result<(), ServiceError> {
@@ -241,12 +256,13 @@ impl Register {
         prefix: &str,
         revision: i64,
         size: usize,
-        entries: &mut Vec<Entry>,
+        entries: &mut Vec<RegistryEntry>,
     ) -> Result<(), ServiceError> {
         let (key, range_end) = interval(prefix);
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
-        let mut watcher = Watcher::new(&self.channel.with_retry_timeout(self.request_timeout), create);
+        let mut watcher =
+            ResumingWatcher::new(&self.channel.with_retry_timeout(self.request_timeout), create);
         while entries.len() < size {
             for pair in watcher.next_events().await?.events.iter().filter_map(|event| event.kv.as_ref()) {
                 let Some(new) = entry(pair) else { continue };
@@ -269,17 +285,21 @@ fn interval(prefix: &str) -> (Bytes, Bytes) {
 }
 
 /// Returns `None` for an entry that no member writes.
-fn entry(pair: &cairn_proto::mvccpb::KeyValue) -> Option<Entry> {
+fn entry(pair: &cairn_proto::mvccpb::KeyValue) -> Option<RegistryEntry> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).ok().filter(|text| !text.trim().is_empty());
-    Some(Entry { create_revision: pair.create_revision, key: text(&pair.key)?, value: text(&pair.value)? })
+    Some(RegistryEntry {
+        create_revision: pair.create_revision,
+        key: text(&pair.key)?,
+        value: text(&pair.value)?,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn registered(values: &[&str]) -> Vec<Entry> {
-        let entry = |(i, value): (usize, &&str)| Entry {
+    fn registered(values: &[&str]) -> Vec<RegistryEntry> {
+        let entry = |(i, value): (usize, &&str)| RegistryEntry {
             create_revision: i as i64,
             key: format!("/k/{i}"),
             value: (*value).to_owned(),
@@ -290,7 +310,7 @@ mod tests {
     // rule: DI-2
     #[test]
     fn the_keys_are_those_of_etcd() {
-        let keys = Keys::new("tkn", MemberId(0xab));
+        let keys = RegistryKeys::new("tkn", MemberId(0xab));
         assert_eq!(keys.size, "/_etcd/registry/tkn/_config/size");
         assert_eq!(keys.own, "/_etcd/registry/tkn/members/ab");
         let (from, to) = interval(&keys.members);
@@ -305,7 +325,7 @@ mod tests {
         for (size, own, fits) in
             [(3, "/k/2", true), (2, "/k/2", false), (2, "/k/1", true), (3, "/new", false), (4, "/new", true)]
         {
-            assert_eq!(place(&entries, size, own).is_ok(), fits, "{size} {own}");
+            assert_eq!(check_capacity(&entries, size, own).is_ok(), fits, "{size} {own}");
         }
         assert_eq!(members(&entries, 2).expect("a list"), "a=u,b=u");
     }

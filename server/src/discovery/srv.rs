@@ -6,9 +6,9 @@
 //!           ids that are made from them (ID-1).
 //! Never     uses an answer as a member's address: a dial resolves the name again.
 
-pub use crate::config::discovery::Domain;
+pub use crate::config::discovery::SrvDomain;
 use crate::{config::Config, log::Log, urls::parse_peer};
-use cairn_proxy::tcp::Target;
+use cairn_proxy::tcp::GatewayTarget;
 use hickory_resolver::{
     TokioResolver,
     config::{ConnectionConfig, NameServerConfig, ResolverConfig},
@@ -17,6 +17,9 @@ use hickory_resolver::{
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::net::lookup_host;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::discovery_srv::*;
 
 /// Why DNS gives no list of members.
 #[derive(Debug, thiserror::Error)]
@@ -35,13 +38,13 @@ pub enum SrvError {
 /// The services, each with the scheme of its URLs.
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-server-ssl"), ("http", "etcd-server")];
 /// How long a DNS server may take to answer. It is asked twice.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 /// At most this many records of a service are read. No cluster has as many members.
 const RECORDS_MAX: usize = 64;
 
 /// One SRV record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Record {
+struct SrvRecord {
     target: String,
     port: u16,
     priority: u16,
@@ -52,11 +55,11 @@ struct Record {
 ///
 /// # Errors
 /// If DNS lists none, or not this member.
-pub async fn find(config: &Config, domain: &Domain, log: &Log) -> Result<String, SrvError> {
+pub async fn find(config: &Config, domain: &SrvDomain, log: &Log) -> Result<String, SrvError> {
     let lookup = |why: String| SrvError::Lookup { domain: domain.name.clone(), why };
     let resolver = resolver(domain).map_err(|error| lookup(error.to_string()))?;
     let own = addresses_of(&config.advertise_peer).await;
-    let (mut members, mut failed) = (Members::new(&config.name), Vec::new());
+    let (mut members, mut failed) = (SrvMembers::new(&config.name), Vec::new());
     for (scheme, service) in SERVICES {
         let name = service_name(service, domain);
         let records = match records(&resolver, &name).await {
@@ -95,13 +98,14 @@ pub async fn find(config: &Config, domain: &Domain, log: &Log) -> Result<String,
 }
 
 /// Returns the client URLs that DNS lists, at least one.
-pub(crate) async fn for_clients(domain: &Domain) -> Result<Vec<Target>, String> {
-    let refusal = |why: String| format!("--discovery-srv={}: no SRV records for clients: {why}", domain.name);
-    let resolver = resolver(domain).map_err(|error| refusal(error.to_string()))?;
+pub(crate) async fn find_client_urls(domain: &SrvDomain) -> Result<Vec<GatewayTarget>, String> {
+    let no_records =
+        |why: String| format!("--discovery-srv={}: no SRV records for clients: {why}", domain.name);
+    let resolver = resolver(domain).map_err(|error| no_records(error.to_string()))?;
     let (mut targets, mut failed) = (Vec::new(), Vec::new());
     for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
         let name = service_name(service, domain);
-        let target = |Record { target, port, priority, weight }| Target {
+        let target = |SrvRecord { target, port, priority, weight }| GatewayTarget {
             url: format!("{scheme}://{target}:{port}"),
             priority,
             weight,
@@ -111,10 +115,10 @@ pub(crate) async fn for_clients(domain: &Domain) -> Result<Vec<Target>, String> 
             Err(error) => failed.push(format!("{name}: {error}")),
         }
     }
-    if targets.is_empty() { Err(refusal(failed.join("; "))) } else { Ok(targets) }
+    if targets.is_empty() { Err(no_records(failed.join("; "))) } else { Ok(targets) }
 }
 
-fn resolver(domain: &Domain) -> Result<TokioResolver, NetError> {
+fn resolver(domain: &SrvDomain) -> Result<TokioResolver, NetError> {
     let mut builder = match domain.server {
         None => TokioResolver::builder_tokio()?,
         Some(server) => {
@@ -128,27 +132,27 @@ fn resolver(domain: &Domain) -> Result<TokioResolver, NetError> {
             TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
         }
     };
-    builder.options_mut().timeout = PATIENCE;
+    builder.options_mut().timeout = DNS_TIMEOUT;
     builder.options_mut().attempts = 2;
     builder.build()
 }
 
 /// Returns `_SERVICE[-SUFFIX]._tcp.DOMAIN`.
-fn service_name(service: &str, domain: &Domain) -> String {
+fn service_name(service: &str, domain: &SrvDomain) -> String {
     let dash = if domain.suffix.is_empty() { "" } else { "-" };
     // The dot at the end keeps the resolver from trying its search list.
     format!("_{service}{dash}{}._tcp.{}.", domain.suffix, domain.name.trim_end_matches('.'))
 }
 
-async fn records(resolver: &TokioResolver, name: &str) -> Result<Vec<Record>, NetError> {
-    let answer = resolver.srv_lookup(name).await?;
-    let records = answer.answers().iter().filter_map(|record| match &record.data {
+async fn records(resolver: &TokioResolver, name: &str) -> Result<Vec<SrvRecord>, NetError> {
+    let response = resolver.srv_lookup(name).await?;
+    let records = response.answers().iter().filter_map(|record| match &record.data {
         RData::SRV(srv) => Some(((srv.priority, srv.target.to_utf8(), srv.port), srv)),
         _ => None,
     });
     // DNS servers answer in any order. Members get their names by their place in the list, so it is sorted.
     let records: BTreeMap<_, _> = records.collect();
-    let record = |srv: &hickory_resolver::proto::rr::rdata::SRV| Record {
+    let record = |srv: &hickory_resolver::proto::rr::rdata::SRV| SrvRecord {
         target: srv.target.to_utf8().trim_end_matches('.').to_owned(),
         port: srv.port,
         priority: srv.priority,
@@ -171,16 +175,16 @@ async fn addresses_of(urls: &[String]) -> BTreeMap<SocketAddr, String> {
 }
 
 /// The members found so far.
-struct Members<'a> {
+struct SrvMembers<'a> {
     name: &'a str,
     listed: Vec<String>,
     others: usize,
     found_own: bool,
 }
 
-impl Members<'_> {
-    fn new(name: &str) -> Members<'_> {
-        Members { name, listed: Vec::new(), others: 0, found_own: false }
+impl SrvMembers<'_> {
+    fn new(name: &str) -> SrvMembers<'_> {
+        SrvMembers { name, listed: Vec::new(), others: 0, found_own: false }
     }
 
     /// Adds a record. `announced` is this member's own URL, if the record has its address.
@@ -188,7 +192,7 @@ impl Members<'_> {
         &mut self,
         scheme: &str,
         service: &str,
-        record: &Record,
+        record: &SrvRecord,
         announced: Option<&str>,
     ) -> Result<(), SrvError> {
         let host =
@@ -217,7 +221,7 @@ mod tests {
     #[test]
     fn services_are_named_with_and_without_a_suffix() {
         let domain =
-            |suffix: &str| Domain { name: "example.com.".into(), suffix: suffix.into(), server: None };
+            |suffix: &str| SrvDomain { name: "example.com.".into(), suffix: suffix.into(), server: None };
         assert_eq!(service_name("etcd-server", &domain("")), "_etcd-server._tcp.example.com.");
         assert_eq!(service_name("etcd-server-ssl", &domain("eu")), "_etcd-server-ssl-eu._tcp.example.com.");
     }
@@ -225,8 +229,8 @@ mod tests {
     // rule: DI-5
     #[test]
     fn this_member_has_its_name_and_others_have_numbers() {
-        let record = |target: &str, port| Record { target: target.into(), port, priority: 0, weight: 0 };
-        let mut members = Members::new("me");
+        let record = |target: &str, port| SrvRecord { target: target.into(), port, priority: 0, weight: 0 };
+        let mut members = SrvMembers::new("me");
         let own = Some("http://10.0.0.1:2");
         for (scheme, record, announced) in [
             ("https", record("a.example", 1), None),

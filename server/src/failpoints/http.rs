@@ -10,7 +10,7 @@
 //! Never     keeps a connection: each carries one request.
 
 use super::{set, set_all};
-use cairn_engine::failpoints::{self, Missing};
+use cairn_engine::failpoints::{self, FailpointError};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -26,9 +26,9 @@ use tokio::{net::TcpListener, runtime::Builder, time::timeout};
 const TERMS_BYTES_MAX: usize = 64 << 10;
 /// The time for one request and its answer. The next request waits that long, and so does a term that ends the
 /// process.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Answer = Response<Full<Bytes>>;
+type TextResponse = Response<Full<Bytes>>;
 
 /// Listens at `address` until the process ends.
 ///
@@ -42,27 +42,27 @@ pub fn serve(address: &str) -> io::Result<()> {
         let _guard = runtime.enter();
         TcpListener::from_std(listener)?
     };
-    let serving = move || runtime.block_on(answer_all(listener));
+    let serving = move || runtime.block_on(accept_loop(listener));
     std::thread::Builder::new().name("failpoints".to_owned()).spawn(serving).map(drop)
 }
 
-async fn answer_all(listener: TcpListener) {
+async fn accept_loop(listener: TcpListener) {
     loop {
         // The caller has already disconnected, which is no failure.
         let Ok((stream, _)) = listener.accept().await else { continue };
-        let service = service_fn(async |request| Ok::<_, Infallible>(answer(request).await));
+        let service = service_fn(async |request| Ok::<_, Infallible>(respond(request).await));
         let connection = http1::Builder::new()
             .keep_alive(false)
             .half_close(true)
             .serve_connection(TokioIo::new(stream), service);
         let held = failpoints::ends_wait();
         // A caller that is too slow or disconnects gets no answer.
-        timeout(PATIENCE, connection).await.ok();
+        timeout(REQUEST_TIMEOUT, connection).await.ok();
         drop(held);
     }
 }
 
-async fn answer(request: Request<Incoming>) -> Answer {
+async fn respond(request: Request<Incoming>) -> TextResponse {
     let path = request.uri().path_and_query().map_or("", |path| path.as_str());
     let Some(name) = path.strip_prefix('/').map(str::to_owned) else {
         return error(StatusCode::BAD_REQUEST, "malformed request URI");
@@ -90,7 +90,7 @@ async fn answer(request: Request<Incoming>) -> Answer {
     }
 }
 
-fn put(name: &str, body: &str) -> Answer {
+fn put(name: &str, body: &str) -> TextResponse {
     let done = if name.eq_ignore_ascii_case("failpoints") {
         set_all(body)
     } else {
@@ -104,7 +104,7 @@ fn list() -> String {
     failpoints::ALL.iter().map(line).collect()
 }
 
-fn terms(name: &str) -> Answer {
+fn terms(name: &str) -> TextResponse {
     match failpoints::terms(name) {
         Ok((terms, _)) => ok(format!("{terms}\n")),
         // gofail also reports the missing terms, on a line of their own.
@@ -112,31 +112,31 @@ fn terms(name: &str) -> Answer {
     }
 }
 
-fn count(name: &str) -> Answer {
+fn count(name: &str) -> TextResponse {
     match failpoints::terms(name) {
         Ok((_, count)) => ok(count.to_string()),
         Err(missing) => {
-            let unknown = missing == Missing::Point;
+            let unknown = missing == FailpointError::Point;
             let status = if unknown { StatusCode::NOT_FOUND } else { StatusCode::INTERNAL_SERVER_ERROR };
             error(status, &format!("failed to GET: {missing}"))
         }
     }
 }
 
-fn ok(text: String) -> Answer {
+fn ok(text: String) -> TextResponse {
     Response::new(Full::from(text))
 }
 
-fn no_content() -> Answer {
-    let mut answer = ok(String::new());
-    *answer.status_mut() = StatusCode::NO_CONTENT;
-    answer
+fn no_content() -> TextResponse {
+    let mut response = ok(String::new());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
 }
 
-fn error(status: StatusCode, text: &str) -> Answer {
-    let mut answer = ok(format!("{text}\n"));
-    *answer.status_mut() = status;
+fn error(status: StatusCode, text: &str) -> TextResponse {
+    let mut response = ok(format!("{text}\n"));
+    *response.status_mut() = status;
     let plain = header::HeaderValue::from_static("text/plain; charset=utf-8");
-    answer.headers_mut().insert(header::CONTENT_TYPE, plain);
-    answer
+    response.headers_mut().insert(header::CONTENT_TYPE, plain);
+    response
 }

@@ -29,13 +29,13 @@ pub use there::*;
 mod there {
     use super::{http, terms};
     use cairn_core::replica::message::{MessageKind, PeerMessage};
-    use cairn_engine::failpoints::{self, Missing};
+    use cairn_engine::failpoints::{self, FailpointError};
 
     /// Why terms are refused.
     #[derive(Debug, thiserror::Error)]
-    pub enum Refused {
+    pub enum ConfigureError {
         #[error(transparent)]
-        Missing(#[from] Missing),
+        Missing(#[from] FailpointError),
         #[error("failpoint: could not parse terms: {0}")]
         Terms(String),
     }
@@ -65,8 +65,8 @@ mod there {
         Ok(())
     }
 
-    pub(super) fn set(name: &str, text: &str) -> Result<(), Refused> {
-        let chain = terms::read(text).map_err(Refused::Terms)?;
+    pub(super) fn set(name: &str, text: &str) -> Result<(), ConfigureError> {
+        let chain = terms::read(text).map_err(ConfigureError::Terms)?;
         Ok(failpoints::set(name, text, chain)?)
     }
 

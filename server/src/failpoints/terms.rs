@@ -7,14 +7,14 @@
 //! Never     carries out a term.
 
 use crate::value::parse_duration_ns;
-use cairn_engine::failpoints::{Act, Term};
+use cairn_engine::failpoints::{FailAction, FailTerm};
 use std::time::Duration;
 
 /// Parses a chain of terms.
 ///
 /// # Errors
 /// Says what is wrong with the first bad term.
-pub fn read(text: &str) -> Result<Vec<Term>, String> {
+pub fn read(text: &str) -> Result<Vec<FailTerm>, String> {
     let (mut chain, mut rest) = (Vec::new(), text);
     loop {
         let (term, after) = term(rest)?;
@@ -27,7 +27,7 @@ pub fn read(text: &str) -> Result<Vec<Term>, String> {
 }
 
 /// Parses `[P%][N*]act[(value)]`. Returns the term and the rest of the text.
-fn term(text: &str) -> Result<(Term, &str), String> {
+fn term(text: &str) -> Result<(FailTerm, &str), String> {
     let (mut percent, mut times, mut rest) = (None, None, text);
     loop {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
@@ -51,13 +51,13 @@ fn term(text: &str) -> Result<(Term, &str), String> {
     let act = act.ok_or_else(|| format!("{rest:?} begins with none of {}", acts.join(", ")))?;
     let (value, after) = value(&rest[act.len()..])?;
     let act = match (act, value) {
-        ("off", _) => Act::Off,
-        ("return", value) => Act::Return(value.unwrap_or_default()),
-        ("sleep", value) => Act::Sleep(time(&value.unwrap_or_default())?),
-        ("panic", value) => Act::Panic(value),
-        (_, _) => Act::Print,
+        ("off", _) => FailAction::Off,
+        ("return", value) => FailAction::Return(value.unwrap_or_default()),
+        ("sleep", value) => FailAction::Sleep(time(&value.unwrap_or_default())?),
+        ("panic", value) => FailAction::Panic(value),
+        (_, _) => FailAction::Print,
     };
-    Ok((Term { percent, times, act }, after))
+    Ok((FailTerm { percent, times, act }, after))
 }
 
 /// Parses `("text")`, `(7)`, `(true)`, `()` or nothing. Returns the value and the rest of the text.

@@ -5,8 +5,8 @@
 //! Never     serves the daemon itself.
 #![expect(deprecated, reason = "this file implements a deprecated type")]
 
-use super::grpc::{ended::Ended, pieces::success};
-pub use crate::transport::body::Body;
+use super::grpc::{pieces::success, recorder::CallRecorder};
+pub use crate::transport::body::ResponseBody;
 use bytes::Bytes;
 use http_body::Frame;
 use std::{
@@ -15,15 +15,18 @@ use std::{
     task::{Context, Poll},
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::front_body::*;
+
 /// A message in pieces, and then the trailers of a success.
 #[deprecated(note = "the daemon reads a large answer while its client takes it")]
 pub struct Pieces<I> {
     pieces: I,
-    ended: Option<Ended>,
+    ended: Option<CallRecorder>,
 }
 
 impl<I> Pieces<I> {
-    pub fn new(pieces: I, ended: Ended) -> Pieces<I> {
+    pub fn new(pieces: I, ended: CallRecorder) -> Pieces<I> {
         Pieces { pieces, ended: Some(ended) }
     }
 }

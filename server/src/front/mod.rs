@@ -1,30 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The front door: the state that all listeners share.
 //!
-//! Owns      [`Front`], the state for serving requests.
+//! Owns      [`ApiState`], the state for serving requests.
 //! Holds     no request reaches the member before it is ready. Liveness checks and metrics already work before.
 //! Never     binds a socket.
 
 pub mod body;
-mod door;
 pub mod grpc;
+mod router;
 pub mod web;
 
 use crate::config::Config;
 use crate::log::Log;
 use crate::member::Member;
-use crate::member::peers::repair::Taker;
-use crate::memory::{Account, Budget, default_budget_bytes};
+use crate::member::peers::repair::StoreReceiver;
+use crate::memory::{Account, MemoryBudget, default_budget_bytes};
 use crate::metrics::Metrics;
-use crate::tls::Tls;
-use crate::transport::buckets::Buckets;
-use crate::transport::room::Room;
+use crate::tls::ListenerTls;
+use crate::transport::buckets::AbuseLimiter;
+use crate::transport::response_memory::Room;
 pub use crate::transport::{buckets, connection};
-pub use door::{Door, serve};
-use grpc::logins::Logins;
+use grpc::logins::LoginLimiter;
+pub use router::{Router, serve};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::front::*;
 
 /// How many abusive connections of one address have no consequence, and how many are forgotten in a second.
 const ABUSES_BURST: u32 = 8;
@@ -32,7 +35,7 @@ const ABUSES_FORGIVEN_S: u32 = 4;
 
 /// The protocols that a listener serves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Role {
+pub enum ListenerRole {
     /// gRPC and plain HTTP on one port.
     Client,
     /// Only gRPC: the plain HTTP paths have listeners of their own.
@@ -42,28 +45,28 @@ pub enum Role {
     Peer,
 }
 
-impl Role {
+impl ListenerRole {
     pub fn serves_grpc(self) -> bool {
-        matches!(self, Role::Client | Role::ClientGrpc)
+        matches!(self, ListenerRole::Client | ListenerRole::ClientGrpc)
     }
 
     pub fn serves_client_http(self) -> bool {
-        matches!(self, Role::Client | Role::ClientHttp)
+        matches!(self, ListenerRole::Client | ListenerRole::ClientHttp)
     }
 
     /// Returns the name for the log line `serving client traffic`.
     pub fn traffic(self) -> &'static str {
         match self {
-            Role::Client => "grpc+http",
-            Role::ClientGrpc => "grpc",
-            Role::ClientHttp | Role::Metrics | Role::Peer => "http",
+            ListenerRole::Client => "grpc+http",
+            ListenerRole::ClientGrpc => "grpc",
+            ListenerRole::ClientHttp | ListenerRole::Metrics | ListenerRole::Peer => "http",
         }
     }
 }
 
 /// The other end of a connection.
 #[derive(Clone, Debug)]
-pub struct Remote {
+pub struct RemoteClient {
     pub address: Arc<str>,
     /// The user that its certificate names (AU-31).
     pub user: Option<Arc<str>>,
@@ -73,37 +76,37 @@ pub struct Remote {
 
 /// The TLS settings of the secure listeners.
 #[derive(Default)]
-pub struct Secure {
-    pub client: Option<Arc<Tls>>,
-    pub peer: Option<Arc<Tls>>,
+pub struct TlsByRole {
+    pub client: Option<Arc<ListenerTls>>,
+    pub peer: Option<Arc<ListenerTls>>,
 }
 
 /// The state for serving requests.
-pub struct Front {
+pub struct ApiState {
     pub config: Config,
-    secure: Secure,
+    tls: TlsByRole,
     pub log: Log,
     pub metrics: Arc<Metrics>,
     #[cfg(feature = "traces")]
     tracer: Option<crate::traces::Tracer>,
     /// The active logins, and the limit on how fast an address may guess.
-    pub logins: Logins,
+    pub logins: LoginLimiter,
     /// Counts abusive connections by address.
-    pub abuses: Buckets,
-    budget: Arc<Budget>,
+    pub abuses: AbuseLimiter,
+    budget: Arc<MemoryBudget>,
     /// The budget's pool for responses, without the share of a client.
     pub room: Arc<Room>,
-    http_calls: web::HttpCalls,
+    http_calls: web::HttpCallLimiter,
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
     /// Answers peers while the member receives another store.
-    taker: OnceLock<Arc<Taker>>,
+    store_receiver: OnceLock<Arc<StoreReceiver>>,
     /// True once the process is stopping: streams end, and waiting calls give up.
     stopping: watch::Sender<bool>,
     /// True if no leader has been known for three election timeouts (LIMIT-12).
     leaderless: watch::Sender<bool>,
-    /// The reasons why the gRPC health service reports NOT_SERVING, as bits of [`Unhealthy`].
+    /// The reasons why the gRPC health service reports NOT_SERVING, as bits of [`UnhealthyReason`].
     unhealthy: Mutex<u8>,
     healthy: watch::Sender<bool>,
 }
@@ -111,7 +114,7 @@ pub struct Front {
 /// A reason why the member should not get requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Unhealthy {
+pub enum UnhealthyReason {
     Starting = 1,
     Defragmenting = 2,
     /// A write to the log hangs.
@@ -121,50 +124,54 @@ pub enum Unhealthy {
     NoRoom = 16,
 }
 
-impl Front {
+impl ApiState {
     /// With traces on, this must be called on a runtime, which then sends the spans.
-    pub fn new(config: Config, log: Log, metrics: Arc<Metrics>) -> Front {
-        let budget = Budget::new(default_budget_bytes());
-        Front {
-            logins: Logins::new(config.auth_failures_s),
-            abuses: Buckets::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
+    pub fn new(config: Config, log: Log, metrics: Arc<Metrics>) -> ApiState {
+        let budget = MemoryBudget::new(default_budget_bytes());
+        ApiState {
+            logins: LoginLimiter::new(config.auth_failures_s),
+            abuses: AbuseLimiter::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
             room: Arc::new(Room::new(Account::unlimited(&budget))),
             budget,
             #[cfg(feature = "traces")]
             tracer: config.traces.as_ref().map(|traces| crate::traces::Tracer::start(traces, log.clone())),
-            http_calls: web::HttpCalls::new(config.max_concurrent_streams as usize),
+            http_calls: web::HttpCallLimiter::new(config.max_concurrent_streams as usize),
             config,
-            secure: Secure::default(),
+            tls: TlsByRole::default(),
             log,
             metrics,
             running: OnceLock::new(),
             member: OnceLock::new(),
-            taker: OnceLock::new(),
+            store_receiver: OnceLock::new(),
             stopping: watch::Sender::new(false),
             leaderless: watch::Sender::new(false),
-            unhealthy: Mutex::new(Unhealthy::Starting as u8),
+            unhealthy: Mutex::new(UnhealthyReason::Starting as u8),
             healthy: watch::Sender::new(false),
         }
     }
 
     /// Sets the size of the memory budget.
     #[must_use]
-    pub(crate) fn with_budget(self, bytes: usize) -> Front {
-        let budget = Budget::new(bytes);
-        Front { room: Arc::new(Room::new(Account::unlimited(&budget))), budget, ..self }
+    pub(crate) fn with_budget(self, bytes: usize) -> ApiState {
+        let budget = MemoryBudget::new(bytes);
+        ApiState { room: Arc::new(Room::new(Account::unlimited(&budget))), budget, ..self }
     }
 
-    pub(crate) fn budget(&self) -> &Budget {
+    pub(crate) fn budget(&self) -> &MemoryBudget {
         &self.budget
     }
 
     /// Opens the account of a new connection.
-    pub(crate) fn open_account(&self, remote: &Remote) -> Account {
+    pub(crate) fn open_account(&self, remote: &RemoteClient) -> Account {
         Account::new(&self.budget, buckets::address(&remote.address))
     }
 
     /// Returns the account of a connection. One that another program runs gets a new account for each request.
-    pub(crate) fn account_of(&self, connection: &connection::Connection, remote: &Remote) -> Account {
+    pub(crate) fn account_of(
+        &self,
+        connection: &connection::ConnectionState,
+        remote: &RemoteClient,
+    ) -> Account {
         connection.account().cloned().unwrap_or_else(|| self.open_account(remote))
     }
 
@@ -182,8 +189,8 @@ impl Front {
     }
 
     /// Sets the object that answers peers while the member receives another store.
-    pub fn take_store(&self, taker: Arc<Taker>) {
-        assert!(self.taker.set(taker).is_ok(), "a process gets one store at most");
+    pub fn take_store(&self, store_receiver: Arc<StoreReceiver>) {
+        assert!(self.store_receiver.set(store_receiver).is_ok(), "a process gets one store at most");
     }
 
     /// Returns the member once it runs.
@@ -193,19 +200,19 @@ impl Front {
 
     /// Adds the TLS settings of the secure listeners.
     #[must_use]
-    pub fn with_tls(self, secure: Secure) -> Front {
-        Front { secure, ..self }
+    pub fn with_tls(self, tls: TlsByRole) -> ApiState {
+        ApiState { tls, ..self }
     }
 
     /// Returns the TLS settings of a listener.
-    pub fn tls_of(&self, role: Role) -> Option<&Arc<Tls>> {
-        if role == Role::Peer { self.secure.peer.as_ref() } else { self.secure.client.as_ref() }
+    pub fn tls_of(&self, role: ListenerRole) -> Option<&Arc<ListenerTls>> {
+        if role == ListenerRole::Peer { self.tls.peer.as_ref() } else { self.tls.client.as_ref() }
     }
 
     /// Lets requests reach the member, which is now ready.
     pub fn open(&self, member: Member) {
         assert!(self.member.set(member).is_ok(), "a member becomes ready once");
-        self.set_unhealthy(Unhealthy::Starting, false);
+        self.set_unhealthy(UnhealthyReason::Starting, false);
     }
 
     /// Returns the member once it is ready.
@@ -216,7 +223,7 @@ impl Front {
     /// Ends all streams and all calls that wait without a limit.
     pub fn stop(&self) {
         self.stopping.send_replace(true);
-        self.set_unhealthy(Unhealthy::Stopping, true);
+        self.set_unhealthy(UnhealthyReason::Stopping, true);
     }
 
     pub fn stopping(&self) -> watch::Receiver<bool> {
@@ -236,16 +243,16 @@ impl Front {
     }
 
     /// Sets or clears a reason. A single reason is enough to make the member unhealthy.
-    pub fn set_unhealthy(&self, why: Unhealthy, is: bool) {
+    pub fn set_unhealthy(&self, reason: UnhealthyReason, is_set: bool) {
         let mut reasons = self.unhealthy.lock().expect("nothing fails under this lock");
-        *reasons = if is { *reasons | why as u8 } else { *reasons & !(why as u8) };
+        *reasons = if is_set { *reasons | reason as u8 } else { *reasons & !(reason as u8) };
         let healthy = *reasons == 0;
         self.healthy.send_if_modified(|now| std::mem::replace(now, healthy) != healthy);
     }
 }
 
 /// Waits until a switch is on or its sender is gone.
-pub async fn until_true(switch: &mut watch::Receiver<bool>) {
+pub async fn wait_until_true(switch: &mut watch::Receiver<bool>) {
     // The result borrows the switch, so it must be dropped before the caller's next await.
     drop(switch.wait_for(|on| *on).await);
 }
@@ -254,12 +261,12 @@ pub async fn until_true(switch: &mut watch::Receiver<bool>) {
 const LEADERLESS_CHECKS: u32 = 3;
 
 /// Checks once in each election timeout whether a leader is known, and counts the failures in a row (LIMIT-12).
-pub(crate) async fn watch_leader(front: Arc<Front>, has_leader: impl Fn() -> bool) {
-    let mut interval = tokio::time::interval(Duration::from_millis(front.config.election_ms));
+pub(crate) async fn watch_leader(api: Arc<ApiState>, has_leader: impl Fn() -> bool) {
+    let mut interval = tokio::time::interval(Duration::from_millis(api.config.election_ms));
     let mut leaderless = 0;
     loop {
         interval.tick().await;
         leaderless = if has_leader() { 0 } else { leaderless + 1 };
-        front.set_leaderless(leaderless >= LEADERLESS_CHECKS);
+        api.set_leaderless(leaderless >= LEADERLESS_CHECKS);
     }
 }

@@ -31,45 +31,45 @@ use zeroize::Zeroizing;
 
 /// A signing method, by its name in the header of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Method(&'static str);
+pub struct SigningMethod(&'static str);
 
 /// The algorithm of a method.
-enum Algorithm {
+enum SigningAlgorithm {
     Hmac(hmac::Algorithm),
     Rsa(&'static RsaSignatureEncoding, &'static dyn VerificationAlgorithm),
     Ecdsa(&'static EcdsaSigningAlgorithm, &'static dyn VerificationAlgorithm),
     Ed25519,
 }
 
-impl Method {
+impl SigningMethod {
     pub const NAMES: [&'static str; 13] = [
         "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA", "HS256",
         "HS384", "HS512",
     ];
 
-    pub fn named(name: &str) -> Option<Method> {
-        Self::NAMES.into_iter().find(|known| *known == name).map(Method)
+    pub fn named(name: &str) -> Option<SigningMethod> {
+        Self::NAMES.into_iter().find(|known| *known == name).map(SigningMethod)
     }
 
     pub fn name(self) -> &'static str {
         self.0
     }
 
-    fn algorithm(self) -> Algorithm {
+    fn algorithm(self) -> SigningAlgorithm {
         match self.0 {
-            "RS256" => Algorithm::Rsa(&RSA_PKCS1_SHA256, &RSA_PKCS1_2048_8192_SHA256),
-            "RS384" => Algorithm::Rsa(&RSA_PKCS1_SHA384, &RSA_PKCS1_2048_8192_SHA384),
-            "RS512" => Algorithm::Rsa(&RSA_PKCS1_SHA512, &RSA_PKCS1_2048_8192_SHA512),
-            "PS256" => Algorithm::Rsa(&RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
-            "PS384" => Algorithm::Rsa(&RSA_PSS_SHA384, &RSA_PSS_2048_8192_SHA384),
-            "PS512" => Algorithm::Rsa(&RSA_PSS_SHA512, &RSA_PSS_2048_8192_SHA512),
-            "ES256" => Algorithm::Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, &ECDSA_P256_SHA256_FIXED),
-            "ES384" => Algorithm::Ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, &ECDSA_P384_SHA384_FIXED),
-            "ES512" => Algorithm::Ecdsa(&ECDSA_P521_SHA512_FIXED_SIGNING, &ECDSA_P521_SHA512_FIXED),
-            "EdDSA" => Algorithm::Ed25519,
-            "HS256" => Algorithm::Hmac(hmac::HMAC_SHA256),
-            "HS384" => Algorithm::Hmac(hmac::HMAC_SHA384),
-            "HS512" => Algorithm::Hmac(hmac::HMAC_SHA512),
+            "RS256" => SigningAlgorithm::Rsa(&RSA_PKCS1_SHA256, &RSA_PKCS1_2048_8192_SHA256),
+            "RS384" => SigningAlgorithm::Rsa(&RSA_PKCS1_SHA384, &RSA_PKCS1_2048_8192_SHA384),
+            "RS512" => SigningAlgorithm::Rsa(&RSA_PKCS1_SHA512, &RSA_PKCS1_2048_8192_SHA512),
+            "PS256" => SigningAlgorithm::Rsa(&RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
+            "PS384" => SigningAlgorithm::Rsa(&RSA_PSS_SHA384, &RSA_PSS_2048_8192_SHA384),
+            "PS512" => SigningAlgorithm::Rsa(&RSA_PSS_SHA512, &RSA_PSS_2048_8192_SHA512),
+            "ES256" => SigningAlgorithm::Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, &ECDSA_P256_SHA256_FIXED),
+            "ES384" => SigningAlgorithm::Ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, &ECDSA_P384_SHA384_FIXED),
+            "ES512" => SigningAlgorithm::Ecdsa(&ECDSA_P521_SHA512_FIXED_SIGNING, &ECDSA_P521_SHA512_FIXED),
+            "EdDSA" => SigningAlgorithm::Ed25519,
+            "HS256" => SigningAlgorithm::Hmac(hmac::HMAC_SHA256),
+            "HS384" => SigningAlgorithm::Hmac(hmac::HMAC_SHA384),
+            "HS512" => SigningAlgorithm::Hmac(hmac::HMAC_SHA512),
             other => unreachable!("{other} is no method"),
         }
     }
@@ -89,34 +89,37 @@ pub enum KeyError {
 }
 
 /// The keys of one method.
-pub struct Keys {
-    signer: Option<Signer>,
-    verifier: Verifier,
+pub struct JwtKeys {
+    signer: Option<SigningKey>,
+    verifier: VerifyingKey,
 }
 
-enum Signer {
+enum SigningKey {
     Hmac(Box<hmac::Key>),
     Rsa(RsaKeyPair, &'static RsaSignatureEncoding),
     Ecdsa(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
 }
 
-enum Verifier {
+enum VerifyingKey {
     Hmac(Box<hmac::Key>),
     Public(ParsedPublicKey),
 }
 
-impl Keys {
-    pub fn load(config: &JwtConfig) -> Result<Keys, KeyError> {
+impl JwtKeys {
+    pub fn load(config: &JwtConfig) -> Result<JwtKeys, KeyError> {
         let algorithm = config.method.algorithm();
-        if let Algorithm::Hmac(algorithm) = algorithm {
+        if let SigningAlgorithm::Hmac(algorithm) = algorithm {
             // For an HMAC, the bytes of the file are the key. They can be any bytes.
             let secret = config.private.as_deref().map(read).transpose()?.unwrap_or_default();
             if secret.is_empty() {
                 return Err(KeyError::Missing);
             }
             let key = Box::new(hmac::Key::new(algorithm, &secret));
-            return Ok(Keys { signer: Some(Signer::Hmac(key.clone())), verifier: Verifier::Hmac(key) });
+            return Ok(JwtKeys {
+                signer: Some(SigningKey::Hmac(key.clone())),
+                verifier: VerifyingKey::Hmac(key),
+            });
         }
         let content = |file: &Path, what| KeyError::Content {
             file: file.to_path_buf(),
@@ -127,7 +130,7 @@ impl Keys {
             None => None,
             Some(file) => Some(private(&algorithm, &read(file)?).ok_or_else(|| content(file, "private"))?),
         };
-        let given = match &config.public {
+        let configured = match &config.public {
             None => None,
             Some(file) => Some(
                 public(&read(file)?)
@@ -136,13 +139,13 @@ impl Keys {
             ),
         };
         let own = signer.as_ref().and_then(|signer| signer.public(&algorithm));
-        let verifier = match (own, given) {
+        let verifier = match (own, configured) {
             (None, None) => return Err(KeyError::Missing),
-            (Some(own), Some(given)) if !same(&own, &given) => return Err(KeyError::Mismatch),
+            (Some(own), Some(configured)) if !same(&own, &configured) => return Err(KeyError::Mismatch),
             (Some(own), _) => own,
-            (None, Some(given)) => given,
+            (None, Some(configured)) => configured,
         };
-        Ok(Keys { signer, verifier: Verifier::Public(verifier) })
+        Ok(JwtKeys { signer, verifier: VerifyingKey::Public(verifier) })
     }
 
     pub fn signs(&self) -> bool {
@@ -153,42 +156,44 @@ impl Keys {
     pub fn sign(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         let random = SystemRandom::new();
         Some(match self.signer.as_ref()? {
-            Signer::Hmac(key) => hmac::sign(key, bytes).as_ref().to_vec(),
-            Signer::Rsa(key, encoding) => {
+            SigningKey::Hmac(key) => hmac::sign(key, bytes).as_ref().to_vec(),
+            SigningKey::Rsa(key, encoding) => {
                 let mut signature = vec![0; key.public_modulus_len()];
                 key.sign(*encoding, &random, bytes, &mut signature).ok()?;
                 signature
             }
-            Signer::Ecdsa(key) => key.sign(&random, bytes).ok()?.as_ref().to_vec(),
-            Signer::Ed25519(key) => key.sign(bytes).as_ref().to_vec(),
+            SigningKey::Ecdsa(key) => key.sign(&random, bytes).ok()?.as_ref().to_vec(),
+            SigningKey::Ed25519(key) => key.sign(bytes).as_ref().to_vec(),
         })
     }
 
     pub fn verify(&self, bytes: &[u8], signature: &[u8]) -> bool {
         match &self.verifier {
-            Verifier::Hmac(key) => hmac::verify(key, bytes, signature).is_ok(),
-            Verifier::Public(key) => key.verify_sig(bytes, signature).is_ok(),
+            VerifyingKey::Hmac(key) => hmac::verify(key, bytes, signature).is_ok(),
+            VerifyingKey::Public(key) => key.verify_sig(bytes, signature).is_ok(),
         }
     }
 }
 
-impl Algorithm {
+impl SigningAlgorithm {
     fn verification(&self) -> &'static dyn VerificationAlgorithm {
         match self {
-            Algorithm::Rsa(_, verification) | Algorithm::Ecdsa(_, verification) => *verification,
-            Algorithm::Ed25519 => &ED25519,
-            Algorithm::Hmac(_) => unreachable!("an HMAC has no public key"),
+            SigningAlgorithm::Rsa(_, verification) | SigningAlgorithm::Ecdsa(_, verification) => {
+                *verification
+            }
+            SigningAlgorithm::Ed25519 => &ED25519,
+            SigningAlgorithm::Hmac(_) => unreachable!("an HMAC has no public key"),
         }
     }
 }
 
-impl Signer {
-    fn public(&self, algorithm: &Algorithm) -> Option<ParsedPublicKey> {
+impl SigningKey {
+    fn public(&self, algorithm: &SigningAlgorithm) -> Option<ParsedPublicKey> {
         let bytes = match self {
-            Signer::Hmac(_) => return None,
-            Signer::Rsa(key, _) => key.public_key().as_ref(),
-            Signer::Ecdsa(key) => key.public_key().as_ref(),
-            Signer::Ed25519(key) => key.public_key().as_ref(),
+            SigningKey::Hmac(_) => return None,
+            SigningKey::Rsa(key, _) => key.public_key().as_ref(),
+            SigningKey::Ecdsa(key) => key.public_key().as_ref(),
+            SigningKey::Ed25519(key) => key.public_key().as_ref(),
         };
         ParsedPublicKey::new(algorithm.verification(), bytes).ok()
     }
@@ -202,30 +207,30 @@ fn same(a: &ParsedPublicKey, b: &ParsedPublicKey) -> bool {
     }
 }
 
-fn private(algorithm: &Algorithm, pem: &[u8]) -> Option<Signer> {
+fn private(algorithm: &SigningAlgorithm, pem: &[u8]) -> Option<SigningKey> {
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(pem) {
         let (kind, der) = section.ok()?;
         let der = Zeroizing::new(der);
         let found = match algorithm {
-            Algorithm::Rsa(encoding, _) => match kind {
+            SigningAlgorithm::Rsa(encoding, _) => match kind {
                 SectionKind::PrivateKey => RsaKeyPair::from_pkcs8(&der).ok(),
                 SectionKind::RsaPrivateKey => RsaKeyPair::from_der(&der).ok(),
                 _ => None,
             }
-            .map(|key| Signer::Rsa(key, encoding)),
-            Algorithm::Ecdsa(signing, _) => match kind {
+            .map(|key| SigningKey::Rsa(key, encoding)),
+            SigningAlgorithm::Ecdsa(signing, _) => match kind {
                 SectionKind::PrivateKey | SectionKind::EcPrivateKey => {
                     EcdsaKeyPair::from_private_key_der(signing, &der).ok()
                 }
                 _ => None,
             }
-            .map(Signer::Ecdsa),
-            Algorithm::Ed25519 => match kind {
+            .map(SigningKey::Ecdsa),
+            SigningAlgorithm::Ed25519 => match kind {
                 SectionKind::PrivateKey => Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).ok(),
                 _ => None,
             }
-            .map(Signer::Ed25519),
-            Algorithm::Hmac(_) => None,
+            .map(SigningKey::Ed25519),
+            SigningAlgorithm::Hmac(_) => None,
         };
         if found.is_some() {
             return found;
@@ -292,9 +297,9 @@ mod tests {
         }
     }
 
-    fn load(method: &str, public: Option<&PathBuf>, private: Option<&PathBuf>) -> Result<Keys, KeyError> {
-        let method = Method::named(method).expect("a method");
-        Keys::load(&JwtConfig { method, public: public.cloned(), private: private.cloned(), ttl_s: 1 })
+    fn load(method: &str, public: Option<&PathBuf>, private: Option<&PathBuf>) -> Result<JwtKeys, KeyError> {
+        let method = SigningMethod::named(method).expect("a method");
+        JwtKeys::load(&JwtConfig { method, public: public.cloned(), private: private.cloned(), ttl_s: 1 })
     }
 
     fn pem(label: &str, der: &[u8]) -> String {
@@ -306,7 +311,7 @@ mod tests {
     // rule: AU-28
     #[test]
     fn every_method_signs_what_it_verifies_and_nothing_else() {
-        for method in Method::NAMES {
+        for method in SigningMethod::NAMES {
             let files = Files(tempfile::tempdir().expect("a directory"));
             let (Some(own), Some(other)) = (key(method), key(method)) else {
                 let secret = files.put("secret", "bytes");
@@ -322,7 +327,7 @@ mod tests {
             let both = load(method, Some(&public), Some(&private)).expect(method);
             let alone = load(method, None, Some(&private)).expect(method);
             let verifier = load(method, Some(&public), None).expect(method);
-            let stranger = load(method, Some(&foreign), None).expect(method);
+            let unrelated = load(method, Some(&foreign), None).expect(method);
             assert!(both.signs() && alone.signs() && !verifier.signs(), "{method}");
             assert_eq!(verifier.sign(b"message"), None, "{method}");
             let signature = both.sign(b"message").expect(method);
@@ -331,12 +336,19 @@ mod tests {
                 assert!(!keys.verify(b"massage", &signature), "{method}");
                 assert!(!keys.verify(b"message", b""), "{method}");
             }
-            assert!(!stranger.verify(b"message", &signature), "{method}");
-            let told = |public, private| load(method, public, private).err().expect(method).to_string();
-            assert_eq!(told(Some(&foreign), Some(&private)), "auth: public and private keys don't match");
-            assert_eq!(told(None, None), "auth: missing key data");
-            assert!(told(Some(&private), None).ends_with(&format!("no public key for {method} in PEM")));
-            assert!(told(None, Some(&public)).ends_with(&format!("no private key for {method} in PEM")));
+            assert!(!unrelated.verify(b"message", &signature), "{method}");
+            let error_text = |public, private| load(method, public, private).err().expect(method).to_string();
+            assert_eq!(
+                error_text(Some(&foreign), Some(&private)),
+                "auth: public and private keys don't match"
+            );
+            assert_eq!(error_text(None, None), "auth: missing key data");
+            assert!(
+                error_text(Some(&private), None).ends_with(&format!("no public key for {method} in PEM"))
+            );
+            assert!(
+                error_text(None, Some(&public)).ends_with(&format!("no private key for {method} in PEM"))
+            );
         }
     }
 

@@ -9,11 +9,11 @@
 
 mod keys;
 
-pub use keys::{KeyError, Method};
+pub use keys::{KeyError, SigningMethod};
 
-use crate::files::Stamps;
+use crate::files::FileStamps;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use keys::Keys;
+use keys::JwtKeys;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -22,15 +22,18 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::jwt::*;
+
 /// A larger token is refused. Normal tokens have a few hundred bytes.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// At most this many verified tokens are cached, so that their signatures are checked only once.
-const REMEMBERED_MAX: usize = 8192;
+const CACHED_MAX: usize = 8192;
 
 /// The settings of `--auth-token=jwt,…`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JwtConfig {
-    pub method: Method,
+    pub method: SigningMethod,
     pub public: Option<PathBuf>,
     pub private: Option<PathBuf>,
     pub ttl_s: u64,
@@ -44,7 +47,7 @@ impl JwtConfig {
 
 /// The user of a token, and the auth revision at which it was issued.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Claims {
+pub struct JwtClaims {
     pub user: Arc<str>,
     pub revision: u64,
     /// Unix time at which it expires; `None` if it never does.
@@ -56,26 +59,26 @@ pub struct Claims {
 pub struct VerifyOnly;
 
 /// Signs and checks tokens.
-pub struct Jwt {
+pub struct JwtProvider {
     config: JwtConfig,
-    state: Mutex<State>,
+    state: Mutex<JwtState>,
 }
 
-struct State {
-    keys: Arc<Keys>,
+struct JwtState {
+    keys: Arc<JwtKeys>,
     /// The state of the key files, taken before they were read.
-    stamps: Stamps,
+    stamps: FileStamps,
     /// Verified tokens, by their digest.
-    good: HashMap<[u8; 32], Claims>,
+    verified: HashMap<[u8; 32], JwtClaims>,
 }
 
-impl Jwt {
+impl JwtProvider {
     /// Loads the keys.
-    pub fn open(config: JwtConfig) -> Result<Jwt, KeyError> {
-        let stamps = Stamps::of(config.files());
-        let keys = Arc::new(Keys::load(&config)?);
-        let state = State { keys, stamps, good: HashMap::new() };
-        Ok(Jwt { config, state: Mutex::new(state) })
+    pub fn open(config: JwtConfig) -> Result<JwtProvider, KeyError> {
+        let stamps = FileStamps::read(config.files());
+        let keys = Arc::new(JwtKeys::load(&config)?);
+        let state = JwtState { keys, stamps, verified: HashMap::new() };
+        Ok(JwtProvider { config, state: Mutex::new(state) })
     }
 
     pub fn signs(&self) -> bool {
@@ -85,15 +88,15 @@ impl Jwt {
     /// Loads the keys again if their files have changed. Returns true if it did. If the new keys cannot be used, the
     /// old ones stay in force, and the error is returned once. This reads the disk, so call it from a thread that may
     /// block.
-    pub fn look(&self) -> Result<bool, KeyError> {
-        let stamps = Stamps::of(self.config.files());
+    pub fn reload_if_changed(&self) -> Result<bool, KeyError> {
+        let stamps = FileStamps::read(self.config.files());
         if std::mem::replace(&mut self.lock().stamps, stamps.clone()) == stamps {
             return Ok(false);
         }
-        let keys = Arc::new(Keys::load(&self.config)?);
+        let keys = Arc::new(JwtKeys::load(&self.config)?);
         let mut state = self.lock();
         state.keys = keys;
-        state.good.clear();
+        state.verified.clear();
         Ok(true)
     }
 
@@ -110,14 +113,14 @@ impl Jwt {
     }
 
     /// Returns the claims of a token if it is valid now.
-    pub fn verify(&self, token: &str, now_s: u64) -> Option<Claims> {
+    pub fn verify(&self, token: &str, now_s: u64) -> Option<JwtClaims> {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
         }
         let digest: [u8; 32] = Sha256::digest(token).into();
         let (keys, known) = {
             let state = self.lock();
-            (state.keys.clone(), state.good.get(&digest).cloned())
+            (state.keys.clone(), state.verified.get(&digest).cloned())
         };
         let claims = match known {
             Some(claims) => claims,
@@ -125,32 +128,32 @@ impl Jwt {
                 let claims = check(token, self.config.method, &keys, now_s)?;
                 let mut state = self.lock();
                 if Arc::ptr_eq(&state.keys, &keys) {
-                    if state.good.len() >= REMEMBERED_MAX {
-                        state.good.retain(|_, claims| claims.lives(now_s));
+                    if state.verified.len() >= CACHED_MAX {
+                        state.verified.retain(|_, claims| claims.is_unexpired(now_s));
                     }
-                    if state.good.len() >= REMEMBERED_MAX {
-                        state.good.clear();
+                    if state.verified.len() >= CACHED_MAX {
+                        state.verified.clear();
                     }
-                    state.good.insert(digest, claims.clone());
+                    state.verified.insert(digest, claims.clone());
                 }
                 claims
             }
         };
-        claims.lives(now_s).then_some(claims)
+        claims.is_unexpired(now_s).then_some(claims)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, JwtState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Claims {
-    fn lives(&self, now_s: u64) -> bool {
+impl JwtClaims {
+    fn is_unexpired(&self, now_s: u64) -> bool {
         self.ends_s.is_none_or(|ends_s| now_s < ends_s)
     }
 }
 
-fn check(token: &str, method: Method, keys: &Keys, now_s: u64) -> Option<Claims> {
+fn check(token: &str, method: SigningMethod, keys: &JwtKeys, now_s: u64) -> Option<JwtClaims> {
     let (signed, signature) = token.rsplit_once('.')?;
     let (header, claims) = signed.split_once('.')?;
     let header = object(header)?;
@@ -166,7 +169,7 @@ fn check(token: &str, method: Method, keys: &Keys, now_s: u64) -> Option<Claims>
     if claims.get("nbf").map(seconds).is_some_and(|from| from.is_none_or(|from_s| now_s < from_s)) {
         return None;
     }
-    Some(Claims {
+    Some(JwtClaims {
         user: claims.get("username")?.as_str()?.into(),
         revision: seconds(claims.get("revision")?)?,
         ends_s: match claims.get("exp") {
@@ -198,11 +201,12 @@ mod tests {
 
     const SECRET: &[u8] = b"an HMAC key of a test, that is long enough";
 
-    fn hmac(dir: &Path, method: &str) -> Jwt {
+    fn hmac(dir: &Path, method: &str) -> JwtProvider {
         let private = dir.join("secret");
         fs::write(&private, SECRET).expect("written");
-        let method = Method::named(method).expect("a method");
-        Jwt::open(JwtConfig { method, public: None, private: Some(private), ttl_s: 300 }).expect("opened")
+        let method = SigningMethod::named(method).expect("a method");
+        JwtProvider::open(JwtConfig { method, public: None, private: Some(private), ttl_s: 300 })
+            .expect("opened")
     }
 
     fn token(method: &str, header: Value, claims: Value) -> String {
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn s21_no_other_token_is_good() {
+    fn no_token_is_good_but_a_signed_and_current_one() {
         let dir = tempfile::tempdir().expect("a directory");
         let jwt = hmac(dir.path(), "HS256");
         let header = json!({ "alg": "HS256", "typ": "JWT" });
@@ -278,7 +282,7 @@ mod tests {
             assert_eq!(jwt.verify(&token, 1_000), None, "{why}");
         }
         let endless = jwt.verify(&without("exp"), 1_000).expect("as etcd takes it");
-        assert!(endless.lives(u64::MAX));
+        assert!(endless.is_unexpired(u64::MAX));
         assert!(jwt.verify(&with("iat", json!(1_001)), 1_000).is_some(), "by one whose clock is ahead");
         let large = jwt.verify(&with("revision", json!(1.0e6)), 1_000).expect("good");
         assert_eq!(large.revision, 1_000_000);
@@ -289,21 +293,21 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let jwt = hmac(dir.path(), "HS256");
         let first = jwt.sign("alice", 1, 1_000).expect("signed");
-        for revision in 0..=REMEMBERED_MAX as u64 {
+        for revision in 0..=CACHED_MAX as u64 {
             let token = jwt.sign("bob", revision, 1_000).expect("signed");
             assert!(jwt.verify(&token, 1_000).is_some());
         }
-        assert!(jwt.lock().good.len() <= REMEMBERED_MAX);
+        assert!(jwt.lock().verified.len() <= CACHED_MAX);
         assert!(jwt.verify(&first, 1_000).is_some());
-        assert_eq!(jwt.look().ok(), Some(false), "nothing has changed");
+        assert_eq!(jwt.reload_if_changed().ok(), Some(false), "nothing has changed");
         let fresh = dir.path().join("fresh");
         fs::write(&fresh, b"another key").expect("written");
         fs::rename(&fresh, dir.path().join("secret")).expect("renamed");
-        assert_eq!(jwt.look().ok(), Some(true));
+        assert_eq!(jwt.reload_if_changed().ok(), Some(true));
         assert_eq!(jwt.verify(&first, 1_001), None);
         fs::write(dir.path().join("secret"), b"").expect("written");
-        assert!(jwt.look().is_err());
-        assert_eq!(jwt.look().ok(), Some(false), "said once");
+        assert!(jwt.reload_if_changed().is_err());
+        assert_eq!(jwt.reload_if_changed().ok(), Some(false), "said once");
         assert!(jwt.sign("alice", 1, 1_003).is_ok(), "the keys before stay in force");
     }
 }

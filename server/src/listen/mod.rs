@@ -10,33 +10,36 @@
 mod released;
 #[expect(deprecated, reason = "released")]
 pub use released::builder;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::listen::*;
 /// The budget under the names of release 0.1.0.
 #[expect(deprecated, reason = "released")]
 pub mod budget {
     pub use super::released::{Budget, Turn};
-    pub use cairn_http2::budget::{Came, Debts as Shared};
+    pub use cairn_http2::budget::{FrameCost as Came, ListenerDebt as Shared};
 }
 /// The limits on frames under the names of release 0.1.0.
 #[expect(deprecated, reason = "released")]
 pub mod meter {
     pub use super::released::Meter;
-    pub use cairn_http2::Pings;
+    pub use cairn_http2::PingPolicy as Pings;
 }
 
-use crate::front::{Front, Remote, Role, until_true};
-use crate::log::Every;
-use crate::stream::{Socket as Wire, Stream};
+use crate::front::{ApiState, ListenerRole, RemoteClient, wait_until_true};
+use crate::log::LogThrottle;
+use crate::stream::{MaybeTlsStream, RawSocket};
 use crate::tls::accept;
 use crate::tls::accept::HANDSHAKE_LIMIT;
-use crate::tls::gather::Gather;
-use crate::transport::connection::Connection as Traffic;
-use crate::transport::room::Room;
-use crate::transport::taking::until_abandoned;
+use crate::tls::gather::BatchingTlsStream;
+use crate::transport::connection::ConnectionState;
+use crate::transport::response_memory::Room;
+use crate::transport::slow_reader::until_abandoned;
 use crate::transport::{http1, http2, protocol};
-use crate::urls::{Host, ListenUrl, Place};
-use crate::{config::Config, front::Door};
-use cairn_http2::budget::Debts;
-use cairn_http2::{Head, KeepAlive, PREFACE, Pings, Settings};
+use crate::urls::{ListenAddress, ListenHost, ListenUrl};
+use crate::{config::Config, front::Router};
+use cairn_http2::budget::ListenerDebt;
+use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
 use rustix::{io::Errno, net::sockopt};
 use std::{
     fs, io,
@@ -68,31 +71,31 @@ const ABUSE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
 /// A full listener logs a line at most this often.
-const FULL_SAID_EVERY: Duration = Duration::from_secs(60);
+const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a failed accept. The usual cause is that the process has no free file descriptor.
 pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// One bound socket.
 pub struct Listener {
-    pub role: Role,
+    pub role: ListenerRole,
     /// The address in log lines: host and port, or the path of the socket.
     pub address: String,
-    socket: Socket,
-    protection: Protection,
+    socket: ListenSocket,
+    protection: ListenerSecurity,
     /// The summed debt of its connections.
-    debts: Arc<Debts>,
+    debts: Arc<ListenerDebt>,
 }
 
 /// Whether connections of a listener use TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protection {
+pub enum ListenerSecurity {
     Plain,
     Tls,
     /// The first byte decides: the address has both an `http` and an `https` URL (TL-4).
     Either,
 }
 
-enum Socket {
+enum ListenSocket {
     Tcp(TcpListener),
     Unix { listener: UnixListener, _file: UnixFile },
 }
@@ -114,12 +117,13 @@ pub struct ListenError(String);
 
 /// Binds every listener of the configuration, peers first.
 pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
-    let client = if config.listen_client_http.is_empty() { Role::Client } else { Role::ClientGrpc };
+    let client =
+        if config.listen_client_http.is_empty() { ListenerRole::Client } else { ListenerRole::ClientGrpc };
     let groups = [
-        (Role::Peer, &config.listen_peer),
-        (Role::Metrics, &config.listen_metrics),
+        (ListenerRole::Peer, &config.listen_peer),
+        (ListenerRole::Metrics, &config.listen_metrics),
         (client, &config.listen_client),
-        (Role::ClientHttp, &config.listen_client_http),
+        (ListenerRole::ClientHttp, &config.listen_client_http),
     ];
     let mut listeners = Vec::new();
     for (role, urls) in groups {
@@ -129,7 +133,7 @@ pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
             match bound.iter().find(same) {
                 Some((other, at)) if other.secure != url.secure => {
                     let listener: &mut Listener = &mut listeners[*at];
-                    listener.protection = Protection::Either;
+                    listener.protection = ListenerSecurity::Either;
                 }
                 _ => {
                     listeners.push(bind(role, url, config.reuse_port)?);
@@ -143,45 +147,51 @@ pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
 
 /// Returns true if two URLs with a fixed port share one socket. All addresses of IPv4 and all of IPv6 are the same
 /// socket.
-fn is_one_socket(a: &Place, b: &Place) -> bool {
-    let is_any = |host: &Host| matches!(host, Host::Address(ip) if ip.is_unspecified());
+fn is_one_socket(a: &ListenAddress, b: &ListenAddress) -> bool {
+    let is_any = |host: &ListenHost| matches!(host, ListenHost::Address(ip) if ip.is_unspecified());
     match (a, b) {
-        (Place::Tcp { host: a, port }, Place::Tcp { host: b, port: other }) => {
+        (ListenAddress::Tcp { host: a, port }, ListenAddress::Tcp { host: b, port: other }) => {
             *port != 0 && port == other && (a == b || is_any(a) && is_any(b))
         }
         _ => false,
     }
 }
 
-fn bind(role: Role, url: &ListenUrl, reuse_port: bool) -> Result<Listener, ListenError> {
-    let protection = if url.secure { Protection::Tls } else { Protection::Plain };
+fn bind(role: ListenerRole, url: &ListenUrl, reuse_port: bool) -> Result<Listener, ListenError> {
+    let protection = if url.secure { ListenerSecurity::Tls } else { ListenerSecurity::Plain };
     match &url.place {
-        Place::Tcp { host, port } => {
+        ListenAddress::Tcp { host, port } => {
             let address = match host {
-                Host::Address(ip) => *ip,
-                Host::Localhost => localhost(),
+                ListenHost::Address(ip) => *ip,
+                ListenHost::Localhost => localhost(),
             };
             let address = SocketAddr::new(address, *port);
             let listener = bind_tcp(address, reuse_port).map_err(|error| {
-                let why = match error.kind() {
+                let cause = match error.kind() {
                     io::ErrorKind::AddrInUse => "address already in use".to_owned(),
                     _ => error.to_string(),
                 };
                 ListenError(format!(
-                    "listen tcp {address}: bind: {why}: stop the program that listens there, or change the URL {url}"
+                    "listen tcp {address}: bind: {cause}: stop the program that listens there, or change the URL {url}"
                 ))
             })?;
             let address = listener.local_addr().unwrap_or(address).to_string();
-            Ok(Listener { role, address, socket: Socket::Tcp(listener), protection, debts: Arc::default() })
+            Ok(Listener {
+                role,
+                address,
+                socket: ListenSocket::Tcp(listener),
+                protection,
+                debts: Arc::default(),
+            })
         }
-        Place::Unix(path) => {
+        ListenAddress::Unix(path) => {
             let listener = bind_unix(path)
                 .map_err(|error| ListenError(format!("listen unix {}: bind: {error}", path.display())))?;
             let file = UnixFile(path.clone());
             Ok(Listener {
                 role,
                 address: path.display().to_string(),
-                socket: Socket::Unix { listener, _file: file },
+                socket: ListenSocket::Unix { listener, _file: file },
                 protection,
                 debts: Arc::default(),
             })
@@ -238,21 +248,21 @@ fn bind_unix(path: &Path) -> io::Result<UnixListener> {
 }
 
 impl Listener {
-    pub fn protection(&self) -> Protection {
+    pub fn protection(&self) -> ListenerSecurity {
         self.protection
     }
 
     /// Accepts connections until `closing`. Then waits for them to end until `closed`, and ends the rest.
     pub async fn serve(
         self,
-        front: Arc<Front>,
+        api: Arc<ApiState>,
         workers: Arc<[Handle]>,
         connections_max: usize,
         mut closing: watch::Receiver<bool>,
     ) {
         let mut connections = JoinSet::new();
-        let mut turn = 0;
-        let mut full = Every::new(FULL_SAID_EVERY);
+        let mut next_worker = 0;
+        let mut full = LogThrottle::new(FULL_WARNING_INTERVAL);
         loop {
             // Removes finished connections first, so that only live ones count.
             while connections.try_join_next().is_some() {}
@@ -262,18 +272,18 @@ impl Listener {
                     ("connections", connections.len().into()),
                     ("advice", "raise the limit of open files (ulimit -n)".into()),
                 ];
-                front.log.warn("the listener is full: new connections wait", &fields);
+                api.log.warn("the listener is full: new connections wait", &fields);
             }
             let accepted = tokio::select! {
                 biased;
-                () = until_true(&mut closing) => break,
+                () = wait_until_true(&mut closing) => break,
                 Some(_) = connections.join_next(), if connections.len() >= connections_max => continue,
                 accepted = self.accept(), if connections.len() < connections_max => accepted,
             };
             let connection = match accepted {
                 Ok(connection) => connection,
                 Err(error) => {
-                    front.log.warn(
+                    api.log.warn(
                         "cannot accept a connection",
                         &[("address", self.address.as_str().into()), ("error", error.to_string().into())],
                     );
@@ -281,112 +291,114 @@ impl Listener {
                     continue;
                 }
             };
-            let worker = &workers[turn % workers.len()];
-            turn += 1;
-            let (front, closing, begins) = (front.clone(), closing.clone(), (self.role, self.protection));
-            let debts = (self.role != Role::Peer).then(|| self.debts.clone());
-            connections
-                .spawn_on(async move { connection.serve(front, begins, debts, closing).await }, worker);
+            let worker = &workers[next_worker % workers.len()];
+            next_worker += 1;
+            let (api, closing, begins) = (api.clone(), closing.clone(), (self.role, self.protection));
+            let debts = (self.role != ListenerRole::Peer).then(|| self.debts.clone());
+            connections.spawn_on(async move { connection.serve(api, begins, debts, closing).await }, worker);
         }
         drop(self.socket);
         while connections.join_next().await.is_some() {}
     }
 
-    async fn accept(&self) -> io::Result<Connection> {
+    async fn accept(&self) -> io::Result<AcceptedSocket> {
         match &self.socket {
-            Socket::Tcp(listener) => {
+            ListenSocket::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
                 // A socket for both families shows an IPv4 client as `::ffff:10.0.0.1`.
                 let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-                Ok(Connection::Tcp(stream.into_std()?, remote.to_string().into()))
+                Ok(AcceptedSocket::Tcp(stream.into_std()?, remote.to_string().into()))
             }
-            Socket::Unix { listener, .. } => {
+            ListenSocket::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                Ok(Connection::Unix(stream.into_std()?, "@".into()))
+                Ok(AcceptedSocket::Unix(stream.into_std()?, "@".into()))
             }
         }
     }
 }
 
 /// A connection on its way to the worker thread that will serve it.
-enum Connection {
+enum AcceptedSocket {
     Tcp(std::net::TcpStream, Arc<str>),
     Unix(StdUnixStream, Arc<str>),
 }
 
-impl Connection {
+impl AcceptedSocket {
     async fn serve(
         self,
-        front: Arc<Front>,
-        (role, protection): (Role, Protection),
-        debts: Option<Arc<Debts>>,
+        api: Arc<ApiState>,
+        (role, protection): (ListenerRole, ListenerSecurity),
+        debts: Option<Arc<ListenerDebt>>,
         mut closing: watch::Receiver<bool>,
     ) {
         let prepared = match self {
-            Connection::Tcp(stream, remote) => prepare_tcp(&stream)
+            AcceptedSocket::Tcp(stream, remote) => prepare_tcp(&stream)
                 .and_then(|()| TcpStream::from_std(stream))
-                .map(|stream| (Wire::Tcp(stream), remote)),
-            Connection::Unix(stream, remote) => {
-                UnixStream::from_std(stream).map(|stream| (Wire::Unix(stream), remote))
+                .map(|stream| (RawSocket::Tcp(stream), remote)),
+            AcceptedSocket::Unix(stream, remote) => {
+                UnixStream::from_std(stream).map(|stream| (RawSocket::Unix(stream), remote))
             }
         };
         let (socket, address) = match prepared {
             Ok(prepared) => prepared,
             Err(error) => {
-                return front.log.debug("cannot serve a connection", &[("error", error.to_string().into())]);
+                return api.log.debug("cannot serve a connection", &[("error", error.to_string().into())]);
             }
         };
-        let wait =
-            if role == Role::Peer { Duration::ZERO } else { front.abuses.owed(&address, Instant::now()) };
+        let wait = if role == ListenerRole::Peer {
+            Duration::ZERO
+        } else {
+            api.abuses.owed(&address, Instant::now())
+        };
         let begun = async {
             sleep(wait.min(ABUSE_WAIT_MAX)).await;
-            begin(socket, address, &front, role, protection).await
+            negotiate(socket, address, &api, role, protection).await
         };
         let begun = tokio::select! {
             begun = begun => begun,
-            () = until_true(&mut closing) => return,
+            () = wait_until_true(&mut closing) => return,
         };
         if let Some((stream, remote)) = begun {
-            serve_stream(stream, remote, front, role, debts, closing).await;
+            serve_stream(stream, remote, api, role, debts, closing).await;
         }
     }
 }
 
 /// Waits for the first byte, and does the TLS handshake if the connection needs one. Returns `None` if that fails or
 /// takes too long; a log line says why.
-async fn begin(
-    socket: Wire,
+async fn negotiate(
+    socket: RawSocket,
     address: Arc<str>,
-    front: &Front,
-    role: Role,
-    protection: Protection,
-) -> Option<(Stream, Remote)> {
+    api: &ApiState,
+    role: ListenerRole,
+    protection: ListenerSecurity,
+) -> Option<(MaybeTlsStream, RemoteClient)> {
     let Ok(first) = timeout(HANDSHAKE_LIMIT, socket.first_byte()).await else {
-        front.log.debug("a connection said nothing in time", &[("remote", (*address).into())]);
+        api.log.debug("a connection said nothing in time", &[("remote", (*address).into())]);
         return None;
     };
     let first = first.ok().flatten()?;
     let plain = match protection {
-        Protection::Plain => true,
-        Protection::Tls => false,
-        Protection::Either => first != TLS_HANDSHAKE,
+        ListenerSecurity::Plain => true,
+        ListenerSecurity::Tls => false,
+        ListenerSecurity::Either => first != TLS_HANDSHAKE,
     };
     if plain {
-        return Some((Stream::Plain(socket), Remote { address, user: None, secure: false }));
+        return Some((MaybeTlsStream::Plain(socket), RemoteClient { address, user: None, secure: false }));
     }
-    let tls = front.tls_of(role).expect("a secure listener has what it shows");
+    let tls = api.tls_of(role).expect("a secure listener has what it shows");
     let checked = match role {
-        Role::Metrics if !front.config.client_skip_address => socket.peer_address(),
-        Role::Peer if !front.config.peer_skip_address => socket.peer_address(),
+        ListenerRole::Metrics if !api.config.client_skip_address => socket.peer_address(),
+        ListenerRole::Peer if !api.config.peer_skip_address => socket.peer_address(),
         _ => None,
     };
     match accept::accept(tls, socket, checked).await {
         Ok(accepted) => Some((
-            Stream::Tls(Box::new(Gather::new(accepted.stream.into()))),
-            Remote { address, user: accepted.user, secure: true },
+            MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
+            RemoteClient { address, user: accepted.user, secure: true },
         )),
         Err(refused) => {
-            refused.log(&front.log, role == Role::Peer, &address);
+            refused.log(&api.log, role == ListenerRole::Peer, &address);
             None
         }
     }
@@ -403,32 +415,32 @@ pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
 }
 
 async fn serve_stream(
-    stream: Stream,
-    remote: Remote,
-    front: Arc<Front>,
-    role: Role,
-    debts: Option<Arc<Debts>>,
+    stream: MaybeTlsStream,
+    remote: RemoteClient,
+    api: Arc<ApiState>,
+    role: ListenerRole,
+    debts: Option<Arc<ListenerDebt>>,
     closing: watch::Receiver<bool>,
 ) {
     let traffic = Arc::new(match role {
-        Role::Peer => Traffic::default(),
-        _ => Traffic::with_account(front.open_account(&remote)),
+        ListenerRole::Peer => ConnectionState::default(),
+        _ => ConnectionState::with_account(api.open_account(&remote)),
     });
     if stream.shows_certificate() {
         traffic.certify();
     }
-    let door = Door { front: front.clone(), role, remote: remote.clone(), connection: traffic.clone() };
-    let result = serve_http(stream, door, debts, closing).await;
+    let router = Router { front: api.clone(), role, remote: remote.clone(), connection: traffic.clone() };
+    let result = serve_http(stream, router, debts, closing).await;
     traffic.run_sequel().await;
-    if role != Role::Peer && traffic.was_abused(result.is_err()) {
+    if role != ListenerRole::Peer && traffic.was_abused(result.is_err()) {
         let now = Instant::now();
         // No connection waits longer than `ABUSE_WAIT_MAX`, so further abuse need not be counted.
-        if front.abuses.owed(&remote.address, now) < ABUSE_WAIT_MAX {
-            front.abuses.count(&remote.address, now);
+        if api.abuses.owed(&remote.address, now) < ABUSE_WAIT_MAX {
+            api.abuses.count(&remote.address, now);
         }
     }
     if let Err(error) = result {
-        front.log.debug(
+        api.log.debug(
             "a connection ended early",
             &[("remote", (*remote.address).into()), ("error", error.to_string().into())],
         );
@@ -436,42 +448,44 @@ async fn serve_stream(
 }
 
 async fn serve_http(
-    mut stream: Stream,
-    door: Door,
-    debts: Option<Arc<Debts>>,
+    mut stream: MaybeTlsStream,
+    router: Router,
+    debts: Option<Arc<ListenerDebt>>,
     mut closing: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let first = tokio::select! {
         first = protocol::first_bytes(&mut stream) => first?,
-        () = until_true(&mut closing) => return Ok(()),
+        () = wait_until_true(&mut closing) => return Ok(()),
     };
-    let closing = Box::pin(async move { until_true(&mut closing).await });
-    let traffic = door.connection.clone();
-    let room = traffic
+    let closing = Box::pin(async move { wait_until_true(&mut closing).await });
+    let traffic = router.connection.clone();
+    let response_budget = traffic
         .account()
-        .map_or_else(|| door.front.room.clone(), |account| Room::new(account.clone()).into());
-    if first == PREFACE || door.role == Role::ClientGrpc {
-        let server = http2::Server {
-            settings: settings(&door.front.config, door.role, door.remote.secure),
+        .map_or_else(|| router.front.room.clone(), |account| Room::new(account.clone()).into());
+    if first == PREFACE || router.role == ListenerRole::ClientGrpc {
+        let server = http2::Http2Server {
+            settings: settings(&router.front.config, router.role, router.remote.secure),
             debts,
-            room,
+            room: response_budget,
         };
-        let handler = |head: &Head, upload| door.answer_http2(head, upload);
+        let handler = |head: &RequestHead, upload| router.route_http2(head, upload);
         return server.serve(stream, &first, &traffic, handler, closing).await;
     }
-    let handler = Box::new(move |request| door.clone().answer(request));
+    let handler = Box::new(move |request| router.clone().route(request));
     let served = Box::pin(http1::serve(stream, first, traffic, handler, closing));
-    until_abandoned(served, room).await.unwrap_or(Ok(()))
+    until_abandoned(served, response_budget).await.unwrap_or(Ok(()))
 }
 
-fn settings(config: &Config, role: Role, is_secure: bool) -> Settings {
+fn settings(config: &Config, role: ListenerRole, is_secure: bool) -> Settings {
     Settings {
         streams_max: config.max_concurrent_streams,
         pings: match role {
-            Role::Peer => Pings::Counted(PEER_PINGS_MAX),
+            ListenerRole::Peer => PingPolicy::Counted(PEER_PINGS_MAX),
             // etcd serves these through Go's HTTP server, which has no policy for pings. The budget slows a flood.
-            Role::Client | Role::ClientHttp | Role::Metrics if is_secure => Pings::Counted(u32::MAX),
-            _ => Pings::Apart(config.ping_min),
+            ListenerRole::Client | ListenerRole::ClientHttp | ListenerRole::Metrics if is_secure => {
+                PingPolicy::Counted(u32::MAX)
+            }
+            _ => PingPolicy::Apart(config.ping_min),
         },
         keep_alive: config.ping_interval.map(|after| KeepAlive { after, timeout: config.ping_timeout }),
     }
@@ -483,9 +497,9 @@ mod tests {
     use crate::{
         config::{
             LogConfig, LogOutput,
-            given::{Asked, Given},
+            raw::{Invocation, RawConfig},
         },
-        log::{Level, Log},
+        log::{Log, LogLevel},
         metrics::Metrics,
     };
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -510,15 +524,17 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("log");
         let outputs = vec![LogOutput::File(file.clone())];
-        let log = Log::open(&LogConfig { level: Level::Info, console: false, outputs }).expect("open");
-        let Ok(Asked::Serve(given)) = Given::read(&[], std::iter::empty()) else { panic!("no flags") };
+        let log = Log::open(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
+        let Ok(Invocation::Serve(given)) = RawConfig::read(&[], std::iter::empty()) else {
+            panic!("no flags")
+        };
         let (config, _) = Config::new(&given).expect("the defaults are served");
-        let front = Arc::new(Front::new(config, log, Arc::new(Metrics::new(false))));
+        let api = Arc::new(ApiState::new(config, log, Arc::new(Metrics::new(false))));
         let url = crate::urls::parse_listen("http://127.0.0.1:0").expect("a URL");
-        let listener = bind(Role::Client, &url, false).expect("a port");
+        let listener = bind(ListenerRole::Client, &url, false).expect("a port");
         let address = listener.address.clone();
         let closing = watch::Sender::new(false);
-        let served = tokio::spawn(listener.serve(front, [Handle::current()].into(), 2, closing.subscribe()));
+        let served = tokio::spawn(listener.serve(api, [Handle::current()].into(), 2, closing.subscribe()));
         let lines = || {
             let text = fs::read_to_string(&file).expect("the log is there");
             text.lines().filter(|line| line.contains("the listener is full")).count()
@@ -549,12 +565,12 @@ mod tests {
     async fn all_addresses_are_those_of_both_families() {
         for text in ["http://0.0.0.0:0", "http://[::]:0"] {
             let url = crate::urls::parse_listen(text).expect("a URL");
-            let listener = bind(Role::Client, &url, false).expect("bound");
+            let listener = bind(ListenerRole::Client, &url, false).expect("bound");
             let port = listener.address.rsplit_once(':').expect("a port").1.parse().expect("a number");
             std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("by IPv4");
             let accepted = listener.accept().await.expect("a connection");
             assert!(
-                matches!(&accepted, Connection::Tcp(_, remote) if remote.starts_with("127.0.0.1:")),
+                matches!(&accepted, AcceptedSocket::Tcp(_, remote) if remote.starts_with("127.0.0.1:")),
                 "{text}"
             );
             if std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
@@ -579,7 +595,7 @@ mod tests {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = taken.local_addr().expect("bound").port();
         let url = crate::urls::parse_listen(&format!("http://127.0.0.1:{port}")).expect("a URL");
-        let error = bind(Role::Client, &url, false).err().expect("in use").to_string();
+        let error = bind(ListenerRole::Client, &url, false).err().expect("in use").to_string();
         assert!(
             error.contains(&format!("listen tcp 127.0.0.1:{port}: bind: address already in use")),
             "{error}"

@@ -5,13 +5,15 @@
 //! Holds     the limits are those of `cairn-http2`.
 //! Never     serves the daemon.
 
-use crate::{config::Config, front::Role, transport::connection::Connection};
+use crate::{config::Config, front::ListenerRole, transport::connection::ConnectionState};
 use cairn_http2::{
-    PREFACE, Pings,
-    budget::{self, Allowance, Came, Debts},
-    frame::{self, CONTINUATION, DATA, END_STREAM, GOAWAY, HEADER_BYTES, HEADERS, Header, U31_MAX},
-    guard::Guard,
-    limits::{CONNECTION_WINDOW_BYTES, HEAD_BYTES_MAX, OUTPUT_BYTES_MAX, PREFACE_LIMIT, STREAM_WINDOW_BYTES},
+    PREFACE, PingPolicy,
+    budget::{self, FrameCost, ListenerDebt, ReadAllowance},
+    frame::{self, CONTINUATION, DATA, END_STREAM, FrameHeader, GOAWAY, HEADER_BYTES, HEADERS, U31_MAX},
+    guard::FloodGuard,
+    limits::{
+        CONNECTION_WINDOW_BYTES, HEAD_BYTES_MAX, OUTPUT_BYTES_MAX, PREFACE_TIMEOUT, STREAM_WINDOW_BYTES,
+    },
 };
 use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
@@ -36,9 +38,9 @@ const PENDING_RESETS_MAX: usize = 64;
 
 /// Returns hyper's settings for the connections of a listener.
 #[deprecated(note = "use `transport::http2::Server`")]
-pub fn builder(config: &Config, role: Role) -> auto::Builder<TokioExecutor> {
+pub fn builder(config: &Config, role: ListenerRole) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(PREFACE_LIMIT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(PREFACE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -50,7 +52,7 @@ pub fn builder(config: &Config, role: Role) -> auto::Builder<TokioExecutor> {
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(config.ping_interval)
         .keep_alive_timeout(config.ping_timeout);
-    if role == Role::ClientGrpc { builder.http2_only() } else { builder }
+    if role == ListenerRole::ClientGrpc { builder.http2_only() } else { builder }
 }
 
 /// How much may be read now.
@@ -63,17 +65,21 @@ pub enum Turn {
 /// A budget with a clock.
 #[deprecated(note = "use `cairn_http2::budget::Budget`")]
 pub struct Budget {
-    inner: budget::Budget,
+    inner: budget::FrameBudget,
     rests: bool,
     pause: Option<(Pin<Box<Sleep>>, Waker)>,
 }
 
 impl Budget {
-    pub fn new(shared: Arc<Debts>) -> Budget {
-        Budget { inner: budget::Budget::new(shared, Instant::now().into_std()), rests: false, pause: None }
+    pub fn new(shared: Arc<ListenerDebt>) -> Budget {
+        Budget {
+            inner: budget::FrameBudget::new(shared, Instant::now().into_std()),
+            rests: false,
+            pause: None,
+        }
     }
 
-    pub fn charge(&mut self, came: Came) {
+    pub fn charge(&mut self, came: FrameCost) {
         self.inner.charge(came);
     }
 
@@ -87,10 +93,10 @@ impl Budget {
     /// Decides how much of the connection may be read now. If nothing, the task is woken later.
     pub fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<Turn> {
         match (self.inner.allowance(Instant::now().into_std()), std::mem::take(&mut self.rests)) {
-            (Allowance::Plenty, _) => return Poll::Ready(Turn::Whole),
-            (Allowance::Little, false) => {}
-            (Allowance::Little, true) => ready!(pin!(yield_now()).poll(context)),
-            (Allowance::NothingUntil(time), _) => {
+            (ReadAllowance::Plenty, _) => return Poll::Ready(Turn::Whole),
+            (ReadAllowance::Little, false) => {}
+            (ReadAllowance::Little, true) => ready!(pin!(yield_now()).poll(context)),
+            (ReadAllowance::NothingUntil(time), _) => {
                 let (pause, _) =
                     self.pause.insert((Box::pin(sleep_until(time.into())), context.waker().clone()));
                 ready!(pause.as_mut().poll(context));
@@ -113,10 +119,10 @@ struct Headers {
 }
 
 impl Headers {
-    fn next(&mut self, bytes: &mut &[u8]) -> Option<Header> {
+    fn next(&mut self, bytes: &mut &[u8]) -> Option<FrameHeader> {
         self.skip -= bytes.split_off(..self.skip.min(bytes.len()))?.len();
         self.begun.extend(bytes.split_off(..(HEADER_BYTES - self.begun.len()).min(bytes.len()))?);
-        let header = Header::decode(*self.begun.first_chunk()?);
+        let header = FrameHeader::decode(*self.begun.first_chunk()?);
         self.begun.clear();
         self.skip = header.len;
         Some(header)
@@ -127,8 +133,8 @@ impl Headers {
 #[deprecated(note = "use `transport::http2::Server`")]
 pub struct Meter<S> {
     stream: S,
-    connection: Arc<Connection>,
-    guard: Guard,
+    connection: Arc<ConnectionState>,
+    guard: FloodGuard,
     budget: Option<Budget>,
     /// The rest of the preface, or `None` for another protocol.
     preface: Option<&'static [u8]>,
@@ -138,13 +144,18 @@ pub struct Meter<S> {
 }
 
 impl<S> Meter<S> {
-    pub fn new(stream: S, connection: Arc<Connection>, pings: Pings, shared: Option<Arc<Debts>>) -> Meter<S> {
-        let (guard, budget) = (Guard::new(pings, Instant::now().into_std()), shared.map(Budget::new));
-        let (late, (incoming, outgoing)) = (Box::pin(sleep(PREFACE_LIMIT)), Default::default());
+    pub fn new(
+        stream: S,
+        connection: Arc<ConnectionState>,
+        pings: PingPolicy,
+        shared: Option<Arc<ListenerDebt>>,
+    ) -> Meter<S> {
+        let (guard, budget) = (FloodGuard::new(pings, Instant::now().into_std()), shared.map(Budget::new));
+        let (late, (incoming, outgoing)) = (Box::pin(sleep(PREFACE_TIMEOUT)), Default::default());
         Meter { stream, connection, guard, budget, preface: Some(PREFACE), late, incoming, outgoing }
     }
 
-    fn count(&mut self, mut bytes: &[u8]) -> Result<(), cairn_http2::Error> {
+    fn count(&mut self, mut bytes: &[u8]) -> Result<(), cairn_http2::ConnectionError> {
         self.preface =
             self.preface.and_then(|rest| rest.strip_prefix(bytes.split_off(..rest.len().min(bytes.len()))?));
         while let Some(header) = self.preface.and_then(|_| self.incoming.next(&mut bytes)) {
@@ -152,9 +163,9 @@ impl<S> Meter<S> {
             let Some(budget) = &mut self.budget else { continue };
             budget.rest();
             budget.charge(match header.kind {
-                HEADERS | CONTINUATION => Came::Headers(header.len),
-                DATA => Came::Data(header.len, header.has(END_STREAM)),
-                _ => Came::Other,
+                HEADERS | CONTINUATION => FrameCost::Headers(header.len),
+                DATA => FrameCost::Data(header.len, header.has(END_STREAM)),
+                _ => FrameCost::Other,
             });
         }
         Ok(())
@@ -236,11 +247,11 @@ mod tests {
     async fn a_client_that_pings_too_much_is_told_so() {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let (mut client, server) = tokio::io::duplex(4096);
-        let connection = Arc::<Connection>::default();
+        let connection = Arc::<ConnectionState>::default();
         let mut meter = Meter::new(
             server,
             connection.clone(),
-            Pings::Apart(Duration::from_secs(5)),
+            PingPolicy::Apart(Duration::from_secs(5)),
             Some(Arc::default()),
         );
         let mut pings = Vec::new();
@@ -253,7 +264,7 @@ mod tests {
         let mut told = Vec::new();
         client.read_to_end(&mut told).await.expect("the end");
         assert_eq!(told[3], GOAWAY);
-        assert_eq!(told[13..17], (cairn_http2::Code::EnhanceYourCalm as u32).to_be_bytes());
+        assert_eq!(told[13..17], (cairn_http2::ErrorCode::EnhanceYourCalm as u32).to_be_bytes());
         assert_eq!(&told[17..], b"too_many_pings");
     }
 }

@@ -4,12 +4,12 @@
 //! Owns      their types.
 //! Never     reads a flag: the module `config` does.
 
-use super::Level;
+use super::LogLevel;
 use std::{path::PathBuf, time::Duration};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogConfig {
-    pub level: Level,
+    pub level: LogLevel,
     pub console: bool,
     pub outputs: Vec<LogOutput>,
 }
@@ -24,7 +24,7 @@ pub enum LogOutput {
 
 /// When a log file becomes a backup, and which backups stay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rotation {
+pub struct LogRotation {
     pub bytes_max: u64,
     pub age_max: Option<Duration>,
     pub backups_max: Option<usize>,

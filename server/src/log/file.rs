@@ -6,7 +6,7 @@
 //!           2. a thread of its own compresses and removes backups, so no line waits for that.
 //! Never     removes a file whose name is not that of a backup.
 
-use super::Rotation;
+use super::LogRotation;
 use flate2::{Compression, write::GzEncoder};
 use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
 use std::{
@@ -28,19 +28,19 @@ pub struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
-    rotating: Option<Rotating>,
+    rotating: Option<RotationState>,
 }
 
-struct Rotating {
-    backups: Backups,
+struct RotationState {
+    backups: LogBackups,
     /// The time in the newest backup's name.
     last: Timestamp,
     tidy: SyncSender<()>,
 }
 
 #[derive(Clone)]
-struct Backups {
-    rotation: Rotation,
+struct LogBackups {
+    rotation: LogRotation,
     zone: TimeZone,
     dir: PathBuf,
     /// The parts of a name before and after the time.
@@ -54,17 +54,17 @@ impl LogFile {
         Ok(LogFile { path: path.to_owned(), file, bytes, rotating: None })
     }
 
-    pub fn rotate_by(&mut self, rotation: Rotation) -> io::Result<()> {
+    pub fn rotate_by(&mut self, rotation: LogRotation) -> io::Result<()> {
         if !self.file.metadata()?.is_file() {
             return Err(io::Error::other(format!("{} is not a regular file", self.path.display())));
         }
-        let backups = Backups::of(&self.path, rotation);
-        let (tidy, asked) = sync_channel(1);
+        let backups = LogBackups::new(&self.path, rotation);
+        let (tidy, requests) = sync_channel(1);
         let tidied = backups.clone();
         // What fails now is tried again after the next rotation.
-        let work = move || std::iter::once(()).chain(asked).for_each(|()| drop(tidied.tidy()));
+        let work = move || std::iter::once(()).chain(requests).for_each(|()| drop(tidied.tidy()));
         thread::Builder::new().name("log backups".into()).spawn(work)?;
-        self.rotating = Some(Rotating { backups, last: Timestamp::UNIX_EPOCH, tidy });
+        self.rotating = Some(RotationState { backups, last: Timestamp::UNIX_EPOCH, tidy });
         Ok(())
     }
 
@@ -76,14 +76,14 @@ impl LogFile {
     }
 
     pub fn write(&mut self, line: &[u8]) -> io::Result<()> {
-        let rotated = self.make_room(line.len() as u64);
+        let rotated = self.rotate_if_full(line.len() as u64);
         self.file.write_all(line)?;
         self.bytes += line.len() as u64;
         rotated
     }
 
-    fn make_room(&mut self, bytes: u64) -> io::Result<()> {
-        let is_due = |rotating: &&mut Rotating| {
+    fn rotate_if_full(&mut self, bytes: u64) -> io::Result<()> {
+        let is_due = |rotating: &&mut RotationState| {
             self.bytes > 0 && self.bytes + bytes > rotating.backups.rotation.bytes_max
         };
         let Some(rotating) = self.rotating.as_mut().filter(is_due) else { return Ok(()) };
@@ -105,9 +105,9 @@ fn append_to(path: &Path) -> io::Result<(File, u64)> {
     Ok((file, bytes))
 }
 
-impl Backups {
-    fn of(path: &Path, rotation: Rotation) -> Backups {
-        Backups {
+impl LogBackups {
+    fn new(path: &Path, rotation: LogRotation) -> LogBackups {
+        LogBackups {
             rotation,
             zone: if rotation.local_time { TimeZone::system() } else { TimeZone::UTC },
             dir: Path::new(".").join(path.with_file_name("")),
@@ -137,10 +137,10 @@ impl Backups {
         // After a crash during a compression a backup has two files. The plain one sorts first, and counts.
         found.dedup_by_key(|(time, _)| *time);
         let surplus = self.rotation.backups_max.map_or(0, |max| found.len().saturating_sub(max));
-        for (place, (time, name)) in found.iter().enumerate() {
+        for (index, (time, name)) in found.iter().enumerate() {
             let age: std::time::Duration =
                 Timestamp::now().duration_since(*time).try_into().unwrap_or_default();
-            if place < surplus || self.rotation.age_max.is_some_and(|max| max < age) {
+            if index < surplus || self.rotation.age_max.is_some_and(|max| max < age) {
                 fs::remove_file(self.dir.join(name))?;
             } else if self.rotation.compress && !name.ends_with(COMPRESSED) {
                 compress(&self.dir.join(name), &self.dir.join(format!("{name}{COMPRESSED}")))?;

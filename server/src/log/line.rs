@@ -4,7 +4,7 @@
 //! Owns      the order of the keys and the form of the time.
 //! Never     writes anywhere.
 
-use super::{Field, Level, Value, text};
+use super::{Field, LogLevel, Value, text};
 use std::{
     borrow::Cow,
     panic::Location,
@@ -14,7 +14,7 @@ use std::{
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Formats a line as one JSON object and a newline (LG-1).
-pub fn json(now: SystemTime, level: Level, caller: &str, message: &str, fields: &[Field<'_>]) -> String {
+pub fn json(now: SystemTime, level: LogLevel, caller: &str, message: &str, fields: &[Field<'_>]) -> String {
     let mut out = format!(
         "{{\"level\":\"{}\",\"ts\":\"{}\",\"caller\":{},\"msg\":{}",
         level.name(),
@@ -23,14 +23,14 @@ pub fn json(now: SystemTime, level: Level, caller: &str, message: &str, fields: 
         Value::from(message)
     );
     for (key, value) in fields {
-        out.push_str(&format!(",{}:{}", Value::from(*key), shown(value)));
+        out.push_str(&format!(",{}:{}", Value::from(*key), bounded(value)));
     }
     out.push_str("}\n");
     text::escaped(out)
 }
 
 /// Returns the value of a field, cut if its text is too long.
-fn shown(value: &Value) -> Cow<'_, Value> {
+fn bounded(value: &Value) -> Cow<'_, Value> {
     match value.as_str().map(text::field) {
         Some(Cow::Owned(cut)) => Cow::Owned(cut.into()),
         _ => Cow::Borrowed(value),
@@ -38,13 +38,19 @@ fn shown(value: &Value) -> Cow<'_, Value> {
 }
 
 /// Formats a line with tabs between its parts, and the fields, if any, as one JSON object (LG-2).
-pub fn console(now: SystemTime, level: Level, caller: &str, message: &str, fields: &[Field<'_>]) -> String {
+pub fn console(
+    now: SystemTime,
+    level: LogLevel,
+    caller: &str,
+    message: &str,
+    fields: &[Field<'_>],
+) -> String {
     // A log line must be one line of text, so the message loses its newlines and tabs.
     let message = message.replace(['\n', '\t'], " ");
     let mut out = format!("{}\t{}\t{caller}\t{message}", timestamp(now), level.name());
     for (i, (key, value)) in fields.iter().enumerate() {
         let opening = if i == 0 { "\t{" } else { ", " };
-        out.push_str(&format!("{opening}{}: {}", Value::from(*key), shown(value)));
+        out.push_str(&format!("{opening}{}: {}", Value::from(*key), bounded(value)));
     }
     out.push_str(if fields.is_empty() { "\n" } else { "}\n" });
     text::escaped(out)
@@ -96,15 +102,15 @@ mod tests {
         let now = UNIX_EPOCH + Duration::new(1_709_637_753, 123_456_789);
         let fields = [("took", Value::from("1.2ms")), ("count", Value::from(3))];
         assert_eq!(
-            json(now, Level::Warn, "src/x.rs:7", "a \"quoted\" message", &fields),
+            json(now, LogLevel::Warn, "src/x.rs:7", "a \"quoted\" message", &fields),
             "{\"level\":\"warn\",\"ts\":\"2024-03-05T11:22:33.123456Z\",\"caller\":\"src/x.rs:7\",\
              \"msg\":\"a \\\"quoted\\\" message\",\"took\":\"1.2ms\",\"count\":3}\n"
         );
         assert_eq!(
-            console(now, Level::Info, "src/x.rs:7", "m", &fields),
+            console(now, LogLevel::Info, "src/x.rs:7", "m", &fields),
             "2024-03-05T11:22:33.123456Z\tinfo\tsrc/x.rs:7\tm\t{\"took\": \"1.2ms\", \"count\": 3}\n"
         );
-        assert!(console(now, Level::Info, "c", "m", &[]).ends_with("\tc\tm\n"));
+        assert!(console(now, LogLevel::Info, "c", "m", &[]).ends_with("\tc\tm\n"));
     }
 
     #[test]
@@ -112,15 +118,16 @@ mod tests {
         let now = UNIX_EPOCH;
         for len in [5_000, 5_000_000] {
             let fields = [("host", Value::from("\u{202e}".repeat(len)))];
-            for text in
-                [json(now, Level::Info, "c", "m", &fields), console(now, Level::Info, "c", "m", &fields)]
-            {
+            for text in [
+                json(now, LogLevel::Info, "c", "m", &fields),
+                console(now, LogLevel::Info, "c", "m", &fields),
+            ] {
                 assert!(text.len() < 9_000 && text.is_ascii(), "{} bytes", text.len());
             }
         }
-        let text = json(now, Level::Info, "c", "m", &[("k", Value::from("a\u{9b}b"))]);
+        let text = json(now, LogLevel::Info, "c", "m", &[("k", Value::from("a\u{9b}b"))]);
         assert_eq!(serde_json::from_str::<Value>(&text).expect("JSON")["k"], "a\u{9b}b", "nothing is lost");
-        assert_eq!(console(now, Level::Info, "c", "two\nlines", &[]).lines().count(), 1);
+        assert_eq!(console(now, LogLevel::Info, "c", "two\nlines", &[]).lines().count(), 1);
     }
 
     #[test]

@@ -8,21 +8,21 @@
 //! Never     formats a key's value or a password: callers only pass fields that may be seen.
 
 mod config;
-mod every;
 mod file;
 mod line;
 mod sampler;
 mod sink;
 mod text;
+mod throttle;
 
-pub use config::{LogConfig, LogOutput, Rotation};
-pub use every::Every;
+pub use config::{LogConfig, LogOutput, LogRotation};
 pub use line::timestamp;
 pub use serde_json::Value;
 pub use text::{key, sent};
+pub use throttle::LogThrottle;
 
-use sampler::Sampler;
-use sink::Sink;
+use sampler::LogSampler;
+use sink::LogSink;
 use std::{
     io,
     panic::Location,
@@ -33,8 +33,11 @@ use std::{
     time::SystemTime,
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::log::*;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
+pub enum LogLevel {
     Debug,
     Info,
     Warn,
@@ -43,23 +46,23 @@ pub enum Level {
     Fatal,
 }
 
-impl Level {
-    const NAMES: [(&'static str, Level); 6] = [
-        ("debug", Level::Debug),
-        ("info", Level::Info),
-        ("warn", Level::Warn),
-        ("error", Level::Error),
-        ("panic", Level::Panic),
-        ("fatal", Level::Fatal),
+impl LogLevel {
+    const NAMES: [(&'static str, LogLevel); 6] = [
+        ("debug", LogLevel::Debug),
+        ("info", LogLevel::Info),
+        ("warn", LogLevel::Warn),
+        ("error", LogLevel::Error),
+        ("panic", LogLevel::Panic),
+        ("fatal", LogLevel::Fatal),
     ];
 
     /// Parses a level as zap does: in upper or lower case, and an empty name is `info`. `dpanic` means `panic`, from
     /// which it only differs in tests.
-    pub fn named(name: &str) -> Option<Level> {
+    pub fn named(name: &str) -> Option<LogLevel> {
         match name.to_ascii_lowercase().as_str() {
-            "" => Some(Level::Info),
-            "warning" => Some(Level::Warn),
-            "dpanic" => Some(Level::Panic),
+            "" => Some(LogLevel::Info),
+            "warning" => Some(LogLevel::Warn),
+            "dpanic" => Some(LogLevel::Panic),
             name => Self::NAMES.iter().find(|(known, _)| *known == name).map(|(_, level)| *level),
         }
     }
@@ -75,49 +78,49 @@ pub type Field<'a> = (&'a str, Value);
 /// A handle to the log. All clones write to the same outputs.
 #[derive(Clone)]
 pub struct Log {
-    shared: Arc<Shared>,
+    shared: Arc<LogState>,
 }
 
-struct Shared {
-    /// A [`Level`].
+struct LogState {
+    /// A [`LogLevel`].
     level: AtomicU8,
     console: bool,
-    outputs: Mutex<Outputs>,
+    outputs: Mutex<LogSinks>,
 }
 
-struct Outputs {
-    sinks: Vec<Sink>,
-    sampler: Sampler,
+struct LogSinks {
+    sinks: Vec<LogSink>,
+    sampler: LogSampler,
 }
 
 impl Log {
     /// Opens every output. If one cannot be opened, the error names it.
     pub fn open(config: &LogConfig) -> Result<Log, String> {
-        let sinks = config.outputs.iter().map(Sink::open).collect::<Result<Vec<_>, _>>()?;
+        let sinks = config.outputs.iter().map(LogSink::open).collect::<Result<Vec<_>, _>>()?;
         Ok(Self::with(config.level, config.console, sinks))
     }
 
     /// Returns a log on standard error, for use before the configuration is read.
     pub fn fallback() -> Log {
-        Self::with(Level::Info, false, vec![Sink::Stderr])
+        Self::with(LogLevel::Info, false, vec![LogSink::Stderr])
     }
 
-    fn with(level: Level, console: bool, sinks: Vec<Sink>) -> Log {
-        let outputs = Mutex::new(Outputs { sinks, sampler: Sampler::default() });
-        Log { shared: Arc::new(Shared { level: AtomicU8::new(level as u8), console, outputs }) }
+    fn with(level: LogLevel, console: bool, sinks: Vec<LogSink>) -> Log {
+        let outputs = Mutex::new(LogSinks { sinks, sampler: LogSampler::default() });
+        Log { shared: Arc::new(LogState { level: AtomicU8::new(level as u8), console, outputs }) }
     }
 
     /// Returns true if lines of this level are written. Ask before you build fields that cost much.
-    pub fn enabled(&self, level: Level) -> bool {
+    pub fn enabled(&self, level: LogLevel) -> bool {
         level as u8 >= self.shared.level.load(Relaxed)
     }
 
-    pub fn set_level(&self, level: Level) {
+    pub fn set_level(&self, level: LogLevel) {
         self.shared.level.store(level as u8, Relaxed);
     }
 
     /// Rotates the log's files from now on.
-    pub fn rotate_by(&self, rotation: Rotation) -> io::Result<()> {
+    pub fn rotate_by(&self, rotation: LogRotation) -> io::Result<()> {
         self.each_file(|file| file.rotate_by(rotation))
     }
 
@@ -133,7 +136,7 @@ impl Log {
     fn each_file(&self, change: impl Fn(&mut file::LogFile) -> io::Result<()>) -> io::Result<()> {
         let mut result = Ok(());
         for sink in &mut self.shared.outputs.lock().unwrap_or_else(PoisonError::into_inner).sinks {
-            if let Sink::File(file) = sink {
+            if let LogSink::File(file) = sink {
                 result = result.and(change(file));
             }
         }
@@ -142,36 +145,36 @@ impl Log {
 
     #[track_caller]
     pub fn debug(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(Level::Debug, Location::caller(), message, fields);
+        self.write(LogLevel::Debug, Location::caller(), message, fields);
     }
 
     #[track_caller]
     pub fn info(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(Level::Info, Location::caller(), message, fields);
+        self.write(LogLevel::Info, Location::caller(), message, fields);
     }
 
     #[track_caller]
     pub fn warn(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(Level::Warn, Location::caller(), message, fields);
+        self.write(LogLevel::Warn, Location::caller(), message, fields);
     }
 
     #[track_caller]
     pub fn error(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(Level::Error, Location::caller(), message, fields);
+        self.write(LogLevel::Error, Location::caller(), message, fields);
     }
 
     /// Writes the last line of a process that cannot continue. The caller then ends the process.
     #[track_caller]
     pub fn fatal(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(Level::Fatal, Location::caller(), message, fields);
+        self.write(LogLevel::Fatal, Location::caller(), message, fields);
     }
 
     /// Writes a line. The caller says which place in the code it comes from.
-    pub fn write(&self, level: Level, place: &Location<'_>, message: &str, fields: &[Field<'_>]) {
+    pub fn write(&self, level: LogLevel, location: &Location<'_>, message: &str, fields: &[Field<'_>]) {
         if !self.enabled(level) {
             return;
         }
-        let caller = &line::caller(place);
+        let caller = &line::caller(location);
         let now = SystemTime::now();
         let text = if self.shared.console {
             line::console(now, level, caller, message, fields)

@@ -4,7 +4,7 @@
 //! Owns      a fixed table of counters. Two messages may share a counter.
 //! Never     grows.
 
-use super::Level;
+use super::LogLevel;
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
     time::{SystemTime, UNIX_EPOCH},
@@ -14,31 +14,31 @@ const COUNTERS: usize = 1024;
 const FIRST: u64 = 100;
 const THEREAFTER: u64 = 100;
 
-pub struct Sampler {
-    counters: Box<[Counter]>,
+pub struct LogSampler {
+    counters: Box<[MessageCounter]>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Counter {
+struct MessageCounter {
     second: u64,
     count: u64,
 }
 
-impl Default for Sampler {
-    fn default() -> Sampler {
-        Sampler { counters: vec![Counter::default(); COUNTERS].into() }
+impl Default for LogSampler {
+    fn default() -> LogSampler {
+        LogSampler { counters: vec![MessageCounter::default(); COUNTERS].into() }
     }
 }
 
-impl Sampler {
+impl LogSampler {
     /// Counts this message. Returns true if it should be written.
-    pub fn admits(&mut self, level: Level, message: &str, now: SystemTime) -> bool {
+    pub fn admits(&mut self, level: LogLevel, message: &str, now: SystemTime) -> bool {
         let mut hasher = DefaultHasher::new();
         (level as u8, message).hash(&mut hasher);
         let counter = &mut self.counters[hasher.finish() as usize % COUNTERS];
         let second = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         if counter.second != second {
-            *counter = Counter { second, count: 0 };
+            *counter = MessageCounter { second, count: 0 };
         }
         counter.count += 1;
         counter.count <= FIRST || (counter.count - FIRST).is_multiple_of(THEREAFTER)
@@ -53,11 +53,11 @@ mod tests {
     // rule: LG-4
     #[test]
     fn a_hundred_pass_and_then_one_of_a_hundred() {
-        let mut sampler = Sampler::default();
+        let mut sampler = LogSampler::default();
         let now = UNIX_EPOCH + Duration::from_secs(1_000_000);
-        let passed = (0..500).filter(|_| sampler.admits(Level::Info, "again", now)).count();
+        let passed = (0..500).filter(|_| sampler.admits(LogLevel::Info, "again", now)).count();
         assert_eq!(passed, 104);
-        assert!(sampler.admits(Level::Warn, "again", now), "another level has its own count");
-        assert!(sampler.admits(Level::Info, "again", now + Duration::from_secs(1)), "a new second");
+        assert!(sampler.admits(LogLevel::Warn, "again", now), "another level has its own count");
+        assert!(sampler.admits(LogLevel::Info, "again", now + Duration::from_secs(1)), "a new second");
     }
 }

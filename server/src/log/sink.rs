@@ -5,7 +5,7 @@
 //! Holds     files are appended to, never truncated. Only the owner can read a file that the log creates.
 //! Never     reports its own failures, because it has no place to report them.
 
-use super::{Level, LogOutput, file::LogFile};
+use super::{LogLevel, LogOutput, file::LogFile};
 use std::{
     io::{self, Write as _},
     os::unix::net::UnixDatagram,
@@ -13,34 +13,34 @@ use std::{
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-pub enum Sink {
+pub enum LogSink {
     Stderr,
     Stdout,
     File(LogFile),
     Journal(UnixDatagram),
 }
 
-impl Sink {
-    pub fn open(output: &LogOutput) -> Result<Sink, String> {
+impl LogSink {
+    pub fn open(output: &LogOutput) -> Result<LogSink, String> {
         match output {
-            LogOutput::Stderr => Ok(Sink::Stderr),
-            LogOutput::Stdout => Ok(Sink::Stdout),
+            LogOutput::Stderr => Ok(LogSink::Stderr),
+            LogOutput::Stdout => Ok(LogSink::Stdout),
             LogOutput::File(path) => LogFile::open(path)
-                .map(Sink::File)
+                .map(LogSink::File)
                 .map_err(|error| format!("cannot open log file {}: {error}", path.display())),
             LogOutput::Journal => journal(JOURNAL_SOCKET)
-                .map(Sink::Journal)
+                .map(LogSink::Journal)
                 .map_err(|error| format!("cannot reach the systemd journal at {JOURNAL_SOCKET}: {error}")),
         }
     }
 
-    pub fn write(&mut self, level: Level, line: &str) {
+    pub fn write(&mut self, level: LogLevel, line: &str) {
         // The log drops a line that it cannot write; see the log module's rule 2.
         let _lost = match self {
-            Sink::Stderr => io::stderr().lock().write_all(line.as_bytes()),
-            Sink::Stdout => io::stdout().lock().write_all(line.as_bytes()),
-            Sink::File(file) => file.write(line.as_bytes()),
-            Sink::Journal(socket) => socket.send(&journal_entry(level, line)).map(drop),
+            LogSink::Stderr => io::stderr().lock().write_all(line.as_bytes()),
+            LogSink::Stdout => io::stdout().lock().write_all(line.as_bytes()),
+            LogSink::File(file) => file.write(line.as_bytes()),
+            LogSink::Journal(socket) => socket.send(&journal_entry(level, line)).map(drop),
         };
     }
 }
@@ -52,14 +52,14 @@ fn journal(path: &str) -> io::Result<UnixDatagram> {
 }
 
 /// Formats one entry in the journal's own protocol: `NAME=value` lines. A log line has no newline except the last.
-fn journal_entry(level: Level, line: &str) -> Vec<u8> {
+fn journal_entry(level: LogLevel, line: &str) -> Vec<u8> {
     let priority = match level {
-        Level::Debug => 7,
-        Level::Info => 6,
-        Level::Warn => 4,
-        Level::Error => 3,
+        LogLevel::Debug => 7,
+        LogLevel::Info => 6,
+        LogLevel::Warn => 4,
+        LogLevel::Error => 3,
         // The journal shows entries of priority 0 and 1 on the terminals of all logged-in users.
-        Level::Panic | Level::Fatal => 2,
+        LogLevel::Panic | LogLevel::Fatal => 2,
     };
     format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=cairn\nMESSAGE={}\n", line.trim_end()).into_bytes()
 }
@@ -76,14 +76,14 @@ mod tests {
         let path = dir.path().join("socket");
         let server = UnixDatagram::bind(&path).expect("a socket");
         let client = journal(path.to_str().expect("text")).expect("connected");
-        Sink::Journal(client).write(Level::Warn, "{\"level\":\"warn\"}\n");
+        LogSink::Journal(client).write(LogLevel::Warn, "{\"level\":\"warn\"}\n");
         let mut bytes = [0; 256];
         let len = server.recv(&mut bytes).expect("an entry");
         assert_eq!(
             std::str::from_utf8(&bytes[..len]),
             Ok("PRIORITY=4\nSYSLOG_IDENTIFIER=cairn\nMESSAGE={\"level\":\"warn\"}\n")
         );
-        for level in [Level::Panic, Level::Fatal] {
+        for level in [LogLevel::Panic, LogLevel::Fatal] {
             assert!(journal_entry(level, "").starts_with(b"PRIORITY=2\n"), "{level:?} is crit");
         }
     }
@@ -94,12 +94,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         std::fs::write(&path, "old\n").expect("written");
-        Sink::open(&LogOutput::File(path.clone())).expect("open").write(Level::Info, "new\n");
+        LogSink::open(&LogOutput::File(path.clone())).expect("open").write(LogLevel::Info, "new\n");
         assert_eq!(std::fs::read_to_string(&path).expect("read"), "old\nnew\n");
         let made = dir.path().join("made");
-        Sink::open(&LogOutput::File(made.clone())).expect("open");
+        LogSink::open(&LogOutput::File(made.clone())).expect("open");
         assert_eq!(std::fs::metadata(made).expect("there").permissions().mode() & 0o777, 0o600);
         let missing = dir.path().join("no/such/log");
-        assert!(Sink::open(&LogOutput::File(missing)).is_err_and(|text| text.contains("no/such/log")));
+        assert!(LogSink::open(&LogOutput::File(missing)).is_err_and(|text| text.contains("no/such/log")));
     }
 }

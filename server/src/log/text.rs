@@ -13,9 +13,9 @@ const FIELD_BYTES_MAX: usize = 4096;
 
 /// Quotes a key, and cuts it if it is long.
 pub fn key(key: &[u8]) -> String {
-    let shown = &key[..key.len().min(SENT_BYTES_MAX)];
-    let text = format!("{:?}", String::from_utf8_lossy(shown));
-    if shown.len() == key.len() { text } else { format!("{text}...({} bytes)", key.len()) }
+    let visible = &key[..key.len().min(SENT_BYTES_MAX)];
+    let text = format!("{:?}", String::from_utf8_lossy(visible));
+    if visible.len() == key.len() { text } else { format!("{text}...({} bytes)", key.len()) }
 }
 
 /// Cuts text from a client if it is long.
@@ -105,8 +105,8 @@ mod tests {
         ] {
             assert_eq!(escaped(format!("a{c}b")), format!("a{text}b"));
         }
-        for shown in ["a\tb\n", "é", "漢字", "e\u{301}", "🦀"] {
-            assert_eq!(escaped(shown.to_owned()), shown);
+        for visible in ["a\tb\n", "é", "漢字", "e\u{301}", "🦀"] {
+            assert_eq!(escaped(visible.to_owned()), visible);
         }
     }
 }

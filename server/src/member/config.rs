@@ -8,20 +8,20 @@
 use super::{
     auth::AuthConfig,
     cluster::compare::CompareConfig,
-    disk::space::Shortage,
-    peers::{PeerFigures, reach::Reach},
+    disk::space::DiskShortage,
+    peers::{PeerStats, dialer::PeerDialer},
 };
 use crate::jwt::KeyError;
 use cairn_core::{
     AutoCompaction, ClusterId, MemberId, Version,
-    boot::{BootConfig, BootError, Start, election_ticks, request_timeout_ms},
+    boot::{BootConfig, BootError, StartMode, election_ticks, request_timeout_ms},
     command::CommandKind,
     repair::is_of_store,
-    replica::{Stopped, log::LogError},
-    state::{Fatal, LeaseChanges},
+    replica::{ReplicaError, log::LogError},
+    state::{FatalError, LeaseChanges},
     watch::HistoryError,
 };
-use cairn_engine::{Error as EngineError, Options, Scrubbed, Stats, wal::WalOptions};
+use cairn_engine::{Error as EngineError, Options, ScrubStep, Stats, wal::WalOptions};
 use cairn_mvcc::{Counts, OpError};
 use cairn_proto::etcdserverpb as pb;
 use std::{
@@ -31,6 +31,9 @@ use std::{
     path::PathBuf,
     time::Duration,
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::member_config::*;
 
 /// The quota if `--quota-backend-bytes` is 0.
 const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
@@ -56,7 +59,7 @@ pub struct MemberConfig {
     /// name.
     pub names: BTreeMap<String, String>,
     /// How this member reaches the others.
-    pub reach: Reach,
+    pub reach: PeerDialer,
     /// `--quota-backend-bytes` as given: 0 means 2 GiB, and a negative number means no quota.
     pub quota_bytes: i64,
     /// `--quota-auto-disarm`: the alarm NOSPACE ends once there is room again.
@@ -88,7 +91,7 @@ impl MemberConfig {
             wal_dir: data_dir.join("member/wal"),
             peer_urls: vec!["http://localhost:2380".to_owned()],
             cluster_token: "etcd-cluster".to_owned(),
-            start: Start::New { others: Vec::new() },
+            start: StartMode::New { others: Vec::new() },
             force_new_cluster: false,
             heartbeat_ms: 100,
             election_ms: 1000,
@@ -107,7 +110,7 @@ impl MemberConfig {
             known_peers: BTreeMap::new(),
             named_peers: Vec::new(),
             names: BTreeMap::new(),
-            reach: Reach::default(),
+            reach: PeerDialer::default(),
             quota_bytes: 0,
             quota_auto_disarm: true,
             max_request_bytes: 1_572_864,
@@ -186,15 +189,15 @@ pub enum StartError {
     Diverged { member_id: MemberId, differs_from: String, revision: i64 },
     /// The member failed while it was starting.
     #[error("{}", .0.text)]
-    Ended(Failure),
+    Ended(MemberFailure),
     /// The member ended while it was starting, without a failure.
     #[error("the member ended while it was starting")]
-    Again(Ended),
+    Again(EndReason),
 }
 
 /// Why a member ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Ended {
+pub enum EndReason {
     /// By [`super::Member::stop`].
     Stopped,
     /// The member was removed from its cluster (CL-4).
@@ -204,13 +207,13 @@ pub enum Ended {
     Replaced,
     /// The store is damaged, and the other members can continue without this one. The caller has to set the store
     /// aside. The next start then gets one from a peer.
-    Damaged(Failure),
-    Failed(Failure),
+    Damaged(MemberFailure),
+    Failed(MemberFailure),
 }
 
 /// Why a member ended on its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failure {
+pub struct MemberFailure {
     pub kind: FailureKind,
     /// One line: what, where, and what to do.
     pub text: String,
@@ -230,58 +233,58 @@ pub enum FailureKind {
     Other,
 }
 
-impl Failure {
-    pub(super) fn other(text: impl Into<String>) -> Failure {
-        Failure { kind: FailureKind::Other, text: text.into() }
+impl MemberFailure {
+    pub(super) fn other(text: impl Into<String>) -> MemberFailure {
+        MemberFailure { kind: FailureKind::Other, text: text.into() }
     }
 }
 
-impl From<EngineError> for Failure {
-    fn from(error: EngineError) -> Failure {
+impl From<EngineError> for MemberFailure {
+    fn from(error: EngineError) -> MemberFailure {
         let kind = match &error {
             full if full.is_full() => FailureKind::DiskFull,
             damaged if is_of_store(damaged) => FailureKind::StoreDamaged,
             damaged if damaged.is_corrupt() => FailureKind::Damaged,
             _ => FailureKind::Other,
         };
-        Failure { kind, text: error.to_string() }
+        MemberFailure { kind, text: error.to_string() }
     }
 }
 
-impl From<LogError> for Failure {
-    fn from(error: LogError) -> Failure {
+impl From<LogError> for MemberFailure {
+    fn from(error: LogError) -> MemberFailure {
         match error {
             LogError::Engine(error) => error.into(),
-            other => Failure::other(other.to_string()),
+            other => MemberFailure::other(other.to_string()),
         }
     }
 }
 
-impl From<Stopped> for Failure {
-    fn from(why: Stopped) -> Failure {
-        match why {
-            Stopped::Log(error) => error.into(),
-            lost @ Stopped::EntriesLost { .. } => {
-                Failure { kind: FailureKind::Damaged, text: lost.to_string() }
+impl From<ReplicaError> for MemberFailure {
+    fn from(reason: ReplicaError) -> MemberFailure {
+        match reason {
+            ReplicaError::Log(error) => error.into(),
+            lost @ ReplicaError::EntriesLost { .. } => {
+                MemberFailure { kind: FailureKind::Damaged, text: lost.to_string() }
             }
         }
     }
 }
 
-impl From<Fatal> for Failure {
-    fn from(fatal: Fatal) -> Failure {
+impl From<FatalError> for MemberFailure {
+    fn from(fatal: FatalError) -> MemberFailure {
         match fatal {
-            Fatal::Engine(error) => error.into(),
-            other => Failure::other(other.to_string()),
+            FatalError::Engine(error) => error.into(),
+            other => MemberFailure::other(other.to_string()),
         }
     }
 }
 
-impl From<HistoryError> for Failure {
-    fn from(error: HistoryError) -> Failure {
+impl From<HistoryError> for MemberFailure {
+    fn from(error: HistoryError) -> MemberFailure {
         match error {
             HistoryError::Failed(OpError::Engine(error)) => error.into(),
-            other => Failure::other(format!("the watch history cannot be read: {other}")),
+            other => MemberFailure::other(format!("the watch history cannot be read: {other}")),
         }
     }
 }
@@ -307,7 +310,7 @@ pub trait Observer: Send + Sync + 'static {
     /// A checkpoint of the tree file was made in this time.
     fn checkpointed(&self, _seconds: f64) {}
     /// A step of the scrub was done.
-    fn scrubbed(&self, _step: &Scrubbed) {}
+    fn scrubbed(&self, _step: &ScrubStep) {}
     /// This member's data were compared with its peers'.
     fn compared(&self, _differ: bool) {}
     /// A slice of a purge held up the state's thread for this time.
@@ -389,7 +392,7 @@ pub struct MemberStatus {
     pub slow_read_indexes: u64,
     pub leader_changes: u64,
     pub auth_revision: u64,
-    pub peers: Vec<PeerFigures>,
+    pub peers: Vec<PeerStats>,
     /// Callers that were refused at the peer port. `peer_messages_refused` counts messages that no member sends.
     pub peer_callers_refused: u64,
     pub peer_messages_refused: u64,
@@ -404,7 +407,7 @@ pub struct MemberStatus {
     /// The storage engine's figures.
     pub store: Stats,
     /// Set while the disk has no room for writes.
-    pub shortage: Option<Shortage>,
+    pub shortage: Option<DiskShortage>,
     /// Writes that were refused since the start because the disk had no room.
     pub refused_for_space: u64,
 }

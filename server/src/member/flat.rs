@@ -6,7 +6,7 @@
 //! Never     gets a new field, or serves the daemon itself.
 #![expect(deprecated, reason = "this file implements a deprecated type")]
 
-use super::{AuthConfig, AutoCompaction, CompareConfig, Start, config, peers::reach::Reach};
+use super::{AuthConfig, AutoCompaction, CompareConfig, StartMode, config, peers::dialer::PeerDialer};
 use cairn_engine::io::Vfs;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -20,11 +20,11 @@ pub struct MemberConfig {
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub cluster_token: String,
-    pub start: Start,
+    pub start: StartMode,
     pub force_new_cluster: bool,
     pub known_peers: BTreeMap<u64, Vec<String>>,
     pub named_peers: Vec<String>,
-    pub reach: Reach,
+    pub reach: PeerDialer,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub pre_vote: bool,

@@ -20,31 +20,33 @@ mod threads;
 
 pub use auth::{AuthConfig, Caller, TokenKind};
 pub use cairn_core::{
-    AutoCompaction, ClusterId, MemberId, Refusal, boot::Start, command::CommandKind, state::LeaseChanges,
+    AutoCompaction, ClusterId, MemberId, RpcError, boot::StartMode, command::CommandKind, state::LeaseChanges,
 };
 pub use cluster::compare::{AtStart, CompareConfig};
-pub use cluster::news::Asked;
-pub use config::{Ended, Failure, FailureKind, Level, MemberStatus, Observer, RequestKind, StartError};
+pub use cluster::events::CompactionGuard;
+pub use config::{
+    EndReason, FailureKind, Level, MemberFailure, MemberStatus, Observer, RequestKind, StartError,
+};
 pub use disk::logwrite::HungWrite;
-pub use disk::space::Shortage;
+pub use disk::space::DiskShortage;
 #[expect(deprecated, reason = "released")]
 pub use flat::MemberConfig;
 pub(crate) use limits::paced;
-pub use peers::PeerFigures;
-pub(crate) use requests::admission::AdmissionFigures;
-pub use requests::reads::{RangeChunks, TxnAnswer};
+pub use peers::PeerStats;
+pub(crate) use requests::admission::AdmissionMetrics;
+pub use requests::reads::{RangeChunks, TxnResult};
 pub use requests::watch::WatchStream;
 
 use crate::{
     failpoints::pass,
-    jwt::Jwt,
-    stages::{self, Stage},
+    jwt::JwtProvider,
+    stages::{self, RequestStage},
 };
-use auth::passwords::Passwords;
+use auth::passwords::PasswordHasher;
 use cairn_core::{
     EntryId, LogIndex, RETRY_ELSEWHERE, Term,
     admission::ClientId,
-    boot::{BootConfig, BootError, Booted, boot, draw},
+    boot::{BootConfig, BootError, BootedMember, boot, draw},
     ids::RequestIds,
     repair,
     replica::Input,
@@ -55,14 +57,15 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use cluster::compare;
 use disk::{
     datadir::DataDir,
-    reserve::Reserves,
+    reserve::ReserveFiles,
     reserved::ReservedVfs,
     slow,
-    space::{self, Space},
+    space::{self, DiskSpace},
 };
 use peers::Peers;
 use shared::{
-    Access, Disk, Leases, RaftFigures, ReadWaiter, Reads, ReplyTo, SNAPSHOT_FILE, Shared, Writes, spawn,
+    Access, Leases, MemberDisk, RaftStatus, ReadWaiter, Reads, ReplyTo, SNAPSHOT_FILE, SharedState, Writes,
+    spawn,
 };
 use std::{
     path::PathBuf,
@@ -75,43 +78,46 @@ use tokio::{
     sync::{Notify, oneshot, watch as watch_channel},
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::member::*;
+
 /// How long a stop waits for requests under way. The SD rules bound the whole stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of a stop that is kept for the end of the log and the last checkpoint.
-const FOLD_PATIENCE: Duration = Duration::from_secs(2);
+const FOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Some space is freed only by further checkpoints. An idle member makes them once that space is this part of its
 /// quota.
 const TIDY_PART: u64 = 8;
 
 /// An open data directory, and the parts of the member that work in it.
-struct Opened {
+struct OpenMember {
     config: config::MemberConfig,
     dir: DataDir,
     overlay_bytes: u64,
-    space: Space,
-    booted: Booted<ReplyTo, ReadWaiter>,
-    jwt: Option<Jwt>,
+    space: DiskSpace,
+    booted: BootedMember<ReplyTo, ReadWaiter>,
+    jwt: Option<JwtProvider>,
 }
 
 /// The clock with which the engine measures how long its locks are held.
 #[derive(Debug)]
-struct Clock(Instant);
+struct LockClock(Instant);
 
-impl Stopwatch for Clock {
+impl Stopwatch for LockClock {
     fn now_ns(&self) -> u64 {
         u64::try_from(self.0.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 }
 
-fn open(config: config::MemberConfig) -> Result<Opened, StartError> {
+fn open(config: config::MemberConfig) -> Result<OpenMember, StartError> {
     let jwt = match &config.auth.tokens {
-        TokenKind::Jwt(keys) => Some(Jwt::open(keys.clone())?),
+        TokenKind::Jwt(keys) => Some(JwtProvider::open(keys.clone())?),
         TokenKind::Simple | TokenKind::None => None,
     };
     let dir = DataDir::take(&config)?;
     let mut options = config.options.clone();
-    options.stopwatch = Some(Arc::new(Clock(Instant::now())));
+    options.stopwatch = Some(Arc::new(LockClock(Instant::now())));
     options.lazy_space_map = true;
     if let Some(quota) = config.quota() {
         options.tidy_bytes = options.tidy_bytes.min(quota / TIDY_PART);
@@ -121,7 +127,7 @@ fn open(config: config::MemberConfig) -> Result<Opened, StartError> {
     let reserve_bytes = space::reserve_bytes(&*config.options.vfs, &dir.member);
     space::fit(reserve_bytes, &mut options, &mut wal_options);
     remove_partial_snapshot(&*options.vfs, &dir)?;
-    let reserves = Arc::new(Reserves::open(options.vfs.clone(), &dir, reserve_bytes));
+    let reserves = Arc::new(ReserveFiles::open(options.vfs.clone(), &dir, reserve_bytes));
     options.vfs = Arc::new(ReservedVfs::new(options.vfs, reserves.clone(), &dir));
     wal_options.vfs = options.vfs.clone();
     let overlay_bytes = options.overlay_bytes;
@@ -134,8 +140,8 @@ fn open(config: config::MemberConfig) -> Result<Opened, StartError> {
     })
     .map_err(start_error)?;
     reserves.started();
-    let space = Space::new(reserve_bytes, reserves, &dir);
-    Ok(Opened { config, dir, overlay_bytes, space, booted, jwt })
+    let space = DiskSpace::new(reserve_bytes, reserves, &dir);
+    Ok(OpenMember { config, dir, overlay_bytes, space, booted, jwt })
 }
 
 /// Removes the part of a snapshot that an earlier process received beside its store. No transfer continues it.
@@ -156,13 +162,13 @@ fn start_error(error: BootError) -> StartError {
          enlarge the disk, then start the member again",
         file.display()
     );
-    StartError::Ended(Failure { kind: FailureKind::DiskFull, text })
+    StartError::Ended(MemberFailure { kind: FailureKind::DiskFull, text })
 }
 
 /// A running member. Clones share it.
 #[derive(Clone)]
 pub struct Member {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// The caller that this handle works for.
     caller: Caller,
@@ -194,15 +200,15 @@ impl Member {
         observer: Arc<dyn Observer>,
     ) -> Result<Member, StartError> {
         let mut config = config.into();
-        config.options.vfs = Arc::new(slow::Watched::new(config.options.vfs.clone(), observer.clone()));
+        config.options.vfs = Arc::new(slow::TimedVfs::new(config.options.vfs.clone(), observer.clone()));
         let task = tokio::task::spawn_blocking(move || open(config));
         let opened = match task.await {
             Ok(opened) => opened?,
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         };
-        let about_to_start = compare::AboutToStart::new(&opened);
-        if let Some(about_to_start) = about_to_start {
-            about_to_start.check(&*observer).await?;
+        let startup_check = compare::StartupCheck::new(&opened);
+        if let Some(startup_check) = startup_check {
+            startup_check.check(&*observer).await?;
         }
         Member::run(opened, observer, Handle::current())
     }
@@ -213,25 +219,25 @@ impl Member {
     /// # Errors
     /// If the member ended meanwhile.
     pub async fn publish_itself(&self) -> Result<(), StartError> {
-        let ended = async |why: Ended| {
+        let ended = async |reason: EndReason| {
             self.join().await;
-            StartError::Ended(match why {
-                Ended::Failed(why) => why,
-                why => return StartError::Again(why),
+            StartError::Ended(match reason {
+                EndReason::Failed(reason) => reason,
+                reason => return StartError::Again(reason),
             })
         };
         let mut led = self.shared.life.led.subscribe();
         tokio::select! {
             // The sender lives as long as the member.
             _ = led.wait_for(|led| *led) => {}
-            why = self.shared.wait_ended() => return Err(ended(why).await),
+            reason = self.shared.wait_ended() => return Err(ended(reason).await),
         }
         pass!("beforePublishing");
-        while let Err(refusal) = self.publish().await {
-            if let Some(why) = self.shared.life.ended.get() {
-                return Err(ended(why.clone()).await);
+        while let Err(error) = self.publish().await {
+            if let Some(reason) = self.shared.life.ended.get() {
+                return Err(ended(reason.clone()).await);
             }
-            let fields = [("error", refusal.text.to_owned())];
+            let fields = [("error", error.text.to_owned())];
             self.shared.log(Level::Warn, "failed to publish local member to cluster through raft", &fields);
             // A follower without room cannot catch up. It still has its reads and its status to offer.
             if self.shared.disk.space.is_short() && self.is_published() {
@@ -249,9 +255,9 @@ impl Member {
         Ok(())
     }
 
-    fn run(opened: Opened, observer: Arc<dyn Observer>, runtime: Handle) -> Result<Member, StartError> {
-        let Opened { config, dir, overlay_bytes, space, booted, jwt } = opened;
-        let Booted { member_id, cluster_id, forced, db, wal, mut state, lessor, replica } = booted;
+    fn run(opened: OpenMember, observer: Arc<dyn Observer>, runtime: Handle) -> Result<Member, StartError> {
+        let OpenMember { config, dir, overlay_bytes, space, booted, jwt } = opened;
+        let BootedMember { member_id, cluster_id, forced, db, wal, mut state, lessor, replica } = booted;
         let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let reader = state.reader();
         let purged = state.store_mut().purged_revision();
@@ -262,20 +268,20 @@ impl Member {
         };
         let revision = reader.revision().map_err(|e| BootError::State(e.into()))?;
         let EntryId { index: LogIndex(applied_index), term: Term(applied_term) } = state.last_applied();
-        let passwords = Passwords::new(config.auth.bcrypt_cost)
-            .map_err(|e| StartError::Ended(Failure::other(format!("cannot draw random bytes: {e}"))))?;
-        let figures = RaftFigures::default();
-        figures.applied_index.store(applied_index, Ordering::Relaxed);
-        figures.applied_term.store(applied_term, Ordering::Relaxed);
+        let passwords = PasswordHasher::new(config.auth.bcrypt_cost)
+            .map_err(|e| StartError::Ended(MemberFailure::other(format!("cannot draw random bytes: {e}"))))?;
+        let stats = RaftStatus::default();
+        stats.applied_index.store(applied_index, Ordering::Relaxed);
+        stats.applied_term.store(applied_term, Ordering::Relaxed);
         let peers = Peers::new(runtime, config.known_peers.clone(), config.named_peers.clone());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedState {
             config,
             observer,
             member_id,
             cluster_id,
             started: Instant::now(),
             hub: Mutex::new(Hub::new(revision, hub_options)),
-            raft: figures,
+            raft: stats,
             peers,
             queues: Default::default(),
             reads: Reads {
@@ -287,14 +293,14 @@ impl Member {
             writes: Writes {
                 admission: Default::default(),
                 ids: RequestIds::new(member_id, wall_ms),
-                askers: Default::default(),
+                compaction_clients: Default::default(),
             },
             leases: Leases { lessor, revoked: Notify::new() },
             auth: Access { users: state.auth_cell(), passwords, jwt },
             limits: state.limits_cell(),
             cluster: Default::default(),
             life: Default::default(),
-            disk: Disk::new(dir, db, wal, overlay_bytes, space),
+            disk: MemberDisk::new(dir, db, wal, overlay_bytes, space),
         });
         if let Some(commit) = forced {
             let fields = [
@@ -308,7 +314,7 @@ impl Member {
             let fields = [("error", damage.to_string())];
             shared.log(Level::Warn, "an old segment of the log is damaged, and nothing needs it", &fields);
         }
-        shared.note_cluster(state.cluster());
+        shared.update_cluster(state.cluster());
         let is_removed = state.cluster().members.is_removed(member_id.0);
         let mut threads = Vec::new();
         let mut start = |thread: std::io::Result<JoinHandle<()>>| match thread {
@@ -316,7 +322,7 @@ impl Member {
                 threads.push(handle);
                 Ok(())
             }
-            Err(e) => Err(StartError::Ended(Failure::other(format!("cannot start a thread: {e}")))),
+            Err(e) => Err(StartError::Ended(MemberFailure::other(format!("cannot start a thread: {e}")))),
         };
         start(spawn(&shared, "log", threads::log::run))?;
         start(spawn(&shared, "checkpointer", threads::checkpointer::run))?;
@@ -325,7 +331,7 @@ impl Member {
         start(spawn(&shared, "replica", |shared| threads::replica::run(shared, replica)))?;
         if is_removed {
             // The member had learned of its removal before it ended (CL-4).
-            shared.end(Ended::Removed);
+            shared.end(EndReason::Removed);
         }
         Ok(Member {
             shared,
@@ -345,11 +351,11 @@ impl Member {
     ///
     /// # Errors
     /// If the snapshot was not installed. The old store is still there.
-    pub async fn install(self) -> Result<(), Failure> {
+    pub async fn install(self) -> Result<(), MemberFailure> {
         self.join().await;
         let received = self.shared.disk.received_store.lock().expect("nothing fails under this lock").take();
         let Some(mut receiver) = received else {
-            return Err(Failure::other("there is no snapshot to install"));
+            return Err(MemberFailure::other("there is no snapshot to install"));
         };
         let store = self.shared.disk.dir.member.join("engine.db");
         let id = InstallId(draw(self.shared.config.seed, self.shared.now_ms()));
@@ -361,17 +367,17 @@ impl Member {
             Ok::<_, cairn_engine::Error>(())
         };
         let installed = tokio::task::spawn_blocking(installing).await;
-        installed.map_err(|e| Failure::other(e.to_string()))?.map_err(Failure::from)
+        installed.map_err(|e| MemberFailure::other(e.to_string()))?.map_err(MemberFailure::from)
     }
 
     /// Sets the store aside, after [`Ended::Damaged`]. Returns where it is now.
     ///
     /// # Errors
     /// If the file cannot be renamed.
-    pub async fn set_own_aside(self) -> Result<PathBuf, Failure> {
+    pub async fn quarantine_own_store(self) -> Result<PathBuf, MemberFailure> {
         self.join().await;
-        repair::set_aside(&*self.shared.config.options.vfs, &self.shared.disk.dir.member)
-            .map_err(Failure::from)
+        repair::quarantine(&*self.shared.config.options.vfs, &self.shared.disk.dir.member)
+            .map_err(MemberFailure::from)
     }
 
     /// Hands leadership to the voter that has been connected for the longest time (SD-6). If it does not, returns the
@@ -400,7 +406,7 @@ impl Member {
     /// Stops the member. It takes no new requests, and answers those under way as far as a few seconds allow. Then it
     /// seals the log, and makes a last checkpoint with everything.
     pub async fn stop(&self) {
-        self.stop_by(Instant::now() + STOP_PATIENCE + FOLD_PATIENCE).await;
+        self.stop_by(Instant::now() + STOP_TIMEOUT + FOLD_TIMEOUT).await;
     }
 
     /// As [`Member::stop`], but leaves to the next start what is not done by `deadline`.
@@ -408,18 +414,18 @@ impl Member {
         // The first deadline counts.
         let deadline = *self.shared.life.stop_by.get_or_init(|| deadline);
         self.shared.life.stopping.store(true, Ordering::Release);
-        while self.shared.raft.proposals.load(Ordering::Relaxed) > 0 || self.shared.applying() {
-            if Instant::now() + FOLD_PATIENCE > deadline || self.shared.is_ended() {
+        while self.shared.raft.proposals.load(Ordering::Relaxed) > 0 || self.shared.is_applying() {
+            if Instant::now() + FOLD_TIMEOUT > deadline || self.shared.is_ended() {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        self.shared.end(Ended::Stopped);
+        self.shared.end(EndReason::Stopped);
         self.join().await;
     }
 
     /// Waits until the member has ended, by [`Member::stop`] or for another reason.
-    pub async fn ended(&self) -> Ended {
+    pub async fn ended(&self) -> EndReason {
         self.shared.wait_ended().await
     }
 
@@ -431,7 +437,7 @@ impl Member {
 
     /// Returns a receiver of a lasting shortage of room on the disk. It gets the current value and each change.
     /// During a shortage the member refuses writes that take room.
-    pub fn shortage(&self) -> watch_channel::Receiver<Option<Shortage>> {
+    pub fn shortage(&self) -> watch_channel::Receiver<Option<DiskShortage>> {
         self.shared.disk.space.shortage()
     }
 
@@ -445,27 +451,27 @@ impl Member {
     ///
     /// # Errors
     /// If there is no leader to ask, or the leader changed meanwhile (KV-25).
-    pub async fn linearize(&self) -> Result<(), Refusal> {
+    pub async fn linearize(&self) -> Result<(), RpcError> {
         let shared = &self.shared;
         // A leader that is alone has applied everything that was ever answered.
         if shared.raft.reads_alone.load(Ordering::Acquire) {
             return Ok(());
         }
-        stages::enter(Stage::Raft);
-        let (waiter, answer) = oneshot::channel();
+        stages::enter(RequestStage::Raft);
+        let (waiter, receiver) = oneshot::channel();
         if shared.queues.replica.push(Input::Read(vec![waiter]).into()).is_err() {
             return Err(RETRY_ELSEWHERE);
         }
-        let answered = match tokio::time::timeout(self.read_timeout(), answer).await {
+        let outcome = match tokio::time::timeout(self.read_timeout(), receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(errors::STOPPED),
             Err(_) => Err(errors::TIMEOUT),
         };
-        stages::enter(Stage::Apply);
-        if answered.is_err() {
+        stages::enter(RequestStage::Apply);
+        if outcome.is_err() {
             shared.raft.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
         }
-        answered.map_err(|refusal| self.read_refusal(refusal))
+        outcome.map_err(|error| self.read_error(error))
     }
 
     /// Returns the full header for an answer that is given now (HDR-3).

@@ -11,7 +11,7 @@
 //!              pool is therefore overdrawn by at most one of them, apart from [`Account::charge`].
 //! Never     takes a lock for a reservation that need not wait.
 
-use super::budget::{Budget, Pool, Usage};
+use super::budget::{MemoryBudget, MemoryPool, PoolUsage};
 use cairn_core::admission::ClientId;
 use std::{
     fmt,
@@ -38,22 +38,22 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub(crate) struct Account {
     connection: Arc<ConnectionShare>,
-    user: Option<Arc<Usage>>,
+    user: Option<Arc<PoolUsage>>,
 }
 
 struct ConnectionShare {
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     id: u64,
     /// `None` for an account that may use whole pools.
-    address: Option<Arc<Usage>>,
-    usage: Usage,
-    queues: [Queue; Pool::ALL.len()],
-    last_user: Mutex<Option<(Arc<str>, Arc<Usage>)>>,
+    address: Option<Arc<PoolUsage>>,
+    usage: PoolUsage,
+    queues: [WaitQueue; MemoryPool::ALL.len()],
+    last_user: Mutex<Option<(Arc<str>, Arc<PoolUsage>)>>,
 }
 
 /// The reservations of one connection that wait for one pool.
 #[derive(Default)]
-struct Queue {
+struct WaitQueue {
     waiting: AtomicUsize,
     /// Only the holder asks the pool.
     first: tokio::sync::Mutex<()>,
@@ -64,7 +64,7 @@ struct Queue {
 /// Bytes of a pool. Dropping it frees them.
 pub(crate) struct Reservation {
     account: Account,
-    pool: Pool,
+    pool: MemoryPool,
     bytes: usize,
 }
 
@@ -73,16 +73,16 @@ struct CountGuard<'c>(&'c AtomicUsize);
 
 impl Account {
     /// Opens the account of a connection from an address without a port.
-    pub fn new(budget: &Arc<Budget>, address: &str) -> Account {
+    pub fn new(budget: &Arc<MemoryBudget>, address: &str) -> Account {
         Account::open(budget, Some(budget.addresses.usage_of(address)))
     }
 
     /// Opens an account that no share limits.
-    pub fn unlimited(budget: &Arc<Budget>) -> Account {
+    pub fn unlimited(budget: &Arc<MemoryBudget>) -> Account {
         Account::open(budget, None)
     }
 
-    fn open(budget: &Arc<Budget>, address: Option<Arc<Usage>>) -> Account {
+    fn open(budget: &Arc<MemoryBudget>, address: Option<Arc<PoolUsage>>) -> Account {
         let (usage, queues, last_user) = Default::default();
         let id = budget.connections.fetch_add(1, Relaxed) + 1;
         let connection = ConnectionShare { budget: budget.clone(), id, address, usage, queues, last_user };
@@ -97,7 +97,7 @@ impl Account {
         Account { connection: self.connection.clone(), user: Some(usage.clone()) }
     }
 
-    pub fn budget(&self) -> &Budget {
+    pub fn budget(&self) -> &MemoryBudget {
         &self.connection.budget
     }
 
@@ -112,22 +112,22 @@ impl Account {
     }
 
     /// Returns what the connection holds of a pool.
-    pub fn used(&self, pool: Pool) -> usize {
-        self.connection.usage.of(pool).load(Relaxed)
+    pub fn used(&self, pool: MemoryPool) -> usize {
+        self.connection.usage.counter(pool).load(Relaxed)
     }
 
     /// Returns how often the connection has given memory back to a pool.
-    pub fn releases(&self, pool: Pool) -> u64 {
+    pub fn releases(&self, pool: MemoryPool) -> u64 {
         self.queue(pool).releases.load(Relaxed)
     }
 
     /// Returns a reservation if the share allows it now.
-    pub fn try_reserve(&self, pool: Pool, bytes: usize) -> Option<Reservation> {
+    pub fn try_reserve(&self, pool: MemoryPool, bytes: usize) -> Option<Reservation> {
         (!self.has_waiters(pool) && self.allows(pool, bytes)).then(|| self.charge(pool, bytes))
     }
 
     /// Waits for a reservation. A caller that already holds a reservation of the same pool can deadlock.
-    pub async fn reserve(&self, pool: Pool, bytes: usize) -> Reservation {
+    pub async fn reserve(&self, pool: MemoryPool, bytes: usize) -> Reservation {
         match self.try_reserve(pool, bytes) {
             Some(reservation) => reservation,
             None => Box::pin(self.wait(pool, bytes, bytes)).await,
@@ -136,64 +136,64 @@ impl Account {
 
     /// Waits until the share allows a large reservation, and returns an empty one. This is for a size that is not
     /// known yet. The caller resizes it before it waits for anything else.
-    pub async fn reserve_unknown(&self, pool: Pool) -> Reservation {
+    pub async fn reserve_unknown(&self, pool: MemoryPool) -> Reservation {
         self.wait(pool, SMALL_BYTES + 1, 0).await
     }
 
     /// Counts memory that is already in use, even beyond the share. Later reservations wait for it.
-    pub fn charge(&self, pool: Pool, bytes: usize) -> Reservation {
+    pub fn charge(&self, pool: MemoryPool, bytes: usize) -> Reservation {
         self.add(pool, bytes);
         Reservation { account: self.clone(), pool, bytes }
     }
 
     /// Counts a client that was refused for lack of memory.
-    pub fn count_refusal(&self, pool: Pool) {
-        self.budget().state(pool).refusals.fetch_add(1, Relaxed);
+    pub fn count_rejection(&self, pool: MemoryPool) {
+        self.budget().state(pool).rejections.fetch_add(1, Relaxed);
     }
 
     /// Returns true if a reservation of this connection waits.
-    pub fn has_waiters(&self, pool: Pool) -> bool {
+    pub fn has_waiters(&self, pool: MemoryPool) -> bool {
         self.queue(pool).waiting.load(Relaxed) > 0
     }
 
     /// Returns true if the share would allow a reservation of any size now.
-    pub fn allows_large(&self, pool: Pool) -> bool {
+    pub fn allows_large(&self, pool: MemoryPool) -> bool {
         self.allows(pool, SMALL_BYTES + 1)
     }
 
     /// Returns true if the connection holds more than its share has become.
-    pub fn is_over_share(&self, pool: Pool) -> bool {
+    pub fn is_over_share(&self, pool: MemoryPool) -> bool {
         self.used(pool) > 0 && !self.allows(pool, 0)
     }
 
     /// Returns true if some connection waits although it holds nothing. Idle holders must then give way.
-    pub fn is_contended(&self, pool: Pool) -> bool {
+    pub fn is_contended(&self, pool: MemoryPool) -> bool {
         self.budget().state(pool).starved.load(Relaxed) > 0
     }
 
-    fn queue(&self, pool: Pool) -> &Queue {
+    fn queue(&self, pool: MemoryPool) -> &WaitQueue {
         &self.connection.queues[pool as usize]
     }
 
-    fn groups(&self) -> impl Iterator<Item = &Usage> {
+    fn groups(&self) -> impl Iterator<Item = &PoolUsage> {
         [&self.connection.address, &self.user].into_iter().flatten().map(|usage| &**usage)
     }
 
-    fn allows(&self, pool: Pool, bytes: usize) -> bool {
+    fn allows(&self, pool: MemoryPool, bytes: usize) -> bool {
         let size = self.budget().size(pool);
         let free = size as isize - self.budget().used(pool) as isize;
         if !self.is_limited() {
             return free >= bytes.min(size) as isize;
         }
-        let of_group = |group: &Usage| {
-            (GROUP_TIMES_FREE * free - group.of(pool).load(Relaxed) as isize) / (GROUP_TIMES_FREE + 1)
+        let of_group = |group: &PoolUsage| {
+            (GROUP_TIMES_FREE * free - group.counter(pool).load(Relaxed) as isize) / (GROUP_TIMES_FREE + 1)
         };
         let needed = if bytes <= SMALL_BYTES { bytes } else { size / LARGE_PART };
         self.groups().map(of_group).fold(free, isize::min) >= (self.used(pool) + needed) as isize
     }
 
     /// Waits until the share allows `needed` bytes, and takes `bytes`.
-    async fn wait(&self, pool: Pool, needed: usize, bytes: usize) -> Reservation {
+    async fn wait(&self, pool: MemoryPool, needed: usize, bytes: usize) -> Reservation {
         let (state, queue) = (self.budget().state(pool), self.queue(pool));
         state.waits.fetch_add(1, Relaxed);
         let _waiting = [CountGuard::new(&state.waiting), CountGuard::new(&queue.waiting)];
@@ -211,18 +211,18 @@ impl Account {
         self.charge(pool, bytes)
     }
 
-    fn counters(&self, pool: Pool) -> impl Iterator<Item = &AtomicUsize> {
+    fn counters(&self, pool: MemoryPool) -> impl Iterator<Item = &AtomicUsize> {
         let own = [&self.budget().usage, &self.connection.usage];
-        own.into_iter().chain(self.groups()).map(move |usage| usage.of(pool))
+        own.into_iter().chain(self.groups()).map(move |usage| usage.counter(pool))
     }
 
-    fn add(&self, pool: Pool, bytes: usize) {
+    fn add(&self, pool: MemoryPool, bytes: usize) {
         for counter in self.counters(pool) {
             counter.fetch_add(bytes, Relaxed);
         }
     }
 
-    fn release(&self, pool: Pool, bytes: usize) {
+    fn release(&self, pool: MemoryPool, bytes: usize) {
         for counter in self.counters(pool) {
             counter.fetch_sub(bytes, SeqCst);
         }
@@ -265,16 +265,16 @@ impl Reservation {
 
     /// Returns the same bytes. They free this reservation when the last view of them is dropped.
     pub fn attach(self, data: impl AsRef<[u8]> + Send + 'static) -> bytes::Bytes {
-        struct Reserved<D> {
+        struct ReservedData<D> {
             data: D,
             _reservation: Reservation,
         }
-        impl<D: AsRef<[u8]>> AsRef<[u8]> for Reserved<D> {
+        impl<D: AsRef<[u8]>> AsRef<[u8]> for ReservedData<D> {
             fn as_ref(&self) -> &[u8] {
                 self.data.as_ref()
             }
         }
-        bytes::Bytes::from_owner(Reserved { data, _reservation: self })
+        bytes::Bytes::from_owner(ReservedData { data, _reservation: self })
     }
 }
 

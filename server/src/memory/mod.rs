@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The budget for all memory that clients make the process use.
 //!
-//! Code that allocates for a client first takes a [`Reservation`] from that client's [`Account`]. The [`Budget`] is
+//! Code that allocates for a client first takes a [`Reservation`] from that client's [`Account`]. The [`MemoryBudget`] is
 //! divided into pools, so that a request never waits for memory that only its own response could free.
 //!
 //! Owns      the pools, the shares of connections, addresses and users, and the default size.
@@ -15,5 +15,5 @@ mod limit;
 mod tests;
 
 pub(crate) use account::{Account, Reservation};
-pub(crate) use budget::{Budget, Pool, PoolStats};
+pub(crate) use budget::{MemoryBudget, MemoryPool, PoolStats};
 pub(crate) use limit::{budget_bytes, default_budget_bytes};

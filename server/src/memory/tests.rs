@@ -6,10 +6,10 @@ use futures_util::FutureExt as _;
 use std::{iter, sync::Arc};
 
 const MIB: usize = 1 << 20;
-const POOL: Pool = Pool::Responses;
+const POOL: MemoryPool = MemoryPool::Responses;
 
-fn budget() -> Arc<Budget> {
-    Budget::with_pool_size(POOL, 256 * MIB)
+fn budget() -> Arc<MemoryBudget> {
+    MemoryBudget::with_pool_size(POOL, 256 * MIB)
 }
 
 /// Lets the accounts take reservations in turn, until none gets another.

@@ -7,8 +7,8 @@
 
 use super::text::Text;
 use crate::{
-    member::AdmissionFigures,
-    memory::{Budget, Pool, PoolStats},
+    member::AdmissionMetrics,
+    memory::{MemoryBudget, MemoryPool, PoolStats},
 };
 
 type PoolFamily = (&'static str, &'static str, &'static str, fn(&PoolStats) -> u64);
@@ -19,20 +19,20 @@ const POOL_FAMILIES: [PoolFamily; 5] = [
     ("cairn_memory_reserved_bytes", "gauge", "Bytes that clients hold of each pool.", |pool| pool.used_bytes as u64),
     ("cairn_memory_waiting", "gauge", "Requests and responses that wait for memory.", |pool| pool.waiting as u64),
     ("cairn_memory_waits_total", "counter", "Requests and responses that had to wait for memory.", |pool| pool.waits),
-    ("cairn_memory_refusals_total", "counter", "Streams and watchers refused for lack of memory.", |pool| pool.refusals),
+    ("cairn_memory_refusals_total", "counter", "Streams and watchers refused for lack of memory.", |pool| pool.rejections),
 ];
 
 /// Returns the text of these metrics. A proxy has no admission.
-pub(crate) fn render_clients(budget: &Budget, admission: Option<AdmissionFigures>) -> String {
+pub(crate) fn render_clients(budget: &MemoryBudget, admission: Option<AdmissionMetrics>) -> String {
     let mut text = Text::default();
     text.gauge("cairn_memory_budget_bytes", "The memory for all clients together.", budget.bytes());
     for (name, kind, help, value) in POOL_FAMILIES {
         text.family(name, kind, help);
-        for pool in Pool::ALL {
+        for pool in MemoryPool::ALL {
             text.sample(name, &[("pool", pool.name())], value(&budget.stats(pool)));
         }
     }
-    if let Some(AdmissionFigures { stats, waits, waited_seconds }) = admission {
+    if let Some(AdmissionMetrics { stats, waits, waited_seconds }) = admission {
         text.gauge("cairn_admission_waiting", "Writes that wait for their turn.", stats.queued_writes);
         text.counter("cairn_admission_waits_total", "Writes that had to wait for their turn.", waits);
         text.counter("cairn_admission_wait_seconds_total", "The time that they waited.", waited_seconds);

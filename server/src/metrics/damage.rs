@@ -20,7 +20,7 @@ const VARIABLE: &str = "CAIRN_SCRUB_DAMAGE_TOTAL";
 static FOUND: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the environment variable that passes the count of damage to the next program of this process.
-pub fn carried_variable() -> (&'static str, String) {
+pub fn reexec_variable() -> (&'static str, String) {
     (VARIABLE, inherited_damage().saturating_add(FOUND.load(Relaxed)).to_string())
 }
 
@@ -35,7 +35,7 @@ pub(super) fn count_damage(count: u64) {
 
 /// Returns the Unix time at which the member set a damaged store aside, or 0 if it keeps none.
 pub(super) fn repair_time_s(data_dir: &Path) -> io::Result<i64> {
-    match fs::metadata(repair::aside_file(&data_dir.join("member"))) {
+    match fs::metadata(repair::quarantine_file(&data_dir.join("member"))) {
         // The rename was the last change of the file.
         Ok(file) => Ok(file.ctime()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),

@@ -6,7 +6,7 @@
 //! Never     grows with what clients send, except for a bounded number of short client versions.
 
 use super::{Counter, Histogram, text::Text};
-use cairn_proto::methods::{self, Kind, Method};
+use cairn_proto::methods::{self, Method, MethodKind};
 use std::{
     collections::BTreeMap,
     sync::{Arc, PoisonError, RwLock},
@@ -44,14 +44,14 @@ const HANDLING_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1
 
 pub struct GrpcMetrics {
     /// In the order of `methods::served`.
-    rows: Vec<Row>,
+    rows: Vec<MethodCounters>,
     /// Unary and streaming calls of clients that send no version.
     unversioned: [Counter; 2],
     versioned: RwLock<BTreeMap<Box<str>, Arc<[Counter; 2]>>>,
 }
 
 #[derive(Default)]
-struct Row {
+struct MethodCounters {
     started: Counter,
     handled: [Counter; CODES.len()],
     received: Counter,
@@ -61,7 +61,10 @@ struct Row {
 
 impl GrpcMetrics {
     pub fn new(extensive: bool) -> GrpcMetrics {
-        let row = |_| Row { seconds: extensive.then(|| Histogram::new(HANDLING_SECONDS)), ..Row::default() };
+        let row = |_| MethodCounters {
+            seconds: extensive.then(|| Histogram::new(HANDLING_SECONDS)),
+            ..MethodCounters::default()
+        };
         GrpcMetrics {
             rows: methods::served().map(row).collect(),
             unversioned: Default::default(),
@@ -91,25 +94,25 @@ impl GrpcMetrics {
 
     /// Counts one call of a client of this version.
     pub fn client_request(&self, unary: bool, version: Option<&str>) {
-        let place = usize::from(!unary);
+        let index = usize::from(!unary);
         let Some(version) = version.filter(|version| is_version(version)) else {
-            return self.unversioned[place].add(1);
+            return self.unversioned[index].add(1);
         };
         if let Some(counters) = self.versioned.read().unwrap_or_else(PoisonError::into_inner).get(version) {
-            return counters[place].add(1);
+            return counters[index].add(1);
         }
         let mut versioned = self.versioned.write().unwrap_or_else(PoisonError::into_inner);
         // Invented versions have their own limit, so they cannot crowd out versions of etcd's API.
         let others = || versioned.keys().filter(|known| !is_api_version(known)).count();
         if !is_api_version(version) && !versioned.contains_key(version) && others() >= CLIENT_VERSIONS_MAX {
-            return self.unversioned[place].add(1);
+            return self.unversioned[index].add(1);
         }
-        versioned.entry(version.into()).or_default()[place].add(1);
+        versioned.entry(version.into()).or_default()[index].add(1);
     }
 
     pub fn render(&self, text: &mut Text) {
         self.render_clients(text);
-        let rows = || methods::served().zip(&self.rows).filter(|(method, row)| is_shown(method, row));
+        let rows = || methods::served().zip(&self.rows).filter(|(method, row)| is_exported(method, row));
         text.family("grpc_server_started_total", "counter", "Calls begun.");
         for (method, row) in rows() {
             text.sample("grpc_server_started_total", &labels(method), row.started.get());
@@ -175,7 +178,7 @@ fn is_api_version(text: &str) -> bool {
 }
 
 /// Lock, Election and Cairn's own services only appear once they are used.
-fn is_shown(method: &Method, row: &Row) -> bool {
+fn is_exported(method: &Method, row: &MethodCounters) -> bool {
     !matches!(
         method.service(),
         "v3lockpb.Lock" | "v3electionpb.Election" | "cairnpb.Mirror" | "cairnpb.Limits"
@@ -184,9 +187,9 @@ fn is_shown(method: &Method, row: &Row) -> bool {
 
 fn labels(method: &Method) -> [(&'static str, &'static str); 3] {
     let kind = match method.kind {
-        Kind::Unary => "unary",
-        Kind::ServerStream => "server_stream",
-        Kind::BidiStream => "bidi_stream",
+        MethodKind::Unary => "unary",
+        MethodKind::ServerStream => "server_stream",
+        MethodKind::BidiStream => "bidi_stream",
     };
     [("grpc_type", kind), ("grpc_service", method.service()), ("grpc_method", method.name())]
 }

@@ -11,7 +11,7 @@ use cairn_core::limits::LimitStatus;
 /// The second label of a sample, if it has one, and its value for one limit.
 type Sample = (&'static [(&'static str, &'static str)], fn(&LimitStatus) -> f64);
 
-struct Family {
+struct LimitFamily {
     name: &'static str,
     kind: &'static str,
     help: &'static str,
@@ -21,8 +21,8 @@ struct Family {
 const REFUSED: Sample = (&[("outcome", "refused")], |status| status.refused as f64);
 const REPORTED: Sample = (&[("outcome", "reported")], |status| status.reported as f64);
 
-const OF_PREFIXES: &[Family] = &[
-    Family {
+const OF_PREFIXES: &[LimitFamily] = &[
+    LimitFamily {
         name: "cairn_prefix_limit",
         kind: "gauge",
         help: "The most keys or bytes under a prefix. +Inf means no bound.",
@@ -31,7 +31,7 @@ const OF_PREFIXES: &[Family] = &[
             (&[("resource", "bytes")], |status| bound(status.limit.bytes_max)),
         ],
     },
-    Family {
+    LimitFamily {
         name: "cairn_prefix_usage",
         kind: "gauge",
         help: "The keys or bytes under a prefix with a limit.",
@@ -40,7 +40,7 @@ const OF_PREFIXES: &[Family] = &[
             (&[("resource", "bytes")], |status| status.bytes as f64),
         ],
     },
-    Family {
+    LimitFamily {
         name: "cairn_prefix_limit_exceeded_total",
         kind: "counter",
         help: "Writes beyond the limit of a prefix.",
@@ -48,8 +48,8 @@ const OF_PREFIXES: &[Family] = &[
     },
 ];
 
-const OF_USERS: &[Family] = &[
-    Family {
+const OF_USERS: &[LimitFamily] = &[
+    LimitFamily {
         name: "cairn_user_limit",
         kind: "gauge",
         help: "The most requests or bytes of a user in a second. +Inf means no bound.",
@@ -58,19 +58,19 @@ const OF_USERS: &[Family] = &[
             (&[("resource", "bytes")], |status| bound(status.limit.bytes_max)),
         ],
     },
-    Family {
+    LimitFamily {
         name: "cairn_user_limit_exceeded_total",
         kind: "counter",
         help: "Requests and messages of streams beyond the rate of a user.",
         samples: &[(&[("outcome", "delayed")], |status| status.delayed as f64), REFUSED, REPORTED],
     },
-    Family {
+    LimitFamily {
         name: "cairn_user_limit_wait_seconds_total",
         kind: "counter",
         help: "Time that the requests and streams of a user waited for its rate.",
         samples: &[(&[], |status| status.waited_ns as f64 / 1e9)],
     },
-    Family {
+    LimitFamily {
         name: "cairn_user_limit_waiting",
         kind: "gauge",
         help: "Requests and streams of a user that wait for its rate now.",

@@ -18,12 +18,12 @@ mod traffic;
 mod values;
 
 pub(crate) use clients::render_clients;
-pub use damage::carried_variable;
+pub use damage::reexec_variable;
 pub use grpc::GrpcMetrics;
 pub(crate) use limits::render_limits;
 pub use process::{descriptor_limit, descriptors_used};
-pub use traffic::{StreamApi, Traffic, WatchSent};
-pub use values::{Counter, Gauge, Histogram, Outcomes};
+pub use traffic::{StreamApi, TrafficMetrics, WatchSent};
+pub use values::{Counter, Gauge, Histogram, OutcomeHistograms};
 
 pub use grpc::CODES;
 
@@ -42,6 +42,9 @@ use std::{
 use text::Text;
 use values::OptionalGauge;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::metrics::*;
+
 /// Buckets for syncs, checkpoints and requests: from 1 ms, doubling to 8.192 s.
 const SYNC_SECONDS: (f64, usize) = (0.001, 14);
 const REQUEST_SECONDS: (f64, usize) = SYNC_SECONDS;
@@ -54,7 +57,7 @@ const HASH_SECONDS: (f64, usize) = (0.01, 15);
 
 pub struct Metrics {
     pub grpc: GrpcMetrics,
-    pub traffic: Traffic,
+    pub traffic: TrafficMetrics,
     pub client_received_bytes: Counter,
     pub client_sent_bytes: Counter,
     pub health_good: Counter,
@@ -70,19 +73,19 @@ pub struct Metrics {
     pub scrub_damage: Counter,
     pub comparisons: Counter,
     pub differences: Counter,
-    /// By [`Shown`]: the number of whole days until a certificate expires.
+    /// By [`CertificateRole`]: the number of whole days until a certificate expires.
     pub certificate_days: [Gauge; 3],
-    /// By [`Shown`]: the same for the authority that ends first.
+    /// By [`CertificateRole`]: the same for the authority that ends first.
     pub(crate) authority_days: [OptionalGauge; 3],
     /// The same for the client whose certificate ends first.
     pub(crate) client_days: OptionalGauge,
     /// Unix time of the last repair; 0 if there was none.
     repaired_s: Gauge,
     /// By [`CommandKind`].
-    pub apply_seconds: Outcomes,
+    pub apply_seconds: OutcomeHistograms,
     /// By [`request_row`].
-    pub request_seconds: Outcomes,
-    pub range_seconds: Outcomes,
+    pub request_seconds: OutcomeHistograms,
+    pub range_seconds: OutcomeHistograms,
     pub leases_granted: Counter,
     pub leases_renewed: Counter,
     pub leases_revoked: Counter,
@@ -102,21 +105,22 @@ pub struct Metrics {
 
 /// The connections for which a certificate is used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Shown {
+pub enum CertificateRole {
     Client,
     Peer,
     /// Connections to other members, if they use another certificate than the listeners.
     Dialled,
 }
 
-impl Shown {
-    pub const ALL: [Shown; 3] = [Shown::Client, Shown::Peer, Shown::Dialled];
+impl CertificateRole {
+    pub const ALL: [CertificateRole; 3] =
+        [CertificateRole::Client, CertificateRole::Peer, CertificateRole::Dialled];
 
     pub fn name(self) -> &'static str {
         match self {
-            Shown::Client => "client",
-            Shown::Peer => "peer",
-            Shown::Dialled => "dialled",
+            CertificateRole::Client => "client",
+            CertificateRole::Peer => "peer",
+            CertificateRole::Dialled => "dialled",
         }
     }
 }
@@ -148,7 +152,7 @@ impl Metrics {
         scrub_damage.add(damage::inherited_damage());
         Metrics {
             grpc: GrpcMetrics::new(extensive),
-            traffic: Traffic::default(),
+            traffic: TrafficMetrics::default(),
             client_received_bytes: Counter::default(),
             client_sent_bytes: Counter::default(),
             health_good: Counter::default(),
@@ -167,9 +171,9 @@ impl Metrics {
             authority_days: Default::default(),
             client_days: OptionalGauge::default(),
             repaired_s: Gauge::default(),
-            apply_seconds: Outcomes::new(CommandKind::ALL.len(), APPLY_SECONDS),
-            request_seconds: Outcomes::new(2 + CommandKind::ALL.len(), REQUEST_SECONDS),
-            range_seconds: Outcomes::new(1, APPLY_SECONDS),
+            apply_seconds: OutcomeHistograms::new(CommandKind::ALL.len(), APPLY_SECONDS),
+            request_seconds: OutcomeHistograms::new(2 + CommandKind::ALL.len(), REQUEST_SECONDS),
+            range_seconds: OutcomeHistograms::new(1, APPLY_SECONDS),
             leases_granted: Counter::default(),
             leases_renewed: Counter::default(),
             leases_revoked: Counter::default(),
@@ -336,25 +340,25 @@ impl Metrics {
 
     fn render_certificates(&self, text: &mut Text, config: &Config) {
         let name = "cairn_tls_certificate_expiry_days";
-        let shown = |shown: &Shown| match shown {
-            Shown::Client => config.client_tls.is_some(),
-            Shown::Peer => config.peer_tls.is_some(),
-            Shown::Dialled => config.dials_with_another(),
+        let role = |role: &CertificateRole| match role {
+            CertificateRole::Client => config.client_tls.is_some(),
+            CertificateRole::Peer => config.peer_tls.is_some(),
+            CertificateRole::Dialled => config.dials_with_another(),
         };
-        let mut all = Shown::ALL.into_iter().filter(shown).peekable();
+        let mut all = CertificateRole::ALL.into_iter().filter(role).peekable();
         if all.peek().is_some() {
             text.family(name, "gauge", "Whole days until the certificate that is shown there ends.");
         }
-        for shown in all {
-            text.sample(name, &[("listeners", shown.name())], self.certificate_days[shown as usize].get());
+        for role in all {
+            text.sample(name, &[("listeners", role.name())], self.certificate_days[role as usize].get());
         }
     }
 
     /// Adds the ends of the authorities, and of the clients' certificates.
     fn render_other_certificates(&self, text: &mut Text) {
         let name = "cairn_tls_authority_expiry_days";
-        let days = |shown: Shown| Some((shown.name(), self.authority_days[shown as usize].get()?));
-        for (i, (listeners, days)) in Shown::ALL.into_iter().filter_map(days).enumerate() {
+        let days = |role: CertificateRole| Some((role.name(), self.authority_days[role as usize].get()?));
+        for (i, (listeners, days)) in CertificateRole::ALL.into_iter().filter_map(days).enumerate() {
             if i == 0 {
                 text.family(name, "gauge", "Whole days until the first of the authorities there ends.");
             }
@@ -459,7 +463,7 @@ fn render_member(text: &mut Text, config: &Config, status: &MemberStatus) {
         (
             "cairn_looks_total",
             "Keys, changes, watchers, leases and users that were looked at for requests.",
-            status.counts.looked + cairn_core::looks::count(),
+            status.counts.looked + cairn_core::scanned::count(),
         ),
     ] {
         text.counter(name, help, value);

@@ -6,11 +6,11 @@
 //! Never     counts.
 
 use super::text::Text;
-use crate::member::{MemberStatus, PeerFigures};
+use crate::member::{MemberStatus, PeerStats};
 
 /// Name, type, label and help of a family, and its value for one peer.
 type Family = (&'static str, &'static str, &'static str, &'static str, Value);
-type Value = fn(&PeerFigures) -> u64;
+type Value = fn(&PeerStats) -> u64;
 
 const FAMILIES: &[Family] = &[
     ("etcd_network_peer_sent_bytes_total", "counter", "To", "Bytes to a peer.", |peer| peer.sent_bytes),

@@ -6,7 +6,7 @@
 
 use super::text::Text;
 use crate::member::MemberStatus;
-use cairn_engine::Lock;
+use cairn_engine::LockKind;
 
 pub fn render(text: &mut Text, status: &MemberStatus) {
     let stats = &status.store;
@@ -47,7 +47,7 @@ pub fn render(text: &mut Text, status: &MemberStatus) {
         "Long reads and snapshots that are under way.",
         status.long_reads + stats.snapshots,
     );
-    let each = || Lock::ALL.map(|lock| (lock.name(), stats.locks.of(lock)));
+    let each = || LockKind::ALL.map(|lock| (lock.name(), stats.locks.of(lock)));
     let name = "cairn_store_lock_holds_total";
     text.family(name, "counter", "Holds of locks that readers or the writer wait for.");
     each().iter().for_each(|(lock, held)| text.sample(name, &[("lock", lock)], held.holds));

@@ -8,7 +8,7 @@
 use super::{Counter, Gauge, Histogram, text::Text};
 use crate::{
     member::{MemberStatus, config::PeerTime},
-    stages::{Spent, Stage},
+    stages::{RequestStage, StageTimes},
 };
 use std::{
     collections::BTreeMap,
@@ -41,8 +41,8 @@ pub enum WatchSent {
     Events(usize),
 }
 
-pub struct Traffic {
-    stage_seconds: [Histogram; Stage::ALL.len()],
+pub struct TrafficMetrics {
+    stage_seconds: [Histogram; RequestStage::ALL.len()],
     control_seconds: Histogram,
     progress_seconds: Histogram,
     events_seconds: Histogram,
@@ -53,21 +53,21 @@ pub struct Traffic {
     pub image_seconds: Histogram,
     pub late_heartbeats: Counter,
     pub installing: Gauge,
-    peers: Mutex<BTreeMap<u64, OfPeer>>,
+    peers: Mutex<BTreeMap<u64, PeerHistograms>>,
 }
 
-struct OfPeer([Histogram; OF_PEERS.len()]);
+struct PeerHistograms([Histogram; OF_PEERS.len()]);
 
-impl Default for OfPeer {
-    fn default() -> OfPeer {
-        OfPeer(PEER_SECONDS.map(Histogram::doubling))
+impl Default for PeerHistograms {
+    fn default() -> PeerHistograms {
+        PeerHistograms(PEER_SECONDS.map(Histogram::doubling))
     }
 }
 
-impl Default for Traffic {
-    fn default() -> Traffic {
-        Traffic {
-            stage_seconds: Stage::ALL.map(|_| Histogram::doubling(STAGE_SECONDS)),
+impl Default for TrafficMetrics {
+    fn default() -> TrafficMetrics {
+        TrafficMetrics {
+            stage_seconds: RequestStage::ALL.map(|_| Histogram::doubling(STAGE_SECONDS)),
             control_seconds: Histogram::doubling(SEND_SECONDS),
             progress_seconds: Histogram::doubling(SEND_SECONDS),
             events_seconds: Histogram::doubling(SEND_SECONDS),
@@ -82,8 +82,8 @@ impl Default for Traffic {
     }
 }
 
-impl Traffic {
-    pub fn request_ended(&self, spent: Spent) {
+impl TrafficMetrics {
+    pub fn request_ended(&self, spent: StageTimes) {
         spent.iter().for_each(|(stage, time)| self.stage_seconds[stage as usize].observe(time.as_secs_f64()));
     }
 
@@ -102,14 +102,14 @@ impl Traffic {
         self.peers().entry(peer).or_default().0[what as usize].observe(seconds);
     }
 
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<u64, OfPeer>> {
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<u64, PeerHistograms>> {
         self.peers.lock().expect("nothing fails under this lock")
     }
 
     pub(super) fn render(&self, text: &mut Text, status: Option<&MemberStatus>) {
         let name = "cairn_request_stage_seconds";
         text.family(name, "histogram", "Time that requests of the KV service spent in each stage.");
-        for (stage, histogram) in Stage::ALL.iter().zip(&self.stage_seconds) {
+        for (stage, histogram) in RequestStage::ALL.iter().zip(&self.stage_seconds) {
             text.buckets(name, &[("stage", stage.name())], histogram);
         }
         self.render_streams(text);
@@ -131,13 +131,13 @@ impl Traffic {
         );
         let Some(status) = status.filter(|status| !status.peers.is_empty()) else { return };
         let mut peers = self.peers();
-        for (place, (name, label, help)) in OF_PEERS.into_iter().enumerate() {
+        for (index, (name, label, help)) in OF_PEERS.into_iter().enumerate() {
             text.family(name, "histogram", help);
             for peer in &status.peers {
                 text.buckets(
                     name,
                     &[(label, &format!("{:x}", peer.id))],
-                    &peers.entry(peer.id).or_default().0[place],
+                    &peers.entry(peer.id).or_default().0[index],
                 );
             }
         }

@@ -83,8 +83,8 @@ impl Histogram {
     }
 
     pub fn observe(&self, value: f64) {
-        let place = self.bounds.partition_point(|bound| *bound < value);
-        self.counts[place].fetch_add(1, Relaxed);
+        let index = self.bounds.partition_point(|bound| *bound < value);
+        self.counts[index].fetch_add(1, Relaxed);
         let add = |bits| Some((f64::from_bits(bits) + value).to_bits());
         self.sum.fetch_update(Relaxed, Relaxed, add).expect("the update always gives a value");
     }
@@ -117,14 +117,14 @@ impl Histogram {
 }
 
 /// Histograms by kind of work, and by success or failure. Empty ones are not shown.
-pub struct Outcomes {
+pub struct OutcomeHistograms {
     rows: Box<[[Histogram; 2]]>,
 }
 
-impl Outcomes {
-    pub fn new(rows: usize, bounds: (f64, usize)) -> Outcomes {
+impl OutcomeHistograms {
+    pub fn new(rows: usize, bounds: (f64, usize)) -> OutcomeHistograms {
         let row = |_| [Histogram::doubling(bounds), Histogram::doubling(bounds)];
-        Outcomes { rows: (0..rows).map(row).collect() }
+        OutcomeHistograms { rows: (0..rows).map(row).collect() }
     }
 
     pub fn observe(&self, row: usize, succeeded: bool, value: f64) {

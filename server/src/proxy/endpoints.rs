@@ -6,21 +6,21 @@
 //!           2. an endpoint from DNS shows a certificate for the domain, unless `--insecure-discovery` is set.
 //! Never     falls back to other endpoints when those from DNS fail the check.
 
-use super::{Refused, flags::Common, refused};
+use super::{ProxyStartError, flags::CommonFlags, refused};
 use crate::{
-    config::discovery::Domain,
+    config::discovery::SrvDomain,
     discovery::srv,
     log::Log,
-    member::peers::reach::{Reach, ReachError},
+    member::peers::dialer::{ConnectError, PeerDialer},
     tls::{
-        self, Dial,
+        self, DialTls,
         accept::HANDSHAKE_LIMIT,
-        settings::{Allowed, Dialled, Protocol, Trust},
+        settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
     },
     urls::parse_peer,
 };
 use cairn_client::Endpoint;
-use cairn_proxy::tcp::Target;
+use cairn_proxy::tcp::GatewayTarget;
 use futures_util::future::join_all;
 use std::{
     net::{SocketAddr, UdpSocket},
@@ -29,35 +29,39 @@ use std::{
 };
 use tokio::{net::lookup_host, time::timeout};
 
-pub fn trusting(file: &Path) -> Trust {
-    Trust::Authorities { file: file.to_owned(), revoked: None, allowed: Allowed::Any }
+pub fn trust_file(file: &Path) -> ServerTrust {
+    ServerTrust::Authorities { file: file.to_owned(), revoked: None, allowed: AllowedSubjects::Any }
 }
 
-pub fn dial(trust: Trust, shown: Option<(PathBuf, PathBuf)>, log: &Log) -> Result<Arc<Dial>, Refused> {
-    Dial::open(Dialled { shown, trust, protocol: Protocol::default() }, log.clone())
+pub fn dial(
+    trust: ServerTrust,
+    identity: Option<(PathBuf, PathBuf)>,
+    log: &Log,
+) -> Result<Arc<DialTls>, ProxyStartError> {
+    DialTls::open(DialTlsSettings { shown: identity, trust, protocol: TlsProtocol::default() }, log.clone())
         .map(Arc::new)
         .map_err(refused)
 }
 
 /// Returns at least one endpoint. `tls_flag` is the flag that names the authorities.
 pub async fn find(
-    flags: &Common,
+    flags: &CommonFlags,
     own: SocketAddr,
-    tls: Option<&Arc<Dial>>,
+    tls: Option<&Arc<DialTls>>,
     tls_flag: &str,
     log: &Log,
-) -> Result<Vec<Target>, Refused> {
+) -> Result<Vec<GatewayTarget>, ProxyStartError> {
     let targets = match flags.discovery_srv.clone() {
         Some(name) => {
             let suffix = flags.discovery_srv_name.clone().unwrap_or_default();
-            srv::for_clients(&Domain { name, suffix, server: flags.discovery_srv_server })
+            srv::find_client_urls(&SrvDomain { name, suffix, server: flags.discovery_srv_server })
                 .await
                 .map_err(refused)?
         }
         None => listed(&flags.endpoints.join(","), tls.is_some())?,
     };
-    for Target { url, .. } in &targets {
-        let parsed = parse_peer(url).map_err(|why| refused(format!("--endpoints: {why}")))?;
+    for GatewayTarget { url, .. } in &targets {
+        let parsed = parse_peer(url).map_err(|error| refused(format!("--endpoints: {error}")))?;
         if lookup_host(parsed.authority).await.is_ok_and(|mut found| found.any(|at| reaches(at, own))) {
             return Err(refused(format!(
                 "the endpoint {url} is the proxy's own address {own}: name a member instead"
@@ -66,16 +70,19 @@ pub async fn find(
     }
     match (flags.discovery_srv.as_deref().filter(|_| !flags.insecure_discovery), tls) {
         (None, _) => Ok(targets),
-        (Some(domain), Some(tls)) => proven(targets, tls, Some(domain.trim_end_matches('.')), log).await,
+        (Some(domain), Some(tls)) => {
+            retain_verified(targets, tls, Some(domain.trim_end_matches('.')), log).await
+        }
         (Some(_), None) => Err(refused(format!(
             "--discovery-srv needs {tls_flag} to check what DNS says, or --insecure-discovery"
         ))),
     }
 }
 
-fn listed(endpoints: &str, has_tls: bool) -> Result<Vec<Target>, Refused> {
-    let target = |endpoint: &Endpoint| Target { url: endpoint.to_url(has_tls), priority: 0, weight: 1 };
-    let targets: Vec<Target> = Endpoint::list(endpoints).iter().map(target).collect();
+fn listed(endpoints: &str, has_tls: bool) -> Result<Vec<GatewayTarget>, ProxyStartError> {
+    let target =
+        |endpoint: &Endpoint| GatewayTarget { url: endpoint.to_url(has_tls), priority: 0, weight: 1 };
+    let targets: Vec<GatewayTarget> = Endpoint::list(endpoints).iter().map(target).collect();
     if targets.is_empty() {
         return Err(refused("--endpoints is empty: name at least one member"));
     }
@@ -92,43 +99,45 @@ fn reaches(endpoint: SocketAddr, own: SocketAddr) -> bool {
 }
 
 /// Keeps the endpoints that show a trusted certificate for `name`, or for their own host.
-pub async fn proven(
-    targets: Vec<Target>,
-    tls: &Arc<Dial>,
+pub async fn retain_verified(
+    targets: Vec<GatewayTarget>,
+    tls: &Arc<DialTls>,
     name: Option<&str>,
     log: &Log,
-) -> Result<Vec<Target>, Refused> {
-    let proofs =
-        join_all(targets.iter().map(|target| timeout(HANDSHAKE_LIMIT, prove(&target.url, tls, name)))).await;
-    let mut kept = Vec::new();
+) -> Result<Vec<GatewayTarget>, ProxyStartError> {
+    let proofs = join_all(
+        targets.iter().map(|target| timeout(HANDSHAKE_LIMIT, verify_endpoint(&target.url, tls, name))),
+    )
+    .await;
+    let mut verified = Vec::new();
     for (target, proof) in targets.into_iter().zip(proofs) {
-        match proof.unwrap_or(Err(ReachError::Late)) {
-            Ok(()) => kept.push(target),
+        match proof.unwrap_or(Err(ConnectError::Late)) {
+            Ok(()) => verified.push(target),
             Err(error) => log.warn(
                 "left out an endpoint",
                 &[("endpoint", target.url.into()), ("error", explain(error).into())],
             ),
         }
     }
-    if kept.is_empty() {
+    if verified.is_empty() {
         return Err(refused(format!(
             "no endpoint shows a trusted certificate for {}",
             name.unwrap_or("its host")
         )));
     }
-    Ok(kept)
+    Ok(verified)
 }
 
-async fn prove(url: &str, tls: &Arc<Dial>, name: Option<&str>) -> Result<(), ReachError> {
-    let parsed = parse_peer(url).map_err(ReachError::Url)?;
+async fn verify_endpoint(url: &str, tls: &Arc<DialTls>, name: Option<&str>) -> Result<(), ConnectError> {
+    let parsed = parse_peer(url).map_err(ConnectError::Url)?;
     if !parsed.secure {
-        return Err(ReachError::Url("it does not use TLS".to_owned()));
+        return Err(ConnectError::Url("it does not use TLS".to_owned()));
     }
-    let plain = Reach::default().connect(&without_tls(url), "").await?;
+    let plain = PeerDialer::default().connect(&without_tls(url), "").await?;
     tls::dial::dial(tls, plain.stream, name.unwrap_or(parsed.host), "h2")
         .await
         .map(drop)
-        .map_err(ReachError::Tls)
+        .map_err(ConnectError::Tls)
 }
 
 pub fn without_tls(url: &str) -> String {
@@ -136,12 +145,12 @@ pub fn without_tls(url: &str) -> String {
 }
 
 /// Words an error without the advice for members, which names flags that a proxy does not have.
-pub fn explain(error: ReachError) -> String {
+pub fn explain(error: ConnectError) -> String {
     match error {
-        ReachError::Untrusted(url) => {
+        ConnectError::Untrusted(url) => {
             format!("{url} needs --cacert, the authorities of the members' certificates")
         }
-        ReachError::Tls(refused) => refused.error,
+        ConnectError::Tls(refused) => refused.error,
         other => other.to_string(),
     }
 }

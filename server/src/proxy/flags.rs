@@ -18,24 +18,24 @@ const STATUSES: &str =
 
 #[derive(Parser)]
 #[command(name = "cairn", bin_name = "cairn", no_binary_name = true, args_override_self = true)]
-pub enum Command {
+pub enum ProxyCommand {
     /// Joins each TCP connection to one member of a cluster, so that clients need only one address
     #[command(after_help = STATUSES, override_usage = "cairn gateway start [OPTIONS]")]
-    Gateway(Box<Gateway>),
+    Gateway(Box<GatewayFlags>),
     /// Passes gRPC calls on to a cluster, and shares watches of the same range
     #[command(after_help = STATUSES, override_usage = "cairn grpc-proxy start [OPTIONS]")]
-    GrpcProxy(Box<GrpcProxy>),
+    GrpcProxy(Box<GrpcProxyFlags>),
 }
 
 #[derive(Clone, ValueEnum)]
-enum Action {
+enum ProxyAction {
     Start,
 }
 
 #[derive(Args)]
-pub struct Common {
+pub struct CommonFlags {
     #[arg(value_name = "start", hide_possible_values = true, help = "Runs until a signal ends it")]
-    _action: Action,
+    _action: ProxyAction,
     /// Where clients connect
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     pub listen_addr: String,
@@ -57,9 +57,9 @@ pub struct Common {
 }
 
 #[derive(Args)]
-pub struct Gateway {
+pub struct GatewayFlags {
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonFlags,
     /// Uses only endpoints that show a certificate of these authorities at the start
     #[arg(long, value_name = "FILE")]
     pub trusted_ca_file: Option<PathBuf>,
@@ -69,9 +69,9 @@ pub struct Gateway {
 }
 
 #[derive(Args)]
-pub struct GrpcProxy {
+pub struct GrpcProxyFlags {
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonFlags,
     /// How often to take the endpoints from the list of members; 0 is never
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = duration)]
     pub endpoints_auto_sync_interval: Duration,
@@ -106,13 +106,13 @@ pub struct GrpcProxy {
     #[arg(long)]
     pub enable_pprof: bool,
     #[command(flatten, next_help_heading = "Connections to members")]
-    pub members: ToMembers,
+    pub members: UpstreamFlags,
     #[command(flatten, next_help_heading = "Connections of clients")]
-    pub clients: OfClients,
+    pub clients: ListenerFlags,
 }
 
 #[derive(Args)]
-pub struct ToMembers {
+pub struct UpstreamFlags {
     /// The authorities of the members' certificates
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
@@ -143,7 +143,7 @@ pub struct ToMembers {
 }
 
 #[derive(Args)]
-pub struct OfClients {
+pub struct ListenerFlags {
     /// The certificate to show to clients
     #[arg(long, value_name = "FILE", requires = "key_file")]
     pub cert_file: Option<PathBuf>,
@@ -191,7 +191,7 @@ pub struct OfClients {
     pub memory_budget_bytes: u64,
 }
 
-pub fn read(arguments: &[String]) -> Result<Command, clap::Error> {
+pub fn read(arguments: &[String]) -> Result<ProxyCommand, clap::Error> {
     let as_in_go = |flag: Arg| match flag.get_action() {
         ArgAction::SetTrue => flag
             .action(ArgAction::Set)
@@ -205,8 +205,8 @@ pub fn read(arguments: &[String]) -> Result<Command, clap::Error> {
             .hide_possible_values(true),
         _ => flag,
     };
-    let command = Command::command().mut_subcommands(|command| command.mut_args(as_in_go));
-    Command::from_arg_matches(&command.try_get_matches_from(arguments)?)
+    let command = ProxyCommand::command().mut_subcommands(|command| command.mut_args(as_in_go));
+    ProxyCommand::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {

@@ -7,29 +7,29 @@
 //! Never     starts without the protection that a flag asks for.
 
 use super::{
-    Around, Refused, accept, bind, endpoints,
-    flags::{GrpcProxy, OfClients, ToMembers},
+    DaemonHost, ProxyStartError, accept, bind, endpoints,
+    flags::{GrpcProxyFlags, ListenerFlags, UpstreamFlags},
     metered, refused,
 };
-use crate::log::{Level, Log};
-use crate::member::peers::reach::{Reach, ReachError};
-use crate::memory::{self, Account, Budget};
+use crate::log::{Log, LogLevel};
+use crate::member::peers::dialer::{ConnectError, PeerDialer};
+use crate::memory::{self, Account, MemoryBudget};
 use crate::metrics::render_clients;
-use crate::stream::{Socket, Stream};
-use crate::tls::gather::Gather;
-use crate::tls::settings::{Allowed, Dialled, Trust};
-use crate::tls::{Dial, Source as _, Tls, made, settings};
-use crate::transport::body::Body;
-use crate::transport::connection::Connection;
-use crate::transport::room::Room;
-use crate::transport::taking::until_abandoned;
-use crate::transport::upload::Upload;
+use crate::stream::{MaybeTlsStream, RawSocket};
+use crate::tls::gather::BatchingTlsStream;
+use crate::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust};
+use crate::tls::{DialTls, ListenerTls, TlsSource as _, self_signed, settings};
+use crate::transport::body::ResponseBody;
+use crate::transport::connection::ConnectionState;
+use crate::transport::response_memory::Room;
+use crate::transport::slow_reader::until_abandoned;
+use crate::transport::upload::IncomingBody;
 use crate::transport::{http1, http2, path, protocol};
 use crate::urls::parse_peer;
 use crate::{config, tls};
-use cairn_http2::{Head, KeepAlive, PREFACE, Pings};
+use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead};
 use cairn_proto::methods;
-use cairn_proxy::{Dialling, Proxy, Registration, Settings};
+use cairn_proxy::{DialSettings, Proxy, ProxyRegistration, ProxySettings};
 use futures_util::FutureExt as _;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -43,29 +43,30 @@ use tower::service_fn;
 
 /// What the connections of one listener share.
 #[derive(Clone)]
-struct Port {
+struct ProxyListener {
     proxy: Arc<Proxy>,
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<ListenerTls>>,
     serves_calls: bool,
-    http2: http2::Server,
-    budget: Arc<Budget>,
+    http2: http2::Http2Server,
+    budget: Arc<MemoryBudget>,
     request_bytes_max: usize,
     log: Log,
 }
 
-pub async fn start(flags: &GrpcProxy, log: &Log) -> Result<(), Refused> {
+pub async fn start(flags: &GrpcProxyFlags, log: &Log) -> Result<(), ProxyStartError> {
     check(flags)?;
-    let budget = Budget::new(memory::budget_bytes(flags.clients.memory_budget_bytes).map_err(refused)?);
-    log.set_level(if flags.debug { Level::Debug } else { Level::Info });
+    let budget = MemoryBudget::new(memory::budget_bytes(flags.clients.memory_budget_bytes).map_err(refused)?);
+    log.set_level(if flags.debug { LogLevel::Debug } else { LogLevel::Info });
     let (listener, address) = bind(&flags.common.listen_addr).await?;
-    let (dial, tls) = (to_members(&flags.members, log)?, of_clients(&flags.clients, address, log)?);
+    let (dial, tls) = (upstream_tls(&flags.members, log)?, listener_tls(&flags.clients, address, log)?);
     let targets = endpoints::find(&flags.common, address, dial.as_ref(), "--cacert", log).await?;
     let urls: Vec<String> = targets.into_iter().map(|target| target.url).collect();
     if let Some(url) = urls.iter().find(|url| dial.is_none() && parse_peer(url).is_ok_and(|url| url.secure)) {
-        return Err(refused(endpoints::explain(ReachError::Untrusted(url.clone()))));
+        return Err(refused(endpoints::explain(ConnectError::Untrusted(url.clone()))));
     }
-    let host = Arc::new(Around { reach: Reach { tls: dial }, log: log.clone(), budget: budget.clone() });
-    let port = Port {
+    let host =
+        Arc::new(DaemonHost { dialer: PeerDialer { tls: dial }, log: log.clone(), budget: budget.clone() });
+    let port = ProxyListener {
         proxy: Proxy::start(settings(flags, address, urls.clone()), host),
         tls,
         serves_calls: true,
@@ -75,12 +76,12 @@ pub async fn start(flags: &GrpcProxy, log: &Log) -> Result<(), Refused> {
         log: log.clone(),
     };
     if let Some(url) = &flags.metrics_addr {
-        let url = parse_peer(url).map_err(|why| refused(format!("--metrics-addr: {why}")))?;
+        let url = parse_peer(url).map_err(|error| refused(format!("--metrics-addr: {error}")))?;
         if url.secure && port.tls.is_none() {
             return Err(refused("--metrics-addr with https needs --cert-file or --auto-tls"));
         }
         let (listener, address) = bind(url.authority).await?;
-        Port { serves_calls: false, tls: port.tls.clone().filter(|_| url.secure), ..port.clone() }
+        ProxyListener { serves_calls: false, tls: port.tls.clone().filter(|_| url.secure), ..port.clone() }
             .open(listener);
         log.info("serving metrics", &[("address", address.to_string().into())]);
     }
@@ -89,7 +90,7 @@ pub async fn start(flags: &GrpcProxy, log: &Log) -> Result<(), Refused> {
     Ok(())
 }
 
-fn check(flags: &GrpcProxy) -> Result<(), Refused> {
+fn check(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
     if flags.enable_pprof {
         return Err(refused("--enable-pprof is refused: there is no Go runtime to profile"));
     }
@@ -104,14 +105,14 @@ fn check(flags: &GrpcProxy) -> Result<(), Refused> {
     Ok(())
 }
 
-fn settings(flags: &GrpcProxy, address: SocketAddr, endpoints: Vec<String>) -> Settings {
+fn settings(flags: &GrpcProxyFlags, address: SocketAddr, endpoints: Vec<String>) -> ProxySettings {
     let url = flags.advertise_client_url.clone().unwrap_or_else(|| address.to_string());
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
     let (shared, members) = (flags.resolver_prefix.clone().zip(flags.resolver_ttl), &flags.members);
-    Settings {
+    ProxySettings {
         endpoints,
         sync_every: unless_zero(flags.endpoints_auto_sync_interval),
-        dialling: Dialling {
+        dialling: DialSettings {
             ping_every: unless_zero(members.dial_keepalive_timeout)
                 .and(unless_zero(members.dial_keepalive_time)),
             ping_timeout: members.dial_keepalive_timeout,
@@ -119,7 +120,7 @@ fn settings(flags: &GrpcProxy, address: SocketAddr, endpoints: Vec<String>) -> S
             response_bytes_max: members.max_recv_bytes.get(),
         },
         namespace: flags.namespace.clone().unwrap_or_default().into(),
-        registration: (!url.is_empty()).then_some(Registration { name, url, shared }),
+        registration: (!url.is_empty()).then_some(ProxyRegistration { name, url, shared }),
         request_bytes_max: members.max_send_bytes.get(),
         ordered_reads: flags.experimental_serializable_ordering,
         logs_calls: flags.experimental_enable_grpc_logging,
@@ -130,24 +131,24 @@ fn unless_zero(time: Duration) -> Option<Duration> {
     Some(time).filter(|time| !time.is_zero())
 }
 
-fn http2_server(flags: &OfClients) -> http2::Server {
+fn http2_server(flags: &ListenerFlags) -> http2::Http2Server {
     let keep_alive =
         unless_zero(flags.grpc_keepalive_interval).zip(unless_zero(flags.grpc_keepalive_timeout));
     let settings = cairn_http2::Settings {
         streams_max: flags.max_concurrent_streams,
-        pings: Pings::Apart(flags.grpc_keepalive_min_time),
+        pings: PingPolicy::Apart(flags.grpc_keepalive_min_time),
         keep_alive: keep_alive.map(|(after, timeout)| KeepAlive { after, timeout }),
     };
-    http2::Server { settings, debts: Some(Arc::default()), room: Arc::default() }
+    http2::Http2Server { settings, debts: Some(Arc::default()), room: Arc::default() }
 }
 
-fn to_members(flags: &ToMembers, log: &Log) -> Result<Option<Arc<Dial>>, Refused> {
+fn upstream_tls(flags: &UpstreamFlags, log: &Log) -> Result<Option<Arc<DialTls>>, ProxyStartError> {
     let trust = match &flags.cacert {
         _ if flags.insecure_skip_tls_verify => {
             log.warn("--insecure-skip-tls-verify is set: anybody can pose as a member", &[]);
-            Trust::Anyone
+            ServerTrust::Anyone
         }
-        Some(file) => endpoints::trusting(file),
+        Some(file) => endpoints::trust_file(file),
         None if flags.cert.is_some() => {
             return Err(refused("--cert needs --cacert, the authorities of the members' certificates"));
         }
@@ -159,8 +160,8 @@ fn to_members(flags: &ToMembers, log: &Log) -> Result<Option<Arc<Dial>>, Refused
 }
 
 /// Refuses a certificate that names a user. Its file may change, so each new connection asks again.
-pub fn check_nameless(dial: &Dial) -> Result<(), String> {
-    match (Dialled::own(&dial.now()), &dial.settings().shown) {
+pub fn check_nameless(dial: &DialTls) -> Result<(), String> {
+    match (DialTlsSettings::own(&dial.current()), &dial.settings().shown) {
         (Some(own), Some((file, _))) if !own.common_name.is_empty() => Err(format!(
             "cert has non empty Common Name ({}): {}: every client of the proxy would act as that user",
             own.common_name,
@@ -170,23 +171,27 @@ pub fn check_nameless(dial: &Dial) -> Result<(), String> {
     }
 }
 
-fn of_clients(flags: &OfClients, address: SocketAddr, log: &Log) -> Result<Option<Arc<Tls>>, Refused> {
-    let mut remarks = Vec::new();
+fn listener_tls(
+    flags: &ListenerFlags,
+    address: SocketAddr,
+    log: &Log,
+) -> Result<Option<Arc<ListenerTls>>, ProxyStartError> {
+    let mut warnings = Vec::new();
     let protocol = config::tls::protocol_of(
         &flags.tls_min_version,
         &flags.tls_max_version,
         &flags.listen_cipher_suites,
-        &mut remarks,
+        &mut warnings,
     )
     .map_err(refused)?;
-    remarks.into_iter().for_each(|remark| log.warn(remark.message, &[(remark.field, remark.value.into())]));
+    warnings.into_iter().for_each(|remark| log.warn(remark.message, &[(remark.field, remark.value.into())]));
     let (cert, key) = match flags.cert_file.clone().zip(flags.key_file.clone()) {
-        Some(given) => given,
+        Some(files) => files,
         None if flags.auto_tls => {
             let dir = flags.data_dir.join("fixtures/proxy");
-            made::ensure(&dir, &[address.ip().to_string()], flags.self_signed_cert_validity)
+            self_signed::ensure(&dir, &[address.ip().to_string()], flags.self_signed_cert_validity)
                 .map_err(refused)?;
-            made::paths(&dir)
+            self_signed::paths(&dir)
         }
         None if flags.trusted_ca_file.is_some() => {
             return Err(refused("--trusted-ca-file needs --cert-file or --auto-tls"));
@@ -194,19 +199,19 @@ fn of_clients(flags: &OfClients, address: SocketAddr, log: &Log) -> Result<Optio
         None => return Ok(None),
     };
     let (authorities, revoked) = (flags.trusted_ca_file.clone(), flags.client_crl_file.clone());
-    let settings = settings::Settings {
+    let settings = settings::ListenerTlsSettings {
         cert,
         key,
         authorities,
         revoked,
-        allowed: Allowed::Any,
+        allowed: AllowedSubjects::Any,
         names_users: false,
         protocol,
     };
-    Ok(Some(Arc::new(Tls::open(settings, log.clone()).map_err(refused)?)))
+    Ok(Some(Arc::new(ListenerTls::open(settings, log.clone()).map_err(refused)?)))
 }
 
-impl Port {
+impl ProxyListener {
     fn open(self, listener: TcpListener) {
         let port = Arc::new(self);
         tokio::spawn(accept(listener, port.log.clone(), move |stream, remote| {
@@ -216,9 +221,9 @@ impl Port {
 
     async fn serve(self: Arc<Self>, stream: TcpStream, remote: SocketAddr) {
         let stream = match &self.tls {
-            None => Stream::Plain(Socket::Tcp(stream)),
-            Some(tls) => match tls::accept::accept(tls, Socket::Tcp(stream), None).await {
-                Ok(accepted) => Stream::Tls(Box::new(Gather::new(accepted.stream.into()))),
+            None => MaybeTlsStream::Plain(RawSocket::Tcp(stream)),
+            Some(tls) => match tls::accept::accept(tls, RawSocket::Tcp(stream), None).await {
+                Ok(accepted) => MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
                 Err(refused) => return refused.log(&self.log, false, &remote.to_string()),
             },
         };
@@ -231,22 +236,26 @@ impl Port {
         }
     }
 
-    async fn serve_http(self: Arc<Self>, mut stream: Stream, account: Account) -> io::Result<()> {
+    async fn serve_http(self: Arc<Self>, mut stream: MaybeTlsStream, account: Account) -> io::Result<()> {
         let first = protocol::first_bytes(&mut stream).await?;
-        let (room, never) = (Arc::new(Room::new(account.clone())), Box::pin(pending()));
-        let server = http2::Server { room: room.clone(), ..self.http2.clone() };
-        let answer = move |request: Request<Upload>| self.clone().answer(account.clone(), request);
+        let (response_budget, never) = (Arc::new(Room::new(account.clone())), Box::pin(pending()));
+        let server = http2::Http2Server { room: response_budget.clone(), ..self.http2.clone() };
+        let respond = move |request: Request<IncomingBody>| self.clone().respond(account.clone(), request);
         if first != PREFACE {
-            let handler = Box::new(move |request| answer(request).boxed());
+            let handler = Box::new(move |request| respond(request).boxed());
             let served = http1::serve(stream, first, Arc::default(), handler, never);
-            return until_abandoned(served, room).await.unwrap_or(Ok(()));
+            return until_abandoned(served, response_budget).await.unwrap_or(Ok(()));
         }
-        let service = service_fn(move |request| answer(request).map(Ok));
-        let handler = |head: &Head, upload| http2::adapt(service.clone(), head, upload);
-        server.serve(stream, &first, &Connection::default(), handler, never).await
+        let service = service_fn(move |request| respond(request).map(Ok));
+        let handler = |head: &RequestHead, upload| http2::adapt(service.clone(), head, upload);
+        server.serve(stream, &first, &ConnectionState::default(), handler, never).await
     }
 
-    async fn answer(self: Arc<Self>, account: Account, mut request: Request<Upload>) -> Response<Body> {
+    async fn respond(
+        self: Arc<Self>,
+        account: Account,
+        mut request: Request<IncomingBody>,
+    ) -> Response<ResponseBody> {
         if !http1::is_grpc(&request) {
             if let Some(uri) = path::decoded(request.uri()) {
                 *request.uri_mut() = uri;
@@ -260,13 +269,17 @@ impl Port {
         }
         let Some(method) = methods::find(request.uri().path()) else {
             // The proxy refuses the call without reading it.
-            return self.proxy.serve(request.map(|_| tonic::body::Body::empty())).await.map(Body::from);
+            return self
+                .proxy
+                .serve(request.map(|_| tonic::body::Body::empty()))
+                .await
+                .map(ResponseBody::from);
         };
         let served = metered::call(&self.proxy, account, method, self.request_bytes_max, request).await;
-        served.unwrap_or_else(|status| status.into_http::<tonic::body::Body>().map(Body::from))
+        served.unwrap_or_else(|status| status.into_http::<tonic::body::Body>().map(ResponseBody::from))
     }
 
-    async fn page(&self, account: Account, path: &str) -> Response<Body> {
+    async fn page(&self, account: Account, path: &str) -> Response<ResponseBody> {
         match path {
             "/metrics" => metered::member_page(&self.proxy, account, path).await,
             "/proxy/metrics" => {
@@ -274,10 +287,10 @@ impl Port {
                 let own = own.collect().await.expect("the page is in memory").to_bytes();
                 Response::from_parts(
                     head,
-                    Body::plain([&own, render_clients(&self.budget, None).as_bytes()].concat()),
+                    ResponseBody::plain([&own, render_clients(&self.budget, None).as_bytes()].concat()),
                 )
             }
-            _ => self.proxy.page(path).await.map(Body::from),
+            _ => self.proxy.page(path).await.map(ResponseBody::from),
         }
     }
 }

@@ -8,18 +8,18 @@
 //! Never     decodes a message.
 
 use crate::{
-    memory::{Account, Pool, Reservation},
+    memory::{Account, MemoryPool, Reservation},
     transport::{
-        body::{Body, WhenUnread},
-        room::FREE_BYTES,
+        body::{ResponseBody, WhenUnread},
+        response_memory::FREE_BYTES,
         stall::StallTimer,
-        upload::Upload,
+        upload::IncomingBody,
     },
 };
 use bytes::Bytes;
 use cairn_json::HEAD_BYTES;
-use cairn_proto::methods::{Kind, Method};
-use cairn_proxy::{Memory, Proxy, Reserved, STREAM_WINDOW_BYTES};
+use cairn_proto::methods::{Method, MethodKind};
+use cairn_proxy::{MemoryGuard, MemoryShare, Proxy, STREAM_WINDOW_BYTES};
 use futures_util::{future::BoxFuture, stream};
 use http::{Request, Response};
 use http_body::Frame;
@@ -50,34 +50,36 @@ impl ClientMemory {
     }
 }
 
-impl Memory for ClientMemory {
-    fn reserve_response(&self, bytes: usize) -> BoxFuture<'_, Reserved> {
+impl MemoryShare for ClientMemory {
+    fn reserve_response(&self, bytes: usize) -> BoxFuture<'_, MemoryGuard> {
         // The call must not wait for a pool of which it holds a part. So its window moves to another one.
         if let Some(window) = &mut *self.window.lock().expect("nothing fails under this lock") {
-            *window = self.account.charge(Pool::Windows, window.bytes());
+            *window = self.account.charge(MemoryPool::Windows, window.bytes());
         }
-        Box::pin(async move { Box::new(self.account.reserve(Pool::Responses, bytes).await) as Reserved })
+        Box::pin(
+            async move { Box::new(self.account.reserve(MemoryPool::Responses, bytes).await) as MemoryGuard },
+        )
     }
 
-    fn try_reserve_response(&self, bytes: usize) -> Option<Reserved> {
-        Some(Box::new(self.account.try_reserve(Pool::Responses, bytes)?))
+    fn try_reserve_response(&self, bytes: usize) -> Option<MemoryGuard> {
+        Some(Box::new(self.account.try_reserve(MemoryPool::Responses, bytes)?))
     }
 
     fn has_backlog(&self) -> bool {
-        self.account.used(Pool::Responses) > BACKLOG_BYTES
+        self.account.used(MemoryPool::Responses) > BACKLOG_BYTES
     }
 
-    fn try_reserve_watcher(&self, bytes: usize) -> Option<Reserved> {
+    fn try_reserve_watcher(&self, bytes: usize) -> Option<MemoryGuard> {
         Some(Box::new(reserve_for_stream(&self.account, bytes).ok()?))
     }
 }
 
 fn reserve_for_stream(account: &Account, bytes: usize) -> Result<Reservation, Status> {
-    account.try_reserve(Pool::Streams, bytes).ok_or_else(|| refuse_stream(account))
+    account.try_reserve(MemoryPool::Streams, bytes).ok_or_else(|| refuse_stream(account))
 }
 
 fn refuse_stream(account: &Account) -> Status {
-    account.count_refusal(Pool::Streams);
+    account.count_rejection(MemoryPool::Streams);
     Status::resource_exhausted(
         "this client has used up its share of the proxy's memory budget: close streams, or raise the proxy's \
          --memory-budget-bytes",
@@ -90,11 +92,11 @@ pub async fn call(
     account: Account,
     method: &Method,
     bytes_max: usize,
-    request: Request<Upload>,
-) -> Result<Response<Body>, Status> {
+    request: Request<IncomingBody>,
+) -> Result<Response<ResponseBody>, Status> {
     let (head, upload) = request.into_parts();
     let mut reader = RequestReader { upload, account: account.clone(), bytes_max, reservation: None };
-    let (requests, _request_memory) = if method.kind == Kind::BidiStream {
+    let (requests, _request_memory) = if method.kind == MethodKind::BidiStream {
         (reader.into_stream(), None)
     } else {
         let frame = reader.next(Some(StallTimer::start())).await?;
@@ -103,14 +105,14 @@ pub async fn call(
     let (mut window, mut stream_window, mut when_unread) = (None, None, WhenUnread::End);
     match (method.name(), method.kind) {
         // Each watcher reserves for itself.
-        ("Watch", Kind::BidiStream) => when_unread = WhenUnread::Wait,
+        ("Watch", MethodKind::BidiStream) => when_unread = WhenUnread::Wait,
         // The response is about as large as the request.
         ("Lock" | "Campaign", _) => {}
-        ("Observe" | "Watch", _) | (_, Kind::BidiStream) => {
+        ("Observe" | "Watch", _) | (_, MethodKind::BidiStream) => {
             stream_window = Some(reserve_for_stream(&account, STREAM_WINDOW_BYTES)?);
             when_unread = WhenUnread::Wait;
         }
-        _ => window = Some(account.reserve(Pool::Responses, STREAM_WINDOW_BYTES).await),
+        _ => window = Some(account.reserve(MemoryPool::Responses, STREAM_WINDOW_BYTES).await),
     }
     let memory = ClientMemory::new(account.clone(), window);
     let response = proxy.serve_within(Request::from_parts(head, requests), memory.clone()).await;
@@ -118,11 +120,11 @@ pub async fn call(
 }
 
 /// Passes on the metrics of a member.
-pub async fn member_page(proxy: &Proxy, account: Account, path: &str) -> Response<Body> {
+pub async fn member_page(proxy: &Proxy, account: Account, path: &str) -> Response<ResponseBody> {
     // As on a member, a connection that holds nothing gets a page at once.
-    let window = match account.used(Pool::Responses) {
-        0 => account.charge(Pool::Responses, STREAM_WINDOW_BYTES),
-        _ => account.reserve(Pool::Responses, STREAM_WINDOW_BYTES).await,
+    let window = match account.used(MemoryPool::Responses) {
+        0 => account.charge(MemoryPool::Responses, STREAM_WINDOW_BYTES),
+        _ => account.reserve(MemoryPool::Responses, STREAM_WINDOW_BYTES).await,
     };
     counted(account, proxy.page(path).await, window, WhenUnread::Wait)
 }
@@ -133,22 +135,24 @@ fn counted(
     response: Response<tonic::body::Body>,
     held: impl Send + 'static,
     when_unread: WhenUnread,
-) -> Response<Body> {
+) -> Response<ResponseBody> {
     if http_body::Body::is_end_stream(response.body()) {
-        return response.map(Body::from);
+        return response.map(ResponseBody::from);
     }
     let count = move |frame: Frame<Bytes>| {
         let _lives_with_the_body = &held;
         frame.map_data(|piece| match piece.len() {
             ..=FREE_BYTES => piece,
-            len => account.charge(Pool::Responses, len).attach(piece),
+            len => account.charge(MemoryPool::Responses, len).attach(piece),
         })
     };
-    response.map(|body| Body::from(tonic::body::Body::new(body.map_frame(count))).when_unread(when_unread))
+    response.map(|body| {
+        ResponseBody::from(tonic::body::Body::new(body.map_frame(count))).when_unread(when_unread)
+    })
 }
 
 struct RequestReader {
-    upload: Upload,
+    upload: IncomingBody,
     account: Account,
     bytes_max: usize,
     /// The memory of the last message.
@@ -168,7 +172,7 @@ impl RequestReader {
             let plain_len = if flag == 0 { len } else { self.bytes_max };
             if plain_len > FREE_REQUEST_BYTES {
                 self.reservation =
-                    Some(self.account.reserve(Pool::Requests, REQUEST_COPIES * plain_len).await);
+                    Some(self.account.reserve(MemoryPool::Requests, REQUEST_COPIES * plain_len).await);
                 stall = None;
             }
             frame.reserve_exact(len);
@@ -196,7 +200,7 @@ impl RequestReader {
 
     /// Returns the messages of a stream. tonic keeps a buffer for the largest one, so the stream pays for that too.
     fn into_stream(self) -> tonic::body::Body {
-        let buffer = self.account.charge(Pool::Streams, 0);
+        let buffer = self.account.charge(MemoryPool::Streams, 0);
         let frames = stream::try_unfold((self, buffer), |(mut reader, mut buffer)| async move {
             let frame = reader.next(None).await?;
             let bytes = reader.reservation.take().map_or(0, |reservation| reservation.bytes());

@@ -6,7 +6,7 @@
 //! Holds     a slow handshake delays no other, because each runs on its connection's own task.
 //! Never     serves a request.
 
-use super::{Tls, refused::Refused, reverse, settings, x509, x509::Facts};
+use super::{ListenerTls, handshake_error::HandshakeError, reverse, settings, x509, x509::CertificateInfo};
 use rustls::{pki_types::CertificateDer, server::Acceptor};
 use std::{net::IpAddr, sync::Arc, time::Duration};
 use tokio::{
@@ -16,33 +16,45 @@ use tokio::{
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::tls_accept::*;
+
 /// The time from the accepted connection to the end of the handshake.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
 /// A connection after its handshake.
-pub struct Accepted<S> {
+pub struct AcceptedTls<S> {
     pub stream: TlsStream<S>,
     /// The user that the client's certificate names, if a certificate was verified (AU-31).
     pub user: Option<Arc<str>>,
 }
 
 /// Does the handshake. If `address` is given, the client's certificate must name it.
-pub async fn accept<S>(tls: &Arc<Tls>, stream: S, address: Option<IpAddr>) -> Result<Accepted<S>, Refused>
+pub async fn accept<S>(
+    tls: &Arc<ListenerTls>,
+    stream: S,
+    address: Option<IpAddr>,
+) -> Result<AcceptedTls<S>, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    match timeout(HANDSHAKE_LIMIT, shake_hands(tls, stream, address)).await {
+    match timeout(HANDSHAKE_LIMIT, handshake(tls, stream, address)).await {
         Ok(result) => result,
-        Err(_) => Err(Refused::new("i/o timeout")),
+        Err(_) => Err(HandshakeError::new("i/o timeout")),
     }
 }
 
-async fn shake_hands<S>(tls: &Arc<Tls>, stream: S, address: Option<IpAddr>) -> Result<Accepted<S>, Refused>
+async fn handshake<S>(
+    tls: &Arc<ListenerTls>,
+    stream: S,
+    address: Option<IpAddr>,
+) -> Result<AcceptedTls<S>, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let start =
-        LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(|error| Refused::of(&error))?;
+    let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
+        .await
+        .map_err(|error| HandshakeError::of(&error))?;
     let hello = start.client_hello();
     let server_name = hello.server_name().unwrap_or_default().to_owned();
     let speaks_http1_alone = hello.alpn().is_some_and(|protocols| {
@@ -51,31 +63,31 @@ where
     });
     let prefers_chacha = settings::prefers_chacha(hello.cipher_suites());
     let files = tls.clone();
-    let loaded = spawn_blocking(move || files.now()).await.expect("loading does not panic");
+    let loaded = spawn_blocking(move || files.current()).await.expect("loading does not panic");
     let mut config = if speaks_http1_alone { loaded.bare.clone() } else { loaded.h2.clone() };
     if prefers_chacha {
         Arc::make_mut(&mut config).ignore_client_order = false;
     }
-    let refused = |refused: Refused| refused.asked_for(&server_name);
-    let stream = start.into_stream(config).await.map_err(|error| refused(Refused::of(&error)))?;
-    let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let Some(facts) = shown.and_then(|leaf: &CertificateDer<'_>| x509::read(leaf)) else {
-        return Ok(Accepted { stream, user: None });
+    let refused = |refused: HandshakeError| refused.with_server_name(&server_name);
+    let stream = start.into_stream(config).await.map_err(|error| refused(HandshakeError::of(&error)))?;
+    let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let Some(facts) = presented.and_then(|leaf: &CertificateDer<'_>| x509::read(leaf)) else {
+        return Ok(AcceptedTls { stream, user: None });
     };
     if let Some(address) = address
         && let Err(error) = check_address(&facts, address).await
     {
-        return Err(refused(Refused::of_address(error, facts)));
+        return Err(refused(HandshakeError::of_address(error, facts)));
     }
     tls.record_client(&facts);
     let user = tls.settings.names_users.then(|| facts.common_name.into());
-    Ok(Accepted { stream, user })
+    Ok(AcceptedTls { stream, user })
 }
 
 /// Checks the address that a certificate comes from (TL-5). If the certificate names addresses or hosts, one of them
 /// must match. A host name matches if it resolves to the address, or if the address resolves to it. Names with a
 /// wildcard are not looked up.
-async fn check_address(facts: &Facts, address: IpAddr) -> Result<(), String> {
+async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), String> {
     if (facts.ip_addresses.is_empty() && facts.dns_names.is_empty()) || facts.ip_addresses.contains(&address)
     {
         return Ok(());
@@ -107,10 +119,10 @@ mod tests {
     // rule: TL-5
     #[tokio::test]
     async fn a_certificate_comes_from_an_address_that_it_names() {
-        let facts = |ips: &[&str], names: &[&str]| Facts {
+        let facts = |ips: &[&str], names: &[&str]| CertificateInfo {
             ip_addresses: ips.iter().map(|ip| ip.parse().expect("an address")).collect(),
             dns_names: names.iter().map(|name| (*name).to_owned()).collect(),
-            ..Facts::default()
+            ..CertificateInfo::default()
         };
         let from = |text: &str| text.parse::<IpAddr>().expect("an address");
         let local = from("127.0.0.1");

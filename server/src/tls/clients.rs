@@ -7,10 +7,10 @@
 //! Never     reads a file.
 
 use super::{
-    judge::{Judge, NotAllowed},
+    policy::{CertificatePolicy, PolicyViolation},
     x509,
 };
-use cairn_tls::{Authorities, End, check_tls12, check_tls13};
+use cairn_tls::{ConnectionSide, TrustStore, check_tls12, check_tls13};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -20,14 +20,14 @@ use rustls::{
 
 /// The checks of one listener.
 #[derive(Debug)]
-pub struct Clients {
-    pub authorities: Authorities,
-    pub judge: Judge,
+pub struct ClientVerifier {
+    pub authorities: TrustStore,
+    pub policy: CertificatePolicy,
     /// True if certificates that are only for clients are refused.
     pub members_only: bool,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.authorities.subjects()
     }
@@ -38,11 +38,13 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.authorities.check(end_entity, intermediates, End::Client, now)?;
-        self.judge.judge(end_entity, intermediates)?;
-        if self.members_only && self.authorities.check(end_entity, intermediates, End::Server, now).is_err() {
+        self.authorities.check(end_entity, intermediates, ConnectionSide::Client, now)?;
+        self.policy.check(end_entity, intermediates)?;
+        if self.members_only
+            && self.authorities.check(end_entity, intermediates, ConnectionSide::Server, now).is_err()
+        {
             let holder = x509::read(end_entity).map(|facts| facts.common_name).unwrap_or_default();
-            return Err(NotAllowed::Client(holder).into());
+            return Err(PolicyViolation::Client(holder).into());
         }
         Ok(ClientCertVerified::assertion())
     }
@@ -74,11 +76,11 @@ impl ClientCertVerifier for Clients {
 mod tests {
     use super::*;
     use crate::tls::{
-        refused::Refused,
-        settings::Allowed,
+        handshake_error::HandshakeError,
+        settings::AllowedSubjects,
         table::{key_of, table},
     };
-    use cairn_tls::Anyone;
+    use cairn_tls::AcceptAnyServer;
     use rustls::{
         ClientConfig, ServerConfig, SupportedProtocolVersion,
         crypto::{CryptoProvider, aws_lc_rs},
@@ -110,39 +112,41 @@ mod tests {
         let (now, rows) = table();
         let row = rows.into_iter().find(|row| row.rule == rule).expect("it is in the table");
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let authorities = Authorities::new(row.file, provider.clone()).expect("read");
-        let judge = Judge { revoked: Default::default(), allowed: Allowed::Any };
+        let authorities = TrustStore::new(row.file, provider.clone()).expect("read");
+        let policy = CertificatePolicy { revoked: Default::default(), allowed: AllowedSubjects::Any };
         let own = rcgen::generate_simple_self_signed(vec!["a".into()]).expect("made");
         let own_key = own.signing_key.serialize_der().try_into().expect("a key");
         let server = ServerConfig::builder_with_details(provider.clone(), Arc::new(Then(now)))
             .with_protocol_versions(&[version])
             .expect("a version")
-            .with_client_cert_verifier(Arc::new(Clients { authorities, judge, members_only }))
+            .with_client_cert_verifier(Arc::new(ClientVerifier { authorities, policy, members_only }))
             .with_single_cert(vec![own.cert.der().clone()], own_key)
             .expect("they belong together");
-        let shown = provider.key_provider.load_private_key(key_of(key)).expect("a key");
-        let shown = SingleCertAndKey::from(CertifiedKey::new(row.shown, shown));
-        let client = client(&provider, version, shown);
+        let identity = provider.key_provider.load_private_key(key_of(key)).expect("a key");
+        let identity = SingleCertAndKey::from(CertifiedKey::new(row.presented, identity));
+        let client = client(&provider, version, identity);
         let (near, far) = tokio::io::duplex(64 << 10);
         let name = ServerName::try_from("a").expect("a name");
         let (_, accepted) = tokio::join!(
             TlsConnector::from(Arc::new(client)).connect(name, near),
             TlsAcceptor::from(Arc::new(server)).accept(far)
         );
-        accepted.map(|_| ()).map_err(|error| Refused::of(&error).error)
+        accepted.map(|_| ()).map_err(|error| HandshakeError::of(&error).error)
     }
 
     fn client(
         provider: &Arc<CryptoProvider>,
         version: &'static SupportedProtocolVersion,
-        shown: SingleCertAndKey,
+        identity: SingleCertAndKey,
     ) -> ClientConfig {
         ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[version])
             .expect("a version")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Anyone(provider.signature_verification_algorithms)))
-            .with_client_cert_resolver(Arc::new(shown))
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyServer(
+                provider.signature_verification_algorithms,
+            )))
+            .with_client_cert_resolver(Arc::new(identity))
     }
 
     // rule: TL-14

@@ -5,7 +5,7 @@
 //! Holds     a changed file counts from the next handshake on.
 //! Never     limits the time: the caller does.
 
-use super::{Dial, refused::Refused};
+use super::{DialTls, handshake_error::HandshakeError};
 use rustls::pki_types::ServerName;
 use std::sync::Arc;
 use tokio::{
@@ -19,15 +19,21 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 ///
 /// # Errors
 /// Why the handshake failed.
-pub async fn dial<S>(tls: &Arc<Dial>, stream: S, host: &str, protocol: &str) -> Result<TlsStream<S>, Refused>
+pub async fn dial<S>(
+    tls: &Arc<DialTls>,
+    stream: S,
+    host: &str,
+    protocol: &str,
+) -> Result<TlsStream<S>, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let name = ServerName::try_from(host.to_owned())
-        .map_err(|_| Refused::new(format!("x509: {host:?} is not a host that a certificate can name")))?;
+    let name = ServerName::try_from(host.to_owned()).map_err(|_| {
+        HandshakeError::new(format!("x509: {host:?} is not a host that a certificate can name"))
+    })?;
     let files = tls.clone();
-    let loaded = spawn_blocking(move || files.now()).await.expect("loading does not panic");
+    let loaded = spawn_blocking(move || files.current()).await.expect("loading does not panic");
     let connector = TlsConnector::from(loaded.config.clone());
     let connecting = connector.with_alpn(vec![protocol.into()]).connect(name, stream);
-    connecting.await.map_err(|error| Refused::of(&error))
+    connecting.await.map_err(|error| HandshakeError::of(&error))
 }

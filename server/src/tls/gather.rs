@@ -18,6 +18,9 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::tls_gather::*;
+
 /// Held records are written once they reach this size.
 const HELD_BYTES: usize = 64 << 10;
 /// After a write of at least this size, more writes usually follow.
@@ -42,7 +45,7 @@ fn pieces<'a>(slices: &'a [IoSlice<'a>]) -> ([IoSlice<'a>; PIECES_MAX], usize) {
 }
 
 /// A TLS stream that gathers large writes.
-pub struct Gather<S> {
+pub struct BatchingTlsStream<S> {
     stream: TlsStream<S>,
     /// How many bytes are in records that are not written yet.
     held: usize,
@@ -50,13 +53,13 @@ pub struct Gather<S> {
     large: bool,
 }
 
-impl<S> Gather<S> {
-    pub fn new(mut stream: TlsStream<S>) -> Gather<S> {
+impl<S> BatchingTlsStream<S> {
+    pub fn new(mut stream: TlsStream<S>) -> BatchingTlsStream<S> {
         match &mut stream {
             TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(Some(RECORDS_BYTES_MAX)),
             TlsStream::Server(stream) => stream.get_mut().1.set_buffer_limit(Some(RECORDS_BYTES_MAX)),
         }
-        Gather { stream, held: 0, large: false }
+        BatchingTlsStream { stream, held: 0, large: false }
     }
 
     /// Returns true if the other end has shown a certificate.
@@ -78,7 +81,7 @@ impl<S> Gather<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Gather<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> BatchingTlsStream<S> {
     fn poll_write_held(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         self.held = 0;
@@ -86,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Gather<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gather<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for BatchingTlsStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -102,7 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gather<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gather<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for BatchingTlsStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -214,7 +217,7 @@ mod tests {
     }
 
     /// Returns both ends after their handshake, and a counter for the server's later writes.
-    async fn ends() -> (client::TlsStream<DuplexStream>, Gather<Counted>, Arc<AtomicUsize>) {
+    async fn ends() -> (client::TlsStream<DuplexStream>, BatchingTlsStream<Counted>, Arc<AtomicUsize>) {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
         let chain = vec![made.cert.der().clone()];
@@ -230,13 +233,13 @@ mod tests {
             TlsConnector::from(Arc::new(client)).connect(name, near),
             TlsAcceptor::from(Arc::new(server)).accept(Counted(far, writes.clone()))
         );
-        let server = Gather::new(server.expect("the server shakes hands").into());
+        let server = BatchingTlsStream::new(server.expect("the server shakes hands").into());
         writes.store(0, Relaxed);
         (client.expect("the client shakes hands"), server, writes)
     }
 
     /// Writes and flushes a frame, as HTTP/2 does.
-    async fn write(server: &mut Gather<Counted>, len: usize) {
+    async fn write(server: &mut BatchingTlsStream<Counted>, len: usize) {
         server.write_all(&vec![7; len]).await.expect("written");
         server.flush().await.expect("flushed");
     }

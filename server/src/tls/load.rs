@@ -7,14 +7,16 @@
 //! Never     keeps a file open, or writes a key into an error.
 
 use super::{
-    Source,
-    clients::Clients,
-    judge::Judge,
-    servers::Servers,
-    settings::{self, Allowed, Dialled, Protocol, Settings, Trust},
-    x509::{self, Facts},
+    TlsSource,
+    clients::ClientVerifier,
+    policy::CertificatePolicy,
+    servers::ServerVerifier,
+    settings::{self, AllowedSubjects, DialTlsSettings, ListenerTlsSettings, ServerTrust, TlsProtocol},
+    x509::{self, CertificateInfo},
 };
-use cairn_tls::{Anyone, Authorities, End, IdentityError, Link, certified_key};
+use cairn_tls::{
+    AcceptAnyServer, ChainCertificate, ConnectionSide, IdentityError, TrustStore, certified_key,
+};
 use rustls::{
     ClientConfig, ServerConfig,
     client::{Resumption, danger::ServerCertVerifier},
@@ -30,6 +32,9 @@ use std::{
 };
 use zeroize::Zeroizing;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::tls_load::*;
+
 /// Why the files cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -44,20 +49,20 @@ pub enum TlsError {
 }
 
 /// The TLS settings for dialling other members.
-pub struct Dialling {
+pub struct LoadedDialTls {
     pub config: Arc<ClientConfig>,
     /// The facts of this member's certificate, if it shows one.
-    own: Option<Facts>,
+    own: Option<CertificateInfo>,
 }
 
 /// The TLS settings of a listener.
-pub struct Loaded {
+pub struct LoadedListenerTls {
     /// For clients that can speak HTTP/2.
     pub h2: Arc<ServerConfig>,
     /// For clients that only offer HTTP/1.1, or offer no protocol (TL-4).
     pub bare: Arc<ServerConfig>,
     /// The facts of the certificate that the listener shows.
-    pub own: Facts,
+    pub own: CertificateInfo,
 }
 
 pub(crate) const NOT_REVOCATION_LISTS: &str =
@@ -67,10 +72,10 @@ const OPEN_TO_CLIENTS: &str = "this member calls others with a certificate for c
                                certificates: any client with a certificate of an authority in --peer-trusted-ca-file can pose as a \
                                member; give --peer-cert-allowed-cn, or give members certificates for both ends";
 
-impl Source for Settings {
-    type Loaded = Arc<Loaded>;
+impl TlsSource for ListenerTlsSettings {
+    type Loaded = Arc<LoadedListenerTls>;
 
-    fn own(loaded: &Arc<Loaded>) -> Option<&Facts> {
+    fn own(loaded: &Arc<LoadedListenerTls>) -> Option<&CertificateInfo> {
         Some(&loaded.own)
     }
 
@@ -83,13 +88,14 @@ impl Source for Settings {
     }
 
     fn remark(&self) -> Option<&'static str> {
-        let of_members = matches!(self.allowed, Allowed::Members { .. }) && self.authorities.is_some();
+        let of_members =
+            matches!(self.allowed, AllowedSubjects::Members { .. }) && self.authorities.is_some();
         (of_members && matches!(members_only(&self.allowed), Ok(false))).then_some(OPEN_TO_CLIENTS)
     }
 
     fn files(&self) -> Vec<&Path> {
         let own = match &self.allowed {
-            Allowed::Members { own } => own,
+            AllowedSubjects::Members { own } => own,
             _ => &None,
         };
         let optional = [&self.authorities, &self.revoked, own];
@@ -100,9 +106,9 @@ impl Source for Settings {
             .collect()
     }
 
-    fn load(&self) -> Result<Arc<Loaded>, TlsError> {
+    fn load(&self) -> Result<Arc<LoadedListenerTls>, TlsError> {
         let provider = Arc::new(provider(&self.protocol));
-        let (shown, own) = shown(&self.cert, &self.key, &provider)?;
+        let (identity, own) = load_identity(&self.cert, &self.key, &provider)?;
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&self.protocol.versions())
             .map_err(impossible)?;
@@ -110,21 +116,21 @@ impl Source for Settings {
             Some(file) => builder.with_client_cert_verifier(Arc::new(clients(self, file, provider)?)),
             None => builder.with_no_client_auth(),
         };
-        let mut bare = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+        let mut bare = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         // No session can be resumed, so that every handshake checks whether a certificate is revoked (S17).
         bare.session_storage = Arc::new(NoServerSessionStorage {});
         bare.send_tls13_tickets = 0;
         bare.ignore_client_order = true;
         let mut h2 = bare.clone();
         h2.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Arc::new(Loaded { h2: Arc::new(h2), bare: Arc::new(bare), own }))
+        Ok(Arc::new(LoadedListenerTls { h2: Arc::new(h2), bare: Arc::new(bare), own }))
     }
 }
 
-impl Source for Dialled {
-    type Loaded = Arc<Dialling>;
+impl TlsSource for DialTlsSettings {
+    type Loaded = Arc<LoadedDialTls>;
 
-    fn own(loaded: &Arc<Dialling>) -> Option<&Facts> {
+    fn own(loaded: &Arc<LoadedDialTls>) -> Option<&CertificateInfo> {
         loaded.own.as_ref()
     }
 
@@ -134,21 +140,21 @@ impl Source for Dialled {
 
     fn trusted_file(&self) -> Option<&Path> {
         match &self.trust {
-            Trust::Authorities { file, .. } => Some(file),
-            Trust::Anyone => None,
+            ServerTrust::Authorities { file, .. } => Some(file),
+            ServerTrust::Anyone => None,
         }
     }
 
     fn files(&self) -> Vec<&Path> {
-        let shown = self.shown.iter().flat_map(|(cert, key)| [cert, key]);
+        let identity = self.shown.iter().flat_map(|(cert, key)| [cert, key]);
         let trusted = match &self.trust {
-            Trust::Authorities { file, revoked, .. } => [Some(file), revoked.as_ref()],
-            Trust::Anyone => [None, None],
+            ServerTrust::Authorities { file, revoked, .. } => [Some(file), revoked.as_ref()],
+            ServerTrust::Anyone => [None, None],
         };
-        shown.chain(trusted.into_iter().flatten()).map(PathBuf::as_path).collect()
+        identity.chain(trusted.into_iter().flatten()).map(PathBuf::as_path).collect()
     }
 
-    fn load(&self) -> Result<Arc<Dialling>, TlsError> {
+    fn load(&self) -> Result<Arc<LoadedDialTls>, TlsError> {
         let provider = Arc::new(provider(&self.protocol));
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&self.protocol.versions())
@@ -157,14 +163,14 @@ impl Source for Dialled {
             .with_custom_certificate_verifier(servers(&self.trust, provider.clone())?);
         let (mut config, own) = match &self.shown {
             Some((cert, key)) => {
-                let (shown, own) = shown(cert, key, &provider)?;
-                let resolver = Arc::new(SingleCertAndKey::from(shown));
+                let (identity, own) = load_identity(cert, key, &provider)?;
+                let resolver = Arc::new(SingleCertAndKey::from(identity));
                 (builder.with_client_cert_resolver(resolver), Some(own))
             }
             None => (builder.with_no_client_auth(), None),
         };
         config.resumption = Resumption::disabled();
-        Ok(Arc::new(Dialling { config: Arc::new(config), own }))
+        Ok(Arc::new(LoadedDialTls { config: Arc::new(config), own }))
     }
 }
 
@@ -172,7 +178,7 @@ fn impossible(why: rustls::Error) -> TlsError {
     TlsError::Unusable(format!("no handshake is possible: {why}"))
 }
 
-fn provider(protocol: &Protocol) -> CryptoProvider {
+fn provider(protocol: &TlsProtocol) -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
     provider.cipher_suites.retain(|suite| protocol.offers(suite.suite()));
     // AES-128 comes first, as in Go: it is the fastest for a CPU with AES instructions.
@@ -181,58 +187,72 @@ fn provider(protocol: &Protocol) -> CryptoProvider {
 }
 
 /// Loads a certificate with its key, and reads its facts.
-fn shown(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<(CertifiedKey, Facts), TlsError> {
+fn load_identity(
+    cert: &Path,
+    key: &Path,
+    provider: &CryptoProvider,
+) -> Result<(CertifiedKey, CertificateInfo), TlsError> {
     let chain = certificates(cert)?;
     let pem = Zeroizing::new(read(key)?);
-    let shown = certified_key(chain, &pem, provider).map_err(|why| match why {
+    let identity = certified_key(chain, &pem, provider).map_err(|why| match why {
         IdentityError::Key(_) => content(key, why),
         IdentityError::Certificate => content(cert, why),
         IdentityError::Mismatch => {
             TlsError::Unusable(format!("{why}: {} is not the key of {}", key.display(), cert.display()))
         }
     })?;
-    let own = shown.cert.first().and_then(|leaf| x509::read(leaf));
-    Ok((shown, own.ok_or_else(|| content(cert, IdentityError::Certificate))?))
+    let own = identity.cert.first().and_then(|leaf| x509::read(leaf));
+    Ok((identity, own.ok_or_else(|| content(cert, IdentityError::Certificate))?))
 }
 
-fn clients(settings: &Settings, file: &Path, provider: Arc<CryptoProvider>) -> Result<Clients, TlsError> {
-    let judge = judge(settings.revoked.as_deref(), &settings.allowed)?;
+fn clients(
+    settings: &ListenerTlsSettings,
+    file: &Path,
+    provider: Arc<CryptoProvider>,
+) -> Result<ClientVerifier, TlsError> {
+    let policy = load_policy(settings.revoked.as_deref(), &settings.allowed)?;
     let members_only = members_only(&settings.allowed)?;
-    Ok(Clients { authorities: authorities(file, provider)?, judge, members_only })
+    Ok(ClientVerifier { authorities: authorities(file, provider)?, policy, members_only })
 }
 
 /// Returns true if certificates that are only for clients are refused (TL-14).
-fn members_only(allowed: &Allowed) -> Result<bool, TlsError> {
+fn members_only(allowed: &AllowedSubjects) -> Result<bool, TlsError> {
     Ok(match allowed {
-        Allowed::Members { own: None } => true,
-        Allowed::Members { own: Some(own) } => {
-            let shown = certificates(own)?;
-            shown.first().and_then(|leaf| Link::read(leaf)).is_none_or(|leaf| leaf.is_for(End::Server))
+        AllowedSubjects::Members { own: None } => true,
+        AllowedSubjects::Members { own: Some(own) } => {
+            let identity = certificates(own)?;
+            identity
+                .first()
+                .and_then(|leaf| ChainCertificate::read(leaf))
+                .is_none_or(|leaf| leaf.is_for(ConnectionSide::Server))
         }
-        Allowed::Any | Allowed::CommonNames(_) | Allowed::Hosts(_) => false,
+        AllowedSubjects::Any | AllowedSubjects::CommonNames(_) | AllowedSubjects::Hosts(_) => false,
     })
 }
 
-fn servers(trust: &Trust, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
+fn servers(
+    trust: &ServerTrust,
+    provider: Arc<CryptoProvider>,
+) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     Ok(match trust {
-        Trust::Anyone => Arc::new(Anyone(provider.signature_verification_algorithms)),
-        Trust::Authorities { file, revoked, allowed } => {
-            let judge = judge(revoked.as_deref(), allowed)?;
-            Arc::new(Servers { authorities: authorities(file, provider)?, judge })
+        ServerTrust::Anyone => Arc::new(AcceptAnyServer(provider.signature_verification_algorithms)),
+        ServerTrust::Authorities { file, revoked, allowed } => {
+            let policy = load_policy(revoked.as_deref(), allowed)?;
+            Arc::new(ServerVerifier { authorities: authorities(file, provider)?, policy })
         }
     })
 }
 
-fn authorities(file: &Path, provider: Arc<CryptoProvider>) -> Result<Authorities, TlsError> {
-    Authorities::new(certificates(file)?, provider).map_err(|why| content(file, why))
+fn authorities(file: &Path, provider: Arc<CryptoProvider>) -> Result<TrustStore, TlsError> {
+    TrustStore::new(certificates(file)?, provider).map_err(|why| content(file, why))
 }
 
-fn judge(revoked: Option<&Path>, allowed: &Allowed) -> Result<Judge, TlsError> {
+fn load_policy(revoked: Option<&Path>, allowed: &AllowedSubjects) -> Result<CertificatePolicy, TlsError> {
     let revoked = match revoked {
         None => Default::default(),
         Some(file) => x509::revoked(&read(file)?).ok_or_else(|| content(file, NOT_REVOCATION_LISTS))?,
     };
-    Ok(Judge { revoked, allowed: allowed.clone() })
+    Ok(CertificatePolicy { revoked, allowed: allowed.clone() })
 }
 
 /// Returns the certificates of a PEM file, at least one.

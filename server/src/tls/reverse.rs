@@ -11,14 +11,14 @@ use hickory_resolver::{
 use std::{net::IpAddr, time::Duration};
 
 /// The time for a DNS server to answer. It is asked once, because a handshake waits.
-const PATIENCE: Duration = Duration::from_secs(2);
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// At most this many names of an address are used.
 const NAMES_MAX: usize = 64;
 
 /// Returns the names, or none if no DNS server is known or answers.
 pub async fn names_of(address: IpAddr) -> Vec<String> {
     let Ok(mut builder) = TokioResolver::builder_tokio() else { return Vec::new() };
-    builder.options_mut().timeout = PATIENCE;
+    builder.options_mut().timeout = DNS_TIMEOUT;
     builder.options_mut().attempts = 1;
     let Ok(resolver) = builder.build() else { return Vec::new() };
     let Ok(found) = resolver.reverse_lookup(Name::from(address)).await else { return Vec::new() };

@@ -4,8 +4,8 @@
 //! Owns      the order of the checks: chain, host, revocation and subject.
 //! Never     reads a file.
 
-use super::judge::Judge;
-use cairn_tls::{Authorities, check_tls12, check_tls13};
+use super::policy::CertificatePolicy;
+use cairn_tls::{TrustStore, check_tls12, check_tls13};
 use rustls::{
     DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -14,12 +14,12 @@ use rustls::{
 
 /// Accepts a certificate from a trusted authority for the dialled host.
 #[derive(Debug)]
-pub struct Servers {
-    pub authorities: Authorities,
-    pub judge: Judge,
+pub struct ServerVerifier {
+    pub authorities: TrustStore,
+    pub policy: CertificatePolicy,
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -29,7 +29,7 @@ impl ServerCertVerifier for Servers {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.authorities.verify_server_cert(end_entity, intermediates, host, ocsp, now)?;
-        self.judge.judge(end_entity, intermediates)?;
+        self.policy.check(end_entity, intermediates)?;
         Ok(verified)
     }
 

@@ -8,41 +8,44 @@
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
 use std::path::PathBuf;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::tls_settings::*;
+
 /// TLS for the listeners of one kind, for clients or for peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct ListenerTlsSettings {
     pub cert: PathBuf,
     pub key: PathBuf,
     /// If set, clients must show a certificate from one of these authorities (TL-2).
     pub authorities: Option<PathBuf>,
     pub revoked: Option<PathBuf>,
-    pub allowed: Allowed,
+    pub allowed: AllowedSubjects,
     /// True if the common name of a client's certificate is the name of a user (AU-31).
     pub names_users: bool,
-    pub protocol: Protocol,
+    pub protocol: TlsProtocol,
 }
 
 /// TLS for connections to other members.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Dialled {
+pub struct DialTlsSettings {
     /// The certificate and key to show if the other end asks (TL-12).
     pub shown: Option<(PathBuf, PathBuf)>,
-    pub trust: Trust,
-    pub protocol: Protocol,
+    pub trust: ServerTrust,
+    pub protocol: TlsProtocol,
 }
 
 /// Which servers count as members.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Trust {
+pub enum ServerTrust {
     /// Those with a certificate from one of these authorities, for the dialled host.
-    Authorities { file: PathBuf, revoked: Option<PathBuf>, allowed: Allowed },
+    Authorities { file: PathBuf, revoked: Option<PathBuf>, allowed: AllowedSubjects },
     /// Any server: certificates that members make for themselves prove nothing (TL-8).
     Anyone,
 }
 
 /// Which of the verified certificates are admitted (TL-6).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Allowed {
+pub enum AllowedSubjects {
     Any,
     /// Those of members. A certificate that is only for clients is refused (TL-14).
     Members {
@@ -57,22 +60,22 @@ pub enum Allowed {
 
 /// Versions and suites for all connections.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Protocol {
-    pub min: Version,
-    pub max: Version,
+pub struct TlsProtocol {
+    pub min: TlsVersion,
+    pub max: TlsVersion,
     /// Suites of TLS 1.2, or empty for all. TLS 1.3 always has all of its own, as in Go.
     pub suites: Vec<CipherSuite>,
 }
 
-impl Default for Protocol {
-    fn default() -> Protocol {
-        Protocol { min: Version::Tls12, max: Version::Tls13, suites: Vec::new() }
+impl Default for TlsProtocol {
+    fn default() -> TlsProtocol {
+        TlsProtocol { min: TlsVersion::Tls12, max: TlsVersion::Tls13, suites: Vec::new() }
     }
 }
 
-impl Protocol {
+impl TlsProtocol {
     pub fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
-        [(Version::Tls13, &version::TLS13), (Version::Tls12, &version::TLS12)]
+        [(TlsVersion::Tls13, &version::TLS13), (TlsVersion::Tls12, &version::TLS12)]
             .into_iter()
             .filter(|(version, _)| (self.min..=self.max).contains(version))
             .map(|(_, version)| version)
@@ -86,16 +89,16 @@ impl Protocol {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Version {
+pub enum TlsVersion {
     Tls12,
     Tls13,
 }
 
-impl Version {
-    pub fn named(name: &str) -> Option<Version> {
+impl TlsVersion {
+    pub fn named(name: &str) -> Option<TlsVersion> {
         match name {
-            "TLS1.2" => Some(Version::Tls12),
-            "TLS1.3" => Some(Version::Tls13),
+            "TLS1.2" => Some(TlsVersion::Tls12),
+            "TLS1.3" => Some(TlsVersion::Tls13),
             _ => None,
         }
     }
@@ -103,7 +106,7 @@ impl Version {
 
 /// What the name of a cipher suite stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Suite {
+pub enum SuiteSupport {
     Offered(CipherSuite),
     /// A suite of TLS 1.3, which is always on.
     Tls13,
@@ -166,17 +169,17 @@ const WEAK: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
 ];
 
-impl Suite {
+impl SuiteSupport {
     /// Finds a suite by name. As in etcd, the two with ChaCha20 may omit their hash.
-    pub fn named(name: &str) -> Option<Suite> {
+    pub fn named(name: &str) -> Option<SuiteSupport> {
         let whole = if name.ends_with("_CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.into() };
         if let Some((_, suite)) = OFFERED.iter().find(|(known, _)| *known == whole) {
-            return Some(Suite::Offered(*suite));
+            return Some(SuiteSupport::Offered(*suite));
         }
         if TLS13.contains(&name) {
-            return Some(Suite::Tls13);
+            return Some(SuiteSupport::Tls13);
         }
-        WEAK.contains(&name).then_some(Suite::Weak)
+        WEAK.contains(&name).then_some(SuiteSupport::Weak)
     }
 }
 
@@ -189,23 +192,23 @@ mod tests {
     fn suites_have_the_names_of_go() {
         let suite = CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256;
         for name in ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"] {
-            assert_eq!(Suite::named(name), Some(Suite::Offered(suite)), "{name}");
+            assert_eq!(SuiteSupport::named(name), Some(SuiteSupport::Offered(suite)), "{name}");
         }
-        assert_eq!(Suite::named("TLS_AES_128_GCM_SHA256"), Some(Suite::Tls13));
-        assert_eq!(Suite::named("TLS_CHACHA20_POLY1305"), None);
-        assert_eq!(Suite::named("tls_aes_128_gcm_sha256"), None);
+        assert_eq!(SuiteSupport::named("TLS_AES_128_GCM_SHA256"), Some(SuiteSupport::Tls13));
+        assert_eq!(SuiteSupport::named("TLS_CHACHA20_POLY1305"), None);
+        assert_eq!(SuiteSupport::named("tls_aes_128_gcm_sha256"), None);
     }
 
     #[test]
-    fn s10_suites_without_forward_secrecy_or_authentication_are_known_and_not_offered() {
+    fn suites_without_forward_secrecy_or_authentication_are_known_and_not_offered() {
         for name in WEAK {
-            assert_eq!(Suite::named(name), Some(Suite::Weak), "{name}");
+            assert_eq!(SuiteSupport::named(name), Some(SuiteSupport::Weak), "{name}");
         }
         for (name, suite) in OFFERED {
             assert!(name.contains("_ECDHE_") && !name.contains("_CBC_"), "{name}");
             assert_eq!(suite.as_str(), Some(name));
         }
-        let one = Protocol { suites: vec![OFFERED[0].1], ..Protocol::default() };
+        let one = TlsProtocol { suites: vec![OFFERED[0].1], ..TlsProtocol::default() };
         assert_eq!(OFFERED.iter().filter(|(_, suite)| one.offers(*suite)).count(), 1);
         assert!(one.offers(CipherSuite::TLS13_AES_128_GCM_SHA256));
     }
@@ -222,9 +225,12 @@ mod tests {
 
     #[test]
     fn versions_are_those_between_the_bounds() {
-        let count = |min, max| Protocol { min, max, suites: Vec::new() }.versions().len();
-        assert_eq!(count(Version::Tls12, Version::Tls13), 2);
-        assert_eq!(count(Version::Tls13, Version::Tls13), 1);
-        assert_eq!(Protocol { max: Version::Tls12, ..Protocol::default() }.versions(), [&version::TLS12]);
+        let count = |min, max| TlsProtocol { min, max, suites: Vec::new() }.versions().len();
+        assert_eq!(count(TlsVersion::Tls12, TlsVersion::Tls13), 2);
+        assert_eq!(count(TlsVersion::Tls13, TlsVersion::Tls13), 1);
+        assert_eq!(
+            TlsProtocol { max: TlsVersion::Tls12, ..TlsProtocol::default() }.versions(),
+            [&version::TLS12]
+        );
     }
 }

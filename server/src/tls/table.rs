@@ -11,18 +11,18 @@ use std::{collections::BTreeMap, time::Duration};
 const TABLE: &str = include_str!("../../../tests/data/certificates.tsv");
 
 /// A chain of certificates with Go's verdict.
-pub struct Row {
+pub struct ChainCase {
     pub rule: &'static str,
     /// `client`, or the host name at which a server is dialled.
     pub end: &'static str,
-    pub shown: Vec<CertificateDer<'static>>,
+    pub presented: Vec<CertificateDer<'static>>,
     pub file: Vec<CertificateDer<'static>>,
     /// Go's verdict: `ok`, or the reason for refusing it.
-    pub verdict: &'static str,
+    pub go_result: &'static str,
 }
 
 /// Returns the time at which all chains are judged, and the chains.
-pub fn table() -> (UnixTime, Vec<Row>) {
+pub fn table() -> (UnixTime, Vec<ChainCase>) {
     let (mut now, mut known, mut rows) = (0, BTreeMap::new(), Vec::new());
     for line in TABLE.lines() {
         match *line.split('\t').collect::<Vec<_>>() {
@@ -30,9 +30,9 @@ pub fn table() -> (UnixTime, Vec<Row>) {
             ["certificate", id, der] => {
                 known.insert(id, CertificateDer::from(STANDARD.decode(der).expect("base64")));
             }
-            ["chain", rule, end, shown, file, verdict] => {
+            ["chain", rule, end, presented, file, go_result] => {
                 let of = |ids: &str| ids.split(',').map(|id| known[id].clone()).collect();
-                rows.push(Row { rule, end, shown: of(shown), file: of(file), verdict });
+                rows.push(ChainCase { rule, end, presented: of(presented), file: of(file), go_result });
             }
             _ => panic!("{line}"),
         }
@@ -50,8 +50,8 @@ pub fn key_of(name: &str) -> PrivateKeyDer<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::refused::Refused;
-    use cairn_tls::{Authorities, End, check_host};
+    use crate::tls::handshake_error::HandshakeError;
+    use cairn_tls::{ConnectionSide, TrustStore, check_host};
     use rustls::{crypto::aws_lc_rs, pki_types::ServerName};
     use std::{io, sync::Arc};
 
@@ -69,17 +69,17 @@ mod tests {
     /// Both refuse these, but Cairn gives another reason.
     const OWN_WORDS: [&str; 2] = ["version 1 as a server's", "policies that are asked for and missing"];
 
-    fn judge(row: &Row, now: UnixTime) -> Result<(), String> {
+    fn verify(row: &ChainCase, now: UnixTime) -> Result<(), String> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let authorities = Authorities::new(row.file.clone(), provider).expect("they can be read");
-        let (leaf, others) = row.shown.split_first().expect("a certificate");
-        let judged = match row.end {
-            "client" => authorities.check(leaf, others, End::Client, now),
+        let authorities = TrustStore::new(row.file.clone(), provider).expect("they can be read");
+        let (leaf, others) = row.presented.split_first().expect("a certificate");
+        let verified = match row.end {
+            "client" => authorities.check(leaf, others, ConnectionSide::Client, now),
             host => authorities
-                .check(leaf, others, End::Server, now)
+                .check(leaf, others, ConnectionSide::Server, now)
                 .and_then(|()| check_host(leaf, &ServerName::try_from(host).expect("a host"))),
         };
-        judged.map_err(|error| Refused::of(&io::Error::other(error)).error)
+        verified.map_err(|error| HandshakeError::of(&io::Error::other(error)).error)
     }
 
     // rule: TL-14
@@ -89,11 +89,13 @@ mod tests {
         assert!(rows.len() >= 80, "{} rows", rows.len());
         let mut wrong = Vec::new();
         for row in &rows {
-            let ours = judge(row, now);
+            let ours = verify(row, now);
             let is_exception = EXCEPTIONS.iter().any(|(rule, _)| *rule == row.rule);
-            if (ours.is_ok() == (row.verdict == "ok")) == is_exception {
-                wrong
-                    .push(format!("{} ({}): Go says {}, and Cairn {ours:?}", row.rule, row.end, row.verdict));
+            if (ours.is_ok() == (row.go_result == "ok")) == is_exception {
+                wrong.push(format!(
+                    "{} ({}): Go says {}, and Cairn {ours:?}",
+                    row.rule, row.end, row.go_result
+                ));
             }
         }
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -104,13 +106,13 @@ mod tests {
     fn what_is_refused_has_the_reason_that_go_gives() {
         let (now, rows) = table();
         let (mut wrong, mut compared) = (Vec::new(), 0);
-        for row in rows.iter().filter(|row| row.verdict != "ok" && !OWN_WORDS.contains(&row.rule)) {
-            let Err(ours) = judge(row, now) else { continue };
+        for row in rows.iter().filter(|row| row.go_result != "ok" && !OWN_WORDS.contains(&row.rule)) {
+            let Err(ours) = verify(row, now) else { continue };
             // The rest of Go's text is its search for a hint.
-            let reason = row.verdict.split([':', '(']).nth(1).expect("a reason").trim();
+            let reason = row.go_result.split([':', '(']).nth(1).expect("a reason").trim();
             compared += 1;
             if !ours.contains(reason) {
-                wrong.push(format!("{}: Go says {}, and Cairn {ours}", row.rule, row.verdict));
+                wrong.push(format!("{}: Go says {}, and Cairn {ours}", row.rule, row.go_result));
             }
         }
         assert!(wrong.is_empty() && compared >= 30, "{compared} compared: {}", wrong.join("\n"));

@@ -9,9 +9,9 @@
 mod otlp;
 
 use crate::{
-    config::traces::{RATE_MAX, Traces},
+    config::traces::{RATE_MAX, TracingConfig},
     log::Log,
-    stages::Spent,
+    stages::StageTimes,
 };
 use cairn_proto::methods::Method;
 use http::uri::PathAndQuery;
@@ -44,14 +44,14 @@ pub struct Tracer {
 
 /// The span of a call under way.
 #[derive(Clone)]
-pub struct Span {
+pub struct CallSpan {
     span: otlp::Span,
     queue: mpsc::Sender<otlp::Span>,
 }
 
 impl Tracer {
     /// Starts the task that sends spans, on the current runtime.
-    pub fn start(settings: &Traces, log: Log) -> Tracer {
+    pub fn start(settings: &TracingConfig, log: Log) -> Tracer {
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
         let (stopping, stop) = watch::channel(());
         tokio::spawn(export(settings.clone(), queued, stop, log));
@@ -65,7 +65,7 @@ impl Tracer {
     }
 
     /// Begins a span if the call is sampled. A caller that sends `traceparent` decides that itself.
-    pub fn begin(&self, method: &Method, traceparent: Option<&[u8]>, remote: &str) -> Option<Box<Span>> {
+    pub fn begin(&self, method: &Method, traceparent: Option<&[u8]>, remote: &str) -> Option<Box<CallSpan>> {
         let random = || getrandom::u64().ok();
         let (trace_id, parent_span_id) = match parent_in(traceparent) {
             Some((trace, parent, true)) => (trace.to_be_bytes().to_vec(), parent.to_be_bytes().to_vec()),
@@ -90,12 +90,12 @@ impl Tracer {
             attributes: attributes.map(Attribute::text).into(),
             ..Default::default()
         };
-        Some(Box::new(Span { span, queue: self.queue.clone() }))
+        Some(Box::new(CallSpan { span, queue: self.queue.clone() }))
     }
 }
 
-impl Span {
-    pub fn add_stages(&mut self, spent: Spent) {
+impl CallSpan {
+    pub fn add_stages(&mut self, spent: StageTimes) {
         for (stage, time) in spent.iter() {
             let key = format!("cairn.stage.{}_seconds", stage.name());
             self.span.attributes.push(Attribute::new(&key, Value::Float(time.as_secs_f64())));
@@ -111,7 +111,7 @@ impl Span {
             Code::from(code as i32),
             Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss
         ) {
-            self.span.status = Some(otlp::Status { code: otlp::ERROR });
+            self.span.status = Some(otlp::SpanStatus { code: otlp::ERROR });
         }
         self.queue.try_send(self.span).ok();
     }
@@ -130,7 +130,7 @@ fn now_ns() -> u64 {
 }
 
 async fn export(
-    settings: Traces,
+    settings: TracingConfig,
     mut queued: mpsc::Receiver<otlp::Span>,
     mut stop: watch::Receiver<()>,
     log: Log,
@@ -152,7 +152,7 @@ async fn export(
         if count == 0 {
             return;
         }
-        let batch = otlp::Export::of(about.clone(), std::mem::take(&mut spans));
+        let batch = otlp::ExportRequest::new(about.clone(), std::mem::take(&mut spans));
         let sent = send_with_retries(&mut collector, &batch).await;
         let address = ("address", settings.url.to_string().into());
         match (&sent, is_failing) {
@@ -170,7 +170,7 @@ async fn export(
 }
 
 /// Sends a batch again after the failures that can pass.
-async fn send_with_retries(collector: &mut Grpc<Channel>, batch: &otlp::Export) -> Result<(), Status> {
+async fn send_with_retries(collector: &mut Grpc<Channel>, batch: &otlp::ExportRequest) -> Result<(), Status> {
     use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
     let mut attempts = 0;
     loop {
@@ -188,7 +188,7 @@ async fn send_with_retries(collector: &mut Grpc<Channel>, batch: &otlp::Export) 
     }
 }
 
-async fn send(collector: &mut Grpc<Channel>, batch: otlp::Export) -> Result<(), Status> {
+async fn send(collector: &mut Grpc<Channel>, batch: otlp::ExportRequest) -> Result<(), Status> {
     collector.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let sent = collector.unary(
         tonic::Request::new(batch),

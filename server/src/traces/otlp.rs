@@ -14,7 +14,7 @@ pub const SERVER: i32 = 2;
 pub const ERROR: i32 = 2;
 
 #[derive(Clone, Message)]
-pub struct Export {
+pub struct ExportRequest {
     #[prost(message, required, tag = "1")]
     of_resource: ResourceSpans,
 }
@@ -58,11 +58,11 @@ pub struct Span {
     #[prost(message, repeated, tag = "9")]
     pub attributes: Vec<Attribute>,
     #[prost(message, optional, tag = "15")]
-    pub status: Option<Status>,
+    pub status: Option<SpanStatus>,
 }
 
 #[derive(Clone, Message)]
-pub struct Status {
+pub struct SpanStatus {
     #[prost(int32, tag = "3")]
     pub code: i32,
 }
@@ -91,9 +91,9 @@ pub enum Value {
     Float(f64),
 }
 
-impl Export {
-    pub fn of(attributes: Vec<Attribute>, spans: Vec<Span>) -> Export {
-        Export {
+impl ExportRequest {
+    pub fn new(attributes: Vec<Attribute>, spans: Vec<Span>) -> ExportRequest {
+        ExportRequest {
             of_resource: ResourceSpans { resource: Resource { attributes }, of_scope: ScopeSpans { spans } },
         }
     }

@@ -6,9 +6,9 @@
 //! Never     interprets the content.
 
 use super::{
-    connection::Active,
-    room::{GivenOut, Share},
-    taking::waits_for_client,
+    connection::RequestGuard,
+    response_memory::{InFlightBytes, ResponseShare},
+    slow_reader::waits_for_client,
 };
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -18,6 +18,9 @@ use std::{
     sync::Arc,
     task::{Context, Poll, ready},
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::transport_body::*;
 
 /// What becomes of a streaming body whose client does not read. Each stream must choose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,41 +34,41 @@ pub(crate) enum WhenUnread {
 }
 
 /// The body of every response.
-pub struct Body {
+pub struct ResponseBody {
     inner: tonic::body::Body,
     /// Counts the request as active until the response is finished.
-    _active: Option<Active>,
+    _active: Option<RequestGuard>,
     /// True if the stream must end when its client reads nothing for a long time.
-    impatient: bool,
+    ends_when_unread: bool,
     pub(super) is_pausable: bool,
     /// The response's share of the room for responses, and the bytes that were handed out last.
-    share: Option<Arc<Share>>,
-    given_out: GivenOut,
+    share: Option<Arc<ResponseShare>>,
+    in_flight: InFlightBytes,
 }
 
-impl Body {
-    pub fn empty() -> Body {
+impl ResponseBody {
+    pub fn empty() -> ResponseBody {
         tonic::body::Body::empty().into()
     }
 
-    pub fn plain(bytes: impl Into<Bytes>) -> Body {
+    pub fn plain(bytes: impl Into<Bytes>) -> ResponseBody {
         tonic::body::Body::new(Full::new(bytes.into())).into()
     }
 
     /// Makes the stream end if its client reads nothing for a long time.
-    pub fn impatient(mut self) -> Body {
-        self.impatient = true;
+    pub fn impatient(mut self) -> ResponseBody {
+        self.ends_when_unread = true;
         self
     }
 
     /// Lets HTTP/2 stop polling the body while its connection has much unsent data. Such a body must never wait while
     /// it holds something that other clients need.
-    pub fn pausable(mut self) -> Body {
+    pub fn pausable(mut self) -> ResponseBody {
         self.is_pausable = true;
         self
     }
 
-    pub(crate) fn when_unread(self, policy: WhenUnread) -> Body {
+    pub(crate) fn when_unread(self, policy: WhenUnread) -> ResponseBody {
         match policy {
             WhenUnread::Pause => self.pausable(),
             WhenUnread::End => self.impatient(),
@@ -79,32 +82,32 @@ impl Body {
     }
 
     /// Keeps a share of the room for responses until the client has read the body.
-    pub fn sharing(mut self, share: Option<Share>) -> Body {
+    pub fn sharing(mut self, share: Option<ResponseShare>) -> ResponseBody {
         self.share = share.map(Arc::new);
         self
     }
 
     /// Makes the body count its request as active on the connection.
-    pub fn counted(mut self, active: Active) -> Body {
+    pub fn counted(mut self, active: RequestGuard) -> ResponseBody {
         self._active = Some(active);
         self
     }
 }
 
-impl From<tonic::body::Body> for Body {
-    fn from(inner: tonic::body::Body) -> Body {
-        Body {
+impl From<tonic::body::Body> for ResponseBody {
+    fn from(inner: tonic::body::Body) -> ResponseBody {
+        ResponseBody {
             inner,
             _active: None,
-            impatient: false,
+            ends_when_unread: false,
             is_pausable: false,
             share: None,
-            given_out: GivenOut::default(),
+            in_flight: InFlightBytes::default(),
         }
     }
 }
 
-impl http_body::Body for Body {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = tonic::Status;
 
@@ -112,14 +115,14 @@ impl http_body::Body for Body {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
-        ready!(self.given_out.poll_taken(context));
+        ready!(self.in_flight.poll_taken(context));
         let polled = Pin::new(&mut self.inner).poll_frame(context);
-        if self.impatient {
+        if self.ends_when_unread {
             waits_for_client(matches!(&polled, Poll::Ready(Some(Ok(frame))) if frame.is_data()));
         }
         match (polled, self.share.clone()) {
             (Poll::Ready(Some(Ok(frame))), Some(share)) => {
-                Poll::Ready(Some(Ok(frame.map_data(|bytes| self.given_out.hold(bytes, &share)))))
+                Poll::Ready(Some(Ok(frame.map_data(|bytes| self.in_flight.hold(bytes, &share)))))
             }
             (polled, _) => polled,
         }

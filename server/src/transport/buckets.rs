@@ -12,32 +12,35 @@ use std::{
 };
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::transport_buckets::*;
+
 /// At most this many addresses are counted.
 const ADDRESSES_MAX: usize = 4096;
 
 /// The buckets of all addresses.
-pub struct Buckets {
+pub struct AbuseLimiter {
     /// This many events have no consequence.
     burst: u32,
     /// How many events a bucket drains in a second; 0 sets no limit.
     rate: u32,
-    by_address: Mutex<HashMap<Box<str>, Bucket>>,
+    by_address: Mutex<HashMap<Box<str>, LeakyBucket>>,
 }
 
-struct Bucket {
+struct LeakyBucket {
     held: f64,
     since: Instant,
 }
 
-impl Bucket {
+impl LeakyBucket {
     fn left(&self, now: Instant, rate: u32) -> f64 {
         (self.held - now.saturating_duration_since(self.since).as_secs_f64() * f64::from(rate)).max(0.0)
     }
 }
 
-impl Buckets {
-    pub fn new(burst: u32, rate: u32) -> Buckets {
-        Buckets { burst, rate, by_address: Mutex::default() }
+impl AbuseLimiter {
+    pub fn new(burst: u32, rate: u32) -> AbuseLimiter {
+        AbuseLimiter { burst, rate, by_address: Mutex::default() }
     }
 
     /// Counts an event. Returns how long it takes until the bucket is back at its burst.
@@ -54,7 +57,7 @@ impl Buckets {
                 by_address.clear();
             }
         }
-        let bucket = by_address.entry(address.into()).or_insert(Bucket { held: 0.0, since: now });
+        let bucket = by_address.entry(address.into()).or_insert(LeakyBucket { held: 0.0, since: now });
         bucket.held = bucket.left(now, self.rate) + 1.0;
         bucket.since = now;
         self.until_burst(bucket.held)
@@ -83,8 +86,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn s08_failures_beyond_a_burst_wait_for_their_turn() {
-        let failures = Buckets::new(50, 10);
+    fn failures_beyond_a_burst_wait_for_their_turn() {
+        let failures = AbuseLimiter::new(50, 10);
         let now = Instant::now();
         let waits: Vec<Duration> = (0..70).map(|_| failures.count("10.0.0.1:1", now)).collect();
         assert!(waits[..50].iter().all(Duration::is_zero));
@@ -95,12 +98,12 @@ mod tests {
         assert!(failures.count("10.0.0.2:1", now).is_zero(), "another address");
         assert!(failures.count("10.0.0.1:1", now + Duration::from_secs(60)).is_zero(), "later");
         assert!(failures.owed("10.0.0.3:1", now).is_zero(), "nothing is known of it");
-        assert!((0..1000).all(|_| Buckets::new(50, 0).count("a:1", now).is_zero()), "no bound");
+        assert!((0..1000).all(|_| AbuseLimiter::new(50, 0).count("a:1", now).is_zero()), "no bound");
     }
 
     #[test]
     fn addresses_beyond_a_bound_are_not_remembered() {
-        let failures = Buckets::new(50, 10);
+        let failures = AbuseLimiter::new(50, 10);
         let now = Instant::now();
         for address in 0..2 * ADDRESSES_MAX {
             failures.count(&format!("h{address}:1"), now);

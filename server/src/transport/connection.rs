@@ -16,12 +16,15 @@ use std::sync::{
 };
 use tokio::sync::Notify;
 
-/// One request in the upper and in the lower half of [`Connection::requests`].
+#[doc(hidden)]
+pub use crate::compat::aliases::transport_connection::*;
+
+/// One request in the upper and in the lower half of [`ConnectionState::requests`].
 const BEGUN: u64 = 1 << 32;
 const UNDER_WAY: u64 = 1;
 
 #[derive(Default)]
-pub struct Connection {
+pub struct ConnectionState {
     /// `None` for a connection between members.
     account: Option<Account>,
     /// The number of all requests so far in the upper half, and of active ones in the lower half.
@@ -35,44 +38,44 @@ pub struct Connection {
     /// Set once a client of HTTP/1 has closed its sending side. It may still read, or it may be gone.
     half_closed: AtomicBool,
     on_half_close: Notify,
-    sequel: Mutex<Option<BoxFuture<'static, ()>>>,
+    upgrade_task: Mutex<Option<BoxFuture<'static, ()>>>,
     /// Only the deprecated functions use this.
     answered: AtomicBool,
 }
 
-impl Connection {
+impl ConnectionState {
     /// Returns the state for a client's connection.
-    pub(crate) fn with_account(account: Account) -> Connection {
-        Connection { account: Some(account), ..Connection::default() }
+    pub(crate) fn with_account(account: Account) -> ConnectionState {
+        ConnectionState { account: Some(account), ..ConnectionState::default() }
     }
 
     pub(crate) fn account(&self) -> Option<&Account> {
         self.account.as_ref()
     }
 
-    /// Returns whether [`Active::answering`] was called since the last call.
+    /// Returns whether [`RequestGuard::answering`] was called since the last call.
     #[deprecated(note = "a connection sees the frames of answers itself")]
     pub fn take_answered(&self) -> bool {
         self.answered.swap(false, Relaxed)
     }
 
     /// Counts a request as active until the guard is dropped.
-    pub fn begin(self: &Arc<Self>) -> Active {
+    pub fn begin(self: &Arc<Self>) -> RequestGuard {
         self.requests.fetch_add(BEGUN + UNDER_WAY, Relaxed);
-        Active { connection: self.clone() }
+        RequestGuard { connection: self.clone() }
     }
 
     /// Leaves work for the connection's task, for the time after HTTP has handed the connection over.
-    pub fn continue_with(&self, sequel: BoxFuture<'static, ()>) {
-        *self.sequel.lock().expect("nothing fails under this lock") = Some(sequel);
+    pub fn continue_with(&self, upgrade_task: BoxFuture<'static, ()>) {
+        *self.upgrade_task.lock().expect("nothing fails under this lock") = Some(upgrade_task);
     }
 
     /// Does that work, if there is any. It counts as an active request.
     pub async fn run_sequel(self: &Arc<Self>) {
-        let sequel = self.sequel.lock().expect("nothing fails under this lock").take();
-        if let Some(sequel) = sequel {
+        let upgrade_task = self.upgrade_task.lock().expect("nothing fails under this lock").take();
+        if let Some(upgrade_task) = upgrade_task {
             let _active = self.begin();
-            sequel.await;
+            upgrade_task.await;
         }
     }
 
@@ -124,18 +127,18 @@ impl Connection {
 }
 
 /// An active request.
-pub struct Active {
-    connection: Arc<Connection>,
+pub struct RequestGuard {
+    connection: Arc<ConnectionState>,
 }
 
-impl Active {
+impl RequestGuard {
     #[deprecated(note = "a connection sees the frames of answers itself")]
     pub fn answering(&self) {
         self.connection.answered.store(true, Relaxed);
     }
 }
 
-impl Drop for Active {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.connection.requests.fetch_sub(UNDER_WAY, Relaxed);
     }

@@ -6,9 +6,9 @@
 //!
 //! Owns      the bytes that were read ahead, and the time that a half-closed connection may stay silent.
 //! Holds     hyper gets every byte, in order.
-//! Never     ends a call. One without a time limit ends itself, through `Connection::until_half_closed`.
+//! Never     ends a call. One without a time limit ends itself, through `ConnectionState::until_half_closed`.
 
-use super::{connection::Connection, taking::PATIENCE};
+use super::{connection::ConnectionState, slow_reader::UNREAD_TIMEOUT};
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -26,14 +26,14 @@ use tokio::{
 /// The end of the stream is noticed behind at most this many unread bytes.
 const READ_AHEAD_BYTES: usize = 1 << 10;
 /// A half-closed connection ends if nothing was written to it for this long.
-const SILENCE_MAX: Duration = PATIENCE;
+const SILENCE_MAX: Duration = UNREAD_TIMEOUT;
 
 /// A stream that hyper and the watch for its end both use, in one task.
-pub(super) struct SharedStream<S>(Arc<Mutex<State<S>>>);
+pub(super) struct SharedStream<S>(Arc<Mutex<ReadAhead<S>>>);
 
-struct State<S> {
+struct ReadAhead<S> {
     stream: S,
-    connection: Arc<Connection>,
+    connection: Arc<ConnectionState>,
     ahead: VecDeque<u8>,
     /// Runs once the client has stopped sending.
     silence: Option<Pin<Box<Sleep>>>,
@@ -46,8 +46,8 @@ impl<S> Clone for SharedStream<S> {
 }
 
 impl<S> SharedStream<S> {
-    pub fn new(stream: S, connection: Arc<Connection>) -> SharedStream<S> {
-        SharedStream(Arc::new(Mutex::new(State {
+    pub fn new(stream: S, connection: Arc<ConnectionState>) -> SharedStream<S> {
+        SharedStream(Arc::new(Mutex::new(ReadAhead {
             stream,
             connection,
             ahead: VecDeque::new(),
@@ -55,7 +55,7 @@ impl<S> SharedStream<S> {
         })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State<S>> {
+    fn state(&self) -> MutexGuard<'_, ReadAhead<S>> {
         self.0.lock().expect("a panic under this lock ends the only task that takes it")
     }
 }
@@ -67,13 +67,13 @@ impl<S: AsyncRead + Unpin> SharedStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> State<S> {
+impl<S: AsyncRead + Unpin> ReadAhead<S> {
     fn poll_gone(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             if let Some(silence) = &mut self.silence {
                 ready!(silence.as_mut().poll(context));
-                let why = "a half-closed connection got no answer in time";
-                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, why));
+                let reason = "a half-closed connection got no answer in time";
+                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason));
             }
             if self.connection.is_idle() || self.ahead.len() == READ_AHEAD_BYTES {
                 return Poll::Pending;

@@ -8,7 +8,9 @@
 //!           3. a client that closes its sending side gets its answer, unless it waits too long for it.
 //! Never     parses a request.
 
-use super::{body::Body, connection::Connection, half_close::SharedStream, upload::Upload};
+use super::{
+    body::ResponseBody, connection::ConnectionState, half_close::SharedStream, upload::IncomingBody,
+};
 use cairn_http2::limits::HEAD_BYTES_MAX;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use http::{Request, Response, StatusCode, header::CONTENT_TYPE};
@@ -27,28 +29,29 @@ use tokio::{
 };
 
 /// The time for the whole head of a request, from its first byte.
-const HEAD_LIMIT: Duration = Duration::from_secs(10);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The buffer of a connection in each direction. The memory budget does not count it.
 const BUFFER_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
 
-pub type Handler = Box<dyn Fn(Request<Upload>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+pub type Handler =
+    Box<dyn Fn(Request<IncomingBody>) -> BoxFuture<'static, Response<ResponseBody>> + Send + Sync>;
 
 /// Serves requests until the client leaves, or until `closing` and the end of the request that is then active.
 /// `first` has the bytes that were already read.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     first: Vec<u8>,
-    connection: Arc<Connection>,
+    connection: Arc<ConnectionState>,
     handler: Handler,
     closing: BoxFuture<'static, ()>,
 ) -> io::Result<()> {
     let stream = SharedStream::new(stream, connection.clone());
-    let io = TokioIo::new(Timed::new(stream.clone(), first, connection.clone()));
+    let io = TokioIo::new(HeadTimeoutStream::new(stream.clone(), first, connection.clone()));
     let service = service_fn(move |request: Request<Incoming>| {
         let active = connection.begin();
         let response =
-            if is_grpc(&request) { refuse_grpc().boxed() } else { handler(request.map(Upload::from)) };
+            if is_grpc(&request) { refuse_grpc().boxed() } else { handler(request.map(IncomingBody::from)) };
         response.map(|response| Ok::<_, Infallible>(response.map(|body| body.counted(active))))
     });
     // hyper's own limit for a head begins at the end of the previous request, so it would end idle connections.
@@ -78,17 +81,17 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     request.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-async fn refuse_grpc() -> Response<Body> {
-    let mut response = Response::new(Body::plain("gRPC needs HTTP/2\n"));
+async fn refuse_grpc() -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::plain("gRPC needs HTTP/2\n"));
     *response.status_mut() = StatusCode::HTTP_VERSION_NOT_SUPPORTED;
     response
 }
 
 /// A stream whose reads fail once a head has taken too long.
-struct Timed<S> {
+struct HeadTimeoutStream<S> {
     stream: S,
     first: io::Cursor<Vec<u8>>,
-    connection: Arc<Connection>,
+    connection: Arc<ConnectionState>,
     head: Option<PendingHead>,
 }
 
@@ -99,13 +102,13 @@ struct PendingHead {
     begun: u64,
 }
 
-impl<S> Timed<S> {
-    fn new(stream: S, first: Vec<u8>, connection: Arc<Connection>) -> Timed<S> {
-        Timed { stream, first: io::Cursor::new(first), connection, head: None }
+impl<S> HeadTimeoutStream<S> {
+    fn new(stream: S, first: Vec<u8>, connection: Arc<ConnectionState>) -> HeadTimeoutStream<S> {
+        HeadTimeoutStream { stream, first: io::Cursor::new(first), connection, head: None }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Timed<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for HeadTimeoutStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -120,19 +123,19 @@ impl<S: AsyncRead + Unpin> AsyncRead for Timed<S> {
         self.head.take_if(|head| head.begun != begun);
         if polled.is_ready() && self.connection.is_idle() {
             // No request is active, so these bytes belong to the head of the next one.
-            self.head.get_or_insert_with(|| PendingHead { due: Box::pin(sleep(HEAD_LIMIT)), begun });
+            self.head.get_or_insert_with(|| PendingHead { due: Box::pin(sleep(HEAD_TIMEOUT)), begun });
         }
         if polled.is_pending()
             && self.head.as_mut().is_some_and(|head| head.due.as_mut().poll(context).is_ready())
         {
-            let why = "the head of a request did not come to its end in time";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
+            let reason = "the head of a request did not come to its end in time";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)));
         }
         polled
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Timed<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for HeadTimeoutStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
     }
@@ -165,24 +168,24 @@ mod tests {
     use tokio::time::Instant;
 
     #[tokio::test(start_paused = true)]
-    async fn s19_http1_may_be_idle_between_requests_and_not_within_a_head() {
+    async fn http1_may_be_idle_between_requests_and_not_within_a_head() {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let (mut client, server) = tokio::io::duplex(4096);
-        let connection = Arc::<Connection>::default();
-        let mut timed = Timed::new(server, Vec::new(), connection.clone());
+        let connection = Arc::<ConnectionState>::default();
+        let mut timed = HeadTimeoutStream::new(server, Vec::new(), connection.clone());
         let request = b"GET / HTTP/1.1\r\n\r\n";
         for _ in 0..3 {
             client.write_all(request).await.expect("room");
             assert_eq!(timed.read(&mut [0; 64]).await.expect("a request"), request.len());
             // The request is answered.
             drop(connection.begin());
-            let idle = tokio::time::timeout(100 * HEAD_LIMIT, timed.read(&mut [0; 64])).await;
+            let idle = tokio::time::timeout(100 * HEAD_TIMEOUT, timed.read(&mut [0; 64])).await;
             assert!(idle.is_err(), "the next one may come whenever it likes");
         }
         let begin = Instant::now();
         client.write_all(&request[..7]).await.expect("room");
         assert_eq!(timed.read(&mut [0; 64]).await.expect("seven bytes"), 7);
         let error = timed.read(&mut [0; 64]).await.expect_err("the rest never comes");
-        assert_eq!((error.kind(), begin.elapsed()), (io::ErrorKind::TimedOut, HEAD_LIMIT));
+        assert_eq!((error.kind(), begin.elapsed()), (io::ErrorKind::TimedOut, HEAD_TIMEOUT));
     }
 }

@@ -15,7 +15,10 @@ pub mod http2;
 pub(crate) mod path;
 pub mod protocol;
 pub mod reply;
-pub mod room;
+pub mod response_memory;
+pub mod slow_reader;
 pub(crate) mod stall;
-pub mod taking;
 pub mod upload;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::transport::*;

@@ -5,7 +5,7 @@
 //! Holds     a redirect never leads to another host.
 //! Never     sees the path of a gRPC call, which must match exactly.
 
-use super::body::Body;
+use super::body::ResponseBody;
 use http::{HeaderValue, Response, StatusCode, Uri, header::LOCATION};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use std::borrow::Cow;
@@ -44,10 +44,10 @@ pub(crate) fn cleaned(path: &str) -> Option<String> {
 }
 
 /// Asks the client to repeat the request of `uri` with this clean path, and with the same method and body.
-pub(crate) fn redirect(uri: &Uri, clean: &str) -> Response<Body> {
+pub(crate) fn redirect(uri: &Uri, clean: &str) -> Response<ResponseBody> {
     let location = with_query(utf8_percent_encode(clean, ESCAPED_IN_LOCATION).to_string(), uri);
     let location = HeaderValue::try_from(location).expect("a URI has no control character");
-    let mut response = Response::new(Body::empty());
+    let mut response = Response::new(ResponseBody::empty());
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     response.headers_mut().insert(LOCATION, location);
     response

@@ -5,7 +5,7 @@
 //! Holds     a connection ends if it does not show its protocol in time (S18).
 //! Never     asks what ALPN has agreed on: the first bytes say the same.
 
-use cairn_http2::{PREFACE, limits::PREFACE_LIMIT};
+use cairn_http2::{PREFACE, limits::PREFACE_TIMEOUT};
 use std::io;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
@@ -25,7 +25,7 @@ pub async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Ve
         Ok(first[..len].to_vec())
     };
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no protocol was begun in time");
-    timeout(PREFACE_LIMIT, read).await.map_err(late)?
+    timeout(PREFACE_TIMEOUT, read).await.map_err(late)?
 }
 
 #[cfg(test)]
@@ -34,7 +34,7 @@ mod tests {
     use tokio::{io::AsyncWriteExt as _, time::Instant};
 
     #[tokio::test(start_paused = true)]
-    async fn s19_a_preface_that_does_not_come_to_its_end_is_waited_for_ten_seconds() {
+    async fn a_preface_that_does_not_come_to_its_end_is_waited_for_ten_seconds() {
         let (mut client, mut server) = tokio::io::duplex(4096);
         for decisive in [PREFACE, b"PU"] {
             client.write_all(decisive).await.expect("room");

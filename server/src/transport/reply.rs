@@ -5,37 +5,40 @@
 //! Holds     both forms give a client the same fields and bytes.
 //! Never     interprets a message.
 
-use super::body::Body;
+use super::body::ResponseBody;
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderMap, HeaderValue, Response, header::CONTENT_TYPE};
 use http_body::Frame;
 use http_body_util::StreamBody;
 
-pub enum Reply {
+#[doc(hidden)]
+pub use crate::compat::aliases::transport_reply::*;
+
+pub enum ServiceResponse {
     /// A gRPC call has succeeded with one small message. The bytes begin with the message's header.
     Message(Bytes),
     /// The messages and the trailers of a gRPC call.
-    Messages(Body),
-    Http(Box<Response<Body>>),
+    Messages(ResponseBody),
+    Http(Box<Response<ResponseBody>>),
 }
 
 /// As an extension of a response: HTTP/2 refuses the stream instead, so that the client sends the request again.
 #[derive(Clone)]
-pub(crate) struct Unprocessed;
+pub(crate) struct RefuseStream;
 
-impl From<Response<Body>> for Reply {
-    fn from(response: Response<Body>) -> Reply {
-        Reply::Http(Box::new(response))
+impl From<Response<ResponseBody>> for ServiceResponse {
+    fn from(response: Response<ResponseBody>) -> ServiceResponse {
+        ServiceResponse::Http(Box::new(response))
     }
 }
 
-impl Reply {
-    pub fn into_response(self) -> Response<Body> {
+impl ServiceResponse {
+    pub fn into_response(self) -> Response<ResponseBody> {
         let mut response = match self {
-            Reply::Message(message) => Response::new(one_message(message)),
-            Reply::Messages(body) => Response::new(body),
-            Reply::Http(response) => return *response,
+            ServiceResponse::Message(message) => Response::new(one_message(message)),
+            ServiceResponse::Messages(body) => Response::new(body),
+            ServiceResponse::Http(response) => return *response,
         };
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response
@@ -43,9 +46,9 @@ impl Reply {
 }
 
 /// Returns the body of a gRPC call that has succeeded with this message.
-pub fn one_message(message: Bytes) -> Body {
+pub fn one_message(message: Bytes) -> ResponseBody {
     let frames = [Frame::data(message), success()].map(Ok::<_, tonic::Status>);
-    Body::from(tonic::body::Body::new(StreamBody::new(stream::iter(frames)))).impatient()
+    ResponseBody::from(tonic::body::Body::new(StreamBody::new(stream::iter(frames)))).impatient()
 }
 
 /// Returns the trailers of a gRPC call that has succeeded.

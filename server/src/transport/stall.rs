@@ -5,8 +5,8 @@
 //! Holds     a slow client that keeps sending is left alone, and a trickle does not count as sending.
 //! Never     reads a request.
 
-use super::taking::LOOK;
-use crate::memory::{Pool, Reservation};
+use super::slow_reader::CHECK_INTERVAL;
+use crate::memory::{MemoryPool, Reservation};
 use cairn_http2::limits::PROGRESS_BYTES;
 use std::{
     future::Future as _,
@@ -43,9 +43,11 @@ impl StallTimer {
             self.progress = (Instant::now(), received);
         }
         loop {
-            ready!(self.next_check.get_or_insert_with(|| Box::pin(sleep(LOOK))).as_mut().poll(context));
+            ready!(
+                self.next_check.get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL))).as_mut().poll(context)
+            );
             self.next_check = None;
-            let is_wanted = reservation.is_some_and(|held| held.account().is_contended(Pool::Requests));
+            let is_wanted = reservation.is_some_and(|held| held.account().is_contended(MemoryPool::Requests));
             if self.progress.0.elapsed() >= if is_wanted { CONTENDED_STALL_TIMEOUT } else { STALL_TIMEOUT } {
                 return Poll::Ready(Status::deadline_exceeded("the body of the request did not end in time"));
             }
@@ -56,7 +58,7 @@ impl StallTimer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::{Account, Budget};
+    use crate::memory::{Account, MemoryBudget};
     use futures_util::FutureExt as _;
     use std::future::poll_fn;
 
@@ -71,12 +73,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_that_stalls_or_trickles_ends_and_sooner_if_others_wait() {
-        let budget = Budget::new(64 << 20);
-        let held = Account::new(&budget, "a").charge(Pool::Requests, 64 << 20);
+        let budget = MemoryBudget::new(64 << 20);
+        let held = Account::new(&budget, "a").charge(MemoryPool::Requests, 64 << 20);
         assert_eq!([lifetime_s(0, &held).await, lifetime_s(10, &held).await], [60, 60]);
         assert_eq!(lifetime_s(1000, &held).await, 600, "a slow link is no fault");
         let other = Account::new(&budget, "b");
-        let mut waiting = Box::pin(other.reserve(Pool::Requests, 1 << 20));
+        let mut waiting = Box::pin(other.reserve(MemoryPool::Requests, 1 << 20));
         assert!(waiting.as_mut().now_or_never().is_none());
         assert_eq!(lifetime_s(0, &held).await, 5);
     }

@@ -18,21 +18,24 @@ use std::{
 };
 use tonic::Status;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::transport_upload::*;
+
 /// A reader gets at most this much at a time. tonic keeps a buffer of that size for as long as its stream lives.
 const PIECE_BYTES: usize = 4 << 10;
 /// A reader that asks for a frame, and names no size, lets a throttled client send this much.
 const FRAME_WANTED_BYTES: usize = 64 << 10;
 
-pub struct Upload(Source);
+pub struct IncomingBody(BodySource);
 
-enum Source {
+enum BodySource {
     Whole(Bytes),
-    Arriving(Arc<Mutex<Pipe>>),
+    Arriving(Arc<Mutex<BodyPipe>>),
     /// With the rest of a frame that was read in part.
     Other(tonic::body::Body, Bytes),
 }
 
-struct Pipe {
+struct BodyPipe {
     buffer: Vec<u8>,
     /// The buffer is read up to here.
     position: usize,
@@ -43,46 +46,50 @@ struct Pipe {
     is_reported: bool,
     /// The rest of the length that the client has named.
     promised: Option<u64>,
-    state: State,
+    state: PipeState,
     reader: Option<Waker>,
     connection: Waker,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum PipeState {
     Open,
     Complete,
     Broken,
 }
 
 /// The connection's end of a pipe.
-pub(super) struct Feed(Arc<Mutex<Pipe>>);
+pub(super) struct PipeWriter(Arc<Mutex<BodyPipe>>);
 
-fn lock(pipe: &Mutex<Pipe>) -> MutexGuard<'_, Pipe> {
+fn lock(pipe: &Mutex<BodyPipe>) -> MutexGuard<'_, BodyPipe> {
     pipe.lock().expect("nothing fails under this lock")
 }
 
-impl Upload {
+impl IncomingBody {
     /// Makes a body that begins with `buffer`. It wakes `connection` when bytes were taken or are wanted.
-    pub(super) fn arriving(buffer: Vec<u8>, promised: Option<u64>, connection: Waker) -> (Upload, Feed) {
-        let pipe = Pipe {
+    pub(super) fn arriving(
+        buffer: Vec<u8>,
+        promised: Option<u64>,
+        connection: Waker,
+    ) -> (IncomingBody, PipeWriter) {
+        let pipe = BodyPipe {
             buffer,
             position: 0,
             taken: 0,
             wanted: 0,
             is_reported: true,
             promised,
-            state: State::Open,
+            state: PipeState::Open,
             reader: None,
             connection,
         };
         let pipe = Arc::new(Mutex::new(pipe));
-        (Upload(Source::Arriving(pipe.clone())), Feed(pipe))
+        (IncomingBody(BodySource::Arriving(pipe.clone())), PipeWriter(pipe))
     }
 
     /// Returns the bytes, if all of them had arrived when the request began.
     pub(crate) fn whole(&mut self) -> Option<&mut Bytes> {
-        if let Source::Whole(bytes) = &mut self.0 { Some(bytes) } else { None }
+        if let BodySource::Whole(bytes) = &mut self.0 { Some(bytes) } else { None }
     }
 
     /// Appends to `buffer` until it has `len` bytes, and reads nothing beyond them. Returns false if the body ends
@@ -95,16 +102,16 @@ impl Upload {
     ) -> Poll<Result<bool, Status>> {
         while let missing @ 1.. = len.saturating_sub(buffer.len()) {
             let rest = match &mut self.0 {
-                Source::Arriving(pipe) => return lock(pipe).poll_fill(context, buffer, missing),
-                Source::Whole(rest) if rest.is_empty() => return Poll::Ready(Ok(false)),
-                Source::Other(body, rest) if rest.is_empty() => {
+                BodySource::Arriving(pipe) => return lock(pipe).poll_fill(context, buffer, missing),
+                BodySource::Whole(rest) if rest.is_empty() => return Poll::Ready(Ok(false)),
+                BodySource::Other(body, rest) if rest.is_empty() => {
                     let Some(frame) = ready!(Pin::new(body).poll_frame(context)) else {
                         return Poll::Ready(Ok(false));
                     };
                     *rest = frame?.into_data().unwrap_or_default();
                     rest
                 }
-                Source::Whole(rest) | Source::Other(_, rest) => rest,
+                BodySource::Whole(rest) | BodySource::Other(_, rest) => rest,
             };
             let part = missing.min(rest.len());
             buffer.extend_from_slice(&rest[..part]);
@@ -118,25 +125,25 @@ impl Upload {
     }
 }
 
-impl From<Bytes> for Upload {
-    fn from(bytes: Bytes) -> Upload {
-        Upload(Source::Whole(bytes))
+impl From<Bytes> for IncomingBody {
+    fn from(bytes: Bytes) -> IncomingBody {
+        IncomingBody(BodySource::Whole(bytes))
     }
 }
 
-impl From<tonic::body::Body> for Upload {
-    fn from(body: tonic::body::Body) -> Upload {
-        Upload(Source::Other(body, Bytes::new()))
+impl From<tonic::body::Body> for IncomingBody {
+    fn from(body: tonic::body::Body) -> IncomingBody {
+        IncomingBody(BodySource::Other(body, Bytes::new()))
     }
 }
 
-impl From<Incoming> for Upload {
-    fn from(body: Incoming) -> Upload {
+impl From<Incoming> for IncomingBody {
+    fn from(body: Incoming) -> IncomingBody {
         tonic::body::Body::new(body).into()
     }
 }
 
-impl Feed {
+impl PipeWriter {
     pub fn push(&self, bytes: &[u8]) {
         let has_reader = Arc::strong_count(&self.0) > 1;
         self.change(|pipe| {
@@ -149,7 +156,7 @@ impl Feed {
     }
 
     pub fn complete(&self) {
-        self.change(|pipe| pipe.state = State::Complete);
+        self.change(|pipe| pipe.state = PipeState::Complete);
     }
 
     /// Returns how many bytes the reader has taken since the last call, and how many more it waits for. Returns
@@ -160,7 +167,7 @@ impl Feed {
         (!is_reported).then(|| (std::mem::take(&mut pipe.taken), pipe.wanted))
     }
 
-    fn change(&self, change: impl FnOnce(&mut Pipe)) {
+    fn change(&self, change: impl FnOnce(&mut BodyPipe)) {
         let mut pipe = lock(&self.0);
         change(&mut pipe);
         if let Some(reader) = pipe.reader.take() {
@@ -169,17 +176,17 @@ impl Feed {
     }
 }
 
-impl Drop for Feed {
+impl Drop for PipeWriter {
     fn drop(&mut self) {
         self.change(|pipe| {
-            if pipe.state == State::Open {
-                pipe.state = State::Broken;
+            if pipe.state == PipeState::Open {
+                pipe.state = PipeState::Broken;
             }
         });
     }
 }
 
-impl Pipe {
+impl BodyPipe {
     fn unread(&self) -> &[u8] {
         &self.buffer[self.position..]
     }
@@ -232,9 +239,9 @@ impl Pipe {
     /// Ready if no more bytes will come. Otherwise asks for `wanted` of them.
     fn poll_end(&mut self, context: &Context<'_>, wanted: usize) -> Poll<Result<(), Status>> {
         match self.state {
-            State::Complete => Poll::Ready(Ok(())),
-            State::Broken => Poll::Ready(Err(Status::cancelled("the request broke off"))),
-            State::Open => {
+            PipeState::Complete => Poll::Ready(Ok(())),
+            PipeState::Broken => Poll::Ready(Err(Status::cancelled("the request broke off"))),
+            PipeState::Open => {
                 if std::mem::replace(&mut self.wanted, wanted) != wanted {
                     self.report();
                 }
@@ -245,7 +252,7 @@ impl Pipe {
     }
 }
 
-impl http_body::Body for Upload {
+impl http_body::Body for IncomingBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -254,36 +261,36 @@ impl http_body::Body for Upload {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match &mut self.0 {
-            Source::Whole(bytes) => {
+            BodySource::Whole(bytes) => {
                 Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
             }
-            Source::Arriving(pipe) => lock(pipe).poll_take(context).map_ok(Frame::data),
-            Source::Other(body, rest) if rest.is_empty() => Pin::new(body).poll_frame(context),
-            Source::Other(_, rest) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(rest))))),
+            BodySource::Arriving(pipe) => lock(pipe).poll_take(context).map_ok(Frame::data),
+            BodySource::Other(body, rest) if rest.is_empty() => Pin::new(body).poll_frame(context),
+            BodySource::Other(_, rest) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(rest))))),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.0 {
-            Source::Whole(bytes) => bytes.is_empty(),
-            Source::Arriving(pipe) => {
+            BodySource::Whole(bytes) => bytes.is_empty(),
+            BodySource::Arriving(pipe) => {
                 let pipe = lock(pipe);
-                pipe.state == State::Complete && pipe.unread().is_empty()
+                pipe.state == PipeState::Complete && pipe.unread().is_empty()
             }
-            Source::Other(body, rest) => rest.is_empty() && body.is_end_stream(),
+            BodySource::Other(body, rest) => rest.is_empty() && body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
-            Source::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Source::Arriving(pipe) => {
+            BodySource::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            BodySource::Arriving(pipe) => {
                 let pipe = lock(pipe);
-                let arrived = (pipe.state == State::Complete).then(|| pipe.unread().len() as u64);
+                let arrived = (pipe.state == PipeState::Complete).then(|| pipe.unread().len() as u64);
                 arrived.or(pipe.promised).map(SizeHint::with_exact).unwrap_or_default()
             }
-            Source::Other(body, rest) if rest.is_empty() => body.size_hint(),
-            Source::Other(..) => SizeHint::default(),
+            BodySource::Other(body, rest) if rest.is_empty() => body.size_hint(),
+            BodySource::Other(..) => SizeHint::default(),
         }
     }
 }

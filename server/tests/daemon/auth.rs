@@ -6,7 +6,7 @@
 //! Never     reads the member's state: it only tests the answers to callers.
 
 use crate::{
-    support::{Daemon, assert_hidden, raw_answer, raw_body, run},
+    support::{Daemon, assert_hidden, raw_body, raw_response, run},
     web,
 };
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{self as pb, auth_client::AuthClient},
     health,
-    methods::{self, Permission as Needs},
+    methods::{self, Permission as MethodPermission},
     v3electionpb, v3lockpb,
 };
 use http_body::Frame;
@@ -203,28 +203,30 @@ const TOKENLESS: [&str; 3] = ["garbage", "ended", "expired"];
 const TTL_S: u64 = 10;
 
 /// Returns the error for this caller, or `None` if the call is allowed (AU-21).
-fn refusal(method: &methods::Method, caller: &str) -> Option<WireError> {
+fn rejection(method: &methods::Method, caller: &str) -> Option<WireError> {
     let needs_token = match method.permission {
-        Needs::None => method.name() == "AuthStatus" && TOKENLESS.contains(&caller),
+        MethodPermission::None => method.name() == "AuthStatus" && TOKENLESS.contains(&caller),
         _ => true,
     };
     if !needs_token {
         return None;
     }
     let allowed: &[&str] = match method.permission {
-        Needs::None => &[],
-        Needs::AnyUser | Needs::AnyUserGetElseRoot => &["norole", "other", "exact", "root"],
-        Needs::Root | Needs::AsInnerCalls => &["root"],
-        Needs::RootOrSelf => &["norole", "root"],
-        Needs::RootOrHolder
-        | Needs::ReadInterval
-        | Needs::PutKey
-        | Needs::DeleteInterval
-        | Needs::EachOp
-        | Needs::ReadEachWatcher
-        | Needs::WriteAttached
-        | Needs::AnyUserReadAttached
-        | Needs::ReadAllAttached => &["exact", "root"],
+        MethodPermission::None => &[],
+        MethodPermission::AnyUser | MethodPermission::AnyUserGetElseRoot => {
+            &["norole", "other", "exact", "root"]
+        }
+        MethodPermission::Root | MethodPermission::AsInnerCalls => &["root"],
+        MethodPermission::RootOrSelf => &["norole", "root"],
+        MethodPermission::RootOrHolder
+        | MethodPermission::ReadInterval
+        | MethodPermission::PutKey
+        | MethodPermission::DeleteInterval
+        | MethodPermission::EachOp
+        | MethodPermission::ReadEachWatcher
+        | MethodPermission::WriteAttached
+        | MethodPermission::AnyUserReadAttached
+        | MethodPermission::ReadAllAttached => &["exact", "root"],
     };
     match caller {
         caller if TOKENLESS.contains(&caller) => Some(errors::INVALID_AUTH_TOKEN),
@@ -240,9 +242,9 @@ const CELLS_MIN: usize = 440;
 const JSON_CELLS_MIN: usize = 408;
 
 /// Returns the code and text with which a watch was refused inside its stream, or zero if it was not refused.
-fn told_inside(answer: &[u8]) -> (u32, String) {
-    let len = u32::from_be_bytes(answer[1..5].try_into().expect("a frame's length")) as usize;
-    let response = pb::WatchResponse::decode(&answer[5..5 + len]).expect("the first answer");
+fn told_inside(body: &[u8]) -> (u32, String) {
+    let len = u32::from_be_bytes(body[1..5].try_into().expect("a frame's length")) as usize;
+    let response = pb::WatchResponse::decode(&body[5..5 + len]).expect("the first answer");
     assert!(response.created);
     let reasons = [
         (errors::CANCEL_PERMISSION_DENIED, errors::PERMISSION_DENIED),
@@ -251,7 +253,7 @@ fn told_inside(answer: &[u8]) -> (u32, String) {
     ];
     let reason = reasons.iter().find(|(cancel, _)| cancel.text == response.cancel_reason);
     assert_eq!(reason.is_some(), response.canceled, "{response:?}");
-    reason.map_or((0, String::new()), |(_, refusal)| (refusal.code, refusal.text.into()))
+    reason.map_or((0, String::new()), |(_, rejection)| (rejection.code, rejection.text.into()))
 }
 
 const REFUSALS: [WireError; 4] =
@@ -267,7 +269,7 @@ const REFUSALS: [WireError; 4] =
 // rule: HASH-19
 // rule: LOCK-13
 #[test]
-fn s13_s14_every_method_refuses_whom_the_table_says() {
+fn every_method_refuses_whom_the_table_says() {
     let cells = check_matrix(&methods::ALL.iter().collect::<Vec<_>>(), over_grpc);
     assert!(cells.refused > 320 && cells.allowed > 100);
     println!("score: auth-matrix-cells {} >={CELLS_MIN} ok", cells.refused + cells.allowed);
@@ -283,28 +285,28 @@ fn every_json_route_refuses_whom_the_table_says() {
     assert!(cells.refused + cells.allowed >= JSON_CELLS_MIN);
 }
 
-fn route_of(method: &methods::Method) -> Option<&'static cairn_json::routes::Route> {
+fn route_of(method: &methods::Method) -> Option<&'static cairn_json::routes::GatewayRoute> {
     cairn_json::routes::ALL.iter().find(|route| route.method == method)
 }
 
 async fn over_grpc(daemon: &Daemon, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
     let mut headers = vec![("token", token.as_bytes())];
     headers.retain(|(_, token)| !token.is_empty());
-    if method.kind != methods::Kind::Unary {
+    if method.kind != methods::MethodKind::Unary {
         // Some calls would never end.
         headers.push(("grpc-timeout", b"250m"));
     }
     let body = http_body_util::Full::new(Bytes::from(framed));
-    let (code, text, answer) = raw_answer(&daemon.clients[0], method.path, &headers, body).await;
-    if method.permission == Needs::ReadEachWatcher { told_inside(&answer) } else { (code, text) }
+    let (code, text, response) = raw_response(&daemon.clients[0], method.path, &headers, body).await;
+    if method.permission == MethodPermission::ReadEachWatcher { told_inside(&response) } else { (code, text) }
 }
 
 async fn over_json(daemon: &Daemon, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
     let route = route_of(method).expect("a route");
-    let body = cairn_json::Printer::unary(route.request).push(&framed).expect("a frame");
+    let body = cairn_json::JsonPrinter::unary(route.request).push(&framed).expect("a frame");
     let headers = Vec::from_iter((!token.is_empty()).then_some(("authorization", token)));
     let first = web::send(daemon, &format!("POST /v3/{}", route.path), &headers, body).await.json().await;
-    if method.permission == Needs::ReadEachWatcher {
+    if method.permission == MethodPermission::ReadEachWatcher {
         return told_inside(
             &cairn_json::parse(route.response, first["result"].to_string().as_bytes()).expect("a response"),
         );
@@ -357,7 +359,7 @@ fn check_matrix(
         let before = tried.iter().copied().filter(|method| !last(method));
         for method in before.chain(tried.iter().copied().filter(last)) {
             for caller in CALLERS {
-                let expected = refusal(method, caller);
+                let expected = rejection(method, caller);
                 for message in messages(method.name()) {
                     if !last(&method) {
                         // An earlier call may have removed the key or the lease, so both are made again.
@@ -372,10 +374,10 @@ fn check_matrix(
                     }
                     let framed = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
                     let (code, text) = call(&daemon, method, &users.tokens[caller], framed).await;
-                    let composed = method.permission == Needs::AsInnerCalls;
+                    let composed = method.permission == MethodPermission::AsInnerCalls;
                     match expected {
                         None => {
-                            let wrongly = REFUSALS.iter().any(|refusal| refusal.text == text);
+                            let wrongly = REFUSALS.iter().any(|rejection| rejection.text == text);
                             assert!(!wrongly, "{} by {caller}: {code} {text}", method.path);
                             allowed += 1;
                         }
@@ -446,8 +448,8 @@ fn alarms_are_changed_by_root_alone() {
             [("alice", 0, true), ("alice", 1, false), ("alice", 2, false), ("root", 2, true)]
         {
             let alarm = with(&users.tokens[user], pb::AlarmRequest { action, member_id: 0, alarm: 1 });
-            let answer = maintenance.alarm(alarm).await;
-            assert_eq!(answer.is_ok(), may, "{user} {action}: {answer:?}");
+            let response = maintenance.alarm(alarm).await;
+            assert_eq!(response.is_ok(), may, "{user} {action}: {response:?}");
         }
     });
 }
@@ -462,7 +464,7 @@ fn create(key: &'static str, end: &'static str) -> pb::WatchRequest {
 // rule: WATCH-13
 // rule: AUTH-9
 #[test]
-fn s16_a_watch_is_refused_inside_its_stream_which_goes_on() {
+fn a_watch_is_refused_inside_its_stream_which_goes_on() {
     run(async {
         let daemon = Daemon::start(FLAGS);
         let mut users =
@@ -503,7 +505,7 @@ fn tokio_stream<T: Send + 'static>(items: Vec<T>) -> impl futures_util::Stream<I
 
 /// R38: a stream ends soon after its permission is revoked. This test expects it before the next event.
 #[test]
-fn r38_a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
+fn a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
     run(async {
         let daemon = Daemon::start(FLAGS);
         let mut users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "l")])]).await;
@@ -669,7 +671,7 @@ fn logins_fail_in_etcds_words() {
 
 /// S08, S09, S11: failed logins are logged, and no secret appears anywhere.
 #[test]
-fn s09_s11_failed_logins_leave_a_line_and_passwords_and_tokens_nothing() {
+fn failed_logins_leave_a_line_and_passwords_and_tokens_nothing() {
     run(async {
         let mut daemon = Daemon::start(&["--bcrypt-cost=4", "--log-level=debug"]);
         let mut users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "")])]).await;
@@ -719,7 +721,7 @@ const LATE: Duration = Duration::from_millis(600);
 
 // rule: LG-7
 #[test]
-fn s06_who_sends_late_is_not_slow_and_who_is_refused_leaves_no_key() {
+fn who_sends_late_is_not_slow_and_who_is_refused_leaves_no_key() {
     run(async {
         let mut daemon = Daemon::start(&["--bcrypt-cost=4", "--log-level=debug"]);
         let users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "l")])]).await;

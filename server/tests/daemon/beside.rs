@@ -17,7 +17,7 @@
 use crate::{
     cluster::by,
     frames::{DATA, END_HEADERS, HEADERS, PREFACE, SETTINGS, WINDOW_UPDATE, field, frame},
-    support::{Daemon, PATIENCE, run},
+    support::{Daemon, WAIT_MAX, run},
 };
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use std::{
@@ -289,7 +289,7 @@ impl Client {
                         begins.send(()).expect("the test waits for it");
                     }
                     let calls = put_and_get(&mut kv, &token, puts.to_string());
-                    let took = tokio::time::timeout(PATIENCE, calls).await.expect("no call hangs");
+                    let took = tokio::time::timeout(WAIT_MAX, calls).await.expect("no call hangs");
                     puts += 1;
                     if let Some(windows) = times.get_mut(usize::from(window)) {
                         if window != last {

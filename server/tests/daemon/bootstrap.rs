@@ -5,7 +5,7 @@
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     membership::add,
     support::{Daemon, run_to_end},
 };
@@ -20,10 +20,10 @@ use std::{
 
 /// The paths that the stand-in knows, with their answers. Other paths are not found. If a path has several answers,
 /// each is given once, and the last one from then on.
-type Answers = Arc<Mutex<Vec<(&'static str, String)>>>;
+type CannedResponses = Arc<Mutex<Vec<(&'static str, String)>>>;
 
 /// Starts a stand-in for a member of another cluster, which only speaks plain HTTP. Returns its URL.
-fn stand_in(answers: Answers) -> String {
+fn stand_in(answers: CannedResponses) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     thread::spawn(move || {
@@ -37,12 +37,12 @@ fn stand_in(answers: Answers) -> String {
             let path = request.split(' ').nth(1).unwrap_or_default();
             let mut answers = answers.lock().expect("no panic");
             let mut known = (0..answers.len()).filter(|at| answers[*at].0 == path);
-            let answer = match (known.next(), known.next()) {
+            let response = match (known.next(), known.next()) {
                 (Some(first), Some(_)) => Some(answers.remove(first).1),
                 (only, _) => only.map(|at| answers[at].1.clone()),
             };
             drop(answers);
-            let (status, body) = answer.map_or(("404 Not Found", String::new()), |body| ("200 OK", body));
+            let (status, body) = response.map_or(("404 Not Found", String::new()), |body| ("200 OK", body));
             let text = format!(
                 "HTTP/1.1 {status}\r\nX-Etcd-Cluster-ID: abc\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
                 body.len()
@@ -56,18 +56,18 @@ fn stand_in(answers: Answers) -> String {
 // rule: BO-6
 #[test]
 fn a_member_joins_only_a_cluster_whose_version_it_can_serve() {
-    let answers = Answers::default();
+    let answers = CannedResponses::default();
     let url = stand_in(answers.clone());
-    let place = Place::new("new");
+    let member_urls = MemberUrls::new("new");
     let members = format!(
         "[{{\"id\":1,\"peerURLs\":[\"{url}\"],\"name\":\"old\",\"clientURLs\":[\"http://127.0.0.1:1\"]}},\
          {{\"id\":2,\"peerURLs\":[\"{}\"]}}]",
-        place.peer
+        member_urls.peer
     );
-    let cluster = format!("--initial-cluster=old={url},new={}", place.peer);
+    let cluster = format!("--initial-cluster=old={url},new={}", member_urls.peer);
     let peer = [
-        format!("--listen-peer-urls={}", place.peer),
-        format!("--initial-advertise-peer-urls={}", place.peer),
+        format!("--listen-peer-urls={}", member_urls.peer),
+        format!("--initial-advertise-peer-urls={}", member_urls.peer),
     ];
     let flags = ["--name=new", "--initial-cluster-state=existing", &cluster, &peer[0], &peer[1]];
     for (version, downgrade, joins) in [
@@ -92,7 +92,7 @@ fn a_member_joins_only_a_cluster_whose_version_it_can_serve() {
             daemon.wait_for("serving peer traffic");
         } else {
             assert_eq!(daemon.wait().code(), Some(1), "{version} {downgrade}");
-            assert!(daemon.has_said("incompatible with current running cluster"), "{:#?}", daemon.log);
+            assert!(daemon.has_logged("incompatible with current running cluster"), "{:#?}", daemon.log);
         }
     }
 }
@@ -100,22 +100,22 @@ fn a_member_joins_only_a_cluster_whose_version_it_can_serve() {
 // rule: BO-5
 #[test]
 fn a_member_joins_when_one_that_it_may_ask_has_applied_its_addition() {
-    let (behind, ahead) = (Answers::default(), Answers::default());
+    let (behind, ahead) = (CannedResponses::default(), CannedResponses::default());
     let urls = [stand_in(behind.clone()), stand_in(ahead.clone())];
-    let place = Place::new("new");
+    let member_urls = MemberUrls::new("new");
     let of = |id: u64, url: &str, name: &str| {
         format!("{{\"id\":{id},\"peerURLs\":[\"{url}\"],\"name\":\"{name}\",\"clientURLs\":[]}}")
     };
     let old = format!("{},{}", of(1, &urls[0], "a"), of(2, &urls[1], "b"));
-    let (before, after) = (format!("[{old}]"), format!("[{old},{}]", of(3, &place.peer, "")));
+    let (before, after) = (format!("[{old}]"), format!("[{old},{}]", of(3, &member_urls.peer, "")));
     let version = ("/version", "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\"}".to_owned());
-    let tells = |answers: &Answers, members: &str| {
+    let tells = |answers: &CannedResponses, members: &str| {
         *answers.lock().expect("no panic") = vec![("/members", members.to_owned()), version.clone()];
     };
-    let cluster = format!("--initial-cluster=a={},b={},new={}", urls[0], urls[1], place.peer);
+    let cluster = format!("--initial-cluster=a={},b={},new={}", urls[0], urls[1], member_urls.peer);
     let peer = [
-        format!("--listen-peer-urls={}", place.peer),
-        format!("--initial-advertise-peer-urls={}", place.peer),
+        format!("--listen-peer-urls={}", member_urls.peer),
+        format!("--initial-advertise-peer-urls={}", member_urls.peer),
     ];
     let flags = ["--name=new", "--initial-cluster-state=existing", &cluster, &peer[0], &peer[1]];
     let joins = || {
@@ -183,12 +183,12 @@ fn a_member_that_has_data_is_who_it_was_whatever_it_is_told() {
 fn a_member_in_a_wrong_directory_is_named_and_one_that_began_by_mistake_joins() {
     run(async {
         let mut members = Members::start(1, &["--strict-reconfig-check=false"]);
-        let place = Place::new("added");
-        add(&members.place(0), &place, false).await;
-        let new = members.join(place.clone(), &[]);
+        let member_urls = MemberUrls::new("added");
+        add(&members.urls(0), &member_urls, false).await;
+        let new = members.join(member_urls.clone(), &[]);
         let refused = |mut daemon: Daemon, what: &str| {
             assert_eq!(daemon.wait().code(), Some(1));
-            assert!(daemon.has_said(what), "{what}: {:#?}", daemon.log);
+            assert!(daemon.has_logged(what), "{what}: {:#?}", daemon.log);
             daemon.stop_ended()
         };
         let as_new = "--initial-cluster-state=new";
@@ -197,7 +197,7 @@ fn a_member_in_a_wrong_directory_is_named_and_one_that_began_by_mistake_joins() 
             members.spawn_with(new, dir, &[as_new]),
             "start it with --initial-cluster-state=existing",
         );
-        let own = format!("--initial-cluster=added={}", place.peer);
+        let own = format!("--initial-cluster=added={}", member_urls.peer);
         let alone = members.spawn_with(new, dir, &[as_new, &own]).ready();
         members.restart(new, alone.stop());
         assert_eq!(members.list(0).await.len(), 2);

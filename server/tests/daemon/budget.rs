@@ -90,8 +90,8 @@ fn the_fields_of_a_request_are_counted_before_they_are_decoded() {
     run(async {
         let daemon = Daemon::start(&[]);
         let request = pb::MemberAddRequest { peer_urls: vec![String::new(); 100_000], is_learner: false };
-        let answer = raw_call(&daemon.clients[0], "/etcdserverpb.Cluster/MemberAdd", &[], &request).await;
-        assert_eq!(answer, (8, "etcdserver: request has more than 4096 fields".to_owned()));
+        let response = raw_call(&daemon.clients[0], "/etcdserverpb.Cluster/MemberAdd", &[], &request).await;
+        assert_eq!(response, (8, "etcdserver: request has more than 4096 fields".to_owned()));
     });
 }
 

@@ -34,16 +34,16 @@ pub struct Authority {
 
 /// The content of a certificate to issue.
 #[derive(Clone, Copy)]
-pub struct Ask<'a> {
+pub struct ClientOptions<'a> {
     pub name: &'a str,
     pub hosts: &'a [&'a str],
     pub serial: u64,
     pub days: u32,
 }
 
-impl Default for Ask<'_> {
+impl Default for ClientOptions<'_> {
     fn default() -> Self {
-        Ask { name: "test", hosts: &["localhost", "127.0.0.1"], serial: 1, days: 100 }
+        ClientOptions { name: "test", hosts: &["localhost", "127.0.0.1"], serial: 1, days: 100 }
     }
 }
 
@@ -69,19 +69,19 @@ impl Authority {
         &self.pem
     }
 
-    pub fn issue(&self, ask: Ask<'_>) -> Issued {
-        let hosts: Vec<String> = ask.hosts.iter().map(|host| (*host).to_owned()).collect();
+    pub fn issue(&self, options: ClientOptions<'_>) -> Issued {
+        let hosts: Vec<String> = options.hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("host names");
         params.distinguished_name = Default::default();
-        if !ask.name.is_empty() {
-            params.distinguished_name.push(DnType::CommonName, ask.name);
+        if !options.name.is_empty() {
+            params.distinguished_name.push(DnType::CommonName, options.name);
         }
-        params.serial_number = Some(SerialNumber::from(ask.serial));
+        params.serial_number = Some(SerialNumber::from(options.serial));
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let now = SystemTime::now();
         params.not_before = (now - 2 * DAY).into();
-        params.not_after = if ask.days == 0 { now - DAY } else { now + ask.days * DAY }.into();
+        params.not_after = if options.days == 0 { now - DAY } else { now + options.days * DAY }.into();
         let key = KeyPair::generate().expect("a key");
         let cert = params.signed_by(&key, &self.issuer).expect("signed");
         Issued { cert: cert.pem(), key: key.serialize_pem() }
@@ -215,19 +215,19 @@ impl Client {
         let mut stream = self.connect(address, protocols).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        let read = stream.read_to_end(&mut answer).await;
-        let answer = String::from_utf8_lossy(&answer).into_owned();
+        let mut response = Vec::new();
+        let read = stream.read_to_end(&mut response).await;
+        let response = String::from_utf8_lossy(&response).into_owned();
         match read {
-            Err(error) if answer.is_empty() => Err(error),
-            _ if answer.is_empty() => Err(io::ErrorKind::UnexpectedEof.into()),
-            _ => Ok(answer),
+            Err(error) if response.is_empty() => Err(error),
+            _ if response.is_empty() => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(response),
         }
     }
 }
 
 /// Returns the certificate that a server shows. This client accepts any.
-pub async fn shown_by(stream: TcpStream) -> CertificateDer<'static> {
+pub async fn peer_certificate(stream: TcpStream) -> CertificateDer<'static> {
     let seen = Arc::new(Seen { provider: aws_lc_rs::default_provider(), shown: Mutex::default() });
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()

@@ -5,7 +5,7 @@
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     restarts::{assert_asks_for_a_login, is_repeated},
     support::{Daemon, raw_call, until},
 };
@@ -40,18 +40,18 @@ fn three_members_are_one_store() {
         let mut trio = Members::start(MEMBERS, &[]);
         for i in 0..MEMBERS {
             let key = format!("k{i}");
-            trio.place(i).kv().await.put(put(key, "v")).await.expect("any member takes writes");
+            trio.urls(i).kv().await.put(put(key, "v")).await.expect("any member takes writes");
         }
         for i in 0..MEMBERS {
             let everything = pb::RangeRequest { range_end: "l".into(), ..get("k", false) };
-            let answer = trio.place(i).kv().await.range(everything).await.expect("read").into_inner();
-            assert_eq!(answer.count, 3, "through member {i}");
+            let response = trio.urls(i).kv().await.range(everything).await.expect("read").into_inner();
+            assert_eq!(response.count, 3, "through member {i}");
         }
         assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
 
         let leader = trio.leader().await;
         let follower = (leader + 1) % MEMBERS;
-        let mut lease = trio.place(follower).lease().await;
+        let mut lease = trio.urls(follower).lease().await;
         let granted = lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.expect("granted");
         let id = granted.into_inner().id;
         let asked = futures_util::stream::iter([pb::LeaseKeepAliveRequest { id }]);
@@ -61,7 +61,7 @@ fn three_members_are_one_store() {
         let left = lease.lease_time_to_live(left).await.expect("an answer").into_inner();
         assert!((58..=60).contains(&left.ttl) && left.granted_ttl == 60, "{left:?}");
 
-        let members = trio.place(follower).cluster().await;
+        let members = trio.urls(follower).cluster().await;
         let listed =
             { members }.member_list(pb::MemberListRequest { linearizable: true }).await.expect("a list");
         let listed = listed.into_inner().members;
@@ -70,20 +70,20 @@ fn three_members_are_one_store() {
         let id_of = |i: usize| listed.iter().find(|m| m.name == format!("m{i}")).expect("it is listed").id;
 
         let to = pb::MoveLeaderRequest { target_id: id_of(follower) };
-        let refused = trio.place(follower).maintenance().await.move_leader(to).await.expect_err("a follower");
+        let refused = trio.urls(follower).maintenance().await.move_leader(to).await.expect_err("a follower");
         assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "etcdserver: not leader"));
         let nobody = pb::MoveLeaderRequest { target_id: 77 };
-        let refused = trio.place(leader).maintenance().await.move_leader(nobody).await.expect_err("nobody");
+        let refused = trio.urls(leader).maintenance().await.move_leader(nobody).await.expect_err("nobody");
         let bad = "etcdserver: bad leader transferee";
         assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, bad));
-        trio.place(leader).maintenance().await.move_leader(to).await.expect("it moves");
+        trio.urls(leader).maintenance().await.move_leader(to).await.expect("it moves");
         assert_eq!(trio.leader().await, follower);
 
         // When a leader stops, it first hands its leadership over.
         drop(trio.take(follower).stop());
         let next = trio.leader().await;
         assert_ne!(next, follower);
-        trio.place(next).kv().await.put(put("after", "v")).await.expect("two of three go on");
+        trio.urls(next).kv().await.put(put("after", "v")).await.expect("two of three go on");
     });
 }
 
@@ -94,8 +94,8 @@ fn a_member_without_a_quorum_serves_what_it_has_and_nothing_that_it_would_have_t
         let mut trio = Members::start(MEMBERS, &[]);
         let alone = (trio.leader().await + 1) % MEMBERS;
         let others = [(alone + 1) % MEMBERS, (alone + 2) % MEMBERS];
-        let place = trio.place(alone);
-        let (mut kv, mut list) = (place.kv().await, place.cluster().await);
+        let urls = trio.urls(alone);
+        let (mut kv, mut list) = (urls.kv().await, urls.cluster().await);
         let before = kv.put(put("k", "before")).await.expect("put").into_inner();
         let before = before.header.expect("a header").revision;
         let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
@@ -103,7 +103,7 @@ fn a_member_without_a_quorum_serves_what_it_has_and_nothing_that_it_would_have_t
             pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         // The client's direction stays open.
         let requests = stream::iter([create]).chain(stream::pending());
-        let mut events = place.watch().await.watch(requests).await.expect("a stream").into_inner();
+        let mut events = urls.watch().await.watch(requests).await.expect("a stream").into_inner();
         assert!(events.message().await.expect("an answer").expect("one").created);
 
         for other in others {
@@ -128,7 +128,7 @@ fn a_member_without_a_quorum_serves_what_it_has_and_nothing_that_it_would_have_t
         for other in others {
             trio.member(other).signal(Signal::CONT);
         }
-        let mut through = trio.place(others[0]).kv().await;
+        let mut through = trio.urls(others[0]).kv().await;
         let after = until(|| {
             let mut through = through.clone();
             async move { through.put(put("k", "after")).await.ok() }
@@ -168,7 +168,7 @@ fn a_member_that_starts_passes_over_most_of_its_wait_for_a_leader_once_another_i
         trio.member(0).wait_for(FORWARD);
         assert_eq!(ticks(trio.member(0), FORWARD).as_deref(), Some("9"));
         trio.member(2).wait_for("skipping initial election tick advance");
-        assert!(!trio.member(2).has_said(FORWARD));
+        assert!(!trio.member(2).has_logged(FORWARD));
         let dir = trio.kill(0);
         trio.restart(0, dir);
         trio.member(0).wait_for(FORWARD);
@@ -188,9 +188,9 @@ fn a_write_that_is_late_because_the_leader_is_gone_says_so() {
         // The timeout is so long that no new leader exists before the callers give up.
         let mut trio = Members::start(MEMBERS, &["--heartbeat-interval=400", "--election-timeout=4000"]);
         let leader = trio.leader().await;
-        let follower = trio.place((leader + 1) % MEMBERS);
+        let follower = trio.urls((leader + 1) % MEMBERS);
         let put = put("k", "v");
-        trio.place(leader).kv().await.put(put.clone()).await.expect("written");
+        trio.urls(leader).kv().await.put(put.clone()).await.expect("written");
         drop(trio.kill(leader));
         let address = follower.client.strip_prefix("http://").expect("a URL");
         let lost = until(|| async {
@@ -211,18 +211,18 @@ struct Told {
     /// Key and revision of each acknowledged put.
     puts: Mutex<BTreeMap<String, i64>>,
     /// The members that clients may use. A member that is about to be killed is `None`.
-    places: Mutex<Vec<Option<Place>>>,
+    all_urls: Mutex<Vec<Option<MemberUrls>>>,
     stop: AtomicBool,
 }
 
 impl Told {
-    fn place(&self, i: usize) -> Option<Place> {
-        self.places.lock().expect("no panic")[i].clone()
+    fn urls(&self, i: usize) -> Option<MemberUrls> {
+        self.all_urls.lock().expect("no panic")[i].clone()
     }
 }
 
-async fn connect(place: &Place) -> Option<KvClient<Channel>> {
-    let endpoint = tonic::transport::Endpoint::from_shared(place.client.clone()).ok()?;
+async fn connect(urls: &MemberUrls) -> Option<KvClient<Channel>> {
+    let endpoint = tonic::transport::Endpoint::from_shared(urls.client.clone()).ok()?;
     Some(KvClient::new(endpoint.timeout(Duration::from_secs(10)).connect().await.ok()?))
 }
 
@@ -233,16 +233,16 @@ async fn write(told: Arc<Told>, client: usize) {
         let at = (client + n) % MEMBERS;
         n += 1;
         let key = format!("client{client}/{n:06}");
-        let Some(place) = told.place(at) else {
+        let Some(urls) = told.urls(at) else {
             tokio::task::yield_now().await;
             continue;
         };
-        let Some(mut kv) = connect(&place).await else { continue };
+        let Some(mut kv) = connect(&urls).await else { continue };
         // Without an answer, the put may have happened or not.
         let Ok(done) = kv.put(put(key.clone(), "v")).await else { continue };
         let revision = done.into_inner().header.expect("a header").revision;
         told.puts.lock().expect("no panic").insert(key.clone(), revision);
-        let Some(other) = told.place((at + 1) % MEMBERS) else { continue };
+        let Some(other) = told.urls((at + 1) % MEMBERS) else { continue };
         let Some(mut kv) = connect(&other).await else { continue };
         if let Ok(found) = kv.range(get(key.clone(), false)).await {
             let found = found.into_inner().kvs;
@@ -261,19 +261,19 @@ fn nothing_acknowledged_is_lost_while_each_member_is_killed_in_turn() {
     run(async {
         let mut trio = Members::start(MEMBERS, &[]);
         let told = Arc::new(Told::default());
-        *told.places.lock().expect("no panic") = (0..MEMBERS).map(|i| Some(trio.place(i))).collect();
+        *told.all_urls.lock().expect("no panic") = (0..MEMBERS).map(|i| Some(trio.urls(i))).collect();
         let writers: Vec<_> = (0..4).map(|client| tokio::spawn(write(told.clone(), client))).collect();
         for round in 0..2 * MEMBERS {
             // Kills each member in turn, and the current leader in between.
             let victim = if round % 2 == 0 { round / 2 } else { trio.leader().await };
             let before = told.puts.lock().expect("no panic").len();
-            told.places.lock().expect("no panic")[victim] = None;
+            told.all_urls.lock().expect("no panic")[victim] = None;
             let dir = tokio::task::block_in_place(|| trio.kill(victim));
             let went_on =
                 || async { (told.puts.lock().expect("no panic").len() > before + 20).then_some(()) };
             until(went_on).await;
             tokio::task::block_in_place(|| trio.restart(victim, dir));
-            told.places.lock().expect("no panic")[victim] = Some(trio.place(victim));
+            told.all_urls.lock().expect("no panic")[victim] = Some(trio.urls(victim));
         }
         told.stop.store(true, Ordering::Relaxed);
         for writer in writers {
@@ -286,7 +286,7 @@ fn nothing_acknowledged_is_lost_while_each_member_is_killed_in_turn() {
         let revisions: BTreeSet<i64> = puts.values().copied().collect();
         assert_eq!(revisions.len(), puts.len(), "a revision is given once");
         for i in 0..MEMBERS {
-            let mut kv = trio.place(i).kv().await;
+            let mut kv = trio.urls(i).kv().await;
             let everything = pb::RangeRequest { range_end: "clienu".into(), ..get("client", true) };
             let found = kv.range(everything).await.expect("read").into_inner().kvs;
             let found: BTreeMap<&[u8], i64> = found.iter().map(|kv| (&kv.key[..], kv.mod_revision)).collect();
@@ -305,7 +305,7 @@ fn a_member_that_comes_back_with_an_empty_disk_is_refused() {
         drop(trio.kill(1));
         let mut again = trio.spawn(1, tempfile::tempdir().expect("a directory"));
         assert_eq!(again.wait().code(), Some(1));
-        assert!(again.has_said("has already been bootstrapped"), "{:#?}", again.log);
+        assert!(again.has_logged("has already been bootstrapped"), "{:#?}", again.log);
         drop(again.stop_ended());
     });
 }
@@ -322,14 +322,14 @@ pub fn by<M>(message: M, token: &str) -> Request<M> {
     request
 }
 
-pub async fn log_in(place: &Place) -> String {
+pub async fn log_in(urls: &MemberUrls) -> String {
     let root = pb::AuthenticateRequest { name: "root".into(), password: PASSWORD.into() };
-    let mut auth = place.auth().await;
+    let mut auth = urls.auth().await;
     auth.authenticate(root).await.expect("root may come in").into_inner().token
 }
 
-pub async fn close_to_strangers(place: &Place) {
-    let mut auth = place.auth().await;
+pub async fn close_to_strangers(urls: &MemberUrls) {
+    let mut auth = urls.auth().await;
     let user =
         pb::AuthUserAddRequest { name: "root".into(), password: PASSWORD.into(), ..Default::default() };
     auth.user_add(user).await.expect("added");
@@ -345,8 +345,8 @@ pub const CATCH_UP: [&str; 2] = ["--snapshot-catchup-entries=10", "--bcrypt-cost
 pub async fn write_past_the_log(trio: &Members, through: &[usize]) -> (String, i64) {
     const WRITES: u8 = 32;
     const WRITES_PER_FOLD: u8 = 8;
-    let token = log_in(&trio.place(through[0])).await;
-    let mut kv = trio.place(through[0]).kv().await;
+    let token = log_in(&trio.urls(through[0])).await;
+    let mut kv = trio.urls(through[0]).kv().await;
     let mut last = (String::new(), 0);
     for n in 1..=WRITES {
         let key = format!("big{n}");
@@ -355,7 +355,7 @@ pub async fn write_past_the_log(trio: &Members, through: &[usize]) -> (String, i
         last = (key, done.header.expect("a header").revision);
         // The log drops entries once an older checkpoint than the newest holds them.
         for i in through.iter().filter(|_| n % WRITES_PER_FOLD == 0) {
-            let mut maintenance = trio.place(*i).maintenance().await;
+            let mut maintenance = trio.urls(*i).maintenance().await;
             maintenance.defragment(by(pb::DefragmentRequest {}, &token)).await.expect("folded");
         }
     }
@@ -365,15 +365,15 @@ pub async fn write_past_the_log(trio: &Members, through: &[usize]) -> (String, i
 /// Checks that a member received a snapshot: it has the users, accepts a new token, and has the same data as the
 /// others.
 pub async fn check_follows(trio: &mut Members, behind: usize, (key, revision): (String, i64)) {
-    assert!(trio.member(behind).has_said("a snapshot takes the place of the store"));
-    let place = trio.place(behind);
-    let token = log_in(&place).await;
-    let mut kv = place.kv().await;
+    assert!(trio.member(behind).has_logged("a snapshot takes the place of the store"));
+    let urls = trio.urls(behind);
+    let token = log_in(&urls).await;
+    let mut kv = urls.kv().await;
     let found = kv.range(by(get(key, false), &token)).await.expect("read").into_inner();
     assert_eq!(found.kvs[0].mod_revision, revision);
     let refused = kv.range(get("big1", true)).await.expect_err("a stranger");
     assert_eq!(refused.message(), "etcdserver: user name is empty");
-    place.auth().await.auth_disable(by(pb::AuthDisableRequest {}, &token)).await.expect("off");
+    urls.auth().await.auth_disable(by(pb::AuthDisableRequest {}, &token)).await.expect("off");
     assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
 }
 
@@ -384,7 +384,7 @@ fn a_member_that_was_down_for_too_long_is_sent_a_snapshot_and_starts_anew_from_i
         let mut trio = Members::start(MEMBERS, &CATCH_UP);
         let leader = trio.leader().await;
         let (behind, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
-        close_to_strangers(&trio.place(leader)).await;
+        close_to_strangers(&trio.urls(leader)).await;
         let dir = tokio::task::block_in_place(|| trio.kill(behind));
         let last = write_past_the_log(&trio, &[leader, other]).await;
         tokio::task::block_in_place(|| trio.restart(behind, dir));
@@ -406,13 +406,13 @@ fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
         let mut trio = Members::start(MEMBERS, &CATCH_UP);
         let leader = trio.leader().await;
         let (behind, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
-        close_to_strangers(&trio.place(leader)).await;
-        let (place, token) = (trio.place(behind), log_in(&trio.place(leader)).await);
-        let mut kv = place.kv().await;
+        close_to_strangers(&trio.urls(leader)).await;
+        let (urls, token) = (trio.urls(behind), log_in(&trio.urls(leader)).await);
+        let mut kv = urls.kv().await;
         kv.range(by(get("k", false), &token)).await.expect("it knows the token");
         trio.member(behind).signal(Signal::STOP);
         // Messages on their way to the member are lost when the others close their connections.
-        let url = trio.place(behind).peer;
+        let url = trio.urls(behind).peer;
         tokio::task::block_in_place(|| {
             for i in [leader, other] {
                 trio.member(i).read_all();
@@ -428,8 +428,8 @@ fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
             refused.code() == Code::Unauthenticated || std::error::Error::source(&refused).is_some();
         assert!(is_repeated(&refused) || has_restarted, "{refused:?}");
         tokio::task::block_in_place(|| trio.member(behind).wait_for("starts anew from it"));
-        assert_asks_for_a_login(&place, &token).await;
-        let found = trio.place(leader).kv().await.range(by(get("meanwhile", false), &token)).await;
+        assert_asks_for_a_login(&urls, &token).await;
+        let found = trio.urls(leader).kv().await.range(by(get("meanwhile", false), &token)).await;
         assert_eq!(found.expect("read").into_inner().count, 0);
         check_follows(&mut trio, behind, last).await;
     });

@@ -204,9 +204,9 @@ impl Script {
         let some = (0..AT_ONCE).map(|_| async {
             let mut kv = kv.clone();
             for _ in 0..self.sizes.transactions / AT_ONCE {
-                let answer = kv.txn(by(request.clone(), &self.token)).await.expect("answered").into_inner();
-                assert_eq!(answer.responses.len(), NESTED);
-                for inner in answer.responses {
+                let response = kv.txn(by(request.clone(), &self.token)).await.expect("answered").into_inner();
+                assert_eq!(response.responses.len(), NESTED);
+                for inner in response.responses {
                     let Some(Done::ResponseTxn(inner)) = inner.response else { panic!("a transaction") };
                     let Some(Done::ResponseRange(range)) = &inner.responses[0].response else {
                         panic!("a range")

@@ -6,7 +6,7 @@
 
 use crate::{
     cluster::put,
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     membership::{add, remove},
     support::{Daemon, until},
 };
@@ -47,9 +47,9 @@ fn count_of_leaders(daemon: &Daemon, says: &str) -> usize {
     lines.filter(|line| line.starts_with("raft.node: ") && line.contains(says)).count()
 }
 
-async fn alarm(place: &Place, action: AlarmAction, member_id: u64) {
+async fn alarm(urls: &MemberUrls, action: AlarmAction, member_id: u64) {
     let request = pb::AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Nospace as i32 };
-    place.maintenance().await.alarm(request).await.expect("an answer");
+    urls.maintenance().await.alarm(request).await.expect("an answer");
 }
 
 // rule: LG-8
@@ -59,7 +59,7 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
         let mut members = Members::start(3, &FLAGS);
         let leader = members.leader().await;
         let (reader, other) = ((leader + 1) % 3, (leader + 2) % 3);
-        let place = members.place(reader);
+        let urls = members.urls(reader);
         let ids = [members.id(0).await, members.id(1).await, members.id(2).await].map(|id| format!("{id:x}"));
 
         // First the leader is killed, and then another member, so that the quorum is lost.
@@ -82,25 +82,25 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
         // An alarm, and a compaction.
         let raised_by = members.id(other).await;
         for action in [Activate, Activate, Deactivate, Deactivate] {
-            alarm(&place, action, raised_by).await;
+            alarm(&urls, action, raised_by).await;
         }
         let mut revision = 0;
         for _ in 0..10 {
-            let done = place.kv().await.put(put("k", "v")).await.expect("put").into_inner();
+            let done = urls.kv().await.put(put("k", "v")).await.expect("put").into_inner();
             revision = done.header.expect("a header").revision;
         }
         let request = pb::CompactionRequest { revision, physical: true };
-        place.kv().await.compact(request).await.expect("compacted");
+        urls.kv().await.compact(request).await.expect("compacted");
 
         // A member is replaced by a new one, which begins as a learner.
         let gone = members.id(other).await;
         drop(block_in_place(|| members.kill(other)));
-        remove(&place, gone).await;
-        let new = Place::new("new");
-        let id = add(&place, &new, true).await.member.expect("the new one").id;
+        remove(&urls, gone).await;
+        let new = MemberUrls::new("new");
+        let id = add(&urls, &new, true).await.member.expect("the new one").id;
         let joined = members.join(new, &FLAGS.map(str::to_owned));
         block_in_place(|| members.restart(joined, tempfile::tempdir().expect("a directory")));
-        let cluster = place.cluster().await;
+        let cluster = urls.cluster().await;
         until(|| {
             let mut cluster = cluster.clone();
             async move { cluster.member_promote(pb::MemberPromoteRequest { id }).await.ok() }
@@ -108,7 +108,7 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
         .await;
 
         let id = format!("{id:x}");
-        let peers = [0, 1, 2].map(|i| members.place(i).peer);
+        let peers = [0, 1, 2].map(|i| members.urls(i).peer);
         let daemon = members.member(reader);
         wait_for(daemon, "promote member", "peer-id", &id);
         wait_for(daemon, "finished scheduled compaction", "compact-revision", &revision.to_string());

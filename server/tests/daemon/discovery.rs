@@ -5,7 +5,7 @@
 //! Never     asks the system's DNS: all names except `localhost` belong to the test.
 
 use crate::{
-    members::{Place, run},
+    members::{MemberUrls, run},
     support::{Daemon, until},
 };
 use cairn_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
@@ -43,8 +43,8 @@ impl Dns {
             let mut packet = [0; 1500];
             while !stopped.load(Ordering::Relaxed) {
                 let Ok((len, from)) = socket.recv_from(&mut packet) else { continue };
-                if let Some(answer) = answer(&packet[..len], &zone) {
-                    socket.send_to(&answer, from).expect("the loopback takes it");
+                if let Some(response) = response(&packet[..len], &zone) {
+                    socket.send_to(&response, from).expect("the loopback takes it");
                 }
             }
         });
@@ -62,7 +62,7 @@ impl Drop for Dns {
 }
 
 /// Answers a packet with one question.
-fn answer(packet: &[u8], zone: &Zone) -> Option<Vec<u8>> {
+fn response(packet: &[u8], zone: &Zone) -> Option<Vec<u8>> {
     const HEAD: usize = 12;
     let (mut name, mut at) = (String::new(), HEAD);
     while let len @ 1.. = usize::from(*packet.get(at)?) {
@@ -86,47 +86,47 @@ fn answer(packet: &[u8], zone: &Zone) -> Option<Vec<u8>> {
     Some(out)
 }
 
-fn port(place: &Place) -> u16 {
-    place.peer.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
+fn port(urls: &MemberUrls) -> u16 {
+    urls.peer.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
-fn flags(place: &Place, more: &[String]) -> Vec<String> {
+fn flags(urls: &MemberUrls, more: &[String]) -> Vec<String> {
     let mut flags = vec![
-        format!("--name={}", place.name),
-        format!("--listen-peer-urls={}", place.peer),
-        format!("--initial-advertise-peer-urls={}", place.peer),
-        format!("--listen-client-urls={}", place.client),
-        format!("--advertise-client-urls={}", place.client),
+        format!("--name={}", urls.name),
+        format!("--listen-peer-urls={}", urls.peer),
+        format!("--initial-advertise-peer-urls={}", urls.peer),
+        format!("--listen-client-urls={}", urls.client),
+        format!("--advertise-client-urls={}", urls.client),
     ];
     flags.extend_from_slice(more);
     flags
 }
 
-fn spawn_in(dir: tempfile::TempDir, place: &Place, more: &[String]) -> Daemon {
-    let flags = flags(place, more);
+fn spawn_in(dir: tempfile::TempDir, urls: &MemberUrls, more: &[String]) -> Daemon {
+    let flags = flags(urls, more);
     Daemon::spawn(dir, &flags.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-fn spawn(place: &Place, more: &[String]) -> Daemon {
-    spawn_in(tempfile::tempdir().expect("a directory"), place, more)
+fn spawn(urls: &MemberUrls, more: &[String]) -> Daemon {
+    spawn_in(tempfile::tempdir().expect("a directory"), urls, more)
 }
 
 /// Waits until a member that cannot start ends, and checks its reason.
-fn refused(place: &Place, more: &[String], why: &str) {
-    let mut daemon = spawn(place, more);
+fn refused(urls: &MemberUrls, more: &[String], reason: &str) {
+    let mut daemon = spawn(urls, more);
     assert_eq!(daemon.wait().code(), Some(1), "{:#?}", daemon.log);
-    assert!(daemon.has_said(why), "{why}: {:#?}", daemon.log);
+    assert!(daemon.has_logged(reason), "{reason}: {:#?}", daemon.log);
 }
 
 /// Checks that these members form one cluster: all can read a put through one of them, and all list the same members.
-async fn are_one(places: &[Place], named: &[&str]) {
+async fn are_one(all_urls: &[MemberUrls], named: &[&str]) {
     let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
-    places[0].kv().await.put(put).await.expect("put");
-    for place in places {
+    all_urls[0].kv().await.put(put).await.expect("put");
+    for urls in all_urls {
         let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
-        assert_eq!(place.kv().await.range(get).await.expect("read").into_inner().count, 1);
+        assert_eq!(urls.kv().await.range(get).await.expect("read").into_inner().count, 1);
         let names = || async {
-            let list = place.cluster().await.member_list(pb::MemberListRequest { linearizable: true }).await;
+            let list = urls.cluster().await.member_list(pb::MemberListRequest { linearizable: true }).await;
             let list = list.expect("a list").into_inner().members;
             let mut names: Vec<String> = list.into_iter().map(|member| member.name).collect();
             names.sort();
@@ -140,20 +140,20 @@ async fn are_one(places: &[Place], named: &[&str]) {
 #[test]
 fn members_find_each_other_by_dns() {
     run(async {
-        let places: Vec<Place> = ["a", "b", "c"].map(Place::new).into();
-        let stranger = Place::new("stranger");
+        let all_urls: Vec<MemberUrls> = ["a", "b", "c"].map(MemberUrls::new).into();
+        let stranger = MemberUrls::new("stranger");
         let zone = Zone::from([
-            ("_etcd-server-eu._tcp.cairn.test.".to_owned(), places.iter().map(port).collect()),
+            ("_etcd-server-eu._tcp.cairn.test.".to_owned(), all_urls.iter().map(port).collect()),
             ("_etcd-server-ssl._tcp.other.test.".to_owned(), vec![port(&stranger)]),
         ]);
         let dns = Dns::start(zone);
         let server = format!("--discovery-srv-server={}", dns.address);
         let of = |domain: &str| vec![format!("--discovery-srv={domain}"), server.clone()];
         let more = [of("cairn.test"), vec!["--discovery-srv-name=eu".to_owned()]].concat();
-        let spawned: Vec<Daemon> = places.iter().map(|place| spawn(place, &more)).collect();
+        let spawned: Vec<Daemon> = all_urls.iter().map(|urls| spawn(urls, &more)).collect();
         let mut daemons: Vec<Daemon> = spawned.into_iter().map(Daemon::ready).collect();
-        are_one(&places, &["a", "b", "c"]).await;
-        let found = format!("a=http://localhost:{}", port(&places[0]));
+        are_one(&all_urls, &["a", "b", "c"]).await;
+        let found = format!("a=http://localhost:{}", port(&all_urls[0]));
         assert!(daemons[0].log.iter().any(|line| line["node"] == found.as_str()), "{:#?}", daemons[0].log);
 
         refused(&stranger, &more, "cannot find local etcd member \"stranger\" in SRV records");
@@ -163,9 +163,9 @@ fn members_find_each_other_by_dns() {
         // A member that has data does not ask.
         drop(dns);
         let dir = daemons.remove(2).stop();
-        let mut again = spawn_in(dir, &places[2], &more).ready();
+        let mut again = spawn_in(dir, &all_urls[2], &more).ready();
         again.wait_for("discovery token is ignored since cluster already initialized; valid logs are found");
-        are_one(&places, &["a", "b", "c"]).await;
+        are_one(&all_urls, &["a", "b", "c"]).await;
     });
 }
 
@@ -183,19 +183,19 @@ fn members_find_each_other_by_a_register() {
         register(&registry, "one", "3").await;
         register(&registry, "none", "0").await;
         // No server listens at the first endpoint, so it is skipped.
-        let nobody = Place::new("nobody").client;
+        let nobody = MemberUrls::new("nobody").client;
         let endpoints = format!("--discovery-endpoints={nobody},{}", registry.url());
         let of = |token: &str| vec![endpoints.clone(), format!("--discovery-token={token}")];
-        let places: Vec<Place> = ["a", "b", "c"].map(Place::new).into();
-        let mut waiting: Vec<Daemon> = places[..2].iter().map(|place| spawn(place, &of("one"))).collect();
+        let all_urls: Vec<MemberUrls> = ["a", "b", "c"].map(MemberUrls::new).into();
+        let mut waiting: Vec<Daemon> = all_urls[..2].iter().map(|urls| spawn(urls, &of("one"))).collect();
         for daemon in &mut waiting {
             daemon.wait_for("failed to talk to the discovery service");
             daemon.wait_for("waiting for other members of the cluster at the discovery service");
         }
-        let last = spawn(&places[2], &of("one"));
+        let last = spawn(&all_urls[2], &of("one"));
         waiting.push(last);
         let mut daemons: Vec<Daemon> = waiting.into_iter().map(Daemon::ready).collect();
-        are_one(&places, &["a", "b", "c"]).await;
+        are_one(&all_urls, &["a", "b", "c"]).await;
         let range = pb::RangeRequest {
             key: "/_etcd/registry/one/members/".into(),
             range_end: "/_etcd/registry/one/members0".into(),
@@ -206,18 +206,18 @@ fn members_find_each_other_by_a_register() {
             entries.iter().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).collect();
         values.sort();
         let expected: Vec<String> =
-            places.iter().map(|place| format!("{}={}", place.name, place.peer)).collect();
+            all_urls.iter().map(|urls| format!("{}={}", urls.name, urls.peer)).collect();
         assert_eq!(values, expected);
 
-        let late = Place::new("late");
+        let late = MemberUrls::new("late");
         refused(&late, &of("one"), "discovery: cluster is full");
         refused(&late, &of("unknown"), "discovery: size key not found");
         refused(&late, &of("none"), "discovery: size key is bad");
 
         drop(registry);
         let dir = daemons.remove(0).stop();
-        let _again = spawn_in(dir, &places[0], &of("one")).ready();
-        are_one(&places, &["a", "b", "c"]).await;
+        let _again = spawn_in(dir, &all_urls[0], &of("one")).ready();
+        are_one(&all_urls, &["a", "b", "c"]).await;
     });
 }
 
@@ -238,7 +238,7 @@ fn a_register_may_want_to_know_who_asks() {
         let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         auth.user_grant_role(grant).await.expect("granted");
         auth.auth_enable(pb::AuthEnableRequest {}).await.expect("enabled");
-        let place = Place::new("a");
+        let urls = MemberUrls::new("a");
         let of = |user: &str| {
             vec![
                 format!("--discovery-endpoints={}", registry.url()),
@@ -246,11 +246,11 @@ fn a_register_may_want_to_know_who_asks() {
                 format!("--discovery-user={user}"),
             ]
         };
-        let mut wrong = spawn(&place, &of("root:another one"));
+        let mut wrong = spawn(&urls, &of("root:another one"));
         wrong.wait_for("authentication failed, invalid user ID or password");
         drop(wrong);
-        let daemon = spawn(&place, &of("root:a long password")).ready();
-        are_one(std::slice::from_ref(&place), &["a"]).await;
+        let daemon = spawn(&urls, &of("root:a long password")).ready();
+        are_one(std::slice::from_ref(&urls), &["a"]).await;
         let everything = daemon.everything(&[]);
         crate::support::assert_hidden(&everything, &["a long password"]);
     });

@@ -6,8 +6,8 @@
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{
-    members::{Members, Place, run},
-    membership::ask,
+    members::{MemberUrls, Members, run},
+    membership::http_request,
     support::Daemon,
 };
 use cairn_engine::{Db, Options};
@@ -31,8 +31,8 @@ async fn call<T: Debug>(
     what: &str,
     asked: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
-    let answer = tokio::time::timeout(CALL, asked).await.unwrap_or_else(|_| panic!("{what}: no answer"));
-    answer.map(Response::into_inner)
+    let response = tokio::time::timeout(CALL, asked).await.unwrap_or_else(|_| panic!("{what}: no answer"));
+    response.map(Response::into_inner)
 }
 
 /// Asks again until the answer is as wanted.
@@ -52,40 +52,40 @@ async fn seen<T: Debug, F: Future<Output = T>>(
     }
 }
 
-async fn put(place: &Place, key: &str, value: &str) -> Result<i64, Status> {
+async fn put(urls: &MemberUrls, key: &str, value: &str) -> Result<i64, Status> {
     let put =
         pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-    let done = call("put", place.kv().await.put(put)).await?;
+    let done = call("put", urls.kv().await.put(put)).await?;
     Ok(done.header.expect("a header").revision)
 }
 
 /// Repeats a put until it succeeds, because the cluster may have no leader for a while. Returns the revision.
-async fn put_somehow(place: &Place, key: &str) -> i64 {
-    let done = seen("a put", || put(place, key, "v"), Result::is_ok).await;
+async fn put_somehow(urls: &MemberUrls, key: &str) -> i64 {
+    let done = seen("a put", || put(urls, key, "v"), Result::is_ok).await;
     done.expect("just seen")
 }
 
-async fn delete_all(place: &Place) -> Option<i64> {
+async fn delete_all(urls: &MemberUrls) -> Option<i64> {
     let all = pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    let done = call("delete", place.kv().await.delete_range(all)).await.ok()?;
+    let done = call("delete", urls.kv().await.delete_range(all)).await.ok()?;
     Some(done.header.expect("a header").revision)
 }
 
-async fn compact(place: &Place, revision: i64) -> Result<(), Status> {
+async fn compact(urls: &MemberUrls, revision: i64) -> Result<(), Status> {
     let compact = pb::CompactionRequest { revision, physical: false };
-    call("compact", place.kv().await.compact(compact)).await.map(drop)
+    call("compact", urls.kv().await.compact(compact)).await.map(drop)
 }
 
 /// Returns the alarms that are on.
-async fn alarms(place: &Place) -> Vec<(u64, AlarmType)> {
+async fn alarms(urls: &MemberUrls) -> Vec<(u64, AlarmType)> {
     let get = pb::AlarmRequest::default();
-    let answer = call("alarms", place.maintenance().await.alarm(get)).await.expect("a list");
-    answer.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect()
+    let response = call("alarms", urls.maintenance().await.alarm(get)).await.expect("a list");
+    response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect()
 }
 
 /// Makes a checkpoint of everything that the member has applied.
-async fn fold(place: &Place) {
-    let folded = call("defragment", place.maintenance().await.defragment(pb::DefragmentRequest {})).await;
+async fn fold(urls: &MemberUrls) {
+    let folded = call("defragment", urls.maintenance().await.defragment(pb::DefragmentRequest {})).await;
     folded.expect("folded");
 }
 
@@ -118,10 +118,10 @@ async fn changed(flags: &[&str]) -> Changed {
     let leader = trio.leader().await;
     let (odd, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
     for n in 0..5 {
-        put_somehow(&trio.place(leader), &format!("k{n}")).await;
+        put_somehow(&trio.urls(leader), &format!("k{n}")).await;
     }
     assert_eq!(trio.hashes().await.len(), 1, "all have the same");
-    fold(&trio.place(odd)).await;
+    fold(&trio.urls(odd)).await;
     let dir = tokio::task::block_in_place(|| trio.kill(odd));
     change_alone(dir.path());
     Changed { trio, leader, other, odd, dir }
@@ -135,32 +135,32 @@ fn the_member_that_holds_something_else_is_named_after_a_compaction_and_writes_e
             changed(&["--feature-gates=InitialCorruptCheck=false"]).await;
         tokio::task::block_in_place(|| trio.restart(odd, dir));
         let id = trio.id(odd).await;
-        let place = trio.place(leader);
-        let revision = put_somehow(&place, "after").await;
-        assert_eq!(alarms(&place).await, []);
-        compact(&place, revision).await.expect("compacted");
-        let raised = seen("the list of alarms", || alarms(&place), |alarms| !alarms.is_empty()).await;
+        let urls = trio.urls(leader);
+        let revision = put_somehow(&urls, "after").await;
+        assert_eq!(alarms(&urls).await, []);
+        compact(&urls, revision).await.expect("compacted");
+        let raised = seen("the list of alarms", || alarms(&urls), |alarms| !alarms.is_empty()).await;
         assert_eq!(raised, [(id, AlarmType::Corrupt)]);
         for i in 0..MEMBERS {
-            let refused = put(&trio.place(i), "k", "v").await.expect_err("no write any more");
+            let refused = put(&trio.urls(i), "k", "v").await.expect_err("no write any more");
             assert_eq!((refused.code(), refused.message()), (Code::DataLoss, "etcdserver: corrupt cluster"));
             let get = pb::RangeRequest { key: "after".into(), ..Default::default() };
-            let read = call("get", trio.place(i).kv().await.range(get)).await.expect("reads go on");
+            let read = call("get", trio.urls(i).kv().await.range(get)).await.expect("reads go on");
             assert_eq!(read.count, 1);
         }
-        let (status, why) = ask(&place.client, "GET", "/readyz", "").await;
-        assert!(status == 503 && why.contains("alarm activated: CORRUPT"), "{status} {why}");
-        assert_eq!(ask(&place.client, "GET", "/livez", "").await.0, 200);
+        let (status, reason) = http_request(&urls.client, "GET", "/readyz", "").await;
+        assert!(status == 503 && reason.contains("alarm activated: CORRUPT"), "{status} {reason}");
+        assert_eq!(http_request(&urls.client, "GET", "/livez", "").await.0, 200);
         trio.member(leader).read_all();
-        assert!(trio.member(leader).has_said("members hold different data"));
+        assert!(trio.member(leader).has_logged("members hold different data"));
     });
 }
 
 /// Waits until the member is refused. Fails early if it starts after all.
 fn wait_for_refusal(daemon: &mut Daemon) {
     let began = Instant::now();
-    while !daemon.has_said("found data inconsistency with peers") {
-        let starts = daemon.has_said("ready to serve") || began.elapsed() > WAIT;
+    while !daemon.has_logged("found data inconsistency with peers") {
+        let starts = daemon.has_logged("ready to serve") || began.elapsed() > WAIT;
         assert!(!starts, "it is not refused: {:#?}", daemon.log);
         std::thread::sleep(POLL);
         daemon.read_all();
@@ -173,9 +173,9 @@ fn a_member_that_holds_something_else_than_most_does_not_start() {
     run(async {
         let Changed { mut trio, leader, other, odd, dir } = changed(&[]).await;
         for n in 0..3 {
-            put_somehow(&trio.place(leader), &format!("more{n}")).await;
+            put_somehow(&trio.urls(leader), &format!("more{n}")).await;
         }
-        fold(&trio.place(other)).await;
+        fold(&trio.urls(other)).await;
         let mut refused = trio.spawn(odd, dir);
         wait_for_refusal(&mut refused);
         assert_eq!(refused.wait().code(), Some(6), "{:#?}", refused.log);
@@ -195,12 +195,12 @@ fn a_member_that_holds_something_else_than_most_does_not_start() {
         wait_for_refusal(&mut refused);
         assert_eq!(refused.wait().code(), Some(6), "{:#?}", refused.log);
         tokio::task::block_in_place(|| trio.restart(other, refused.stop_ended()));
-        assert!(trio.member(other).has_said("this one is not known to be wrong"));
+        assert!(trio.member(other).has_logged("this one is not known to be wrong"));
     });
 }
 
 /// Reads a member's log until it has this message with this field, or the time is over.
-fn wait_said(daemon: &mut Daemon, message: &str, field: &str, value: &str, wait: Duration) -> bool {
+fn wait_for_field(daemon: &mut Daemon, message: &str, field: &str, value: &str, wait: Duration) -> bool {
     let begin = Instant::now();
     while begin.elapsed() < wait {
         let from = daemon.log.len();
@@ -215,7 +215,7 @@ fn wait_said(daemon: &mut Daemon, message: &str, field: &str, value: &str, wait:
 
 // rule: R31 of cases.tsv, CO-3, CO-4, HASH-17
 #[test]
-fn r31_compactions_lagging_and_restarted_members_raise_no_alarm() {
+fn compactions_lagging_and_restarted_members_raise_no_alarm() {
     const ROUNDS: usize = 4;
     run(async {
         let mut trio =
@@ -230,12 +230,12 @@ fn r31_compactions_lagging_and_restarted_members_raise_no_alarm() {
             } else {
                 dir = Some(tokio::task::block_in_place(|| trio.kill(leader)));
             }
-            let place = trio.place(if round % 2 == 0 { leader } else { behind });
+            let urls = trio.urls(if round % 2 == 0 { leader } else { behind });
             for n in 0..30 {
-                put_somehow(&place, &format!("k{n}")).await;
+                put_somehow(&urls, &format!("k{n}")).await;
                 // After all keys are deleted, the compaction changes the hash.
-                if let Some(revision) = delete_all(&place).await {
-                    compact(&place, revision).await.ok();
+                if let Some(revision) = delete_all(&urls).await {
+                    compact(&urls, revision).await.ok();
                 }
             }
             match dir {
@@ -245,18 +245,18 @@ fn r31_compactions_lagging_and_restarted_members_raise_no_alarm() {
         }
         assert_eq!(trio.hashes().await.len(), 1, "all have the same");
         let leader = trio.leader().await;
-        let place = trio.place(leader);
+        let urls = trio.urls(leader);
         let begin = Instant::now();
         // If a member was slow to purge, it has no hash for the next compaction. It has one for the compaction after
         // that.
         loop {
-            let revision = put_somehow(&place, "last").await;
-            compact(&place, revision).await.expect("compacted");
+            let revision = put_somehow(&urls, "last").await;
+            compact(&urls, revision).await.expect("compacted");
             let revision = revision.to_string();
             let wait = Duration::from_secs(4);
             let said = tokio::task::block_in_place(|| {
                 let message = "finished compaction hash check";
-                wait_said(trio.member(leader), message, "revision", &revision, wait)
+                wait_for_field(trio.member(leader), message, "revision", &revision, wait)
             });
             if said {
                 break;
@@ -264,13 +264,13 @@ fn r31_compactions_lagging_and_restarted_members_raise_no_alarm() {
             assert!(begin.elapsed() < WAIT, "no compaction was compared: {:#?}", trio.member(leader).log);
         }
         let whole = tokio::task::block_in_place(|| {
-            wait_said(trio.member(leader), "finished peer corruption check", "equal", "true", WAIT)
+            wait_for_field(trio.member(leader), "finished peer corruption check", "equal", "true", WAIT)
         });
         assert!(whole, "no stores were compared: {:#?}", trio.member(leader).log);
-        assert_eq!(alarms(&place).await, []);
+        assert_eq!(alarms(&urls).await, []);
         for i in 0..MEMBERS {
             trio.member(i).read_all();
-            assert!(!trio.member(i).has_said("members hold different data"), "member {i}");
+            assert!(!trio.member(i).has_logged("members hold different data"), "member {i}");
         }
     });
 }

@@ -166,8 +166,8 @@ async fn memory(daemon: &Daemon) -> u64 {
     // Only the first checkpoint matters. On an idle member, the later ones may only come after some time.
     let mut maintenance = daemon.maintenance().await;
     let defragmented = maintenance.defragment(pb::DefragmentRequest {});
-    if let Ok(answer) = tokio::time::timeout(CHECKPOINT, defragmented).await {
-        answer.expect("it makes a checkpoint");
+    if let Ok(response) = tokio::time::timeout(CHECKPOINT, defragmented).await {
+        response.expect("it makes a checkpoint");
     }
     memory_of(daemon.pid_number())
 }
@@ -227,7 +227,7 @@ fn attack<T: Send>(
 }
 
 #[test]
-fn s23_dos_floods_of_frames_end_their_connection_and_nobody_elses() {
+fn floods_of_frames_end_their_connection_and_nobody_elses() {
     let daemon = Daemon::start(&[]);
     let before = memory_of_calm(&daemon);
     for flood in ATTACKS {
@@ -248,7 +248,7 @@ fn s23_dos_floods_of_frames_end_their_connection_and_nobody_elses() {
 const SILENT: usize = 150;
 
 #[test]
-fn s18_s19_dos_connections_that_say_little_hold_up_nobody() {
+fn connections_that_say_little_hold_up_nobody() {
     // Nothing at all, an incomplete preface, an incomplete head, and a stream that never ends.
     let begun = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frame(HEADERS, END_HEADERS, 1, &call(PUT))].concat();
     let kinds: [(&str, &[u8]); 4] = [
@@ -330,7 +330,7 @@ fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn s21_s22_s24_s25_dos_requests_that_are_refused_hold_up_nobody() {
+fn requests_that_are_refused_hold_up_nobody() {
     let daemon = Daemon::start(&["--bcrypt-cost=4"]);
     let put = pb::PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
     let empty = pb::AuthRoleGrantPermissionRequest {

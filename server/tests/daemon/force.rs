@@ -6,7 +6,7 @@
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     membership::add,
     support::{Daemon, run_to_end},
 };
@@ -16,15 +16,15 @@ fn put(key: String) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }
 }
 
-async fn count(place: &Place) -> i64 {
+async fn count(urls: &MemberUrls) -> i64 {
     let all =
         pb::RangeRequest { key: "k".into(), range_end: "l".into(), count_only: true, ..Default::default() };
-    place.kv().await.range(all).await.expect("read").into_inner().count
+    urls.kv().await.range(all).await.expect("read").into_inner().count
 }
 
 /// Returns the ids of the cluster and of the member.
-async fn ids(place: &Place) -> (u64, u64) {
-    let status = place.maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
+async fn ids(urls: &MemberUrls) -> (u64, u64) {
+    let status = urls.maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
     let header = status.into_inner().header.expect("a header");
     (header.cluster_id, header.member_id)
 }
@@ -37,12 +37,12 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
     run(async {
         let mut members = Members::start(3, &[]);
         // A learner that never started is removed too.
-        let learner = Place::new("learner");
-        add(&members.place(0), &learner, true).await;
+        let learner = MemberUrls::new("learner");
+        add(&members.urls(0), &learner, true).await;
         for i in 0..30 {
-            members.place(i % 3).kv().await.put(put(format!("k{i:02}"))).await.expect("written");
+            members.urls(i % 3).kv().await.put(put(format!("k{i:02}"))).await.expect("written");
         }
-        let left = members.place(1);
+        let left = members.urls(1);
         let before = ids(&left).await;
         let lost: Vec<u64> = [members.id(0).await, members.id(2).await].into();
         let dirs = [0, 1, 2].map(|i| members.kill(i));
@@ -66,26 +66,26 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
         // The flag is still set at the next start.
         let dir = members.kill(1);
         let again = members.spawn_with(1, dir, FORCED).ready();
-        assert!(!again.has_said("forcing restart member"), "{:#?}", again.log);
+        assert!(!again.has_logged("forcing restart member"), "{:#?}", again.log);
         members.put_back(1, again);
         assert_eq!((ids(&left).await, count(&left).await), (before, 31));
 
         for name in ["m3", "m4"] {
-            let place = Place::new(name);
-            let added = add(&left, &place, false).await.member.expect("the new one").id;
+            let urls = MemberUrls::new(name);
+            let added = add(&left, &urls, false).await.member.expect("the new one").id;
             assert!(!lost.contains(&added) && added != before.1);
-            let new = members.join(place, &[]);
+            let new = members.join(urls, &[]);
             members.restart(new, tempfile::tempdir().expect("a directory"));
         }
         let leader = members.leader().await;
-        members.place(leader).kv().await.put(put("k31".to_owned())).await.expect("three are one store");
+        members.urls(leader).kv().await.put(put("k31".to_owned())).await.expect("three are one store");
         assert_eq!(members.hashes().await.len(), 1, "they have what the first has");
         assert_eq!(members.list(1).await.len(), 3);
 
         // A lost member comes back, and learns that it was removed.
         let mut back = members.spawn(0, of_first);
         assert_eq!(back.wait().code(), Some(0));
-        assert!(back.has_said("data-dir used by this member must be removed"), "{:#?}", back.log);
+        assert!(back.has_logged("data-dir used by this member must be removed"), "{:#?}", back.log);
         drop(back.stop_ended());
     });
 }
@@ -112,5 +112,5 @@ fn without_the_data_of_a_member_nothing_is_forced_and_nothing_is_begun() {
     // A single member with data stays as it was.
     let daemon = Daemon::start(&[]);
     let alone = Daemon::start_in(daemon.stop(), FORCED);
-    assert!(!alone.has_said("forcing restart member"), "{:#?}", alone.log);
+    assert!(!alone.has_logged("forcing restart member"), "{:#?}", alone.log);
 }

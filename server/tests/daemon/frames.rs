@@ -4,7 +4,7 @@
 //! Owns      the layout of a frame's header and of a list of fields, and a client that reads frames.
 //! Never     checks what it writes.
 
-use crate::support::PATIENCE;
+use crate::support::WAIT_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -59,6 +59,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RawClient<S> {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.expect("a frame or the end comes")
+        tokio::time::timeout(WAIT_MAX, read).await.expect("a frame or the end comes")
     }
 }

@@ -8,7 +8,7 @@
 
 use crate::{
     http,
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     support::{Daemon, until},
     volume::Volume,
 };
@@ -242,11 +242,11 @@ fn a_disk_that_another_program_filled_takes_many_starts_and_then_gives_deleted_s
 fn a_cluster_whose_disks_are_all_full_starts_and_gets_the_space_back() {
     let Some(volumes) = (0..3).map(|_| Volume::make(SMALL_MIB)).collect::<Option<Vec<_>>>() else { return };
     let mut random = SplitMix::new(seed());
-    let places = (0..3).map(|i| Place::new(format!("m{i}"))).collect();
+    let all_urls = (0..3).map(|i| MemberUrls::new(format!("m{i}"))).collect();
     let mut members =
-        Members::start_at(places, |i, _| vec![format!("--data-dir={}/data", volumes[i].path().display())]);
+        Members::start_at(all_urls, |i, _| vec![format!("--data-dir={}/data", volumes[i].path().display())]);
     run(async {
-        let (mut kv, mut keys) = (members.place(members.leader().await).kv().await, 0);
+        let (mut kv, mut keys) = (members.urls(members.leader().await).kv().await, 0);
         while put_small(&mut kv, &mut random).await {
             keys += 100;
         }
@@ -254,11 +254,11 @@ fn a_cluster_whose_disks_are_all_full_starts_and_gets_the_space_back() {
         volumes.iter().for_each(Volume::fill);
         let spawned: Vec<_> = dirs.into_iter().enumerate().map(|(i, dir)| members.spawn(i, dir)).collect();
         spawned.into_iter().enumerate().for_each(|(i, daemon)| members.put_back(i, daemon.ready()));
-        let mut kv = members.place(members.leader().await).kv().await;
+        let mut kv = members.urls(members.leader().await).kv().await;
         assert_eq!(count_small(&mut kv, false).await, keys);
         delete_small(&mut kv, "l").await;
         for i in 0..3 {
-            assert_eq!(count_small(&mut members.place(i).kv().await, false).await, 0);
+            assert_eq!(count_small(&mut members.urls(i).kv().await, false).await, 0);
         }
         volumes.iter().for_each(Volume::free);
         write(&kv, 1, 10).await;

@@ -28,7 +28,7 @@ async fn statuses(daemon: &Daemon, header: (&str, &str)) -> [u16; 4] {
 const SERVED: [u16; 4] = [200, 101, 204, 204];
 
 #[test]
-fn s01_a_page_of_another_origin_is_refused_unless_cors_names_it() {
+fn a_page_of_another_origin_is_refused_unless_cors_names_it() {
     run(async {
         let daemon = Daemon::start(&[REST]);
         for origin in [SITE, "null", "http://localhost:1", "http://localhost.example"] {
@@ -46,7 +46,7 @@ fn s01_a_page_of_another_origin_is_refused_unless_cors_names_it() {
 }
 
 #[test]
-fn s01_a_preflight_is_granted_only_to_an_origin_that_cors_names() {
+fn a_preflight_is_granted_only_to_an_origin_that_cors_names() {
     run(async {
         for (flags, is_granted) in
             [(&[][..], false), (&["--cors=http://other.example:80"], false), (&["--cors=*"], true)]
@@ -60,7 +60,7 @@ fn s01_a_preflight_is_granted_only_to_an_origin_that_cors_names() {
 
 // rule: HT-6
 #[test]
-fn s02_a_host_that_is_not_on_the_list_reaches_no_call() {
+fn a_host_that_is_not_on_the_list_reaches_no_call() {
     run(async {
         let daemon = Daemon::start(&[REST, "--host-whitelist=localhost"]);
         assert_eq!(statuses(&daemon, ("host", "rebound.example:2379")).await, [421; 4]);
@@ -70,7 +70,7 @@ fn s02_a_host_that_is_not_on_the_list_reaches_no_call() {
 }
 
 #[test]
-fn s26_a_token_counts_over_cors_and_websocket_with_and_without_bearer() {
+fn a_token_counts_over_cors_and_websocket_with_and_without_bearer() {
     run(async {
         let daemon = Daemon::start(&[FLAGS[0], &format!("--cors={SITE}")]);
         let users = Users::of(&daemon, &[]).await;

@@ -11,7 +11,7 @@ use crate::{
     beside::is_full,
     http::get,
     proxies,
-    support::{Daemon, PATIENCE, memory_of, until},
+    support::{Daemon, WAIT_MAX, memory_of, until},
     web::send_over,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -101,7 +101,7 @@ impl Target {
         if self.backend.is_none() && greed == Greed::Unread {
             mib_max += LONG_READS_MIB;
         }
-        let peak_mib = self.peak_mib(&name, mib_max, timeout(PATIENCE * 3 / 4, work)).await;
+        let peak_mib = self.peak_mib(&name, mib_max, timeout(WAIT_MAX * 3 / 4, work)).await;
         let peak_mib = peak_mib.unwrap_or_else(|| panic!("{name}: waited in vain for {}", step.get()));
         println!("{name}: {} calls, {peak_mib} MiB, {:.1?}", calls.len(), start.elapsed());
     }
@@ -159,16 +159,16 @@ impl Target {
         let (address, value) = (self.process.clients[0].clone(), Bytes::from(vec![b'm'; len]));
         if self.protocol != Protocol::Grpc {
             let put = format!(r#"{{"key":"bQ==","value":"{}"}}"#, STANDARD.encode(&value));
-            let mut answer = Bytes::new();
+            let mut response = Bytes::new();
             for (request, body) in
                 [("POST /v3/kv/put", put.as_str()), ("POST /v3/kv/range", r#"{"key":"bQ=="}"#)]
             {
                 let reply =
                     send_over(connect(&address, from, None).await, request, &[], body.as_bytes()).await;
-                answer = reply.expect("an answer").bytes().await.expect("a whole body");
+                response = reply.expect("an answer").bytes().await.expect("a whole body");
             }
-            let answer: serde_json::Value = serde_json::from_slice(&answer).expect("JSON");
-            return assert_eq!(answer["kvs"][0]["value"], STANDARD.encode(&value));
+            let response: serde_json::Value = serde_json::from_slice(&response).expect("JSON");
+            return assert_eq!(response["kvs"][0]["value"], STANDARD.encode(&value));
         }
         let dial = tower::service_fn(move |_| {
             let address = address.clone();

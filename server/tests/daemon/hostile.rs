@@ -8,7 +8,7 @@
 
 use crate::{
     frames::{DATA, END_HEADERS, HEADERS, PREFACE, SETTINGS, call, frame},
-    support::{Daemon, PATIENCE, quiet_end, raw_body, raw_call, run},
+    support::{Daemon, WAIT_MAX, quiet_end, raw_body, raw_call, run},
 };
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb, v3electionpb};
@@ -25,23 +25,23 @@ use tokio::{
 };
 
 #[test]
-fn s19_headers_that_do_not_come_to_their_end_are_not_waited_for() {
+fn headers_that_do_not_come_to_their_end_are_not_waited_for() {
     let daemon = Daemon::start(&[]);
     run(async {
         let begin = Instant::now();
         let mut slow = TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
         slow.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n").await.expect("written");
-        let mut answer = Vec::new();
-        let end = tokio::time::timeout(PATIENCE, slow.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let end = tokio::time::timeout(WAIT_MAX, slow.read_to_end(&mut response)).await;
         assert!(end.is_ok(), "it waits for ever");
         let took = begin.elapsed().as_secs();
         assert!((9..20).contains(&took), "{took} s");
-        assert!(!answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));
+        assert!(!response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
     });
 }
 
 #[test]
-fn s24_odd_paths_reach_no_method() {
+fn odd_paths_reach_no_method() {
     use cairn_proto::etcdserverpb::auth_client::AuthClient;
     let daemon = Daemon::start(&["--bcrypt-cost=4"]);
     run(async {
@@ -83,9 +83,9 @@ fn s24_odd_paths_reach_no_method() {
             let head = frame(HEADERS, END_HEADERS, 1, &call(path));
             let settings = frame(SETTINGS, 0, 0, &[]);
             connection.write_all(&[PREFACE, &settings, &head, &put].concat()).await.expect("written");
-            let mut answer = Vec::new();
-            let patience = Duration::from_millis(500);
-            while let Ok(Ok(1..)) = tokio::time::timeout(patience, connection.read_buf(&mut answer)).await {}
+            let mut response = Vec::new();
+            let timeout = Duration::from_millis(500);
+            while let Ok(Ok(1..)) = tokio::time::timeout(timeout, connection.read_buf(&mut response)).await {}
         }
         let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
         let login = pb::AuthenticateRequest { name: "root".into(), password: "p".into() };
@@ -117,7 +117,7 @@ fn nested(depth: usize) -> Vec<u8> {
 type Case<'a> = (&'a str, &'a str, Vec<u8>, &'a [(&'a str, &'a [u8])], u32, &'a str);
 
 #[test]
-fn s25_what_cannot_be_read_and_what_no_enum_has_is_refused_in_grpcs_and_etcds_words() {
+fn what_cannot_be_read_and_what_no_enum_has_is_refused_in_grpcs_and_etcds_words() {
     const RANGE: &str = "/etcdserverpb.KV/Range";
     const TXN: &str = "/etcdserverpb.KV/Txn";
     const UNREADABLE: &str = "grpc: error unmarshalling request";
@@ -262,9 +262,9 @@ fn s25_what_cannot_be_read_and_what_no_enum_has_is_refused_in_grpcs_and_etcds_wo
         for (what, path, body, headers, code, text) in cases {
             let begin = Instant::now();
             let body = Full::new(Bytes::from(body.clone()));
-            let answer = raw_body(&daemon.clients[0], path, headers, body).await;
-            assert!(answer.0 == *code && answer.1.starts_with(text), "{what}: {answer:?}");
-            assert!(begin.elapsed() < PATIENCE / 6, "{what}: {:?}", begin.elapsed());
+            let response = raw_body(&daemon.clients[0], path, headers, body).await;
+            assert!(response.0 == *code && response.1.starts_with(text), "{what}: {response:?}");
+            assert!(begin.elapsed() < WAIT_MAX / 6, "{what}: {:?}", begin.elapsed());
         }
     });
     quiet_end(daemon);
@@ -281,7 +281,7 @@ fn endless(
 
 /// LIMIT-5, for every part of a request that the caller may fail to send.
 #[test]
-fn s25_a_deadline_ends_a_call_whose_message_never_comes_to_its_end() {
+fn a_deadline_ends_a_call_whose_message_never_comes_to_its_end() {
     let daemon = Daemon::start(&[]);
     let late: (&[(&str, &[u8])], _) =
         (&[("grpc-timeout", b"200m")], (4, "context deadline exceeded".to_owned()));
@@ -291,9 +291,9 @@ fn s25_a_deadline_ends_a_call_whose_message_never_comes_to_its_end() {
                 ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream", "/etcdserverpb.Watch/Watch"]
             {
                 let begin = Instant::now();
-                let answer = raw_body(&daemon.clients[0], path, late.0, endless(begun)).await;
-                assert_eq!(answer, late.1, "{path} after {begun:?}");
-                assert!(begin.elapsed() < PATIENCE / 6, "{path} after {begun:?}: {:?}", begin.elapsed());
+                let response = raw_body(&daemon.clients[0], path, late.0, endless(begun)).await;
+                assert_eq!(response, late.1, "{path} after {begun:?}");
+                assert!(begin.elapsed() < WAIT_MAX / 6, "{path} after {begun:?}: {:?}", begin.elapsed());
             }
         }
         // A message that is already wrong is refused without waiting for the rest.
@@ -324,7 +324,7 @@ fn below(dir: &Path, found: &mut Vec<std::path::PathBuf>) {
 }
 
 #[test]
-fn s28_what_a_member_writes_is_its_owners_alone() {
+fn what_a_member_writes_is_its_owners_alone() {
     let daemon = Daemon::start(&[]);
     run(async {
         let put = pb::PutRequest { key: "k".into(), ..Default::default() };
@@ -343,7 +343,7 @@ fn s28_what_a_member_writes_is_its_owners_alone() {
 
 // rule: DD-1
 #[test]
-fn s06_a_data_directory_that_others_can_read_is_told_and_what_is_in_it_is_closed() {
+fn a_data_directory_that_others_can_read_is_told_and_what_is_in_it_is_closed() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     for made in [&data, &data.join("member")] {
@@ -351,7 +351,7 @@ fn s06_a_data_directory_that_others_can_read_is_told_and_what_is_in_it_is_closed
         std::fs::set_permissions(made, std::fs::Permissions::from_mode(0o777)).expect("opened");
     }
     let daemon = Daemon::start_in(dir, &[]);
-    assert!(daemon.has_said("check file permission"));
+    assert!(daemon.has_logged("check file permission"));
     assert_eq!((mode(&data), mode(&data.join("member"))), (0o777, 0o700));
     let line = daemon.log.iter().find(|line| line["msg"] == "check file permission").expect("it was said");
     assert_eq!(line["path"], data.display().to_string());

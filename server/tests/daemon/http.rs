@@ -8,7 +8,7 @@ use tokio::{
     net::TcpStream,
 };
 
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     /// The names are in lower case.
     pub headers: BTreeMap<String, String>,
@@ -16,7 +16,7 @@ pub struct Answer {
 }
 
 /// Sends one HTTP/1.1 request with these header lines.
-pub async fn ask(address: &str, method: &str, path: &str, headers: &str) -> Answer {
+pub async fn request(address: &str, method: &str, path: &str, headers: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     let host = if headers.to_ascii_lowercase().contains("host:") { "" } else { "host: localhost\r\n" };
     let request = format!("{method} {path} HTTP/1.1\r\n{host}connection: close\r\n{headers}\r\n");
@@ -28,15 +28,15 @@ pub async fn ask(address: &str, method: &str, path: &str, headers: &str) -> Answ
     let mut lines = head.lines();
     let status = lines.next().expect("a status line").split(' ').nth(1).expect("a status");
     let headers = lines.filter_map(|line| line.split_once(": "));
-    Answer {
+    HttpResponse {
         status: status.parse().expect("a number"),
         headers: headers.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned())).collect(),
         body: body.to_owned(),
     }
 }
 
-pub async fn get(address: &str, path: &str) -> Answer {
-    ask(address, "GET", path, "").await
+pub async fn get(address: &str, path: &str) -> HttpResponse {
+    request(address, "GET", path, "").await
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -76,16 +76,16 @@ fn the_client_port_answers_as_etcds_does() {
             ("/debug/pprof/", 404, TEXT, "404 page not found\n"),
             ("/v3/kv/range", 501, "application/json", "{\"code\":12,\"message\":\"Method Not Allowed\"}"),
         ] {
-            let answer = get(address, path).await;
-            assert_eq!((answer.status, answer.body.as_str()), (status, body), "{path}");
-            assert_eq!(answer.headers["content-type"], content_type, "{path}");
-            assert_eq!(answer.headers["access-control-allow-origin"], "*", "{path}");
+            let response = get(address, path).await;
+            assert_eq!((response.status, response.body.as_str()), (status, body), "{path}");
+            assert_eq!(response.headers["content-type"], content_type, "{path}");
+            assert_eq!(response.headers["access-control-allow-origin"], "*", "{path}");
         }
         for path in ["/health", "/version", "/livez", "/debug/vars"] {
             for method in ["POST", "HEAD"] {
-                let answer = ask(address, method, path, "content-length: 0\r\n").await;
+                let response = request(address, method, path, "content-length: 0\r\n").await;
                 assert_eq!(
-                    (answer.status, answer.headers["allow"].as_str()),
+                    (response.status, response.headers["allow"].as_str()),
                     (405, "GET"),
                     "{method} {path}"
                 );
@@ -106,9 +106,9 @@ fn an_alarm_is_unhealthy_and_ready() {
         let put = cairn_proto::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
         daemon.kv().await.put(put).await.expect_err("full");
         let address = &daemon.clients[0];
-        let answer = get(address, "/health").await;
+        let response = get(address, "/health").await;
         assert_eq!(
-            (answer.status, answer.body.as_str()),
+            (response.status, response.body.as_str()),
             (503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n")
         );
         assert_eq!(get(address, "/health?exclude=NOSPACE").await.status, 200);
@@ -128,24 +128,29 @@ fn hosts_and_origins_are_checked_when_they_are_listed() {
         let flags = ["--host-whitelist=good.example,127.0.0.1", "--cors=http://good.example:80"];
         let daemon = Daemon::start(&flags);
         let address = &daemon.clients[0];
-        let answer = ask(address, "GET", "/version", "host: evil.example:2379\r\n").await;
-        assert_eq!(answer.status, 421);
+        let response = request(address, "GET", "/version", "host: evil.example:2379\r\n").await;
+        assert_eq!(response.status, 421);
         assert!(
-            answer.body.starts_with("\netcd received your request, but the Host header was unrecognized.")
+            response.body.starts_with("\netcd received your request, but the Host header was unrecognized.")
         );
-        assert!(answer.body.contains("evil.example"));
-        let answer =
-            ask(address, "GET", "/version", "host: good.example:2379\r\norigin: http://good.example:80\r\n")
-                .await;
+        assert!(response.body.contains("evil.example"));
+        let response = request(
+            address,
+            "GET",
+            "/version",
+            "host: good.example:2379\r\norigin: http://good.example:80\r\n",
+        )
+        .await;
         assert_eq!(
-            (answer.status, answer.headers["access-control-allow-origin"].as_str()),
+            (response.status, response.headers["access-control-allow-origin"].as_str()),
             (200, "http://good.example:80")
         );
-        let answer =
-            ask(address, "GET", "/version", "host: good.example\r\norigin: http://evil.example:80\r\n").await;
-        assert!(!answer.headers.contains_key("access-control-allow-origin"));
-        let answer = ask(address, "OPTIONS", "/v3/kv/range", "host: good.example\r\n").await;
-        assert_eq!((answer.status, answer.body.as_str()), (200, ""));
+        let response =
+            request(address, "GET", "/version", "host: good.example\r\norigin: http://evil.example:80\r\n")
+                .await;
+        assert!(!response.headers.contains_key("access-control-allow-origin"));
+        let response = request(address, "OPTIONS", "/v3/kv/range", "host: good.example\r\n").await;
+        assert_eq!((response.status, response.body.as_str()), (200, ""));
     });
 }
 
@@ -158,7 +163,7 @@ fn the_peer_port_answers_what_one_member_has() {
         let path = socket.path().join("peer.sock");
         let url = format!("--listen-peer-urls=unix://{}", path.display());
         let daemon = Daemon::start(&[&url, "--name=m1", "--initial-cluster=m1=http://localhost:2380"]);
-        let answer = |request: &'static str| {
+        let response = |request: &'static str| {
             let path = path.clone();
             async move {
                 let mut stream = tokio::net::UnixStream::connect(path).await.expect("it listens");
@@ -169,7 +174,7 @@ fn the_peer_port_answers_what_one_member_has() {
                 String::from_utf8(bytes).expect("text")
             }
         };
-        let members = answer("GET /members").await;
+        let members = response("GET /members").await;
         assert!(members.contains("x-etcd-cluster-id: cdf818194e3a8c32\r\n"), "{members}");
         assert!(
             members.ends_with(
@@ -178,10 +183,10 @@ fn the_peer_port_answers_what_one_member_has() {
             ),
             "{members}"
         );
-        assert!(answer("GET /version").await.contains("\"etcdserver\":\"3.7.1\""));
-        assert!(answer("GET /downgrade/enabled").await.ends_with("\r\n\r\nfalse"));
+        assert!(response("GET /version").await.contains("\"etcdserver\":\"3.7.1\""));
+        assert!(response("GET /downgrade/enabled").await.ends_with("\r\n\r\nfalse"));
         for path in ["GET /health", "GET /metrics", "GET /", "POST /raft"] {
-            assert!(answer(path).await.starts_with("HTTP/1.1 404"), "{path}");
+            assert!(response(path).await.starts_with("HTTP/1.1 404"), "{path}");
         }
         drop(daemon);
     });

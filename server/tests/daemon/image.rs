@@ -5,7 +5,7 @@ use crate::{
     members::{self, Members},
     support::{Daemon, run},
 };
-use cairn_core::etcd::Source;
+use cairn_core::etcd::EtcdDatabase;
 use cairn_proto::etcdserverpb as pb;
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
@@ -43,7 +43,7 @@ fn a_snapshot_is_an_image_of_etcds_database_in_pieces_and_its_checksum() {
         }
         let image: Vec<u8> = messages.iter().flat_map(|message| message.blob.iter().copied()).collect();
         assert_eq!(Sha256::digest(&image)[..], checksum.blob[..]);
-        let source = Source::open(&image[..]).expect("a database of etcd");
+        let source = EtcdDatabase::open(&image[..]).expect("a database of etcd");
         assert_eq!(source.bytes(), total);
     });
 }
@@ -83,7 +83,7 @@ fn a_follower_catches_up_before_its_snapshot_and_still_sends_one_without_a_quoru
     members::run(async {
         let mut members = Members::start(3, &[]);
         let leader = members.leader().await;
-        let (follower, mut kv) = ((leader + 1) % 3, members.place(leader).kv().await);
+        let (follower, mut kv) = ((leader + 1) % 3, members.urls(leader).kv().await);
         members.member(follower).signal(Signal::STOP);
         for _ in 0..20 {
             kv.put(put("filler", vec![7; 400_000])).await.expect("put");

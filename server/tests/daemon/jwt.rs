@@ -47,8 +47,8 @@ async fn log_in(auth: &mut AuthClient<Channel>) -> Result<String, tonic::Status>
 /// Returns the result of a put with this token.
 async fn put(daemon: &Daemon, token: &str) -> Result<(), (u32, String)> {
     let put = with(token, pb::PutRequest { key: "k".into(), ..Default::default() });
-    let answer = daemon.kv().await.put(put).await;
-    answer.map(|_| ()).map_err(|status| (status.code() as u32, status.message().to_owned()))
+    let response = daemon.kv().await.put(put).await;
+    response.map(|_| ()).map_err(|status| (status.code() as u32, status.message().to_owned()))
 }
 
 const OLD: &str = "etcdserver: revision of auth store is old";
@@ -61,7 +61,7 @@ fn a_token_is_good_until_rights_change_or_it_ends_and_over_a_restart() {
     let (private, public) = keys(dir.path());
     let flag = |ttl: &str| format!("--auth-token=jwt,sign-method=ES256,{private},{public},ttl={ttl}");
     let daemon = Daemon::start(&["--bcrypt-cost=4", &flag("5m")]);
-    assert!(!daemon.has_said("simple token is not cryptographically signed"));
+    assert!(!daemon.has_logged("simple token is not cryptographically signed"));
     let token = run(async {
         let mut auth = AuthClient::new(daemon.channel().await);
         enable(&mut auth).await;
@@ -130,7 +130,7 @@ fn keys_that_cannot_be_used_stop_the_start() {
     let (private, public) = keys(dir.path());
     let other = tempfile::tempdir().expect("a directory");
     let (_, foreign) = keys(other.path());
-    for (options, why) in [
+    for (options, reason) in [
         ("sign-method=ES256".to_owned(), "auth: missing key data"),
         (format!("sign-method=ES256,{private},{foreign}"), "auth: public and private keys don't match"),
         (format!("sign-method=RS256,{private}"), "no private key for RS256 in PEM"),
@@ -146,7 +146,7 @@ fn keys_that_cannot_be_used_stop_the_start() {
         ];
         let (status, _, said) = run_to_end(&flags, dir.path());
         assert_eq!(status, Some(1), "{said}");
-        assert!(said.contains(why), "{why}: {said}");
+        assert!(said.contains(reason), "{reason}: {said}");
     }
 }
 
@@ -169,7 +169,7 @@ fn changed_keys_are_taken_up() {
 }
 
 #[test]
-fn s11_tokens_and_keys_are_in_no_line_of_the_log_and_in_no_file() {
+fn tokens_and_keys_are_in_no_line_of_the_log_and_in_no_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let files = files(dir.path());
     let secret = "a key that is to be seen nowhere";

@@ -26,9 +26,9 @@ fn pair(bytes: usize, of: usize) -> (Bytes, Bytes) {
 async fn check(kv: &mut KvClient<Channel>, pairs: &[(Bytes, Bytes)]) {
     for (key, value) in pairs {
         let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
-        let answer = kv.range(get).await.expect("answers have no limit").into_inner();
-        assert_eq!(answer.kvs.len(), 1, "a key of {} bytes", key.len());
-        let found = &answer.kvs[0];
+        let response = kv.range(get).await.expect("answers have no limit").into_inner();
+        assert_eq!(response.kvs.len(), 1, "a key of {} bytes", key.len());
+        let found = &response.kvs[0];
         assert!(found.key == key && found.value == value, "{} and {} bytes", key.len(), value.len());
     }
 }
@@ -159,9 +159,9 @@ fn large_answers_are_whole_however_they_are_made_and_sent() {
         let packed = daemon.kv().await.send_compressed(CompressionEncoding::Gzip);
         for mut kv in [kv, packed.accept_compressed(CompressionEncoding::Gzip)] {
             for request in ranges() {
-                let answer = kv.range(request.clone()).await.expect("read").into_inner();
-                assert_eq!(answer.header.expect("a header").revision, revision);
-                let got = (answer.kvs, answer.count, answer.more);
+                let response = kv.range(request.clone()).await.expect("read").into_inner();
+                assert_eq!(response.header.expect("a header").revision, revision);
+                let got = (response.kvs, response.count, response.more);
                 assert!(got == expected(&pairs, &request), "{request:?}");
             }
             // The same in nested transactions, together with a write.
@@ -179,17 +179,19 @@ fn large_answers_are_whole_however_they_are_made_and_sent() {
                 ],
                 ..Default::default()
             };
-            let answer = kv.txn(outer).await.expect("done").into_inner();
-            assert_eq!((answer.succeeded, answer.responses.len()), (true, 3));
+            let response = kv.txn(outer).await.expect("done").into_inner();
+            assert_eq!((response.succeeded, response.responses.len()), (true, 3));
             revision += 1;
             for nested in [0, 2] {
-                let Some(Response::ResponseTxn(nested)) = &answer.responses[nested].response else {
+                let Some(Response::ResponseTxn(nested)) = &response.responses[nested].response else {
                     panic!("the answers come in the order of the operations")
                 };
                 assert_eq!(nested.header, Some(pb::ResponseHeader::default()));
-                for (answer, request) in nested.responses.iter().zip(ranges()) {
-                    let Some(Response::ResponseRange(answer)) = &answer.response else { panic!("a range") };
-                    let got = (answer.kvs.clone(), answer.count, answer.more);
+                for (response, request) in nested.responses.iter().zip(ranges()) {
+                    let Some(Response::ResponseRange(response)) = &response.response else {
+                        panic!("a range")
+                    };
+                    let got = (response.kvs.clone(), response.count, response.more);
                     assert!(got == expected(&pairs, &request), "{request:?}");
                 }
             }

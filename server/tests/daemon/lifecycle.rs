@@ -3,7 +3,7 @@
 
 use crate::{
     http,
-    support::{Daemon, PATIENCE, run, run_to_end},
+    support::{Daemon, WAIT_MAX, run, run_to_end},
 };
 use cairn_engine::{
     inspect,
@@ -62,7 +62,7 @@ fn a_signal_ends_streams_answers_requests_and_loses_nothing() {
         assert_eq!(status.signal(), Some(Signal::TERM.as_raw()), "{status:?}");
         assert!(begin.elapsed() < cairn::daemon::STOP_LIMIT, "{:?}", begin.elapsed());
         for line in ["received signal; shutting down", "closing etcd server", "closed etcd server"] {
-            assert!(daemon.has_said(line), "{line}");
+            assert!(daemon.has_logged(line), "{line}");
         }
         let again = Daemon::start_in(daemon.stop_ended(), &[]);
         let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
@@ -73,8 +73,9 @@ fn a_signal_ends_streams_answers_requests_and_loses_nothing() {
 /// Returns the newest checkpoint of a member, without the log that follows it.
 fn newest_checkpoint(data_dir: &Path) -> InspectedStore {
     let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
-    let looked =
-        inspect::look(&vfs, &data_dir.join("member"), SCHEMA, |store| InspectedStore::new(store.view()));
+    let looked = inspect::with_store(&vfs, &data_dir.join("member"), SCHEMA, |store| {
+        InspectedStore::new(store.view())
+    });
     looked.expect("a checkpoint")
 }
 
@@ -229,7 +230,7 @@ fn a_directory_in_use_is_refused_at_once() {
         let [level, message, cause] = last(&err);
         assert_eq!((&level[..], &message[..]), ("fatal", "discovery failed"));
         assert!(cause.contains("in use by another process"), "{err}");
-        assert!(begin.elapsed() < PATIENCE / 2);
+        assert!(begin.elapsed() < WAIT_MAX / 2);
         daemon.kv().await.put(put("k")).await.expect("the first one is unharmed");
     });
 }
@@ -246,7 +247,7 @@ fn a_directory_of_etcd_is_refused_untouched() {
     std::fs::write(wal.join("0000000000000000-0000000000000000.wal"), b"of etcd").expect("written");
     let mut daemon = Daemon::spawn(dir, &[]);
     assert_eq!(daemon.wait().code(), Some(5), "{:#?}", daemon.log);
-    assert!(daemon.has_said("made by etcd"));
+    assert!(daemon.has_logged("made by etcd"));
     assert_eq!(std::fs::read(data.join("db")).expect("still there"), b"of etcd");
 }
 
@@ -256,7 +257,7 @@ fn a_directory_that_cannot_be_made_is_told() {
     std::fs::write(dir.path().join("data"), b"a file").expect("written");
     let mut daemon = Daemon::spawn(dir, &[]);
     assert_eq!(daemon.wait().code(), Some(4), "{:#?}", daemon.log);
-    assert!(daemon.has_said("cannot access data directory"));
+    assert!(daemon.has_logged("cannot access data directory"));
 }
 
 #[test]
@@ -319,7 +320,7 @@ fn a_port_in_use_is_told_with_its_address_before_anything_is_made() {
     let address = taken.local_addr().expect("bound");
     let mut daemon = Daemon::spawn(dir, &[&format!("--listen-client-urls=http://{address}")]);
     assert_eq!(daemon.wait().code(), Some(8));
-    assert!(daemon.has_said(&format!("listen tcp {address}: bind: address already in use")));
+    assert!(daemon.has_logged(&format!("listen tcp {address}: bind: address already in use")));
     assert!(!daemon.data_dir().exists());
 }
 
@@ -369,7 +370,7 @@ fn readiness_is_told_to_the_supervisor() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("notify");
     let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("bound");
-    socket.set_read_timeout(Some(PATIENCE)).expect("set");
+    socket.set_read_timeout(Some(WAIT_MAX)).expect("set");
     let daemon = Daemon::start_with_env(&[("NOTIFY_SOCKET", path.to_str().expect("text"))]);
     let mut bytes = [0; 16];
     let len = socket.recv(&mut bytes).expect("told");

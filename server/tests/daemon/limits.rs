@@ -8,13 +8,13 @@
 use crate::{
     auth::{FLAGS, Users, with},
     http,
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     membership, metrics,
     support::{Daemon, until},
 };
 use cairn_core::{
-    etcd::Source,
-    founders::{Founders, members_named},
+    etcd::EtcdDatabase,
+    founders::{Founders, parse_initial_cluster},
     limits::{ChangeRequest, KEYS_PER_COUNT, LimitList, ListRequest, Subject},
     replay::replay,
 };
@@ -81,24 +81,24 @@ fn all_members_admit_exactly_the_keys_that_a_prefix_may_have_also_after_a_kill()
     run(async {
         let mut members = Members::start(3, &[]);
         let follower = (members.leader().await + 1) % 3;
-        let channel = members.place(follower).channel().await;
+        let channel = members.urls(follower).channel().await;
         let set = || call(channel.clone(), "", &CHANGE_LIMIT, limit(Subject::prefix("a/"), 10, 0));
         // The members may not have called each other yet.
         until(|| async { set().await.ok() }).await;
-        let places = [0, 1, 2].map(|i| members.place(i));
-        let puts = (10..70).map(async |n| places[n % 3].kv().await.put(put(format!("a/{n}"), 6)).await);
+        let all_urls = [0, 1, 2].map(|i| members.urls(i));
+        let puts = (10..70).map(async |n| all_urls[n % 3].kv().await.put(put(format!("a/{n}"), 6)).await);
         let (passed, refused): (Vec<_>, Vec<_>) = join_all(puts).await.into_iter().partition(Result::is_ok);
         assert_eq!(passed.len(), 10);
         refused.into_iter().for_each(|result| assert_exhausted(result, "keys under prefix \"a/\""));
-        places[0].kv().await.put(put("b/1", 1)).await.expect("another prefix has room");
+        all_urls[0].kv().await.put(put("b/1", 1)).await.expect("another prefix has room");
 
         let dirs = [0, 1, 2].map(|i| (i, members.kill(i)));
         for (i, daemon) in dirs.map(|(i, dir)| (i, members.spawn(i, dir))) {
             members.put_back(i, daemon.ready());
         }
-        for place in &places {
-            assert_eq!(usage(place.channel().await).await, (10, 100));
-            assert_exhausted(place.kv().await.put(put("a/new", 1)).await, "prefix \"a/\"");
+        for urls in &all_urls {
+            assert_eq!(usage(urls.channel().await).await, (10, 100));
+            assert_exhausted(urls.kv().await.put(put("a/new", 1)).await, "prefix \"a/\"");
         }
         assert_eq!(members.hashes().await.len(), 1);
     });
@@ -108,7 +108,7 @@ fn all_members_admit_exactly_the_keys_that_a_prefix_may_have_also_after_a_kill()
 fn the_first_limit_waits_for_every_member_and_a_new_member_gets_the_limits() {
     run(async {
         let mut members = Members::start(1, &[]);
-        let (first, second) = (members.place(0), Place::new("second"));
+        let (first, second) = (members.urls(0), MemberUrls::new("second"));
         let channel = first.channel().await;
         let set = || call(channel.clone(), "", &CHANGE_LIMIT, limit(Subject::prefix("a/"), 1, 0));
         let id = membership::add(&first, &second, true).await.member.expect("the new one").id;
@@ -119,7 +119,7 @@ fn the_first_limit_waits_for_every_member_and_a_new_member_gets_the_limits() {
         membership::remove(&first, id).await;
         set().await.expect("set");
         first.kv().await.put(put("a/1", 1)).await.expect("it has room");
-        let third = Place::new("third");
+        let third = MemberUrls::new("third");
         membership::add(&first, &third, true).await;
         let i = members.join(third, &[]);
         members.restart(i, tempfile::tempdir().expect("a directory"));
@@ -174,9 +174,9 @@ fn a_snapshot_keeps_the_limits_and_its_restore_counts_their_keys() {
         }
         let dir = tempfile::tempdir().expect("a directory");
         let db = Db::create(dir.path(), SCHEMA, InstallId(1), Options::default()).expect("a new store");
-        Source::open(&image[..]).expect("a database").load(&db, &mut |_, _| Ok(())).expect("loads");
+        EtcdDatabase::open(&image[..]).expect("a database").load(&db, &mut |_, _| Ok(())).expect("loads");
         let mut state = replay(&db, Vec::new(), |_| Ok(())).expect("opens");
-        let named = members_named("m1=http://h:1").expect("members");
+        let named = parse_initial_cluster("m1=http://h:1").expect("members");
         state.refound(&Founders::new(&named, "restored").expect("ids")).expect("commits");
         let status = state.limits_cell().list(0).remove(0);
         assert_eq!((status.limit.count_max, status.count, status.bytes), (KEYS, KEYS, 10 * KEYS));

@@ -5,7 +5,7 @@
 //! Holds     a member that ended can start again with its old data and addresses.
 //! Never     sleeps: it waits for the expected event.
 
-use crate::support::{Daemon, PATIENCE, until};
+use crate::support::{Daemon, WAIT_MAX, until};
 use cairn_proto::etcdserverpb::{
     self as pb, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
@@ -17,20 +17,20 @@ use tonic::transport::{Channel, Endpoint};
 
 /// The name and URLs of a member.
 #[derive(Clone)]
-pub struct Place {
+pub struct MemberUrls {
     pub name: String,
     pub peer: String,
     pub client: String,
 }
 
-impl Place {
-    pub fn new(name: impl Into<String>) -> Place {
-        Place { name: name.into(), peer: free_url("http"), client: free_url("http") }
+impl MemberUrls {
+    pub fn new(name: impl Into<String>) -> MemberUrls {
+        MemberUrls { name: name.into(), peer: free_url("http"), client: free_url("http") }
     }
 
     /// Returns a place that its peers reach over TLS.
-    pub fn secure(name: impl Into<String>) -> Place {
-        Place { peer: free_url("https"), ..Place::new(name) }
+    pub fn secure(name: impl Into<String>) -> MemberUrls {
+        MemberUrls { peer: free_url("https"), ..MemberUrls::new(name) }
     }
 
     fn named(&self) -> String {
@@ -96,7 +96,7 @@ fn free_url(scheme: &str) -> String {
 }
 
 pub struct Members {
-    places: Vec<Place>,
+    all_urls: Vec<MemberUrls>,
     flags: Vec<Vec<String>>,
     running: Vec<Option<Daemon>>,
 }
@@ -109,19 +109,19 @@ impl Members {
 
     /// Does the same with different flags for each.
     pub fn start_each<'a>(count: usize, more: impl Fn(usize) -> &'a [&'a str]) -> Members {
-        let places = (0..count).map(|i| Place::new(format!("m{i}"))).collect();
-        Self::start_at(places, |i, _| more(i).iter().map(|flag| (*flag).to_owned()).collect())
+        let all_urls = (0..count).map(|i| MemberUrls::new(format!("m{i}"))).collect();
+        Self::start_at(all_urls, |i, _| more(i).iter().map(|flag| (*flag).to_owned()).collect())
     }
 
     /// Does the same at these places.
-    pub fn start_at(places: Vec<Place>, more: impl Fn(usize, &Place) -> Vec<String>) -> Members {
-        let named: Vec<String> = places.iter().map(Place::named).collect();
-        let mut members = Members { places: Vec::new(), flags: Vec::new(), running: Vec::new() };
+    pub fn start_at(all_urls: Vec<MemberUrls>, more: impl Fn(usize, &MemberUrls) -> Vec<String>) -> Members {
+        let named: Vec<String> = all_urls.iter().map(MemberUrls::named).collect();
+        let mut members = Members { all_urls: Vec::new(), flags: Vec::new(), running: Vec::new() };
         let mut spawned = Vec::new();
-        for place in places {
-            let own = more(spawned.len(), &place);
-            members.flags.push([place.flags(&named), own].concat());
-            members.places.push(place);
+        for urls in all_urls {
+            let own = more(spawned.len(), &urls);
+            members.flags.push([urls.flags(&named), own].concat());
+            members.all_urls.push(urls);
             spawned.push(members.spawn(spawned.len(), tempfile::tempdir().expect("a directory")));
         }
         members.running = spawned.into_iter().map(|daemon| Some(daemon.ready())).collect();
@@ -129,23 +129,23 @@ impl Members {
     }
 
     /// Adds a place for a new member that will join the running ones. `more` adds to its flags.
-    pub fn join(&mut self, place: Place, more: &[String]) -> usize {
-        let named: Vec<String> = self.live().into_iter().map(|i| self.places[i].named()).collect();
-        let mut flags = place.flags(&[named, vec![place.named()]].concat());
+    pub fn join(&mut self, urls: MemberUrls, more: &[String]) -> usize {
+        let named: Vec<String> = self.live().into_iter().map(|i| self.all_urls[i].named()).collect();
+        let mut flags = urls.flags(&[named, vec![urls.named()]].concat());
         flags.push("--initial-cluster-state=existing".to_owned());
         flags.extend_from_slice(more);
-        self.places.push(place);
+        self.all_urls.push(urls);
         self.flags.push(flags);
         self.running.push(None);
         self.len() - 1
     }
 
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.all_urls.len()
     }
 
-    pub fn place(&self, i: usize) -> Place {
-        self.places[i].clone()
+    pub fn urls(&self, i: usize) -> MemberUrls {
+        self.all_urls[i].clone()
     }
 
     /// Returns the running members.
@@ -191,7 +191,7 @@ impl Members {
 
     /// Returns the members of the cluster, as this one has applied them.
     pub async fn list(&self, i: usize) -> Vec<pb::Member> {
-        let mut cluster = self.places[i].cluster().await;
+        let mut cluster = self.all_urls[i].cluster().await;
         cluster
             .member_list(pb::MemberListRequest { linearizable: true })
             .await
@@ -201,7 +201,8 @@ impl Members {
     }
 
     pub async fn id(&self, i: usize) -> u64 {
-        let status = self.places[i].maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
+        let status =
+            self.all_urls[i].maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
         status.into_inner().header.expect("a header").member_id
     }
 
@@ -209,17 +210,17 @@ impl Members {
     pub async fn leader(&self) -> usize {
         let mut clients = Vec::new();
         for i in self.live() {
-            clients.push((i, self.places[i].maintenance().await));
+            clients.push((i, self.all_urls[i].maintenance().await));
         }
         until(|| async {
-            let mut told = Vec::new();
+            let mut statuses = Vec::new();
             for (i, mut client) in clients.clone() {
                 let status = client.status(pb::StatusRequest {}).await.ok()?.into_inner();
-                told.push((i, status.header?.member_id, status.leader));
+                statuses.push((i, status.header?.member_id, status.leader));
             }
-            let leader = told[0].2;
-            let agreed = leader != 0 && told.iter().all(|(.., known)| *known == leader);
-            told.iter().find(|(_, id, _)| agreed && *id == leader).map(|(i, ..)| *i)
+            let leader = statuses[0].2;
+            let agreed = leader != 0 && statuses.iter().all(|(.., known)| *known == leader);
+            statuses.iter().find(|(_, id, _)| agreed && *id == leader).map(|(i, ..)| *i)
         })
         .await
     }
@@ -230,9 +231,10 @@ impl Members {
         for i in self.live() {
             // A linearizable read makes sure that the member has applied everything.
             let all = pb::RangeRequest { key: "x".into(), ..Default::default() };
-            self.places[i].kv().await.range(all).await.expect("read");
+            self.all_urls[i].kv().await.range(all).await.expect("read");
             let of_now = pb::HashKvRequest { revision: 0 };
-            let hash = self.places[i].maintenance().await.hash_kv(of_now).await.expect("a hash").into_inner();
+            let hash =
+                self.all_urls[i].maintenance().await.hash_kv(of_now).await.expect("a hash").into_inner();
             hashes.insert((hash.hash, hash.hash_revision));
         }
         hashes
@@ -242,6 +244,6 @@ impl Members {
 /// Runs a test with several processes, within a time limit.
 pub fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let bounded = async { tokio::time::timeout(4 * PATIENCE, test).await };
+    let bounded = async { tokio::time::timeout(4 * WAIT_MAX, test).await };
     runtime.expect("a runtime").block_on(bounded).expect("the test ends in time");
 }

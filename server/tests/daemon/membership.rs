@@ -6,7 +6,7 @@
 
 use crate::{
     http::get,
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     support::until,
 };
 use cairn_proto::etcdserverpb as pb;
@@ -24,10 +24,10 @@ fn told<T: std::fmt::Debug>(refused: Result<Response<T>, Status>) -> (Code, Stri
 }
 
 /// Asks again until the members have been connected for long enough (SR-2), and have a leader.
-async fn healthy<T, F: Future<Output = Result<Response<T>, Status>>>(ask: impl Fn() -> F) -> T {
+async fn healthy<T, F: Future<Output = Result<Response<T>, Status>>>(http_request: impl Fn() -> F) -> T {
     until(|| async {
-        match ask().await {
-            Ok(answer) => Some(answer.into_inner()),
+        match http_request().await {
+            Ok(response) => Some(response.into_inner()),
             Err(status) if status.message() == "etcdserver: unhealthy cluster" => None,
             Err(status) if status.message().starts_with("etcdserver: request timed out") => None,
             Err(status) => panic!("{status}"),
@@ -37,17 +37,17 @@ async fn healthy<T, F: Future<Output = Result<Response<T>, Status>>>(ask: impl F
 }
 
 /// Adds a member. If it already exists, an earlier attempt succeeded, but its leader was lost before it could answer.
-pub async fn add(through: &Place, place: &Place, is_learner: bool) -> pb::MemberAddResponse {
+pub async fn add(through: &MemberUrls, urls: &MemberUrls, is_learner: bool) -> pb::MemberAddResponse {
     let cluster = through.cluster().await;
     healthy(|| async {
         let mut cluster = cluster.clone();
-        let wanted = pb::MemberAddRequest { peer_urls: vec![place.peer.clone()], is_learner };
+        let wanted = pb::MemberAddRequest { peer_urls: vec![urls.peer.clone()], is_learner };
         let refused = match cluster.member_add(wanted).await {
             Err(status) if status.message() == "etcdserver: Peer URLs already exists" => status,
-            answer => return answer,
+            response => return response,
         };
         let list = cluster.member_list(pb::MemberListRequest { linearizable: true }).await?.into_inner();
-        let there = list.members.iter().find(|m| m.peer_urls == [&place.peer[..]]).cloned();
+        let there = list.members.iter().find(|m| m.peer_urls == [&urls.peer[..]]).cloned();
         let member = Some(there.ok_or(refused)?);
         Ok(Response::new(pb::MemberAddResponse { header: list.header, member, members: list.members }))
     })
@@ -56,13 +56,13 @@ pub async fn add(through: &Place, place: &Place, is_learner: bool) -> pb::Member
 
 /// Removes a member. If it is already gone, an earlier attempt succeeded, but its leader was lost before it could
 /// answer.
-pub async fn remove(through: &Place, id: u64) -> pb::MemberRemoveResponse {
+pub async fn remove(through: &MemberUrls, id: u64) -> pb::MemberRemoveResponse {
     let cluster = through.cluster().await;
     healthy(|| async {
         let mut cluster = cluster.clone();
         match cluster.member_remove(pb::MemberRemoveRequest { id }).await {
             Err(status) if status.code() == Code::NotFound => (),
-            answer => return answer,
+            response => return response,
         }
         let list = cluster.member_list(pb::MemberListRequest { linearizable: true }).await?.into_inner();
         Ok(Response::new(pb::MemberRemoveResponse { header: list.header, members: list.members }))
@@ -79,7 +79,7 @@ fn put(key: &str) -> pb::PutRequest {
 fn a_member_that_is_lost_is_replaced_by_another() {
     run(async {
         let mut members = Members::start(3, &[]);
-        let through = members.place(0);
+        let through = members.urls(0);
         for i in 0..20 {
             through.kv().await.put(put(&format!("k{i}"))).await.expect("written");
         }
@@ -89,37 +89,37 @@ fn a_member_that_is_lost_is_replaced_by_another() {
         assert_eq!(left.members.len(), 2);
         assert_eq!(left.header.expect("a header").revision, 0, "HDR-7");
 
-        let place = Place::new("m3");
-        let added = add(&through, &place, false).await;
+        let urls = MemberUrls::new("m3");
+        let added = add(&through, &urls, false).await;
         let member = added.member.expect("the new one");
-        assert_eq!((member.peer_urls, &member.name[..]), (vec![place.peer.clone()], ""));
+        assert_eq!((member.peer_urls, &member.name[..]), (vec![urls.peer.clone()], ""));
         assert!(member.id != lost && added.members.windows(2).all(|pair| pair[0].id < pair[1].id));
-        let again = pb::MemberAddRequest { peer_urls: vec![place.peer.clone()], is_learner: false };
+        let again = pb::MemberAddRequest { peer_urls: vec![urls.peer.clone()], is_learner: false };
         let refused = told(through.cluster().await.member_add(again).await);
         let few = "etcdserver: re-configuration failed due to not enough started members";
         assert_eq!(refused, (Code::Unknown, few.to_owned()), "one that has not started is one too many");
 
-        let new = members.join(place, &[]);
+        let new = members.join(urls, &[]);
         members.restart(new, tempfile::tempdir().expect("a directory"));
         let names: Vec<String> = members.list(new).await.into_iter().map(|member| member.name).collect();
         assert_eq!(names.len(), 3);
         assert!(names.iter().all(|name| ["m0", "m1", "m3"].contains(&&name[..])), "{names:?}");
-        members.place(new).kv().await.put(put("new")).await.expect("it takes writes");
+        members.urls(new).kv().await.put(put("new")).await.expect("it takes writes");
         assert_eq!(members.hashes().await.len(), 1, "it has what the others have");
-        let taken = pb::MemberAddRequest { peer_urls: vec![members.place(1).peer], is_learner: false };
+        let taken = pb::MemberAddRequest { peer_urls: vec![members.urls(1).peer], is_learner: false };
         let refused = healthy_refusal(&through, taken).await;
         assert_eq!(refused, (Code::FailedPrecondition, "etcdserver: Peer URLs already exists".to_owned()));
 
         // The lost member comes back, and learns that it was removed.
         let mut back = members.spawn(2, dir);
         assert_eq!(back.wait().code(), Some(0));
-        assert!(back.has_said("data-dir used by this member must be removed"), "{:#?}", back.log);
+        assert!(back.has_logged("data-dir used by this member must be removed"), "{:#?}", back.log);
         drop(back.stop_ended());
     });
 }
 
 /// Returns why an addition is refused once the cluster is healthy.
-async fn healthy_refusal(through: &Place, wanted: pb::MemberAddRequest) -> (Code, String) {
+async fn healthy_refusal(through: &MemberUrls, wanted: pb::MemberAddRequest) -> (Code, String) {
     let cluster = through.cluster().await;
     until(|| {
         let (mut cluster, wanted) = (cluster.clone(), wanted.clone());
@@ -138,9 +138,9 @@ fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
         let mut members = Members::start(3, &[]);
         let leader = members.leader().await;
         let follower = (leader + 1) % 3;
-        let through = members.place(follower);
-        let place = Place::new("learner");
-        let id = add(&through, &place, true).await.member.expect("the new one").id;
+        let through = members.urls(follower);
+        let urls = MemberUrls::new("learner");
+        let id = add(&through, &urls, true).await.member.expect("the new one").id;
         let mut cluster = through.cluster().await;
         let promote = |id| pb::MemberPromoteRequest { id };
         let early = told(cluster.member_promote(promote(id)).await);
@@ -155,9 +155,9 @@ fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
         let once = "etcdserver: can only promote a learner member";
         assert_eq!(voter, (Code::FailedPrecondition, once.to_owned()));
 
-        let new = members.join(place, &[]);
+        let new = members.join(urls, &[]);
         members.restart(new, tempfile::tempdir().expect("a directory"));
-        let learner = members.place(new);
+        let learner = members.urls(new);
         let status = learner.maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
         assert!(status.into_inner().is_learner);
         let no = (Code::FailedPrecondition, "etcdserver: rpc not supported for learner".to_owned());
@@ -181,7 +181,7 @@ fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
 
         let to = pb::MoveLeaderRequest { target_id: id };
         let bad = "etcdserver: bad leader transferee".to_owned();
-        let mut maintenance = members.place(leader).maintenance().await;
+        let mut maintenance = members.urls(leader).maintenance().await;
         assert_eq!(told(maintenance.move_leader(to).await), (Code::FailedPrecondition, bad));
 
         let promoted = until(|| {
@@ -213,17 +213,18 @@ fn a_member_that_is_removed_says_so_and_ends_also_if_it_leads() {
         let leader = members.leader().await;
         let id = members.id(leader).await;
         // Ask another member, because a removed member may end before it answers.
-        remove(&members.place((leader + 1) % 3), id).await;
+        remove(&members.urls((leader + 1) % 3), id).await;
         let mut gone = members.take(leader);
         assert_eq!(gone.wait().code(), Some(0));
         assert!(
-            gone.has_said("server error") && gone.has_said("data-dir used by this member must be removed")
+            gone.has_logged("server error")
+                && gone.has_logged("data-dir used by this member must be removed")
         );
         drop(gone.stop_ended());
         let next = members.leader().await;
-        members.place(next).kv().await.put(put("k")).await.expect("two go on");
+        members.urls(next).kv().await.put(put("k")).await.expect("two go on");
         let of_one =
-            told(members.place(next).cluster().await.member_remove(pb::MemberRemoveRequest { id }).await);
+            told(members.urls(next).cluster().await.member_remove(pb::MemberRemoveRequest { id }).await);
         assert_eq!(
             of_one,
             (Code::NotFound, "etcdserver: member not found".to_owned()),
@@ -241,12 +242,12 @@ fn a_follower_that_is_removed_hears_it_at_once_and_not_when_it_misses_its_leader
         let patient: &[&str] = &["--heartbeat-interval=1000", "--election-timeout=50000"];
         let mut members = Members::start_each(3, |i| if i == 2 { patient } else { lax });
         let id = members.id(2).await;
-        remove(&members.place(0), id).await;
+        remove(&members.urls(0), id).await;
         let removed = Instant::now();
         let mut gone = members.take(2);
         assert_eq!(gone.wait().code(), Some(0));
         assert!(removed.elapsed() < Duration::from_secs(20), "{:?}", removed.elapsed());
-        assert!(gone.has_said("data-dir used by this member must be removed"), "{:#?}", gone.log);
+        assert!(gone.has_logged("data-dir used by this member must be removed"), "{:#?}", gone.log);
         drop(gone.stop_ended());
     });
 }
@@ -263,9 +264,9 @@ fn whether_a_change_endangers_the_quorum_is_for_the_member_to_say_that_is_asked(
             peer_urls: vec![format!("http://127.0.0.1:{n}")],
             is_learner: true,
         };
-        let refused = told(members.place(1).cluster().await.member_add(wanted(1)).await);
+        let refused = told(members.urls(1).cluster().await.member_add(wanted(1)).await);
         assert_eq!(refused, (Code::Unavailable, "etcdserver: unhealthy cluster".to_owned()));
-        let added = members.place(0).cluster().await.member_add(wanted(1)).await.expect("it does not ask");
+        let added = members.urls(0).cluster().await.member_add(wanted(1)).await.expect("it does not ask");
         assert_eq!(added.into_inner().members.len(), 4);
     });
 }
@@ -275,7 +276,7 @@ fn whether_a_change_endangers_the_quorum_is_for_the_member_to_say_that_is_asked(
 fn a_joined_member_that_lost_its_disk_is_refused_and_so_is_a_cluster_named_wrongly() {
     run(async {
         let mut members = Members::start(1, &[]);
-        let through = members.place(0);
+        let through = members.urls(0);
         for urls in [&[][..], &["localhost:1"][..], &["http://a:1/x"][..], &["http://a"][..]] {
             let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
             let wanted = pb::MemberAddRequest { peer_urls, is_learner: false };
@@ -283,31 +284,31 @@ fn a_joined_member_that_lost_its_disk_is_refused_and_so_is_a_cluster_named_wrong
             let bad = "etcdserver: given member URLs are invalid".to_owned();
             assert_eq!(refused, (Code::InvalidArgument, bad), "{urls:?}");
         }
-        let early = members.join(Place::new("early"), &[]);
+        let early = members.join(MemberUrls::new("early"), &[]);
         let mut uninvited = members.spawn(early, tempfile::tempdir().expect("a directory"));
         assert_eq!(uninvited.wait().code(), Some(1));
-        assert!(uninvited.has_said("member count is unequal"), "{:#?}", uninvited.log);
+        assert!(uninvited.has_logged("member count is unequal"), "{:#?}", uninvited.log);
         drop(uninvited.stop_ended());
 
-        let place = Place::new("second");
-        add(&through, &place, false).await;
-        let second = members.join(place, &[]);
+        let urls = MemberUrls::new("second");
+        add(&through, &urls, false).await;
+        let second = members.join(urls, &[]);
         members.restart(second, tempfile::tempdir().expect("a directory"));
         drop(members.kill(second));
         let mut again = members.spawn(second, tempfile::tempdir().expect("a directory"));
         assert_eq!(again.wait().code(), Some(1));
-        assert!(again.has_said("has already been bootstrapped"), "{:#?}", again.log);
+        assert!(again.has_logged("has already been bootstrapped"), "{:#?}", again.log);
         drop(again.stop_ended());
     });
 }
 
 /// Sends one request to a peer port. Returns status and body.
-pub async fn ask(url: &str, method: &str, path: &str, body: &str) -> (u16, String) {
-    ask_with(url, method, path, body.as_bytes(), &[]).await
+pub async fn http_request(url: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+    http_request_with(url, method, path, body.as_bytes(), &[]).await
 }
 
 /// Does the same with these headers.
-pub async fn ask_with(
+pub async fn http_request_with(
     url: &str,
     method: &str,
     path: &str,
@@ -349,15 +350,15 @@ fn a_peer_refuses_who_was_removed_and_who_means_another() {
         let mut members = Members::start(3, &[]);
         let (own, gone) = (members.id(0).await, members.id(2).await);
         let status =
-            members.place(0).maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
+            members.urls(0).maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
         let cluster_id = status.into_inner().header.expect("a header").cluster_id;
         drop(members.kill(2));
-        let url = members.place(0).peer;
+        let url = members.urls(0).peer;
         let greet = async |hello: Hello| {
             let message = prost::Message::encode_to_vec(&hello);
             let sum = crc32fast::hash(&message);
             let head = [&[0][..], &(message.len() as u32).to_be_bytes(), &sum.to_be_bytes()].concat();
-            ask_with(&url, "POST", "/cairn.peer.v1.Peers/Talk", &[head, message].concat(), &[]).await
+            http_request_with(&url, "POST", "/cairn.peer.v1.Peers/Talk", &[head, message].concat(), &[]).await
         };
         let hello = Hello { cluster_id, from: gone, to: own, protocol_min: 1, protocol_max: 1 };
         assert_eq!(greet(hello.clone()).await.0, 200, "it is one of them");
@@ -369,7 +370,7 @@ fn a_peer_refuses_who_was_removed_and_who_means_another() {
             let told = greet(hello).await;
             assert!(told.0 == status && told.1.starts_with(text), "{told:?}");
         }
-        remove(&members.place(1), gone).await;
+        remove(&members.urls(1), gone).await;
         let told = until(|| async { Some(greet(hello.clone()).await).filter(|told| told.0 != 200) }).await;
         assert_eq!(told, (403, "cannot process message from removed member\n".to_owned()));
     });
@@ -380,9 +381,9 @@ fn a_peer_refuses_who_was_removed_and_who_means_another() {
 fn the_peer_port_answers_as_etcds_does() {
     run(async {
         let members = Members::start(1, &[]);
-        let url = members.place(0).peer;
+        let url = members.urls(0).peer;
         let id = members.id(0).await;
-        let (status, list) = ask(&url, "GET", "/members", "").await;
+        let (status, list) = http_request(&url, "GET", "/members", "").await;
         assert_eq!(status, 200, "who joins is no member yet");
         assert!(
             list.starts_with(&format!("[{{\"id\":{id},\"peerURLs\":[\"{url}\"],\"name\":\"m0\"")),
@@ -395,11 +396,11 @@ fn the_peer_port_answers_as_etcds_does() {
             ("POST", "/members/promote/1"),
         ];
         for (method, path) in for_members {
-            let told = ask(&url, method, path, "{}").await;
+            let told = http_request(&url, method, path, "{}").await;
             assert_eq!(told, (403, "it does not say which member it is\n".to_owned()), "{method} {path}");
         }
         // A member that was added but never started may be an old build, which does not report its version.
-        let late = add(&members.place(0), &Place::new("late"), true).await;
+        let late = add(&members.urls(0), &MemberUrls::new("late"), true).await;
         let (late, cluster) =
             (late.member.expect("the new one").id, late.header.expect("a header").cluster_id);
         let [own, late, cluster] = [id, late, cluster].map(|id| format!("{id:x}"));
@@ -412,7 +413,7 @@ fn the_peer_port_answers_as_etcds_does() {
             (&"77".to_owned(), &late, &own, 412),
         ] {
             let headers = [("x-etcd-cluster-id", &of[..]), ("x-server-from", from), ("x-raft-to", to)];
-            let told = ask_with(&url, "GET", "/members/hashkv", b"{}", &headers).await;
+            let told = http_request_with(&url, "GET", "/members/hashkv", b"{}", &headers).await;
             assert_eq!(told.0, status, "{headers:?}: {told:?}");
         }
         let version = "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
@@ -444,10 +445,10 @@ fn the_peer_port_answers_as_etcds_does() {
             ("POST", "/raft/snapshot", "", (404, "404 page not found\n")),
             ("GET", "/raft/stream/msgapp/1", "", (404, "404 page not found\n")),
         ] {
-            let (status, text) = ask(&url, method, path, body).await;
+            let (status, text) = http_request(&url, method, path, body).await;
             assert_eq!((status, &text[..]), expected, "{method} {path} {body:?}");
         }
-        let (status, hash) = ask(&url, "GET", "/members/hashkv", "{\"revision\":0}").await;
+        let (status, hash) = http_request(&url, "GET", "/members/hashkv", "{\"revision\":0}").await;
         let hash: serde_json::Value = serde_json::from_str(&hash).expect("JSON");
         assert_eq!(
             (status, &hash["header"]["revision"], &hash["hash_revision"]),
@@ -455,14 +456,14 @@ fn the_peer_port_answers_as_etcds_does() {
         );
         assert!(hash["hash"].is_u64() && hash["compact_revision"].is_i64(), "{hash}");
         let other = [("x-etcd-cluster-id", "77")];
-        let other = ask_with(&url, "GET", "/members/hashkv", b"{\"revision\":0}", &other).await;
+        let other = http_request_with(&url, "GET", "/members/hashkv", b"{\"revision\":0}", &other).await;
         assert_eq!(other, (412, "cluster ID mismatch\n".to_owned()));
-        let mut kv = members.place(0).kv().await;
+        let mut kv = members.urls(0).kv().await;
         for _ in 0..3 {
             kv.put(put("k")).await.expect("put");
         }
         kv.compact(pb::CompactionRequest { revision: 3, physical: true }).await.expect("compacted");
-        let gone = ask(&url, "GET", "/members/hashkv", "{\"revision\":2}").await;
+        let gone = http_request(&url, "GET", "/members/hashkv", "{\"revision\":2}").await;
         assert_eq!(gone, (400, "mvcc: required revision has been compacted\n".to_owned()));
     });
 }

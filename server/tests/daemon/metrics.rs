@@ -70,7 +70,7 @@ fn every_family_is_on_the_page_and_every_row_is_served_or_says_why_not() {
 fn a_member_of_a_cluster_tells_of_its_peers() {
     members::run(async {
         let cluster = Members::start(3, &[]);
-        let leader = cluster.place(cluster.leader().await);
+        let leader = cluster.urls(cluster.leader().await);
         leader.kv().await.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.expect("put");
         let nobody = pb::MemberPromoteRequest { id: 7 };
         leader.cluster().await.member_promote(nobody).await.expect_err("nobody");
@@ -102,7 +102,7 @@ fn only_the_leader_shows_how_much_of_the_log_each_member_has() {
         let cluster = Members::start(3, &[]);
         let leader = cluster.leader().await;
         let status = async |i: usize| {
-            let page = http::get(cluster.place(i).client.trim_start_matches("http://"), "/debug/vars").await;
+            let page = http::get(cluster.urls(i).client.trim_start_matches("http://"), "/debug/vars").await;
             serde_json::from_str::<serde_json::Value>(&page.body).expect("JSON")["raft.status"].take()
         };
         for i in 0..3 {

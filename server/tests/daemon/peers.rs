@@ -6,12 +6,12 @@
 
 use crate::{
     http::get,
-    members::{Members, Place, run},
-    membership::{add, ask, ask_with, remove},
-    support::{PATIENCE, until},
+    members::{MemberUrls, Members, run},
+    membership::{add, http_request, http_request_with, remove},
+    support::{WAIT_MAX, until},
 };
 use bytes::Bytes;
-use cairn::member::peers::wire::{Batch, Hello, MESSAGES_MAX, SNAPSHOT, TALK, body, frame, raw_frame};
+use cairn::member::peers::wire::{Hello, MESSAGES_MAX, MessageBatch, SNAPSHOT, TALK, body, frame, raw_frame};
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_proto::etcdserverpb as pb;
 use http_body_util::{BodyExt as _, Full};
@@ -28,7 +28,7 @@ use tokio::{
 /// A call at the port for peers.
 struct Call {
     status: u16,
-    answer: Incoming,
+    response: Incoming,
     frames: mpsc::Sender<Bytes>,
     /// The connection, which ends when this is dropped.
     _line: Box<dyn std::any::Any>,
@@ -49,33 +49,33 @@ impl Call {
             http::Request::post(format!("{url}{path}")).body(body::<Infallible>(sent).boxed_unsync());
         let response = line.send_request(request.expect("a request")).await.expect("answered");
         let status = response.status().as_u16();
-        Call { status, answer: response.into_body(), frames: sender, _line: Box::new(line) }
+        Call { status, response: response.into_body(), frames: sender, _line: Box::new(line) }
     }
 
     /// Returns the whole answer.
     async fn end(self) -> String {
-        let collected = timeout(PATIENCE, self.answer.collect()).await.expect("it ends");
-        let bytes = collected.map(|answer| answer.to_bytes()).unwrap_or_default();
+        let collected = timeout(WAIT_MAX, self.response.collect()).await.expect("it ends");
+        let bytes = collected.map(|response| response.to_bytes()).unwrap_or_default();
         drop(self.frames);
         String::from_utf8_lossy(&bytes).into_owned()
     }
 }
 
-async fn status(place: &Place) -> pb::StatusResponse {
-    place.maintenance().await.status(pb::StatusRequest {}).await.expect("a status").into_inner()
+async fn status(urls: &MemberUrls) -> pb::StatusResponse {
+    urls.maintenance().await.status(pb::StatusRequest {}).await.expect("a status").into_inner()
 }
 
 /// Returns a counter of a member.
-async fn counted(place: &Place, name: &str) -> u64 {
-    let address = place.client.strip_prefix("http://").expect("a URL");
+async fn counted(urls: &MemberUrls, name: &str) -> u64 {
+    let address = urls.client.strip_prefix("http://").expect("a URL");
     let page = get(address, "/metrics").await.body;
     let line = page.lines().find_map(|line| line.strip_prefix(name)).expect("the family is there");
     line.trim().parse().expect("a number")
 }
 
 /// Returns a greeting from `from` to this member.
-async fn hello(place: &Place, from: u64) -> Hello {
-    let header = status(place).await.header.expect("a header");
+async fn hello(urls: &MemberUrls, from: u64) -> Hello {
+    let header = status(urls).await.header.expect("a header");
     let peer_urls = vec!["http://127.0.0.1:1".to_owned()];
     let (protocol_min, protocol_max) = (1, 1);
     let (cluster_id, to) = (header.cluster_id, header.member_id);
@@ -86,14 +86,14 @@ const STRANGER: u64 = 77;
 
 // rule: CL-5
 #[test]
-fn s20_who_is_no_member_is_refused_before_a_message_is_read() {
+fn who_is_no_member_is_refused_before_a_message_is_read() {
     run(async {
         let mut members = Members::start(3, &[]);
         let target = (members.leader().await + 1) % 3;
-        let place = members.place(target);
+        let urls = members.urls(target);
         let other = members.id((target + 1) % 3).await;
-        let before = status(&place).await;
-        let stranger = hello(&place, STRANGER).await;
+        let before = status(&urls).await;
+        let stranger = hello(&urls, STRANGER).await;
         // If any member read this message, it would stop or take a new term.
         let beat = PeerMessage {
             kind: MessageKind::Heartbeat as i32,
@@ -103,7 +103,7 @@ fn s20_who_is_no_member_is_refused_before_a_message_is_read() {
             commit: 1 << 40,
             ..Default::default()
         };
-        let beat = frame(&Batch { messages: vec![beat] });
+        let beat = frame(&MessageBatch { messages: vec![beat] });
         let member = Hello { from: other, ..stranger.clone() };
         let wide = Hello { peer_urls: vec!["x".repeat(70 << 10)], ..member.clone() };
         let unknown = "error sender not found: neither ";
@@ -118,29 +118,30 @@ fn s20_who_is_no_member_is_refused_before_a_message_is_read() {
             (TALK, Hello { from: stranger.to, ..member.clone() }, 403, "cannot process message to mismatch "),
             (TALK, wide, 400, "a frame of "),
         ] {
-            let call = Call::open(&place.peer, path, vec![frame(&hello), beat.clone()]).await;
+            let call = Call::open(&urls.peer, path, vec![frame(&hello), beat.clone()]).await;
             let status = call.status;
             let told = call.end().await;
             assert!(status == code && told.starts_with(text), "{status} {told}");
             refused += 1;
         }
-        assert_eq!(counted(&place, "cairn_peer_callers_refused_total").await, refused);
+        assert_eq!(counted(&urls, "cairn_peer_callers_refused_total").await, refused);
         members.member(target).wait_for("refused a caller at the port for peers");
 
         // Other paths are only for members too, once every member has shown that it names itself. They limit what
         // they read.
-        until(|| async { (ask(&place.peer, "POST", "/leases", "").await.0 == 403).then_some(()) }).await;
+        until(|| async { (http_request(&urls.peer, "POST", "/leases", "").await.0 == 403).then_some(()) })
+            .await;
         let much = "x".repeat(70 << 10);
         for (method, path, status) in [("POST", "/leases", 413), ("GET", "/members/hashkv", 400)] {
-            assert_eq!(ask(&place.peer, method, path, &much).await.0, 403);
+            assert_eq!(http_request(&urls.peer, method, path, &much).await.0, 403);
             let [cluster, from, to] = [member.cluster_id, other, member.to].map(|id| format!("{id:x}"));
             let names = [("x-etcd-cluster-id", &cluster[..]), ("x-server-from", &from), ("x-raft-to", &to)];
-            let told = ask_with(&place.peer, method, path, much.as_bytes(), &names).await;
+            let told = http_request_with(&urls.peer, method, path, much.as_bytes(), &names).await;
             assert_eq!(told.0, status, "{path}");
         }
 
-        place.kv().await.put(put("k")).await.expect("it goes on");
-        let after = status(&place).await;
+        urls.kv().await.put(put("k")).await.expect("it goes on");
+        let after = status(&urls).await;
         assert_eq!((after.raft_term, after.leader), (before.raft_term, before.leader), "nothing was read");
 
         // If no member can vouch for a caller, the refusal says so. A single member knows all members itself.
@@ -149,12 +150,12 @@ fn s20_who_is_no_member_is_refused_before_a_message_is_read() {
         }
         // For a while, the member remembers that no one knew the first caller.
         let second = Hello { from: STRANGER + 1, ..stranger };
-        let call = Call::open(&place.peer, TALK, vec![frame(&second), beat.clone()]).await;
+        let call = Call::open(&urls.peer, TALK, vec![frame(&second), beat.clone()]).await;
         assert_eq!(call.status, 404);
         let told = call.end().await;
         assert!(told.contains("no member that could vouch for it answers"), "{told}");
         let alone = Members::start(1, &[]);
-        let sole = alone.place(0);
+        let sole = alone.urls(0);
         let call = Call::open(&sole.peer, TALK, vec![frame(&hello(&sole, STRANGER).await), beat]).await;
         assert_eq!(call.status, 404);
         assert!(call.end().await.starts_with(unknown));
@@ -162,20 +163,20 @@ fn s20_who_is_no_member_is_refused_before_a_message_is_read() {
 }
 
 #[test]
-fn s20_what_no_member_sends_ends_its_connection_and_nothing_else() {
+fn what_no_member_sends_ends_its_connection_and_nothing_else() {
     run(async {
         let mut members = Members::start(3, &[]);
         let gone = members.id(2).await;
         drop(members.kill(2));
         let leader = members.leader().await;
         let target = 1 - leader;
-        let place = members.place(target);
-        let hello = hello(&place, gone).await;
-        let term = status(&place).await.raft_term;
+        let urls = members.urls(target);
+        let hello = hello(&urls, gone).await;
+        let term = status(&urls).await.raft_term;
         let of = |kind: i32| PeerMessage { kind, to: hello.to, from: gone, term, ..Default::default() };
         let (beat, append) = (of(MessageKind::Heartbeat as i32), of(MessageKind::Append as i32));
         let entry = |index, term| PeerEntry { index, term, ..Default::default() };
-        let message = |message: PeerMessage| frame(&Batch { messages: vec![message] });
+        let message = |message: PeerMessage| frame(&MessageBatch { messages: vec![message] });
         let nonsense = [
             ("a campaign of one's own", message(of(0))),
             ("a beat of one's own", message(of(1))),
@@ -201,13 +202,13 @@ fn s20_what_no_member_sends_ends_its_connection_and_nothing_else() {
                 message(PeerMessage { index: 3, log_term: 1, entries: vec![entry(4, term + 1)], ..append }),
             ),
             ("no batch", raw_frame(&[0xff; 9])),
-            ("too many", frame(&Batch { messages: vec![PeerMessage::default(); MESSAGES_MAX + 1] })),
+            ("too many", frame(&MessageBatch { messages: vec![PeerMessage::default(); MESSAGES_MAX + 1] })),
             ("too large", Bytes::from_static(&[0, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0])),
             ("packed", Bytes::from_static(&[1, 0, 0, 0, 0, 0, 0, 0, 0])),
             ("a wrong checksum", Bytes::from_static(&[0, 0, 0, 0, 1, 0, 0, 0, 0, 7])),
         ];
         for (at, (what, bytes)) in nonsense.iter().enumerate() {
-            let call = Call::open(&place.peer, TALK, vec![frame(&hello)]).await;
+            let call = Call::open(&urls.peer, TALK, vec![frame(&hello)]).await;
             assert_eq!(call.status, 200, "{what}: it is one of them");
             call.frames.send(bytes.clone()).await.expect("there is room");
             // This end keeps the body open, so only the other end can end the call.
@@ -215,7 +216,7 @@ fn s20_what_no_member_sends_ends_its_connection_and_nothing_else() {
             call.end().await;
             drop(frames);
             let refused = until(|| async {
-                Some(counted(&place, "cairn_peer_messages_refused_total").await).filter(|n| *n > at as u64)
+                Some(counted(&urls, "cairn_peer_messages_refused_total").await).filter(|n| *n > at as u64)
             });
             assert_eq!(refused.await, at as u64 + 1, "{what}");
         }
@@ -224,8 +225,8 @@ fn s20_what_no_member_sends_ends_its_connection_and_nothing_else() {
         daemon.read_all();
         let told = daemon.log.iter().filter(|line| line["msg"] == "refused a message of a peer").count();
         assert!(told < nonsense.len(), "{told} lines");
-        place.kv().await.put(put("k")).await.expect("it goes on");
-        assert_eq!(status(&place).await.raft_term, term);
+        urls.kv().await.put(put("k")).await.expect("it goes on");
+        assert_eq!(status(&urls).await.raft_term, term);
         assert_eq!(members.hashes().await.len(), 1);
     });
 }
@@ -235,23 +236,23 @@ async fn deny_all(address: &str) -> tokio::task::JoinHandle<()> {
     let listener = TcpListener::bind(address).await.expect("nobody is there any more");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let answer = service_fn(|_: http::Request<Incoming>| async {
+            let response = service_fn(|_: http::Request<Incoming>| async {
                 let body = Full::new(Bytes::from("cannot process message from removed member\n"));
                 http::Response::builder().status(403).body(body)
             });
             let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-            tokio::spawn(serving.serve_connection(TokioIo::new(stream), answer));
+            tokio::spawn(serving.serve_connection(TokioIo::new(stream), response));
         }
     })
 }
 
 // rule: CL-5
 #[test]
-fn s20_no_member_ends_because_who_took_the_address_of_another_says_that_it_was_removed() {
+fn no_member_ends_because_who_took_the_address_of_another_says_that_it_was_removed() {
     run(async {
         let mut members = Members::start(3, &[]);
         let gone = (members.leader().await + 1) % 3;
-        let address = members.place(gone).peer.replace("http://", "");
+        let address = members.urls(gone).peer.replace("http://", "");
         let dir = members.kill(gone);
         let denying = deny_all(&address).await;
         for i in members.live() {
@@ -259,7 +260,7 @@ fn s20_no_member_ends_because_who_took_the_address_of_another_says_that_it_was_r
             block_in_place(|| members.member(i).wait_for(said));
         }
         for i in members.live() {
-            members.place(i).kv().await.put(put("k")).await.expect("they go on");
+            members.urls(i).kv().await.put(put("k")).await.expect("they go on");
         }
         denying.abort();
         denying.await.expect_err("it was ended");
@@ -270,16 +271,16 @@ fn s20_no_member_ends_because_who_took_the_address_of_another_says_that_it_was_r
 
 // rule: CL-5
 #[test]
-fn s20_one_member_has_few_connections_to_another() {
+fn one_member_has_few_connections_to_another() {
     run(async {
         let mut members = Members::start(3, &[]);
         let gone = members.id(2).await;
         drop(members.kill(2));
-        let place = members.place(0);
-        let hello = frame(&hello(&place, gone).await);
+        let urls = members.urls(0);
+        let hello = frame(&hello(&urls, gone).await);
         let mut calls = Vec::new();
         for _ in 0..6 {
-            calls.push(Call::open(&place.peer, TALK, vec![hello.clone()]).await);
+            calls.push(Call::open(&urls.peer, TALK, vec![hello.clone()]).await);
         }
         let newest = calls.split_off(2);
         for call in calls {
@@ -306,10 +307,10 @@ fn a_member_that_was_away_follows_a_leader_that_it_never_heard_of() {
         let mut members = Members::start(3, &["--strict-reconfig-check=false"]);
         let away = (members.leader().await + 1) % 3;
         let (stays, goes) = ((away + 1) % 3, (away + 2) % 3);
-        let new = members.join(Place::new("new"), &["--strict-reconfig-check=false".to_owned()]);
+        let new = members.join(MemberUrls::new("new"), &["--strict-reconfig-check=false".to_owned()]);
         let dir = members.kill(away);
-        let through = members.place(stays);
-        let id = add(&through, &members.place(new), false).await.member.expect("the new one").id;
+        let through = members.urls(stays);
+        let id = add(&through, &members.urls(new), false).await.member.expect("the new one").id;
         members.restart(new, tempfile::tempdir().expect("a directory"));
         let gone = members.id(goes).await;
         remove(&through, gone).await;
@@ -319,17 +320,17 @@ fn a_member_that_was_away_follows_a_leader_that_it_never_heard_of() {
         let leader = members.leader().await;
         if leader != new {
             let to = pb::MoveLeaderRequest { target_id: id };
-            members.place(leader).maintenance().await.move_leader(to).await.expect("it moves");
+            members.urls(leader).maintenance().await.move_leader(to).await.expect("it moves");
         }
         assert_eq!(members.leader().await, new);
 
         members.restart(away, dir);
         assert_eq!(members.leader().await, new, "it is followed");
-        members.place(new).kv().await.put(put("k")).await.expect("written");
+        members.urls(new).kv().await.put(put("k")).await.expect("written");
         assert_eq!(members.hashes().await.len(), 1, "it has what the others have");
         // The new member counts: without it the cluster has no quorum.
         drop(members.kill(stays));
-        until(|| async { members.place(new).kv().await.put(put("l")).await.ok() }).await;
+        until(|| async { members.urls(new).kv().await.put(put("l")).await.ok() }).await;
         assert_eq!(members.hashes().await.len(), 1);
     });
 }

@@ -3,9 +3,9 @@
 
 use crate::{
     auth::{FLAGS, Users, with},
-    certs::{Ask, Authority, Client, files},
+    certs::{Authority, Client, ClientOptions, files},
     discovery::Dns,
-    members::{self, Members, Place},
+    members::{self, MemberUrls, Members},
     support::{Daemon, run, until},
     web::{metric, metric_becomes, send},
 };
@@ -30,9 +30,9 @@ pub fn start(command: &str, flags: &[&str]) -> Daemon {
     proxy
 }
 
-fn assert_refused(command: &str, flags: &[&str], why: &str) {
+fn assert_refused(command: &str, flags: &[&str], reason: &str) {
     let mut proxy = spawn(command, flags);
-    proxy.wait_for(why);
+    proxy.wait_for(reason);
     assert_eq!(proxy.wait().code(), Some(1));
 }
 
@@ -106,7 +106,7 @@ impl Watch {
 
 // rule: SD-12
 #[test]
-fn s01_neither_a_member_nor_a_proxy_takes_a_grpc_call_over_http_1() {
+fn neither_a_member_nor_a_proxy_takes_a_grpc_call_over_http_1() {
     // A frame with a put of the key `k`.
     const PUT: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
     run(async {
@@ -303,7 +303,7 @@ fn both_proxies_go_on_when_a_member_dies() {
     members::run(async {
         let mut cluster = Members::start(3, &[]);
         let leader = cluster.leader().await;
-        let (dying, staying) = (cluster.place((leader + 1) % 3), cluster.place(leader));
+        let (dying, staying) = (cluster.urls((leader + 1) % 3), cluster.urls(leader));
         let gateway = start("gateway", &["--endpoints", &dying.client, "--endpoints", &staying.client]);
         let mut proxy =
             start("grpc-proxy", &["--endpoints", &dying.client, "--endpoints-auto-sync-interval=1s"]);
@@ -377,7 +377,7 @@ fn a_client_of_the_proxy_has_its_own_rights_and_no_others() {
         let mut alice = Watch::open(&proxy, &users.tokens["alice"]).await;
         assert!(!alice.ask(create("k", 0)).await.canceled);
         proxy.kv().await.range(with(&users.tokens["root"], everything())).await.expect("root may");
-        for (token, refusal) in
+        for (token, rejection) in
             [(users.tokens["bob"].as_str(), errors::PERMISSION_DENIED), ("", errors::USER_EMPTY)]
         {
             assert!(
@@ -386,11 +386,11 @@ fn a_client_of_the_proxy_has_its_own_rights_and_no_others() {
                     .ask(create("k", 0))
                     .await
                     .cancel_reason
-                    .ends_with(refusal.text)
+                    .ends_with(rejection.text)
             );
             assert_eq!(
                 proxy.kv().await.range(with(token, everything())).await.expect_err("refused").message(),
-                refusal.text
+                rejection.text
             );
         }
         send(
@@ -424,8 +424,8 @@ fn proxies_with_one_resolver_prefix_list_each_other() {
 }
 
 #[test]
-fn s07_a_proxy_does_not_start_with_itself_as_an_endpoint() {
-    let own = Place::new("proxy").client.replace("http://", "");
+fn a_proxy_does_not_start_with_itself_as_an_endpoint() {
+    let own = MemberUrls::new("proxy").client.replace("http://", "");
     for command in ["gateway", "grpc-proxy"] {
         for endpoint in [own.clone(), own.replace("127.0.0.1", "http://localhost")] {
             assert_refused(
@@ -439,12 +439,13 @@ fn s07_a_proxy_does_not_start_with_itself_as_an_endpoint() {
 
 // rule: AU-32
 #[test]
-fn s07_a_proxy_uses_only_endpoints_that_prove_who_they_are() {
+fn a_proxy_uses_only_endpoints_that_prove_who_they_are() {
     let (authority, dir) = (Authority::new("ours"), tempfile::tempdir().expect("a directory"));
     let ca = files(dir.path()).put("ca.pem", authority.pem());
     let member = |authority: &Authority, hosts| {
         let dir = tempfile::tempdir().expect("a directory");
-        let [cert, key] = files(dir.path()).show(&authority.issue(Ask { hosts, ..Ask::default() }));
+        let [cert, key] =
+            files(dir.path()).show(&authority.issue(ClientOptions { hosts, ..ClientOptions::default() }));
         Daemon::start_in(dir, &[&cert, &key, "--listen-client-urls=https://127.0.0.1:0"])
     };
     let hosts = ["localhost", "127.0.0.1", "cairn.example"];
@@ -482,7 +483,7 @@ fn s07_a_proxy_uses_only_endpoints_that_prove_who_they_are() {
         &["--endpoints", &stranger.clients[0], "--trusted-ca-file", &ca],
         "no endpoint shows",
     );
-    let root = authority.issue(Ask { name: "root", ..Ask::default() });
+    let root = authority.issue(ClientOptions { name: "root", ..ClientOptions::default() });
     let (cert, key) =
         (files(dir.path()).put("root.pem", root.cert), files(dir.path()).put("root.key", root.key));
     let named = ["--endpoints", &good.clients[0], "--cacert", &ca, "--cert", &cert, "--key", &key];

@@ -8,7 +8,7 @@
 
 use crate::{
     cluster::{get, put},
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     membership::{add, remove},
     support::{Daemon, until},
     web::metric,
@@ -63,7 +63,7 @@ fn pages_in_use(file: &Path) -> Vec<usize> {
 }
 
 /// Returns every place of these bytes in a file.
-fn places_of(file: &Path, wanted: &[u8]) -> Vec<usize> {
+fn offsets_of(file: &Path, wanted: &[u8]) -> Vec<usize> {
     let bytes = fs::read(file).expect("a file");
     bytes.windows(wanted.len()).enumerate().filter(|(_, at)| *at == wanted).map(|(at, _)| at).collect()
 }
@@ -74,28 +74,28 @@ fn value(i: usize) -> String {
 }
 
 async fn fill(trio: &Members, keys: usize) {
-    let mut kv = trio.place(trio.leader().await).kv().await;
+    let mut kv = trio.urls(trio.leader().await).kv().await;
     for i in 0..keys {
         kv.put(put(format!("k{i:05}"), value(i))).await.expect("put");
     }
 }
 
-async fn fold(place: &Place) {
-    place.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("folded");
+async fn fold(urls: &MemberUrls) {
+    urls.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("folded");
 }
 
 /// Reads a key from this member alone.
-async fn read_alone(place: &Place, key: &str) -> Option<String> {
-    let answer = place.kv().await.range(get(key.to_owned(), true)).await.ok()?.into_inner();
-    Some(String::from_utf8_lossy(&answer.kvs.first()?.value).into_owned())
+async fn read_alone(urls: &MemberUrls, key: &str) -> Option<String> {
+    let response = urls.kv().await.range(get(key.to_owned(), true)).await.ok()?.into_inner();
+    Some(String::from_utf8_lossy(&response.kvs.first()?.value).into_owned())
 }
 
 /// Puts keys until `stop` is set, and records each acknowledged key.
-async fn load(place: Place, stop: Arc<AtomicBool>, acknowledged: Arc<Mutex<Vec<String>>>) {
-    let mut kv = place.kv().await;
+async fn load(urls: MemberUrls, stop: Arc<AtomicBool>, acknowledged: Arc<Mutex<Vec<String>>>) {
+    let mut kv = urls.kv().await;
     let mut i = 0;
     while !stop.load(Ordering::Relaxed) {
-        let key = format!("load-{}-{i:06}", place.name);
+        let key = format!("load-{}-{i:06}", urls.name);
         if kv.put(put(key.clone(), "v")).await.is_ok() {
             acknowledged.lock().expect("no panic").push(key);
         }
@@ -105,7 +105,7 @@ async fn load(place: Place, stop: Arc<AtomicBool>, acknowledged: Arc<Mutex<Vec<S
 
 // R30 of cases.tsv.
 #[test]
-fn r30_a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operator() {
+fn a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operator() {
     run(async {
         let mut trio = Members::start(MEMBERS, &[]);
         let leader = trio.leader().await;
@@ -114,19 +114,19 @@ fn r30_a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operat
         for _ in 0..5 {
             fill(&trio, 300).await;
             for i in 0..MEMBERS {
-                fold(&trio.place(i)).await;
+                fold(&trio.urls(i)).await;
             }
         }
         let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let loads: Vec<_> = [leader, other]
-            .map(|i| tokio::spawn(load(trio.place(i), stop.clone(), Arc::clone(&acknowledged))))
+            .map(|i| tokio::spawn(load(trio.urls(i), stop.clone(), Arc::clone(&acknowledged))))
             .into();
         let dir = tokio::task::block_in_place(|| trio.kill(odd));
         flip(&store(&dir), pages_in_use(&store(&dir)));
         // The member is ready after it has asked its peers, received a store, started again on it, and caught up.
         tokio::task::block_in_place(|| trio.restart(odd, dir));
         for said in [ASIDE, "a peer's store takes the place of the damaged one", "the member starts anew"] {
-            assert!(trio.member(odd).has_said(said), "{said:?}: {:#?}", trio.member(odd).log);
+            assert!(trio.member(odd).has_logged(said), "{said:?}: {:#?}", trio.member(odd).log);
         }
         let before = acknowledged.lock().expect("no panic").len();
         until(|| async { (acknowledged.lock().expect("no panic").len() > before + 50).then_some(()) }).await;
@@ -135,14 +135,14 @@ fn r30_a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operat
             load.await.expect("it ends");
         }
         assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
-        let place = trio.place(odd);
+        let urls = trio.urls(odd);
         let keys = acknowledged.lock().expect("no panic").clone();
         println!("{} puts were acknowledged meanwhile", keys.len());
         for key in keys.iter().step_by(7).chain(keys.last()) {
-            assert_eq!(read_alone(&place, key).await.as_deref(), Some("v"), "{key}");
+            assert_eq!(read_alone(&urls, key).await.as_deref(), Some("v"), "{key}");
         }
-        assert_eq!(read_alone(&place, "k00299").await, Some(value(299)));
-        let alarms = place.maintenance().await.alarm(pb::AlarmRequest::default()).await.expect("a list");
+        assert_eq!(read_alone(&urls, "k00299").await, Some(value(299)));
+        let alarms = urls.maintenance().await.alarm(pb::AlarmRequest::default()).await.expect("a list");
         assert_eq!(alarms.into_inner().alarms, [], "nobody's writes were refused for it");
         assert!(aside(trio.member(odd).path()).exists(), "the damaged file is kept for inspection");
         assert_repair_shows(trio.member(odd)).await;
@@ -150,23 +150,24 @@ fn r30_a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operat
         let dir = tokio::task::block_in_place(|| trio.kill(odd));
         flip(&store(&dir), pages_in_use(&store(&dir)));
         tokio::task::block_in_place(|| trio.restart(odd, dir));
-        assert!(trio.member(odd).has_said(ASIDE));
+        assert!(trio.member(odd).has_logged(ASIDE));
         assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
     });
 }
 
 // R30 of cases.tsv.
 #[test]
-fn r30_a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on() {
+fn a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on() {
     run(async {
         let mut trio = Members::start(MEMBERS, &[]);
         fill(&trio, 300).await;
         let leader = trio.leader().await;
         let odd = (leader + 1) % MEMBERS;
-        fold(&trio.place(odd)).await;
+        fold(&trio.urls(odd)).await;
         let dir = tokio::task::block_in_place(|| trio.kill(odd));
         let file = store(&dir);
-        let leaves: Vec<usize> = places_of(&file, value(150).as_bytes()).iter().map(|at| at / PAGE).collect();
+        let leaves: Vec<usize> =
+            offsets_of(&file, value(150).as_bytes()).iter().map(|at| at / PAGE).collect();
         assert!(!leaves.is_empty(), "the value is in the store");
         flip(&file, leaves);
         // The member starts, because the damage is far from the roots. Later its scrub or a read finds it.
@@ -179,13 +180,13 @@ fn r30_a_member_that_meets_damage_while_it_runs_gets_another_store_and_goes_on()
         });
         trio.put_back(odd, daemon);
         until(|| async {
-            let value = read_alone(&trio.place(odd), "k00150").await;
+            let value = read_alone(&trio.urls(odd), "k00150").await;
             assert!(value.is_none() || value == Some(self::value(150)), "damage was served");
             value
         })
         .await;
         assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
-        let alarms = trio.place(leader).maintenance().await.alarm(pb::AlarmRequest::default()).await;
+        let alarms = trio.urls(leader).maintenance().await.alarm(pb::AlarmRequest::default()).await;
         assert_eq!(alarms.expect("a list").into_inner().alarms, []);
         assert_repair_shows(trio.member(odd)).await;
         let found =
@@ -204,7 +205,7 @@ fn a_member_that_is_alone_stops_with_the_place_of_the_damage_and_leaves_the_file
     let mut daemon = Daemon::spawn(dir, &[]);
     let status = daemon.wait();
     assert_eq!(status.code(), Some(6), "{:#?}", daemon.log);
-    assert!(daemon.has_said("engine.db is damaged") && !daemon.has_said(ASIDE), "{:#?}", daemon.log);
+    assert!(daemon.has_logged("engine.db is damaged") && !daemon.has_logged(ASIDE), "{:#?}", daemon.log);
     let dir = daemon.stop_ended();
     assert_eq!(fs::read(store(&dir)).expect("still there").len(), before.len());
     assert!(!aside(dir.path()).exists());
@@ -222,7 +223,7 @@ fn a_member_whose_log_lost_batches_stops_and_is_whole_again_under_a_new_id() {
         let segments = fs::read_dir(dir.path().join("data/member/wal")).expect("a log");
         let mut damaged = 0;
         for file in segments.map(|entry| entry.expect("an entry").path()) {
-            for at in places_of(&file, value(10).as_bytes()) {
+            for at in offsets_of(&file, value(10).as_bytes()) {
                 let mut bytes = fs::read(&file).expect("a segment");
                 bytes[at] ^= 1;
                 fs::write(&file, bytes).expect("written");
@@ -234,18 +235,18 @@ fn a_member_whose_log_lost_batches_stops_and_is_whole_again_under_a_new_id() {
         let status = tokio::task::block_in_place(|| daemon.wait());
         assert_eq!(status.code(), Some(6), "{:#?}", daemon.log);
         let what = "remove the member and add it again with an empty data directory";
-        assert!(daemon.has_said("was durable") && daemon.has_said(what), "{:#?}", daemon.log);
+        assert!(daemon.has_logged("was durable") && daemon.has_logged(what), "{:#?}", daemon.log);
 
         // The advice in that line works.
-        let through = trio.place(leader);
+        let through = trio.urls(leader);
         remove(&through, id).await;
-        let place = Place::new("anew");
-        let added = add(&through, &place, false).await.member.expect("the new one").id;
+        let urls = MemberUrls::new("anew");
+        let added = add(&through, &urls, false).await.member.expect("the new one").id;
         assert_ne!(added, id);
-        let at = trio.join(place, &[]);
+        let at = trio.join(urls, &[]);
         let dir = tempfile::tempdir().expect("a directory");
         tokio::task::block_in_place(|| trio.restart(at, dir));
         assert_eq!(trio.hashes().await.len(), 1, "the same everywhere");
-        assert_eq!(read_alone(&trio.place(at), "k00010").await, Some(value(10)));
+        assert_eq!(read_alone(&trio.urls(at), "k00010").await, Some(value(10)));
     });
 }

@@ -9,7 +9,7 @@
 use crate::{
     auth::{FLAGS, Users},
     cluster::{by, close_to_strangers, get, log_in, put},
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     support::{Daemon, until},
     web::metric_becomes,
 };
@@ -17,9 +17,9 @@ use bytes::Bytes;
 use cairn::{
     config::{
         Config,
-        given::{Asked, Given},
+        raw::{Invocation, RawConfig},
     },
-    front::{Front, Role},
+    front::{ApiState, ListenerRole},
     listen,
     log::Log,
     member::{Level, Member, Observer},
@@ -30,7 +30,7 @@ use cairn_proto::{
     etcdserverpb::{
         self as pb, auth_client::AuthClient, request_op::Request as Op, watch_request::RequestUnion,
     },
-    methods::{self, Kind, Method, Route},
+    methods::{self, ExecutionPath, Method, MethodKind},
     v3electionpb::{self, election_client::ElectionClient},
     v3lockpb::{self, lock_client::LockClient},
 };
@@ -67,7 +67,7 @@ impl Outcome {
     fn goes_elsewhere(&self, method: &Method) -> bool {
         match self {
             Outcome::Refused => true,
-            Outcome::Ended(_) if method.kind == Kind::ServerStream => false,
+            Outcome::Ended(_) if method.kind == MethodKind::ServerStream => false,
             Outcome::Ended(status) if method.name() == "Watch" => status.code() == Code::Unavailable,
             Outcome::Ended(status) => is_repeated(status),
         }
@@ -86,7 +86,7 @@ impl Observer for Quiet {
 
 /// A member in this process, and a connection to it.
 struct Embedded {
-    front: Arc<Front>,
+    front: Arc<ApiState>,
     member: Member,
     connection: SendRequest<tonic::body::Body>,
     _closing: watch::Sender<bool>,
@@ -101,15 +101,16 @@ impl Embedded {
             "--listen-peer-urls=http://127.0.0.1:0",
             "--bcrypt-cost=4",
         ];
-        let Ok(Asked::Serve(given)) = Given::read(&arguments.map(str::to_owned), std::iter::empty()) else {
+        let Ok(Invocation::Serve(given)) = RawConfig::read(&arguments.map(str::to_owned), std::iter::empty())
+        else {
             panic!("the flags are refused")
         };
         let (config, _) = Config::new(&given).expect("a configuration");
         let listeners = listen::bind_all(&config).expect("free ports");
         let listener =
-            listeners.into_iter().find(|listener| listener.role == Role::Client).expect("a listener");
+            listeners.into_iter().find(|listener| listener.role == ListenerRole::Client).expect("a listener");
         let member = Member::start(config.member.clone(), Arc::new(Quiet)).await.expect("it starts");
-        let front = Arc::new(Front::new(config, Log::fallback(), Arc::new(Metrics::new(false))));
+        let front = Arc::new(ApiState::new(config, Log::fallback(), Arc::new(Metrics::new(false))));
         front.open(member.clone());
         let (address, closing) = (listener.address.clone(), watch::Sender::new(false));
         tokio::spawn(listener.serve(front.clone(), [Handle::current()].into(), 8, closing.subscribe()));
@@ -187,7 +188,7 @@ fn every_method_sends_its_client_elsewhere_once_the_member_has_ended() {
         embedded.member.stop().await;
         for method in methods::served() {
             let outcome = embedded.call(method, request(method, member_id)).await;
-            let is_health = method.service() == "grpc.health.v1.Health" && method.kind == Kind::Unary;
+            let is_health = method.service() == "grpc.health.v1.Health" && method.kind == MethodKind::Unary;
             let is_right =
                 if is_health { outcome.has_code(Code::Ok) } else { outcome.goes_elsewhere(method) };
             assert!(is_right, "{} arrives: {outcome:?}", method.path);
@@ -197,8 +198,8 @@ fn every_method_sends_its_client_elsewhere_once_the_member_has_ended() {
             // A stream has ended without its request.
             sender.send(request(method, member_id)).ok();
             let outcome = outcome.await.expect("no panic");
-            let is_served =
-                matches!(method.route, Route::Local | Route::LocalOrReadIndex) && outcome.has_code(Code::Ok);
+            let is_served = matches!(method.route, ExecutionPath::Local | ExecutionPath::LocalOrReadIndex)
+                && outcome.has_code(Code::Ok);
             assert!(is_served || outcome.goes_elsewhere(method), "{} had begun: {outcome:?}", method.path);
         }
     });
@@ -230,8 +231,8 @@ fn every_method_is_served_or_sends_its_client_elsewhere_during_a_graceful_stop()
 }
 
 /// Starts a Lock, or else a Campaign. Both wait in the queue `q`.
-async fn enqueue(place: &Place, is_lock: bool, lease: i64) -> JoinHandle<Result<(), Status>> {
-    let channel = place.channel().await;
+async fn enqueue(urls: &MemberUrls, is_lock: bool, lease: i64) -> JoinHandle<Result<(), Status>> {
+    let channel = urls.channel().await;
     tokio::spawn(async move {
         if is_lock {
             LockClient::new(channel).lock(v3lockpb::LockRequest { name: "q".into(), lease }).await.map(drop)
@@ -243,8 +244,8 @@ async fn enqueue(place: &Place, is_lock: bool, lease: i64) -> JoinHandle<Result<
 }
 
 /// Waits until the queue `q` has this many keys. Returns them with their create revisions.
-async fn queue_of(place: &Place, len: usize) -> Vec<(Bytes, i64)> {
-    let kv = place.kv().await;
+async fn queue_of(urls: &MemberUrls, len: usize) -> Vec<(Bytes, i64)> {
+    let kv = urls.kv().await;
     until(|| async {
         let all = pb::RangeRequest { range_end: "q0".into(), ..get("q/", false) };
         let mut pairs = kv.clone().range(all).await.expect("read").into_inner().kvs;
@@ -260,7 +261,7 @@ fn a_waiter_keeps_its_place_through_the_stop_of_its_member_and_loses_it_by_a_can
     run(async {
         let mut trio = Members::start(3, &[]);
         let leader = trio.leader().await;
-        let (stops, stays) = (trio.place(leader), trio.place((leader + 1) % 3));
+        let (stops, stays) = (trio.urls(leader), trio.urls((leader + 1) % 3));
         for id in 1..=4 {
             stays.lease().await.lease_grant(pb::LeaseGrantRequest { ttl: 600, id }).await.expect("granted");
         }
@@ -302,7 +303,7 @@ fn a_write_that_still_waits_for_a_leader_at_the_end_of_a_stop_may_be_repeated() 
         let alone = 1 - leader;
         block_in_place(|| pair.kill(leader));
         metric_becomes(pair.member(alone), "etcd_server_has_leader", 0).await;
-        let mut kv = pair.place(alone).kv().await;
+        let mut kv = pair.urls(alone).kv().await;
         let write = tokio::spawn(async move { kv.put(put("k", "v")).await });
         metric_becomes(pair.member(alone), "etcd_server_proposals_pending", 1).await;
         pair.member(alone).signal(Signal::TERM);
@@ -324,7 +325,7 @@ fn a_hand_over_of_the_leadership_fails_no_read_and_no_call_that_requires_a_leade
         let trio = Members::start(3, &["--election-timeout=3000"]);
         let (first, is_done) = (trio.leader().await, Cell::new(false));
         let read = async |i| {
-            let mut kv = trio.place(i).kv().await;
+            let mut kv = trio.urls(i).kv().await;
             let range = pb::RequestOp { request: Some(Op::RequestRange(get("k", false))) };
             let txn = pb::TxnRequest { success: vec![range], ..Default::default() };
             while !is_done.get() {
@@ -337,7 +338,7 @@ fn a_hand_over_of_the_leadership_fails_no_read_and_no_call_that_requires_a_leade
         let hand_over = async {
             for from in first..first + HAND_OVERS {
                 let request = pb::MoveLeaderRequest { target_id: trio.id((from + 1) % 3).await };
-                trio.place(from % 3).maintenance().await.move_leader(request).await.expect("moved");
+                trio.urls(from % 3).maintenance().await.move_leader(request).await.expect("moved");
                 assert_eq!(trio.leader().await, (from + 1) % 3);
             }
             is_done.set(true);
@@ -346,22 +347,22 @@ fn a_hand_over_of_the_leadership_fails_no_read_and_no_call_that_requires_a_leade
     });
 }
 
-async fn watch_with(place: &Place, token: &str) -> Streaming<pb::WatchResponse> {
+async fn watch_with(urls: &MemberUrls, token: &str) -> Streaming<pb::WatchResponse> {
     let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
     let requests =
         stream::iter([pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }]);
-    place.watch().await.watch(by(requests, token)).await.expect("a stream").into_inner()
+    urls.watch().await.watch(by(requests, token)).await.expect("a stream").into_inner()
 }
 
 /// Checks that a member refuses a token in the words after which clients log in again.
-pub async fn assert_asks_for_a_login(place: &Place, token: &str) {
+pub async fn assert_asks_for_a_login(urls: &MemberUrls, token: &str) {
     let invalid = "etcdserver: invalid auth token";
-    let status = place.kv().await.put(by(put("k", "v"), token)).await.expect_err("a forgotten token");
+    let status = urls.kv().await.put(by(put("k", "v"), token)).await.expect_err("a forgotten token");
     assert_eq!((status.code(), status.message()), (Code::Unauthenticated, invalid));
     let lock = by(v3lockpb::LockRequest { name: "q".into(), lease: 0 }, token);
-    let status = LockClient::new(place.channel().await).lock(lock).await.expect_err("a forgotten token");
+    let status = LockClient::new(urls.channel().await).lock(lock).await.expect_err("a forgotten token");
     assert_eq!(status.message(), invalid);
-    let refused = watch_with(place, token).await.message().await.expect("no failure").expect("an answer");
+    let refused = watch_with(urls, token).await.message().await.expect("no failure").expect("an answer");
     assert_eq!(refused.cancel_reason, format!("rpc error: code = Unauthenticated desc = {invalid}"));
 }
 
@@ -371,15 +372,15 @@ fn a_restarted_member_takes_a_token_or_asks_for_a_login() {
     run(async {
         let mut trio = Members::start(3, FLAGS);
         let leader = trio.leader().await;
-        let (other, restarts) = (trio.place(leader), (leader + 1) % 3);
+        let (other, restarts) = (trio.urls(leader), (leader + 1) % 3);
         close_to_strangers(&other).await;
-        let (place, before) = (trio.place(restarts), log_in(&other).await);
-        place.kv().await.put(by(put("k", "v"), &before)).await.expect("every member knows it");
+        let (urls, before) = (trio.urls(restarts), log_in(&other).await);
+        urls.kv().await.put(by(put("k", "v"), &before)).await.expect("every member knows it");
         let dir = block_in_place(|| trio.take(restarts).stop());
         let meanwhile = log_in(&other).await;
         block_in_place(|| trio.restart(restarts, dir));
-        place.kv().await.put(by(put("k", "v"), &meanwhile)).await.expect("it has applied that login");
-        assert_asks_for_a_login(&place, &before).await;
+        urls.kv().await.put(by(put("k", "v"), &meanwhile)).await.expect("it has applied that login");
+        assert_asks_for_a_login(&urls, &before).await;
     });
 }
 
@@ -389,7 +390,7 @@ fn a_member_that_cannot_catch_up_ends_neither_a_watcher_nor_its_login_for_good()
     run(async {
         let mut pair = Members::start(2, FLAGS);
         let leader = pair.leader().await;
-        let alone = pair.place(1 - leader);
+        let alone = pair.urls(1 - leader);
         close_to_strangers(&alone).await;
         block_in_place(|| pair.kill(leader));
         // This could be the token of a login that the member has not applied yet.

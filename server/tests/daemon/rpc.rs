@@ -50,8 +50,8 @@ fn unknown_paths_are_unimplemented_and_no_unary_method_is() {
             assert_eq!(told(&error), (Code::Unimplemented, text), "{path}");
         }
         // A Lock and a Campaign with an empty name would wait for each other.
-        let waits = |method: &&methods::Method| method.route == methods::Route::Composed;
-        let unary = methods::ALL.iter().filter(|method| method.kind == methods::Kind::Unary);
+        let waits = |method: &&methods::Method| method.route == methods::ExecutionPath::Composed;
+        let unary = methods::ALL.iter().filter(|method| method.kind == methods::MethodKind::Unary);
         for method in unary.filter(|method| !waits(method)) {
             if let Err(error) = call(&channel, method.path).await {
                 assert_ne!(error.code(), Code::Unimplemented, "{}: {}", method.path, error.message());

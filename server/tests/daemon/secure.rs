@@ -6,11 +6,11 @@
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{
-    certs::{Ask, Authority, Files, Issued, files, shown_by},
+    certs::{Authority, ClientOptions, Files, Issued, files, peer_certificate},
     cluster::{
         CATCH_UP, PASSWORD, by, check_follows, close_to_strangers, get, log_in, put, write_past_the_log,
     },
-    members::{Members, Place, run},
+    members::{MemberUrls, Members, run},
     support::{Daemon, assert_hidden, run_to_end, until},
 };
 use cairn_proto::etcdserverpb as pb;
@@ -23,19 +23,19 @@ use tonic::Code;
 
 const MEMBERS: usize = 3;
 
-fn places() -> Vec<Place> {
-    (0..MEMBERS).map(|i| Place::secure(format!("m{i}"))).collect()
+fn all_urls() -> Vec<MemberUrls> {
+    (0..MEMBERS).map(|i| MemberUrls::secure(format!("m{i}"))).collect()
 }
 
 /// Puts a key through each member, and reads all keys from each.
 async fn check_one_store(members: &Members) {
     for i in members.live() {
-        let done = members.place(i).kv().await.put(put(format!("k{i}"), "v")).await;
+        let done = members.urls(i).kv().await.put(put(format!("k{i}"), "v")).await;
         done.expect("any member takes writes");
     }
     for i in members.live() {
         let all = pb::RangeRequest { range_end: "l".into(), ..get("k", false) };
-        let found = members.place(i).kv().await.range(all).await.expect("read").into_inner();
+        let found = members.urls(i).kv().await.range(all).await.expect("read").into_inner();
         assert_eq!(found.count as usize, members.live().len(), "through member {i}");
     }
     assert_eq!(members.hashes().await.len(), 1, "the same everywhere");
@@ -43,7 +43,7 @@ async fn check_one_store(members: &Members) {
 
 /// Returns the term and its leader, as a member sees them.
 async fn term(members: &Members, i: usize) -> (u64, u64) {
-    let mut maintenance = members.place(i).maintenance().await;
+    let mut maintenance = members.urls(i).maintenance().await;
     let status = maintenance.status(pb::StatusRequest {}).await.expect("a status").into_inner();
     (status.raft_term, status.leader)
 }
@@ -64,9 +64,9 @@ fn der(pem: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM")
 }
 
-async fn shown_at(place: &Place) -> CertificateDer<'static> {
-    let address = place.peer.strip_prefix("https://").expect("a URL");
-    shown_by(tokio::net::TcpStream::connect(address).await.expect("it listens")).await
+async fn certificate_at(urls: &MemberUrls) -> CertificateDer<'static> {
+    let address = urls.peer.strip_prefix("https://").expect("a URL");
+    peer_certificate(tokio::net::TcpStream::connect(address).await.expect("it listens")).await
 }
 
 /// Runs a `cairn cert` command in a directory.
@@ -99,7 +99,7 @@ fn from_cairn_cert(dir: &Path, name: &str) -> Vec<String> {
 
 // rule: TL-3, TL-12
 #[test]
-fn s11_members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_tell_no_secret() {
+fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_tell_no_secret() {
     let dir = tempfile::tempdir().expect("a directory");
     for line in [
         "init",
@@ -112,12 +112,12 @@ fn s11_members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_a
         cert(dir.path(), line);
     }
     run(async {
-        let mut members = Members::start_at(places(), |_, place| from_cairn_cert(dir.path(), &place.name));
+        let mut members = Members::start_at(all_urls(), |_, urls| from_cairn_cert(dir.path(), &urls.name));
         check_one_store(&members).await;
         // A follower asks the leader about the lease, over plain HTTP with TLS.
         let leader = members.leader().await;
         let follower = (leader + 1) % MEMBERS;
-        let mut lease = members.place(follower).lease().await;
+        let mut lease = members.urls(follower).lease().await;
         let granted = lease.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.expect("granted");
         let left = pb::LeaseTimeToLiveRequest { id: granted.into_inner().id, keys: false };
         let left = lease.lease_time_to_live(left).await.expect("an answer").into_inner();
@@ -130,7 +130,7 @@ fn s11_members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_a
         cert(dir.path(), "rotate --within=400");
         for i in 0..MEMBERS {
             let fresh = fs::read_to_string(dir.path().join(format!("certs/m{i}.pem"))).expect("it is there");
-            assert_eq!(shown_at(&members.place(i)).await, der(&fresh), "member {i} shows the new one");
+            assert_eq!(certificate_at(&members.urls(i)).await, der(&fresh), "member {i} shows the new one");
         }
         check_one_store(&members).await;
         for (i, connected) in connected.into_iter().enumerate() {
@@ -146,12 +146,12 @@ fn s11_members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_a
         // A member that joins receives a snapshot.
         let leader = members.leader().await;
         let others: Vec<usize> = (0..MEMBERS).collect();
-        close_to_strangers(&members.place(leader)).await;
-        let token = log_in(&members.place(follower)).await;
+        close_to_strangers(&members.urls(leader)).await;
+        let token = log_in(&members.urls(follower)).await;
         let last = write_past_the_log(&members, &others).await;
-        let place = Place::secure("m3");
-        let wanted = pb::MemberAddRequest { peer_urls: vec![place.peer.clone()], is_learner: false };
-        let mut cluster = members.place(leader).cluster().await;
+        let urls = MemberUrls::secure("m3");
+        let wanted = pb::MemberAddRequest { peer_urls: vec![urls.peer.clone()], is_learner: false };
+        let mut cluster = members.urls(leader).cluster().await;
         let refused = cluster.member_add(wanted.clone()).await.expect_err("of nobody");
         assert_eq!(
             (refused.code(), refused.message()),
@@ -162,7 +162,7 @@ fn s11_members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_a
             async move { cluster.member_add(wanted).await.ok() }
         })
         .await;
-        let joined = members.join(place, &from_cairn_cert(dir.path(), "m3"));
+        let joined = members.join(urls, &from_cairn_cert(dir.path(), "m3"));
         block_in_place(|| members.restart(joined, tempfile::tempdir().expect("a directory")));
         check_follows(&mut members, joined, last).await;
 
@@ -174,7 +174,7 @@ fn s11_members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_a
         let secrets: Vec<&str> = secrets.iter().map(String::as_str).filter(|line| line.len() >= 8).collect();
         assert!(secrets.len() >= 2 + 6 * 2, "keys have lines");
         for i in members.live() {
-            let address = members.place(i).client.replace("http://", "");
+            let address = members.urls(i).client.replace("http://", "");
             let metrics = crate::http::get(&address, "/metrics").await.body;
             let mut daemon = members.take(i);
             daemon.signal(Signal::KILL);
@@ -200,9 +200,9 @@ impl Trio {
         let files = files(dir.path());
         let ca = files.put("ca.pem", authority.pem());
         let list = files.put(LIST, authority.revoke(&[]));
-        let members = Members::start_at(places(), |_, place| {
-            let serial = place.name[1..].parse::<u64>().expect("a number") + 0xA0;
-            let [cert, key] = show(&files, &place.name, &issue(&authority, &place.name, serial));
+        let members = Members::start_at(all_urls(), |_, urls| {
+            let serial = urls.name[1..].parse::<u64>().expect("a number") + 0xA0;
+            let [cert, key] = show(&files, &urls.name, &issue(&authority, &urls.name, serial));
             vec![
                 format!("--peer-cert-file={cert}"),
                 format!("--peer-key-file={key}"),
@@ -221,9 +221,9 @@ impl Trio {
 
     /// Kills the last member and starts it again. Waits until the first member has refused it in both directions, and
     /// it has logged the refusal itself. Then calls `mend`, and waits until the member is accepted again.
-    fn refuse_the_last(&mut self, refused: &Refusal, mend: impl Fn(&Trio)) {
+    fn refuse_the_last(&mut self, refused: &RejectionLines, mend: impl Fn(&Trio)) {
         let last = MEMBERS - 1;
-        let url = self.members.place(last).peer;
+        let url = self.members.urls(last).peer;
         let dir = self.members.kill(last);
         let mut daemon = self.members.spawn(last, dir);
         let first = self.members.member(0);
@@ -243,14 +243,14 @@ impl Trio {
         };
         daemon.wait_for_line(refused.told, said);
         daemon.read_all();
-        assert!(!daemon.has_said("established connection to a peer"), "{:#?}", daemon.log);
+        assert!(!daemon.has_logged("established connection to a peer"), "{:#?}", daemon.log);
         mend(self);
         self.members.put_back(last, daemon.ready());
     }
 }
 
 fn issue(authority: &Authority, name: &str, serial: u64) -> Issued {
-    authority.issue(Ask { name, serial, hosts: &["127.0.0.1"], ..Ask::default() })
+    authority.issue(ClientOptions { name, serial, hosts: &["127.0.0.1"], ..ClientOptions::default() })
 }
 
 fn show(files: &Files, name: &str, issued: &Issued) -> [String; 2] {
@@ -258,7 +258,7 @@ fn show(files: &Files, name: &str, issued: &Issued) -> [String; 2] {
 }
 
 /// The log lines about a refused member.
-struct Refusal {
+struct RejectionLines {
     /// The error of a member that dials it.
     dialling: &'static str,
     /// The error of a member that it dials.
@@ -273,11 +273,11 @@ fn a_member_that_cannot_be_verified_is_refused_at_both_ends_until_its_files_are_
     run(async {
         let mut trio = Trio::start();
         let good = issue(&trio.authority, "m2", 0xB0);
-        let elsewhere = Ask { name: "m2", hosts: &["10.9.9.9"], ..Ask::default() };
+        let elsewhere = ClientOptions { name: "m2", hosts: &["10.9.9.9"], ..ClientOptions::default() };
         let cases = [
             (
                 issue(&Authority::new("a stranger"), "m2", 1),
-                Refusal {
+                RejectionLines {
                     dialling: "tls: failed to verify certificate: x509: certificate signed by unknown authority: add its \
                                authority to --peer-trusted-ca-file, if it is a member",
                     listening: "tls: failed to verify certificate: x509: certificate signed by unknown authority",
@@ -286,7 +286,7 @@ fn a_member_that_cannot_be_verified_is_refused_at_both_ends_until_its_files_are_
             ),
             (
                 issue(&trio.authority, "other", 2),
-                Refusal {
+                RejectionLines {
                     dialling: "client certificate authentication failed: neither --peer-cert-allowed-cn nor \
                                --peer-cert-allowed-hostname names its holder",
                     listening: "client certificate authentication failed",
@@ -295,7 +295,7 @@ fn a_member_that_cannot_be_verified_is_refused_at_both_ends_until_its_files_are_
             ),
             (
                 trio.authority.issue(elsewhere),
-                Refusal {
+                RejectionLines {
                     dialling: "tls: failed to verify certificate: x509: certificate is valid for 10.9.9.9, not \
                                127.0.0.1: issue it for the host of its peer URL, or announce a host that it names",
                     listening: "x509: certificate is valid for 10.9.9.9, not 127.0.0.1",
@@ -314,7 +314,7 @@ fn a_member_that_cannot_be_verified_is_refused_at_both_ends_until_its_files_are_
 
 // rule: TL-3
 #[test]
-fn s17_a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it() {
+fn a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it() {
     run(async {
         let mut trio = Trio::start();
         check_one_store(&trio.members).await;
@@ -322,7 +322,7 @@ fn s17_a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it
         trio.files().put(LIST, trio.authority.revoke(&[0xA2]));
         check_one_store(&trio.members).await;
         assert_eq!(term(&trio.members, 0).await, before, "connections that stand are not touched");
-        let refused = Refusal {
+        let refused = RejectionLines {
             dialling: "transport: certificate serial a2 revoked: it is in --peer-crl-file: issue another one, if its \
                        holder is a member",
             listening: "transport: certificate serial a2 revoked",
@@ -339,14 +339,14 @@ fn s17_a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it
 #[test]
 fn members_that_make_their_own_certificates_talk_under_tls_and_verify_nobody() {
     run(async {
-        let mut members = Members::start_at(places(), |_, _| vec!["--peer-auto-tls".into()]);
+        let mut members = Members::start_at(all_urls(), |_, _| vec!["--peer-auto-tls".into()]);
         check_one_store(&members).await;
         for i in 0..MEMBERS {
             let daemon = members.member(i);
-            assert!(daemon.has_said("peer auto TLS encrypts and verifies nobody"), "{:#?}", daemon.log);
+            assert!(daemon.has_logged("peer auto TLS encrypts and verifies nobody"), "{:#?}", daemon.log);
             let made = daemon.data_dir().join("fixtures/peer/cert.pem");
             let made = fs::read_to_string(made).expect("it was made");
-            assert_eq!(shown_at(&members.place(i)).await, der(&made));
+            assert_eq!(certificate_at(&members.urls(i)).await, der(&made));
         }
     });
 }

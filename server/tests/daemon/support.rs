@@ -32,7 +32,7 @@ use tonic::transport::{Channel, Endpoint};
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_cairn");
 const LIFE_S: u32 = 300;
 /// The longest time that a test waits for anything.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(5);
 
 pub struct Daemon {
@@ -69,7 +69,7 @@ impl Daemon {
     /// Waits until the daemon serves clients.
     pub fn ready(self) -> Daemon {
         let mut daemon = self;
-        while !daemon.has_said("successfully notified") && !daemon.has_said("notifying init daemon") {
+        while !daemon.has_logged("successfully notified") && !daemon.has_logged("notifying init daemon") {
             assert!(daemon.read_line(), "it ended before it was ready: {:#?}", daemon.log);
         }
         daemon.clients = daemon.addresses("serving client traffic");
@@ -134,10 +134,10 @@ impl Daemon {
     /// # Panics
     /// If a line is not an object with etcd's keys (LG-5).
     pub fn read_line(&mut self) -> bool {
-        match self.lines.recv_timeout(PATIENCE) {
+        match self.lines.recv_timeout(WAIT_MAX) {
             Ok(line) => self.keep(&line),
             Err(RecvTimeoutError::Disconnected) => return false,
-            Err(RecvTimeoutError::Timeout) => panic!("it said nothing for {PATIENCE:?}"),
+            Err(RecvTimeoutError::Timeout) => panic!("it said nothing for {WAIT_MAX:?}"),
         }
         true
     }
@@ -152,14 +152,14 @@ impl Daemon {
     }
 
     /// Returns true if a line has this text in its message or its cause.
-    pub fn has_said(&self, message: &str) -> bool {
-        let says = |value: &serde_json::Value| value.as_str().is_some_and(|text| text.contains(message));
-        self.log.iter().any(|line| says(&line["msg"]) || says(&line["error"]))
+    pub fn has_logged(&self, message: &str) -> bool {
+        let contains = |value: &serde_json::Value| value.as_str().is_some_and(|text| text.contains(message));
+        self.log.iter().any(|line| contains(&line["msg"]) || contains(&line["error"]))
     }
 
     /// Waits for a line with this message.
     pub fn wait_for(&mut self, message: &str) {
-        while !self.has_said(message) {
+        while !self.has_logged(message) {
             assert!(self.read_line(), "it ended and never said {message:?}: {:#?}", self.log);
         }
     }
@@ -169,7 +169,7 @@ impl Daemon {
         let begin = Instant::now();
         while !self.log.iter().any(&is) {
             assert!(self.read_line(), "it ended and never said {what}: {:#?}", self.log);
-            assert!(begin.elapsed() < PATIENCE, "it never said {what}: {:#?}", self.log);
+            assert!(begin.elapsed() < WAIT_MAX, "it never said {what}: {:#?}", self.log);
         }
     }
 
@@ -313,8 +313,8 @@ impl Drop for Daemon {
 /// Passes on the daemon's output, line by line, until it ends.
 fn lines_of(stderr: ChildStderr) -> Receiver<String> {
     let (sender, lines) = channel();
-    let mut said = BufReader::new(stderr).lines().map(|line| line.expect("a pipe of ours has text"));
-    std::thread::spawn(move || said.try_for_each(|line| sender.send(line)));
+    let mut output = BufReader::new(stderr).lines().map(|line| line.expect("a pipe of ours has text"));
+    std::thread::spawn(move || output.try_for_each(|line| sender.send(line)));
     lines
 }
 
@@ -356,17 +356,17 @@ pub fn memory_of(pid: u32) -> u64 {
 /// Runs a test against servers, within a time limit.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, test).await }).expect("the test ends in time")
+    runtime.block_on(async { tokio::time::timeout(WAIT_MAX, test).await }).expect("the test ends in time")
 }
 
 /// Asks again until an answer comes, within a time limit.
-pub async fn until<T, F: Future<Output = Option<T>>>(mut ask: impl FnMut() -> F) -> T {
+pub async fn until<T, F: Future<Output = Option<T>>>(mut poll: impl FnMut() -> F) -> T {
     let begin = Instant::now();
     loop {
-        if let Some(found) = ask().await {
+        if let Some(found) = poll().await {
             return found;
         }
-        assert!(begin.elapsed() < PATIENCE, "it never came");
+        assert!(begin.elapsed() < WAIT_MAX, "it never came");
         tokio::time::sleep(POLL).await;
     }
 }
@@ -392,12 +392,12 @@ where
     B: http_body::Body<Data = bytes::Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let (code, text, _) = raw_answer(address, path, headers, body).await;
+    let (code, text, _) = raw_response(address, path, headers, body).await;
     (code, text)
 }
 
 /// Does the same, and also returns the bytes before the status.
-pub async fn raw_answer<B>(
+pub async fn raw_response<B>(
     address: &str,
     path: &str,
     headers: &[(&str, &[u8])],

@@ -6,10 +6,10 @@
 //! Never     sleeps, except to see that a silent connection is ended.
 
 use crate::{
-    certs::{Ask, Authority, Client, Issued, files},
+    certs::{Authority, Client, ClientOptions, Issued, files},
     frames::{self, PING},
     gateway::KEY,
-    support::{Daemon, PATIENCE, run, run_to_end, until},
+    support::{Daemon, WAIT_MAX, run, run_to_end, until},
     web::{self, Headers, Reply, UPGRADE},
 };
 use cairn_proto::{
@@ -31,12 +31,12 @@ struct Secured {
 
 impl Secured {
     fn start(flags: &[&str]) -> Secured {
-        Self::start_showing(Ask::default(), |_, _| Vec::new(), flags)
+        Self::start_showing(ClientOptions::default(), |_, _| Vec::new(), flags)
     }
 
     /// Starts a daemon. `more` writes files and returns the flags for them.
     fn start_showing(
-        ask: Ask<'_>,
+        ask: ClientOptions<'_>,
         more: impl FnOnce(&Authority, &crate::certs::Files) -> Vec<String>,
         flags: &[&str],
     ) -> Secured {
@@ -56,7 +56,7 @@ impl Secured {
     }
 
     fn issue(&self, name: &str, serial: u64) -> Issued {
-        self.authority.issue(Ask { name, serial, ..Ask::default() })
+        self.authority.issue(ClientOptions { name, serial, ..ClientOptions::default() })
     }
 
     fn client(&self, shows: Option<&Issued>) -> Client {
@@ -71,8 +71,8 @@ fn trusting(authority: &Authority, files: &crate::certs::Files) -> Vec<String> {
 
 async fn put(channel: Channel, key: &str) -> Result<i64, tonic::Status> {
     let put = pb::PutRequest { key: key.to_owned().into(), value: "v".into(), ..Default::default() };
-    let answer = KvClient::new(channel).put(put).await?.into_inner();
-    Ok(answer.header.expect("a header").revision)
+    let response = KvClient::new(channel).put(put).await?.into_inner();
+    Ok(response.header.expect("a header").revision)
 }
 
 /// Returns true if the server accepts a client.
@@ -87,15 +87,15 @@ async fn enters(client: &Client, address: &str) -> bool {
 #[test]
 fn one_secure_port_serves_grpc_and_http_1_to_clients_that_offer_it_or_nothing() {
     let secured = Secured::start(&[]);
-    assert!(secured.daemon.has_said("serving client traffic securely"));
-    assert!(!secured.daemon.has_said("insecurely"));
+    assert!(secured.daemon.has_logged("serving client traffic securely"));
+    assert!(!secured.daemon.has_logged("insecurely"));
     run(async {
         let (client, address) = (secured.client(None), secured.address());
         let channel = client.channel(address).await.expect("it shakes hands");
         assert_eq!(put(channel, "k").await.expect("put"), 2);
         for protocols in [&[][..], &["http/1.1"]] {
-            let answer = client.get(address, "/version", protocols).await.expect("an answer");
-            assert!(answer.contains("\"etcdserver\":\"3.7.1\""), "{protocols:?}: {answer}");
+            let response = client.get(address, "/version", protocols).await.expect("an answer");
+            assert!(response.contains("\"etcdserver\":\"3.7.1\""), "{protocols:?}: {response}");
         }
         for (protocols, chosen) in [(&["h2", "http/1.1"][..], Some(&b"h2"[..])), (&["http/1.1"], None)] {
             let stream = client.connect(address, protocols).await.expect("it shakes hands");
@@ -120,8 +120,8 @@ fn http_and_https_urls_of_one_address_are_told_apart_by_the_first_byte() {
         std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
     let both = format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}");
     let secured = Secured::start(&[&both]);
-    assert!(secured.daemon.has_said("serving client traffic securely"));
-    assert!(secured.daemon.has_said("insecurely"));
+    assert!(secured.daemon.has_logged("serving client traffic securely"));
+    assert!(secured.daemon.has_logged("insecurely"));
     run(async {
         assert!(enters(&secured.client(None), secured.address()).await);
         assert_eq!(put(secured.daemon.channel().await, "plain").await.expect("put"), 3);
@@ -189,14 +189,14 @@ fn client_certificates_are_asked_for_and_verified_where_authorities_are_named() 
     let authorities = |authority: &Authority, files: &crate::certs::Files| {
         vec![format!("--trusted-ca-file={}", files.put("ca.pem", authority.pem()))]
     };
-    let secured = Secured::start_showing(Ask::default(), authorities, &[]);
-    let stranger = Authority::new("a stranger").issue(Ask::default());
-    let late = secured.authority.issue(Ask { days: 0, ..Ask::default() });
+    let secured = Secured::start_showing(ClientOptions::default(), authorities, &[]);
+    let stranger = Authority::new("a stranger").issue(ClientOptions::default());
+    let late = secured.authority.issue(ClientOptions { days: 0, ..ClientOptions::default() });
     run(async {
         let address = secured.address();
         assert!(enters(&secured.client(Some(&secured.issue("alice", 7))), address).await);
-        for (shows, why) in [(None, "none"), (Some(&stranger), "a stranger's"), (Some(&late), "expired")] {
-            assert!(!enters(&secured.client(shows), address).await, "{why}");
+        for (shows, reason) in [(None, "none"), (Some(&stranger), "a stranger's"), (Some(&late), "expired")] {
+            assert!(!enters(&secured.client(shows), address).await, "{reason}");
         }
     });
     let mut daemon = secured.daemon;
@@ -223,7 +223,7 @@ fn client_certificates_are_asked_for_and_verified_where_authorities_are_named() 
 #[test]
 fn a_certificate_must_be_valid_for_an_allowed_host() {
     let secured = Secured::start_showing(
-        Ask::default(),
+        ClientOptions::default(),
         trusting,
         &["--client-cert-allowed-hostname=a.example.org,b.example.org"],
     );
@@ -235,7 +235,11 @@ fn a_certificate_must_be_valid_for_an_allowed_host() {
             (&["c.example.org"], false),
             (&[], false),
         ] {
-            let shows = secured.authority.issue(Ask { name: "a.example.org", hosts, ..Ask::default() });
+            let shows = secured.authority.issue(ClientOptions {
+                name: "a.example.org",
+                hosts,
+                ..ClientOptions::default()
+            });
             let client = secured.client(Some(&shows));
             assert_eq!(enters(&client, secured.address()).await, expected, "{hosts:?}");
         }
@@ -250,7 +254,7 @@ fn a_certificate_must_be_valid_for_an_allowed_host() {
 #[test]
 fn a_peer_must_have_an_allowed_common_name() {
     let peers = |authority: &Authority, files: &crate::certs::Files| {
-        let issued = authority.issue(Ask::default());
+        let issued = authority.issue(ClientOptions::default());
         vec![
             "--listen-peer-urls=https://127.0.0.1:0".into(),
             format!("--peer-cert-file={}", files.put("peer.pem", issued.cert)),
@@ -259,7 +263,7 @@ fn a_peer_must_have_an_allowed_common_name() {
             "--peer-cert-allowed-cn=m1,m2".into(),
         ]
     };
-    let secured = Secured::start_showing(Ask::default(), peers, &["--log-level=debug"]);
+    let secured = Secured::start_showing(ClientOptions::default(), peers, &["--log-level=debug"]);
     let peer = secured.daemon.peers[0].clone();
     run(async {
         for (name, expected) in [("m1", true), ("m2", true), ("m3", false), ("", false)] {
@@ -345,7 +349,7 @@ const BY_NAME: [(&str, [Option<&str>; 3]); 4] = [
 // rule: AU-31
 #[test]
 fn the_common_name_of_a_certificate_is_a_user() {
-    let secured = Secured::start_showing(Ask::default(), trusting, &["--bcrypt-cost=4"]);
+    let secured = Secured::start_showing(ClientOptions::default(), trusting, &["--bcrypt-cost=4"]);
     run(async {
         let address = secured.address();
         let channel = secured.client(Some(&secured.issue("root", 2))).channel(address).await.expect("let in");
@@ -402,7 +406,7 @@ fn authorities_alone_make_no_user_of_a_certificate() {
     let authorities = |authority: &Authority, files: &crate::certs::Files| {
         vec![format!("--trusted-ca-file={}", files.put("ca.pem", authority.pem()))]
     };
-    let secured = Secured::start_showing(Ask::default(), authorities, &["--bcrypt-cost=4"]);
+    let secured = Secured::start_showing(ClientOptions::default(), authorities, &["--bcrypt-cost=4"]);
     run(async {
         let channel =
             secured.client(Some(&secured.issue("root", 2))).channel(secured.address()).await.expect("let in");
@@ -421,9 +425,9 @@ fn authorities_alone_make_no_user_of_a_certificate() {
 
 // rule: TL-3
 #[test]
-fn s17_a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_list_on() {
+fn a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_list_on() {
     let revoking = |authority: &Authority, files: &crate::certs::Files| {
-        let peer = authority.issue(Ask::default());
+        let peer = authority.issue(ClientOptions::default());
         let ca = files.put("ca.pem", authority.pem());
         let list = files.put("list.crl", authority.revoke(&[]));
         vec![
@@ -438,7 +442,7 @@ fn s17_a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the
             format!("--peer-crl-file={list}"),
         ]
     };
-    let secured = Secured::start_showing(Ask::default(), revoking, &[]);
+    let secured = Secured::start_showing(ClientOptions::default(), revoking, &[]);
     let (grpc, http) = (secured.daemon.clients[0].clone(), secured.daemon.clients[1].clone());
     let peer = secured.daemon.peers[0].clone();
     let (good, bad) = (secured.issue("good", 0x1234), secured.issue("bad", 0xABCD));
@@ -472,7 +476,8 @@ fn s17_a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the
 // rule: TL-3
 #[test]
 fn changed_files_are_shown_to_new_connections_and_do_not_touch_old_ones() {
-    let secured = Secured::start_showing(Ask { serial: 1, ..Ask::default() }, trusting, &[]);
+    let secured =
+        Secured::start_showing(ClientOptions { serial: 1, ..ClientOptions::default() }, trusting, &[]);
     let shown = async |client: &Client| -> Vec<u8> {
         let stream = client.connect(secured.address(), &["h2"]).await.expect("it shakes hands");
         stream.get_ref().1.peer_certificates().expect("it shows one")[0].to_vec()
@@ -495,7 +500,7 @@ fn changed_files_are_shown_to_new_connections_and_do_not_touch_old_ones() {
         files.put("server.key", &fresh.key);
         assert_eq!(shown(&client).await, der(&fresh));
 
-        let others = Client::new(&secured.authority, Some(&other.issue(Ask::default())));
+        let others = Client::new(&secured.authority, Some(&other.issue(ClientOptions::default())));
         assert!(!enters(&others, secured.address()).await);
         files.put("ca.pem", format!("{}{}", secured.authority.pem(), other.pem()));
         assert!(enters(&others, secured.address()).await, "a new authority");
@@ -505,12 +510,12 @@ fn changed_files_are_shown_to_new_connections_and_do_not_touch_old_ones() {
     });
     let mut daemon = secured.daemon;
     daemon.wait_for("loaded changed TLS files");
-    assert!(daemon.has_said("cannot load changed TLS files; those loaded before stay in force"));
+    assert!(daemon.has_logged("cannot load changed TLS files; those loaded before stay in force"));
 }
 
 #[test]
-fn s17_no_handshake_is_resumed() {
-    let secured = Secured::start_showing(Ask::default(), trusting, &[]);
+fn no_handshake_is_resumed() {
+    let secured = Secured::start_showing(ClientOptions::default(), trusting, &[]);
     run(async {
         for version in [ProtocolVersion::TLSv1_2, ProtocolVersion::TLSv1_3] {
             let user = secured.issue("user", 5);
@@ -542,7 +547,7 @@ fn a_certificate_of_its_own_is_made_once_for_its_owner_alone() {
     assert_eq!(fs::read_to_string(fixtures.join("cert.pem")).ok(), Some(made.clone()));
     run(async {
         let stream = tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
-        let shown = crate::certs::shown_by(stream).await;
+        let shown = crate::certs::peer_certificate(stream).await;
         use rustls::pki_types::{CertificateDer, pem::PemObject as _};
         assert_eq!(shown, CertificateDer::from_pem_slice(made.as_bytes()).expect("PEM"));
     });
@@ -552,7 +557,7 @@ fn a_certificate_of_its_own_is_made_once_for_its_owner_alone() {
 #[test]
 fn files_win_over_a_certificate_to_be_made() {
     let secured = Secured::start(&["--auto-tls"]);
-    assert!(secured.daemon.has_said("ignoring client auto TLS since certs given"));
+    assert!(secured.daemon.has_logged("ignoring client auto TLS since certs given"));
     assert!(!secured.daemon.data_dir().join("fixtures").exists());
 }
 
@@ -564,7 +569,7 @@ fn versions_and_suites_are_those_of_the_flags() {
         "--tls-max-version=TLS1.2",
         "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_CBC_SHA",
     ]);
-    assert!(secured.daemon.has_said("cipher suite is not offered"));
+    assert!(secured.daemon.has_logged("cipher suite is not offered"));
     run(async {
         let stream = secured.client(None).connect(secured.address(), &["h2"]).await.expect("it shakes hands");
         let session = stream.get_ref().1;
@@ -591,8 +596,11 @@ fn versions_and_suites_are_those_of_the_flags() {
 // rule: TL-5
 #[test]
 fn metrics_are_told_to_certificates_that_name_where_they_come_from() {
-    let secured =
-        Secured::start_showing(Ask::default(), trusting, &["--listen-metrics-urls=https://127.0.0.1:0"]);
+    let secured = Secured::start_showing(
+        ClientOptions::default(),
+        trusting,
+        &["--listen-metrics-urls=https://127.0.0.1:0"],
+    );
     let metrics = secured.daemon.metrics[0].clone();
     run(async {
         for (hosts, expected) in [
@@ -602,7 +610,7 @@ fn metrics_are_told_to_certificates_that_name_where_they_come_from() {
             (&["10.1.2.3"], false),
             (&["elsewhere.invalid"], false),
         ] {
-            let issued = secured.authority.issue(Ask { hosts, ..Ask::default() });
+            let issued = secured.authority.issue(ClientOptions { hosts, ..ClientOptions::default() });
             let client = secured.client(Some(&issued));
             let told = client.get(&metrics, "/metrics", &[]).await;
             assert_eq!(told.is_ok_and(|page| page.contains("etcd_server_id")), expected, "{hosts:?}");
@@ -617,7 +625,8 @@ fn metrics_are_told_to_certificates_that_name_where_they_come_from() {
 
 #[test]
 fn the_days_that_a_certificate_is_valid_are_told_and_warned_about() {
-    let secured = Secured::start_showing(Ask { days: 6, ..Ask::default() }, |_, _| Vec::new(), &[]);
+    let secured =
+        Secured::start_showing(ClientOptions { days: 6, ..ClientOptions::default() }, |_, _| Vec::new(), &[]);
     run(async {
         let client = secured.client(None);
         let page = until(async || {
@@ -636,7 +645,7 @@ fn the_days_that_a_certificate_is_valid_are_told_and_warned_about() {
     assert!(line["days"] == 5 || line["days"] == 6, "{line}");
     assert_eq!(line["listeners"], "client");
     let long = Secured::start(&[]);
-    assert!(!long.daemon.has_said("a certificate ends soon"), "a hundred days are left");
+    assert!(!long.daemon.has_logged("a certificate ends soon"), "a hundred days are left");
 }
 
 #[test]
@@ -644,12 +653,12 @@ fn files_that_cannot_be_used_stop_the_start_with_their_name() {
     let dir = tempfile::tempdir().expect("a directory");
     let files = files(dir.path());
     let (authority, other) = (Authority::new("a"), Authority::new("b"));
-    let (one, two) = (authority.issue(Ask::default()), other.issue(Ask::default()));
+    let (one, two) = (authority.issue(ClientOptions::default()), other.issue(ClientOptions::default()));
     let (cert, key) = (files.put("1.pem", &one.cert), files.put("1.key", &one.key));
     let other_key = files.put("2.key", &two.key);
     let (empty, absent) = (files.put("empty", ""), dir.path().join("absent").display().to_string());
     let ca = files.put("ca.pem", authority.pem());
-    for (flags, why) in [
+    for (flags, reason) in [
         (vec![("cert-file", &cert), ("key-file", &other_key)], "private key does not match public key"),
         (vec![("cert-file", &empty), ("key-file", &key)], "empty: no certificate in PEM"),
         (vec![("cert-file", &cert), ("key-file", &empty)], "empty: no private key in PEM"),
@@ -675,14 +684,14 @@ fn files_that_cannot_be_used_stop_the_start_with_their_name() {
         let all: Vec<&str> = all.iter().map(String::as_str).collect();
         let (status, _, said) = run_to_end(&all, dir.path());
         assert_eq!(status, Some(1), "{said}");
-        assert!(said.contains(why), "{why}: {said}");
+        assert!(said.contains(reason), "{reason}: {said}");
         assert!(!said.contains("PRIVATE KEY"), "{said}");
     }
 }
 
 // rule: TL-11
 #[test]
-fn s18_connections_that_never_shake_hands_end_in_ten_seconds_and_hold_up_nobody() {
+fn connections_that_never_shake_hands_end_in_ten_seconds_and_hold_up_nobody() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     const SILENT: usize = 500;
     let secured = Secured::start(&["--listen-client-http-urls=http://127.0.0.1:0"]);
@@ -706,7 +715,7 @@ fn s18_connections_that_never_shake_hands_end_in_ten_seconds_and_hold_up_nobody(
         for (n, mut stream) in silent.into_iter().enumerate() {
             let mut rest = Vec::new();
             // The connection may be reset or closed. Both are an end.
-            let end = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+            let end = tokio::time::timeout(WAIT_MAX, stream.read_to_end(&mut rest)).await;
             assert!(end.is_ok(), "connection {n} was never ended");
         }
         let took = begin.elapsed().as_secs();
@@ -728,9 +737,9 @@ async fn https(
 
 // rule: AU-32
 #[test]
-fn s03_no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
+fn no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
     let secured = Secured::start_showing(
-        Ask { name: "root", ..Ask::default() },
+        ClientOptions { name: "root", ..ClientOptions::default() },
         trusting,
         &["--bcrypt-cost=4", "--rest-prefix=/kv"],
     );
@@ -754,10 +763,12 @@ fn s03_no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
             .await;
         let token = [("authorization", token["token"].as_str().expect("a token"))];
         for request in ["POST /v3/kv/put", "POST /v3beta/kv/put", "PUT /kv/k"] {
-            for (shows, why) in [(&root, "CommonName of client sending"), (&nameless, "user name is empty")] {
+            for (shows, reason) in
+                [(&root, "CommonName of client sending"), (&nameless, "user name is empty")]
+            {
                 let said =
                     https(&secured, shows, request, &[], KEY).await.expect("let in").through("\n").await;
-                assert!(said.contains(why), "{request}: {said}");
+                assert!(said.contains(reason), "{request}: {said}");
             }
             assert!(https(&secured, &nameless, request, &token, KEY).await.expect("let in").status < 300);
         }
@@ -766,7 +777,7 @@ fn s03_no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
 }
 
 #[test]
-fn s17_a_revoked_certificate_opens_no_websocket_and_no_json_call() {
+fn a_revoked_certificate_opens_no_websocket_and_no_json_call() {
     let revoking = |authority: &Authority, files: &crate::certs::Files| {
         [
             trusting(authority, files),
@@ -774,7 +785,7 @@ fn s17_a_revoked_certificate_opens_no_websocket_and_no_json_call() {
         ]
         .concat()
     };
-    let secured = Secured::start_showing(Ask::default(), revoking, &[]);
+    let secured = Secured::start_showing(ClientOptions::default(), revoking, &[]);
     let (good, bad) = (secured.issue("good", 7), secured.issue("bad", 8));
     let statuses = async |shows| {
         [

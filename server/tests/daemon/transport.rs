@@ -7,11 +7,11 @@
 use crate::{
     frames::{DATA, END_HEADERS, END_STREAM, HEADERS, RawClient, call, field, frame},
     gateway::KEY,
-    http::{ask, get},
-    support::{Daemon, PATIENCE, run, until},
+    http::{get, request},
+    support::{Daemon, WAIT_MAX, run, until},
     web::{metric_becomes, send},
 };
-use cairn_http2::{hpack::Decoder, limits::HEAD_BYTES_MAX};
+use cairn_http2::{hpack::HpackDecoder, limits::HEAD_BYTES_MAX};
 use cairn_proto::{errors, etcdserverpb as pb, v3lockpb::LockRequest};
 use std::collections::BTreeMap;
 use tokio::{
@@ -37,7 +37,7 @@ async fn trailers(server: &Daemon, block: &[u8], messages: &[&[u8]]) -> BTreeMap
     let body: Vec<u8> = messages.iter().flat_map(framed).collect();
     let frames = [frame(HEADERS, END_HEADERS, 1, block), frame(DATA, END_STREAM, 1, &body)].concat();
     let stream = TcpStream::connect(&server.clients[0]).await.expect("it listens");
-    let (mut client, mut decoder) = (RawClient::open(stream, &frames).await, Decoder::default());
+    let (mut client, mut decoder) = (RawClient::open(stream, &frames).await, HpackDecoder::default());
     loop {
         let (flags, block) = client.next_of(HEADERS).await.expect("an answer");
         let fields = decoder.decode(&block).expect("a header block");
@@ -101,10 +101,10 @@ async fn post(address: &str, path: &str, body: &str) -> TcpStream {
 /// Closes the sending side, and reads until the server closes the other.
 async fn half_close(mut stream: TcpStream) -> String {
     stream.shutdown().await.expect("half closed");
-    let mut answer = String::new();
-    let read = tokio::time::timeout(PATIENCE / 2, stream.read_to_string(&mut answer)).await;
+    let mut response = String::new();
+    let read = tokio::time::timeout(WAIT_MAX / 2, stream.read_to_string(&mut response)).await;
     read.expect("the server closes").expect("text");
-    answer
+    response
 }
 
 #[test]
@@ -131,8 +131,11 @@ fn a_client_that_stops_sending_gets_its_answer_on_every_port() {
         for (path, body) in
             [("/v3/kv/put", KEY), ("/v3/lease/keepalive", "{}"), ("/v3/maintenance/snapshot", "")]
         {
-            let answer = half_close(post(client, path, body).await).await;
-            assert!(answer.starts_with("HTTP/1.1 200") && !answer.contains("\"error\""), "{path}: {answer}");
+            let response = half_close(post(client, path, body).await).await;
+            assert!(
+                response.starts_with("HTTP/1.1 200") && !response.contains("\"error\""),
+                "{path}: {response}"
+            );
         }
     });
 }
@@ -186,8 +189,8 @@ fn paths_are_cleaned_and_decoded_as_by_gos_router() {
             (metrics, "//metrics", "/metrics"),
             (peer, "//members", "/members"),
         ] {
-            let answer = get(address, path).await;
-            assert_eq!((answer.status, answer.headers["location"].as_str()), (307, location), "{path}");
+            let response = get(address, path).await;
+            assert_eq!((response.status, response.headers["location"].as_str()), (307, location), "{path}");
         }
         for (address, path, status) in [
             (client, "/%68ealth?serializable=true", 200),
@@ -228,7 +231,7 @@ fn the_head_of_an_http_1_request_has_the_bound_of_http_2() {
     run(async {
         for server in [&member, &proxy_of(&member)] {
             let header = |bytes: usize| format!("x: {}\r\n", "v".repeat(bytes));
-            let within = ask(&server.clients[0], "GET", "/health", &header(HEAD_BYTES_MAX - 200)).await;
+            let within = request(&server.clients[0], "GET", "/health", &header(HEAD_BYTES_MAX - 200)).await;
             assert_eq!(within.status, 200);
             // The server has read every byte when it refuses this head, so no reset overtakes its answer.
             let mut stream = TcpStream::connect(&server.clients[0]).await.expect("it listens");

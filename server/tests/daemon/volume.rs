@@ -28,8 +28,8 @@ impl Volume {
         let (options, source) = (format!("size={mib}m"), format!("{MARK}{}", std::process::id()));
         match run("mount", &["-t", "tmpfs", "-o", &options, &source, path(at.path())]) {
             Ok(()) => Some(Volume { at }),
-            Err(why) => {
-                skip(&format!("this machine does not allow mounts: {why}"));
+            Err(reason) => {
+                skip(&format!("this machine does not allow mounts: {reason}"));
                 None
             }
         }
@@ -66,8 +66,8 @@ impl Volume {
 impl Drop for Volume {
     fn drop(&mut self) {
         // After a failed test a process may still have a file open. The file system then ends with that process.
-        if let Err(why) = run("umount", &["--lazy", path(self.path())]) {
-            eprintln!("{} stays mounted: {why}", self.path().display());
+        if let Err(reason) = run("umount", &["--lazy", path(self.path())]) {
+            eprintln!("{} stays mounted: {reason}", self.path().display());
         }
     }
 }
@@ -92,8 +92,8 @@ fn path(path: &Path) -> &str {
 
 fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output().map_err(|e| format!("{program}: {e}"))?;
-    let why = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(why.lines().next().unwrap_or("failed").to_owned()) }
+    let reason = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(reason.lines().next().unwrap_or("failed").to_owned()) }
 }
 
 /// Counts the calling test as skipped.

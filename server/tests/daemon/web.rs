@@ -5,7 +5,7 @@
 //! Holds     an answer is read only as far as the test asks.
 //! Never     judges an answer.
 
-use crate::support::{Daemon, PATIENCE};
+use crate::support::{Daemon, WAIT_MAX};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
@@ -92,7 +92,7 @@ pub fn socket(
     message: &str,
 ) -> (WebSocket<std::net::TcpStream>, String) {
     let mut stream = std::net::TcpStream::connect(&daemon.clients[0]).expect("it listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("set");
+    stream.set_read_timeout(Some(WAIT_MAX)).expect("set");
     let lines: Vec<_> =
         UPGRADE.iter().chain(headers).map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\n{}\r\n", lines.concat()).expect("sent");

@@ -6,7 +6,7 @@
 
 use cairn::config::{
     Config, file,
-    given::{Asked, Given},
+    raw::{Invocation, RawConfig},
     urls, value,
 };
 use cairn_engine::fuzz::Target;
@@ -38,13 +38,13 @@ fn flags(input: &[u8]) -> bool {
     }
     let variables = environment.lines().filter_map(|line| line.split_once('='));
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    match Given::read(&arguments, variables) {
+    match RawConfig::read(&arguments, variables) {
         Err(why) => {
             assert!(!why.to_string().is_empty());
             false
         }
-        Ok(Asked::Help | Asked::Version) => false,
-        Ok(Asked::Serve(given)) => match Config::new(&given) {
+        Ok(Invocation::Help | Invocation::Version) => false,
+        Ok(Invocation::Serve(given)) => match Config::new(&given) {
             Ok((config, _)) => {
                 assert!(!config.listen_client.is_empty() && config.heartbeat_ms > 0);
                 true

@@ -4,7 +4,7 @@
 //! Holds     no frame is larger than its reader allows, and a decoded message has the form in which it is sent.
 
 use bytes::Bytes;
-use cairn::member::peers::wire::{Batch, Frames, Hello, frame};
+use cairn::member::peers::wire::{FrameReader, Hello, MessageBatch, frame};
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_engine::fuzz::Target;
 use futures_util::FutureExt as _;
@@ -21,15 +21,15 @@ const SUM_AT: usize = 5;
 
 fn run(input: &[u8]) -> bool {
     let read = async {
-        let mut frames = Frames::new(Full::new(Bytes::copy_from_slice(input)), HELLO_BYTES_MAX);
+        let mut frames = FrameReader::new(Full::new(Bytes::copy_from_slice(input)), HELLO_BYTES_MAX);
         let hello: Hello = frames.expect().await.ok()?;
         assert!(hello.encoded_len() <= HELLO_BYTES_MAX);
         frames.allow(BATCH_BYTES_MAX);
         let mut messages = 0;
         while let Some(bytes) = frames.next().await.ok()? {
             assert!(bytes.len() <= BATCH_BYTES_MAX);
-            let batch = Batch::read(bytes).ok()?;
-            assert_eq!(Batch::decode(batch.encode_to_vec().as_slice()).as_ref(), Ok(&batch));
+            let batch = MessageBatch::read(bytes).ok()?;
+            assert_eq!(MessageBatch::decode(batch.encode_to_vec().as_slice()).as_ref(), Ok(&batch));
             messages += batch.messages.iter().filter(|message| message.kind().is_some()).count();
         }
         Some(messages)
@@ -77,8 +77,9 @@ fn samples() -> Vec<Vec<u8>> {
         ..message(MessageKind::Append)
     };
     let beat = PeerMessage { context: Bytes::from_static(&[7; 16]), ..message(MessageKind::Heartbeat) };
-    let batch =
-        |messages: &[&PeerMessage]| Batch { messages: messages.iter().map(|m| (*m).clone()).collect() };
+    let batch = |messages: &[&PeerMessage]| MessageBatch {
+        messages: messages.iter().map(|m| (*m).clone()).collect(),
+    };
     [vec![batch(&[&append])], vec![batch(&[&beat]), batch(&[&append, &beat]), batch(&[])]]
         .iter()
         .map(|batches| {

@@ -5,9 +5,11 @@
 //! Holds     a connection always ends after the client has sent its last byte.
 //! Never     reaches a method: the answer to each request is the length of its path.
 
-use cairn::transport::{body::Body, connection::Connection, http1, http2, protocol, upload::Upload};
+use cairn::transport::{
+    body::ResponseBody, connection::ConnectionState, http1, http2, protocol, upload::IncomingBody,
+};
 use cairn_engine::fuzz::Target;
-use cairn_http2::{Head, PREFACE, Pings, Settings};
+use cairn_http2::{PREFACE, PingPolicy, RequestHead, Settings};
 use futures_util::FutureExt as _;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -29,13 +31,13 @@ const HEAD_BYTES: usize = 9;
 const END: Duration = Duration::from_secs(300);
 
 async fn serve(mut stream: DuplexStream, answered: Arc<AtomicUsize>) -> io::Result<()> {
-    let answer = move |request: Request<Upload>| {
+    let answer = move |request: Request<IncomingBody>| {
         let (answered, len) = (answered.clone(), request.uri().path().len());
         async move {
             // The client may cut off the body.
             request.into_body().collect().await.ok();
             answered.fetch_add(1, Relaxed);
-            Response::new(Body::plain(len.to_string()))
+            Response::new(ResponseBody::plain(len.to_string()))
         }
         .boxed()
     };
@@ -44,11 +46,11 @@ async fn serve(mut stream: DuplexStream, answered: Arc<AtomicUsize>) -> io::Resu
         return http1::serve(stream, first, Arc::default(), Box::new(answer), never).await;
     }
     let settings =
-        Settings { streams_max: 100, pings: Pings::Apart(Duration::from_secs(5)), keep_alive: None };
-    let server = http2::Server { settings, debts: Some(Arc::default()), room: Arc::default() };
+        Settings { streams_max: 100, pings: PingPolicy::Apart(Duration::from_secs(5)), keep_alive: None };
+    let server = http2::Http2Server { settings, debts: Some(Arc::default()), room: Arc::default() };
     let service = tower::service_fn(move |request| answer(request).map(Ok));
-    let handler = |head: &Head, upload| http2::adapt(service.clone(), head, upload);
-    server.serve(stream, &first, &Connection::default(), handler, never).await
+    let handler = |head: &RequestHead, upload| http2::adapt(service.clone(), head, upload);
+    server.serve(stream, &first, &ConnectionState::default(), handler, never).await
 }
 
 fn run(input: &[u8]) -> bool {

@@ -6,7 +6,7 @@
 
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use cairn::jwt::{Jwt, JwtConfig, Method};
+use cairn::jwt::{JwtConfig, JwtProvider, SigningMethod};
 use cairn_engine::fuzz::Target;
 use std::sync::LazyLock;
 
@@ -17,12 +17,12 @@ const NOW_S: u64 = 1_000;
 /// An input that begins with this byte is signed by the test. Other inputs are complete tokens.
 const SIGNED: u8 = b'+';
 
-static KEYS: LazyLock<Jwt> = LazyLock::new(|| {
+static KEYS: LazyLock<JwtProvider> = LazyLock::new(|| {
     let dir = tempfile::tempdir().expect("a directory");
     let private = dir.path().join("secret");
     std::fs::write(&private, SECRET).expect("written");
-    let method = Method::named("HS256").expect("a method");
-    Jwt::open(JwtConfig { method, public: None, private: Some(private), ttl_s: 300 }).expect("opened")
+    let method = SigningMethod::named("HS256").expect("a method");
+    JwtProvider::open(JwtConfig { method, public: None, private: Some(private), ttl_s: 300 }).expect("opened")
 });
 
 fn sign(signed: &str) -> String {

@@ -53,7 +53,7 @@ impl fmt::Write for Digest {
 }
 
 /// Returns the digest of what `fill` adds.
-pub fn of(fill: impl FnOnce(&mut Digest)) -> u64 {
+pub fn compute(fill: impl FnOnce(&mut Digest)) -> u64 {
     let mut digest = Digest::default();
     fill(&mut digest);
     digest.value()

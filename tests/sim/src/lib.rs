@@ -21,7 +21,7 @@ pub mod world;
 
 use stats::Stats;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use swarm::Founders;
+use swarm::InitialSize;
 use world::{Violation, World};
 
 /// Runs one seed. Returns the counts and the digest of the run. A panic counts as a broken rule.
@@ -44,7 +44,7 @@ pub fn text_of(panic: &(dyn std::any::Any + Send)) -> &str {
 ///
 /// # Errors
 /// The first broken rule, or a seed whose two runs differ.
-pub fn run_seeds(first: u64, count: u64, founders: Founders) -> Result<Stats, Violation> {
+pub fn run_seeds(first: u64, count: u64, founders: InitialSize) -> Result<Stats, Violation> {
     let mut all = Stats::default();
     for seed in first..first + count {
         let once = || run(World::new(seed, founders, false));

@@ -7,7 +7,7 @@
 
 use cairn_sim::{
     bare, run, run_seeds, shrink, shrunk,
-    swarm::Founders,
+    swarm::InitialSize,
     world::{Violation, World},
 };
 use std::process::ExitCode;
@@ -19,7 +19,7 @@ const USAGE: &str =
 const MEMBERS_MAX: u64 = 7;
 
 struct Arguments {
-    founders: Founders,
+    founders: InitialSize,
     raft: bool,
     seeds: Option<u64>,
     first: u64,
@@ -30,7 +30,7 @@ struct Arguments {
 
 fn arguments() -> Result<Arguments, String> {
     let mut parsed = Arguments {
-        founders: Founders::Drawn,
+        founders: InitialSize::Drawn,
         raft: false,
         seeds: None,
         first: 1,
@@ -44,10 +44,10 @@ fn arguments() -> Result<Arguments, String> {
         let mut number = || text().and_then(|t| t.parse::<u64>().map_err(|e| format!("{word} {t}: {e}")));
         match word.as_str() {
             "--members" => match number()? {
-                members @ 1..=MEMBERS_MAX => parsed.founders = Founders::Of(members as usize),
+                members @ 1..=MEMBERS_MAX => parsed.founders = InitialSize::Of(members as usize),
                 other => return Err(format!("--members {other}: from 1 to {MEMBERS_MAX}")),
             },
-            "--forced" => parsed.founders = Founders::LostButOne,
+            "--forced" => parsed.founders = InitialSize::LostButOne,
             "--raft" => parsed.raft = true,
             "--seeds" => parsed.seeds = Some(number()?),
             "--first" => parsed.first = number()?,
@@ -67,8 +67,8 @@ fn arguments() -> Result<Arguments, String> {
 fn main() -> ExitCode {
     let arguments = match arguments() {
         Ok(arguments) => arguments,
-        Err(why) => {
-            eprintln!("{why}\n{USAGE}");
+        Err(error) => {
+            eprintln!("{error}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
@@ -86,18 +86,18 @@ fn main() -> ExitCode {
         }
         (false, None) => run_seeds(first, seeds.unwrap_or_default(), founders)
             .map(|stats| println!("{stats:?}"))
-            .map_err(|violation| told_and_shrunk(&violation)),
+            .map_err(|violation| report_and_shrink(&violation)),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("{why}");
+        Err(error) => {
+            eprintln!("{error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn told_and_shrunk(violation: &Violation) -> String {
+fn report_and_shrink(violation: &Violation) -> String {
     eprintln!("{violation}");
     // Panics are expected here: they are the failure that the search repeats.
     std::panic::set_hook(Box::new(|_| ()));

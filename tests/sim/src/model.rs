@@ -6,12 +6,12 @@
 //!           record of users is described in [`crate::users`].
 //! Never     looks at a member: it gets the entries of the log, and the world compares the results.
 
-use crate::{digest::Digest, users::Users};
+use crate::{digest::Digest, users::UserModel};
 use bytes::Bytes;
 use cairn_core::{
     Command,
     auth::Identity,
-    replica::conf::{ConfChange, Kind},
+    replica::conf::{ChangeKind, ConfChange},
 };
 use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue};
 use pb::request_op::Request;
@@ -22,7 +22,7 @@ use std::{
 
 /// An answer, in the same form for the model and the members.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Outcome {
+pub enum ModelOutcome {
     Refused(&'static str),
     Range {
         revision: i64,
@@ -42,7 +42,7 @@ pub enum Outcome {
     Txn {
         revision: i64,
         succeeded: bool,
-        responses: Vec<Outcome>,
+        responses: Vec<ModelOutcome>,
     },
     Revision(i64),
     Grant {
@@ -60,7 +60,7 @@ pub enum Outcome {
     Done,
 }
 
-impl Outcome {
+impl ModelOutcome {
     /// Adds the whole answer to a digest.
     pub fn digest(&self, into: &mut Digest) {
         let mut pairs = |kvs: &[KeyValue]| {
@@ -73,19 +73,21 @@ impl Outcome {
             }
         };
         match self {
-            Outcome::Range { kvs, .. } => pairs(kvs),
-            Outcome::Put { prev, .. } => pairs(prev.as_slice()),
-            Outcome::Delete { prevs, .. } => pairs(prevs),
-            Outcome::Txn { responses, .. } => responses.iter().for_each(|response| response.digest(into)),
+            ModelOutcome::Range { kvs, .. } => pairs(kvs),
+            ModelOutcome::Put { prev, .. } => pairs(prev.as_slice()),
+            ModelOutcome::Delete { prevs, .. } => pairs(prevs),
+            ModelOutcome::Txn { responses, .. } => {
+                responses.iter().for_each(|response| response.digest(into))
+            }
             _ => {}
         }
         let numbers = match self {
-            Outcome::Range { revision, kvs, count, more } => {
+            ModelOutcome::Range { revision, kvs, count, more } => {
                 [*revision, kvs.len() as i64, *count, i64::from(*more)]
             }
-            Outcome::Put { revision, prev } => [*revision, i64::from(prev.is_some()), 0, 1],
-            Outcome::Delete { revision, deleted, prevs } => [*revision, *deleted, prevs.len() as i64, 2],
-            Outcome::Txn { revision, succeeded, responses } => {
+            ModelOutcome::Put { revision, prev } => [*revision, i64::from(prev.is_some()), 0, 1],
+            ModelOutcome::Delete { revision, deleted, prevs } => [*revision, *deleted, prevs.len() as i64, 2],
+            ModelOutcome::Txn { revision, succeeded, responses } => {
                 [*revision, i64::from(*succeeded), responses.len() as i64, 3]
             }
             // The other answers are short, so their text is added.
@@ -97,7 +99,7 @@ impl Outcome {
 
 /// One change of one key: the new pair, or `None` for a deletion.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Change {
+pub struct KeyChange {
     pub key: Bytes,
     pub kv: Option<KeyValue>,
 }
@@ -108,7 +110,7 @@ pub struct Model {
     /// The versions of each key, by revision. `None` is a tombstone.
     keys: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
     /// The changes of each revision from 2 on.
-    history: Vec<Vec<Change>>,
+    history: Vec<Vec<KeyChange>>,
     /// The TTL of each lease, and the entry that granted it.
     leases: BTreeMap<i64, (i64, u64)>,
     pub compacted: i64,
@@ -117,7 +119,7 @@ pub struct Model {
     /// For each member, whether it is a learner, and its peer URLs.
     members: BTreeMap<u64, (bool, Vec<String>)>,
     removed: BTreeSet<u64>,
-    pub users: Users,
+    pub users: UserModel,
 }
 
 /// The revision of an empty store (HDR-1).
@@ -141,7 +143,7 @@ impl Model {
     }
 
     /// Returns the changes of one revision.
-    pub fn changes(&self, revision: i64) -> &[Change] {
+    pub fn changes(&self, revision: i64) -> &[KeyChange] {
         &self.history[(revision - FIRST - 1) as usize]
     }
 
@@ -196,7 +198,7 @@ impl Model {
         }
     }
 
-    fn alarm(&mut self, r: &pb::AlarmRequest) -> Outcome {
+    fn alarm(&mut self, r: &pb::AlarmRequest) -> ModelOutcome {
         use pb::alarm_request::AlarmAction;
         let one = (r.alarm, r.member_id);
         let alarms = match AlarmAction::try_from(r.action).expect("generated actions are known") {
@@ -208,7 +210,7 @@ impl Model {
             AlarmAction::Deactivate if self.alarms.remove(&one) => vec![(r.member_id, r.alarm)],
             AlarmAction::Deactivate => Vec::new(),
         };
-        Outcome::Alarms { revision: self.revision(), alarms }
+        ModelOutcome::Alarms { revision: self.revision(), alarms }
     }
 
     /// Returns the voters, sorted by id.
@@ -228,12 +230,12 @@ impl Model {
     fn refuses(&self, change: &ConfChange) -> Option<&'static str> {
         let id = change.member_id;
         let known = self.members.get(&id);
-        let adds = matches!(change.kind, Kind::AddVoter | Kind::AddLearner);
+        let adds = matches!(change.kind, ChangeKind::AddVoter | ChangeKind::AddLearner);
         let urls = urls_of(change);
         let taken = |(other, (_, theirs)): (&u64, &(bool, Vec<String>))| {
             *other != id && theirs.iter().any(|url| urls.contains(url))
         };
-        let brings_urls = adds || change.kind == Kind::Update;
+        let brings_urls = adds || change.kind == ChangeKind::Update;
         let full = self.learners().len() as u32 >= change.learners_max && change.learners_max > 0;
         if self.removed.contains(&id) || (!adds && known.is_none()) {
             Some(errors::MEMBER_NOT_FOUND.text)
@@ -241,11 +243,11 @@ impl Model {
             Some(errors::MEMBER_EXIST.text)
         } else if brings_urls && self.members.iter().any(taken) {
             Some(errors::PEER_URL_EXIST.text)
-        } else if change.kind == Kind::AddLearner && full {
+        } else if change.kind == ChangeKind::AddLearner && full {
             Some(errors::TOO_MANY_LEARNERS.text)
-        } else if change.kind == Kind::Promote && known.is_some_and(|(learns, _)| !learns) {
+        } else if change.kind == ChangeKind::Promote && known.is_some_and(|(learns, _)| !learns) {
             Some(errors::MEMBER_NOT_LEARNER.text)
-        } else if change.kind == Kind::Remove && self.voters() == [id] {
+        } else if change.kind == ChangeKind::Remove && self.voters() == [id] {
             Some(errors::MEMBER_NOT_ENOUGH_STARTED.text)
         } else {
             None
@@ -253,58 +255,62 @@ impl Model {
     }
 
     /// Applies a change of the membership.
-    pub fn change(&mut self, change: &ConfChange) -> Outcome {
+    pub fn change(&mut self, change: &ConfChange) -> ModelOutcome {
         if let Some(text) = self.refuses(change) {
-            return Outcome::Refused(text);
+            return ModelOutcome::Refused(text);
         }
         let id = change.member_id;
         match change.kind {
-            Kind::AddVoter | Kind::AddLearner => {
-                self.members.insert(id, (change.kind == Kind::AddLearner, urls_of(change)));
+            ChangeKind::AddVoter | ChangeKind::AddLearner => {
+                self.members.insert(id, (change.kind == ChangeKind::AddLearner, urls_of(change)));
             }
-            Kind::Remove => {
+            ChangeKind::Remove => {
                 self.members.remove(&id);
                 self.removed.insert(id);
             }
-            Kind::Promote => self.members.get_mut(&id).expect("it is known").0 = false,
-            Kind::Update => self.members.get_mut(&id).expect("it is known").1 = urls_of(change),
+            ChangeKind::Promote => self.members.get_mut(&id).expect("it is known").0 = false,
+            ChangeKind::Update => self.members.get_mut(&id).expect("it is known").1 = urls_of(change),
         }
         let all = self.members.iter().map(|(id, (learns, urls))| (*id, *learns, urls.clone()));
-        Outcome::Members(all.collect())
+        ModelOutcome::Members(all.collect())
     }
 
     /// Applies the entry `index` on behalf of `by`. Returns the result that its proposer must get.
-    pub fn apply(&mut self, index: u64, by: Option<&Identity>, command: &Command) -> Outcome {
+    pub fn apply(&mut self, index: u64, by: Option<&Identity>, command: &Command) -> ModelOutcome {
         let keys_of = |lease| self.attached(lease);
         let forbidden = self.forbidden(command).or_else(|| self.users.forbid(by, command, &keys_of));
         if let Some(text) = forbidden {
-            return Outcome::Refused(text);
+            return ModelOutcome::Refused(text);
         }
         match command {
             Command::Put(r) => self.alone(&Request::RequestPut(r.clone())),
             Command::DeleteRange(r) => self.alone(&Request::RequestDeleteRange(r.clone())),
             Command::Txn(r) => self.txn(r),
-            Command::Compact(r) if r.revision <= self.compacted => Outcome::Refused(errors::COMPACTED.text),
-            Command::Compact(r) if r.revision > self.revision() => Outcome::Refused(errors::FUTURE_REV.text),
+            Command::Compact(r) if r.revision <= self.compacted => {
+                ModelOutcome::Refused(errors::COMPACTED.text)
+            }
+            Command::Compact(r) if r.revision > self.revision() => {
+                ModelOutcome::Refused(errors::FUTURE_REV.text)
+            }
             Command::Compact(r) => {
                 self.compacted = r.revision;
-                Outcome::Revision(self.revision())
+                ModelOutcome::Revision(self.revision())
             }
             Command::LeaseGrant(r) if self.leases.contains_key(&r.id) => {
-                Outcome::Refused(errors::LEASE_EXIST.text)
+                ModelOutcome::Refused(errors::LEASE_EXIST.text)
             }
             Command::LeaseGrant(r) => {
                 self.leases.insert(r.id, (r.ttl, index));
-                Outcome::Grant { revision: self.revision(), id: r.id, ttl: r.ttl }
+                ModelOutcome::Grant { revision: self.revision(), id: r.id, ttl: r.ttl }
             }
             Command::LeaseRevoke(r) => self.end_lease(r.id),
             // A new lease with the same id is a different lease.
             Command::LeaseEnd { id, granted_index } => match self.leases.get(id) {
                 Some((_, index)) if index == granted_index => self.end_lease(*id),
-                _ => Outcome::Refused(errors::LEASE_NOT_FOUND.text),
+                _ => ModelOutcome::Refused(errors::LEASE_NOT_FOUND.text),
             },
             Command::LeaseCheckpoint(_) | Command::ClusterVersion(_) | Command::MemberAttributes(_) => {
-                Outcome::Done
+                ModelOutcome::Done
             }
             Command::Downgrade(_) | Command::Later { .. } => {
                 unreachable!("no simulated member is of another version")
@@ -313,7 +319,7 @@ impl Model {
             Command::NoRoom { member_id } => {
                 let nospace = pb::AlarmType::Nospace as i32;
                 self.alarms.insert((nospace, *member_id));
-                Outcome::Alarms { revision: self.revision(), alarms: vec![(*member_id, nospace)] }
+                ModelOutcome::Alarms { revision: self.revision(), alarms: vec![(*member_id, nospace)] }
             }
             Command::Mirror(_) => unreachable!("no simulated cluster mirrors another one"),
             Command::Skip { .. } => unreachable!("no simulated member is restored from a backup"),
@@ -327,19 +333,19 @@ impl Model {
         live.filter(|kv| kv.lease == lease).map(|kv| kv.key).collect()
     }
 
-    fn end_lease(&mut self, id: i64) -> Outcome {
+    fn end_lease(&mut self, id: i64) -> ModelOutcome {
         if self.leases.remove(&id).is_none() {
-            return Outcome::Refused(errors::LEASE_NOT_FOUND.text);
+            return ModelOutcome::Refused(errors::LEASE_NOT_FOUND.text);
         }
-        let changes = self.attached(id).into_iter().map(|key| Change { key, kv: None }).collect();
+        let changes = self.attached(id).into_iter().map(|key| KeyChange { key, kv: None }).collect();
         self.commit(changes);
-        Outcome::Revision(self.revision())
+        ModelOutcome::Revision(self.revision())
     }
 
-    fn alone(&mut self, request: &Request) -> Outcome {
+    fn alone(&mut self, request: &Request) -> ModelOutcome {
         let before = self.revision();
         if let Err(text) = self.check(request) {
-            return Outcome::Refused(text);
+            return ModelOutcome::Refused(text);
         }
         let mut changes = Vec::new();
         let outcome = self.run(request, &BTreeMap::new(), before, &mut changes);
@@ -347,20 +353,20 @@ impl Model {
         outcome
     }
 
-    fn txn(&mut self, r: &pb::TxnRequest) -> Outcome {
+    fn txn(&mut self, r: &pb::TxnRequest) -> ModelOutcome {
         let before = self.revision();
         // All levels choose their branch before anything runs (TXN-14).
         let mut chosen = BTreeMap::new();
         self.choose(r, &mut chosen);
         if let Err(text) = self.check_path(r, &chosen, &mut Vec::new()) {
-            return Outcome::Refused(text);
+            return ModelOutcome::Refused(text);
         }
         let mut changes = Vec::new();
         let outcome = self.run_txn(r, &chosen, before, &mut changes);
         self.commit(changes);
         match outcome {
-            Outcome::Txn { succeeded, responses, .. } => {
-                Outcome::Txn { revision: self.revision(), succeeded, responses }
+            ModelOutcome::Txn { succeeded, responses, .. } => {
+                ModelOutcome::Txn { revision: self.revision(), succeeded, responses }
             }
             other => other,
         }
@@ -409,7 +415,7 @@ impl Model {
         match request {
             Request::RequestPut(r) => {
                 self.check_lease(r)?;
-                self.check_kept(r, &[])
+                self.check_key_exists(r, &[])
             }
             Request::RequestRange(r) if r.revision > self.revision() => Err(errors::FUTURE_REV.text),
             Request::RequestRange(r) if r.revision > 0 && r.revision < self.compacted => {
@@ -426,7 +432,7 @@ impl Model {
 
     /// Checks a put that keeps the value or lease: its key must exist. An earlier deletion in the same transaction
     /// removes the key (PUT-4, TXN-27).
-    fn check_kept(&self, r: &pb::PutRequest, deleted: &[(Bytes, Bytes)]) -> Result<(), &'static str> {
+    fn check_key_exists(&self, r: &pb::PutRequest, deleted: &[(Bytes, Bytes)]) -> Result<(), &'static str> {
         let gone = deleted.iter().any(|(from, end)| within(&r.key, from, end));
         let exists = !gone && self.at(&r.key, self.revision()).is_some();
         let keeps = r.ignore_lease || r.ignore_value;
@@ -448,7 +454,7 @@ impl Model {
             }
             // In a transaction, the check of the key comes before the check of the lease.
             Request::RequestPut(r) => {
-                self.check_kept(r, deleted)?;
+                self.check_key_exists(r, deleted)?;
                 self.check_lease(r)
             }
             request => self.check(request),
@@ -460,8 +466,8 @@ impl Model {
         r: &pb::TxnRequest,
         chosen: &BTreeMap<*const pb::TxnRequest, bool>,
         before: i64,
-        changes: &mut Vec<Change>,
-    ) -> Outcome {
+        changes: &mut Vec<KeyChange>,
+    ) -> ModelOutcome {
         let succeeded = chosen[&std::ptr::from_ref(r)];
         let ops = if succeeded { &r.success } else { &r.failure };
         let run = |op: &pb::RequestOp| {
@@ -469,7 +475,7 @@ impl Model {
         };
         let responses = ops.iter().map(run).collect();
         // The header of a nested transaction has only zeros (HDR-9).
-        Outcome::Txn { revision: 0, succeeded, responses }
+        ModelOutcome::Txn { revision: 0, succeeded, responses }
     }
 
     /// Runs one request after the earlier ones of the same revision.
@@ -478,8 +484,8 @@ impl Model {
         request: &Request,
         chosen: &BTreeMap<*const pb::TxnRequest, bool>,
         before: i64,
-        changes: &mut Vec<Change>,
-    ) -> Outcome {
+        changes: &mut Vec<KeyChange>,
+    ) -> ModelOutcome {
         let main = before + 1;
         match request {
             Request::RequestTxn(r) => self.run_txn(r, chosen, before, changes),
@@ -503,20 +509,20 @@ impl Model {
                     value: if r.ignore_value { old.value } else { r.value.clone() },
                     lease: if r.ignore_lease { old.lease } else { r.lease },
                 };
-                changes.push(Change { key: r.key.clone(), kv: Some(kv) });
-                Outcome::Put { revision: main, prev: prev.filter(|_| r.prev_kv) }
+                changes.push(KeyChange { key: r.key.clone(), kv: Some(kv) });
+                ModelOutcome::Put { revision: main, prev: prev.filter(|_| r.prev_kv) }
             }
             Request::RequestDeleteRange(r) => {
                 let found = self.overlaid(&r.key, &r.range_end, before, changes);
-                changes.extend(found.iter().map(|kv| Change { key: kv.key.clone(), kv: None }));
+                changes.extend(found.iter().map(|kv| KeyChange { key: kv.key.clone(), kv: None }));
                 let revision = before + i64::from(!changes.is_empty());
                 let deleted = found.len() as i64;
-                Outcome::Delete { revision, deleted, prevs: if r.prev_kv { found } else { Vec::new() } }
+                ModelOutcome::Delete { revision, deleted, prevs: if r.prev_kv { found } else { Vec::new() } }
             }
         }
     }
 
-    fn overlaid(&self, from: &[u8], end: &[u8], before: i64, changes: &[Change]) -> Vec<KeyValue> {
+    fn overlaid(&self, from: &[u8], end: &[u8], before: i64, changes: &[KeyChange]) -> Vec<KeyValue> {
         let pairs = self.live(from, end, before).into_iter().map(|kv| (kv.key.clone(), kv));
         let mut pairs: BTreeMap<Bytes, KeyValue> = pairs.collect();
         for change in changes.iter().filter(|change| within(&change.key, from, end)) {
@@ -528,7 +534,7 @@ impl Model {
         pairs.into_values().collect()
     }
 
-    fn commit(&mut self, changes: Vec<Change>) {
+    fn commit(&mut self, changes: Vec<KeyChange>) {
         if changes.is_empty() {
             return;
         }
@@ -540,12 +546,12 @@ impl Model {
     }
 
     /// Returns the answer to a range at the store's revision `now`.
-    pub fn range(&self, r: &pb::RangeRequest, now: i64, compacted: i64) -> Outcome {
+    pub fn range(&self, r: &pb::RangeRequest, now: i64, compacted: i64) -> ModelOutcome {
         if r.revision > now {
-            return Outcome::Refused(errors::FUTURE_REV.text);
+            return ModelOutcome::Refused(errors::FUTURE_REV.text);
         }
         if r.revision > 0 && r.revision < compacted {
-            return Outcome::Refused(errors::COMPACTED.text);
+            return ModelOutcome::Refused(errors::COMPACTED.text);
         }
         let at = if r.revision > 0 { r.revision } else { now };
         cut(r, self.live(&r.key, &r.range_end, at), now)
@@ -567,11 +573,11 @@ fn puts(r: &pb::TxnRequest) -> bool {
 }
 
 /// Applies filters, order, limit, keys_only and count_only to the pairs of a range's interval (KV-11 to KV-22).
-fn cut(r: &pb::RangeRequest, mut kvs: Vec<KeyValue>, revision: i64) -> Outcome {
+fn cut(r: &pb::RangeRequest, mut kvs: Vec<KeyValue>, revision: i64) -> ModelOutcome {
     use pb::range_request::{SortOrder, SortTarget};
     let count = kvs.len() as i64;
     if r.count_only {
-        return Outcome::Range { revision, kvs: Vec::new(), count, more: false };
+        return ModelOutcome::Range { revision, kvs: Vec::new(), count, more: false };
     }
     let (order, target) = (r.sort_order(), r.sort_target());
     let limit = if r.limit > 0 { r.limit as usize } else { usize::MAX };
@@ -607,5 +613,5 @@ fn cut(r: &pb::RangeRequest, mut kvs: Vec<KeyValue>, revision: i64) -> Outcome {
             }
         }
     }
-    Outcome::Range { revision, kvs, count, more }
+    ModelOutcome::Range { revision, kvs, count, more }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, VecDeque};
 const FLIGHTS_MAX: usize = 4_000;
 
 /// A message on its way between two members, which are given by their places.
-pub struct Flight {
+pub struct InFlight {
     pub from: usize,
     pub to: usize,
     pub message: PeerMessage,
@@ -24,7 +24,7 @@ pub struct Flight {
 /// See the module.
 pub struct Network {
     options: NetworkOptions,
-    flights: VecDeque<Flight>,
+    flights: VecDeque<InFlight>,
     cut: BTreeSet<(usize, usize)>,
 }
 
@@ -34,7 +34,7 @@ impl Network {
     }
 
     /// Sends a message, which may be lost. Returns the message if it cannot leave and the sender learns of that.
-    pub fn send(&mut self, rng: &mut SplitMix, flight: Flight) -> Option<PeerMessage> {
+    pub fn send(&mut self, rng: &mut SplitMix, flight: InFlight) -> Option<PeerMessage> {
         if self.is_cut(flight.from, flight.to) {
             return Some(flight.message).filter(|_| self.options.tells);
         }
@@ -43,8 +43,8 @@ impl Network {
         }
         let once = flight.message.kind() == Some(MessageKind::Propose);
         if !once && self.options.doubled > 0 && rng.one_in(self.options.doubled) {
-            let Flight { from, to, ref message } = flight;
-            self.flights.push_back(Flight { from, to, message: message.clone() });
+            let InFlight { from, to, ref message } = flight;
+            self.flights.push_back(InFlight { from, to, message: message.clone() });
         }
         self.flights.push_back(flight);
         if self.flights.len() > FLIGHTS_MAX {
@@ -55,12 +55,12 @@ impl Network {
 
     /// Returns the next message that arrives. This is any message, or the oldest of any link if messages stay in
     /// order.
-    pub fn next(&mut self, rng: &mut SplitMix) -> Option<Flight> {
+    pub fn next(&mut self, rng: &mut SplitMix) -> Option<InFlight> {
         while !self.flights.is_empty() {
             let mut at = rng.index(self.flights.len());
             if !self.options.reordered {
                 let link = (self.flights[at].from, self.flights[at].to);
-                let same = |flight: &Flight| (flight.from, flight.to) == link;
+                let same = |flight: &InFlight| (flight.from, flight.to) == link;
                 at = self.flights.iter().position(same).expect("one is of this link");
             }
             let flight = self.flights.remove(at).expect("it is there");

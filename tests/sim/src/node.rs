@@ -7,15 +7,17 @@
 
 use bytes::Bytes;
 use cairn_core::auth::Identity;
-use cairn_core::boot::{BootConfig, BootError, Booted, boot};
+use cairn_core::boot::{BootConfig, BootError, BootedMember, boot};
 use cairn_core::lessor::{CHECKPOINTS_PER_ENTRY, Lessor};
 use cairn_core::replica::conf::ConfChange;
 use cairn_core::replica::log::EntryKind;
 use cairn_core::replica::message::PeerMessage;
-use cairn_core::replica::{Committed, Effects, Input, Leadership, Proposal, Replica, Stopped};
-use cairn_core::state::{Applied, Carried, Outcome, State};
-use cairn_core::watch::{Caught, HistoryError, Hub, HubOptions, Plan, ReaderHistory, Step};
-use cairn_core::{Command, EntryId, LogIndex, Refusal, Term};
+use cairn_core::replica::{CommittedEntry, Effects, Input, Leadership, Proposal, Replica, ReplicaError};
+use cairn_core::state::{ApplyResult, BatchOutcome, ProposalContext, State};
+use cairn_core::watch::{
+    CatchUpPlan, CatchUpResult, CatchUpStep, HistoryError, Hub, HubOptions, ReaderHistory,
+};
+use cairn_core::{Command, EntryId, LogIndex, RpcError, Term};
 use cairn_engine::{
     Db, Error, Scrub,
     io::{Budget, Progress},
@@ -30,7 +32,7 @@ use std::{
 
 /// The number of a client's request, or 0 for the member's own.
 pub type OpId = u64;
-pub type Kept = Carried<OpId>;
+pub type OpContext = ProposalContext<OpId>;
 
 /// The timeout of requests. It is also the time until a revoke is repeated.
 const REQUEST_TIMEOUT_MS: u64 = 7_000;
@@ -42,14 +44,14 @@ const OUTBOX_BYTES_CROWDED: usize = 8 << 10;
 /// The state of catching up watchers.
 enum CatchUp {
     Idle,
-    Planned(Plan),
-    Read(Caught),
+    Planned(CatchUpPlan),
+    Read(CatchUpResult),
 }
 
 /// The result of a turn of the state's thread.
-pub struct Turn {
-    pub entries: Vec<Committed<()>>,
-    pub outcome: Outcome<OpId>,
+pub struct ApplyRound {
+    pub entries: Vec<CommittedEntry<()>>,
+    pub outcome: BatchOutcome<OpId>,
     /// Reads that may run now.
     pub reads: Vec<OpId>,
     /// The index and request number of the entries that this member proposed.
@@ -64,14 +66,14 @@ pub struct Node {
     pub reader: Reader,
     pub hub: Hub,
     pub id: u64,
-    replica: Replica<Kept, OpId>,
-    effects: Effects<Kept, OpId>,
-    proposals: Vec<Proposal<Kept>>,
+    replica: Replica<OpContext, OpId>,
+    effects: Effects<OpContext, OpId>,
+    proposals: Vec<Proposal<OpContext>>,
     reads: Vec<OpId>,
     durable: Option<u64>,
     conf: Vec<(u64, Option<ConfChange>)>,
     /// Messages from peers, and other inputs for the replica.
-    inputs: Vec<Input<Kept, OpId>>,
+    inputs: Vec<Input<OpContext, OpId>>,
     /// Messages to peers.
     pub outbox: Vec<PeerMessage>,
     /// Peers that need a snapshot.
@@ -80,27 +82,27 @@ pub struct Node {
     pub accused: Vec<String>,
     /// The member was removed, and must stop.
     pub removed: bool,
-    committed: VecDeque<Committed<Kept>>,
+    committed: VecDeque<CommittedEntry<OpContext>>,
     waiting: BTreeMap<u64, Vec<OpId>>,
     pub leadership: Leadership,
     pub leads: bool,
     applied: u64,
     catchup: CatchUp,
     own_ids: u64,
-    pub refused: Vec<(OpId, Refusal)>,
-    pub refused_reads: Vec<(OpId, Refusal)>,
+    pub refused: Vec<(OpId, RpcError)>,
+    pub refused_reads: Vec<(OpId, RpcError)>,
     next_scan_ms: u64,
     /// A checkpoint has begun.
     freezing: bool,
     /// The newest batch that the log's thread knows to be durable.
     synced: u64,
     /// A planted mistake that the checks must find.
-    sabotage: Option<Sabotage>,
+    sabotage: Option<HostMutant>,
 }
 
 /// Planted mistakes in the host, which test the simulator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sabotage {
+pub enum HostMutant {
     /// The host reports data as durable before the sync.
     DurableBeforeSync,
     /// A member that does not lead yet answers a linearizable read at once.
@@ -117,24 +119,24 @@ pub enum Sabotage {
     RepairedWithoutItsLog,
 }
 
-impl Sabotage {
+impl HostMutant {
     /// The mistakes for runs with a single member, by name.
-    pub const ALL: [(&str, Sabotage); 5] = [
-        ("host-durable-before-sync", Sabotage::DurableBeforeSync),
-        ("host-read-before-lead", Sabotage::ReadBeforeLead),
-        ("host-watchers-forgotten", Sabotage::WatchersForgotten),
-        ("host-clock-ahead", Sabotage::ClockAhead),
-        ("host-proposed-twice", Sabotage::ProposedTwice),
+    pub const ALL: [(&str, HostMutant); 5] = [
+        ("host-durable-before-sync", HostMutant::DurableBeforeSync),
+        ("host-read-before-lead", HostMutant::ReadBeforeLead),
+        ("host-watchers-forgotten", HostMutant::WatchersForgotten),
+        ("host-clock-ahead", HostMutant::ClockAhead),
+        ("host-proposed-twice", HostMutant::ProposedTwice),
     ];
 
     /// The mistakes for runs with clusters, by name.
-    pub const OF_CLUSTERS: [(&str, Sabotage); 6] = [
-        ("cluster-durable-before-sync", Sabotage::DurableBeforeSync),
-        ("cluster-read-without-asking", Sabotage::ReadBeforeLead),
-        ("cluster-read-by-leader", Sabotage::ReadByLeader),
-        ("cluster-clock-ahead", Sabotage::ClockAhead),
-        ("cluster-proposed-twice", Sabotage::ProposedTwice),
-        ("cluster-repaired-without-its-log", Sabotage::RepairedWithoutItsLog),
+    pub const OF_CLUSTERS: [(&str, HostMutant); 6] = [
+        ("cluster-durable-before-sync", HostMutant::DurableBeforeSync),
+        ("cluster-read-without-asking", HostMutant::ReadBeforeLead),
+        ("cluster-read-by-leader", HostMutant::ReadByLeader),
+        ("cluster-clock-ahead", HostMutant::ClockAhead),
+        ("cluster-proposed-twice", HostMutant::ProposedTwice),
+        ("cluster-repaired-without-its-log", HostMutant::RepairedWithoutItsLog),
     ];
 }
 
@@ -144,9 +146,9 @@ impl Node {
         config: BootConfig,
         hub: HubOptions,
         boots: u64,
-        sabotage: Option<Sabotage>,
+        sabotage: Option<HostMutant>,
     ) -> Result<Node, BootError> {
-        let Booted { member_id, db, wal, state, lessor, replica, .. } = boot(config)?;
+        let BootedMember { member_id, db, wal, state, lessor, replica, .. } = boot(config)?;
         let reader = state.reader();
         let revision = reader.revision().map_err(|e| BootError::State(e.into()))?;
         let crowded = hub.seed.is_multiple_of(5);
@@ -191,7 +193,7 @@ impl Node {
 
     /// Proposes a request on behalf of `by`.
     pub fn propose(&mut self, op: OpId, by: Option<Identity>, command: Command) {
-        if self.sabotage == Some(Sabotage::ProposedTwice) && op.is_multiple_of(50) {
+        if self.sabotage == Some(HostMutant::ProposedTwice) && op.is_multiple_of(50) {
             self.proposals.push(proposal(op, by.clone(), command.clone(), 0));
         }
         self.proposals.push(proposal(op, by, command, op));
@@ -203,7 +205,7 @@ impl Node {
             kind: EntryKind::ConfChangeV2,
             leader_only: false,
             data: change.encode(),
-            carried: Carried { command: None, by: None, answer: op },
+            carried: ProposalContext { command: None, by: None, answer: op },
         });
     }
 
@@ -240,14 +242,14 @@ impl Node {
     /// Returns whether a linearizable read may run at once. A leader that is the only voter has applied everything.
     pub fn reads_alone(&self) -> bool {
         match self.sabotage {
-            Some(Sabotage::ReadBeforeLead) => true,
-            Some(Sabotage::ReadByLeader) => self.leads,
+            Some(HostMutant::ReadBeforeLead) => true,
+            Some(HostMutant::ReadByLeader) => self.leads,
             _ => self.leads && self.leadership.alone,
         }
     }
 
     /// Adds an input for the next turn of the replica.
-    pub fn tell(&mut self, input: Input<Kept, OpId>) {
+    pub fn push_input(&mut self, input: Input<OpContext, OpId>) {
         self.inputs.push(input);
     }
 
@@ -271,7 +273,7 @@ impl Node {
     }
 
     /// Runs one turn of the replica's thread, with everything in its queue.
-    pub fn replica_turn(&mut self, now_ms: u64, tick: bool) -> Result<(), String> {
+    pub fn step_replica(&mut self, now_ms: u64, tick: bool) -> Result<(), String> {
         let (replica, effects) = (&mut self.replica, &mut self.effects);
         let mut step = |input| replica.take_in(now_ms, input, effects);
         if let Some(batch) = self.durable.take() {
@@ -303,13 +305,13 @@ impl Node {
 
     fn perform(&mut self) -> Result<(), String> {
         let effects = &mut self.effects;
-        let refused = effects.misbehaved.drain(..).map(|(from, why)| format!("from {from:x}: {why}"));
+        let refused = effects.misbehaved.drain(..).map(|(from, reason)| format!("from {from:x}: {reason}"));
         self.accused.extend(refused);
-        if let Some(why) = effects.failed.take() {
-            if let Stopped::EntriesLost { .. } = why {
-                self.accused.push(why.to_string());
+        if let Some(reason) = effects.failed.take() {
+            if let ReplicaError::EntriesLost { .. } = reason {
+                self.accused.push(reason.to_string());
             }
-            return Err(why.to_string());
+            return Err(reason.to_string());
         }
         effects.sync = false;
         self.removed |= std::mem::take(&mut effects.removed);
@@ -326,7 +328,7 @@ impl Node {
         for (index, waiting) in effects.reads.drain(..) {
             self.waiting.entry(index).or_default().extend(waiting);
         }
-        self.refused.extend(effects.refused.drain(..).map(|(kept, refusal)| (kept.answer, refusal)));
+        self.refused.extend(effects.refused.drain(..).map(|(context, error)| (context.answer, error)));
         self.refused_reads.append(&mut effects.refused_reads);
         Ok(())
     }
@@ -334,7 +336,7 @@ impl Node {
     /// Runs one turn of the log's thread. If there is nothing to sync, it seals the newest batch. Returns false if
     /// the disk was full.
     pub fn sync(&mut self) -> Result<bool, Error> {
-        if self.sabotage == Some(Sabotage::DurableBeforeSync) {
+        if self.sabotage == Some(HostMutant::DurableBeforeSync) {
             self.durable = Some(u64::MAX);
             self.db.log_durable(self.wal.last_index());
             return Ok(true);
@@ -357,15 +359,16 @@ impl Node {
     }
 
     /// Runs one turn of the state's thread, with at most `max` of the waiting entries.
-    pub fn state_turn(&mut self, now_ms: u64, max: usize) -> Result<Turn, String> {
+    pub fn step_state(&mut self, now_ms: u64, max: usize) -> Result<ApplyRound, String> {
         let take = max.min(self.committed.len());
-        let batch: Vec<Committed<Kept>> = self.committed.drain(..take).collect();
-        let entries = batch.iter().map(|c| Committed { entry: c.entry.clone(), carried: None }).collect();
+        let batch: Vec<CommittedEntry<OpContext>> = self.committed.drain(..take).collect();
+        let entries =
+            batch.iter().map(|c| CommittedEntry { entry: c.entry.clone(), carried: None }).collect();
         let ops =
             batch.iter().filter_map(|c| c.carried.as_ref().map(|k| (c.entry.index, k.answer))).collect();
-        let mut outcome = Outcome::default();
+        let mut outcome = BatchOutcome::default();
         self.state.apply(now_ms, batch, &mut outcome, |_, _| {}).map_err(|e| e.to_string())?;
-        let forgotten = self.sabotage == Some(Sabotage::WatchersForgotten)
+        let forgotten = self.sabotage == Some(HostMutant::WatchersForgotten)
             && outcome.events.last().is_some_and(|e| e.main % 20 == 0);
         if !outcome.events.is_empty() && !forgotten {
             let history = history(&self.reader);
@@ -385,7 +388,7 @@ impl Node {
             reads.extend(first.remove());
         }
         self.timers(now_ms);
-        Ok(Turn { entries, outcome, reads, ops })
+        Ok(ApplyRound { entries, outcome, reads, ops })
     }
 
     fn timers(&mut self, now_ms: u64) {
@@ -394,7 +397,7 @@ impl Node {
             return;
         }
         self.next_scan_ms = now_ms + cairn_core::lessor::SCAN_INTERVAL_MS;
-        let ahead_ms = if self.sabotage == Some(Sabotage::ClockAhead) { 1_000 } else { 0 };
+        let ahead_ms = if self.sabotage == Some(HostMutant::ClockAhead) { 1_000 } else { 0 };
         let now_ms = now_ms + ahead_ms;
         let (expired, due) = {
             let mut lessor = self.lessor.lock().expect("one thread");
@@ -414,8 +417,14 @@ impl Node {
     }
 
     /// Does a part of a checkpoint. Returns true if a checkpoint was finished. The log keeps the entries after
-    /// `hold`, and `kept` entries for followers that are slightly behind.
-    pub fn checkpoint(&mut self, budget: Budget, confirm: bool, kept: u64, hold: u64) -> Result<bool, Error> {
+    /// `hold`, and `context` entries for followers that are slightly behind.
+    pub fn checkpoint(
+        &mut self,
+        budget: Budget,
+        confirm: bool,
+        context: u64,
+        hold: u64,
+    ) -> Result<bool, Error> {
         let full = |error: Error| match error {
             Error::NoSpace { .. } => Ok(Progress::More),
             error => Err(error),
@@ -429,15 +438,15 @@ impl Node {
             if confirm {
                 self.db.confirm()?;
             }
-            let floor = self.replica.applied().saturating_sub(kept).min(hold);
+            let floor = self.replica.applied().saturating_sub(context).min(hold);
             self.wal.release(self.db.log_floor().min(floor))?;
         }
         Ok(made)
     }
 
     /// Finishes a checkpoint of everything, and lowers the store's size. It then includes no reusable space.
-    pub fn defragment(&mut self, kept: u64, hold: u64) -> Result<(), Error> {
-        while !self.checkpoint(Budget::UNBOUNDED, false, kept, hold)? {
+    pub fn defragment(&mut self, context: u64, hold: u64) -> Result<(), Error> {
+        while !self.checkpoint(Budget::UNBOUNDED, false, context, hold)? {
             if !self.freezing {
                 break;
             }
@@ -476,9 +485,9 @@ impl Node {
         let mut busy = true;
         self.catchup = match std::mem::replace(&mut self.catchup, CatchUp::Idle) {
             CatchUp::Idle => match self.hub.plan(&history).map_err(fail)? {
-                Step::Read(plan) => CatchUp::Planned(plan),
-                Step::Again => CatchUp::Idle,
-                Step::Idle => {
+                CatchUpStep::Read(plan) => CatchUp::Planned(plan),
+                CatchUpStep::Again => CatchUp::Idle,
+                CatchUpStep::Idle => {
                     busy = false;
                     CatchUp::Idle
                 }
@@ -505,9 +514,9 @@ impl Node {
     }
 }
 
-fn proposal(id: u64, by: Option<Identity>, command: Command, answer: OpId) -> Proposal<Kept> {
+fn proposal(id: u64, by: Option<Identity>, command: Command, answer: OpId) -> Proposal<OpContext> {
     let data = command.encode_by(id, by.as_ref());
-    let carried = Carried { command: Some(command), by, answer };
+    let carried = ProposalContext { command: Some(command), by, answer };
     Proposal { id, kind: EntryKind::Normal, leader_only: false, data, carried }
 }
 
@@ -517,39 +526,46 @@ fn history(reader: &Reader) -> ReaderHistory {
 }
 
 /// Converts a member's answer into the model's form. `reader` answers the ranges of transactions.
-pub fn outcome(result: Result<Applied, Refusal>, reader: &Reader) -> Result<crate::model::Outcome, OpError> {
-    use crate::model::Outcome as O;
+pub fn outcome(
+    result: Result<ApplyResult, RpcError>,
+    reader: &Reader,
+) -> Result<crate::model::ModelOutcome, OpError> {
+    use crate::model::ModelOutcome as O;
     Ok(match result {
-        Err(refusal) => O::Refused(refusal.text),
-        Ok(Applied::Put { revision, prev_kv }) => O::Put { revision, prev: prev_kv.map(|kv| pair(&kv)) },
-        Ok(Applied::DeleteRange { revision, deleted, prev_kvs }) => {
+        Err(error) => O::Refused(error.text),
+        Ok(ApplyResult::Put { revision, prev_kv }) => O::Put { revision, prev: prev_kv.map(|kv| pair(&kv)) },
+        Ok(ApplyResult::DeleteRange { revision, deleted, prev_kvs }) => {
             O::Delete { revision, deleted, prevs: prev_kvs.iter().map(pair).collect() }
         }
-        Ok(Applied::Txn(done)) => txn(done, reader, true)?,
+        Ok(ApplyResult::Txn(done)) => txn(done, reader, true)?,
         Ok(
-            Applied::Compact { revision }
-            | Applied::LeaseRevoke { revision }
-            | Applied::Auth { revision }
-            | Applied::Authenticate { revision, .. },
+            ApplyResult::Compact { revision }
+            | ApplyResult::LeaseRevoke { revision }
+            | ApplyResult::Auth { revision }
+            | ApplyResult::Authenticate { revision, .. },
         ) => O::Revision(revision),
-        Ok(Applied::Alarm { revision, alarms }) => {
+        Ok(ApplyResult::Alarm { revision, alarms }) => {
             let alarms = alarms.iter().map(|one| (one.member_id, one.alarm)).collect();
             O::Alarms { revision, alarms }
         }
-        Ok(Applied::LeaseGrant { revision, id, ttl_s }) => O::Grant { revision, id, ttl: ttl_s },
-        Ok(Applied::Members(members)) => {
+        Ok(ApplyResult::LeaseGrant { revision, id, ttl_s }) => O::Grant { revision, id, ttl: ttl_s },
+        Ok(ApplyResult::Members(members)) => {
             let one = |member: cairn_proto::membershippb::Member| {
                 let raft = member.raft_attributes.unwrap_or_default();
                 (member.id, raft.is_learner, raft.peer_urls)
             };
             O::Members(members.into_iter().map(one).collect())
         }
-        Ok(Applied::Done) => O::Done,
+        Ok(ApplyResult::Done) => O::Done,
     })
 }
 
-fn txn(done: cairn_mvcc::TxnDone, reader: &Reader, outer: bool) -> Result<crate::model::Outcome, OpError> {
-    use crate::model::Outcome as O;
+fn txn(
+    done: cairn_mvcc::TxnDone,
+    reader: &Reader,
+    outer: bool,
+) -> Result<crate::model::ModelOutcome, OpError> {
+    use crate::model::ModelOutcome as O;
     use cairn_mvcc::OpDone;
     let mut responses = Vec::new();
     for response in done.responses {
@@ -569,9 +585,9 @@ fn txn(done: cairn_mvcc::TxnDone, reader: &Reader, outer: bool) -> Result<crate:
     Ok(O::Txn { revision, succeeded: done.succeeded, responses })
 }
 
-pub fn range(done: cairn_mvcc::RangeDone) -> crate::model::Outcome {
+pub fn range(done: cairn_mvcc::RangeDone) -> crate::model::ModelOutcome {
     let kvs = done.kvs.iter().map(pair).collect();
-    crate::model::Outcome::Range { revision: done.revision, kvs, count: done.count, more: done.more }
+    crate::model::ModelOutcome::Range { revision: done.revision, kvs, count: done.count, more: done.more }
 }
 
 pub fn pair(kv: &Bytes) -> cairn_proto::mvccpb::KeyValue {

@@ -14,24 +14,24 @@ const RUNS_MAX: usize = 400;
 /// Removes steps while the run still fails. `fails` runs only the given steps, and returns the failure. Returns
 /// `None` if even the run with all steps does not fail.
 pub fn shrink<V>(steps: Vec<u64>, mut fails: impl FnMut(&[u64]) -> Option<V>) -> Option<(Vec<u64>, V)> {
-    let mut kept = steps;
-    let mut found = fails(&kept)?;
+    let mut remaining = steps;
+    let mut found = fails(&remaining)?;
     let mut runs = 1;
-    let mut part = kept.len().div_ceil(2);
+    let mut part = remaining.len().div_ceil(2);
     while part > 0 && runs < RUNS_MAX {
         let mut at = 0;
-        while at < kept.len() && runs < RUNS_MAX {
-            let end = (at + part).min(kept.len());
-            let without = [&kept[..at], &kept[end..]].concat();
+        while at < remaining.len() && runs < RUNS_MAX {
+            let end = (at + part).min(remaining.len());
+            let without = [&remaining[..at], &remaining[end..]].concat();
             runs += 1;
             match fails(&without) {
-                Some(other) => (kept, found) = (without, other),
+                Some(other) => (remaining, found) = (without, other),
                 None => at = end,
             }
         }
         part /= 2;
     }
-    Some((kept, found))
+    Some((remaining, found))
 }
 
 /// Formats steps as `3,7-9`.

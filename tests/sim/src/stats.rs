@@ -4,7 +4,7 @@
 //! Owns      the counts, which tests compare with minimums.
 //! Never     says whether a count is high enough: the tests do.
 
-use crate::swarm::Moment;
+use crate::swarm::CrashMoment;
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -12,8 +12,8 @@ macro_rules! counts {
         #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
         pub struct Stats {
             $($(#[$doc])* pub $name: u64,)*
-            /// Crashes at a chosen state, by [`Moment`].
-            pub crashes_at: [u64; Moment::ALL.len()],
+            /// Crashes at a chosen state, by [`CrashMoment`].
+            pub crashes_at: [u64; CrashMoment::ALL.len()],
             /// The longest delay after a lease's time, among the timed leases.
             pub lease_late_ms: u64,
         }

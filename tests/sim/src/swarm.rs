@@ -64,7 +64,7 @@ pub enum Action {
 
 /// The number of members at the beginning.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Founders {
+pub enum InitialSize {
     Of(usize),
     /// Usually three; sometimes five or seven, or a single one that others join.
     Drawn,
@@ -72,19 +72,19 @@ pub enum Founders {
     LostButOne,
 }
 
-impl Founders {
+impl InitialSize {
     fn draw(self, rng: &mut SplitMix) -> usize {
         match self {
-            Founders::Of(members) => members,
-            Founders::Drawn => one_of(rng, &[3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 1, 1, 5, 5, 7]),
-            Founders::LostButOne => one_of(rng, &[3, 3, 3, 2, 2, 1, 5]),
+            InitialSize::Of(members) => members,
+            InitialSize::Drawn => one_of(rng, &[3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 1, 1, 5, 5, 7]),
+            InitialSize::LostButOne => one_of(rng, &[3, 3, 3, 2, 2, 1, 5]),
         }
     }
 }
 
 /// States in which random crashes rarely hit a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Moment {
+pub enum CrashMoment {
     /// A checkpoint has begun and not ended.
     InCheckpoint,
     /// A compaction was applied, and some of its garbage remains.
@@ -95,9 +95,13 @@ pub enum Moment {
     AppliedNotAnswered,
 }
 
-impl Moment {
-    pub const ALL: [Moment; 4] =
-        [Moment::InCheckpoint, Moment::InCompaction, Moment::DurableNotApplied, Moment::AppliedNotAnswered];
+impl CrashMoment {
+    pub const ALL: [CrashMoment; 4] = [
+        CrashMoment::InCheckpoint,
+        CrashMoment::InCompaction,
+        CrashMoment::DurableNotApplied,
+        CrashMoment::AppliedNotAnswered,
+    ];
 }
 
 /// See the module.
@@ -160,10 +164,10 @@ fn one_of<T: Copy>(rng: &mut SplitMix, choices: &[T]) -> T {
 }
 
 impl Swarm {
-    pub fn draw(rng: &mut SplitMix, founders: Founders) -> Swarm {
+    pub fn draw(rng: &mut SplitMix, founders: InitialSize) -> Swarm {
         use Action::*;
-        let cluster = founders != Founders::Of(1);
-        let is_short = founders == Founders::LostButOne;
+        let cluster = founders != InitialSize::Of(1);
+        let is_short = founders == InitialSize::LostButOne;
         let founders = founders.draw(rng);
         let mut weights = vec![
             (Write, one_of(rng, if cluster { &[100, 200, 400] } else { &[40, 100, 200] })),

@@ -7,7 +7,7 @@
 
 use crate::users;
 use bytes::Bytes;
-use cairn_core::{Command, door};
+use cairn_core::{Command, validate};
 use cairn_engine::sim::SplitMix;
 use cairn_proto::etcdserverpb as pb;
 use pb::{compare::TargetUnion, request_op::Request};
@@ -47,7 +47,7 @@ impl Traffic {
             8..11 => Command::DeleteRange(self.delete(rng)),
             11..16 => loop {
                 let txn = self.txn(rng, op, now, leases, 0);
-                if door::check_txn(&txn, 128).is_ok() {
+                if validate::check_txn(&txn, 128).is_ok() {
                     return Command::Txn(txn);
                 }
             },

@@ -7,7 +7,7 @@
 //!           this finds everything that a snapshot or a restart loses.
 //! Never     tests the rules for permissions: `core/tests/auth` does, and the record uses the same rules.
 
-use crate::{model::Outcome, node::Node};
+use crate::{model::ModelOutcome, node::Node};
 use bytes::Bytes;
 use cairn_core::{
     Command,
@@ -30,7 +30,7 @@ const ROLES: [&str; 4] = [ROOT, "reader", "writer", "keeper"];
 
 /// A member's users: the state that it uses, and the stored records that it would load at a start.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Shown {
+pub struct AuthSnapshot {
     enabled: bool,
     revision: u64,
     /// Each user with its roles and, while authentication is on, the hash of its password.
@@ -41,14 +41,14 @@ pub struct Shown {
 
 /// The record: see the module.
 #[derive(Default)]
-pub struct Users {
+pub struct UserModel {
     auth: Auth,
     stored: BTreeMap<Bytes, Bytes>,
     /// The expected state after each entry that changed it.
-    past: Vec<(u64, Shown)>,
+    past: Vec<(u64, AuthSnapshot)>,
 }
 
-impl Users {
+impl UserModel {
     pub fn enabled(&self) -> bool {
         self.auth.enabled()
     }
@@ -60,10 +60,10 @@ impl Users {
         revision: i64,
         by: Option<&Identity>,
         command: &AuthCommand,
-    ) -> Outcome {
+    ) -> ModelOutcome {
         let change = match self.auth.apply(by, command) {
             Ok(change) => change,
-            Err(refusal) => return Outcome::Refused(refusal.text),
+            Err(error) => return ModelOutcome::Refused(error.text),
         };
         for write in change.writes {
             match write.value {
@@ -71,8 +71,8 @@ impl Users {
                 None => self.stored.remove(&write.key[..]),
             };
         }
-        self.past.push((index, shown(&self.auth, self.stored.clone())));
-        Outcome::Revision(revision)
+        self.past.push((index, auth_snapshot(&self.auth, self.stored.clone())));
+        ModelOutcome::Revision(revision)
     }
 
     /// Returns the error if the sender lacks permission for a request (AUTH-3 to AUTH-5, AUTH-7).
@@ -83,21 +83,21 @@ impl Users {
         keys_of: &dyn Fn(i64) -> Vec<Bytes>,
     ) -> Option<&'static str> {
         let grants = self.auth.grants(by);
-        let mut attached = |lease| Ok::<_, cairn_core::Refusal>(keys_of(lease));
-        let judged = match command {
+        let mut attached = |lease| Ok::<_, cairn_core::RpcError>(keys_of(lease));
+        let checked = match command {
             Command::Put(r) => needs::put(&grants, r, &mut attached),
             Command::DeleteRange(r) => needs::delete_range(&grants, r),
             Command::Txn(r) => needs::txn(&grants, r, &mut attached),
             Command::LeaseRevoke(r) => needs::write_all(&grants, &keys_of(r.id)),
             _ => Ok(()),
         };
-        judged.err().map(|refusal| refusal.text)
+        checked.err().map(|error| error.text)
     }
 
     /// Returns the expected state of a member that has applied the entry `index`.
-    pub fn after(&self, index: u64) -> Shown {
+    pub fn after(&self, index: u64) -> AuthSnapshot {
         let newer = self.past.partition_point(|(changed, _)| *changed <= index);
-        let of_none = || shown(&Auth::default(), BTreeMap::new());
+        let of_none = || auth_snapshot(&Auth::default(), BTreeMap::new());
         newer.checked_sub(1).map_or_else(of_none, |at| self.past[at].1.clone())
     }
 
@@ -114,29 +114,29 @@ impl Users {
 }
 
 /// Returns the state of a member.
-pub fn held(node: &Node) -> Result<Shown, String> {
+pub fn held(node: &Node) -> Result<AuthSnapshot, String> {
     let stored = node.reader.small_scan(SmallTree::Auth).map_err(|e| e.to_string())?;
-    Ok(shown(&node.state.auth_cell().auth(), stored.into_iter().collect()))
+    Ok(auth_snapshot(&node.state.auth_cell().auth(), stored.into_iter().collect()))
 }
 
-fn shown(auth: &Auth, stored: BTreeMap<Bytes, Bytes>) -> Shown {
+fn auth_snapshot(auth: &Auth, stored: BTreeMap<Bytes, Bytes>) -> AuthSnapshot {
     let root = Identity { user: ROOT.into(), revision: auth.revision() };
     let by = auth.enabled().then_some(&root);
-    let told = "root may ask for everything";
+    let expectation = "root may ask for everything";
     let user = |name: String| {
         let hash = auth.password_hash(&name).ok().flatten();
-        let roles = auth.user_get(by, &name).expect(told);
+        let roles = auth.user_get(by, &name).expect(expectation);
         (name, (roles, hash))
     };
     let role = |name: String| {
-        let permissions = auth.role_get(by, &name).expect(told);
+        let permissions = auth.role_get(by, &name).expect(expectation);
         (name, permissions.into_iter().map(|p| (p.perm_type, p.key, p.range_end)).collect())
     };
-    Shown {
+    AuthSnapshot {
         enabled: auth.enabled(),
         revision: auth.revision(),
-        users: auth.user_list(by).expect(told).into_iter().map(user).collect(),
-        roles: auth.role_list(by).expect(told).into_iter().map(role).collect(),
+        users: auth.user_list(by).expect(expectation).into_iter().map(user).collect(),
+        roles: auth.role_list(by).expect(expectation).into_iter().map(role).collect(),
         stored,
     }
 }

@@ -6,9 +6,9 @@
 //!           compared with the model's changes since the last response (WATCH-17, 18, 23, 26, 29, 36, 39).
 //! Never     asks the member anything.
 
-use crate::model::{Change, Model};
+use crate::model::{KeyChange, Model};
 use bytes::Bytes;
-use cairn_core::watch::Out;
+use cairn_core::watch::OutboxItem;
 use cairn_proto::{
     etcdserverpb::{ResponseHeader, WatchCreateRequest},
     mvccpb, serve,
@@ -16,7 +16,7 @@ use cairn_proto::{
 use prost::Message;
 
 #[derive(Debug)]
-pub struct Watcher {
+pub struct WatcherModel {
     pub request: WatchCreateRequest,
     pub watch_id: i64,
     pub created: bool,
@@ -26,7 +26,7 @@ pub struct Watcher {
     pub events: u64,
 }
 
-fn wants(request: &WatchCreateRequest, change: &Change) -> bool {
+fn wants(request: &WatchCreateRequest, change: &KeyChange) -> bool {
     let (key, end) = (&request.key[..], &request.range_end[..]);
     let inside = match end {
         [] => change.key == key,
@@ -37,10 +37,10 @@ fn wants(request: &WatchCreateRequest, change: &Change) -> bool {
     inside && !filtered
 }
 
-impl Watcher {
-    pub fn new(request: WatchCreateRequest, watch_id: i64) -> Watcher {
+impl WatcherModel {
+    pub fn new(request: WatchCreateRequest, watch_id: i64) -> WatcherModel {
         let next = (request.start_revision > 0).then_some(request.start_revision);
-        Watcher { request, watch_id, created: false, next, ended: false, events: 0 }
+        WatcherModel { request, watch_id, created: false, next, ended: false, events: 0 }
     }
 
     /// Continues the same watcher on a new stream after a crash.
@@ -51,7 +51,7 @@ impl Watcher {
     }
 
     /// Returns whether the watcher has everything that it wants up to `to`.
-    pub fn is_told(&self, model: &Model, to: i64) -> bool {
+    pub fn is_caught_up(&self, model: &Model, to: i64) -> bool {
         let next = self.next.unwrap_or(i64::MAX);
         self.ended || owed(&self.request, model, next, to).next().is_none()
     }
@@ -60,12 +60,12 @@ impl Watcher {
     ///
     /// # Errors
     /// The broken rule.
-    pub fn take(&mut self, out: &Out, model: &Model, compacted: i64) -> Result<(), String> {
+    pub fn take(&mut self, out: &OutboxItem, model: &Model, compacted: i64) -> Result<(), String> {
         if self.ended {
             return Err(format!("an ended watcher is sent {out:?}"));
         }
         match out {
-            Out::Created { revision, .. } => {
+            OutboxItem::Created { revision, .. } => {
                 if std::mem::replace(&mut self.created, true) {
                     return Err("created twice".to_owned());
                 }
@@ -77,8 +77,8 @@ impl Watcher {
         }
         let next = self.next.expect("known since it was created");
         match out {
-            Out::Events { events, .. } => self.take_events(events, model, next, compacted),
-            Out::Progress { revision, .. } => {
+            OutboxItem::Events { events, .. } => self.take_events(events, model, next, compacted),
+            OutboxItem::Progress { revision, .. } => {
                 let mut owed = owed(&self.request, model, next, *revision);
                 if let Some((main, change)) = owed.find(|one| !may_be_gone(model, one, compacted)) {
                     return Err(format!("progress to {revision}, but {:?}@{main} was not sent", change.key));
@@ -86,7 +86,7 @@ impl Watcher {
                 self.next = Some(next.max(revision + 1));
                 Ok(())
             }
-            Out::Compacted { compact_revision, .. } => {
+            OutboxItem::Compacted { compact_revision, .. } => {
                 self.ended = true;
                 if next < *compact_revision && *compact_revision <= compacted {
                     Ok(())
@@ -94,11 +94,11 @@ impl Watcher {
                     Err(format!("cut off at {compact_revision} while it needs {next}"))
                 }
             }
-            Out::Canceled { .. } => {
+            OutboxItem::Canceled { .. } => {
                 self.ended = true;
                 Ok(())
             }
-            Out::Created { .. } | Out::Refused { .. } | Out::Revoked { .. } => {
+            OutboxItem::Created { .. } | OutboxItem::Refused { .. } | OutboxItem::Revoked { .. } => {
                 Err(format!("unexpected: {out:?}"))
             }
         }
@@ -158,8 +158,8 @@ impl Watcher {
 ///
 /// # Errors
 /// The violated condition.
-pub fn fragments_of(out: &Out, limit: usize) -> Result<usize, String> {
-    let Out::Events { revision, fragment, events, .. } = out else {
+pub fn fragments_of(out: &OutboxItem, limit: usize) -> Result<usize, String> {
+    let OutboxItem::Events { revision, fragment, events, .. } = out else {
         return Err(format!("not events: {out:?}"));
     };
     let messages = out.clone().into_responses(ResponseHeader::default(), limit);
@@ -179,7 +179,7 @@ pub fn fragments_of(out: &Out, limit: usize) -> Result<usize, String> {
 
 /// Returns whether a compaction may have removed a change, because a later change of the same key follows in its
 /// revision. A watcher that begins at the compact revision does not see such a change (COMPACT-5).
-fn may_be_gone(model: &Model, (main, change): &(i64, &Change), compacted: i64) -> bool {
+fn may_be_gone(model: &Model, (main, change): &(i64, &KeyChange), compacted: i64) -> bool {
     let later = model.changes(*main).iter().skip_while(|other| !std::ptr::eq(*other, *change)).skip(1);
     *main <= compacted && later.into_iter().any(|other| other.key == change.key)
 }
@@ -190,7 +190,7 @@ fn owed<'a>(
     model: &'a Model,
     from: i64,
     to: i64,
-) -> impl Iterator<Item = (i64, &'a Change)> {
+) -> impl Iterator<Item = (i64, &'a KeyChange)> {
     let revisions = from.max(2)..=to.min(model.revision());
     let changes = revisions.flat_map(|main| model.changes(main).iter().map(move |change| (main, change)));
     changes.filter(|(_, change)| wants(request, change))

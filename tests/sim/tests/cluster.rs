@@ -7,10 +7,10 @@
 
 use cairn_engine::marks;
 use cairn_sim::{
-    node::Sabotage,
+    node::HostMutant,
     run, run_seeds, shrunk,
     stats::Stats,
-    swarm::Founders,
+    swarm::InitialSize,
     world::{Violation, World},
 };
 use std::thread;
@@ -33,7 +33,7 @@ fn seeds() -> u64 {
 fn run_all(seeds: u64) -> Stats {
     let each = seeds / THREADS;
     let parts: Vec<_> = (0..THREADS)
-        .map(|part| thread::spawn(move || run_seeds(1 + part * each, each, Founders::Drawn)))
+        .map(|part| thread::spawn(move || run_seeds(1 + part * each, each, InitialSize::Drawn)))
         .collect();
     let mut all = Stats::default();
     for part in parts {
@@ -108,7 +108,7 @@ fn clusters_with_crashes_partitions_and_failing_disks_break_no_rule() {
 fn restart_removed_members() {
     const SEEDS: u64 = 150;
     for seed in 1..=SEEDS {
-        let world = World::new(seed, Founders::Drawn, false).with_crashes_at_removal();
+        let world = World::new(seed, InitialSize::Drawn, false).with_crashes_at_removal();
         run(world).unwrap_or_else(|violation| panic!("with crashes at removals: {violation}"));
     }
 }
@@ -127,7 +127,7 @@ fn every_branch_was_taken() {
 fn two_runs_of_one_seed_of_a_cluster_are_the_same() {
     for seed in [1, 7, 23] {
         let once = || {
-            run(World::new(seed, Founders::Drawn, false)).unwrap_or_else(|violation| panic!("{violation}"))
+            run(World::new(seed, InitialSize::Drawn, false)).unwrap_or_else(|violation| panic!("{violation}"))
         };
         assert_eq!(once(), once(), "seed {seed}");
     }
@@ -135,7 +135,7 @@ fn two_runs_of_one_seed_of_a_cluster_are_the_same() {
 
 #[test]
 fn a_run_that_fails_is_made_short_and_fails_again() {
-    let broken = |seed| World::sabotaged(seed, Founders::Drawn, Sabotage::ReadBeforeLead);
+    let broken = |seed| World::sabotaged(seed, InitialSize::Drawn, HostMutant::ReadBeforeLead);
     let violation = (1..100).find_map(|seed| run(broken(seed)).err()).expect("the mistake is found at once");
     let all: Vec<u64> = (0..=violation.step).collect();
     let fails = |steps: &[u64]| run(broken(violation.seed).with_steps(steps.to_vec())).err();
@@ -158,11 +158,11 @@ const REPLACEMENTS: u64 = 200;
 
 // rule: AU-4, AU-20, AU-21
 #[test]
-fn r03_users_rights_and_the_auth_revision_are_the_same_on_all_members() {
+fn users_rights_and_the_auth_revision_are_the_same_on_all_members() {
     let mut all = Stats::default();
-    let seeds = (1..).filter(|seed| World::new(*seed, Founders::Drawn, false).has_users());
+    let seeds = (1..).filter(|seed| World::new(*seed, InitialSize::Drawn, false).has_users());
     for seed in seeds.take(SEEDS_OF_USERS as usize) {
-        let (stats, _) = run(World::new(seed, Founders::Drawn, false)).unwrap_or_else(|v| failed(&v));
+        let (stats, _) = run(World::new(seed, InitialSize::Drawn, false)).unwrap_or_else(|v| failed(&v));
         all.add(&stats);
     }
     println!("{SEEDS_OF_USERS} seeds with users: {all:?}");
@@ -182,11 +182,11 @@ fn r03_users_rights_and_the_auth_revision_are_the_same_on_all_members() {
 
 // R30 of cases.tsv.
 #[test]
-fn r30_a_minority_whose_stores_rot_is_whole_again_without_an_operator() {
+fn a_minority_whose_stores_rot_is_whole_again_without_an_operator() {
     let mut all = Stats::default();
-    let seeds = (1..).filter(|seed| World::new(*seed, Founders::Drawn, false).has_rot());
+    let seeds = (1..).filter(|seed| World::new(*seed, InitialSize::Drawn, false).has_rot());
     for seed in seeds.take(SEEDS_OF_ROT as usize) {
-        let (stats, _) = run(World::new(seed, Founders::Drawn, false)).unwrap_or_else(|v| failed(&v));
+        let (stats, _) = run(World::new(seed, InitialSize::Drawn, false)).unwrap_or_else(|v| failed(&v));
         all.add(&stats);
     }
     println!("{SEEDS_OF_ROT} seeds with rot: {all:?}");
@@ -199,11 +199,11 @@ fn r30_a_minority_whose_stores_rot_is_whole_again_without_an_operator() {
 
 // R30 of cases.tsv.
 #[test]
-fn r30_a_minority_whose_logs_rot_forgets_nothing_or_is_replaced() {
+fn a_minority_whose_logs_rot_forgets_nothing_or_is_replaced() {
     let mut all = Stats::default();
-    let seeds = (1..).filter(|seed| World::new(*seed, Founders::Drawn, false).has_log_rot());
+    let seeds = (1..).filter(|seed| World::new(*seed, InitialSize::Drawn, false).has_log_rot());
     for seed in seeds.take(SEEDS_OF_LOG_ROT as usize) {
-        let (stats, _) = run(World::new(seed, Founders::Drawn, false)).unwrap_or_else(|v| failed(&v));
+        let (stats, _) = run(World::new(seed, InitialSize::Drawn, false)).unwrap_or_else(|v| failed(&v));
         all.add(&stats);
     }
     println!("{SEEDS_OF_LOG_ROT} seeds with logs that rot: {all:?}");

@@ -9,14 +9,14 @@
 use bytes::Bytes;
 use cairn_core::{
     Command,
-    admission::{ClientId, Permit, Scheduler},
-    boot::{BootConfig, Start},
+    admission::{ClientId, Permit, WriteScheduler},
+    boot::{BootConfig, StartMode},
     replica::{Input, message::PeerMessage},
     watch::HubOptions,
 };
 use cairn_engine::{Options, io::Vfs, sim::SimVfs, wal::WalOptions};
 use cairn_proto::etcdserverpb::PutRequest;
-use cairn_sim::node::{Node, OpId, Turn};
+use cairn_sim::node::{ApplyRound, Node, OpId};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -76,13 +76,13 @@ struct Figures {
 
 struct Member {
     node: Node,
-    scheduler: Scheduler<(OpId, usize)>,
+    scheduler: WriteScheduler<(OpId, usize)>,
     permits: BTreeMap<OpId, Permit>,
     /// The sync under way: when it ends, its batch and its last entry.
     syncing: Option<(u64, u64, u64)>,
     synced_bytes: u64,
     /// The batch that is being applied, and when that ends.
-    applying: Option<(u64, Turn)>,
+    applying: Option<(u64, ApplyRound)>,
     overlay_bytes: u64,
 }
 
@@ -109,7 +109,7 @@ fn boot(at: usize, members: usize) -> Member {
         wal_dir: "/data/member/wal".into(),
         peer_urls: urls(at),
         cluster_token: "fairness".to_owned(),
-        start: Start::New { others: (0..members).filter(|other| *other != at).map(urls).collect() },
+        start: StartMode::New { others: (0..members).filter(|other| *other != at).map(urls).collect() },
         force_new_cluster: false,
         heartbeat_ms: HEARTBEAT_US / 1000,
         election_ms: 1_000,
@@ -140,7 +140,7 @@ impl Member {
     fn sync(&mut self, now_us: u64, sync_us: u64) {
         if let Some((_, batch, last)) = self.syncing.take_if(|(end_us, ..)| *end_us <= now_us) {
             self.node.db.log_durable(last);
-            self.node.tell(Input::Durable { batch });
+            self.node.push_input(Input::Durable { batch });
         }
         if self.syncing.is_none() {
             let before = self.node.wal.durable().batch_no;
@@ -168,7 +168,7 @@ impl Member {
         let free = OVERLAY_BYTES.saturating_sub(self.overlay_bytes);
         self.scheduler.set_headroom(now_us, Some(free).filter(|free| *free < OVERLAY_BYTES / 2));
         if self.applying.is_none() && free > 0 {
-            let turn = self.node.state_turn(now_us / 1000, usize::MAX).expect("it applies");
+            let turn = self.node.step_state(now_us / 1000, usize::MAX).expect("it applies");
             self.applying = Some((now_us + APPLY_US_PER_ENTRY * turn.entries.len() as u64, turn));
         }
         done
@@ -195,12 +195,12 @@ impl Cluster {
         let (now_us, scenario) = (self.now_us, self.scenario);
         while let Some((_, message)) = self.flights.pop_front_if(|(due_us, _)| *due_us <= now_us) {
             let to = self.members.iter_mut().find(|member| member.node.id == message.to).expect("a member");
-            to.node.tell(Input::Received(Box::new(message)));
+            to.node.push_input(Input::Received(Box::new(message)));
         }
         for at in 0..self.members.len() {
             let member = &mut self.members[at];
             member.admit_waiting(now_us);
-            member.node.replica_turn(now_us / 1000, now_us.is_multiple_of(HEARTBEAT_US)).expect("it goes on");
+            member.node.step_replica(now_us / 1000, now_us.is_multiple_of(HEARTBEAT_US)).expect("it goes on");
             assert!(member.node.refused.is_empty() && member.node.refused_reads.is_empty());
             self.flights
                 .extend(member.node.outbox.drain(..).map(|message| (now_us + scenario.link_us, message)));

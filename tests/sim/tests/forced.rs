@@ -6,7 +6,7 @@
 //!           another member.
 //! Never     chooses random seeds: they count from one, so every run can be repeated.
 
-use cairn_sim::{run_seeds, shrunk, stats::Stats, swarm::Founders, world::Violation};
+use cairn_sim::{run_seeds, shrunk, stats::Stats, swarm::InitialSize, world::Violation};
 use std::thread;
 
 /// The number of survivors with such changes.
@@ -27,7 +27,7 @@ fn run_part(part: u64, wanted: u64) -> Stats {
     for stretch in 0.. {
         let first = 1 + (stretch * THREADS + part) * SEEDS;
         all.add(
-            &run_seeds(first, SEEDS, Founders::LostButOne).unwrap_or_else(|violation| failed(&violation)),
+            &run_seeds(first, SEEDS, InitialSize::LostButOne).unwrap_or_else(|violation| failed(&violation)),
         );
         if all.forced_pending >= wanted {
             break;

@@ -12,7 +12,7 @@ use cairn_core::{
         Identity, ROOT,
         command::{AuthCommand, encode_base64},
     },
-    boot::{BootConfig, Start},
+    boot::{BootConfig, StartMode},
     lessor::{REVOKES_PER_SCAN, SCAN_INTERVAL_MS},
     replica::Input,
     watch::HubOptions,
@@ -73,7 +73,7 @@ impl Trio {
                 wal_dir: PathBuf::from("/data/member/wal"),
                 peer_urls: urls(at),
                 cluster_token: "leases".to_owned(),
-                start: Start::New { others },
+                start: StartMode::New { others },
                 force_new_cluster: false,
                 heartbeat_ms: TICK_MS,
                 election_ms: ELECTION_MS,
@@ -95,17 +95,17 @@ impl Trio {
         for exchange in 0..6 {
             for at in 0..3 {
                 let node = &mut self.nodes[at];
-                node.replica_turn(self.now_ms, exchange == 0).expect("it goes on");
+                node.step_replica(self.now_ms, exchange == 0).expect("it goes on");
                 if !self.hung.contains(&at) {
                     node.sync().expect("memory");
                 }
-                node.replica_turn(self.now_ms, false).expect("it goes on");
-                let turn = node.state_turn(self.now_ms, usize::MAX).expect("it applies");
+                node.step_replica(self.now_ms, false).expect("it goes on");
+                let turn = node.step_state(self.now_ms, usize::MAX).expect("it applies");
                 drop(turn);
                 for message in std::mem::take(&mut node.outbox) {
                     let to = self.nodes.iter().position(|node| node.id == message.to).expect("a member");
                     if !self.cut.contains(&(at, to)) {
-                        self.nodes[to].tell(Input::Received(Box::new(message)));
+                        self.nodes[to].push_input(Input::Received(Box::new(message)));
                     }
                 }
             }
@@ -203,7 +203,7 @@ fn drain_ms(stuck: Stuck, auth: bool) -> u64 {
         if stuck == Stuck::LeadersChange {
             let leader = trio.leader();
             let to = trio.nodes[(leader + 1 + second as usize % 2) % 3].id;
-            trio.nodes[leader].tell(Input::Transfer { to });
+            trio.nodes[leader].push_input(Input::Transfer { to });
         }
     }
     assert!((0..3).all(|at| trio.leases(at) == LEASES), "{stuck:?}: some ended");
@@ -240,7 +240,7 @@ fn bound_ms() -> u64 {
 
 // rule: LEASE-6, LEASE-8, LEASE-9
 #[test]
-fn r20_leases_whose_revokes_were_stuck_are_all_gone_within_a_bound() {
+fn leases_whose_revokes_were_stuck_are_all_gone_within_a_bound() {
     use Stuck::*;
     for stuck in [NoQuorum, LeaderCutOff, Alarm, LeadersChange, DisksHang] {
         for auth in [false, true] {
@@ -266,7 +266,7 @@ fn a_lease_that_runs_out_in_a_handover_ends_as_soon_as_that_is_over() {
     let next = (leader + 1) % 3;
     let to = trio.nodes[next].id;
     trio.cut.insert((leader, next));
-    trio.nodes[leader].tell(Input::Transfer { to });
+    trio.nodes[leader].push_input(Input::Transfer { to });
     trio.run(2 * TICK_MS + SCAN_INTERVAL_MS);
     assert_eq!(trio.leases(leader), 1, "its end waits");
     assert!(trio.nodes[leader].leads);

@@ -8,7 +8,7 @@
 //!           mistakes that are found quickly.
 
 use cairn_engine::mutants::{self, hunt, hunt_planted};
-use cairn_sim::{bare, node::Sabotage, run, swarm::Founders, world::World};
+use cairn_sim::{bare, node::HostMutant, run, swarm::InitialSize, world::World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The most seeds until a mistake must be found.
@@ -121,9 +121,9 @@ fn whole(world: World) -> Result<(), String> {
 fn look(place: In) -> Result<(), String> {
     let quick = if place == In::Raft { SEEDS_QUICK_RAFT } else { SEEDS_QUICK };
     search(seeds(quick), |seed| match place {
-        In::Member => whole(World::new(seed, Founders::Of(1), false)),
-        In::Cluster => whole(World::new(seed, Founders::Drawn, false)),
-        In::Forced => whole(World::new(seed, Founders::LostButOne, false)),
+        In::Member => whole(World::new(seed, InitialSize::Of(1), false)),
+        In::Cluster => whole(World::new(seed, InitialSize::Drawn, false)),
+        In::Forced => whole(World::new(seed, InitialSize::LostButOne, false)),
         In::Raft => bare::run(seed).map(drop),
     })
 }
@@ -158,8 +158,8 @@ fn every_mistake_of_the_core_has_seeds_that_look_for_it() {
 
 #[test]
 fn mistakes_of_a_host_are_found() {
-    let clusters = Sabotage::OF_CLUSTERS.iter().map(|one| (one, Founders::Drawn, "cluster"));
-    let members = Sabotage::ALL.iter().map(|one| (one, Founders::Of(1), "sim"));
+    let clusters = HostMutant::OF_CLUSTERS.iter().map(|one| (one, InitialSize::Drawn, "cluster"));
+    let members = HostMutant::ALL.iter().map(|one| (one, InitialSize::Of(1), "sim"));
     let mut missed = Vec::new();
     for ((name, mistake), founders, by) in clusters.chain(members) {
         let look = || search(seeds(SEEDS_HOST), |seed| whole(World::sabotaged(seed, founders, *mistake)));

@@ -7,7 +7,7 @@
 
 use cairn_sim::{
     run, run_seeds,
-    swarm::{Founders, Moment},
+    swarm::{CrashMoment, InitialSize},
     world::World,
 };
 
@@ -21,7 +21,7 @@ fn seeds() -> u64 {
 #[test]
 fn seeded_runs_with_crashes_and_failing_disks_break_no_rule() {
     let seeds = seeds();
-    let stats = run_seeds(1, seeds, Founders::Of(1)).unwrap_or_else(|violation| panic!("{violation}"));
+    let stats = run_seeds(1, seeds, InitialSize::Of(1)).unwrap_or_else(|violation| panic!("{violation}"));
     println!("seeds 1 to {seeds}: {stats:?}");
     let floors = [
         ("entries", stats.entries, 150),
@@ -49,7 +49,7 @@ fn seeded_runs_with_crashes_and_failing_disks_break_no_rule() {
         ("responses in pieces", stats.fragmented),
     ];
     let moments =
-        Moment::ALL.iter().zip(stats.crashes_at).map(|(moment, count)| (format!("{moment:?}"), count));
+        CrashMoment::ALL.iter().zip(stats.crashes_at).map(|(moment, count)| (format!("{moment:?}"), count));
     for (what, count) in rare.map(|(what, count)| (what.to_owned(), count)).into_iter().chain(moments) {
         assert!(count >= seeds / 4, "only {count} {what} in {seeds} seeds");
     }
@@ -61,10 +61,11 @@ fn seeded_runs_with_crashes_and_failing_disks_break_no_rule() {
 #[test]
 fn two_runs_of_one_seed_are_the_same() {
     for seed in [1, 7, 23] {
-        let first =
-            run(World::new(seed, Founders::Of(1), false)).unwrap_or_else(|violation| panic!("{violation}"));
+        let first = run(World::new(seed, InitialSize::Of(1), false))
+            .unwrap_or_else(|violation| panic!("{violation}"));
         assert_eq!(
-            run(World::new(seed, Founders::Of(1), false)).unwrap_or_else(|violation| panic!("{violation}")),
+            run(World::new(seed, InitialSize::Of(1), false))
+                .unwrap_or_else(|violation| panic!("{violation}")),
             first,
             "seed {seed}"
         );

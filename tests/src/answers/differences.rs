@@ -31,15 +31,15 @@ const REMEMBERED: usize = 10;
 
 /// The known differences of the reference.
 #[derive(Debug)]
-pub struct Known {
+pub struct KnownDifferences {
     /// `None` if both servers are of one kind, so that nothing may differ.
     occurrences: Option<BTreeMap<&'static str, usize>>,
-    hashes: Hashes,
+    hashes: HashMemory,
 }
 
 /// Tracks which hashes a server remembers according to HASH-9.
 #[derive(Default, Debug)]
-struct Hashes {
+struct HashMemory {
     now: i64,
     compacted: Option<i64>,
     /// Revision → the hash, and the compact revision when it was computed.
@@ -48,21 +48,21 @@ struct Hashes {
     last: Option<(i64, HashKvResponse)>,
 }
 
-impl Known {
+impl KnownDifferences {
     /// Expects no differences: both servers have the same version.
-    pub fn nothing() -> Known {
-        Known { occurrences: None, hashes: Hashes::default() }
+    pub fn nothing() -> KnownDifferences {
+        KnownDifferences { occurrences: None, hashes: HashMemory::default() }
     }
 
     /// Expects the differences of etcd 3.5.1 as the reference of a server that follows the rules.
-    pub fn of_etcd_3_5_1() -> Known {
+    pub fn of_etcd_3_5_1() -> KnownDifferences {
         let occurrences = LISTED.iter().map(|(rule, _)| (*rule, 0)).collect();
-        Known { occurrences: Some(occurrences), hashes: Hashes::default() }
+        KnownDifferences { occurrences: Some(occurrences), hashes: HashMemory::default() }
     }
 
     /// Forgets the hashes. Call this when both servers start with new stores. The counts continue.
     pub fn fresh_stores(&mut self) {
-        self.hashes = Hashes::default();
+        self.hashes = HashMemory::default();
     }
 
     /// Returns each rule with its version mark and how often it occurred.
@@ -150,7 +150,7 @@ fn txn_without_leases(
     }
 }
 
-impl Hashes {
+impl HashMemory {
     /// Takes the current revision from the reference's answer.
     fn follow(&mut self, request: &Request, reference: &Answer) {
         let header = match reference {

@@ -49,7 +49,7 @@ enum Flaw {
 }
 
 #[derive(Debug)]
-pub struct Generator {
+pub struct RequestGenerator {
     rng: ChaCha8Rng,
     now: i64,
     compacted: i64,
@@ -60,9 +60,9 @@ pub struct Generator {
     planned: VecDeque<Request>,
 }
 
-impl Generator {
-    pub fn new(seed: u64) -> Generator {
-        Generator {
+impl RequestGenerator {
+    pub fn new(seed: u64) -> RequestGenerator {
+        RequestGenerator {
             rng: ChaCha8Rng::seed_from_u64(seed),
             now: 1,
             compacted: -1,

@@ -3,7 +3,7 @@
 //!
 //! Owns      the run: send, predict, compare, count.
 //! Holds     1. the same seed gives the same requests, as long as the reference answers alike;
-//!           2. an answer only differs from the reference's as [`Known`] predicts, field by field.
+//!           2. an answer only differs from the reference's as [`KnownDifferences`] predicts, field by field.
 //! Never     uses the tested server's answer to decide what is correct: only the reference's answer counts.
 
 mod answer;
@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use answer::{Answer, Failure, Reply, Request, mask};
-pub use differences::Known;
-pub use generate::Generator;
+pub use differences::KnownDifferences;
+pub use generate::RequestGenerator;
 
 use crate::client::Client;
 
@@ -53,10 +53,10 @@ pub async fn run(
     count: usize,
     reference: &Client,
     subject: &Client,
-    known: &mut Known,
+    known: &mut KnownDifferences,
     summary: &mut Summary,
 ) -> Result<(), Box<Mismatch>> {
-    let mut generator = Generator::new(seed);
+    let mut generator = RequestGenerator::new(seed);
     let mut before = Vec::new();
     for index in 0..count {
         let request = generator.next();
@@ -109,12 +109,12 @@ impl fmt::Display for Summary {
 impl Mismatch {
     const BEFORE: usize = 12;
     /// Most characters shown of a message, because values may be large.
-    const SHOWN: usize = 4_000;
+    const PRINTED_BYTES_MAX: usize = 4_000;
 }
 
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let cut = |text: String| text.chars().take(Mismatch::SHOWN).collect::<String>();
+        let cut = |text: String| text.chars().take(Mismatch::PRINTED_BYTES_MAX).collect::<String>();
         writeln!(f, "CAIRN_SEED={} request {}: the answers differ", self.seed, self.index)?;
         for request in &self.before {
             writeln!(f, "before   {}", cut(request.to_string()))?;

@@ -7,20 +7,20 @@
 use cairn_proto::errors::{self, WireError};
 use cairn_proto::etcdserverpb::{TxnRequest, request_op::Request};
 
-use super::ask::{Answer, Ask};
+use super::request::{Answer, AuthRequest};
 use crate::answers::Failure;
 
 /// One entry of the list.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Difference {
     pub rule: &'static str,
-    pub why: &'static str,
+    pub reason: &'static str,
     /// True if the request changes something. It must then be repeated on the other server.
     pub acts: bool,
 }
 
-const fn row(rule: &'static str, why: &'static str, acts: bool) -> Difference {
-    Difference { rule, why, acts }
+const fn row(rule: &'static str, reason: &'static str, acts: bool) -> Difference {
+    Difference { rule, reason, acts }
 }
 
 /// The whole list.
@@ -52,26 +52,41 @@ impl Default for Differences {
 const REFUSALS: [WireError; 3] = [errors::USER_EMPTY, errors::INVALID_AUTH_TOKEN, errors::PERMISSION_DENIED];
 
 fn is_refusal(failure: &Failure) -> bool {
-    REFUSALS.iter().any(|refusal| *failure == Failure::from(*refusal))
+    REFUSALS.iter().any(|rejection| *failure == Failure::from(*rejection))
 }
 
 impl Differences {
     /// Returns the entry that allows these two answers to differ, and counts it.
-    pub fn rule(&mut self, ask: &Ask, theirs: &Answer, ours: &Answer) -> Option<&'static Difference> {
+    pub fn rule(
+        &mut self,
+        request: &AuthRequest,
+        theirs: &Answer,
+        ours: &Answer,
+    ) -> Option<&'static Difference> {
         let stricter = ours.as_ref().is_err_and(is_refusal) && !theirs.as_ref().is_err_and(is_refusal);
-        let rule = match ask {
-            Ask::AuthStatus if theirs.is_err() && ours.is_ok() => "AU-3",
-            Ask::RoleGet(role) if role == "root" && theirs.is_ok() && ours.is_ok() => "AU-14",
-            Ask::Txn(r) if stricter && needs_walk(r) => "AUTH-5",
-            Ask::Grant { .. } | Ask::Revoke { .. } | Ask::KeepAlive { .. } if stricter => "AUTH-7",
-            Ask::TimeToLive { .. } | Ask::Leases if stricter => "AUTH-8",
-            Ask::Compact if stricter => "AUTH-9",
-            Ask::Members if stricter => "CL-9",
-            Ask::Alarms | Ask::Disarm | Ask::MemberStatus | Ask::Hash if stricter => "MT-1",
-            Ask::Watch(r) if r.range_end == b"\0"[..] && is_watch(theirs) && is_refused_watch(ours) => {
+        let rule = match request {
+            AuthRequest::AuthStatus if theirs.is_err() && ours.is_ok() => "AU-3",
+            AuthRequest::RoleGet(role) if role == "root" && theirs.is_ok() && ours.is_ok() => "AU-14",
+            AuthRequest::Txn(r) if stricter && needs_walk(r) => "AUTH-5",
+            AuthRequest::Grant { .. } | AuthRequest::Revoke { .. } | AuthRequest::KeepAlive { .. }
+                if stricter =>
+            {
+                "AUTH-7"
+            }
+            AuthRequest::TimeToLive { .. } | AuthRequest::Leases if stricter => "AUTH-8",
+            AuthRequest::Compact if stricter => "AUTH-9",
+            AuthRequest::Members if stricter => "CL-9",
+            AuthRequest::Alarms | AuthRequest::Disarm | AuthRequest::MemberStatus | AuthRequest::Hash
+                if stricter =>
+            {
+                "MT-1"
+            }
+            AuthRequest::Watch(r)
+                if r.range_end == b"\0"[..] && is_watch(theirs) && is_refused_watch(ours) =>
+            {
                 "WATCH-13"
             }
-            Ask::Watch(_) if is_refused_watch(theirs) && is_refused(ours) => "WATCH-11",
+            AuthRequest::Watch(_) if is_refused_watch(theirs) && is_refused(ours) => "WATCH-11",
             _ => return None,
         };
         let at = LISTED.iter().position(|listed| listed.rule == rule).expect("it is listed");

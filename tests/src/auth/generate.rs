@@ -18,7 +18,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use super::ROOT_PASSWORD;
-use super::ask::{Ask, By};
+use super::request::{AuthRequest, Caller};
 
 /// Number of login slots. Slot 0 is for root, the others for any user.
 pub const SLOTS: usize = 12;
@@ -30,26 +30,26 @@ const ROLES: &[&str] = &["r", "s", "t", "root"];
 const KEYS: &[&str] = &["a", "b", "c", "d", "e", "f"];
 const LEASES: &[i64] = &[1, 2, 3];
 
-pub struct Generator {
+pub struct AuthGenerator {
     rng: ChaCha8Rng,
     enabled: bool,
     passwords: BTreeMap<String, String>,
     /// Requests to send before any random one.
-    queue: Vec<(Ask, By)>,
+    queue: Vec<(AuthRequest, Caller)>,
 }
 
-fn root_login() -> (Ask, By) {
-    (Ask::Login { user: "root".into(), password: ROOT_PASSWORD.into(), slot: 0 }, By::Nobody)
+fn root_login() -> (AuthRequest, Caller) {
+    (AuthRequest::Login { user: "root".into(), password: ROOT_PASSWORD.into(), slot: 0 }, Caller::Nobody)
 }
 
 /// Returns requests that cause each listed difference and some rare refusals. They use a user of their own, who may
 /// write `w` and read `v`.
-fn every_difference() -> Vec<(Ask, By)> {
-    const WALTER: By = By::Slot(SPARE_SLOT - 1);
-    const ROOT: By = By::Slot(0);
+fn every_difference() -> Vec<(AuthRequest, Caller)> {
+    const WALTER: Caller = Caller::Slot(SPARE_SLOT - 1);
+    const ROOT: Caller = Caller::Slot(0);
     let permit = |perm_type, key: &'static str| {
         let perm = Permission { perm_type, key: key.into(), range_end: Bytes::new() };
-        (Ask::Permit { role: "w".into(), perm: Some(perm) }, ROOT)
+        (AuthRequest::Permit { role: "w".into(), perm: Some(perm) }, ROOT)
     };
     let put = |prev_kv, lease| PutRequest { key: "w".into(), prev_kv, lease, ..PutRequest::default() };
     let op = |request| vec![RequestOp { request: Some(request) }];
@@ -59,7 +59,7 @@ fn every_difference() -> Vec<(Ask, By)> {
     };
     let nesting = TxnRequest { success: op(Op::RequestTxn(nested)), ..TxnRequest::default() };
     let watch = |range_end: &'static str| {
-        Ask::Watch(WatchCreateRequest {
+        AuthRequest::Watch(WatchCreateRequest {
             key: "v".into(),
             range_end: range_end.into(),
             ..WatchCreateRequest::default()
@@ -67,86 +67,96 @@ fn every_difference() -> Vec<(Ask, By)> {
     };
     let walter = || "walter".to_owned();
     vec![
-        (Ask::RoleAdd("w".into()), ROOT),
+        (AuthRequest::RoleAdd("w".into()), ROOT),
         permit(1, "w"),
         permit(0, "v"),
-        (Ask::UserAdd { name: walter(), password: walter(), no_password: false }, ROOT),
-        (Ask::GrantRole { user: walter(), role: "w".into() }, ROOT),
-        (Ask::Login { user: walter(), password: walter(), slot: SPARE_SLOT - 1 }, By::Nobody),
-        (Ask::UserAdd { name: "cert".into(), password: String::new(), no_password: true }, ROOT),
-        (Ask::Login { user: "cert".into(), password: walter(), slot: SPARE_SLOT - 1 }, By::Nobody),
-        (Ask::UserDelete("root".into()), ROOT),
-        (Ask::AuthStatus, By::Nobody),
-        (Ask::RoleAdd("root".into()), ROOT),
-        (Ask::RoleGet("root".into()), ROOT),
-        (Ask::Put(put(true, 0)), WALTER),
-        (Ask::Txn(nesting), WALTER),
-        (Ask::Grant { id: 9 }, By::Nobody),
-        (Ask::Put(put(false, 9)), ROOT),
-        (Ask::TimeToLive { id: 9, keys: true }, WALTER),
-        (Ask::Compact, WALTER),
-        (Ask::Members, By::Nobody),
-        (Ask::Hash, WALTER),
-        (watch(""), By::Garbage),
+        (AuthRequest::UserAdd { name: walter(), password: walter(), no_password: false }, ROOT),
+        (AuthRequest::GrantRole { user: walter(), role: "w".into() }, ROOT),
+        (AuthRequest::Login { user: walter(), password: walter(), slot: SPARE_SLOT - 1 }, Caller::Nobody),
+        (AuthRequest::UserAdd { name: "cert".into(), password: String::new(), no_password: true }, ROOT),
+        (
+            AuthRequest::Login { user: "cert".into(), password: walter(), slot: SPARE_SLOT - 1 },
+            Caller::Nobody,
+        ),
+        (AuthRequest::UserDelete("root".into()), ROOT),
+        (AuthRequest::AuthStatus, Caller::Nobody),
+        (AuthRequest::RoleAdd("root".into()), ROOT),
+        (AuthRequest::RoleGet("root".into()), ROOT),
+        (AuthRequest::Put(put(true, 0)), WALTER),
+        (AuthRequest::Txn(nesting), WALTER),
+        (AuthRequest::Grant { id: 9 }, Caller::Nobody),
+        (AuthRequest::Put(put(false, 9)), ROOT),
+        (AuthRequest::TimeToLive { id: 9, keys: true }, WALTER),
+        (AuthRequest::Compact, WALTER),
+        (AuthRequest::Members, Caller::Nobody),
+        (AuthRequest::Hash, WALTER),
+        (watch(""), Caller::Garbage),
         (watch("\0"), WALTER),
     ]
 }
 
-impl Generator {
-    pub fn new(seed: u64) -> Generator {
-        let add = |name: &str, password: &str| Ask::UserAdd {
+impl AuthGenerator {
+    pub fn new(seed: u64) -> AuthGenerator {
+        let add = |name: &str, password: &str| AuthRequest::UserAdd {
             name: name.into(),
             password: password.into(),
             no_password: false,
         };
         let mut queue = vec![
-            (add("root", ROOT_PASSWORD), By::Nobody),
-            (Ask::GrantRole { user: "root".into(), role: "root".into() }, By::Nobody),
-            (add("alice", "alice 1"), By::Nobody),
-            (add("bob", "bob 1"), By::Nobody),
-            (Ask::RoleAdd("r".into()), By::Nobody),
-            (Ask::RoleAdd("s".into()), By::Nobody),
-            (Ask::GrantRole { user: "alice".into(), role: "r".into() }, By::Nobody),
-            (root_login().0, By::Nobody),
-            (Ask::Enable, By::Nobody),
+            (add("root", ROOT_PASSWORD), Caller::Nobody),
+            (AuthRequest::GrantRole { user: "root".into(), role: "root".into() }, Caller::Nobody),
+            (add("alice", "alice 1"), Caller::Nobody),
+            (add("bob", "bob 1"), Caller::Nobody),
+            (AuthRequest::RoleAdd("r".into()), Caller::Nobody),
+            (AuthRequest::RoleAdd("s".into()), Caller::Nobody),
+            (AuthRequest::GrantRole { user: "alice".into(), role: "r".into() }, Caller::Nobody),
+            (root_login().0, Caller::Nobody),
+            (AuthRequest::Enable, Caller::Nobody),
         ];
         queue.extend(every_difference());
         queue.reverse();
-        Generator { rng: ChaCha8Rng::seed_from_u64(seed), enabled: false, passwords: BTreeMap::new(), queue }
+        AuthGenerator {
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            enabled: false,
+            passwords: BTreeMap::new(),
+            queue,
+        }
     }
 
-    pub fn next(&mut self) -> (Ask, By) {
+    pub fn next(&mut self) -> (AuthRequest, Caller) {
         if let Some(first) = self.queue.pop() {
             return first;
         }
         if !self.enabled && self.chance(10) {
-            self.queue.push((Ask::Enable, By::Nobody));
-            return (Ask::GrantRole { user: "root".into(), role: "root".into() }, By::Nobody);
+            self.queue.push((AuthRequest::Enable, Caller::Nobody));
+            return (AuthRequest::GrantRole { user: "root".into(), role: "root".into() }, Caller::Nobody);
         }
-        let (ask, by) = self.any();
+        let (request, by) = self.any();
         // 3.5.1 refuses expired tokens even while authentication is off (AU-23).
-        (ask, if self.enabled { by } else { By::Nobody })
+        (request, if self.enabled { by } else { Caller::Nobody })
     }
 
-    fn any(&mut self) -> (Ask, By) {
+    fn any(&mut self) -> (AuthRequest, Caller) {
         match self.rng.random_range(0..100) {
             0..30 => {
-                let by = if self.chance(75) { By::Slot(0) } else { self.by() };
+                let by = if self.chance(75) { Caller::Slot(0) } else { self.by() };
                 (self.management(), by)
             }
-            30..45 => (self.login(), By::Nobody),
+            30..45 => (self.login(), Caller::Nobody),
             _ => (self.data(), self.by()),
         }
     }
 
-    pub fn observe(&mut self, ask: &Ask, answered: bool) {
-        match ask {
-            Ask::Enable if answered => {
+    pub fn observe(&mut self, request: &AuthRequest, answered: bool) {
+        match request {
+            AuthRequest::Enable if answered => {
                 self.enabled = true;
                 self.queue.push(root_login());
             }
-            Ask::Disable if answered => self.enabled = false,
-            Ask::UserAdd { name, password, .. } | Ask::Password { name, password } if answered => {
+            AuthRequest::Disable if answered => self.enabled = false,
+            AuthRequest::UserAdd { name, password, .. } | AuthRequest::Password { name, password }
+                if answered =>
+            {
                 self.passwords.insert(name.clone(), password.clone());
             }
             _ => {}
@@ -161,12 +171,12 @@ impl Generator {
         (*names.choose(&mut self.rng).expect("there are some")).into()
     }
 
-    fn by(&mut self) -> By {
+    fn by(&mut self) -> Caller {
         match self.rng.random_range(0..100) {
-            0..6 => By::Nobody,
-            6..10 => By::Garbage,
-            10..30 => By::Slot(0),
-            _ => By::Slot(self.rng.random_range(1..SPARE_SLOT)),
+            0..6 => Caller::Nobody,
+            6..10 => Caller::Garbage,
+            10..30 => Caller::Slot(0),
+            _ => Caller::Slot(self.rng.random_range(1..SPARE_SLOT)),
         }
     }
 
@@ -187,47 +197,47 @@ impl Generator {
         }
     }
 
-    fn login(&mut self) -> Ask {
+    fn login(&mut self) -> AuthRequest {
         let user = self.user();
         let mut password = self.passwords.get(&user).cloned().unwrap_or_else(|| "unknown".into());
         if self.chance(10) {
             password.push('x');
         }
         let slot = self.rng.random_range(1..SPARE_SLOT);
-        Ask::Login { user, password, slot }
+        AuthRequest::Login { user, password, slot }
     }
 
-    fn management(&mut self) -> Ask {
+    fn management(&mut self) -> AuthRequest {
         let password = format!("password {}", self.rng.random_range(0..3));
         match self.rng.random_range(0..100) {
-            0 => Ask::Disable,
-            1..3 => Ask::Enable,
-            3..6 => Ask::AuthStatus,
-            6..18 => Ask::UserAdd { name: self.user(), password, no_password: self.chance(10) },
-            18..22 => Ask::UserDelete(self.other_than_root()),
+            0 => AuthRequest::Disable,
+            1..3 => AuthRequest::Enable,
+            3..6 => AuthRequest::AuthStatus,
+            6..18 => AuthRequest::UserAdd { name: self.user(), password, no_password: self.chance(10) },
+            18..22 => AuthRequest::UserDelete(self.other_than_root()),
             22..26 => {
                 let name = self.user();
                 // The run logs in as root with the first password, so do not change it.
-                Ask::Password { name: if name == "root" { "nobody".into() } else { name }, password }
+                AuthRequest::Password { name: if name == "root" { "nobody".into() } else { name }, password }
             }
-            26..38 => Ask::GrantRole { user: self.user(), role: self.role() },
-            38..43 => Ask::RevokeRole { user: self.other_than_root(), role: self.role() },
-            43..48 => Ask::UserGet(self.user()),
-            48..50 => Ask::UserList,
-            50..60 => Ask::RoleAdd(self.role()),
-            60..63 => Ask::RoleDelete(self.role()),
-            63..68 => Ask::RoleGet(self.role()),
-            68..70 => Ask::RoleList,
+            26..38 => AuthRequest::GrantRole { user: self.user(), role: self.role() },
+            38..43 => AuthRequest::RevokeRole { user: self.other_than_root(), role: self.role() },
+            43..48 => AuthRequest::UserGet(self.user()),
+            48..50 => AuthRequest::UserList,
+            50..60 => AuthRequest::RoleAdd(self.role()),
+            60..63 => AuthRequest::RoleDelete(self.role()),
+            63..68 => AuthRequest::RoleGet(self.role()),
+            68..70 => AuthRequest::RoleList,
             70..92 => {
                 let role = self.role();
                 let perm = Some(self.permission(&role));
-                Ask::Permit { role, perm }
+                AuthRequest::Permit { role, perm }
             }
-            92 => Ask::Permit { role: self.role(), perm: None },
+            92 => AuthRequest::Permit { role: self.role(), perm: None },
             _ => {
                 let role = self.role();
                 let perm = self.permission(&role);
-                Ask::Forbid { role, perm }
+                AuthRequest::Forbid { role, perm }
             }
         }
     }
@@ -271,23 +281,23 @@ impl Generator {
         }
     }
 
-    fn data(&mut self) -> Ask {
+    fn data(&mut self) -> AuthRequest {
         match self.rng.random_range(0..100) {
-            0..24 => Ask::Range(self.range()),
-            24..46 => Ask::Put(self.put()),
-            46..54 => Ask::Delete(self.delete()),
-            54..70 => Ask::Txn(self.txn(0)),
-            70..73 => Ask::Grant { id: self.lease() },
-            73..75 => Ask::Revoke { id: self.lease() },
-            75..79 => Ask::KeepAlive { id: self.lease() },
-            79..83 => Ask::TimeToLive { id: self.lease(), keys: self.chance(70) },
-            83..85 => Ask::Leases,
-            85..87 => Ask::Members,
-            87 => Ask::Alarms,
-            88 => Ask::Disarm,
-            89 => Ask::MemberStatus,
-            90 => Ask::Hash,
-            91 => Ask::Compact,
+            0..24 => AuthRequest::Range(self.range()),
+            24..46 => AuthRequest::Put(self.put()),
+            46..54 => AuthRequest::Delete(self.delete()),
+            54..70 => AuthRequest::Txn(self.txn(0)),
+            70..73 => AuthRequest::Grant { id: self.lease() },
+            73..75 => AuthRequest::Revoke { id: self.lease() },
+            75..79 => AuthRequest::KeepAlive { id: self.lease() },
+            79..83 => AuthRequest::TimeToLive { id: self.lease(), keys: self.chance(70) },
+            83..85 => AuthRequest::Leases,
+            85..87 => AuthRequest::Members,
+            87 => AuthRequest::Alarms,
+            88 => AuthRequest::Disarm,
+            89 => AuthRequest::MemberStatus,
+            90 => AuthRequest::Hash,
+            91 => AuthRequest::Compact,
             _ => {
                 let (key, range_end) = self.interval();
                 let key = if self.chance(10) { String::new() } else { key };
@@ -296,7 +306,7 @@ impl Generator {
                     range_end: range_end.into(),
                     ..WatchCreateRequest::default()
                 };
-                Ask::Watch(create)
+                AuthRequest::Watch(create)
             }
         }
     }

@@ -7,16 +7,16 @@
 //!              refused it, root repeats it on the other server, and the result must then be equal.
 //! Never     compares tokens: each server has its own, in the same slots.
 
-mod ask;
 mod differences;
 mod generate;
+mod request;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use ask::{Answer, Ask, By};
 pub use differences::{Differences, LISTED};
-use generate::Generator;
+use generate::AuthGenerator;
+pub use request::{Answer, AuthRequest, Caller};
 
 use crate::answers::Failure;
 use crate::client::Client;
@@ -35,26 +35,29 @@ impl Side {
         Side { client, tokens: vec![String::new(); generate::SLOTS] }
     }
 
-    async fn ask(&mut self, ask: &Ask, by: By) -> Answer {
+    async fn ask(&mut self, ask: &AuthRequest, by: Caller) -> Answer {
         let token = match by {
-            By::Nobody => None,
-            By::Garbage => Some("garbage.1"),
-            By::Slot(slot) => Some(&*self.tokens[slot]).filter(|token| !token.is_empty()),
+            Caller::Nobody => None,
+            Caller::Garbage => Some("garbage.1"),
+            Caller::Slot(slot) => Some(&*self.tokens[slot]).filter(|token| !token.is_empty()),
         };
         let (answer, token) = ask.send(&self.client, token).await;
-        if let (Ask::Login { slot, .. }, Some(token)) = (ask, token) {
+        if let (AuthRequest::Login { slot, .. }, Some(token)) = (ask, token) {
             self.tokens[*slot] = token;
         }
         answer
     }
 
     /// Sends a request as root, and logs in first.
-    async fn ask_as_root(&mut self, ask: &Ask) -> Answer {
-        let login =
-            Ask::Login { user: "root".into(), password: ROOT_PASSWORD.into(), slot: generate::SPARE_SLOT };
-        let answer = self.ask(&login, By::Nobody).await;
+    async fn ask_as_root(&mut self, ask: &AuthRequest) -> Answer {
+        let login = AuthRequest::Login {
+            user: "root".into(),
+            password: ROOT_PASSWORD.into(),
+            slot: generate::SPARE_SLOT,
+        };
+        let answer = self.ask(&login, Caller::Nobody).await;
         assert!(answer.is_ok(), "root cannot log in: {answer:?}");
-        self.ask(ask, By::Slot(generate::SPARE_SLOT)).await
+        self.ask(ask, Caller::Slot(generate::SPARE_SLOT)).await
     }
 }
 
@@ -89,7 +92,7 @@ pub async fn run(
     summary: &mut Summary,
 ) -> Result<(), String> {
     const BEFORE: usize = 15;
-    let mut generator = Generator::new(seed);
+    let mut generator = AuthGenerator::new(seed);
     let mut before: Vec<String> = Vec::new();
     for index in 0..count {
         let (ask, by) = generator.next();

@@ -9,11 +9,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{Answer, Event, Op, Past, Request};
+use super::{Answer, Event, KeyHistory, Op, Request};
 
 /// The counts of a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Checked {
+pub struct HistoryCounts {
     /// Answered changes.
     pub writes: usize,
     /// Answered reads, and changes whose comparison failed.
@@ -29,10 +29,10 @@ pub struct Checked {
 ///
 /// # Errors
 /// The first contradiction.
-pub fn check(ops: &[Op], events: &[Event]) -> Result<Checked, String> {
-    let past = Past::replay(events)?;
-    let index = Index::of(events);
-    let mut checked = Checked::default();
+pub fn check(ops: &[Op], events: &[Event]) -> Result<HistoryCounts, String> {
+    let past = KeyHistory::replay(events)?;
+    let index = EventIndex::of(events);
+    let mut checked = HistoryCounts::default();
     // Operations with a known place in the order of revisions: each with its revision, and whether it made that
     // revision.
     let mut placed = Vec::new();
@@ -53,14 +53,14 @@ pub fn check(ops: &[Op], events: &[Event]) -> Result<Checked, String> {
                     checked.reads += 1
                 }
                 if !matches!(op.request, Request::Stale { .. }) {
-                    placed.push(Placed { op, revision: answer.revision(), changed });
+                    placed.push(OrderedOp { op, revision: answer.revision(), changed });
                 }
             }
             None => match op.request.value().and_then(|value| index.by_value.get(value)) {
                 Some(&revision) => {
                     index.is_whole(op, revision).map_err(|what| format!("{what}: {op:?}"))?;
                     checked.landed += 1;
-                    placed.push(Placed { op, revision, changed: true });
+                    placed.push(OrderedOp { op, revision, changed: true });
                 }
                 None => checked.lost += 1,
             },
@@ -71,21 +71,21 @@ pub fn check(ops: &[Op], events: &[Event]) -> Result<Checked, String> {
     Ok(checked)
 }
 
-struct Placed<'o> {
+struct OrderedOp<'o> {
     op: &'o Op,
     revision: i64,
     changed: bool,
 }
 
 /// The events, indexed for looking up the effect of a request.
-struct Index<'e> {
+struct EventIndex<'e> {
     by_revision: HashMap<i64, Vec<&'e Event>>,
     by_value: HashMap<&'e str, i64>,
 }
 
-impl<'e> Index<'e> {
-    fn of(events: &'e [Event]) -> Index<'e> {
-        let mut index = Index { by_revision: HashMap::new(), by_value: HashMap::new() };
+impl<'e> EventIndex<'e> {
+    fn of(events: &'e [Event]) -> EventIndex<'e> {
+        let mut index = EventIndex { by_revision: HashMap::new(), by_value: HashMap::new() };
         for event in events {
             index.by_revision.entry(event.revision).or_default().push(event);
             if let Some(put) = &event.put {
@@ -133,7 +133,7 @@ impl Request {
 }
 
 /// Checks that an answer is correct for the state at its revision.
-fn explain(op: &Op, answer: &Answer, past: &Past, index: &Index<'_>) -> Result<(), String> {
+fn explain(op: &Op, answer: &Answer, past: &KeyHistory, index: &EventIndex<'_>) -> Result<(), String> {
     let revision = answer.revision();
     if revision > past.last {
         return Err(format!("there is no revision {revision}, but {} is the last", past.last));
@@ -213,13 +213,13 @@ fn every_event_was_asked_for(
 
 /// Checks real time: an operation that began after another one had ended must not come before it in the order of
 /// revisions.
-fn real_time(placed: &[Placed<'_>]) -> Result<(), String> {
-    let mut begins: Vec<&Placed<'_>> = placed.iter().collect();
-    let mut ends: Vec<&Placed<'_>> = placed.iter().filter(|placed| placed.op.answer.is_some()).collect();
+fn real_time(placed: &[OrderedOp<'_>]) -> Result<(), String> {
+    let mut begins: Vec<&OrderedOp<'_>> = placed.iter().collect();
+    let mut ends: Vec<&OrderedOp<'_>> = placed.iter().filter(|placed| placed.op.answer.is_some()).collect();
     begins.sort_by_key(|placed| placed.op.begin);
     ends.sort_by_key(|placed| placed.op.end);
     let mut ended = ends.into_iter().peekable();
-    let mut floor: Option<&Placed<'_>> = None;
+    let mut floor: Option<&OrderedOp<'_>> = None;
     for placed in begins {
         while let Some(done) = ended.next_if(|done| done.op.end < placed.op.begin) {
             if floor.is_none_or(|floor| floor.revision < done.revision) {
@@ -286,11 +286,11 @@ pub fn check_locks(lock: &str, guarded: &str, events: &[Event]) -> Result<usize,
 
 #[cfg(test)]
 mod tests {
-    use super::super::Found;
+    use super::super::LiveKey;
     use super::*;
 
-    fn found(value: &str, created: i64, modified: i64, version: i64) -> Found {
-        Found { value: value.into(), created, modified, version }
+    fn found(value: &str, created: i64, modified: i64, version: i64) -> LiveKey {
+        LiveKey { value: value.into(), created, modified, version }
     }
 
     fn put(revision: i64, key: &str, value: &str, created: i64, version: i64) -> Event {
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn a_history_that_can_be_is_counted() {
         let checked = check(&ops(), &events()).expect("it can be");
-        assert_eq!(checked, Checked { writes: 5, reads: 5, landed: 1, lost: 1 });
+        assert_eq!(checked, HistoryCounts { writes: 5, reads: 5, landed: 1, lost: 1 });
     }
 
     /// Each case changes one thing about the history. The check must find it and say what is wrong.
@@ -382,8 +382,8 @@ mod tests {
             if *what == "revision 3 has" {
                 events.insert(2, put(3, "c", "v8", 3, 1));
             }
-            let said = check(&ops, &events).expect_err(what);
-            assert!(said.contains(what), "line {line}: {said}, and not {what}");
+            let error = check(&ops, &events).expect_err(what);
+            assert!(error.contains(what), "line {line}: {error}, and not {what}");
         }
     }
 

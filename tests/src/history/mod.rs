@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 
 use cairn_proto::mvccpb;
 
-pub use check::{Checked, check, check_locks, check_watch};
+pub use check::{HistoryCounts, check, check_locks, check_watch};
 
 /// A live key, as an answer or an event shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct LiveKey {
     pub value: String,
     pub created: i64,
     pub modified: i64,
@@ -28,7 +28,7 @@ pub struct Event {
     pub revision: i64,
     pub key: String,
     /// `None` for a delete.
-    pub put: Option<Found>,
+    pub put: Option<LiveKey>,
 }
 
 /// A request of a client.
@@ -67,7 +67,7 @@ pub enum Answer {
     Changed(i64),
     /// A delete of a missing key, or a swap that came too late.
     Unchanged(i64),
-    Read(i64, Option<Found>),
+    Read(i64, Option<LiveKey>),
 }
 
 impl Answer {
@@ -88,13 +88,13 @@ pub struct Op {
     pub answer: Option<Answer>,
 }
 
-impl Found {
+impl LiveKey {
     /// Converts a pair from an answer.
     ///
     /// # Panics
     /// If the value is not text. All clients here write text.
-    pub fn of(kv: &mvccpb::KeyValue) -> Found {
-        Found {
+    pub fn of(kv: &mvccpb::KeyValue) -> LiveKey {
+        LiveKey {
             value: text(&kv.value),
             created: kv.create_revision,
             modified: kv.mod_revision,
@@ -110,7 +110,7 @@ impl Event {
     /// If it has no pair, or the pair is not text.
     pub fn of(event: &mvccpb::Event) -> Event {
         let kv = event.kv.as_ref().expect("an event has its pair");
-        let put = (event.r#type() == mvccpb::event::EventType::Put).then(|| Found::of(kv));
+        let put = (event.r#type() == mvccpb::event::EventType::Put).then(|| LiveKey::of(kv));
         Event { revision: kv.mod_revision, key: text(&kv.key), put }
     }
 }
@@ -120,19 +120,19 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// All states of all keys, replayed from the events.
-struct Past {
+struct KeyHistory {
     /// The states of each key, each with the revision from which it holds.
-    states: BTreeMap<String, Vec<(i64, Option<Found>)>>,
+    states: BTreeMap<String, Vec<(i64, Option<LiveKey>)>>,
     last: i64,
 }
 
-impl Past {
+impl KeyHistory {
     /// Replays the events.
     ///
     /// # Errors
     /// If events are out of order, a revision is missing, or an event contradicts those before it.
-    fn replay(events: &[Event]) -> Result<Past, String> {
-        let mut past = Past { states: BTreeMap::new(), last: 1 };
+    fn replay(events: &[Event]) -> Result<KeyHistory, String> {
+        let mut past = KeyHistory { states: BTreeMap::new(), last: 1 };
         for event in events {
             if event.revision != past.last && event.revision != past.last + 1 {
                 return Err(format!("{event:?} follows revision {}", past.last));
@@ -156,7 +156,7 @@ impl Past {
     }
 
     /// Returns the key as it was at a revision.
-    fn at(&self, key: &str, revision: i64) -> Option<&Found> {
+    fn at(&self, key: &str, revision: i64) -> Option<&LiveKey> {
         let states = self.states.get(key)?;
         let after = states.partition_point(|(from, _)| *from <= revision);
         states[..after].last()?.1.as_ref()

@@ -7,7 +7,7 @@
 //!           errors.
 //! Never     expects success or failure of a well-formed message: other tests do.
 
-use cairn_proto::errors::{self, Kind, NO_STATUS};
+use cairn_proto::errors::{self, ErrorKind, NO_STATUS};
 use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 
@@ -48,7 +48,7 @@ pub const KINDS: [&str; 15] = [
 
 /// The answers that an input may get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Allowed {
+pub enum AllowedStatus {
     /// The error for an unreadable request.
     Unreadable,
     /// The error for an unreadable request, or any answer to the message if it happens to be readable.
@@ -65,7 +65,7 @@ pub struct Input {
     pub kind: usize,
     pub headers: Vec<(&'static str, Vec<u8>)>,
     pub body: Vec<u8>,
-    allowed: Allowed,
+    allowed: AllowedStatus,
 }
 
 impl Input {
@@ -78,10 +78,10 @@ impl Input {
         let unreadable =
             answer.code == INTERNAL && answer.text.starts_with("grpc: error unmarshalling request");
         match self.allowed {
-            Allowed::Unreadable => unreadable,
-            Allowed::Any => unreadable || is_listed(answer),
-            Allowed::Code(code) => answer.code == code,
-            Allowed::Listed => is_listed(answer),
+            AllowedStatus::Unreadable => unreadable,
+            AllowedStatus::Any => unreadable || is_listed(answer),
+            AllowedStatus::Code(code) => answer.code == code,
+            AllowedStatus::Listed => is_listed(answer),
         }
     }
 
@@ -95,9 +95,14 @@ impl Input {
 /// Returns true if the table has this code and text. Lock and Election replace the codes of other services (LOCK-11).
 fn is_listed(answer: &Answer) -> bool {
     let Answer { code, text } = answer;
-    let listed = |(kind, error): &(Kind, errors::WireError)| {
-        let sent =
-            !matches!(kind, Kind::CancelReason | Kind::StatusErrors | Kind::ClientOnly | Kind::ClientRetry);
+    let listed = |(kind, error): &(ErrorKind, errors::WireError)| {
+        let sent = !matches!(
+            kind,
+            ErrorKind::CancelReason
+                | ErrorKind::StatusErrors
+                | ErrorKind::ClientOnly
+                | ErrorKind::ClientRetry
+        );
         let codes = [error.code, UNKNOWN];
         sent && error.code != NO_STATUS && codes.contains(code) && error.text == text
     };
@@ -120,25 +125,25 @@ pub fn draw(kind: usize, descriptors: &Descriptors, rpc: &Rpc, rng: &mut ChaCha8
     let mut headers = vec![("grpc-timeout", TIMEOUT.to_vec())];
     let message = descriptors.message(&rpc.request, &mut |below| rng.random_range(0..below));
     let (body, allowed) = match kind {
-        0 => (frame(&message), Allowed::Listed),
+        0 => (frame(&message), AllowedStatus::Listed),
         1 => {
             let mut bytes = message;
             push_varint(&mut bytes, u64::from(NO_FIELD) << 3 | 2);
             push_varint(&mut bytes, rng.random_range(4..100));
             bytes.extend_from_slice(b"abc");
-            (frame(&bytes), Allowed::Unreadable)
+            (frame(&bytes), AllowedStatus::Unreadable)
         }
         2 => {
             let mut bytes = message;
             let known = descriptors.fields(&rpc.request).into_iter().find(|(_, wire)| *wire == Wire::Bytes);
             push_varint(&mut bytes, u64::from(known.map_or(NO_FIELD, |(field, _)| field)) << 3 | 2);
             push_varint(&mut bytes, [1 << 31, (1 << 31) - 1, u64::MAX, 1 << 40][rng.random_range(0..4)]);
-            (frame(&bytes), Allowed::Unreadable)
+            (frame(&bytes), AllowedStatus::Unreadable)
         }
         3 => {
             let mut bytes = message;
             bytes.extend_from_slice(&[0xff; 11]);
-            (frame(&bytes), Allowed::Unreadable)
+            (frame(&bytes), AllowedStatus::Unreadable)
         }
         4 => {
             let mut bytes = message;
@@ -148,26 +153,26 @@ pub fn draw(kind: usize, descriptors: &Descriptors, rpc: &Rpc, rng: &mut ChaCha8
                 // The end of a group that never began.
                 None => push_varint(&mut bytes, u64::from(NO_FIELD) << 3 | 4),
             }
-            (frame(&bytes), Allowed::Unreadable)
+            (frame(&bytes), AllowedStatus::Unreadable)
         }
         5 => match descriptors.texts(&rpc.request).first() {
             Some(field) => {
                 let mut bytes = message;
                 push_bytes(&mut bytes, *field, &[b'a', 0xff, 0xc0, b'b']);
-                (frame(&bytes), Allowed::Unreadable)
+                (frame(&bytes), AllowedStatus::Unreadable)
             }
             // The message has no string field: add the bytes of a reserved wire type.
-            None => (frame(&[message.as_slice(), &[0x0f]].concat()), Allowed::Unreadable),
+            None => (frame(&[message.as_slice(), &[0x0f]].concat()), AllowedStatus::Unreadable),
         },
         6 => {
             let mut bytes = message;
             (0..TOO_DEEP).for_each(|_| push_varint(&mut bytes, u64::from(NO_FIELD) << 3 | 3));
             (0..TOO_DEEP).for_each(|_| push_varint(&mut bytes, u64::from(NO_FIELD) << 3 | 4));
-            (frame(&bytes), Allowed::Unreadable)
+            (frame(&bytes), AllowedStatus::Unreadable)
         }
         7 => {
             let noise: Vec<u8> = (0..rng.random_range(0..200)).map(|_| rng.random()).collect();
-            (frame(&noise), Allowed::Any)
+            (frame(&noise), AllowedStatus::Any)
         }
         8 => {
             let mut bytes = message;
@@ -177,35 +182,39 @@ pub fn draw(kind: usize, descriptors: &Descriptors, rpc: &Rpc, rng: &mut ChaCha8
                     bytes[at] = rng.random();
                 }
             }
-            (frame(&bytes), Allowed::Any)
+            (frame(&bytes), AllowedStatus::Any)
         }
-        9 => (headed(rng.random_range(2..=255), message.len() as u32, &message), Allowed::Code(INTERNAL)),
+        9 => {
+            (headed(rng.random_range(2..=255), message.len() as u32, &message), AllowedStatus::Code(INTERNAL))
+        }
         10 => {
             if rng.random() {
                 headers.push(("grpc-encoding", b"gzip".to_vec()));
             }
             // Compressed data that does not begin like gzip.
             let packed = [&[0x1e], message.as_slice()].concat();
-            (headed(1, packed.len() as u32, &packed), Allowed::Code(INTERNAL))
+            (headed(1, packed.len() as u32, &packed), AllowedStatus::Code(INTERNAL))
         }
         11 => {
             let begun = [message.as_slice(), &[8]].concat();
             let whole = headed(0, begun.len() as u32 + rng.random_range(1..1000), &begun);
             let cut = if rng.random() { whole.len() } else { rng.random_range(1..5) };
-            (whole[..cut].to_vec(), Allowed::Code(INTERNAL))
+            (whole[..cut].to_vec(), AllowedStatus::Code(INTERNAL))
         }
         12 => {
             let len = [1 << 31, (1 << 31) - 1, u32::MAX, 3 << 20][rng.random_range(0..4)];
-            (headed(0, len, &message), Allowed::Code(RESOURCE_EXHAUSTED))
+            (headed(0, len, &message), AllowedStatus::Code(RESOURCE_EXHAUSTED))
         }
         // A stream without requests is valid: the client has just not sent any yet.
-        13 => (Vec::new(), if rpc.takes_many { Allowed::Listed } else { Allowed::Code(INTERNAL) }),
+        13 => {
+            (Vec::new(), if rpc.takes_many { AllowedStatus::Listed } else { AllowedStatus::Code(INTERNAL) })
+        }
         _ => {
             let (name, value, allowed): (_, &[u8], _) = match rng.random_range(0..4) {
-                0 => ("grpc-timeout", b"soon", Allowed::Code(INTERNAL)),
-                1 => ("grpc-encoding", b"br", Allowed::Code(UNIMPLEMENTED)),
-                2 => ("client-api-version", b"3.\xff\xfe", Allowed::Code(INVALID_ARGUMENT)),
-                _ => ("token", b"\xff\x80 no token", Allowed::Any),
+                0 => ("grpc-timeout", b"soon", AllowedStatus::Code(INTERNAL)),
+                1 => ("grpc-encoding", b"br", AllowedStatus::Code(UNIMPLEMENTED)),
+                2 => ("client-api-version", b"3.\xff\xfe", AllowedStatus::Code(INVALID_ARGUMENT)),
+                _ => ("token", b"\xff\x80 no token", AllowedStatus::Any),
             };
             headers.retain(|(other, _)| *other != name);
             headers.push((name, value.to_vec()));

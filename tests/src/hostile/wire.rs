@@ -4,7 +4,7 @@
 //! Owns      the connection, and the reading of a call's end.
 //! Holds     1. all calls share the connection, so a call that ends the connection also ends the others, and the test
 //!              notices;
-//!           2. a call without an answer within [`PATIENCE`] panics.
+//!           2. a call without an answer within [`RESPONSE_TIMEOUT`] panics.
 //! Never     repeats a call.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 /// How long an answer may take, even if the call has a longer deadline.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
@@ -59,8 +59,8 @@ impl Connection {
     /// # Panics
     /// If no answer arrives, or an answer that a gRPC client could not read.
     pub async fn call(&self, path: &str, headers: &[(&'static str, Vec<u8>)], body: Vec<u8>) -> Answer {
-        let answered = tokio::time::timeout(PATIENCE, self.ask(path, headers, body)).await;
-        let answered = answered.unwrap_or_else(|_| panic!("{path}: no answer in {PATIENCE:?}"));
+        let answered = tokio::time::timeout(RESPONSE_TIMEOUT, self.ask(path, headers, body)).await;
+        let answered = answered.unwrap_or_else(|_| panic!("{path}: no answer in {RESPONSE_TIMEOUT:?}"));
         answered.unwrap_or_else(|error| panic!("{path}: the stream broke off: {error}"))
     }
 
@@ -73,8 +73,8 @@ impl Connection {
         let uri = format!("http://{}{path}", self.address);
         let mut request = Request::builder().method(Method::POST).uri(uri).body(()).expect("a request");
         let own: [(&str, &[u8]); 2] = [("content-type", b"application/grpc"), ("te", b"trailers")];
-        let given = headers.iter().map(|(name, value)| (*name, value.as_slice()));
-        for (name, value) in own.into_iter().chain(given) {
+        let extra = headers.iter().map(|(name, value)| (*name, value.as_slice()));
+        for (name, value) in own.into_iter().chain(extra) {
             let value = HeaderValue::from_bytes(value).expect("bytes that a header may have");
             request.headers_mut().insert(http::HeaderName::from_static(name), value);
         }

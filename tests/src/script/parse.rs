@@ -293,8 +293,8 @@ pub fn watch(words: &mut Words) -> WatchCreateRequest {
 /// Returns the position of `word` in `names`, or its value if it is a number.
 fn index(word: &[u8], names: &[&str]) -> i32 {
     let word = String::from_utf8_lossy(word);
-    let place = names.iter().position(|name| *name == word).and_then(|at| i32::try_from(at).ok());
-    place
+    let position = names.iter().position(|name| *name == word).and_then(|at| i32::try_from(at).ok());
+    position
         .or_else(|| word.parse().ok())
         .unwrap_or_else(|| panic!("{word:?} is none of {names:?}, and no number"))
 }

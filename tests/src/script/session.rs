@@ -3,7 +3,7 @@
 //!
 //! Owns      the open streams, and the calls that run in the background.
 //! Holds     the printed answer to a command is complete: no field is left out for convenience.
-//! Never     waits longer than [`PATIENCE`].
+//! Never     waits longer than [`RESPONSE_TIMEOUT`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +32,7 @@ use crate::client::Client;
 use crate::server::Server;
 
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often to repeat a command that should be refused in the end.
 const REPEATS_MAX: usize = 1_000;
@@ -93,8 +93,8 @@ impl Session {
 
     async fn once(&mut self, line: &str) -> Lines {
         let mut words = Words::of(line);
-        let outcome = timeout(PATIENCE, self.command(&mut words)).await;
-        let outcome = outcome.unwrap_or_else(|_| panic!("{line:?}: no answer in {PATIENCE:?}"));
+        let outcome = timeout(RESPONSE_TIMEOUT, self.command(&mut words)).await;
+        let outcome = outcome.unwrap_or_else(|_| panic!("{line:?}: no answer in {RESPONSE_TIMEOUT:?}"));
         words.end();
         outcome
     }
@@ -414,8 +414,8 @@ async fn alarm(client: &mut Client, words: &mut Words) -> Lines {
     let request = AlarmRequest { action, member_id: member, alarm: alarm as i32 };
     let r = client.maintenance.alarm(request).await?.into_inner();
     let names = r.alarms.iter().map(|a| {
-        let whose = if a.member_id == member { "own" } else { "another's" };
-        format!("{whose} {}", a.alarm().as_str_name())
+        let owner = if a.member_id == member { "own" } else { "another's" };
+        format!("{owner} {}", a.alarm().as_str_name())
     });
     Ok(vec![format!("{} alarms {:?}", show::header(&r.header), names.collect::<Vec<_>>())])
 }

@@ -4,7 +4,7 @@
 //! Owns      the notation: `@5` is a full header of revision 5, `~5` one with only a revision, `~0` an empty one, `no
 //!           header` a missing one; a pair is `key = value (create 2 mod 3 version 2 lease 7)`.
 //! Holds     two different answers give different text. Exceptions are the ids and the term of a full header, values
-//!           longer than [`SHOWN`], of which only the length is shown, and batches of more than [`EVENTS_SHOWN`]
+//!           longer than [`PRINTED_BYTES_MAX`], of which only the length is shown, and batches of more than [`PRINTED_EVENTS_MAX`]
 //!           events.
 
 use cairn_proto::etcdserverpb::{
@@ -13,10 +13,10 @@ use cairn_proto::etcdserverpb::{
 use cairn_proto::mvccpb::{Event, KeyValue, event::EventType};
 use tonic::Status;
 
-const SHOWN: usize = 64;
+const PRINTED_BYTES_MAX: usize = 64;
 
 /// Most events of a batch that are shown. Of a larger batch only the number and the revisions are shown.
-const EVENTS_SHOWN: usize = 20;
+const PRINTED_EVENTS_MAX: usize = 20;
 
 pub fn header(header: &Option<ResponseHeader>) -> String {
     match header {
@@ -32,7 +32,7 @@ pub fn header(header: &Option<ResponseHeader>) -> String {
 pub fn bytes(bytes: &[u8]) -> String {
     let plain =
         !bytes.is_empty() && bytes.iter().all(|b| b.is_ascii_graphic() && !b"\"\\()=;*~@".contains(b));
-    match (bytes.len() > SHOWN, plain) {
+    match (bytes.len() > PRINTED_BYTES_MAX, plain) {
         (true, _) => format!("{} bytes", bytes.len()),
         (false, true) => String::from_utf8_lossy(bytes).into_owned(),
         (false, false) => format!("\"{}\"", bytes.escape_ascii()),
@@ -75,8 +75,8 @@ pub fn txn(r: &TxnResponse) -> Vec<String> {
     let answers: Vec<Vec<String>> = r.responses.iter().map(|op| response(&op.response)).collect();
     for run in answers.chunk_by(|a, b| a == b) {
         let times = if run.len() > 2 { format!("{} times ", run.len()) } else { String::new() };
-        let shown = if run.len() > 2 { 1 } else { run.len() };
-        for answer in &run[..shown] {
+        let printed = if run.len() > 2 { 1 } else { run.len() };
+        for answer in &run[..printed] {
             let lead = |i| if i == 0 { times.as_str() } else { "" };
             lines.extend(answer.iter().enumerate().map(|(i, line)| format!("  {}{line}", lead(i))));
         }
@@ -109,7 +109,7 @@ pub fn watch(r: &WatchResponse) -> Vec<String> {
     if !r.cancel_reason.is_empty() {
         head.push_str(&format!(": {}", r.cancel_reason));
     }
-    if r.events.len() > EVENTS_SHOWN {
+    if r.events.len() > PRINTED_EVENTS_MAX {
         let revisions: Vec<i64> =
             r.events.iter().filter_map(|e| e.kv.as_ref()).map(|kv| kv.mod_revision).collect();
         let in_order = revisions.is_sorted() && revisions.len() == r.events.len();

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use cairn_proto::etcdserverpb::ResponseHeader;
 use cairn_proto::etcdserverpb::response_op::Response;
 use cairn_proto::mvccpb::KeyValue;
-use cairn_tests::answers::{Answer, Generator, Reply, mask};
+use cairn_tests::answers::{Answer, Reply, RequestGenerator, mask};
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 
@@ -97,13 +97,13 @@ async fn an_answer_changed_in_one_place_is_told_from_the_true_one() {
     let Some(etcd) = tools::etcd() else { return };
     let server = Server::start(Program::etcd(&etcd)).await;
     let client = server.client().await;
-    let mut generator = Generator::new(scale::seed());
+    let mut generator = RequestGenerator::new(scale::seed());
     let mut answers = Vec::new();
     for _ in 0..REQUESTS {
         let request = generator.next();
-        let answer = request.ask(&client).await;
-        generator.observe(&request, &answer);
-        answers.push(answer);
+        let response = request.ask(&client).await;
+        generator.observe(&request, &response);
+        answers.push(response);
     }
     for (table, seen) in [(SEEN, true), (MASKED, false)] {
         for (name, plant) in table {
@@ -121,10 +121,10 @@ async fn an_answer_changed_in_one_place_is_told_from_the_true_one() {
     }
 }
 
-fn header(answer: &mut Answer) -> Option<&mut ResponseHeader> {
-    reply!(answer, Put).and_then(|r| r.header.as_mut())
+fn header(response: &mut Answer) -> Option<&mut ResponseHeader> {
+    reply!(response, Put).and_then(|r| r.header.as_mut())
 }
 
-fn pair(answer: &mut Answer) -> Option<&mut KeyValue> {
-    reply!(answer, Range).and_then(|r| r.kvs.first_mut())
+fn pair(response: &mut Answer) -> Option<&mut KeyValue> {
+    reply!(response, Range).and_then(|r| r.kvs.first_mut())
 }

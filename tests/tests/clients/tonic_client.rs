@@ -65,8 +65,9 @@ fn pair(i: usize) -> (Bytes, Bytes) {
 
 async fn put(channel: &Channel, i: usize) -> Outcome {
     let (key, value) = pair(i);
-    let answer = KvClient::new(channel.clone()).put(PutRequest { key, value, ..Default::default() }).await?;
-    assert_eq!(answer.into_inner().header.map(|header| header.revision), Some(i as i64 + 2));
+    let response =
+        KvClient::new(channel.clone()).put(PutRequest { key, value, ..Default::default() }).await?;
+    assert_eq!(response.into_inner().header.map(|header| header.revision), Some(i as i64 + 2));
     Ok(())
 }
 
@@ -98,7 +99,8 @@ async fn renew(channel: Channel) -> Outcome {
     let id = client.lease_grant(LeaseGrantRequest { ttl: TTL, id: 0 }).await?.into_inner().id;
     let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }; RENEWALS]);
     let answers = client.lease_keep_alive(requests).await?.into_inner();
-    let ttls: Result<Vec<i64>, _> = answers.map(|answer| answer.map(|answer| answer.ttl)).collect().await;
+    let ttls: Result<Vec<i64>, _> =
+        answers.map(|response| response.map(|response| response.ttl)).collect().await;
     assert_eq!(ttls?, [TTL; RENEWALS]);
     Ok(())
 }

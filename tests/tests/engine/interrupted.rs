@@ -34,7 +34,7 @@ fn wait_for(child: &mut Child, path: &Path) {
 }
 
 /// Starts a member that must be refused. Returns the last line of its log.
-async fn refusal(server: &mut Server) -> String {
+async fn rejection(server: &mut Server) -> String {
     server.begin();
     assert_eq!(server.ended().await.code(), Some(4), "{}", server.log());
     assert!(!server.data_dir().join("member").exists());
@@ -66,8 +66,8 @@ async fn after_a_signal_no_member_starts_and_the_same_import_brings_back_keys_an
         assert_eq!(ended.status.code(), status);
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(status.is_none() || said.ends_with("is unfinished: run the same command again\n"), "{said}");
-        let refusal = refusal(&mut new).await;
-        assert!(refusal.contains("run `cd ") && refusal.contains(&import.join(" ")), "{refusal}");
+        let rejection = rejection(&mut new).await;
+        assert!(rejection.contains("run `cd ") && rejection.contains(&import.join(" ")), "{rejection}");
         // A failure removes the leftover's content, and still lets no member start.
         std::fs::write(temp.path().join("cut"), &export[..export.len() - 5]).expect("writes");
         engine(&["import", text(&temp.path().join("cut")), text(&dir)], 1);
@@ -103,10 +103,10 @@ async fn a_killed_restore_with_its_own_log_directory_is_finished_by_the_same_com
     });
     assert!(was_in_time, "every restore finished before it was killed");
     server.give([format!("--wal-dir={}", log.display())]);
-    assert!(refusal(&mut server).await.contains("member.partial"));
+    assert!(rejection(&mut server).await.contains("member.partial"));
     // The log's directory alone also shows the interruption, and no other restore takes it.
     std::fs::remove_dir_all(&dir).expect("removes");
-    assert!(refusal(&mut server).await.contains("run the same command again"));
+    assert!(rejection(&mut server).await.contains("run the same command again"));
     engine(&["restore", text(&backup), text(&temp.path().join("other")), "--wal-dir", text(&log)], 2);
     std::fs::write(log.join("0000000000000001-0000000000000001.wal"), "half").expect("writes");
     engine(&restore, 0);

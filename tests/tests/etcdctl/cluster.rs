@@ -106,7 +106,7 @@ const STORY: &[Step] = &[
 ];
 
 /// A repeated step must succeed within this time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 type Masks = Vec<(Regex, &'static str)>;
 
@@ -222,13 +222,13 @@ impl Cluster {
         let begin = Instant::now();
         loop {
             let (code, told) = self.told(&self.all(), args);
-            if !again(code, &told) || begin.elapsed() > PATIENCE {
+            if !again(code, &told) || begin.elapsed() > WAIT_MAX {
                 return told;
             }
         }
     }
 
-    async fn tell(&mut self, step: &Step) -> String {
+    async fn transcribe(&mut self, step: &Step) -> String {
         match step {
             Step::Tell(args) => self.told(&self.all(), args).1,
             Step::TellOne(name, args) => self.told(&[self.server(&self.named(name)).url()], args).1,
@@ -281,7 +281,7 @@ async fn etcdctl_prints_the_same_about_three_members() {
     let mut cairn = Cluster::new(reference.etcdctl.clone(), &Program::cairn()).await;
     let mut differences = Vec::new();
     for (number, step) in STORY.iter().enumerate() {
-        let (expected, got) = (etcd.tell(step).await, cairn.tell(step).await);
+        let (expected, got) = (etcd.transcribe(step).await, cairn.transcribe(step).await);
         let text = match step {
             Step::Tell(args) | Step::TellOne(_, args) | Step::Healthy(args) | Step::Done(args) => args,
             Step::Join(name) | Step::Kill(name) | Step::Ends(name) => name,

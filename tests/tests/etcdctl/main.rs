@@ -205,7 +205,7 @@ impl Teller {
     }
 
     /// Runs one step and returns its masked output.
-    fn tell(&mut self, step: &Step) -> String {
+    fn transcribe(&mut self, step: &Step) -> String {
         match step {
             Step::Run { keep, args, input } => {
                 let (code, out, err) = run(self.command(args), input);
@@ -274,16 +274,20 @@ fn run(mut command: Command, input: &str) -> (i32, String, String) {
 
 #[tokio::test]
 async fn etcdctl_prints_the_same_against_both_servers() {
-    let told = tell_both(include_str!("../../data/etcdctl.script"), "", &[], &[]).await;
+    let told = transcribe_both(include_str!("../../data/etcdctl.script"), "", &[], &[]).await;
     assert!(told.is_none_or(|told| score("etcdctl outputs compared", told, 140)), "the script lost some");
 }
 
 #[tokio::test]
 async fn etcdctl_prints_the_same_about_users_and_roles() {
     let flags = ["--bcrypt-cost=4"];
-    let told =
-        tell_both(include_str!("../../data/etcdctl-auth.script"), "", &flags, &["--auth-failure-rate=0"])
-            .await;
+    let told = transcribe_both(
+        include_str!("../../data/etcdctl-auth.script"),
+        "",
+        &flags,
+        &["--auth-failure-rate=0"],
+    )
+    .await;
     assert!(
         told.is_none_or(|told| score("etcdctl auth outputs compared", told, 120)),
         "the script lost some"
@@ -310,7 +314,7 @@ async fn etcdctl_prints_the_same_with_client_certificates() {
         "--bcrypt-cost=4".into(),
     ];
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let told = tell_both(include_str!("../../data/etcdctl-tls.script"), &certs, &flags, &[]).await;
+    let told = transcribe_both(include_str!("../../data/etcdctl-tls.script"), &certs, &flags, &[]).await;
     assert!(told.is_none_or(|told| score("etcdctl TLS outputs compared", told, 40)), "the script lost some");
 }
 
@@ -323,7 +327,7 @@ fn cert(arguments: &[&str], dir: &str) {
 }
 
 /// Runs a script against both servers. Returns the number of compared outputs, or `None` without the reference.
-async fn tell_both(script: &str, certs: &str, flags: &[&str], of_cairn: &[&str]) -> Option<usize> {
+async fn transcribe_both(script: &str, certs: &str, flags: &[&str], of_cairn: &[&str]) -> Option<usize> {
     let reference = tools::etcd()?;
     let with = |program: Program, flags: &[&str]| {
         let program = flags.iter().fold(program, |program, flag| program.arg(*flag));
@@ -335,7 +339,7 @@ async fn tell_both(script: &str, certs: &str, flags: &[&str], of_cairn: &[&str])
     let mut differences = Vec::new();
     let mut told = 0;
     for (number, step, rule) in &steps {
-        let (expected, got) = (etcd.tell(step), cairn.tell(step));
+        let (expected, got) = (etcd.transcribe(step), cairn.transcribe(step));
         told += usize::from(!matches!(step, Step::Start { .. }));
         let text = match step {
             Step::Run { args, .. } | Step::Start { args, .. } => args,

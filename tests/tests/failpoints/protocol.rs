@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::{DefragmentRequest, PutRequest};
-use cairn_tests::failpoints::{Failpoints, PANICKED, Told, table};
+use cairn_tests::failpoints::{Failpoints, HttpResponse, PANICKED, table};
 use cairn_tests::server::{Program, Server};
 
 /// Each put reaches this point once.
@@ -22,7 +22,7 @@ async fn put(server: &Server) {
     server.client().await.kv.put(put).await.expect("written");
 }
 
-async fn told(points: &Failpoints, method: &str, path: &str, body: &str) -> Told {
+async fn send(points: &Failpoints, method: &str, path: &str, body: &str) -> HttpResponse {
     points.ask(method, path, body).await.expect("an answer")
 }
 
@@ -35,12 +35,12 @@ async fn failpoints_are_listed_set_and_cleared_as_those_of_etcd() {
         let line = |name: &str| format!("{name}={}\n", if name == set.0 { set.1 } else { "" });
         rows.map(|row| line(&row.name)).collect::<String>()
     };
-    let list = told(&points, "GET", "/", "").await;
+    let list = send(&points, "GET", "/", "").await;
     assert_eq!((list.status, list.body), (200, all(("", ""))));
 
     let none = "failpoint: failpoint does not exist";
     let off = "failpoint: failpoint is disabled";
-    let terms = |why: &str| format!("fail to set failpoint: failpoint: could not parse terms: {why}\n");
+    let terms = |reason: &str| format!("fail to set failpoint: failpoint: could not parse terms: {reason}\n");
     for (method, path, body, status, text) in [
         ("GET", "/walBeforeSync", "", 404, format!("failed to GET: {off}\n\n")),
         ("GET", "/walBeforeSync/count", "", 500, format!("failed to GET: {off}\n")),
@@ -71,11 +71,11 @@ async fn failpoints_are_listed_set_and_cleared_as_those_of_etcd() {
         ("PUT", "/failpoints", "a=b=c", 400, "fail to parse failpoint: bad failpoint \"a=b=c\"\n".to_owned()),
         ("POST", "/walBeforeSync", "off", 405, "Method not allowed\n".to_owned()),
     ] {
-        let told = told(&points, method, path, body).await;
+        let told = send(&points, method, path, body).await;
         assert_eq!((told.status, told.body), (status, text), "{method} {path} {body:?}");
         assert_eq!(told.head.contains("allow: delete, get, put"), status == 405, "{}", told.head);
     }
-    let list = told(&points, "GET", "/", "").await;
+    let list = send(&points, "GET", "/", "").await;
     assert_eq!(list.body, all(("walBeforeSync", "1*off")));
     drop(server);
 }
@@ -103,8 +103,8 @@ async fn terms_of_a_failpoint_do_what_gofail_has_them_do_or_are_refused() {
         "1*off->0.0%panic->2*print",
     ] {
         // This member never reaches the point.
-        assert_eq!(told(&points, "PUT", "/raftAfterSaveSnap", good).await.status, 204, "{good}");
-        assert_eq!(told(&points, "GET", "/raftAfterSaveSnap", "").await.body, format!("{good}\n"));
+        assert_eq!(send(&points, "PUT", "/raftAfterSaveSnap", good).await.status, 204, "{good}");
+        assert_eq!(send(&points, "GET", "/raftAfterSaveSnap", "").await.body, format!("{good}\n"));
     }
     for bad in [
         "frob",
@@ -130,7 +130,7 @@ async fn terms_of_a_failpoint_do_what_gofail_has_them_do_or_are_refused() {
         "1%2%off",
         "break",
     ] {
-        let told = told(&points, "PUT", "/raftAfterSaveSnap", bad).await;
+        let told = send(&points, "PUT", "/raftAfterSaveSnap", bad).await;
         let refused = told.body.starts_with("fail to set failpoint: failpoint: could not parse terms: ");
         assert!(told.status == 400 && refused, "{bad}: {told:?}");
     }
@@ -175,9 +175,9 @@ async fn failpoints_of_the_environment_are_set_from_the_start_or_refused_in_a_li
     server.set_env("GOFAIL_FAILPOINTS", Some("beforePublishing=print;walBeforeSync=1*off;"));
     server.restart().await;
     assert!(server.log().contains("failpoint print: beforePublishing"), "{}", server.log());
-    assert_eq!(told(&points, "GET", "/walBeforeSync", "").await.body, "1*off\n");
+    assert_eq!(send(&points, "GET", "/walBeforeSync", "").await.body, "1*off\n");
     server.stop().await;
-    for (wrong, why) in [
+    for (wrong, reason) in [
         ("nothing=off", "fail to set failpoint: failpoint: failpoint does not exist"),
         ("walBeforeSync=of", "fail to set failpoint: failpoint: could not parse terms: "),
         ("walBeforeSync", "fail to parse failpoint: bad failpoint"),
@@ -186,6 +186,6 @@ async fn failpoints_of_the_environment_are_set_from_the_start_or_refused_in_a_li
         server.set_env("GOFAIL_FAILPOINTS", Some(wrong));
         server.begin();
         assert!(!server.ended().await.success(), "{wrong}");
-        assert!(server.log()[said..].contains(why), "{wrong}: {}", server.log());
+        assert!(server.log()[said..].contains(reason), "{wrong}: {}", server.log());
     }
 }

@@ -24,7 +24,7 @@ async fn check(what: &str, sizes: [u64; 2], cost: impl AsyncFn(u64) -> u64) {
 
 /// In CI: `a_transaction_walks_over_its_keys_as_often_however_many_compares_and_deletes_it_has`.
 #[tokio::test]
-async fn finding_03_nested_compares_share_their_walk_over_the_keys() {
+async fn nested_compares_share_their_walk_over_the_keys() {
     const COMPARES_EACH: u64 = 10;
     check("µs of CPU, by compares", [10, 300], async |compares| {
         let server = filled(10_000, 8).await;
@@ -45,7 +45,7 @@ async fn finding_03_nested_compares_share_their_walk_over_the_keys() {
 
 /// In CI: `the_end_of_a_stream_costs_the_same_for_each_of_its_watchers`.
 #[tokio::test]
-async fn finding_04_closing_a_stream_costs_the_same_for_each_watcher() {
+async fn closing_a_stream_costs_the_same_for_each_watcher() {
     check("ns of CPU for each watcher, by watchers", [3_000, 60_000], async |count| {
         let server = Server::start(Program::cairn()).await;
         let mut client = server.client().await;
@@ -68,7 +68,7 @@ async fn finding_04_closing_a_stream_costs_the_same_for_each_watcher() {
 ///
 /// In CI: `what_is_read_on_the_spot_looks_at_as_little_however_many_keys_there_are`.
 #[tokio::test]
-async fn finding_07_long_walks_leave_the_threads_that_take_in_heartbeats() {
+async fn long_walks_leave_the_threads_that_take_in_heartbeats() {
     const WALKS: usize = 20;
     check("µs of CPU on the threads of connections, by keys", [2_500, 50_000], async |keys| {
         let server = filled(keys, 8).await;
@@ -87,9 +87,9 @@ async fn finding_07_long_walks_leave_the_threads_that_take_in_heartbeats() {
 
 /// The larger size fills the table. The tokens belong to many users, so no user reaches its own bound.
 ///
-/// In CI: `s09_a_login_looks_at_as_many_tokens_in_a_large_full_table_as_in_a_small_one`.
+/// In CI: `a_login_looks_at_as_many_tokens_in_a_large_full_table_as_in_a_small_one`.
 #[tokio::test]
-async fn finding_09_a_login_does_not_scan_a_full_table_of_tokens() {
+async fn a_login_does_not_scan_a_full_table_of_tokens() {
     const USERS: usize = 32;
     const AT_ONCE: u64 = 512;
     const MEASURED: u64 = 100;
@@ -112,9 +112,9 @@ async fn finding_09_a_login_does_not_scan_a_full_table_of_tokens() {
     .await;
 }
 
-/// In CI: `s20_of_many_who_ask_at_once_the_store_is_read_for_two_and_once_at_a_time`.
+/// In CI: `concurrent_hash_requests_share_one_read_and_run_one_at_a_time`.
 #[tokio::test]
-async fn finding_10_callers_that_ask_at_once_share_a_hash() {
+async fn callers_that_ask_at_once_share_a_hash() {
     check("µs of CPU, by callers", [4, 80], async |callers| {
         let server = filled(50_000, 1_000).await;
         let client = server.client().await;

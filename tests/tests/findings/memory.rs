@@ -23,7 +23,7 @@ const WINDOW_BYTES: u32 = 256;
 /// In CI: `watchers_that_catch_up_are_given_no_more_than_their_stream_has_room_for` and
 /// `streams_that_take_one_response_and_then_stall_share_a_bound`.
 #[tokio::test]
-async fn finding_02_watchers_that_catch_up_do_not_fill_the_memory() {
+async fn watchers_that_catch_up_do_not_fill_the_memory() {
     check("MiB, by unread watch streams", async |streams| {
         let server = filled(KEYS, VALUE_BYTES).await;
         mib_while_unread(&server, "Watch/Watch", watch_all(2), streams).await
@@ -31,10 +31,10 @@ async fn finding_02_watchers_that_catch_up_do_not_fill_the_memory() {
     .await;
 }
 
-/// In CI: `who_finds_no_room_waits_until_others_were_taken` and
+/// In CI: `a_response_without_memory_waits_until_others_were_read` and
 /// `the_worst_requests_of_a_reader_stop_neither_the_member_nor_its_other_clients`.
 #[tokio::test]
-async fn finding_05_unread_lists_do_not_fill_the_memory() {
+async fn unread_lists_do_not_fill_the_memory() {
     check("MiB, by unread lists", async |lists| {
         let server = filled(KEYS, VALUE_BYTES).await;
         // A defragmentation moves the values into the store's file. An answer has to copy them from there.
@@ -62,11 +62,11 @@ async fn mib_while_unread(server: &Server, method: &str, request: impl Message, 
         let head = http::Request::post(format!("{}/etcdserverpb.{method}", server.url()));
         let head = head.header("content-type", "application/grpc").body(()).expect("a request");
         sender = sender.ready().await.expect("the connection is open");
-        let (answer, mut body) = sender.send_request(head, false).expect("a stream opens");
+        let (response, mut body) = sender.send_request(head, false).expect("a stream opens");
         body.send_data(frame.clone(), true).expect("the stream is open");
-        let mut answer = answer.await.expect("an answer").into_body();
-        answer.data().await.expect("no refusal").expect("the answer begins");
-        unread.push(answer);
+        let mut response = response.await.expect("an answer").into_body();
+        response.data().await.expect("no refusal").expect("the answer begins");
+        unread.push(response);
     }
     rests(server).await;
     anonymous_memory(server.pid()) >> 20

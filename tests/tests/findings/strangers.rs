@@ -28,7 +28,7 @@ const OK: &str = "HTTP/1.1 200";
 ///
 /// In CI: `the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up`.
 #[tokio::test]
-async fn finding_01_a_clients_certificate_does_not_open_the_peer_port() {
+async fn a_clients_certificate_does_not_open_the_peer_port() {
     let admitted = measure("admitted users, by users", [1, 10], async |users| {
         let dir = tempfile::tempdir().expect("a directory");
         let certs = dir.path().join("certs");
@@ -53,9 +53,9 @@ async fn finding_01_a_clients_certificate_does_not_open_the_peer_port() {
     assert_eq!(admitted, [0, 0], "users were admitted as members");
 }
 
-/// In CI: `s06_the_line_of_a_slow_call_is_as_short_for_a_key_of_two_megabytes_as_for_one_of_a_kilobyte`.
+/// In CI: `the_line_of_a_slow_call_is_as_short_for_a_key_of_two_megabytes_as_for_one_of_a_kilobyte`.
 #[tokio::test]
-async fn finding_06_a_long_key_leaves_a_short_line_in_the_log() {
+async fn a_long_key_leaves_a_short_line_in_the_log() {
     const LINE_BYTES_MAX: u64 = 4 << 10;
     let lines =
         measure("bytes of the longest line, by bytes of the key", [100_000, 1_000_000], async |bytes| {
@@ -76,9 +76,9 @@ async fn finding_06_a_long_key_leaves_a_short_line_in_the_log() {
 
 /// Each compared guess leaves a line in the log. The log drops equal lines after 100 a second, so no size is larger.
 ///
-/// In CI: `s08_as_many_guesses_are_compared_however_many_come_at_once_and_hang_up`.
+/// In CI: `as_many_guesses_are_compared_however_many_come_at_once_and_hang_up`.
 #[tokio::test]
-async fn finding_08_guesses_wait_before_they_are_compared() {
+async fn guesses_wait_before_they_are_compared() {
     const BURST: u64 = 50;
     let early = measure("guesses compared before their turn, by guesses", [60, 100], async |guesses| {
         let server = with_users(Program::cairn().arg("--auth-failure-rate=1"), &[]).await;
@@ -102,15 +102,15 @@ async fn finding_08_guesses_wait_before_they_are_compared() {
 
 /// In CI: `requests_without_names_end_when_every_other_member_has_said_that_it_sends_them`.
 #[tokio::test]
-async fn finding_10_the_peer_port_gives_a_stranger_no_hash() {
+async fn the_peer_port_gives_a_stranger_no_hash() {
     let hashes = measure("hashes given, by requests", [4, 40], async |requests| {
         let server = Server::start(Program::cairn()).await;
         let mut hashes = 0;
         for _ in 0..requests {
             let socket = connect(&server.peer_url()).await;
-            let answer = get(socket, "/members/hashkv", r#"{"remembered":false}"#).await.expect("answered");
-            assert!(answer.starts_with(OK) || answer.starts_with("HTTP/1.1 403"), "{answer}");
-            hashes += u64::from(answer.starts_with(OK));
+            let response = get(socket, "/members/hashkv", r#"{"remembered":false}"#).await.expect("answered");
+            assert!(response.starts_with(OK) || response.starts_with("HTTP/1.1 403"), "{response}");
+            hashes += u64::from(response.starts_with(OK));
         }
         hashes
     });
@@ -122,7 +122,7 @@ async fn finding_10_the_peer_port_gives_a_stranger_no_hash() {
 ///
 /// In CI: `who_has_no_identity_puts_nothing_into_the_log_however_much_is_asked`.
 #[tokio::test]
-async fn finding_11_a_caller_without_a_token_adds_no_entry_to_the_log() {
+async fn a_caller_without_a_token_adds_no_entry_to_the_log() {
     let entries = measure("entries, by transactions", [10, 100], async |transactions| {
         let server = with_users(Program::cairn(), &[]).await;
         let mut client = server.client().await;
@@ -136,8 +136,8 @@ async fn finding_11_a_caller_without_a_token_adds_no_entry_to_the_log() {
         };
         let before = index().await;
         for _ in 0..transactions {
-            if let Err(refusal) = client.kv.txn(txn([Op::RequestTxn(txn([]))])).await {
-                assert_eq!(refusal.message(), errors::USER_EMPTY.text);
+            if let Err(rejection) = client.kv.txn(txn([Op::RequestTxn(txn([]))])).await {
+                assert_eq!(rejection.message(), errors::USER_EMPTY.text);
             }
         }
         index().await - before
@@ -165,5 +165,5 @@ async fn opens(url: &str, certs: &Path, name: &str) -> bool {
     let host = "localhost".try_into().expect("a name");
     let handshake = TlsConnector::from(Arc::new(config)).connect(host, connect(url).await);
     let Ok(socket) = handshake.await else { return false };
-    get(socket, "/version", "").await.is_ok_and(|answer| answer.starts_with(OK))
+    get(socket, "/version", "").await.is_ok_and(|response| response.starts_with(OK))
 }

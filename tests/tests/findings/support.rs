@@ -2,7 +2,7 @@
 //! What the tests of all findings share.
 //!
 //! Owns      the run at two sizes, the keys and users in the store, and plain HTTP requests.
-//! Holds     one measurement runs at a time, for at most [`PATIENCE`].
+//! Holds     one measurement runs at a time, for at most [`WAIT_MAX`].
 //! Never     judges a cost.
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 /// The password of every user.
 pub const PASSWORD: &str = "right";
 /// A million logins fit into this time on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(1_200);
+const WAIT_MAX: Duration = Duration::from_secs(1_200);
 /// The time between two looks at a condition.
 const POLL: Duration = Duration::from_millis(20);
 /// The keys that one transaction puts to fill the store.
@@ -31,7 +31,7 @@ pub async fn measure(what: &str, sizes: [u64; 2], cost: impl AsyncFn(u64) -> u64
         return None;
     }
     let _turn = TURN.lock().await;
-    let at = async |size| tokio::time::timeout(PATIENCE, cost(size)).await.expect("the measurement ends");
+    let at = async |size| tokio::time::timeout(WAIT_MAX, cost(size)).await.expect("the measurement ends");
     let costs = [at(sizes[0]).await, at(sizes[1]).await];
     println!("{what}: {} for {}, {} for {}", costs[0], sizes[0], costs[1], sizes[1]);
     Some(costs)
@@ -107,9 +107,9 @@ pub async fn get(
 ) -> std::io::Result<String> {
     let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close");
     socket.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).await?;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await?;
+    Ok(response)
 }
 
 /// Returns the number of watchers that the daemon's metrics report.

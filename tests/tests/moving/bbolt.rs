@@ -6,7 +6,7 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_bbolt::{Layout, Pairs};
+use cairn_bbolt::{Layout, PairSink};
 use cairn_tests::{scale, tools};
 
 use crate::support::must;
@@ -33,14 +33,14 @@ fn checker() -> Option<PathBuf> {
 fn write(path: &Path, key_bytes: usize, leaves: usize) {
     let pairs_in_leaf = if key_bytes <= 2_000 { 2 } else { 1 };
     let value = vec![7; 2_000_usize.saturating_sub(key_bytes)];
-    let fill = |pairs: &mut Pairs<'_>| {
+    let fill = |pairs: &mut PairSink<'_>| {
         pairs.bucket(b"empty")?;
         pairs.bucket(b"key")?;
         (0..leaves * pairs_in_leaf)
             .try_for_each(|n| pairs.pair(format!("{n:0key_bytes$}").as_bytes(), &value))
     };
     let mut out = BufWriter::new(File::create(path).expect("ours"));
-    Layout::of(fill).and_then(|layout| layout.write(&mut out, fill)).expect("in order");
+    Layout::measure(fill).and_then(|layout| layout.write(&mut out, fill)).expect("in order");
     out.flush().expect("ours");
 }
 

@@ -194,8 +194,8 @@ async fn a_write_that_etcd_answered_under_nospace_is_kept_or_ends_the_conversion
         etcdctl(&old, &format!("snapshot save {}", early.display()));
         let mut alarm = tonic::Request::new(pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 });
         let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
-        if let Ok(answer) = client.auth.authenticate(login).await {
-            alarm.metadata_mut().insert("token", answer.into_inner().token.parse().expect("ASCII"));
+        if let Ok(response) = client.auth.authenticate(login).await {
+            alarm.metadata_mut().insert("token", response.into_inner().token.parse().expect("ASCII"));
         }
         client.maintenance.alarm(alarm).await.expect("NOSPACE");
         if has_users {

@@ -79,8 +79,8 @@ async fn watcher(mut client: Client, start_revision: i64, seen: Arc<Mutex<Vec<Ev
         tokio_stream::once(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     let mut answers =
         client.watch.watch(create.chain(tokio_stream::pending())).await.expect("a stream").into_inner();
-    while let Ok(Some(answer)) = answers.message().await {
-        seen.lock().expect("no panic").extend(answer.events.iter().map(Event::of));
+    while let Ok(Some(response)) = answers.message().await {
+        seen.lock().expect("no panic").extend(response.events.iter().map(Event::of));
     }
 }
 

@@ -33,13 +33,13 @@ async fn recover_takes_the_newest_log_and_says_what_may_be_lost() {
     old[1].kill();
     old[2].rot_store();
 
-    let said = cairnctl(&format!("recover {behind} {rotten}"));
-    assert!(said.contains(&format!("writes after revision {before}")) && said.contains("damaged"));
+    let printed = cairnctl(&format!("recover {behind} {rotten}"));
+    assert!(printed.contains(&format!("writes after revision {before}")) && printed.contains("damaged"));
     let mut new = [Server::idle(Program::cairn()), Server::idle(Program::cairn())];
     let cluster = format!("--initial-cluster=m0={},m1={}", new[0].peer_url(), new[1].peer_url());
     for (n, member) in new.iter().enumerate() {
-        let said = cairnctl(&format!("recover {behind} {newest} {} --name=m{n} {cluster}", into(member)));
-        assert!(said.contains("nothing: every acknowledged write"));
+        let printed = cairnctl(&format!("recover {behind} {newest} {} --name=m{n} {cluster}", into(member)));
+        assert!(printed.contains("nothing: every acknowledged write"));
     }
     refused(&format!("recover {behind} {}", new[0].data_dir().display()), 1, "members of one cluster");
     Server::found_cluster(&mut new).await;
@@ -91,11 +91,11 @@ fn interrupted(line: &str, words: &str, signal: Signal) -> (Option<i32>, String)
     let mut child =
         command.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
-    let said = lines.any(|line| line.contains(words));
+    let printed = lines.any(|line| line.contains(words));
     kill_process(Pid::from_child(&child), signal).expect("our child");
     let output = child.wait_with_output().expect("our child");
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(said, "{line} did not say {words:?}: {errors}");
+    assert!(printed, "{line} did not say {words:?}: {errors}");
     (output.status.code(), errors.lines().last().unwrap_or_default().to_owned())
 }
 
@@ -116,8 +116,8 @@ async fn a_frozen_first_endpoint_is_replaced_after_a_kill_and_a_mistyped_url() {
 
     let at = format!("--endpoints={}", members[leader].url());
     refused(&format!("{at} member replace m{leader} n --peer-urls={}", wrong.peer_url()), 1, "name that one");
-    let (_, said) = run(&tools::cairnctl(), &line);
-    let advice = said.lines().last().and_then(|line| line.split('`').nth(1)).expect("a command");
+    let (_, printed) = run(&tools::cairnctl(), &line);
+    let advice = printed.lines().last().and_then(|line| line.split('`').nth(1)).expect("a command");
     cairnctl(&advice.replace("cairnctl", &at));
     let running = Running::start(&format!("{line} --client-urls={}", new.url()));
     let flags = running.says("start it") + " " + &running.says("--listen-client-urls");

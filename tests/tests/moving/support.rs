@@ -131,8 +131,8 @@ pub fn into(server: &Server) -> String {
 
 pub async fn revision(client: &Client) -> i64 {
     let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
-    let answer = cairn_tests::cluster::accepted(async || client.kv.clone().range(read.clone()).await).await;
-    answer.into_inner().header.expect("a header").revision
+    let response = cairn_tests::cluster::accepted(async || client.kv.clone().range(read.clone()).await).await;
+    response.into_inner().header.expect("a header").revision
 }
 
 pub fn put(key: String, bytes: usize, lease: i64) -> pb::PutRequest {

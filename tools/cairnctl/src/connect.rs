@@ -15,13 +15,13 @@ pub use client::Client;
 pub use dialer::diagnosis;
 
 use crate::{
-    failure::{Code, Failure, Outcome},
-    flags::Values,
+    failure::{Failure, FailureCode, Outcome},
+    flags::FlagValues,
     program::stands_in,
     prompt,
 };
-use cairn_client::{Channel, Credentials, Options, TransportError, race};
-use client::Limits;
+use cairn_client::{Channel, ConnectionOptions, Credentials, TransportError, race};
+use client::CallLimits;
 use dialer::TlsDialer;
 use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
@@ -31,7 +31,7 @@ use tokio::time::timeout;
 /// The lowest key that can exist.
 pub const FIRST_KEY: &[u8] = &[0];
 /// How long a member may be silent while it reads its whole store, and how long a command outlives all members.
-pub const PATIENCE: Duration = Duration::from_secs(600);
+pub const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Servers close a connection that pings more often. etcd's client has the same floor.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_DEFAULT: usize = 2 << 20;
@@ -55,15 +55,15 @@ pub const ACCESS_FLAGS: [&str; 9] = [
 pub struct Connector {
     pub endpoints: Vec<Endpoint>,
     dialer: Arc<TlsDialer>,
-    options: Options,
-    limits: Limits,
+    options: ConnectionOptions,
+    limits: CallLimits,
     credentials: Credentials,
 }
 
 impl Connector {
     /// # Errors
     /// If a file of certificates cannot be used.
-    pub fn new(values: &Values) -> Outcome<Connector> {
+    pub fn new(values: &FlagValues) -> Outcome<Connector> {
         let (endpoints, limits) = (Endpoint::list(values.text("endpoints")), limits(values)?);
         let dialer = Arc::new(TlsDialer::new(values, &endpoints)?);
         Ok(Connector {
@@ -95,7 +95,7 @@ impl Connector {
     /// If none answers now, or the cluster refuses the user.
     pub async fn connect(&self) -> Outcome<Client> {
         let channel = self.open(self.endpoints.clone()).await?;
-        Ok(Client { channel: channel.with_retry_timeout(PATIENCE), limits: self.limits })
+        Ok(Client { channel: channel.with_retry_timeout(LONG_CALL_TIMEOUT), limits: self.limits })
     }
 
     /// Returns a client of one endpoint. Its calls fail when that member does.
@@ -143,13 +143,13 @@ impl Connector {
     async fn open(&self, endpoints: Vec<Endpoint>) -> Outcome<Channel> {
         let channel = Channel::new(endpoints, self.dialer.clone(), self.options);
         let channel = channel.with_credentials(self.credentials.clone());
-        let patient = channel.with_retry_timeout(PATIENCE);
+        let patient = channel.with_retry_timeout(LONG_CALL_TIMEOUT);
         let has_password = matches!(self.credentials, Credentials::Password { .. });
         // A person learns at once that nobody listens. Scripts for `etcdctl` need a wait for a member that starts.
         if stands_in() {
             let (time, code) = match has_password {
-                true => (self.options.dial_timeout, Code::BadConnection),
-                false => (self.limits.timeout, Code::Error),
+                true => (self.options.dial_timeout, FailureCode::BadConnection),
+                false => (self.limits.timeout, FailureCode::Error),
             };
             let late =
                 |_| channel.last_failure().map_or_else(Failure::deadline, Failure::from).with_code(code);
@@ -162,32 +162,32 @@ impl Connector {
             Err(_) => Err(Failure::deadline()),
         };
         logged_in.map_err(|failure| {
-            failure.with_code(if has_password { Code::BadConnection } else { Code::Error })
+            failure.with_code(if has_password { FailureCode::BadConnection } else { FailureCode::Error })
         })?;
         Ok(channel)
     }
 }
 
-fn limits(values: &Values) -> Outcome<Limits> {
+fn limits(values: &FlagValues) -> Outcome<CallLimits> {
     let limit = |name: &str| usize::try_from(values.number(name)).ok().filter(|bytes| *bytes > 0);
     let (send, receive) = (limit("max-request-bytes"), limit("max-recv-bytes"));
     if let Some((send, receive)) = send.zip(receive).filter(|(send, receive)| send > receive) {
-        let why = format!(
+        let reason = format!(
             "gRPC message recv limit ({receive} bytes) must be greater than send limit ({send} bytes)"
         );
-        return Err(Failure::new(Code::BadConnection, why));
+        return Err(Failure::new(FailureCode::BadConnection, reason));
     }
-    Ok(Limits {
+    Ok(CallLimits {
         timeout: values.duration("command-timeout"),
         request_bytes_max: send.unwrap_or(REQUEST_BYTES_DEFAULT),
         response_bytes_max: receive.unwrap_or(usize::MAX),
     })
 }
 
-fn options(values: &Values) -> Options {
+fn options(values: &FlagValues) -> ConnectionOptions {
     let unless_zero = |name: &str| Some(values.duration(name)).filter(|time| !time.is_zero());
-    let mut options = Options::default();
-    options.dial_timeout = unless_zero("dial-timeout").unwrap_or(PATIENCE);
+    let mut options = ConnectionOptions::default();
+    options.dial_timeout = unless_zero("dial-timeout").unwrap_or(LONG_CALL_TIMEOUT);
     // A member that starts accepts connections before it serves them.
     options.handshake_timeout = options.dial_timeout.max(values.duration("command-timeout"));
     options.keep_alive_interval = unless_zero("keepalive-time").map(|time| time.max(PING_INTERVAL_MIN));
@@ -196,15 +196,15 @@ fn options(values: &Values) -> Options {
 }
 
 /// GF-4.
-fn credentials(values: &Values) -> Outcome<Credentials> {
-    if let Some(token) = values.given("auth-jwt-token") {
-        return Ok(Credentials::Token(token));
+fn credentials(values: &FlagValues) -> Outcome<Credentials> {
+    if let Some(token) = values.explicit("auth-jwt-token") {
+        return Ok(Credentials::AuthToken(token));
     }
     let user = values.text("user");
     if user.is_empty() {
         return Ok(Credentials::None);
     }
-    let (name, password) = if values.given("password").is_some() {
+    let (name, password) = if values.explicit("password").is_some() {
         (user, values.text("password").to_owned())
     } else if let Some((name, password)) = user.split_once(':') {
         (name, password.to_owned())

@@ -10,7 +10,7 @@
 use crate::{
     connect::ACCESS_FLAGS,
     failure::{Failure, Outcome},
-    flags::Values,
+    flags::FlagValues,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -26,13 +26,13 @@ pub const FLAGS: [&str; 7] =
     ["endpoints", "user", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
 
 /// Values by the names of their flags.
-pub type Context = BTreeMap<String, String>;
+pub type ContextValues = BTreeMap<String, String>;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Contexts {
+pub struct ContextFile {
     pub current: Option<String>,
-    pub contexts: BTreeMap<String, Context>,
+    pub contexts: BTreeMap<String, ContextValues>,
 }
 
 fn file() -> Option<PathBuf> {
@@ -41,9 +41,9 @@ fn file() -> Option<PathBuf> {
     variable("CAIRNCTL_CONTEXTS").or_else(|| Some(dir?.join("cairn/contexts.json")))
 }
 
-impl Contexts {
-    pub fn load() -> Outcome<Contexts> {
-        let Some(file) = file().filter(|file| file.exists()) else { return Ok(Contexts::default()) };
+impl ContextFile {
+    pub fn load() -> Outcome<ContextFile> {
+        let Some(file) = file().filter(|file| file.exists()) else { return Ok(ContextFile::default()) };
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         read.map_err(|error| {
             Failure::error(format!("{}: {error}: repair or remove the file", file.display()))
@@ -64,7 +64,7 @@ impl Contexts {
         write(file.parent().unwrap_or(&file)).map_err(|error| Failure::from(error).at(file.display()))
     }
 
-    pub fn get(&self, name: &str) -> Outcome<&Context> {
+    pub fn get(&self, name: &str) -> Outcome<&ContextValues> {
         let unknown = || Failure::arguments(format!("there is no context {name:?}: see `cairnctl ctx list`"));
         self.contexts.get(name).ok_or_else(unknown)
     }
@@ -81,12 +81,12 @@ impl Contexts {
 }
 
 /// Returns the context that `--context` names, if it names one.
-pub fn named(values: &Values) -> Outcome<Option<Context>> {
-    values.given("context").map(|name| Contexts::load()?.get(&name).cloned()).transpose()
+pub fn selected_context(values: &FlagValues) -> Outcome<Option<ContextValues>> {
+    values.explicit("context").map(|name| ContextFile::load()?.get(&name).cloned()).transpose()
 }
 
 /// Returns the flags whose variables must not count beside `context`. `variable` gives the value of a flag's variable.
-pub fn overruled(context: &Context, variable: impl Fn(&str) -> Option<String>) -> Vec<&'static str> {
+pub fn overruled(context: &ContextValues, variable: impl Fn(&str) -> Option<String>) -> Vec<&'static str> {
     let differs = |flag: &str| variable(flag).is_some_and(|value| context.get(flag) != Some(&value));
     let mut flags = vec!["endpoints", "discovery-srv", "discovery-srv-name", "insecure-discovery"];
     // These variables describe another cluster, so their password and certificate are not for this one.
@@ -107,13 +107,15 @@ pub fn overruled(context: &Context, variable: impl Fn(&str) -> Option<String>) -
 }
 
 /// Fills the flags that were not given from the context that counts.
-pub fn apply(values: &mut Values) -> Outcome {
-    let named = values.given("context");
-    if named.is_none() && ["endpoints", "to", "discovery-srv"].iter().any(|flag| values.is_set(flag)) {
+pub fn apply(values: &mut FlagValues) -> Outcome {
+    let selected_context = values.explicit("context");
+    if selected_context.is_none()
+        && ["endpoints", "to", "discovery-srv"].iter().any(|flag| values.is_set(flag))
+    {
         return Ok(());
     }
-    let all = Contexts::load()?;
-    let Some(name) = named.as_ref().or(all.current.as_ref()) else { return Ok(()) };
+    let all = ContextFile::load()?;
+    let Some(name) = selected_context.as_ref().or(all.current.as_ref()) else { return Ok(()) };
     if let Some(fault) = all.fault_of(name) {
         return Err(Failure::arguments(fault));
     }

@@ -10,7 +10,7 @@ use cairn_proto::errors::{self, WireError};
 use std::{fmt, io};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Code {
+pub enum FailureCode {
     Error = 1,
     BadConnection = 2,
     InvalidInput = 3,
@@ -26,7 +26,7 @@ pub enum Code {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    pub code: Code,
+    pub code: FailureCode,
     pub text: String,
     /// Whether the usage of the command follows.
     pub usage: bool,
@@ -37,12 +37,12 @@ pub struct Failure {
 pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
-    pub fn new(code: Code, text: impl Into<String>) -> Failure {
+    pub fn new(code: FailureCode, text: impl Into<String>) -> Failure {
         Failure { code, text: text.into(), usage: false, transient: false }
     }
 
     pub fn error(text: impl Into<String>) -> Failure {
-        Failure::new(Code::Error, text)
+        Failure::new(FailureCode::Error, text)
     }
 
     /// A failure that may pass.
@@ -63,7 +63,7 @@ impl Failure {
         Failure::deadline()
     }
 
-    pub fn with_code(self, code: Code) -> Failure {
+    pub fn with_code(self, code: FailureCode) -> Failure {
         Failure { code, ..self }
     }
 
@@ -104,7 +104,7 @@ impl Failure {
 
     /// The arguments are wrong in a way that the command itself sees.
     pub fn arguments(text: impl Into<String>) -> Failure {
-        Failure::new(Code::BadArguments, text)
+        Failure::new(FailureCode::BadArguments, text)
     }
 
     /// A flag or a command does not exist.
@@ -123,13 +123,13 @@ impl fmt::Display for Failure {
 impl From<tonic::Status> for Failure {
     fn from(status: tonic::Status) -> Failure {
         use tonic::Code as Grpc;
-        if let Some(error) = TransportError::of(&status) {
+        if let Some(error) = TransportError::from_status(&status) {
             return error.clone().into();
         }
         if let Some(sizes) = status.message().strip_prefix("Error, decoded message length too large") {
             let sizes: Vec<&str> = sizes.split(' ').filter(|word| word.parse::<u64>().is_ok()).collect();
-            let why = format!("grpc: received message larger than max ({})", sizes.join(" vs. "));
-            return tonic::Status::resource_exhausted(why).into();
+            let reason = format!("grpc: received message larger than max ({})", sizes.join(" vs. "));
+            return tonic::Status::resource_exhausted(reason).into();
         }
         let text = match status.code() {
             Grpc::DeadlineExceeded => "context deadline exceeded".to_owned(),
@@ -157,21 +157,21 @@ impl From<tonic::Status> for Failure {
 
 impl From<TransportError> for Failure {
     fn from(error: TransportError) -> Failure {
-        let why = error.to_string();
+        let reason = error.to_string();
         let step = match error {
             TransportError::NoEndpoint => {
-                return Failure::new(Code::BadConnection, format!("{why}: give --endpoints"));
+                return Failure::new(FailureCode::BadConnection, format!("{reason}: give --endpoints"));
             }
-            TransportError::Connect { .. } => diagnosis(&why).or(Some("is the member running?")),
-            _ => diagnosis(&why).filter(|_| !stands_in()),
+            TransportError::Connect { .. } => diagnosis(&reason).or(Some("is the member running?")),
+            _ => diagnosis(&reason).filter(|_| !stands_in()),
         };
-        Failure::transient(step.map_or(why.clone(), |step| format!("{why}: {step}"))).unreachable()
+        Failure::transient(step.map_or(reason.clone(), |step| format!("{reason}: {step}"))).unreachable()
     }
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
-        Failure::new(Code::Io, error.to_string())
+        Failure::new(FailureCode::Io, error.to_string())
     }
 }
 

@@ -9,8 +9,8 @@
 //! Never     says what a flag does to a request.
 
 use crate::{
-    failure::{Code, Failure, Outcome},
-    program::{Program, stands_in},
+    failure::{Failure, FailureCode, Outcome},
+    program::{ProgramName, stands_in},
     suggest::did_you_mean,
     text::quoted,
 };
@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// What a flag takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum FlagKind {
     /// Nothing, or `=true` and `=false`.
     Switch,
     Text,
@@ -29,7 +29,7 @@ pub enum Kind {
     Duration,
 }
 
-/// What a flag of [`Kind::Number`] counts. `cairnctl` also takes such a number with a unit.
+/// What a flag of [`FlagKind::Number`] counts. `cairnctl` also takes such a number with a unit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Quantity {
     Other,
@@ -39,24 +39,29 @@ enum Quantity {
 
 /// A row in a table of flags.
 #[derive(Clone, Copy, Debug)]
-pub struct Flag {
+pub struct FlagSpec {
     pub name: &'static str,
     pub short: Option<char>,
-    pub kind: Kind,
+    pub kind: FlagKind,
     pub default: &'static str,
     pub help: &'static str,
     own: bool,
     quantity: Quantity,
 }
 
-impl Flag {
-    pub const fn new(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-        Flag { name, short: None, kind, default, help, own: false, quantity: Quantity::Other }
+impl FlagSpec {
+    pub const fn new(
+        name: &'static str,
+        kind: FlagKind,
+        default: &'static str,
+        help: &'static str,
+    ) -> FlagSpec {
+        FlagSpec { name, short: None, kind, default, help, own: false, quantity: Quantity::Other }
     }
 
     /// Marks a flag that etcd's tools lack.
-    pub const fn own(self) -> Flag {
-        Flag { own: true, ..self }
+    pub const fn own(self) -> FlagSpec {
+        FlagSpec { own: true, ..self }
     }
 
     /// Returns whether the program has this flag under its present name.
@@ -68,18 +73,18 @@ impl Flag {
         variable_name(prefix, self.name)
     }
 
-    pub const fn short(self, short: char) -> Flag {
-        Flag { short: Some(short), ..self }
+    pub const fn short(self, short: char) -> FlagSpec {
+        FlagSpec { short: Some(short), ..self }
     }
 
     /// Marks a number as bytes.
-    pub const fn in_bytes(self) -> Flag {
-        Flag { quantity: Quantity::Bytes, ..self }
+    pub const fn in_bytes(self) -> FlagSpec {
+        FlagSpec { quantity: Quantity::Bytes, ..self }
     }
 
     /// Marks a number as seconds.
-    pub const fn in_seconds(self) -> Flag {
-        Flag { quantity: Quantity::Seconds, ..self }
+    pub const fn in_seconds(self) -> FlagSpec {
+        FlagSpec { quantity: Quantity::Seconds, ..self }
     }
 
     /// Returns what the help shows for the value of a number.
@@ -104,26 +109,28 @@ impl Flag {
     }
 
     /// Says in Go's words why the flag cannot take a value. `cairnctl` adds a line with the right form.
-    fn refusal(&self, value: &str) -> Option<String> {
-        let shown = quoted(value.as_bytes());
+    fn validation_error(&self, value: &str) -> Option<String> {
+        let literal = quoted(value.as_bytes());
         let (cause, advice) = match self.kind {
-            Kind::Switch if parse_bool(value).is_none() => {
-                (format!("strconv.ParseBool: parsing {shown}: invalid syntax"), "")
+            FlagKind::Switch if parse_bool(value).is_none() => {
+                (format!("strconv.ParseBool: parsing {literal}: invalid syntax"), "")
             }
-            Kind::Number if self.parse_number(value).is_none() => {
+            FlagKind::Number if self.parse_number(value).is_none() => {
                 let advice = match self.quantity {
                     Quantity::Other => "",
                     Quantity::Bytes => "\nWrite a number of bytes, or a size such as 512MiB or 8GB.",
                     Quantity::Seconds => "\nWrite a number of seconds, or a time such as 90s, 1h30m or 7d.",
                 };
-                (format!("strconv.ParseInt: parsing {shown}: invalid syntax"), advice)
+                (format!("strconv.ParseInt: parsing {literal}: invalid syntax"), advice)
             }
-            Kind::Duration => match parse_time_ns(value, time_units()) {
-                Err(why) => {
-                    (format!("{why} {shown}"), "\nWrite a number and a unit, such as 90s, 1h30m or 7d.")
+            FlagKind::Duration => match parse_time_ns(value, time_units()) {
+                Err(reason) => {
+                    (format!("{reason} {literal}"), "\nWrite a number and a unit, such as 90s, 1h30m or 7d.")
                 }
                 // etcdctl treats a negative time as 0. For other flags, such as `--keep-for`, 0 means "for ever".
-                Ok(..0) if Program::called() != Program::Etcdctl => ("the time is negative".to_owned(), ""),
+                Ok(..0) if ProgramName::called() != ProgramName::Etcdctl => {
+                    ("the time is negative".to_owned(), "")
+                }
                 Ok(_) => return None,
             },
             _ => return None,
@@ -138,24 +145,24 @@ pub fn variable_name(prefix: &str, flag: &str) -> String {
 }
 
 /// A switch that is off unless it is given.
-pub const fn switch(name: &'static str, help: &'static str) -> Flag {
-    Flag::new(name, Kind::Switch, "false", help)
+pub const fn switch(name: &'static str, help: &'static str) -> FlagSpec {
+    FlagSpec::new(name, FlagKind::Switch, "false", help)
 }
 
-pub const fn text(name: &'static str, default: &'static str, help: &'static str) -> Flag {
-    Flag::new(name, Kind::Text, default, help)
+pub const fn text(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
+    FlagSpec::new(name, FlagKind::Text, default, help)
 }
 
-pub const fn number(name: &'static str, default: &'static str, help: &'static str) -> Flag {
-    Flag::new(name, Kind::Number, default, help)
+pub const fn number(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
+    FlagSpec::new(name, FlagKind::Number, default, help)
 }
 
-pub const fn duration(name: &'static str, default: &'static str, help: &'static str) -> Flag {
-    Flag::new(name, Kind::Duration, default, help)
+pub const fn duration(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
+    FlagSpec::new(name, FlagKind::Duration, default, help)
 }
 
 /// Joins two tables that have `N` flags together.
-pub const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
+pub const fn joined<const N: usize>(first: &[FlagSpec], second: &[FlagSpec]) -> [FlagSpec; N] {
     let mut all = [first[0]; N];
     let (head, tail) = all.split_at_mut(first.len());
     head.copy_from_slice(first);
@@ -165,16 +172,16 @@ pub const fn joined<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N
 
 /// The flags that a command was given.
 #[derive(Clone, Default, Debug)]
-pub struct Values {
-    known: Vec<Flag>,
-    given: BTreeMap<&'static str, String>,
+pub struct FlagValues {
+    known: Vec<FlagSpec>,
+    explicit: BTreeMap<&'static str, String>,
     /// How many arguments stood before `--`, if it was there.
     pub dashes_at: Option<usize>,
 }
 
-impl Values {
-    pub fn new(tables: &[&[Flag]]) -> Values {
-        Values { known: tables.concat(), given: BTreeMap::new(), dashes_at: None }
+impl FlagValues {
+    pub fn new(tables: &[&[FlagSpec]]) -> FlagValues {
+        FlagValues { known: tables.concat(), explicit: BTreeMap::new(), dashes_at: None }
     }
 
     /// Takes the flags out of the arguments, and gives back what is left.
@@ -196,7 +203,7 @@ impl Values {
                 let flag = flag.ok_or_else(|| self.unknown(name))?;
                 let value = match value {
                     Some(value) => value.to_owned(),
-                    None if flag.kind == Kind::Switch => "true".to_owned(),
+                    None if flag.kind == FlagKind::Switch => "true".to_owned(),
                     None => {
                         let missing = || Failure::usage(format!("flag needs an argument: --{name}"));
                         arguments.next().ok_or_else(missing)?.clone()
@@ -230,7 +237,7 @@ impl Values {
             let flag = flag
                 .ok_or_else(|| Failure::usage(format!("unknown shorthand flag: {letter:?} in -{letters}")))?;
             let value = rest.as_str();
-            if flag.kind == Kind::Switch && !value.starts_with('=') {
+            if flag.kind == FlagKind::Switch && !value.starts_with('=') {
                 self.set(flag, "true".to_owned())?;
                 continue;
             }
@@ -245,24 +252,24 @@ impl Values {
         Ok(())
     }
 
-    fn set(&mut self, flag: Flag, value: String) -> Outcome<()> {
-        if let Some(refusal) = flag.refusal(&value) {
-            let shown = quoted(value.as_bytes());
+    fn set(&mut self, flag: FlagSpec, value: String) -> Outcome<()> {
+        if let Some(validation_error) = flag.validation_error(&value) {
+            let literal = quoted(value.as_bytes());
             let name = match flag.short {
                 Some(short) => format!("-{short}, --{}", flag.name),
                 None => format!("--{}", flag.name),
             };
             return Err(Failure::usage(format!(
-                "invalid argument {shown} for {} flag: {refusal}",
+                "invalid argument {literal} for {} flag: {validation_error}",
                 quoted(name.as_bytes())
             )));
         }
-        match self.given.get_mut(flag.name).filter(|_| flag.kind == Kind::List) {
+        match self.explicit.get_mut(flag.name).filter(|_| flag.kind == FlagKind::List) {
             Some(list) => {
                 list.push(',');
                 list.push_str(&value);
             }
-            None => drop(self.given.insert(flag.name, value)),
+            None => drop(self.explicit.insert(flag.name, value)),
         }
         Ok(())
     }
@@ -280,9 +287,9 @@ impl Values {
             let Some(flag) = self.known.iter().find(|flag| flag.variable(prefix) == name).copied() else {
                 continue;
             };
-            if self.given.contains_key(flag.name) {
+            if self.explicit.contains_key(flag.name) {
                 return Err(Failure::new(
-                    Code::Error,
+                    FailureCode::Error,
                     format!(
                         "conflicting environment variable {name} is shadowed by corresponding command-line flag (either \
                          unset environment variable or disable flag)"
@@ -296,37 +303,37 @@ impl Values {
 
     /// Gives the flag `name` the value of the flag `other`, or its default if `other` was not given.
     pub fn replace(&mut self, name: &'static str, other: &str) {
-        match self.given.get(other).cloned() {
-            Some(value) => self.given.insert(name, value),
-            None => self.given.remove(name),
+        match self.explicit.get(other).cloned() {
+            Some(value) => self.explicit.insert(name, value),
+            None => self.explicit.remove(name),
         };
     }
 
     pub fn overrule(&mut self, name: &'static str, value: String) {
-        self.given.insert(name, value);
+        self.explicit.insert(name, value);
     }
 
     /// Gives a flag a value, unless it has been given one.
     pub fn fall_back(&mut self, name: &'static str, value: &str) {
-        self.given.entry(name).or_insert_with(|| value.to_owned());
+        self.explicit.entry(name).or_insert_with(|| value.to_owned());
     }
 
     /// The value of a flag that was given and is not empty.
-    pub fn given(&self, name: &str) -> Option<String> {
-        self.given.get(name).filter(|value| !value.is_empty()).cloned()
+    pub fn explicit(&self, name: &str) -> Option<String> {
+        self.explicit.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
     /// Whether the flag was given, and not left at its default.
     pub fn is_set(&self, name: &str) -> bool {
-        self.given.contains_key(name)
+        self.explicit.contains_key(name)
     }
 
-    fn flag(&self, name: &str) -> &Flag {
+    fn flag(&self, name: &str) -> &FlagSpec {
         self.known.iter().find(|flag| flag.name == name).expect("the command has this flag")
     }
 
     pub fn text(&self, name: &str) -> &str {
-        self.given.get(name).map_or_else(|| self.flag(name).default, String::as_str)
+        self.explicit.get(name).map_or_else(|| self.flag(name).default, String::as_str)
     }
 
     pub fn switch(&self, name: &str) -> bool {
@@ -360,18 +367,18 @@ pub fn parse_time_as_seconds(text: &str) -> Option<i64> {
 mod tests {
     use super::*;
 
-    const FLAGS: &[Flag] = &[
+    const FLAGS: &[FlagSpec] = &[
         text("write-out", "simple", "").short('w'),
         switch("hex", ""),
         switch("interactive", "").short('i'),
         number("limit", "0", ""),
-        Flag::new("endpoints", Kind::List, "a:1", ""),
-        Flag::new("dial-timeout", Kind::Duration, "2s", ""),
+        FlagSpec::new("endpoints", FlagKind::List, "a:1", ""),
+        FlagSpec::new("dial-timeout", FlagKind::Duration, "2s", ""),
     ];
 
-    fn read(line: &str) -> Result<(Values, Vec<String>), String> {
+    fn read(line: &str) -> Result<(FlagValues, Vec<String>), String> {
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let mut values = Values::new(&[FLAGS]);
+        let mut values = FlagValues::new(&[FLAGS]);
         let rest = values.take(&arguments).map_err(|failure| failure.text)?;
         Ok((values, rest))
     }

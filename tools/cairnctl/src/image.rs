@@ -8,19 +8,19 @@
 mod part;
 
 pub use cairn_engine_tool::new_file::parent_of as dir_of;
-pub use part::{Part, guarded};
+pub use part::{PartialFile, guarded};
 
 use crate::{
-    connect::{Client, PATIENCE},
-    failure::{Code, Failure, Outcome},
+    connect::{Client, LONG_CALL_TIMEOUT},
+    failure::{Failure, FailureCode, Outcome},
 };
 use cairn_bbolt::Database;
 use cairn_core::{
     Version,
-    etcd::{self, Source},
+    etcd::{self, EtcdDatabase},
 };
 use cairn_engine_tool::{
-    progress::{Progress, Unit},
+    progress::{Progress, ProgressUnit},
     tasks::{SnapshotError, SnapshotFile},
 };
 use cairn_mvcc::KvRef;
@@ -40,25 +40,28 @@ impl From<SnapshotError> for Failure {
 }
 
 fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
-    Failure::new(Code::Interrupted, format!("{what} ({error})"))
+    Failure::new(FailureCode::Interrupted, format!("{what} ({error})"))
 }
 
 /// Writes a member's snapshot to a file, and compares it with its checksum. Returns the version that the member names.
 pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
-    let mut stream = client.patient().soon(client.maintenance().snapshot(pb::SnapshotRequest {})).await?;
+    let mut stream =
+        client.with_long_timeout().soon(client.maintenance().snapshot(pb::SnapshotRequest {})).await?;
     let (mut hash, mut last, mut progress) = (Sha256::new(), pb::SnapshotResponse::default(), None);
     let silent = |_| Failure::transient("the member stopped sending its snapshot");
-    while let Some(message) = tokio::time::timeout(PATIENCE, stream.message()).await.map_err(silent)?? {
+    while let Some(message) =
+        tokio::time::timeout(LONG_CALL_TIMEOUT, stream.message()).await.map_err(silent)??
+    {
         // Only the next message tells that this one was not the checksum.
         hash.update(&last.blob);
         last = message;
         file.write_all(&last.blob).map_err(|error| failed("could not write snapshot", &error))?;
-        let begin = || Progress::new("fetching", Unit::Bytes, last.remaining_bytes);
+        let begin = || Progress::new("fetching", ProgressUnit::Bytes, last.remaining_bytes);
         progress.get_or_insert_with(begin).tick(last.blob.len() as u64);
     }
     if last.blob != hash.finalize()[..] {
-        let why = "the checksum at its end does not fit: it came incomplete or damaged, save it again";
-        return Err(Failure::transient(why));
+        let reason = "the checksum at its end does not fit: it came incomplete or damaged, save it again";
+        return Err(Failure::transient(reason));
     }
     Ok(last.version)
 }
@@ -94,7 +97,7 @@ pub fn check_sum(path: &Path) -> Outcome {
 
 /// What `snapshot status` tells (EX-3).
 #[derive(Default)]
-pub struct Status {
+pub struct SnapshotStatus {
     pub hash: u32,
     pub revision: i64,
     pub keys: usize,
@@ -102,17 +105,21 @@ pub struct Status {
     pub version: String,
 }
 
-pub fn look(path: &Path) -> Outcome<Status> {
-    let wrong =
-        |error: &dyn std::error::Error| Failure::new(Code::Error, format!("{}: {error}", path.display()));
+pub fn inspect(path: &Path) -> Outcome<SnapshotStatus> {
+    let wrong = |error: &dyn std::error::Error| {
+        Failure::new(FailureCode::Error, format!("{}: {error}", path.display()))
+    };
     if matches!(path.try_exists(), Ok(false)) {
-        return Err(Failure::new(Code::Error, format!("stat {}: no such file or directory", path.display())));
+        return Err(Failure::new(
+            FailureCode::Error,
+            format!("stat {}: no such file or directory", path.display()),
+        ));
     }
     let file = SnapshotFile::open(path, &std::env::temp_dir())?.into_file();
-    let source = Source::open(&file).map_err(|error| wrong(&error))?;
+    let source = EtcdDatabase::open(&file).map_err(|error| wrong(&error))?;
     let version = source.storage_version().map(|version| version.to_string()).unwrap_or_default();
     let database = Database::open(&file).map_err(|error| wrong(&error))?;
-    let mut status = Status { bytes: database.bytes(), version, ..Status::default() };
+    let mut status = SnapshotStatus { bytes: database.bytes(), version, ..SnapshotStatus::default() };
     let mut live = BTreeSet::new();
     for name in database.buckets().map_err(|error| wrong(&error))? {
         status.hash = crc32c::crc32c_append(status.hash, &name);

@@ -5,7 +5,7 @@
 //! Holds     the work is dropped before the failure is returned, so its temporary files are gone.
 //! Never     undoes a request that a member has received.
 
-use crate::failure::{Code, Failure, Outcome};
+use crate::failure::{Failure, FailureCode, Outcome};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs `work` until it ends or a signal arrives.
@@ -16,7 +16,7 @@ pub async fn until_signal<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
         outcome = work => outcome,
-        _ = interrupt.recv() => Err(Failure::new(Code::Sigint, "interrupted by SIGINT")),
-        _ = terminate.recv() => Err(Failure::new(Code::Sigterm, "interrupted by SIGTERM")),
+        _ = interrupt.recv() => Err(Failure::new(FailureCode::Sigint, "interrupted by SIGINT")),
+        _ = terminate.recv() => Err(Failure::new(FailureCode::Sigterm, "interrupted by SIGTERM")),
     }
 }

@@ -6,15 +6,15 @@
 
 use crate::{
     json::{Object, string},
-    program::Program,
+    program::ProgramName,
     text::timestamp,
 };
 
 #[track_caller]
 pub fn line(level: &str, message: &str, fields: &[(&str, &str)]) {
-    let (time, place) = (timestamp(), std::panic::Location::caller());
-    let caller = format!("{}:{}", place.file().rsplit("src/").next().unwrap_or_default(), place.line());
-    if Program::called() == Program::Etcdutl {
+    let (time, location) = (timestamp(), std::panic::Location::caller());
+    let caller = format!("{}:{}", location.file().rsplit("src/").next().unwrap_or_default(), location.line());
+    if ProgramName::called() == ProgramName::Etcdutl {
         let fields: Vec<String> =
             fields.iter().map(|(name, value)| format!("\"{name}\": {}", string(value))).collect();
         let fields = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };

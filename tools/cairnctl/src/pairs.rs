@@ -15,7 +15,7 @@ const PAGE_BYTES: usize = 4 << 20;
 const PAGE_PAIRS_MIN: i64 = 16;
 const PAGE_PAIRS_MAX: i64 = 16_384;
 
-pub struct Pairs {
+pub struct PairPager {
     client: Client,
     /// The request for the next page, or `None` after the last.
     request: Option<RangeRequest>,
@@ -27,10 +27,10 @@ pub fn everything(revision: i64) -> RangeRequest {
     RangeRequest { key: vec![0].into(), range_end: vec![0].into(), revision, ..Default::default() }
 }
 
-impl Pairs {
-    pub fn new(client: &Client, request: RangeRequest) -> Pairs {
+impl PairPager {
+    pub fn new(client: &Client, request: RangeRequest) -> PairPager {
         let request = Some(RangeRequest { limit: PAGE_PAIRS_MIN, ..request });
-        Pairs { client: client.patient(), request, page: VecDeque::new() }
+        PairPager { client: client.with_long_timeout(), request, page: VecDeque::new() }
     }
 
     pub async fn next(&mut self) -> Outcome<Option<KeyValue>> {
@@ -39,7 +39,7 @@ impl Pairs {
     }
 
     /// Walks on to the next key that differs between two walks. Returns its pair in each.
-    pub async fn next_difference(&mut self, other: &mut Pairs) -> Outcome<Option<[Option<KeyValue>; 2]>> {
+    pub async fn next_difference(&mut self, other: &mut PairPager) -> Outcome<Option<[Option<KeyValue>; 2]>> {
         loop {
             tokio::try_join!(self.fill(), other.fill())?;
             let order = match (self.page.front(), other.page.front()) {
@@ -58,17 +58,18 @@ impl Pairs {
 
     async fn fill(&mut self) -> Outcome {
         let Some(mut request) = self.request.take_if(|_| self.page.is_empty()) else { return Ok(()) };
-        let answer = self.client.soon(self.client.kv().range(request.clone())).await?;
-        if let Some(last) = answer.kvs.last().filter(|_| answer.more) {
-            let limit = if answer.encoded_len() < PAGE_BYTES { request.limit * 2 } else { request.limit / 2 };
+        let response = self.client.soon(self.client.kv().range(request.clone())).await?;
+        if let Some(last) = response.kvs.last().filter(|_| response.more) {
+            let limit =
+                if response.encoded_len() < PAGE_BYTES { request.limit * 2 } else { request.limit / 2 };
             request.limit = limit.clamp(PAGE_PAIRS_MIN, PAGE_PAIRS_MAX);
             request.key = [&last.key[..], &[0]].concat().into();
             if request.revision == 0 {
-                request.revision = answer.header.unwrap_or_default().revision;
+                request.revision = response.header.unwrap_or_default().revision;
             }
             self.request = Some(request);
         }
-        self.page = answer.kvs.into();
+        self.page = response.kvs.into();
         Ok(())
     }
 }

@@ -5,8 +5,8 @@
 //! Holds     standard output has results only.
 
 use crate::{
-    failure::{Code, Failure, Outcome},
-    flags::Values,
+    failure::{Failure, FailureCode, Outcome},
+    flags::FlagValues,
     json::Object,
     program::stands_in,
     text::{hex_escaped, quoted, visible_yaml},
@@ -26,12 +26,12 @@ pub const COLUMNS: usize = 80;
 static YAML: AtomicBool = AtomicBool::new(false);
 
 /// Returns the format that `--output` or `--write-out` names.
-pub fn format_name(values: &Values) -> &str {
+pub fn format_name(values: &FlagValues) -> &str {
     values.text(if values.is_set("output") { "output" } else { "write-out" })
 }
 
 /// Returns whether `cairnctl` writes to a terminal, and the user has named no format.
-pub fn is_for_a_person(values: &Values) -> bool {
+pub fn is_for_a_person(values: &FlagValues) -> bool {
     !stands_in() && !values.is_set("write-out") && !values.is_set("output") && io::stdout().is_terminal()
 }
 
@@ -63,9 +63,9 @@ pub fn paint(colour: Colour, text: &str) -> String {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Format {
+pub enum OutputFormat {
     Simple,
-    Fields,
+    FieldLines,
     Json,
     Protobuf,
     Table,
@@ -74,7 +74,7 @@ pub enum Format {
 /// See the module.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
-    pub format: Format,
+    pub format: OutputFormat,
     /// `--hex`.
     pub hex: bool,
 }
@@ -82,39 +82,39 @@ pub struct Printer {
 impl Printer {
     /// # Errors
     /// GF-3.
-    pub fn new(values: &Values) -> Outcome<Printer> {
+    pub fn new(values: &FlagValues) -> Outcome<Printer> {
         let format = match format_name(values) {
-            "simple" => Format::Simple,
-            "fields" => Format::Fields,
-            "json" => Format::Json,
-            "yaml" if !stands_in() => Format::Json,
-            "protobuf" => Format::Protobuf,
-            "table" => Format::Table,
-            _ => return Err(Failure::new(Code::BadFeature, "unsupported output format")),
+            "simple" => OutputFormat::Simple,
+            "fields" => OutputFormat::FieldLines,
+            "json" => OutputFormat::Json,
+            "yaml" if !stands_in() => OutputFormat::Json,
+            "protobuf" => OutputFormat::Protobuf,
+            "table" => OutputFormat::Table,
+            _ => return Err(Failure::new(FailureCode::BadFeature, "unsupported output format")),
         };
         Ok(Printer { format, hex: values.is_set("hex") && values.switch("hex") })
     }
 
     /// Chooses a table on a terminal, unless the user has named a format.
-    pub fn preferring_table(self, values: &Values) -> Printer {
-        if is_for_a_person(values) { Printer { format: Format::Table, ..self } } else { self }
+    pub fn preferring_table(self, values: &FlagValues) -> Printer {
+        if is_for_a_person(values) { Printer { format: OutputFormat::Table, ..self } } else { self }
     }
 
     /// A key or a value in one line, without characters that a terminal obeys.
-    pub fn shown(&self, bytes: &[u8]) -> String {
+    pub fn display(&self, bytes: &[u8]) -> String {
         if self.hex { String::from_utf8_lossy(&hex_escaped(bytes)).into_owned() } else { quoted(bytes) }
     }
 
     /// The refusal of a format that this answer does not have (OF-6).
     pub fn unsupported(&self) -> Failure {
         let name = match self.format {
-            Format::Simple => "simple",
-            Format::Fields => "fields",
-            Format::Json => "json",
-            Format::Protobuf => "protobuf",
-            Format::Table => "table",
+            OutputFormat::Simple => "simple",
+            OutputFormat::FieldLines => "fields",
+            OutputFormat::Json => "json",
+            OutputFormat::Protobuf => "protobuf",
+            OutputFormat::Table => "table",
         };
-        Failure::new(Code::BadFeature, format!("{name} not supported as output format"))
+        Failure::new(FailureCode::BadFeature, format!("{name} not supported as output format"))
     }
 
     /// A key or a value for people.
@@ -215,9 +215,9 @@ pub fn pair(kv: &KeyValue) -> String {
 
 /// Lines `"Name" : value`.
 #[derive(Default)]
-pub struct Fields(pub String);
+pub struct FieldLines(pub String);
 
-impl Fields {
+impl FieldLines {
     pub fn add(&mut self, name: &str, value: impl std::fmt::Display) {
         self.0.push_str(&format!("\"{name}\" : {value}\n"));
     }

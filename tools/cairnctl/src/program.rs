@@ -8,32 +8,35 @@
 use std::{path::Path, sync::LazyLock};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Program {
+pub enum ProgramName {
     Cairnctl,
     Etcdctl,
     Etcdutl,
 }
 
-impl Program {
-    pub fn called() -> Program {
-        static CALLED: LazyLock<Program> = LazyLock::new(|| {
+impl ProgramName {
+    pub fn called() -> ProgramName {
+        static CALLED: LazyLock<ProgramName> = LazyLock::new(|| {
             let path = std::env::args_os().next().unwrap_or_default();
-            let named = |program: &Program| Path::new(&path).ends_with(program.name());
-            [Program::Etcdctl, Program::Etcdutl].into_iter().find(named).unwrap_or(Program::Cairnctl)
+            let named = |program: &ProgramName| Path::new(&path).ends_with(program.name());
+            [ProgramName::Etcdctl, ProgramName::Etcdutl]
+                .into_iter()
+                .find(named)
+                .unwrap_or(ProgramName::Cairnctl)
         });
         *CALLED
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Program::Cairnctl => "cairnctl",
-            Program::Etcdctl => "etcdctl",
-            Program::Etcdutl => "etcdutl",
+            ProgramName::Cairnctl => "cairnctl",
+            ProgramName::Etcdctl => "etcdctl",
+            ProgramName::Etcdutl => "etcdutl",
         }
     }
 }
 
 /// Returns whether the program stands in for one of etcd's.
 pub fn stands_in() -> bool {
-    Program::called() != Program::Cairnctl
+    ProgramName::called() != ProgramName::Cairnctl
 }

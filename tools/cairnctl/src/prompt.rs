@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Questions at a terminal.
 
-use crate::failure::{Code, Failure, Outcome};
+use crate::failure::{Failure, FailureCode, Outcome};
 
 /// Asks for a password at the terminal, without showing it.
 ///
@@ -10,6 +10,6 @@ use crate::failure::{Code, Failure, Outcome};
 pub fn password(question: &str) -> Outcome<String> {
     rpassword::prompt_password(question).map_err(|error| {
         let text = format!("a password is needed, and there is no terminal to ask at: {error}");
-        Failure::new(Code::Error, text)
+        Failure::new(FailureCode::Error, text)
     })
 }

@@ -7,9 +7,9 @@
 
 use crate::{
     failure::Outcome,
-    flags::{Flag, Values, switch},
+    flags::{FlagSpec, FlagValues, switch},
     json::Object,
-    print::{self, COLUMNS, Format, Printer},
+    print::{self, COLUMNS, OutputFormat, Printer},
     text::shortened,
 };
 use std::{
@@ -18,27 +18,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const JSON: Flag = switch("json", "Print JSON, like --write-out=json");
+pub const JSON: FlagSpec = switch("json", "Print JSON, like --write-out=json");
 
 /// How often a status is printed where it cannot replace the one before.
 const STATUS_EVERY: Duration = Duration::from_secs(5);
 
-pub struct Report {
+pub struct EventReporter {
     pub json: bool,
     /// When the last status was printed, if no event came after it.
     status_at: Cell<Option<Instant>>,
 }
 
-impl Report {
+impl EventReporter {
     /// # Errors
     /// If the format is neither simple nor JSON.
-    pub fn new(values: &Values) -> Outcome<Report> {
+    pub fn new(values: &FlagValues) -> Outcome<EventReporter> {
         let printer = Printer::new(values)?;
-        if !matches!(printer.format, Format::Simple | Format::Json) {
+        if !matches!(printer.format, OutputFormat::Simple | OutputFormat::Json) {
             return Err(printer.unsupported());
         }
-        Ok(Report {
-            json: printer.format == Format::Json || values.switch("json"),
+        Ok(EventReporter {
+            json: printer.format == OutputFormat::Json || values.switch("json"),
             status_at: Cell::new(None),
         })
     }
@@ -74,7 +74,7 @@ impl Report {
     }
 }
 
-impl Drop for Report {
+impl Drop for EventReporter {
     fn drop(&mut self) {
         // The command has ended, and a closed terminal changes nothing about how.
         self.erase().ok();

@@ -9,7 +9,7 @@ use crate::{
     connect::{Client, FIRST_KEY},
     failure::{Failure, Outcome},
 };
-use cairn_core::mirror::Change;
+use cairn_core::mirror::MirrorChange;
 use cairn_proto::{
     errors, etcdserverpb as pb,
     mvccpb::{Event, event::EventType},
@@ -56,13 +56,13 @@ pub async fn compaction_between(
 
 /// Returns whether authentication is on, and its revision. etcd 3.4 does not tell.
 pub async fn auth_state(client: &Client) -> Outcome<Option<(bool, u64)>> {
-    let answer = async {
+    let response = async {
         match client.auth().auth_status(pb::AuthStatusRequest {}).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
-            answer => Ok(answer?.map(|state| Some((state.enabled, state.auth_revision.max(1))))),
+            response => Ok(response?.map(|state| Some((state.enabled, state.auth_revision.max(1))))),
         }
     };
-    client.soon(answer).await
+    client.soon(response).await
 }
 
 pub async fn has_users_or_roles(client: &Client) -> Outcome<bool> {
@@ -72,33 +72,33 @@ pub async fn has_users_or_roles(client: &Client) -> Outcome<bool> {
 }
 
 pub async fn lease_ids(client: &Client) -> Outcome<BTreeSet<i64>> {
-    let answer = client.soon(client.lease().lease_leases(pb::LeaseLeasesRequest {})).await?;
-    Ok(answer.leases.iter().map(|lease| lease.id).collect())
+    let response = client.soon(client.lease().lease_leases(pb::LeaseLeasesRequest {})).await?;
+    Ok(response.leases.iter().map(|lease| lease.id).collect())
 }
 
 /// Returns the granted TTLs of those leases that still exist.
 pub async fn lease_ttls(client: &Client, ids: impl IntoIterator<Item = i64>) -> Outcome<BTreeMap<i64, i64>> {
-    let ask = async |id| {
+    let query = async |id| {
         client.soon(client.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false })).await
     };
-    let mut answers = stream::iter(ids).map(ask).buffer_unordered(LEASES_AT_ONCE);
+    let mut responses = stream::iter(ids).map(query).buffer_unordered(LEASES_AT_ONCE);
     let mut ttls = BTreeMap::new();
-    while let Some(answer) = answers.next().await.transpose()? {
-        if answer.granted_ttl > 0 {
-            ttls.insert(answer.id, answer.granted_ttl);
+    while let Some(response) = responses.next().await.transpose()? {
+        if response.granted_ttl > 0 {
+            ttls.insert(response.id, response.granted_ttl);
         }
     }
     Ok(ttls)
 }
 
 pub async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse> {
-    client.patient().soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
+    client.with_long_timeout().soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
 }
 
 /// Returns the hash at a revision and the compact revision, or `None` if a compaction prevents it.
 pub async fn readable_hash(client: &Client, revision: i64) -> Outcome<Option<(u32, i64)>> {
     match hash(client, revision).await {
-        Ok(answer) => Ok(Some((answer.hash, answer.compact_revision.max(0)))),
+        Ok(response) => Ok(Some((response.hash, response.compact_revision.max(0)))),
         Err(failure) if failure.is(errors::COMPACTED) => Ok(None),
         Err(failure) => Err(failure),
     }
@@ -121,7 +121,7 @@ pub async fn last_write(client: &Client, floor: i64) -> Outcome<i64> {
     while end > floor {
         let start = end.saturating_sub(window).max(floor);
         let create = pb::WatchCreateRequest { start_revision: start + 1, prev_kv: true, ..all_keys() };
-        let (mut changes, mut seen, mut written) = (Changes::open(client, create).await?, start, None);
+        let (mut changes, mut seen, mut written) = (ChangeWatcher::open(client, create).await?, start, None);
         while seen < end {
             for event in in_time(changes.response()).await?.events {
                 seen = event.kv.as_ref().map_or(seen, |pair| pair.mod_revision);
@@ -142,36 +142,36 @@ fn all_keys() -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: FIRST_KEY.into(), range_end: FIRST_KEY.into(), ..Default::default() }
 }
 
-async fn in_time<T>(answer: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    tokio::time::timeout(CHANGE_TIMEOUT, answer)
+async fn in_time<T>(response: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    tokio::time::timeout(CHANGE_TIMEOUT, response)
         .await
         .map_err(|_| Failure::transient("the watch is silent"))?
 }
 
 /// A watcher of an interval.
-pub struct Changes(tonic::Streaming<pb::WatchResponse>);
+pub struct ChangeWatcher(tonic::Streaming<pb::WatchResponse>);
 
-impl Changes {
+impl ChangeWatcher {
     /// Watches the keys of `read` after its revision.
-    pub async fn after(client: &Client, read: pb::RangeRequest) -> Outcome<Changes> {
+    pub async fn after(client: &Client, read: pb::RangeRequest) -> Outcome<ChangeWatcher> {
         let pb::RangeRequest { key, range_end, revision, .. } = read;
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
-        Changes::open(client, create).await
+        ChangeWatcher::open(client, create).await
     }
 
     /// Watches all keys from the member's present revision. Returns once the member has made the watcher.
-    pub async fn from_now(client: &Client) -> Outcome<Changes> {
-        let mut changes = Changes::open(client, all_keys()).await?;
+    pub async fn from_now(client: &Client) -> Outcome<ChangeWatcher> {
+        let mut changes = ChangeWatcher::open(client, all_keys()).await?;
         in_time(changes.response()).await?;
         Ok(changes)
     }
 
-    async fn open(client: &Client, create: pb::WatchCreateRequest) -> Outcome<Changes> {
+    async fn open(client: &Client, create: pb::WatchCreateRequest) -> Outcome<ChangeWatcher> {
         let create =
             pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let requests = stream::iter([create]).chain(stream::pending());
-        client.soon(client.requiring_leader().watch().watch(requests)).await.map(Changes)
+        client.soon(client.requiring_leader().watch().watch(requests)).await.map(ChangeWatcher)
     }
 
     async fn response(&mut self) -> Outcome<pb::WatchResponse> {
@@ -179,20 +179,20 @@ impl Changes {
         if !response.canceled {
             return Ok(response);
         }
-        let why =
+        let reason =
             if response.compact_revision > 0 { "a compaction overtook it" } else { &response.cancel_reason };
-        Err(Failure::transient(format!("the watch ended: {why}")))
+        Err(Failure::transient(format!("the watch ended: {reason}")))
     }
 
-    /// Like [`Changes::wait`], for a revision that the member is known to have.
-    pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<Change>> {
+    /// Like [`ChangeWatcher::wait`], for a revision that the member is known to have.
+    pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
         in_time(self.wait(bytes_max)).await
     }
 
     /// Waits for the next revision, and adds the others that have arrived, until they pass `bytes_max`.
     /// etcd never splits a revision unasked.
-    pub async fn wait(&mut self, bytes_max: usize) -> Outcome<Vec<Change>> {
-        let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
+    pub async fn wait(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
+        let (mut changes, mut bytes) = (Vec::<MirrorChange>::new(), 0);
         while bytes < bytes_max {
             let response = if changes.is_empty() {
                 self.response().await?
@@ -204,7 +204,7 @@ impl Changes {
             for event in response.events {
                 let (delete, kv) = (event.r#type() == EventType::Delete, event.kv.unwrap_or_default());
                 let before = changes.last().filter(|before| before.kv.mod_revision == kv.mod_revision);
-                changes.push(Change { sub: before.map_or(0, |before| before.sub + 1), kv, delete });
+                changes.push(MirrorChange { sub: before.map_or(0, |before| before.sub + 1), kv, delete });
             }
         }
         Ok(changes)

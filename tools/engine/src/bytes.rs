@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn keys_are_shown_on_one_line_and_can_be_typed_again() {
-        for (bytes, shown) in [
+        for (bytes, encoded) in [
             (&b"registry/pods/a"[..], "registry/pods/a"),
             (b"a\\b", "a\\\\b"),
             (b"\0\n\x7f\xff", "\\x00\\x0a\\x7f\\xff"),
@@ -160,8 +160,8 @@ mod tests {
             (b" a ", "\\x20a\\x20"),
             (b"  ", "\\x20\\x20"),
         ] {
-            assert_eq!(escaped(bytes), shown);
-            assert_eq!(unescaped(shown).as_deref(), Ok(bytes));
+            assert_eq!(escaped(bytes), encoded);
+            assert_eq!(unescaped(encoded).as_deref(), Ok(bytes));
         }
         for wrong in ["\\", "a\\x1", "\\xg0", "\\n", "\\x+1", "\\x\u{fc}"] {
             assert!(unescaped(wrong).is_err(), "{wrong}");
@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn base64_is_padded() {
-        let shown: Vec<String> = ["", "f", "fo", "foo", "foob"].map(|text| base64(text.as_bytes())).into();
-        assert_eq!(shown, ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]);
+        let encoded: Vec<String> = ["", "f", "fo", "foo", "foob"].map(|text| base64(text.as_bytes())).into();
+        assert_eq!(encoded, ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]);
         assert_eq!(base64(&[0xff, 0xfe, 0xfd]), "//79");
         for bytes in [&b""[..], b"f", b"fo", b"foo", b"\xff\xfe\xfd\x00"] {
             assert_eq!(unbase64(&base64(bytes)).as_deref(), Some(bytes));

@@ -41,7 +41,7 @@ pub enum Command {
     ///
     /// Reads the head of the file, the space map and the log. To walk the trees, use `check`.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Info(Place),
+    Info(MemberArgs),
 
     /// Check everything: every checksum, the trees, the space map, the log
     ///
@@ -49,7 +49,7 @@ pub enum Command {
     /// weights and counts in the trees. Compares the space map with the pages that the trees use, and the
     /// log with the checkpoint. Reports all damage, not only the first.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Check(Check),
+    Check(CheckArgs),
 
     /// List keys or changes, or draw the keys as a tree
     ///
@@ -58,39 +58,39 @@ pub enum Command {
     /// With --changes it lists every stored change instead, in the order of revisions, except those that
     /// compaction has removed. With --tree it counts the keys under each prefix.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Dump(Dump),
+    Dump(DumpArgs),
 
     /// Show one key: its newest value, an older one, or all stored ones
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Get(Get),
+    Get(GetArgs),
 
     /// Show what uses the space: by tree, and by the prefixes of keys
     ///
     /// Walks all trees of the newest checkpoint. Reads every key and every stored change, also those that
     /// are only in the log.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Stats(Stats),
+    Stats(StatsArgs),
 
     /// List every extent that the trees use, in the order of the file
     #[command(mut_args = or_backup)]
-    Pages(Pages),
+    Pages(PagesArgs),
 
     /// Show one page: what it is for, what it holds, whether it is in use
     ///
     /// If N is any page of a node or blob, the whole extent is shown. A free page may still hold its old
     /// content.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Page(Page),
+    Page(PageArgs),
 
     /// Draw the file: live pages by tree, pages that will be free soon, free pages
     ///
     /// Pages that will be free soon are used only by the two previous checkpoints.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Map(Map),
+    Map(MapArgs),
 
     /// Show the log: its records, or whether it is whole
     #[command(subcommand)]
-    Wal(Wal),
+    Wal(WalCommand),
 
     /// Copy a member to a file: its newest checkpoint, and the log that follows it
     ///
@@ -98,7 +98,7 @@ pub enum Command {
     /// acknowledged before the command began. Every page is checked on the way. If the member writes over
     /// pages before they are read, the command needs space for a second copy beside FILE while it runs.
     #[command(verbatim_doc_comment)]
-    Backup(Backup),
+    Backup(BackupArgs),
 
     /// Make a data directory from a backup, or from a snapshot of etcd
     ///
@@ -121,7 +121,7 @@ pub enum Command {
     /// remember revisions, such as those of Kubernetes, skip more revisions than were used since the backup:
     /// --bump-revision 1000000000 --mark-compacted.
     #[command(verbatim_doc_comment)]
-    Restore(Restore),
+    Restore(RestoreArgs),
 
     /// Read from the disk everything that the newest checkpoint needs
     ///
@@ -129,14 +129,14 @@ pub enum Command {
     /// background with --scrub-rate. It reads a bad place three more times before it reports damage. It
     /// keeps up with a member that writes, however long the pass takes.
     #[command(verbatim_doc_comment)]
-    Scrub(Scrub),
+    Scrub(ScrubArgs),
 
     /// Copy a store into another directory, as small as possible
     ///
     /// The member must not run, and DIR stays as it is. A running member shrinks its file on its own,
     /// without a pause, but keeps a quarter of it free. `defrag` also puts neighbouring keys together.
     #[command(verbatim_doc_comment)]
-    Defrag(Defrag),
+    Defrag(DefragArgs),
 
     /// Write a store as lines of JSON, from which `import` makes another
     ///
@@ -145,7 +145,7 @@ pub enum Command {
     /// show one revision. The first line has the present users, with the hashes of their passwords, and the
     /// roles. Members are not exported.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Export(Export),
+    Export(ExportArgs),
 
     /// Make a data directory from an export
     ///
@@ -153,39 +153,39 @@ pub enum Command {
     /// of the export. This works on files, not through a running server, because a server would assign new
     /// revisions.
     #[command(verbatim_doc_comment)]
-    Import(Import),
+    Import(ImportArgs),
 
     /// Measure the engine on a disk: durable inserts, point reads, a scan
     ///
     /// The floor is what the disk itself can do: the same bytes in the same batches, appended, summed and
     /// synced. Figures vary if other programs use the disk.
     #[command(verbatim_doc_comment)]
-    Bench(Bench),
+    Bench(BenchArgs),
 
     /// Repair a copy of a damaged store, and say what is lost
     ///
     /// The member must not run. DIR stays as it is: the command makes a copy in TO, repairs and checks it,
     /// and a member can start on it. If you have a backup or another member, use that instead.
     #[command(subcommand, verbatim_doc_comment)]
-    Surgery(Surgery),
+    Surgery(SurgeryCommand),
 }
 
 #[derive(Subcommand, Debug)]
-pub enum Surgery {
+pub enum SurgeryCommand {
     /// Go back to the previous checkpoint
     ///
     /// For damage in pages that the newest checkpoint wrote. The member applies the log again from the
     /// previous checkpoint. Nothing is lost if the log begins there and reaches the newest checkpoint; the
     /// command checks both. You can go back at most two checkpoints.
     #[command(verbatim_doc_comment)]
-    PreviousSlot(Operation),
+    PreviousSlot(SurgeryArgs),
 
     /// Rebuild the space map from a walk over all trees
     ///
     /// For a map that disagrees with the trees. (If the map cannot be read, the next start rebuilds it.) All
     /// trees must be whole. Nothing is lost.
     #[command(verbatim_doc_comment)]
-    RebuildSpaceMap(Operation),
+    RebuildSpaceMap(SurgeryArgs),
 
     /// Cut the log where it cannot be read
     ///
@@ -193,11 +193,11 @@ pub enum Surgery {
     /// one. All later entries are lost, acknowledged or not. If the whole log is missing, the command begins
     /// a new one at the checkpoint.
     #[command(verbatim_doc_comment)]
-    CutWal(Operation),
+    CutWal(SurgeryArgs),
 }
 
 #[derive(Args, Debug)]
-pub struct Scrub {
+pub struct ScrubArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -207,21 +207,21 @@ pub struct Scrub {
 }
 
 #[derive(Args, Debug)]
-pub struct Defrag {
+pub struct DefragArgs {
     #[command(flatten)]
-    pub place: Place,
+    pub place: MemberArgs,
 
     /// The data directory to make; it may exist if it has no member
     pub to: PathBuf,
 }
 
 #[derive(Args, Debug)]
-pub struct Export {
+pub struct ExportArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
     #[command(flatten)]
-    pub replay: Replay,
+    pub replay: ReplayArgs,
 
     /// The file to make; without it, or with `-`, standard output
     pub file: Option<PathBuf>,
@@ -236,7 +236,7 @@ pub struct Export {
 }
 
 #[derive(Args, Debug)]
-pub struct Import {
+pub struct ImportArgs {
     /// The export; `-` for standard input
     pub file: PathBuf,
 
@@ -257,7 +257,7 @@ pub struct Import {
 }
 
 #[derive(Args, Debug)]
-pub struct Bench {
+pub struct BenchArgs {
     /// A directory on the disk to measure; a scratch directory is made in it, and removed
     pub dir: PathBuf,
 
@@ -284,9 +284,9 @@ fn bytes(text: &str) -> Result<u64, String> {
 
 /// The store to repair, and the directory for the repaired copy.
 #[derive(Args, Debug)]
-pub struct Operation {
+pub struct SurgeryArgs {
     #[command(flatten)]
-    pub place: Place,
+    pub place: MemberArgs,
 
     /// The data directory to make; it may exist if it has no member
     pub to: PathBuf,
@@ -297,7 +297,7 @@ pub struct Operation {
 }
 
 #[derive(Subcommand, Debug)]
-pub enum Wal {
+pub enum WalCommand {
     /// List the records of the log
     ///
     /// Lists every record of every batch, oldest first, also records that a later one replaced. If the log
@@ -309,12 +309,12 @@ pub enum Wal {
     ///
     /// DIR may also be the directory of a log alone.
     #[command(verbatim_doc_comment, mut_args = or_backup)]
-    Verify(Place),
+    Verify(MemberArgs),
 }
 
 /// Where the files of a member are.
 #[derive(Args, Debug)]
-pub struct Place {
+pub struct MemberArgs {
     /// The data directory, or the directory that holds engine.db
     pub dir: PathBuf,
 
@@ -334,7 +334,7 @@ fn or_backup(arg: clap::Arg) -> clap::Arg {
 
 /// The log that a command applies on top of the newest checkpoint.
 #[derive(Args, Debug)]
-pub struct Replay {
+pub struct ReplayArgs {
     /// Where the log is, if it is not in the `wal` directory next to engine.db
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
@@ -345,16 +345,16 @@ pub struct Replay {
 }
 
 #[derive(Args, Debug)]
-pub struct Backup {
+pub struct BackupArgs {
     #[command(flatten)]
-    pub place: Place,
+    pub place: MemberArgs,
 
     /// The file to make
     pub file: PathBuf,
 }
 
 #[derive(Args, Debug)]
-pub struct Restore {
+pub struct RestoreArgs {
     /// The backup, or a snapshot of etcd
     pub file: PathBuf,
 
@@ -395,9 +395,9 @@ pub struct Restore {
 }
 
 #[derive(Args, Debug)]
-pub struct Check {
+pub struct CheckArgs {
     #[command(flatten)]
-    pub place: Place,
+    pub place: MemberArgs,
 
     /// Also compare the trees with each other, and check the two previous checkpoints
     #[arg(long)]
@@ -412,12 +412,12 @@ pub struct StoreDir {
 }
 
 #[derive(Args, Debug)]
-pub struct Dump {
+pub struct DumpArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
     #[command(flatten)]
-    pub replay: Replay,
+    pub replay: ReplayArgs,
 
     /// List changes instead of keys
     #[arg(long, conflicts_with_all = ["tree", "at"])]
@@ -448,15 +448,15 @@ pub struct Dump {
     pub values: bool,
 
     #[command(flatten)]
-    pub levels: Levels,
+    pub levels: GroupingArgs,
 
     #[command(flatten)]
-    pub typed: Typed,
+    pub typed: KeySyntax,
 }
 
 /// How keys are grouped.
 #[derive(Args, Debug)]
-pub struct Levels {
+pub struct GroupingArgs {
     /// The character that ends a level of a key
     #[arg(long, value_name = "CHAR", default_value = "/")]
     pub delimiter: char,
@@ -468,19 +468,19 @@ pub struct Levels {
 
 /// How a key on the command line is read.
 #[derive(Args, Debug)]
-pub struct Typed {
+pub struct KeySyntax {
     /// Read \xNN in keys as a byte and \\ as a backslash, as they are printed
     #[arg(long)]
     pub escaped: bool,
 }
 
 #[derive(Args, Debug)]
-pub struct Get {
+pub struct GetArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
     #[command(flatten)]
-    pub replay: Replay,
+    pub replay: ReplayArgs,
 
     /// The key
     pub key: String,
@@ -498,16 +498,16 @@ pub struct Get {
     pub raw: bool,
 
     #[command(flatten)]
-    pub typed: Typed,
+    pub typed: KeySyntax,
 }
 
 #[derive(Args, Debug)]
-pub struct Stats {
+pub struct StatsArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
     #[command(flatten)]
-    pub replay: Replay,
+    pub replay: ReplayArgs,
 
     /// Only keys that begin with this
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -518,14 +518,14 @@ pub struct Stats {
     pub top: usize,
 
     #[command(flatten)]
-    pub levels: Levels,
+    pub levels: GroupingArgs,
 
     #[command(flatten)]
-    pub typed: Typed,
+    pub typed: KeySyntax,
 }
 
 #[derive(Args, Debug)]
-pub struct Pages {
+pub struct PagesArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -535,7 +535,7 @@ pub struct Pages {
 }
 
 #[derive(Args, Debug)]
-pub struct Page {
+pub struct PageArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -549,7 +549,7 @@ pub struct Page {
 }
 
 #[derive(Args, Debug)]
-pub struct Map {
+pub struct MapArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -565,7 +565,7 @@ pub struct Map {
 #[derive(Args, Debug)]
 pub struct WalDump {
     #[command(flatten)]
-    pub place: Place,
+    pub place: MemberArgs,
 
     /// Leave out entries with a smaller index, and all other records
     #[arg(long, value_name = "INDEX")]
@@ -579,3 +579,68 @@ pub struct WalDump {
     #[arg(long)]
     pub data: bool,
 }
+
+// The released names. The build script includes this file, so they cannot stand in `compat`.
+#[doc(hidden)]
+#[deprecated = "use `BackupArgs`"]
+pub type Backup = BackupArgs;
+#[doc(hidden)]
+#[deprecated = "use `BenchArgs`"]
+pub type Bench = BenchArgs;
+#[doc(hidden)]
+#[deprecated = "use `CheckArgs`"]
+pub type Check = CheckArgs;
+#[doc(hidden)]
+#[deprecated = "use `DefragArgs`"]
+pub type Defrag = DefragArgs;
+#[doc(hidden)]
+#[deprecated = "use `DumpArgs`"]
+pub type Dump = DumpArgs;
+#[doc(hidden)]
+#[deprecated = "use `ExportArgs`"]
+pub type Export = ExportArgs;
+#[doc(hidden)]
+#[deprecated = "use `GetArgs`"]
+pub type Get = GetArgs;
+#[doc(hidden)]
+#[deprecated = "use `GroupingArgs`"]
+pub type Levels = GroupingArgs;
+#[doc(hidden)]
+#[deprecated = "use `ImportArgs`"]
+pub type Import = ImportArgs;
+#[doc(hidden)]
+#[deprecated = "use `KeySyntax`"]
+pub type Typed = KeySyntax;
+#[doc(hidden)]
+#[deprecated = "use `MapArgs`"]
+pub type Map = MapArgs;
+#[doc(hidden)]
+#[deprecated = "use `MemberArgs`"]
+pub type Place = MemberArgs;
+#[doc(hidden)]
+#[deprecated = "use `PageArgs`"]
+pub type Page = PageArgs;
+#[doc(hidden)]
+#[deprecated = "use `PagesArgs`"]
+pub type Pages = PagesArgs;
+#[doc(hidden)]
+#[deprecated = "use `ReplayArgs`"]
+pub type Replay = ReplayArgs;
+#[doc(hidden)]
+#[deprecated = "use `RestoreArgs`"]
+pub type Restore = RestoreArgs;
+#[doc(hidden)]
+#[deprecated = "use `ScrubArgs`"]
+pub type Scrub = ScrubArgs;
+#[doc(hidden)]
+#[deprecated = "use `StatsArgs`"]
+pub type Stats = StatsArgs;
+#[doc(hidden)]
+#[deprecated = "use `SurgeryArgs`"]
+pub type Operation = SurgeryArgs;
+#[doc(hidden)]
+#[deprecated = "use `SurgeryCommand`"]
+pub use self::SurgeryCommand as Surgery;
+#[doc(hidden)]
+#[deprecated = "use `WalCommand`"]
+pub use self::WalCommand as Wal;

@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt as _};
 use std::path::Path;
 
 use crate::outcome::{Failure, Outcome};
-use crate::progress::{Progress, Unit};
+use crate::progress::{Progress, ProgressUnit};
 
 /// A running member holds locks on these files.
 const LOCKS: [&str; 2] = ["CAIRN", "LOCK"];
@@ -23,13 +23,13 @@ const BLOCK_BYTES: usize = 4096;
 
 /// Locks on a member that does not run.
 #[derive(Debug)]
-pub struct AtRest {
+pub struct StoppedMemberLock {
     _held: Vec<File>,
 }
 
-impl AtRest {
+impl StoppedMemberLock {
     /// Makes sure that no member runs in `dir`, and that none starts there while the result exists.
-    pub fn of(dir: &Path) -> Outcome<AtRest> {
+    pub fn of(dir: &Path) -> Outcome<StoppedMemberLock> {
         let mut held = Vec::new();
         for name in LOCKS {
             let path = dir.join(name);
@@ -46,7 +46,7 @@ impl AtRest {
                 Err(TryLockError::Error(error)) => return Err(Failure::io("lock", &path, &error)),
             }
         }
-        Ok(AtRest { _held: held })
+        Ok(StoppedMemberLock { _held: held })
     }
 }
 
@@ -67,7 +67,7 @@ pub fn file(from: &Path, to: &Path) -> Outcome<()> {
         .open(to)
         .map_err(|e| Failure::io("make", to, &e))?;
     target.set_len(len).map_err(|e| Failure::io("make", to, &e))?;
-    let mut progress = Progress::new("copying", Unit::Bytes, len);
+    let mut progress = Progress::new("copying", ProgressUnit::Bytes, len);
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut at = 0;
     loop {

@@ -19,7 +19,7 @@ use crate::shell;
 
 /// What the command has made so far.
 #[derive(Debug)]
-pub enum Stage {
+pub enum OutputStage {
     Nothing,
     /// A data directory on which no member starts.
     UnfinishedDir(PathBuf),
@@ -34,17 +34,17 @@ pub enum Stage {
     CompleteFile(PathBuf),
 }
 
-static STAGE: Mutex<Stage> = Mutex::new(Stage::Nothing);
+static STAGE: Mutex<OutputStage> = Mutex::new(OutputStage::Nothing);
 
 /// Locks the stage. A signal takes effect only after the guard is dropped.
-pub fn stage() -> MutexGuard<'static, Stage> {
+pub fn stage() -> MutexGuard<'static, OutputStage> {
     STAGE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Begins a command. From now on SIGINT and SIGTERM end the process with a last line.
 pub fn handle_signals() -> Outcome<()> {
     static STARTED: OnceLock<std::io::Result<()>> = OnceLock::new();
-    *stage() = Stage::Nothing;
+    *stage() = OutputStage::Nothing;
     let started = STARTED.get_or_init(|| {
         let mut signals = Signals::new([SIGINT, SIGTERM])?;
         let wait = move || signals.forever().for_each(exit_on);
@@ -62,7 +62,7 @@ fn exit_on(signal: i32) {
     let stage = stage();
     let mut stderr = std::io::stderr().lock();
     // The process ends next, and has no other place to report a failure of these steps.
-    if let Stage::UnfinishedFile { temp, .. } = &*stage
+    if let OutputStage::UnfinishedFile { temp, .. } = &*stage
         && let Err(error) = std::fs::remove_file(temp)
         && error.kind() != std::io::ErrorKind::NotFound
     {
@@ -73,19 +73,21 @@ fn exit_on(signal: i32) {
     signal_hook::low_level::exit(128 + signal)
 }
 
-impl Stage {
+impl OutputStage {
     fn describe(&self, retry: &str) -> String {
         let quoted = |path: &Path| shell::quote(&path.to_string_lossy());
         let start = |dir: &Path| format!("run `cairn --data-dir {}` with its flags", quoted(dir));
         let complete = |file: &Path| format!("the file is complete: run `ls -l {}` to see it", quoted(file));
         match self {
             // The engine names a backup itself, without the lock.
-            Stage::UnfinishedFile { path, .. } if path.exists() => complete(path),
-            Stage::Nothing | Stage::UnfinishedFile { .. } => format!("nothing was made: {retry}"),
-            Stage::UnfinishedDir(dir) => format!("{} is unfinished: {retry}", dir.display()),
-            Stage::OccupiedDir(dir) => format!("nothing was changed: to use that member, {}", start(dir)),
-            Stage::CompleteDir(dir) => format!("the new member is complete: {}", start(dir)),
-            Stage::CompleteFile(file) => complete(file),
+            OutputStage::UnfinishedFile { path, .. } if path.exists() => complete(path),
+            OutputStage::Nothing | OutputStage::UnfinishedFile { .. } => format!("nothing was made: {retry}"),
+            OutputStage::UnfinishedDir(dir) => format!("{} is unfinished: {retry}", dir.display()),
+            OutputStage::OccupiedDir(dir) => {
+                format!("nothing was changed: to use that member, {}", start(dir))
+            }
+            OutputStage::CompleteDir(dir) => format!("the new member is complete: {}", start(dir)),
+            OutputStage::CompleteFile(file) => complete(file),
         }
     }
 }

@@ -65,7 +65,7 @@ const FOREIGN: &[(usize, &[u8], &str, &str)] = &[
 
 /// The kinds of files that the commands of `engine` tell apart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum FileKind {
     /// Made by `engine backup`.
     Backup,
     /// A database of etcd, or a snapshot, which is a copy of one.
@@ -73,19 +73,19 @@ pub enum Kind {
     Other,
 }
 
-impl Kind {
-    pub fn of(path: &Path) -> Outcome<Kind> {
-        let format = File::open(path).and_then(|file| Format::of_file(&file));
+impl FileKind {
+    pub fn of(path: &Path) -> Outcome<FileKind> {
+        let format = File::open(path).and_then(|file| FileFormat::of_file(&file));
         Ok(match format.map_err(|e| Failure::io("read", path, &e))? {
-            Format::Backup => Kind::Backup,
-            Format::Bbolt => Kind::Etcd,
-            _ => Kind::Other,
+            FileFormat::Backup => FileKind::Backup,
+            FileFormat::Bbolt => FileKind::Etcd,
+            _ => FileKind::Other,
         })
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Format {
+pub enum FileFormat {
     Backup,
     Bbolt,
     Gzip,
@@ -98,51 +98,52 @@ pub enum Format {
     Unknown,
 }
 
-impl Format {
-    pub fn of_file(file: &File) -> io::Result<Format> {
+impl FileFormat {
+    pub fn of_file(file: &File) -> io::Result<FileFormat> {
         let mut head = vec![0; HEAD_BYTES];
         let read = read_some(file, &mut head)?;
-        let format = Format::of_head(&head[..read]);
-        let (Format::Unknown, Some(trailer)) = (format, file.metadata()?.len().checked_sub(TRAILER_BYTES))
+        let format = FileFormat::of_head(&head[..read]);
+        let (FileFormat::Unknown, Some(trailer)) =
+            (format, file.metadata()?.len().checked_sub(TRAILER_BYTES))
         else {
             return Ok(format);
         };
         // The first mark of a backup may be damaged.
         let mut mark = [0; TRAILER_MAGIC.len()];
         file.read_exact_at(&mut mark, trailer)?;
-        Ok(if mark == TRAILER_MAGIC { Format::Backup } else { Format::Unknown })
+        Ok(if mark == TRAILER_MAGIC { FileFormat::Backup } else { FileFormat::Unknown })
     }
 
     /// Takes the first [`HEAD_BYTES`] of a file, or all of a shorter one.
-    pub fn of_head(head: &[u8]) -> Format {
+    pub fn of_head(head: &[u8]) -> FileFormat {
         let has = |at: usize, mark: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(mark));
         // One of the two pages may be damaged, so either mark is enough.
         let is_bbolt = [0, BBOLT_PAGE_BYTES].iter().any(|page| has(page + BBOLT_MAGIC_AT, &BBOLT_MAGIC));
         let is_text = head.iter().all(|byte| !byte.is_ascii_control() || byte.is_ascii_whitespace());
         match FOREIGN.iter().find(|(at, mark, ..)| has(*at, mark)) {
-            _ if is_backup(head) => Format::Backup,
-            _ if is_bbolt => Format::Bbolt,
-            _ if has(0, b"\x1f\x8b") => Format::Gzip,
-            _ if has(0, b"PK\x03\x04") || has(0, b"PK\x05\x06") => Format::Zip,
-            Some(&(_, _, name, next_step)) => Format::Foreign { name, next_step },
-            None if head.is_empty() => Format::Foreign { name: "an empty file", next_step: SAVE },
-            None if is_text => Format::Foreign { name: "a text file", next_step: SAVE },
-            None => Format::Unknown,
+            _ if is_backup(head) => FileFormat::Backup,
+            _ if is_bbolt => FileFormat::Bbolt,
+            _ if has(0, b"\x1f\x8b") => FileFormat::Gzip,
+            _ if has(0, b"PK\x03\x04") || has(0, b"PK\x05\x06") => FileFormat::Zip,
+            Some(&(_, _, name, next_step)) => FileFormat::Foreign { name, next_step },
+            None if head.is_empty() => FileFormat::Foreign { name: "an empty file", next_step: SAVE },
+            None if is_text => FileFormat::Foreign { name: "a text file", next_step: SAVE },
+            None => FileFormat::Unknown,
         }
     }
 
     /// Returns the name of the format, and the next step for an operator who took the file for a snapshot.
     pub fn describe(self) -> (&'static str, &'static str) {
         match self {
-            Format::Backup => (
+            FileFormat::Backup => (
                 "a backup in the format of `engine backup`",
                 "to inspect it, run `engine info FILE`; to restore it, run `engine restore FILE DIR`",
             ),
-            Format::Bbolt => ("a database of bbolt", SAVE),
-            Format::Gzip => ("a gzip file", UNPACK),
-            Format::Zip => ("a zip archive", UNPACK),
-            Format::Foreign { name, next_step } => (name, next_step),
-            Format::Unknown => ("a file of an unknown format, or one whose first pages are lost", SAVE),
+            FileFormat::Bbolt => ("a database of bbolt", SAVE),
+            FileFormat::Gzip => ("a gzip file", UNPACK),
+            FileFormat::Zip => ("a zip archive", UNPACK),
+            FileFormat::Foreign { name, next_step } => (name, next_step),
+            FileFormat::Unknown => ("a file of an unknown format, or one whose first pages are lost", SAVE),
         }
     }
 }

@@ -10,15 +10,16 @@
 pub mod bytes;
 pub mod cli;
 mod commands;
+mod compat;
 mod copy;
 mod interrupt;
 mod kind;
 mod load;
+mod member_paths;
 pub mod new_file;
 mod outcome;
 mod output;
 mod partial;
-mod place;
 pub mod progress;
 mod shell;
 mod spool;
@@ -31,7 +32,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use clap::error::ErrorKind;
 
-use cli::{Cli, Command, Surgery, Wal};
+use cli::{Cli, Command, SurgeryCommand, WalCommand};
 use outcome::{Failure, Outcome};
 use output::Output;
 
@@ -39,7 +40,7 @@ use output::Output;
 pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(words) {
         Ok(cli) => cli,
-        Err(refused) => return refuse(&refused),
+        Err(error) => return print_usage_error(&error),
     };
     let mut output = Output::new(cli.json);
     let makes_files = makes_files(&cli.command);
@@ -51,7 +52,7 @@ pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         (_, Err(Failure::OutputClosed)) => Failure::OutputClosed,
         (Err(failure), _) | (Ok(_), Err(failure)) => failure,
     };
-    failure.tell();
+    failure.print();
     if makes_files && matches!(failure, Failure::Damage(_) | Failure::Unable(_)) {
         eprintln!("engine: {}", interrupt::line_after_failure());
     }
@@ -69,7 +70,7 @@ fn makes_files(command: &Command) -> bool {
 
 fn command(command: &Command, output: &mut Output) -> Outcome {
     match command {
-        Command::Info(place) => commands::info::run(place, output),
+        Command::Info(paths) => commands::info::run(paths, output),
         Command::Check(args) => commands::check::run(args, output),
         Command::Dump(args) => commands::dump::run(args, output),
         Command::Get(args) => commands::get::run(args, output),
@@ -77,8 +78,8 @@ fn command(command: &Command, output: &mut Output) -> Outcome {
         Command::Pages(args) => commands::pages::run(args, output),
         Command::Page(args) => commands::page::run(args, output),
         Command::Map(args) => commands::map::run(args, output),
-        Command::Wal(Wal::Dump(args)) => commands::wal::dump(args, output),
-        Command::Wal(Wal::Verify(place)) => commands::wal::verify(place, output),
+        Command::Wal(WalCommand::Dump(args)) => commands::wal::dump(args, output),
+        Command::Wal(WalCommand::Verify(paths)) => commands::wal::verify(paths, output),
         Command::Backup(args) => commands::backup::run(args, output),
         Command::Restore(args) => commands::restore::run(args, output),
         Command::Scrub(args) => commands::scrub::run(args, output),
@@ -86,21 +87,25 @@ fn command(command: &Command, output: &mut Output) -> Outcome {
         Command::Export(args) => commands::export::run(args, output),
         Command::Import(args) => commands::import::run(args, output),
         Command::Bench(args) => commands::bench::run(args, output),
-        Command::Surgery(Surgery::PreviousSlot(args)) => commands::surgery::previous_slot(args, output),
-        Command::Surgery(Surgery::RebuildSpaceMap(args)) => commands::surgery::rebuild_map(args, output),
-        Command::Surgery(Surgery::CutWal(args)) => commands::surgery::cut_wal(args, output),
+        Command::Surgery(SurgeryCommand::PreviousSlot(args)) => {
+            commands::surgery::previous_slot(args, output)
+        }
+        Command::Surgery(SurgeryCommand::RebuildSpaceMap(args)) => {
+            commands::surgery::rebuild_map(args, output)
+        }
+        Command::Surgery(SurgeryCommand::CutWal(args)) => commands::surgery::cut_wal(args, output),
     }
 }
 
 /// Prints help and version as results. Everything else is a wrong command line.
-fn refuse(refused: &clap::Error) -> ExitCode {
-    let asked = matches!(refused.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-    let printed = refused.print();
-    match (asked, printed) {
+fn print_usage_error(error: &clap::Error) -> ExitCode {
+    let is_help = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+    let printed = error.print();
+    match (is_help, printed) {
         (true, Ok(())) => ExitCode::SUCCESS,
         (true, Err(error)) => {
             let failure = output::write_failure(&error);
-            failure.tell();
+            failure.print();
             failure.exit_code()
         }
         (false, _) => ExitCode::from(outcome::WRONG_USAGE),

@@ -7,7 +7,7 @@
 //!              same state.
 //! Never     knows what is loaded.
 
-use cairn_engine::{Aim, Db, Error, Shrinking};
+use cairn_engine::{Db, Error, ShrinkStep, ShrinkUrgency};
 
 /// How much loaded data may wait in memory for a checkpoint.
 pub const FOLD_BYTES: u64 = 64 << 20;
@@ -31,7 +31,7 @@ pub fn finish(db: &Db) -> Result<(), Error> {
     settle(db)?;
     // Each `Checkpoint` answer means that `shrink` has moved pages. The loop ends because the engine gives up on
     // pages that it cannot move.
-    while db.shrink(0, Aim::Goal)? == Shrinking::Checkpoint {
+    while db.shrink(0, ShrinkUrgency::Goal)? == ShrinkStep::Checkpoint {
         empty(db)?;
     }
     db.cut()?;

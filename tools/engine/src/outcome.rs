@@ -9,16 +9,16 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use cairn_core::state::Fatal;
+use cairn_core::state::FatalError;
 use cairn_engine::Error;
 
 pub const DAMAGED: u8 = 1;
-pub const COULD_NOT_LOOK: u8 = 2;
+pub const COULD_NOT_INSPECT: u8 = 2;
 pub const WRONG_USAGE: u8 = 64;
 
 /// The verdict of a command that ran to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum Soundness {
     Sound,
     /// The command found damage and has reported it.
     Damaged,
@@ -35,25 +35,25 @@ pub enum Failure {
     OutputClosed,
 }
 
-pub type Outcome<T = Verdict> = Result<T, Failure>;
+pub type Outcome<T = Soundness> = Result<T, Failure>;
 
-impl Verdict {
+impl Soundness {
     pub fn exit_code(self) -> ExitCode {
         match self {
-            Verdict::Sound => ExitCode::SUCCESS,
-            Verdict::Damaged => ExitCode::from(DAMAGED),
+            Soundness::Sound => ExitCode::SUCCESS,
+            Soundness::Damaged => ExitCode::from(DAMAGED),
         }
     }
 
     pub fn word(self) -> &'static str {
         match self {
-            Verdict::Sound => "sound",
-            Verdict::Damaged => "damaged",
+            Soundness::Sound => "sound",
+            Soundness::Damaged => "damaged",
         }
     }
 
-    pub fn of(damages: u64) -> Verdict {
-        if damages == 0 { Verdict::Sound } else { Verdict::Damaged }
+    pub fn of(damages: u64) -> Soundness {
+        if damages == 0 { Soundness::Sound } else { Soundness::Damaged }
     }
 }
 
@@ -72,7 +72,7 @@ impl Failure {
     }
 
     /// Prints the reason to standard error.
-    pub fn tell(&self) {
+    pub fn print(&self) {
         match self {
             Failure::Damage(text) | Failure::Unable(text) => eprintln!("engine: {text}"),
             Failure::Usage(text) => eprintln!("engine: {text}; see engine --help"),
@@ -83,17 +83,17 @@ impl Failure {
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Failure::Damage(_) => DAMAGED,
-            Failure::Unable(_) | Failure::OutputClosed => COULD_NOT_LOOK,
+            Failure::Unable(_) | Failure::OutputClosed => COULD_NOT_INSPECT,
             Failure::Usage(_) => WRONG_USAGE,
         })
     }
 }
 
-impl From<Fatal> for Failure {
-    fn from(fatal: Fatal) -> Failure {
+impl From<FatalError> for Failure {
+    fn from(fatal: FatalError) -> Failure {
         match fatal {
-            Fatal::Engine(error) => error.into(),
-            Fatal::Stored { .. } => Failure::Damage(fatal.to_string()),
+            FatalError::Engine(error) => error.into(),
+            FatalError::Stored { .. } => Failure::Damage(fatal.to_string()),
             other => Failure::Unable(other.to_string()),
         }
     }

@@ -13,14 +13,14 @@ use serde::Serialize;
 
 use crate::bytes::is_hidden;
 use crate::outcome::{Failure, Outcome};
-use crate::spool::Spool;
+use crate::spool::OutputSpool;
 
 /// A table takes its column widths from this many first rows.
 const MEASURED_ROWS: usize = 512;
 
 /// What a colour stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Paint {
+pub enum TextStyle {
     Good,
     Bad,
     Head,
@@ -28,13 +28,13 @@ pub enum Paint {
     Palette(u8),
 }
 
-impl Paint {
+impl TextStyle {
     fn code(self) -> String {
         match self {
-            Paint::Good => "32".into(),
-            Paint::Bad => "1;31".into(),
-            Paint::Head => "1".into(),
-            Paint::Palette(n) => format!("38;5;{n}"),
+            TextStyle::Good => "32".into(),
+            TextStyle::Bad => "1;31".into(),
+            TextStyle::Head => "1".into(),
+            TextStyle::Palette(n) => format!("38;5;{n}"),
         }
     }
 }
@@ -44,9 +44,9 @@ pub struct Output {
     pub json: bool,
     colour: bool,
     /// While this is set, it takes all output.
-    held: Option<Spool>,
+    held: Option<OutputSpool>,
     /// While this is set, it takes the last JSON in place of standard output.
-    pub kept: Option<serde_json::Value>,
+    pub captured: Option<serde_json::Value>,
 }
 
 impl Output {
@@ -54,11 +54,11 @@ impl Output {
         let stdout = io::stdout();
         let colour =
             stdout.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour, held: None, kept: None }
+        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour, held: None, captured: None }
     }
 
     /// Returns the text in a colour, or plain if colour is off.
-    pub fn paint(&self, paint: Paint, text: &str) -> String {
+    pub fn paint(&self, paint: TextStyle, text: &str) -> String {
         if self.colour { format!("\x1b[{}m{text}\x1b[0m", paint.code()) } else { text.to_owned() }
     }
 
@@ -78,7 +78,7 @@ impl Output {
 
     /// Holds back all further output until [`release`](Output::release).
     pub fn hold(&mut self) {
-        self.held = Some(Spool::default());
+        self.held = Some(OutputSpool::default());
     }
 
     pub fn is_held(&self) -> bool {
@@ -97,8 +97,8 @@ impl Output {
 
     /// Prints one JSON value on a line of its own.
     pub fn json(&mut self, value: &impl Serialize) -> Outcome<()> {
-        if let Some(kept) = &mut self.kept {
-            *kept = serde_json::to_value(value).map_err(|error| Failure::Unable(error.to_string()))?;
+        if let Some(captured) = &mut self.captured {
+            *captured = serde_json::to_value(value).map_err(|error| Failure::Unable(error.to_string()))?;
             return Ok(());
         }
         let text = serde_json::to_string(value).expect("keys are strings and numbers are finite");
@@ -150,16 +150,16 @@ pub const fn right(name: &'static str) -> Column {
 }
 
 /// A table that prints its rows as they come.
-pub struct Table {
+pub struct StreamingTable {
     columns: &'static [Column],
     waiting: Vec<Vec<String>>,
     /// Set once the head is printed.
     widths: Option<Vec<usize>>,
 }
 
-impl Table {
-    pub fn new(columns: &'static [Column]) -> Table {
-        Table { columns, waiting: Vec::new(), widths: None }
+impl StreamingTable {
+    pub fn new(columns: &'static [Column]) -> StreamingTable {
+        StreamingTable { columns, waiting: Vec::new(), widths: None }
     }
 
     pub fn row(&mut self, output: &mut Output, cells: Vec<String>) -> Outcome<()> {
@@ -187,7 +187,7 @@ impl Table {
             cells.map(|row| row[at].chars().count()).max().unwrap_or(0)
         };
         let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
-        let head = output.paint(Paint::Head, &laid_out(self.columns, &widths, &head));
+        let head = output.paint(TextStyle::Head, &laid_out(self.columns, &widths, &head));
         output.line(&head)?;
         for row in std::mem::take(&mut self.waiting) {
             output.line(&laid_out(self.columns, &widths, &row))?;
@@ -219,9 +219,9 @@ fn laid_out(columns: &[Column], widths: &[usize], cells: &[String]) -> String {
 
 /// Lines of `name   value`, aligned.
 #[derive(Default)]
-pub struct Facts(Vec<(String, String)>);
+pub struct FactList(Vec<(String, String)>);
 
-impl Facts {
+impl FactList {
     pub fn add(&mut self, name: impl Into<String>, value: impl Into<String>) {
         self.0.push((name.into(), value.into()));
     }

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use crate::commands::vfs;
-use crate::interrupt::{self, Stage};
+use crate::interrupt::{self, OutputStage};
 use crate::new_file::{self, CreateError, Leftover, PRIVATE_MODE, parent_of};
 use crate::outcome::{Failure, Outcome};
 
@@ -37,7 +37,7 @@ impl PartialFile {
             }
             CreateError::Io(error) => Failure::io("make", &temp, &error),
         })?;
-        *stage = Stage::UnfinishedFile { temp: temp.clone(), path: path.to_path_buf() };
+        *stage = OutputStage::UnfinishedFile { temp: temp.clone(), path: path.to_path_buf() };
         Ok(PartialFile { file, temp, path: path.to_path_buf() })
     }
 
@@ -47,7 +47,7 @@ impl PartialFile {
         let mut stage = interrupt::stage();
         new_file::rename(&self.file, &self.temp, &self.path)
             .map_err(|e| Failure::io("name", &self.path, &e))?;
-        *stage = Stage::CompleteFile(self.path.clone());
+        *stage = OutputStage::CompleteFile(self.path.clone());
         drop(stage);
         let parent = parent_of(&self.path);
         vfs().sync_dir(parent).map_err(|e| Failure::io("sync", parent, &e))
@@ -57,8 +57,8 @@ impl PartialFile {
 impl Drop for PartialFile {
     fn drop(&mut self) {
         let mut stage = interrupt::stage();
-        if matches!(*stage, Stage::UnfinishedFile { .. }) {
-            *stage = Stage::Nothing;
+        if matches!(*stage, OutputStage::UnfinishedFile { .. }) {
+            *stage = OutputStage::Nothing;
         }
         new_file::discard(&self.file, &self.temp);
     }

@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 
 use crate::bytes::size;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::progress::*;
+
 const BAR_CELLS: u64 = 24;
 const QUIET: Duration = Duration::from_secs(1);
 const REDRAWN_EVERY: Duration = Duration::from_millis(100);
@@ -22,42 +25,42 @@ const MUCH: u64 = 256 << 10;
 
 /// What the progress counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unit {
+pub enum ProgressUnit {
     Bytes,
     Things(&'static str),
 }
 
-impl Unit {
+impl ProgressUnit {
     fn show(self, n: u64) -> String {
         match self {
-            Unit::Bytes => size(n),
-            Unit::Things(noun) => format!("{} {noun}", crate::bytes::grouped(n)),
+            ProgressUnit::Bytes => size(n),
+            ProgressUnit::Things(noun) => format!("{} {noun}", crate::bytes::grouped(n)),
         }
     }
 }
 
 pub struct Progress {
     what: &'static str,
-    unit: Unit,
+    unit: ProgressUnit,
     total: u64,
     done: u64,
     ticks: u32,
     began: Instant,
     drawn: Option<Instant>,
-    shown: bool,
+    visible: bool,
 }
 
 impl Progress {
     /// Begins work of `total` units; 0 if the total is unknown.
-    pub fn new(what: &'static str, unit: Unit, total: u64) -> Progress {
-        let shown = io::stderr().is_terminal();
-        Progress { what, unit, total, done: 0, ticks: 0, began: Instant::now(), drawn: None, shown }
+    pub fn new(what: &'static str, unit: ProgressUnit, total: u64) -> Progress {
+        let visible = io::stderr().is_terminal();
+        Progress { what, unit, total, done: 0, ticks: 0, began: Instant::now(), drawn: None, visible }
     }
 
     pub fn tick(&mut self, units: u64) {
         self.done += units;
         self.ticks += 1;
-        if !self.shown || !(units >= MUCH || self.ticks.is_multiple_of(TICKS)) {
+        if !self.visible || !(units >= MUCH || self.ticks.is_multiple_of(TICKS)) {
             return;
         }
         let now = Instant::now();
@@ -84,7 +87,7 @@ fn draw(text: &str) {
     stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush()).unwrap_or_default();
 }
 
-fn line(what: &str, unit: Unit, done: u64, total: u64, elapsed: Duration) -> String {
+fn line(what: &str, unit: ProgressUnit, done: u64, total: u64, elapsed: Duration) -> String {
     let seconds = elapsed.as_secs_f64().max(1e-9);
     let rate = (done as f64 / seconds) as u64;
     if total == 0 || done > total {
@@ -114,7 +117,7 @@ mod tests {
     #[test]
     fn a_line_says_share_rate_and_time_left() {
         let after = |s| Duration::from_secs(s);
-        let bytes = |done, total, s| line("checking", Unit::Bytes, done, total, after(s));
+        let bytes = |done, total, s| line("checking", ProgressUnit::Bytes, done, total, after(s));
         assert_eq!(
             bytes(1 << 30, 4 << 30, 10),
             "checking [######------------------]  25 % of 4.0 GiB, 102.4 MiB/s, 30 s left"
@@ -124,7 +127,7 @@ mod tests {
             "checking [------------------------]   0 % of 4.0 GiB, 0 B/s, ? left"
         );
         assert_eq!(
-            line("dumping", Unit::Things("keys"), 5000, 0, after(2)),
+            line("dumping", ProgressUnit::Things("keys"), 5000, 0, after(2)),
             "dumping: 5,000 keys, 2,500 keys/s"
         );
         assert_eq!([59.6, 3599.0, 7260.0].map(time), ["1 min 00 s", "59 min 59 s", "2 h 01 min"]);

@@ -21,17 +21,17 @@ pub fn quote(word: &str) -> String {
 /// Returns a command line that repeats this process.
 pub fn own_command() -> String {
     let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    let mut kept = Vec::new();
+    let mut words_left = Vec::new();
     while let Some(word) = words.next() {
         if SECRET_FLAGS.contains(&word.as_str()) {
             words.next();
         } else if word.split_once('=').is_none_or(|(flag, _)| !SECRET_FLAGS.contains(&flag)) {
-            kept.push(quote(&word));
+            words_left.push(quote(&word));
         }
     }
     match std::env::current_dir() {
-        Ok(dir) => format!("cd {} && {}", quote(&dir.to_string_lossy()), kept.join(" ")),
+        Ok(dir) => format!("cd {} && {}", quote(&dir.to_string_lossy()), words_left.join(" ")),
         // A process without a working directory can only have used absolute paths.
-        Err(_) => kept.join(" "),
+        Err(_) => words_left.join(" "),
     }
 }

@@ -15,7 +15,7 @@ use cairn_engine::io::{StdVfs, Vfs as _};
 const BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
-pub struct Spool {
+pub struct OutputSpool {
     file: Option<File>,
     file_bytes: u64,
     file_bytes_max: u64,
@@ -23,7 +23,7 @@ pub struct Spool {
     buffer: Vec<u8>,
 }
 
-impl Spool {
+impl OutputSpool {
     /// Keeps `bytes`, also if it fails. After a failure the caller should drain the spool.
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.buffer.extend_from_slice(bytes);

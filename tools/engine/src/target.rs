@@ -16,12 +16,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use cairn_core::whose::{UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
+use cairn_core::data_dir_owner::{UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
 use cairn_engine::InstallId;
 use cairn_engine::wal::WalOptions;
 
 use crate::commands::vfs;
-use crate::interrupt::{self, Stage};
+use crate::interrupt::{self, OutputStage};
 use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome};
 use crate::shell;
@@ -33,7 +33,7 @@ const MARK: &str = "CAIRN";
 /// Only the owner may read a member's files.
 const DIR_MODE: u32 = 0o700;
 
-pub struct Target {
+pub struct NewDataDir {
     dir: PathBuf,
     partial: PathBuf,
     /// The directory of the log, if it is outside the data directory.
@@ -46,9 +46,9 @@ pub struct Target {
     _lock: File,
 }
 
-impl Target {
+impl NewDataDir {
     /// Begins a data directory in `dir`, and creates `dir` if it is missing.
-    pub fn begin(dir: &Path) -> Outcome<Target> {
+    pub fn begin(dir: &Path) -> Outcome<NewDataDir> {
         refuse_member(dir)?;
         let partial = dir.join(UNFINISHED_DIR);
         let (made_dir, resumed) = (!dir.exists(), partial.exists());
@@ -64,10 +64,10 @@ impl Target {
         let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&partial);
         made.map_err(|e| Failure::io("make", &partial, &e))?;
         let _lock = lock(dir)?;
-        *stage = Stage::UnfinishedDir(dir.to_path_buf());
+        *stage = OutputStage::UnfinishedDir(dir.to_path_buf());
         drop(stage);
         let target =
-            Target { dir: dir.to_path_buf(), partial, log: None, made_dir, resumed, done: false, _lock };
+            NewDataDir { dir: dir.to_path_buf(), partial, log: None, made_dir, resumed, done: false, _lock };
         // Another command may have finished before the lock was taken.
         refuse_member(dir)?;
         target.prepare().map_err(|e| Failure::io("prepare", &target.partial, &e))?;
@@ -86,7 +86,7 @@ impl Target {
 
     /// Puts the log into `dir` if there is one. It must be missing, empty, or left by an interrupted command that
     /// made the same data directory.
-    pub fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<Target> {
+    pub fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<NewDataDir> {
         let Some(dir) = dir.filter(|dir| *dir != self.dir.join("member/wal")) else { return Ok(self) };
         vfs().create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
         let owner = fs::canonicalize(&self.dir).map_err(|e| Failure::io("find", &self.dir, &e))?;
@@ -122,7 +122,7 @@ impl Target {
         let mut stage = interrupt::stage();
         vfs.rename(&self.partial, &member).map_err(failed)?;
         self.done = true;
-        *stage = Stage::CompleteDir(self.dir.clone());
+        *stage = OutputStage::CompleteDir(self.dir.clone());
         vfs.sync_dir(&self.dir).map_err(failed)?;
         // If the command is killed before this, the member removes the mark at its start.
         if let Some(log) = &self.log {
@@ -142,14 +142,14 @@ impl Target {
         self.log.iter().try_for_each(|log| fs::remove_file(log.join(UNFINISHED_LOG)))?;
         fs::remove_dir_all(&self.partial)?;
         let mut stage = interrupt::stage();
-        if matches!(*stage, Stage::UnfinishedDir(_)) {
-            *stage = Stage::Nothing;
+        if matches!(*stage, OutputStage::UnfinishedDir(_)) {
+            *stage = OutputStage::Nothing;
         }
         if self.made_dir { fs::remove_dir(&self.dir) } else { Ok(()) }
     }
 }
 
-impl Drop for Target {
+impl Drop for NewDataDir {
     fn drop(&mut self) {
         if !self.done {
             // The caller reports the failure that led here. After an error here, it also says that the directory is
@@ -169,7 +169,7 @@ pub fn refuse_member(dir: &Path) -> Outcome<()> {
     if !dir.join("member").exists() {
         return Ok(());
     }
-    *interrupt::stage() = Stage::OccupiedDir(dir.to_path_buf());
+    *interrupt::stage() = OutputStage::OccupiedDir(dir.to_path_buf());
     Err(Failure::Unable(format!("{} has a member already: name a directory that has none", dir.display())))
 }
 
@@ -184,13 +184,13 @@ fn lock(dir: &Path) -> Outcome<File> {
     }
 }
 
-/// Removes everything in `dir` except the file `kept`.
-fn clear(dir: &Path, kept: &str) -> io::Result<()> {
+/// Removes everything in `dir` except the file `spared`.
+fn clear(dir: &Path, spared: &str) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
             fs::remove_dir_all(entry.path())?;
-        } else if entry.file_name() != kept {
+        } else if entry.file_name() != spared {
             fs::remove_file(entry.path())?;
         }
     }

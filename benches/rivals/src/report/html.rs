@@ -6,9 +6,9 @@
 //! Never     needs a script, a font or a network.
 
 use super::table::escape;
-use super::{About, NAMED, Titled, about_lines, rate, ratio};
-use crate::figures::Measure;
-use crate::journal::Results;
+use super::{NAMED, RunInfo, Titled, about_lines, rate, ratio};
+use crate::journal::RunResults;
+use crate::samples::Measure;
 
 const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem;\
 color:#1c2330;background:#fff}h1{font-size:1.5rem}h2{font-size:1.1rem;margin-top:2.2rem}table{border-collapse:collapse;\
@@ -22,7 +22,7 @@ const WIDTH: f64 = 640.0;
 const BAR: f64 = 22.0;
 const ROW: f64 = 30.0;
 
-pub fn page(about: &About<'_>, results: &Results, tables: &[Titled], goals: Option<&Titled>) -> String {
+pub fn page(about: &RunInfo<'_>, results: &RunResults, tables: &[Titled], goals: Option<&Titled>) -> String {
     let mut body = format!(
         "<h1>Cairn's engine beside other stores, values of {} bytes</h1>\n<ul>\n",
         about.settings.value_bytes
@@ -48,7 +48,7 @@ pub fn page(about: &About<'_>, results: &Results, tables: &[Titled], goals: Opti
 }
 
 /// A bar, its label, and a dot for each sample.
-struct Bar {
+struct PlotBar {
     name: &'static str,
     value: f64,
     label: String,
@@ -56,7 +56,7 @@ struct Bar {
 }
 
 /// Plots the speed in floors. Longer is better.
-fn timed(about: &About<'_>, results: &Results, measure: Measure) -> String {
+fn timed(about: &RunInfo<'_>, results: &RunResults, measure: Measure) -> String {
     let bars = about.entrants.iter().filter_map(|entrant| {
         let figure = results.figure(entrant.name, measure)?;
         let samples = results.samples.get(&(entrant.name.to_owned(), measure))?;
@@ -64,36 +64,36 @@ fn timed(about: &About<'_>, results: &Results, measure: Measure) -> String {
             samples.iter().filter(|sample| sample.counts()).map(|sample| 1.0 / sample.floors()).collect();
         let value = 1.0 / figure.floors;
         let label = format!("{} of the floor, {}/s", ratio(value), rate(figure.per_second()));
-        Some(Bar { name: entrant.name, value, label, dots })
+        Some(PlotBar { name: entrant.name, value, label, dots })
     });
     let goal = (measure == Measure::Insert && about.settings.value_bytes == 512).then_some(0.75);
     svg("speed, floor = 1", &bars.collect::<Vec<_>>(), goal)
 }
 
 /// Plots the data files in multiples of the live bytes. Shorter is better.
-fn sizes(about: &About<'_>, results: &Results) -> String {
+fn sizes(about: &RunInfo<'_>, results: &RunResults) -> String {
     let live = about.settings.live_bytes() as f64;
     let bars = about.entrants.iter().filter_map(|entrant| {
         let value = results.sizes.get(entrant.name)?.data as f64 / live;
-        Some(Bar { name: entrant.name, value, label: format!("{value:.2} x live"), dots: Vec::new() })
+        Some(PlotBar { name: entrant.name, value, label: format!("{value:.2} x live"), dots: Vec::new() })
     });
     let goal = (about.settings.value_bytes == 512).then_some(1.25);
     svg("data on the disk, live bytes = 1", &bars.collect::<Vec<_>>(), goal)
 }
 
 /// Plots the time until a large store answers. Shorter is better.
-fn reopens(about: &About<'_>, results: &Results) -> String {
+fn reopens(about: &RunInfo<'_>, results: &RunResults) -> String {
     let bars = about.entrants.iter().filter_map(|entrant| {
         let dots = results.reopens_ms.get(&(entrant.name.to_owned(), true))?.clone();
-        let value = crate::figures::median(dots.clone())?;
+        let value = crate::samples::median(dots.clone())?;
         let revisions = results.large.get(entrant.name).map_or(0, |large| large.revisions);
         let label = format!("{value:.0} ms at {} revisions", rate(revisions as f64));
-        Some(Bar { name: entrant.name, value, label, dots })
+        Some(PlotBar { name: entrant.name, value, label, dots })
     });
     svg("milliseconds, when large", &bars.collect::<Vec<_>>(), None)
 }
 
-fn svg(unit: &str, bars: &[Bar], bound: Option<f64>) -> String {
+fn svg(unit: &str, bars: &[PlotBar], bound: Option<f64>) -> String {
     let values = bars.iter().flat_map(|bar| bar.dots.iter().copied().chain([bar.value])).chain(bound);
     let Some(most) = values.reduce(f64::max).filter(|most| *most > 0.0) else { return String::new() };
     let x = |value: f64| LEFT + value / most * (WIDTH - LEFT);

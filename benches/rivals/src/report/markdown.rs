@@ -5,17 +5,17 @@
 //! Holds     the rest of the file stays as a person wrote it.
 //! Never     writes a path.
 
-use super::{About, Titled, about_lines};
+use super::{RunInfo, Titled, about_lines};
 use crate::store::Answer;
 
 /// The two marks, and the text between them.
-pub struct Section {
+pub struct ReadmeSection {
     begin: String,
     end: String,
     text: String,
 }
 
-pub fn section(about: &About<'_>, tables: &[Titled], goals: Option<&Titled>) -> Section {
+pub fn section(about: &RunInfo<'_>, tables: &[Titled], goals: Option<&Titled>) -> ReadmeSection {
     let value = about.settings.value_bytes;
     let mut text = String::new();
     for line in about_lines(about) {
@@ -24,7 +24,7 @@ pub fn section(about: &About<'_>, tables: &[Titled], goals: Option<&Titled>) -> 
     for (title, table) in goals.into_iter().chain(tables) {
         text += &format!("\n**{title}**\n\n{}", table.markdown());
     }
-    Section {
+    ReadmeSection {
         begin: format!("<!-- rivals {value}: begin -->"),
         end: format!("<!-- rivals {value}: end -->"),
         text,
@@ -32,8 +32,8 @@ pub fn section(about: &About<'_>, tables: &[Titled], goals: Option<&Titled>) -> 
 }
 
 /// Returns `whole` with the new text between the marks. The first run with a value size adds its section at the end.
-pub fn replace(whole: &str, section: &Section) -> Answer<String> {
-    let Section { begin, end, text } = section;
+pub fn replace(whole: &str, section: &ReadmeSection) -> Answer<String> {
+    let ReadmeSection { begin, end, text } = section;
     let missing = |mark| format!("benches/README.md has no mark {mark:?}");
     let Some((before, rest)) = whole.split_once(begin.as_str()) else {
         return Ok(format!("{whole}\n{begin}\n{text}{end}\n"));
@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn only_what_is_between_the_marks_is_replaced() {
-        let section = Section { begin: "<a>".to_owned(), end: "</a>".to_owned(), text: "new\n".to_owned() };
+        let section =
+            ReadmeSection { begin: "<a>".to_owned(), end: "</a>".to_owned(), text: "new\n".to_owned() };
         assert_eq!(
             replace("x\n<a>\nold\n</a>\ny\n", &section).ok().as_deref(),
             Some("x\n<a>\nnew\n</a>\ny\n")

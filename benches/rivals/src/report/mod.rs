@@ -13,16 +13,16 @@ use std::fs;
 use std::path::Path;
 
 use crate::entrants::{BBOLT, CAIRN, Entrant, LMDB};
-use crate::figures::{Measure, median};
-use crate::goals::Verdict;
-use crate::journal::Results;
+use crate::goals::GoalResult;
+use crate::journal::RunResults;
+use crate::samples::{Measure, median};
 use crate::settings::Settings;
 use crate::store::Answer;
 
-use self::table::Table;
+use self::table::TextTable;
 
 /// The run that the results belong to.
-pub struct About<'a> {
+pub struct RunInfo<'a> {
     pub settings: &'a Settings,
     pub entrants: &'a [Entrant],
     pub machine: String,
@@ -32,7 +32,7 @@ pub struct About<'a> {
 }
 
 /// Writes all reports.
-pub fn write(about: &About<'_>, results: &Results, target: &Path) -> Answer<()> {
+pub fn write(about: &RunInfo<'_>, results: &RunResults, target: &Path) -> Answer<()> {
     let tables = tables(about, results);
     println!();
     for (title, table) in &tables {
@@ -55,9 +55,9 @@ pub fn write(about: &About<'_>, results: &Results, target: &Path) -> Answer<()> 
     Ok(())
 }
 
-type Titled = (String, Table);
+type Titled = (String, TextTable);
 
-fn tables(about: &About<'_>, results: &Results) -> Vec<Titled> {
+fn tables(about: &RunInfo<'_>, results: &RunResults) -> Vec<Titled> {
     let mut tables: Vec<Titled> = Measure::ALL
         .iter()
         .map(|measure| (measure.title().to_owned(), timed(about, results, *measure)))
@@ -75,8 +75,9 @@ fn tables(about: &About<'_>, results: &Results) -> Vec<Titled> {
     tables
 }
 
-fn timed(about: &About<'_>, results: &Results, measure: Measure) -> Table {
-    let mut table = Table::new(&["store", "per second", "of the floor", "spread", "against cairn", "count"]);
+fn timed(about: &RunInfo<'_>, results: &RunResults, measure: Measure) -> TextTable {
+    let mut table =
+        TextTable::new(&["store", "per second", "of the floor", "spread", "against cairn", "count"]);
     if measure.is_write() {
         table.columns(&["commit p50", "p99"]);
     }
@@ -112,8 +113,9 @@ fn timed(about: &About<'_>, results: &Results, measure: Measure) -> Table {
     table
 }
 
-fn sizes(about: &About<'_>, results: &Results) -> Table {
-    let mut table = Table::new(&["store", "data", "of the live bytes", "log", "all", "of the live bytes"]);
+fn sizes(about: &RunInfo<'_>, results: &RunResults) -> TextTable {
+    let mut table =
+        TextTable::new(&["store", "data", "of the live bytes", "log", "all", "of the live bytes"]);
     let live = about.settings.live_bytes() as f64;
     for entrant in about.entrants {
         let Some(size) = results.sizes.get(entrant.name) else { continue };
@@ -130,9 +132,9 @@ fn sizes(about: &About<'_>, results: &Results) -> Table {
     table
 }
 
-fn reopens(about: &About<'_>, results: &Results) -> Table {
+fn reopens(about: &RunInfo<'_>, results: &RunResults) -> TextTable {
     let mut table =
-        Table::new(&["store", "after churn", "when large", "min", "max", "revisions", "filled in"]);
+        TextTable::new(&["store", "after churn", "when large", "min", "max", "revisions", "filled in"]);
     for entrant in about.entrants {
         let times =
             |large| results.reopens_ms.get(&(entrant.name.to_owned(), large)).cloned().unwrap_or_default();
@@ -152,18 +154,18 @@ fn reopens(about: &About<'_>, results: &Results) -> Table {
 }
 
 /// Returns the goals with their measured values. `None` if goals do not apply.
-fn goals(about: &About<'_>, results: &Results) -> Option<Titled> {
+fn goals(about: &RunInfo<'_>, results: &RunResults) -> Option<Titled> {
     if about.settings.value_bytes != 512 {
         return None;
     }
-    let mut table = Table::new(&["goal", "wanted", "found", "verdict", "why"]);
-    for verdict in Verdict::all(results, about.settings) {
+    let mut table = TextTable::new(&["goal", "wanted", "found", "verdict", "why"]);
+    for result in GoalResult::all(results, about.settings) {
         table.row(&[
-            verdict.goal.what,
-            &verdict.wanted(),
-            &verdict.found(),
-            verdict.word(),
-            verdict.reason().unwrap_or_default(),
+            result.goal.what,
+            &result.wanted(),
+            &result.found(),
+            result.word(),
+            result.reason().unwrap_or_default(),
         ]);
     }
     let quick = if about.settings.quick { ", of a quick run: no verdict" } else { "" };
@@ -171,7 +173,7 @@ fn goals(about: &About<'_>, results: &Results) -> Option<Titled> {
 }
 
 /// Describes a run in sentences.
-fn about_lines(about: &About<'_>) -> Vec<String> {
+fn about_lines(about: &RunInfo<'_>) -> Vec<String> {
     let settings = about.settings;
     let mut lines = vec![
         format!("{}; {}; commit {}; {:.0} minutes.", about.date, about.machine, about.commit, about.minutes),

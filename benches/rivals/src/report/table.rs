@@ -6,14 +6,14 @@
 //! Never     knows what a cell means.
 
 #[derive(Clone, Debug)]
-pub struct Table {
+pub struct TextTable {
     head: Vec<String>,
     rows: Vec<Vec<String>>,
 }
 
-impl Table {
-    pub fn new(columns: &[&str]) -> Table {
-        Table { head: columns.iter().map(|&column| column.to_owned()).collect(), rows: Vec::new() }
+impl TextTable {
+    pub fn new(columns: &[&str]) -> TextTable {
+        TextTable { head: columns.iter().map(|&column| column.to_owned()).collect(), rows: Vec::new() }
     }
 
     /// Adds columns on the right.
@@ -77,8 +77,8 @@ mod tests {
     use super::*;
     use expect_test::expect;
 
-    fn table() -> Table {
-        let mut table = Table::new(&["store", "ns", "why"]);
+    fn table() -> TextTable {
+        let mut table = TextTable::new(&["store", "ns", "why"]);
         table.row(&["lmdb", "7", "a < b"]);
         table.row(&["x", "1234"]);
         table

@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use cairn_engine::format::slot::{self, Slot};
+use cairn_engine::format::slot::{self, CommitSlot};
 use cairn_engine::format::superblock::{SUPERBLOCKS, Superblock};
 use cairn_engine::io::{FileLock, MapView, OpenHow, StdVfs, VFile, Vfs};
 use cairn_engine::page::{PAGE_BYTES, PageBuf, PageId, PageSink, PageSource, TreeRoot};
-use cairn_engine::tree::{self, Ctx, Shape, Weight};
+use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 use cairn_engine::{CommitMeta, Db, Error, InstallId, Options, PurgeRequest, Schema, TreeDef, TreeKind};
 
 use crate::alloc::allocations;
@@ -234,9 +234,9 @@ impl PageSink for Builder {
     fn release(&mut self, _: PageId, _: u32, _: u64) {}
 }
 
-fn ctx(tree: &TreeDef, shape: Shape) -> Ctx {
+fn ctx(tree: &TreeDef, shape: Shape) -> TreeContext {
     let file = Arc::from(Path::new("engine.db"));
-    Ctx { file, uuid: UUID, seq: 1, tree: tree.id, shape, weight: Weight::One }
+    TreeContext { file, uuid: UUID, seq: 1, tree: tree.id, shape, weight: Weight::One }
 }
 
 /// Returns the bits of the used pages of a region.
@@ -288,7 +288,7 @@ fn build(dir: &Path, regions: u64) {
     for copy in 0..SUPERBLOCKS {
         write(copy, &Superblock { uuid: UUID, install: INSTALL }.encode());
     }
-    let slot = Slot {
+    let slot = CommitSlot {
         seq: 1,
         meta: CommitMeta::default(),
         stamp: 0,

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::io::Vfs;
 use cairn_engine::sim::SimVfs;
-use cairn_engine::wal::{Base, Entry, Evidence, HardState, LogLook, Record, Wal, WalOptions};
+use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, LogInspector, Record, Wal, WalOptions};
 use cairn_engine::{Error, InstallId};
 
 use crate::alloc::take_largest;
 
 const DIR: &str = "/wal";
 const INSTALL: InstallId = InstallId(7);
-const BASE: Base = Base { index: 0, term: 0, install: INSTALL };
+const BASE: LogBase = LogBase { index: 0, term: 0, install: INSTALL };
 const BLOCK: usize = 4096;
 const BATCH_HEADER: usize = 40;
 const RECORD_HEADER: usize = 32;
@@ -134,8 +134,8 @@ fn opened(path: &Path, segment: &[u8]) -> String {
     disk.plant(path, segment);
     take_largest();
     let result = Wal::open(Path::new(DIR), options(&disk), evidence());
-    let look = LogLook::open(&disk, Path::new(DIR), || Ok(Some(evidence())));
-    let whole = LogLook::whole_batches(&disk, Path::new(DIR), |_, _| Ok::<_, Error>(()));
+    let look = LogInspector::open(&disk, Path::new(DIR), || Ok(Some(evidence())));
+    let whole = LogInspector::whole_batches(&disk, Path::new(DIR), |_, _| Ok::<_, Error>(()));
     let largest = take_largest();
     assert!(largest <= segment.len(), "{largest} bytes at once for a file of {}", segment.len());
     assert_eq!(look.is_ok(), result.is_ok(), "{look:?}");
@@ -148,7 +148,7 @@ fn opened(path: &Path, segment: &[u8]) -> String {
 }
 
 #[test]
-fn s04_a_record_whose_length_is_absurd_is_an_error_and_takes_no_memory() {
+fn a_record_whose_length_is_absurd_is_an_error_and_takes_no_memory() {
     let (path, segment) = written();
     let starts = batches(&segment);
     assert_eq!(opened(&path, &segment), format!("opened up to {}", 2 * BATCHES), "as it was written");
@@ -186,7 +186,7 @@ fn s04_a_record_whose_length_is_absurd_is_an_error_and_takes_no_memory() {
 }
 
 #[test]
-fn s05_an_entry_whose_index_is_absurd_is_an_error_and_takes_no_memory() {
+fn an_entry_whose_index_is_absurd_is_an_error_and_takes_no_memory() {
     let (path, segment) = written();
     let starts = batches(&segment);
     let mut tried = 0;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_engine::io::{Budget, Progress, Vfs};
-use cairn_engine::wal::{Base, Entry, Record, Wal, WalOptions};
+use cairn_engine::wal::{Entry, LogBase, Record, Wal, WalOptions};
 use cairn_engine::{Db, InstallId, LogSize, Options};
 use cairn_mvcc::{KeyRange, PurgeBudget, PurgeProgress, PutOp, RangeEnd, RangeOp, SCHEMA, Store};
 
@@ -59,7 +59,7 @@ impl Member {
     }
 
     pub fn with(dir: &Path, options: Options, log: WalOptions) -> Member {
-        let base = Base { index: 0, term: 0, install: INSTALL };
+        let base = LogBase { index: 0, term: 0, install: INSTALL };
         let wal = Wal::create(&dir.join("wal"), log, base).expect("a new log");
         let db = Db::create(dir, SCHEMA, INSTALL, options).expect("a new store");
         let store = Store::open(db.clone()).expect("opens");
@@ -107,7 +107,7 @@ impl Member {
     pub fn tend(&mut self, ms: u64) {
         self.now_ms += ms;
         while self.wal.prepare_spare(Budget::UNBOUNDED).expect("prepares") == Progress::More {}
-        let for_log = self.log_size.look(&self.db, &self.wal, self.now_ms).expect("looks");
+        let for_log = self.log_size.adjust(&self.db, &self.wal, self.now_ms).expect("looks");
         if for_log || self.db.tidy_due() || self.db.checkpoint_due(self.now_ms).is_some() {
             self.db.checkpoint().expect("makes a checkpoint");
             self.db.confirm().expect("syncs");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::SimVfs;
-use cairn_engine::{Aim, Shrinking};
+use cairn_engine::{ShrinkStep, ShrinkUrgency};
 use cairn_mvcc::PutOp;
 
 use crate::alloc::allocations;
@@ -87,7 +87,8 @@ fn a_store_after_churn_takes_little_more_than_what_lives_in_it() {
     member.compact();
     // Maintenance of an idle member for two minutes.
     for now_ms in (0..120_000).step_by(2000) {
-        let shrinks = member.db.shrink(now_ms, Aim::Background).expect("looks") == Shrinking::Checkpoint;
+        let shrinks =
+            member.db.shrink(now_ms, ShrinkUrgency::Background).expect("looks") == ShrinkStep::Checkpoint;
         if shrinks || member.db.tidy_due() {
             member.checkpoint();
         }

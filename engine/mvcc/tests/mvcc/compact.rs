@@ -343,8 +343,8 @@ fn a_deferred_range_keeps_its_revision_until_a_purge_breaks_it() {
     let [OpDone::Range(deferred)] = &done.responses[..] else { panic!("one range, one answer: {done:?}") };
     run(&mut world, "put a 3\nput b 1\ncompact 5");
     assert_eq!(world.purge(), PurgeProgress::Held(3));
-    let answer = world.reader().range_deferred(deferred).expect("held");
-    assert_eq!(answer.kvs.iter().map(|kv| show_kv(kv)).collect::<Vec<_>>(), ["a=2(2,3,2)"]);
+    let response = world.reader().range_deferred(deferred).expect("held");
+    assert_eq!(response.kvs.iter().map(|kv| show_kv(kv)).collect::<Vec<_>>(), ["a=2(2,3,2)"]);
 
     assert_eq!(world.purge_step(100, true), PurgeProgress::More);
     world.purge();
@@ -367,8 +367,8 @@ fn a_range_between_two_changes_of_a_key_outlives_the_compaction_of_their_revisio
     let OpDone::Range(deferred) = &done.responses[1] else { panic!("the second op is a range: {done:?}") };
     run(&mut world, "compact 2\nput a 3\ncheckpoint");
     assert_eq!(world.purge(), PurgeProgress::Held(1));
-    let answer = world.reader().range_deferred(deferred).expect("held");
-    assert_eq!(answer.kvs.iter().map(|kv| show_kv(kv)).collect::<Vec<_>>(), ["a=1(2,2,1)"]);
+    let response = world.reader().range_deferred(deferred).expect("held");
+    assert_eq!(response.kvs.iter().map(|kv| show_kv(kv)).collect::<Vec<_>>(), ["a=1(2,2,1)"]);
 }
 
 // rule: COMPACT-4

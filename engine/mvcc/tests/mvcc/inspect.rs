@@ -8,7 +8,8 @@ use bytes::Bytes;
 use cairn_engine::sim::SplitMix;
 use cairn_engine::{CommitMeta, TreeKind};
 use cairn_mvcc::{
-    Change, DeleteOp, InspectedStore, KeyRange, KvRef, OpError, PutOp, RangeEnd, RangeOp, Revision, SCHEMA,
+    DeleteOp, InspectedStore, KeyRange, KvRef, OpError, PutOp, RangeEnd, RangeOp, Revision, SCHEMA,
+    StoredChange,
 };
 
 use crate::world::World;
@@ -82,7 +83,9 @@ fn a_look_sees_what_a_reader_sees_and_trees_that_agree_amid_purges() {
             let keys = KeyRange { key: key(rng.below(20)), end };
             let op = RangeOp { revision: at, ..RangeOp::new(keys.clone()) };
             match reader.range(&op) {
-                Ok(answer) => assert_eq!(pairs(&stored, &keys, at), answer.kvs, "seed {seed}, revision {at}"),
+                Ok(response) => {
+                    assert_eq!(pairs(&stored, &keys, at), response.kvs, "seed {seed}, revision {at}")
+                }
                 Err(OpError::Compacted) => {
                     assert!(matches!(stored.get(b"", at), Err(OpError::Compacted)), "seed {seed}");
                 }
@@ -92,14 +95,14 @@ fn a_look_sees_what_a_reader_sees_and_trees_that_agree_amid_purges() {
         }
         assert!(matches!(stored.get(b"", revision + 1), Err(OpError::FutureRevision)));
         let mut all: BTreeMap<Vec<u8>, Vec<(Revision, bool)>> = BTreeMap::new();
-        let each = |change: Change<'_>| {
+        let each = |change: StoredChange<'_>| {
             all.entry(change.kv.key.to_vec()).or_default().insert(0, (change.revision, change.delete));
             Ok::<_, OpError>(ControlFlow::Continue(()))
         };
         stored.changes(Revision::default(), each).expect("reads");
         for (key, changes) in &all {
             let mut chain = Vec::new();
-            let each = |change: Change<'_>| {
+            let each = |change: StoredChange<'_>| {
                 assert_eq!(change.kv.key, key);
                 chain.push((change.revision, change.delete));
                 Ok::<_, OpError>(())

@@ -65,7 +65,7 @@ pub struct Change {
 }
 
 /// Why the model refuses a request: the name of the error's variant.
-pub type Refusal = &'static str;
+pub type RpcError = &'static str;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeAnswer {
@@ -76,7 +76,7 @@ pub struct RangeAnswer {
 }
 
 /// Converts an error of the store into the model's form.
-pub fn name(error: &OpError) -> Refusal {
+pub fn name(error: &OpError) -> RpcError {
     match error {
         OpError::KeyNotFound => "KeyNotFound",
         OpError::LeaseNotFound => "LeaseNotFound",
@@ -155,7 +155,7 @@ impl Model {
     }
 
     /// Checks an explicit revision of a plain range.
-    pub fn readable(&self, revision: i64) -> Result<(), Refusal> {
+    pub fn readable(&self, revision: i64) -> Result<(), RpcError> {
         match revision {
             n if n <= 0 => Ok(()),
             n if n > self.revision => Err("FutureRevision"),
@@ -164,7 +164,7 @@ impl Model {
         }
     }
 
-    pub fn range(&self, op: &RangeOp) -> Result<RangeAnswer, Refusal> {
+    pub fn range(&self, op: &RangeOp) -> Result<RangeAnswer, RpcError> {
         self.readable(op.revision)?;
         let at = if op.revision > 0 { op.revision } else { self.revision };
         Ok(range(&self.state_at(Revision { main: at, sub: i64::MAX }), op, self.revision))
@@ -174,16 +174,16 @@ impl Model {
         lease == 0 || self.leases.contains(&lease)
     }
 
-    pub fn put(&mut self, op: &PutOp) -> Result<Answer, Refusal> {
+    pub fn put(&mut self, op: &PutOp) -> Result<Answer, RpcError> {
         if !op.lease.is_none_or(|lease| self.lease_exists(lease)) {
             return Err("LeaseNotFound");
         }
         if (op.value.is_none() || op.lease.is_none()) && !self.state.contains_key(&op.key) {
             return Err("KeyNotFound");
         }
-        let answer = self.run_put(op);
+        let response = self.run_put(op);
         self.end();
-        Ok(answer)
+        Ok(response)
     }
 
     fn run_put(&mut self, op: &PutOp) -> Answer {
@@ -204,9 +204,9 @@ impl Model {
     }
 
     pub fn delete(&mut self, op: &DeleteOp) -> Answer {
-        let answer = self.run_delete(op);
+        let response = self.run_delete(op);
         self.end();
-        answer
+        response
     }
 
     fn run_delete(&mut self, op: &DeleteOp) -> Answer {
@@ -232,7 +232,7 @@ impl Model {
         self.revision
     }
 
-    pub fn compact(&mut self, revision: i64) -> Result<(), Refusal> {
+    pub fn compact(&mut self, revision: i64) -> Result<(), RpcError> {
         if revision <= self.compact {
             return Err("Compacted");
         }
@@ -243,16 +243,16 @@ impl Model {
         Ok(())
     }
 
-    pub fn txn(&mut self, op: &TxnOp) -> Result<Answer, Refusal> {
+    pub fn txn(&mut self, op: &TxnOp) -> Result<Answer, RpcError> {
         let before = self.state.clone();
         let mut deleted = Vec::new();
         self.check(op, &before, &mut deleted)?;
-        let answer = self.run(op, &before);
+        let response = self.run(op, &before);
         self.end();
-        Ok(answer)
+        Ok(response)
     }
 
-    fn check(&self, op: &TxnOp, before: &State, deleted: &mut Vec<KeyRange>) -> Result<(), Refusal> {
+    fn check(&self, op: &TxnOp, before: &State, deleted: &mut Vec<KeyRange>) -> Result<(), RpcError> {
         for op in chosen(op, before).1 {
             match op {
                 Op::Range(op) if op.revision > self.revision => return Err("FutureRevision"),

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::sim::SplitMix;
 use cairn_mvcc::{
-    Batch, Compare, CompareResult, CompareTarget, Deferred, DeleteOp, EventKind, HistoryBudget, KeyRange, Op,
-    OpDone, OpError, PurgeProgress, PutDone, PutOp, RangeEnd, RangeOp, Reader, SortOrder, SortTarget, TxnOp,
+    Batch, Compare, CompareResult, CompareTarget, DeferredRange, DeleteOp, EventKind, HistoryBudget,
+    KeyRange, Op, OpDone, OpError, PurgeProgress, PutDone, PutOp, RangeEnd, RangeOp, Reader, SortOrder,
+    SortTarget, TxnOp,
 };
 
-use crate::model::{Answer, Model, RangeAnswer, Refusal, name, ranged};
+use crate::model::{Answer, Model, RangeAnswer, RpcError, name, ranged};
 use crate::world::{Request, World};
 
 const SEEDS: u64 = 100;
@@ -167,12 +168,12 @@ impl Draw {
 }
 
 /// Converts an answer into the model's form. Answers its ranges now, and keeps them to answer them again later.
-fn answered(reader: &Reader, done: OpDone, keep: &mut dyn FnMut(Deferred, RangeAnswer)) -> Answer {
+fn answered(reader: &Reader, done: OpDone, keep: &mut dyn FnMut(DeferredRange, RangeAnswer)) -> Answer {
     match done {
         OpDone::Range(deferred) => {
-            let answer = ranged(reader.range_deferred(&deferred).expect("held"));
-            keep(deferred, answer.clone());
-            Answer::Range(answer)
+            let response = ranged(reader.range_deferred(&deferred).expect("held"));
+            keep(deferred, response.clone());
+            Answer::Range(response)
         }
         OpDone::Put(done) => Answer::Put { revision: done.revision, prev: done.prev_kv },
         OpDone::Delete(done) => {
@@ -190,7 +191,7 @@ struct Run {
     draw: Draw,
     model: Model,
     worlds: [World; 2],
-    kept: Vec<(usize, Deferred, RangeAnswer)>,
+    kept: Vec<(usize, DeferredRange, RangeAnswer)>,
     /// Whether this run compacts. Without compactions, histories become too long for their cells.
     compacts: bool,
     done: BTreeMap<&'static str, u64>,
@@ -236,20 +237,20 @@ impl Run {
     fn apply(
         &mut self,
         request: impl Fn(&mut Batch<'_>, &dyn Fn(i64) -> bool) -> Result<OpDone, OpError> + 'static,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Answer, RpcError> {
         let request: Request = Arc::new(request);
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut events = Vec::new();
         for (which, world) in self.worlds.iter_mut().enumerate() {
             let (done, new) = world.log(&request);
             events.push(new);
             let reader = world.reader();
-            let mut keep = |deferred, answer| self.kept.push((which, deferred, answer));
-            answers.push(done.map(|done| answered(&reader, done, &mut keep)).map_err(|e| name(&e)));
+            let mut keep = |deferred, response| self.kept.push((which, deferred, response));
+            responses.push(done.map(|done| answered(&reader, done, &mut keep)).map_err(|e| name(&e)));
         }
         assert_eq!(events[0], events[1], "both stores tell watchers the same");
-        assert_eq!(answers[0], answers[1], "both stores answer the same");
-        answers.remove(0)
+        assert_eq!(responses[0], responses[1], "both stores answer the same");
+        responses.remove(0)
     }
 
     fn put(&mut self) -> &'static str {
@@ -347,7 +348,7 @@ impl Run {
         let want = self.model.clone().txn(&op);
         for (which, world) in self.worlds.iter().enumerate() {
             let reader = world.reader();
-            let mut keep = |deferred, answer| self.kept.push((which, deferred, answer));
+            let mut keep = |deferred, response| self.kept.push((which, deferred, response));
             let got = reader.txn(&op).map_err(|error| name(&error));
             let got = got.map(|done| answered(&reader, OpDone::Txn(done), &mut keep));
             assert_eq!(got, want, "{op:?}");

@@ -36,8 +36,8 @@ pub fn check(script: &str, want: Expect) {
 pub fn run(world: &mut World, script: &str) -> String {
     let mut out = String::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let answer = one(world, line).unwrap_or_else(|error| format!("error: {error}"));
-        writeln!(out, "{line} -> {answer}").expect("a string takes all that is written");
+        let response = one(world, line).unwrap_or_else(|error| format!("error: {error}"));
+        writeln!(out, "{line} -> {response}").expect("a string takes all that is written");
     }
     out
 }

@@ -48,13 +48,13 @@ fn read(reader: &Reader, done: &AtomicBool, seed: u64) -> u64 {
         op.count_only = rng.one_in(3);
         op.limit = [0, 7][rng.index(2)];
         match reader.range(&op) {
-            Ok(answer) => {
+            Ok(response) => {
                 let want = match (op.count_only, op.limit) {
                     (true, _) => 0,
                     (false, 0) => LIVE as usize,
                     (false, limit) => limit as usize,
                 };
-                assert_eq!((answer.count, answer.kvs.len()), (LIVE as i64, want), "{op:?}");
+                assert_eq!((response.count, response.kvs.len()), (LIVE as i64, want), "{op:?}");
                 reads += 1;
             }
             Err(OpError::Compacted) => {

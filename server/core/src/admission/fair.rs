@@ -40,7 +40,7 @@ impl Ticket {
 
 /// See the module.
 pub struct FairQueue<T> {
-    groups: Level<Level<Items<T>>>,
+    groups: QueueLevel<QueueLevel<Items<T>>>,
     pushed: u64,
     len: usize,
 }
@@ -49,15 +49,15 @@ pub struct FairQueue<T> {
 type Items<T> = BTreeMap<u64, (u64, T)>;
 
 /// The queues that share one part.
-struct Level<Q> {
+struct QueueLevel<Q> {
     /// The cost that a queue would have been served, if it had always had items.
     clock: u64,
-    queues: BTreeMap<u64, Turn<Q>>,
+    queues: BTreeMap<u64, QueueShare<Q>>,
     /// The `finish` and the key of each queue.
     order: BTreeSet<(u64, u64)>,
 }
 
-struct Turn<Q> {
+struct QueueShare<Q> {
     /// The queue's own clock before its next item, and after it.
     start: u64,
     finish: u64,
@@ -74,30 +74,30 @@ impl<T> Queue for Items<T> {
     }
 }
 
-impl<Q: Queue> Queue for Level<Q> {
+impl<Q: Queue> Queue for QueueLevel<Q> {
     fn next_cost(&self) -> Option<u64> {
         let (finish, key) = self.order.first()?;
         Some(finish - self.queues[key].start)
     }
 }
 
-impl<Q> Default for Level<Q> {
-    fn default() -> Level<Q> {
-        Level { clock: 0, queues: BTreeMap::new(), order: BTreeSet::new() }
+impl<Q> Default for QueueLevel<Q> {
+    fn default() -> QueueLevel<Q> {
+        QueueLevel { clock: 0, queues: BTreeMap::new(), order: BTreeSet::new() }
     }
 }
 
-impl<Q: Queue> Level<Q> {
+impl<Q: Queue> QueueLevel<Q> {
     /// Changes a queue, and moves it to the place of its next item.
     fn change<R>(&mut self, key: u64, change: impl FnOnce(&mut Q) -> R) -> R {
-        let new = || Turn { start: self.clock, finish: self.clock, queue: Q::default() };
-        let turn = self.queues.entry(key).or_insert_with(new);
-        self.order.remove(&(turn.finish, key));
-        let result = change(&mut turn.queue);
-        match turn.queue.next_cost() {
+        let new = || QueueShare { start: self.clock, finish: self.clock, queue: Q::default() };
+        let share = self.queues.entry(key).or_insert_with(new);
+        self.order.remove(&(share.finish, key));
+        let result = change(&mut share.queue);
+        match share.queue.next_cost() {
             Some(cost) => {
-                turn.finish = turn.start + cost;
-                self.order.insert((turn.finish, key));
+                share.finish = share.start + cost;
+                self.order.insert((share.finish, key));
             }
             None => drop(self.queues.remove(&key)),
         }
@@ -115,7 +115,7 @@ impl<Q: Queue> Level<Q> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> FairQueue<T> {
-        FairQueue { groups: Level::default(), pushed: 0, len: 0 }
+        FairQueue { groups: QueueLevel::default(), pushed: 0, len: 0 }
     }
 }
 

@@ -23,7 +23,7 @@ pub use fair::{ClientId, FairQueue, Ticket};
 
 use rate::TokenBucket;
 use std::collections::BTreeMap;
-use window::{Sample, Window};
+use window::{AdmissionSample, BacklogWindow};
 
 /// A write costs its bytes and this many more, for the work that every entry takes.
 const ENTRY_COST: u64 = 1 << 10;
@@ -39,7 +39,7 @@ const HEADROOM_LASTS_MS: u64 = 500;
 const MAIN_RATE_MIN: u64 = 1 << 20;
 /// A client is alone once no other has written for this long, through any member.
 const ALONE_AFTER_US: u64 = 2_000_000;
-/// While checkpoints are behind, the owner calls [`Scheduler::set_headroom`] this often.
+/// While checkpoints are behind, the owner calls [`WriteScheduler::set_headroom`] this often.
 pub const PACE_INTERVAL_MS: u64 = 2;
 
 /// The place of a write between its admission and its result. The owner must give it back.
@@ -49,12 +49,12 @@ pub struct Permit {
     client: ClientId,
     cost: u64,
     is_express: bool,
-    sample: Sample,
+    sample: AdmissionSample,
 }
 
 /// What one client has in the scheduler.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Load {
+struct ClientLoad {
     admitted: u64,
     queued: u64,
 }
@@ -72,28 +72,28 @@ pub struct AdmissionStats {
 }
 
 /// See the module. `T` stands for the caller of a write that waits.
-pub struct Scheduler<T> {
+pub struct WriteScheduler<T> {
     queue: FairQueue<T>,
-    loads: BTreeMap<ClientId, Load>,
-    window: Window,
+    loads: BTreeMap<ClientId, ClientLoad>,
+    window: BacklogWindow,
     main_bytes: u64,
     express_bytes: u64,
     queued_bytes: u64,
-    pace: Option<Pace>,
+    pace: Option<WritePace>,
     /// The client whose write was applied last, and until when that client is not alone.
     last_client: ClientId,
     shared_until_us: u64,
 }
 
-struct Pace {
+struct WritePace {
     main: TokenBucket,
     express: TokenBucket,
 }
 
-impl<T> Default for Scheduler<T> {
-    fn default() -> Scheduler<T> {
+impl<T> Default for WriteScheduler<T> {
+    fn default() -> WriteScheduler<T> {
         let (queue, loads, window, last_client) = Default::default();
-        Scheduler {
+        WriteScheduler {
             queue,
             loads,
             window,
@@ -107,7 +107,7 @@ impl<T> Default for Scheduler<T> {
     }
 }
 
-impl<T> Scheduler<T> {
+impl<T> WriteScheduler<T> {
     /// Admits a write that need not wait.
     pub fn try_admit(&mut self, now_us: u64, client: ClientId, bytes: u64) -> Option<Permit> {
         let cost = bytes + ENTRY_COST;
@@ -117,7 +117,7 @@ impl<T> Scheduler<T> {
         self.enter_express(now_us, client, cost).then(|| self.admit(now_us, client, cost, true))
     }
 
-    /// Lets a write wait for its turn. It may have that at once, so the owner calls [`Scheduler::admit_next`].
+    /// Lets a write wait for its turn. It may have that at once, so the owner calls [`WriteScheduler::admit_next`].
     pub fn enqueue(&mut self, client: ClientId, bytes: u64, caller: T) -> Ticket {
         let cost = bytes + ENTRY_COST;
         self.queued_bytes += cost;
@@ -186,8 +186,10 @@ impl<T> Scheduler<T> {
             return;
         };
         let rate = (bytes * 1000 / HEADROOM_LASTS_MS).max(MAIN_RATE_MIN);
-        let new =
-            || Pace { main: TokenBucket::new(now_us, rate), express: TokenBucket::new(now_us, EXPRESS_RATE) };
+        let new = || WritePace {
+            main: TokenBucket::new(now_us, rate),
+            express: TokenBucket::new(now_us, EXPRESS_RATE),
+        };
         self.pace.get_or_insert_with(new).main.set_rate(rate);
     }
 
@@ -230,10 +232,10 @@ impl<T> Scheduler<T> {
         self.change_load(client, |load| load.queued -= cost);
     }
 
-    fn change_load(&mut self, client: ClientId, change: impl FnOnce(&mut Load)) {
+    fn change_load(&mut self, client: ClientId, change: impl FnOnce(&mut ClientLoad)) {
         let load = self.loads.entry(client).or_default();
         change(load);
-        if *load == Load::default() {
+        if *load == ClientLoad::default() {
             self.loads.remove(&client);
         }
     }

@@ -31,12 +31,12 @@ const GROWTH_PART: u64 = 4;
 
 /// The state at the admission of a write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
+pub(super) struct AdmissionSample {
     admitted_us: u64,
     applied_bytes: u64,
 }
 
-pub(super) struct Window {
+pub(super) struct BacklogWindow {
     bytes: u64,
     applied_bytes: u64,
     /// A round ends when a write is applied that was admitted after this time.
@@ -46,29 +46,29 @@ pub(super) struct Window {
     /// Of the present batch: the newest admission, and the least time of a write that met little backlog.
     newest_us: Option<u64>,
     batch_base_us: Option<u64>,
-    period: Period,
+    period: SamplePeriod,
     earlier_base_us: Option<u64>,
     /// Set during a probe: the rounds that it has left.
     probe_rounds: Option<u32>,
 }
 
 #[derive(Default)]
-struct Period {
+struct SamplePeriod {
     start_us: u64,
     batches: u32,
     base_us: Option<u64>,
 }
 
-impl Default for Window {
-    fn default() -> Window {
-        Window {
+impl Default for BacklogWindow {
+    fn default() -> BacklogWindow {
+        BacklogWindow {
             bytes: BYTES_MIN,
             applied_bytes: 0,
             round_us: 0,
             was_full: false,
             newest_us: None,
             batch_base_us: None,
-            period: Period::default(),
+            period: SamplePeriod::default(),
             earlier_base_us: None,
             probe_rounds: Some(PROBE_ROUNDS_MAX),
         }
@@ -79,7 +79,7 @@ fn least(a: Option<u64>, b: Option<u64>) -> Option<u64> {
     a.into_iter().chain(b).min()
 }
 
-impl Window {
+impl BacklogWindow {
     pub fn bytes(&self) -> u64 {
         if self.probe_rounds.is_some() { PROBE_BYTES } else { self.bytes }
     }
@@ -91,8 +91,8 @@ impl Window {
         !is_full
     }
 
-    pub fn begin(&self, now_us: u64) -> Sample {
-        Sample { admitted_us: now_us, applied_bytes: self.applied_bytes }
+    pub fn begin(&self, now_us: u64) -> AdmissionSample {
+        AdmissionSample { admitted_us: now_us, applied_bytes: self.applied_bytes }
     }
 
     /// Begins a batch.
@@ -101,7 +101,7 @@ impl Window {
     }
 
     /// Notes a write of the batch.
-    pub fn measure(&mut self, now_us: u64, sample: Sample, cost: u64) {
+    pub fn measure(&mut self, now_us: u64, sample: AdmissionSample, cost: u64) {
         self.newest_us = self.newest_us.max(Some(sample.admitted_us));
         if self.applied_bytes - sample.applied_bytes <= LITTLE_BACKLOG_BYTES + cost {
             self.batch_base_us = least(self.batch_base_us, Some(now_us.saturating_sub(sample.admitted_us)));
@@ -125,7 +125,8 @@ impl Window {
             self.probe_rounds.get_or_insert(PROBE_ROUNDS_MAX);
             return;
         }
-        let ended = std::mem::replace(&mut self.period, Period { start_us: now_us, ..Period::default() });
+        let ended =
+            std::mem::replace(&mut self.period, SamplePeriod { start_us: now_us, ..SamplePeriod::default() });
         (self.earlier_base_us, self.probe_rounds) = (ended.base_us.or(self.earlier_base_us), None);
     }
 
@@ -154,7 +155,7 @@ mod tests {
     /// Keeps the window full for a minute. A write takes 1 ms, and 10 ms more for each megabyte on the way, of which
     /// other members have `foreign_bytes` after the first second. Returns the largest window of the last half.
     fn largest_window(foreign_bytes: u64) -> u64 {
-        let (mut window, mut now_us, mut largest) = (Window::default(), 0, 0);
+        let (mut window, mut now_us, mut largest) = (BacklogWindow::default(), 0, 0);
         while now_us < 60_000_000 {
             let (own, sample) = (window.bytes(), window.begin(now_us));
             assert!(!window.admits(own));

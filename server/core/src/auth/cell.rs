@@ -7,7 +7,7 @@
 //! Never     changes users or rights: the state does, and publishes the result here.
 
 use super::{Auth, EndedTokens, tokens::Tokens};
-use crate::looks;
+use crate::scanned;
 use std::sync::{
     Arc, PoisonError, RwLock,
     atomic::{AtomicBool, Ordering},
@@ -34,15 +34,15 @@ impl AuthCell {
 
     /// Replaces the published users and rights.
     pub fn publish(&self, auth: Auth) {
-        looks::add(auth.len());
+        scanned::add(auth.len());
         let enabled = auth.enabled();
         *self.auth.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(auth);
         self.enabled.store(enabled, Ordering::Relaxed);
     }
 
-    /// Calls `look` with the tokens.
-    pub fn with_tokens<T>(&self, look: impl FnOnce(&Tokens) -> T) -> T {
-        look(&self.tokens.read().unwrap_or_else(PoisonError::into_inner))
+    /// Calls `read` with the tokens.
+    pub fn with_tokens<T>(&self, read: impl FnOnce(&Tokens) -> T) -> T {
+        read(&self.tokens.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub fn change_tokens<T>(&self, change: impl FnOnce(&mut Tokens) -> T) -> T {

@@ -15,7 +15,7 @@ pub mod records;
 pub mod rights;
 pub mod tokens;
 
-use crate::{Refusal, looks};
+use crate::{RpcError, scanned};
 use bytes::Bytes;
 use cairn_proto::{
     authpb::{Permission, Role, User, UserAddOptions, permission::Type},
@@ -29,6 +29,9 @@ use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::auth::*;
 
 /// The name of the user, and of the role, with all rights.
 pub const ROOT: &str = "root";
@@ -65,7 +68,7 @@ impl Account {
 
 /// A record to write to the tree of auth records.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Write {
+pub struct RecordWrite {
     pub key: Vec<u8>,
     /// `None` deletes the record.
     pub value: Option<Bytes>,
@@ -73,8 +76,8 @@ pub struct Write {
 
 /// The result of a change.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Change {
-    pub writes: Vec<Write>,
+pub struct AuthChange {
+    pub writes: Vec<RecordWrite>,
     /// The tokens that this change ends (AU-25).
     pub tokens: EndedTokens,
 }
@@ -89,7 +92,7 @@ pub enum EndedTokens {
 
 /// The stored form of the switch and the revision.
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct AuthRecord {
     #[prost(bool, tag = "1")]
     enabled: bool,
     #[prost(uint64, tag = "2")]
@@ -123,7 +126,7 @@ impl Auth {
             String::from_utf8(bytes.to_vec()).map_err(|_| BadRecord("a name is not UTF-8".into()))
         };
         if key == STATE_KEY {
-            let Record { enabled, revision } = Record::decode(value.clone()).map_err(bad)?;
+            let AuthRecord { enabled, revision } = AuthRecord::decode(value.clone()).map_err(bad)?;
             (self.enabled, self.revision) = (enabled, revision);
         } else if let Some(user) = key.strip_prefix(USER_PREFIX) {
             let record = User::decode(value.clone()).map_err(bad)?;
@@ -185,17 +188,17 @@ impl Auth {
             let roles = &account.user.roles;
             let held = roles.iter().filter_map(|role| self.roles.get(role));
             let root = roles.iter().any(|role| role == ROOT);
-            Rights::of(root, held.flat_map(|role| &role.key_permission))
+            Rights::from_permissions(root, held.flat_map(|role| &role.key_permission))
         }))
     }
 
     /// Checks that the request has a known sender. Every known sender may do these things.
-    pub fn check_known(&self, by: Option<&Identity>) -> Result<(), Refusal> {
+    pub fn check_known(&self, by: Option<&Identity>) -> Result<(), RpcError> {
         if self.enabled && by.is_none() { Err(errors::USER_EMPTY) } else { Ok(()) }
     }
 
     /// Checks for role root, which this request needs (AU-19).
-    pub fn check_root(&self, by: Option<&Identity>) -> Result<(), Refusal> {
+    pub fn check_root(&self, by: Option<&Identity>) -> Result<(), RpcError> {
         if !self.enabled {
             return Ok(());
         }
@@ -209,7 +212,7 @@ impl Auth {
     }
 
     /// Returns the hash to compare with the user's password (AU-24), or `None` if the user does not exist.
-    pub fn password_hash(&self, user: &str) -> Result<Option<Bytes>, Refusal> {
+    pub fn password_hash(&self, user: &str) -> Result<Option<Bytes>, RpcError> {
         if !self.enabled {
             return Err(errors::AUTH_NOT_ENABLED);
         }
@@ -226,7 +229,7 @@ impl Auth {
 
     /// Checks that an entry may issue a token for this user. The proposer compared the password before it proposed
     /// the entry.
-    pub fn check_issue(&self, user: &str) -> Result<(), Refusal> {
+    pub fn check_issue(&self, user: &str) -> Result<(), RpcError> {
         match self.password_hash(user) {
             Ok(Some(_)) => Ok(()),
             Ok(None) | Err(errors::NO_PASSWORD_USER) => Err(errors::AUTH_FAILED),
@@ -237,25 +240,25 @@ impl Auth {
     // ---- queries ----
 
     /// Returns the roles of a user, sorted (AU-11). Users may ask about themselves.
-    pub fn user_get(&self, by: Option<&Identity>, name: &str) -> Result<Vec<String>, Refusal> {
+    pub fn user_get(&self, by: Option<&Identity>, name: &str) -> Result<Vec<String>, RpcError> {
         let own = by.map_or("", |by| &*by.user) == name;
-        self.check_root(by).or_else(|refusal| if own { Ok(()) } else { Err(refusal) })?;
+        self.check_root(by).or_else(|error| if own { Ok(()) } else { Err(error) })?;
         Ok(self.user(name)?.user.roles.clone())
     }
 
-    pub fn user_list(&self, by: Option<&Identity>) -> Result<Vec<String>, Refusal> {
+    pub fn user_list(&self, by: Option<&Identity>) -> Result<Vec<String>, RpcError> {
         self.check_root(by)?;
-        looks::add(self.users.len());
+        scanned::add(self.users.len());
         Ok(self.users.keys().cloned().collect())
     }
 
     /// Returns the permissions of a role (AU-14). Users may ask about their own roles.
-    pub fn role_get(&self, by: Option<&Identity>, name: &str) -> Result<Vec<Permission>, Refusal> {
+    pub fn role_get(&self, by: Option<&Identity>, name: &str) -> Result<Vec<Permission>, RpcError> {
         let holds = || {
             let account = by.and_then(|by| self.users.get(&*by.user));
             account.is_some_and(|account| account.user.roles.iter().any(|role| role == name))
         };
-        self.check_root(by).or_else(|refusal| if holds() { Ok(()) } else { Err(refusal) })?;
+        self.check_root(by).or_else(|error| if holds() { Ok(()) } else { Err(error) })?;
         let role = self.role(name)?;
         if name == ROOT {
             let everything = Permission {
@@ -268,9 +271,9 @@ impl Auth {
         Ok(role.key_permission.clone())
     }
 
-    pub fn role_list(&self, by: Option<&Identity>) -> Result<Vec<String>, Refusal> {
+    pub fn role_list(&self, by: Option<&Identity>) -> Result<Vec<String>, RpcError> {
         self.check_root(by)?;
-        looks::add(self.roles.len());
+        scanned::add(self.roles.len());
         Ok(self.roles.keys().cloned().collect())
     }
 
@@ -280,9 +283,9 @@ impl Auth {
     ///
     /// # Errors
     /// The refusal for the sender. A refused change changes nothing.
-    pub fn apply(&mut self, by: Option<&Identity>, command: &AuthCommand) -> Result<Change, Refusal> {
+    pub fn apply(&mut self, by: Option<&Identity>, command: &AuthCommand) -> Result<AuthChange, RpcError> {
         if let AuthCommand::Authenticate(r) = command {
-            return self.check_issue(&r.name).map(|()| Change::default());
+            return self.check_issue(&r.name).map(|()| AuthChange::default());
         }
         self.check_root(by)?;
         match command {
@@ -302,30 +305,30 @@ impl Auth {
     }
 
     /// AU-1.
-    fn enable(&mut self) -> Result<Change, Refusal> {
+    fn enable(&mut self) -> Result<AuthChange, RpcError> {
         if self.enabled {
-            return Ok(Change::default());
+            return Ok(AuthChange::default());
         }
         let root = self.users.get(ROOT).ok_or(errors::ROOT_USER_NOT_EXIST)?;
         if !root.user.roles.iter().any(|role| role == ROOT) {
             return Err(errors::ROOT_ROLE_NOT_EXIST);
         }
         self.enabled = true;
-        Ok(Change { writes: vec![self.state_write()], tokens: EndedTokens::None })
+        Ok(AuthChange { writes: vec![self.state_write()], tokens: EndedTokens::None })
     }
 
     /// AU-2.
-    fn disable(&mut self) -> Change {
+    fn disable(&mut self) -> AuthChange {
         if !self.enabled {
-            return Change::default();
+            return AuthChange::default();
         }
         self.enabled = false;
         let change = self.bumped(Vec::new());
-        Change { tokens: EndedTokens::All, ..change }
+        AuthChange { tokens: EndedTokens::All, ..change }
     }
 
     /// AU-6.
-    fn user_add(&mut self, r: &pb::AuthUserAddRequest) -> Result<Change, Refusal> {
+    fn user_add(&mut self, r: &pb::AuthUserAddRequest) -> Result<AuthChange, RpcError> {
         if r.name.is_empty() {
             return Err(errors::USER_EMPTY);
         }
@@ -345,32 +348,35 @@ impl Auth {
     }
 
     /// AU-8.
-    fn user_delete(&mut self, name: &str) -> Result<Change, Refusal> {
+    fn user_delete(&mut self, name: &str) -> Result<AuthChange, RpcError> {
         if self.enabled && name == ROOT {
             return Err(errors::INVALID_AUTH_MGMT);
         }
         self.users.remove(name).ok_or(errors::USER_NOT_FOUND)?;
-        let change = self.bumped(vec![Write { key: user_key(name), value: None }]);
-        Ok(Change { tokens: EndedTokens::Of(name.to_owned()), ..change })
+        let change = self.bumped(vec![RecordWrite { key: user_key(name), value: None }]);
+        Ok(AuthChange { tokens: EndedTokens::Of(name.to_owned()), ..change })
     }
 
     /// AU-7.
-    fn user_change_password(&mut self, r: &pb::AuthUserChangePasswordRequest) -> Result<Change, Refusal> {
+    fn user_change_password(
+        &mut self,
+        r: &pb::AuthUserChangePasswordRequest,
+    ) -> Result<AuthChange, RpcError> {
         let mut user = self.user(&r.name)?.user.clone();
         user.password = if has_no_password(&user) { Bytes::new() } else { hash_of(&r.hashed_password)? };
         let write = self.put_user(user);
         let change = self.bumped(vec![write]);
-        Ok(Change { tokens: EndedTokens::Of(r.name.clone()), ..change })
+        Ok(AuthChange { tokens: EndedTokens::Of(r.name.clone()), ..change })
     }
 
     /// AU-9.
-    fn user_grant_role(&mut self, r: &pb::AuthUserGrantRoleRequest) -> Result<Change, Refusal> {
+    fn user_grant_role(&mut self, r: &pb::AuthUserGrantRoleRequest) -> Result<AuthChange, RpcError> {
         let mut user = self.user(&r.user)?.user.clone();
         if r.role != ROOT && !self.roles.contains_key(&r.role) {
             return Err(errors::ROLE_NOT_FOUND);
         }
         match user.roles.binary_search(&r.role) {
-            Ok(_) => return Ok(Change::default()),
+            Ok(_) => return Ok(AuthChange::default()),
             Err(at) => user.roles.insert(at, r.role.clone()),
         }
         let write = self.put_user(user);
@@ -378,7 +384,7 @@ impl Auth {
     }
 
     /// AU-10.
-    fn user_revoke_role(&mut self, r: &pb::AuthUserRevokeRoleRequest) -> Result<Change, Refusal> {
+    fn user_revoke_role(&mut self, r: &pb::AuthUserRevokeRoleRequest) -> Result<AuthChange, RpcError> {
         if self.enabled && r.name == ROOT && r.role == ROOT {
             return Err(errors::INVALID_AUTH_MGMT);
         }
@@ -390,7 +396,7 @@ impl Auth {
     }
 
     /// AU-12.
-    fn role_add(&mut self, name: &str) -> Result<Change, Refusal> {
+    fn role_add(&mut self, name: &str) -> Result<AuthChange, RpcError> {
         if name.is_empty() {
             return Err(errors::ROLE_EMPTY);
         }
@@ -402,12 +408,12 @@ impl Auth {
     }
 
     /// AU-13.
-    fn role_delete(&mut self, name: &str) -> Result<Change, Refusal> {
+    fn role_delete(&mut self, name: &str) -> Result<AuthChange, RpcError> {
         if self.enabled && name == ROOT {
             return Err(errors::INVALID_AUTH_MGMT);
         }
         self.roles.remove(name).ok_or(errors::ROLE_NOT_FOUND)?;
-        let mut writes = vec![Write { key: role_key(name), value: None }];
+        let mut writes = vec![RecordWrite { key: role_key(name), value: None }];
         for mut user in self.holders(name) {
             user.roles.retain(|role| role != name);
             writes.push(self.put_user(user));
@@ -416,7 +422,10 @@ impl Auth {
     }
 
     /// AU-15.
-    fn role_grant_permission(&mut self, r: &pb::AuthRoleGrantPermissionRequest) -> Result<Change, Refusal> {
+    fn role_grant_permission(
+        &mut self,
+        r: &pb::AuthRoleGrantPermissionRequest,
+    ) -> Result<AuthChange, RpcError> {
         let granted = r.perm.as_ref().ok_or(errors::PERMISSION_NOT_GIVEN)?;
         if !rights::is_grantable(&granted.key, &granted.range_end) {
             return Err(errors::INVALID_AUTH_MGMT);
@@ -436,7 +445,10 @@ impl Auth {
     }
 
     /// AU-16.
-    fn role_revoke_permission(&mut self, r: &pb::AuthRoleRevokePermissionRequest) -> Result<Change, Refusal> {
+    fn role_revoke_permission(
+        &mut self,
+        r: &pb::AuthRoleRevokePermissionRequest,
+    ) -> Result<AuthChange, RpcError> {
         let mut role = self.role(&r.role)?.clone();
         let before = role.key_permission.len();
         role.key_permission.retain(|held| held.key != r.key || held.range_end != r.range_end);
@@ -448,17 +460,17 @@ impl Auth {
         Ok(self.bumped(vec![write]))
     }
 
-    fn user(&self, name: &str) -> Result<&Account, Refusal> {
+    fn user(&self, name: &str) -> Result<&Account, RpcError> {
         self.users.get(name).map(|account| &**account).ok_or(errors::USER_NOT_FOUND)
     }
 
-    fn role(&self, name: &str) -> Result<&Role, Refusal> {
+    fn role(&self, name: &str) -> Result<&Role, RpcError> {
         self.roles.get(name).map(|role| &**role).ok_or(errors::ROLE_NOT_FOUND)
     }
 
     /// Returns the users that have a role.
     fn holders(&self, role: &str) -> Vec<User> {
-        looks::add(self.users.len());
+        scanned::add(self.users.len());
         let users = self.users.values().map(|account| &account.user);
         users.filter(|user| user.roles.iter().any(|held| held == role)).cloned().collect()
     }
@@ -470,29 +482,29 @@ impl Auth {
         }
     }
 
-    fn put_user(&mut self, user: User) -> Write {
+    fn put_user(&mut self, user: User) -> RecordWrite {
         let name = String::from_utf8_lossy(&user.name).into_owned();
-        let write = Write { key: user_key(&name), value: Some(user.encode_to_vec().into()) };
+        let write = RecordWrite { key: user_key(&name), value: Some(user.encode_to_vec().into()) };
         self.users.insert(name, Account::new(user));
         write
     }
 
-    fn put_role(&mut self, role: Role) -> Write {
+    fn put_role(&mut self, role: Role) -> RecordWrite {
         let name = String::from_utf8_lossy(&role.name).into_owned();
-        let write = Write { key: role_key(&name), value: Some(role.encode_to_vec().into()) };
+        let write = RecordWrite { key: role_key(&name), value: Some(role.encode_to_vec().into()) };
         self.roles.insert(name, Arc::new(role));
         write
     }
 
-    fn bumped(&mut self, mut writes: Vec<Write>) -> Change {
+    fn bumped(&mut self, mut writes: Vec<RecordWrite>) -> AuthChange {
         self.revision += 1;
         writes.push(self.state_write());
-        Change { writes, tokens: EndedTokens::None }
+        AuthChange { writes, tokens: EndedTokens::None }
     }
 
-    fn state_write(&self) -> Write {
-        let record = Record { enabled: self.enabled, revision: self.revision };
-        Write { key: STATE_KEY.to_vec(), value: Some(record.encode_to_vec().into()) }
+    fn state_write(&self) -> RecordWrite {
+        let record = AuthRecord { enabled: self.enabled, revision: self.revision };
+        RecordWrite { key: STATE_KEY.to_vec(), value: Some(record.encode_to_vec().into()) }
     }
 }
 
@@ -509,6 +521,6 @@ fn role_key(name: &str) -> Vec<u8> {
 }
 
 /// Decodes a hash from a request: base64 with padding. Returns etcd's error for other text.
-fn hash_of(base64: &str) -> Result<Bytes, Refusal> {
+fn hash_of(base64: &str) -> Result<Bytes, RpcError> {
     command::decode_base64(base64).map(Bytes::from).ok_or(errors::NO_PASSWORD_USER)
 }

@@ -8,12 +8,15 @@
 //!           3. the cost grows with the request and with the sender's rights, not with the number of keys on a lease.
 //! Never     changes a request: it judges ranges as the client sent them.
 
-use super::rights::{Reach, Rights};
-use crate::Refusal;
+use super::rights::{Coverage, Rights};
+use crate::RpcError;
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb};
 use pb::request_op::Request;
 use std::collections::BTreeSet;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::auth_needs::*;
 
 /// What the sender of a request may do, or why the sender may do nothing (AU-20).
 #[derive(Clone, Copy, Debug)]
@@ -21,16 +24,16 @@ pub enum Grants<'a> {
     /// Authentication is off.
     Everything,
     Only(&'a Rights),
-    Nothing(Refusal),
+    Nothing(RpcError),
 }
 
 impl Grants<'_> {
-    pub fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Refusal> {
-        self.judge(|rights| rights.may_read(key, range_end))
+    pub fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), RpcError> {
+        self.check(|rights| rights.may_read(key, range_end))
     }
 
-    pub fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Refusal> {
-        self.judge(|rights| rights.may_write(key, range_end))
+    pub fn write(&self, key: &[u8], range_end: &[u8]) -> Result<(), RpcError> {
+        self.check(|rights| rights.may_write(key, range_end))
     }
 
     /// Returns whether every request is allowed: authentication is off, or the sender has role root.
@@ -42,12 +45,12 @@ impl Grants<'_> {
         }
     }
 
-    fn judge(&self, may: impl FnOnce(&Rights) -> bool) -> Result<(), Refusal> {
+    fn check(&self, may: impl FnOnce(&Rights) -> bool) -> Result<(), RpcError> {
         match self {
             Grants::Everything => Ok(()),
             Grants::Only(rights) if may(rights) => Ok(()),
             Grants::Only(_) => Err(errors::PERMISSION_DENIED),
-            Grants::Nothing(why) => Err(*why),
+            Grants::Nothing(error) => Err(*error),
         }
     }
 }
@@ -60,16 +63,16 @@ pub type Attached<'a, E> = &'a mut dyn FnMut(i64) -> Result<Vec<Bytes>, E>;
 
 /// Judges one request. Checks the keys of each lease once, even if the request names it often. Skips all keys that
 /// the same granted interval covers.
-pub struct Judge<'a, 'g, E> {
+pub struct AccessChecker<'a, 'g, E> {
     grants: &'a Grants<'g>,
     next: NextAttached<'a, E>,
     /// Leases whose keys the sender may all write.
     allowed: BTreeSet<i64>,
 }
 
-impl<'a, 'g, E: From<Refusal>> Judge<'a, 'g, E> {
+impl<'a, 'g, E: From<RpcError>> AccessChecker<'a, 'g, E> {
     pub fn new(grants: &'a Grants<'g>, next: NextAttached<'a, E>) -> Self {
-        Judge { grants, next, allowed: BTreeSet::new() }
+        AccessChecker { grants, next, allowed: BTreeSet::new() }
     }
 
     /// Checks a put (AUTH-3). With a lease, the sender must be able to write all keys that are already on it, because
@@ -88,7 +91,7 @@ impl<'a, 'g, E: From<Refusal>> Judge<'a, 'g, E> {
     /// Checks a transaction (AUTH-5).
     ///
     /// # Errors
-    /// As [`Judge::put`].
+    /// As [`AccessChecker::put`].
     pub fn txn(&mut self, r: &pb::TxnRequest) -> Result<(), E> {
         if self.grants.everything() {
             return Ok(());
@@ -112,12 +115,12 @@ impl<'a, 'g, E: From<Refusal>> Judge<'a, 'g, E> {
     /// revoke it is to delete them.
     ///
     /// # Errors
-    /// As [`Judge::put`].
+    /// As [`AccessChecker::put`].
     pub fn write_attached(&mut self, lease: i64) -> Result<(), E> {
         if self.grants.everything() || self.allowed.contains(&lease) {
             return Ok(());
         }
-        self.all_attached(lease, Rights::write_reach)?;
+        self.all_attached(lease, Rights::write_coverage)?;
         self.allowed.insert(lease);
         Ok(())
     }
@@ -125,24 +128,24 @@ impl<'a, 'g, E: From<Refusal>> Judge<'a, 'g, E> {
     /// Checks that the sender may read all keys of a lease (AUTH-8).
     ///
     /// # Errors
-    /// As [`Judge::put`].
+    /// As [`AccessChecker::put`].
     pub fn read_attached(&mut self, lease: i64) -> Result<(), E> {
-        if self.grants.everything() { Ok(()) } else { self.all_attached(lease, Rights::read_reach) }
+        if self.grants.everything() { Ok(()) } else { self.all_attached(lease, Rights::read_coverage) }
     }
 
     /// Checks that the rights cover all keys of a lease. Looks at one key for each granted interval.
-    fn all_attached(&mut self, lease: i64, reach: fn(&Rights, &[u8]) -> Reach) -> Result<(), E> {
+    fn all_attached(&mut self, lease: i64, coverage: fn(&Rights, &[u8]) -> Coverage) -> Result<(), E> {
         let mut from = Bytes::new();
         while let Some(key) = (self.next)(lease, &from)? {
-            let reach = match self.grants {
+            let coverage = match self.grants {
                 Grants::Everything => return Ok(()),
-                Grants::Only(rights) => reach(rights, &key),
-                Grants::Nothing(why) => return Err((*why).into()),
+                Grants::Only(rights) => coverage(rights, &key),
+                Grants::Nothing(error) => return Err((*error).into()),
             };
-            match reach {
-                Reach::Nowhere => return Err(errors::PERMISSION_DENIED.into()),
-                Reach::Before(end) => from = end,
-                Reach::Everywhere => return Ok(()),
+            match coverage {
+                Coverage::Nowhere => return Err(errors::PERMISSION_DENIED.into()),
+                Coverage::Before(end) => from = end,
+                Coverage::Everywhere => return Ok(()),
             }
         }
         Ok(())
@@ -154,51 +157,51 @@ fn next_of<E>(attached: Attached<'_, E>) -> impl FnMut(i64, &[u8]) -> Result<Opt
     move |lease, from| Ok(attached(lease)?.into_iter().filter(|key| key[..] >= *from).min())
 }
 
-pub fn range(grants: &Grants<'_>, r: &pb::RangeRequest) -> Result<(), Refusal> {
+pub fn range(grants: &Grants<'_>, r: &pb::RangeRequest) -> Result<(), RpcError> {
     grants.read(&r.key, &r.range_end)
 }
 
-/// Checks a put like [`Judge::put`], for callers that have the keys of a lease as a list.
-pub fn put<E: From<Refusal>>(
+/// Checks a put like [`AccessChecker::put`], for callers that have the keys of a lease as a list.
+pub fn put<E: From<RpcError>>(
     grants: &Grants<'_>,
     r: &pb::PutRequest,
     attached: Attached<'_, E>,
 ) -> Result<(), E> {
-    Judge::new(grants, &mut next_of(attached)).put(r)
+    AccessChecker::new(grants, &mut next_of(attached)).put(r)
 }
 
 /// Checks a deletion (AUTH-4).
-pub fn delete_range(grants: &Grants<'_>, r: &pb::DeleteRangeRequest) -> Result<(), Refusal> {
+pub fn delete_range(grants: &Grants<'_>, r: &pb::DeleteRangeRequest) -> Result<(), RpcError> {
     grants.write(&r.key, &r.range_end)?;
     if r.prev_kv { grants.read(&r.key, &r.range_end) } else { Ok(()) }
 }
 
-/// Checks a transaction like [`Judge::txn`], for callers that have the keys of a lease as a list.
-pub fn txn<E: From<Refusal>>(
+/// Checks a transaction like [`AccessChecker::txn`], for callers that have the keys of a lease as a list.
+pub fn txn<E: From<RpcError>>(
     grants: &Grants<'_>,
     r: &pb::TxnRequest,
     attached: Attached<'_, E>,
 ) -> Result<(), E> {
-    Judge::new(grants, &mut next_of(attached)).txn(r)
+    AccessChecker::new(grants, &mut next_of(attached)).txn(r)
 }
 
 /// Checks a transaction that writes nothing (AUTH-5).
-pub fn read_only_txn(grants: &Grants<'_>, r: &pb::TxnRequest) -> Result<(), Refusal> {
-    Judge::new(grants, &mut |_, _| Ok::<_, Refusal>(None)).txn(r)
+pub fn read_only_txn(grants: &Grants<'_>, r: &pb::TxnRequest) -> Result<(), RpcError> {
+    AccessChecker::new(grants, &mut |_, _| Ok::<_, RpcError>(None)).txn(r)
 }
 
 /// Checks that the sender may write all these keys (AUTH-7).
-pub fn write_all(grants: &Grants<'_>, keys: &[Bytes]) -> Result<(), Refusal> {
+pub fn write_all(grants: &Grants<'_>, keys: &[Bytes]) -> Result<(), RpcError> {
     keys.iter().try_for_each(|key| grants.write(key, b""))
 }
 
 /// Checks that the sender may read all these keys (AUTH-8).
-pub fn read_all(grants: &Grants<'_>, keys: &[Bytes]) -> Result<(), Refusal> {
+pub fn read_all(grants: &Grants<'_>, keys: &[Bytes]) -> Result<(), RpcError> {
     keys.iter().try_for_each(|key| grants.read(key, b""))
 }
 
 /// Checks a watch as the client sent it, except that an empty key means `"\0"` (WATCH-3, WATCH-13).
-pub fn watch(grants: &Grants<'_>, r: &pb::WatchCreateRequest) -> Result<(), Refusal> {
+pub fn watch(grants: &Grants<'_>, r: &pb::WatchCreateRequest) -> Result<(), RpcError> {
     let key = if r.key.is_empty() { b"\0" } else { &r.key[..] };
     grants.read(key, &r.range_end)
 }
@@ -220,12 +223,12 @@ mod tests {
             permission(Type::Write, "w", "x"),
             permission(Type::Readwrite, "b", "c"),
         ];
-        Rights::of(false, permissions.iter())
+        Rights::from_permissions(false, permissions.iter())
     }
 
     /// Returns the keys of a lease. Lease 1 has one key that the user may write. Lease 2 also has one that the user
     /// may not write. Lease 3 has no keys.
-    fn attached(lease: i64) -> Result<Vec<Bytes>, Refusal> {
+    fn attached(lease: i64) -> Result<Vec<Bytes>, RpcError> {
         Ok(match lease {
             1 => vec!["w".into()],
             2 => vec!["w".into(), "r".into()],
@@ -259,7 +262,7 @@ mod tests {
 
     // rule: AUTH-3
     #[test]
-    fn s15_a_put_that_shows_the_value_before_reads_and_one_on_a_lease_writes_its_keys() {
+    fn a_put_that_shows_the_value_before_reads_and_one_on_a_lease_writes_its_keys() {
         let rights = rights();
         let grants = Grants::Only(&rights);
         for (key, prev_kv, lease, allowed) in [
@@ -282,14 +285,14 @@ mod tests {
     }
 
     /// Counts the lookups for a transaction with `puts` puts on one lease that has `keys` keys.
-    fn lookups(grants: &Grants<'_>, puts: usize, keys: usize) -> (Result<(), Refusal>, usize) {
+    fn lookups(grants: &Grants<'_>, puts: usize, keys: usize) -> (Result<(), RpcError>, usize) {
         let on_lease: Vec<Bytes> = (0..keys).map(|n| format!("b{n:06}").into()).collect();
         let puts = (0..puts).map(|n| op(Request::RequestPut(a_put(&format!("w{n}"), false, 1))));
         let request = pb::TxnRequest { success: puts.collect(), ..Default::default() };
         let mut count = 0;
-        let judged = Judge::new(grants, &mut |_, from: &[u8]| {
+        let judged = AccessChecker::new(grants, &mut |_, from: &[u8]| {
             count += 1;
-            Ok::<_, Refusal>(on_lease.get(on_lease.partition_point(|key| key[..] < *from)).cloned())
+            Ok::<_, RpcError>(on_lease.get(on_lease.partition_point(|key| key[..] < *from)).cloned())
         })
         .txn(&request);
         (judged, count)
@@ -306,10 +309,10 @@ mod tests {
                 (Ok(()), 2),
                 "{puts} puts, {keys} keys: one granted interval, and its end"
             );
-            let root = Rights::of(true, std::iter::empty());
+            let root = Rights::from_permissions(true, std::iter::empty());
             assert_eq!(lookups(&Grants::Only(&root), puts, keys), (Ok(()), 0));
             assert_eq!(lookups(&Grants::Everything, puts, keys), (Ok(()), 0));
-            let only_puts = Rights::of(false, [&write_on("w", "x")].into_iter());
+            let only_puts = Rights::from_permissions(false, [&write_on("w", "x")].into_iter());
             let refused = lookups(&Grants::Only(&only_puts), puts, keys);
             assert_eq!(refused, (Err(errors::PERMISSION_DENIED), 1), "the first key is one too many");
         }
@@ -340,7 +343,7 @@ mod tests {
 
     // rule: AUTH-5
     #[test]
-    fn s14_transactions_are_walked_to_every_depth_in_both_branches_and_compares() {
+    fn transactions_are_walked_to_every_depth_in_both_branches_and_compares() {
         let rights = rights();
         let grants = Grants::Only(&rights);
         let compare = |key: &str, end: &str| pb::Compare {
@@ -411,7 +414,7 @@ mod tests {
     // rule: AUTH-7
     // rule: AUTH-8
     #[test]
-    fn s12_keys_on_a_lease_are_asked_for_one_by_one() {
+    fn keys_on_a_lease_are_asked_for_one_by_one() {
         let rights = rights();
         let grants = Grants::Only(&rights);
         let keys = |names: &[&str]| names.iter().map(|n| Bytes::from((*n).to_owned())).collect::<Vec<_>>();
@@ -423,7 +426,7 @@ mod tests {
     // rule: WATCH-13
     // rule: AUTH-9
     #[test]
-    fn s16_a_watch_with_an_open_end_needs_an_open_grant() {
+    fn a_watch_with_an_open_end_needs_an_open_grant() {
         let rights = rights();
         let grants = Grants::Only(&rights);
         for (key, end, allowed) in

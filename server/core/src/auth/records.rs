@@ -4,7 +4,7 @@
 //! Owns      the list of all records, and how new ones are stored.
 //! Never     checks a record: the store that it comes from did.
 
-use super::{Auth, ROLE_PREFIX, Record, STATE_KEY, USER_PREFIX, Write};
+use super::{Auth, AuthRecord, ROLE_PREFIX, RecordWrite, STATE_KEY, USER_PREFIX};
 use bytes::Bytes;
 use cairn_proto::authpb::{Role, User};
 use prost::Message as _;
@@ -22,21 +22,24 @@ impl Auth {
 }
 
 /// Returns the record of the switch for authentication, and of the number of changes to users and roles.
-pub fn state_record(enabled: bool, revision: u64) -> Write {
-    Write { key: STATE_KEY.to_vec(), value: Some(Record { enabled, revision }.encode_to_vec().into()) }
+pub fn state_record(enabled: bool, revision: u64) -> RecordWrite {
+    RecordWrite {
+        key: STATE_KEY.to_vec(),
+        value: Some(AuthRecord { enabled, revision }.encode_to_vec().into()),
+    }
 }
 
-pub fn user_record(user: &User) -> Write {
-    Write { key: [USER_PREFIX, &user.name].concat(), value: Some(user.encode_to_vec().into()) }
+pub fn user_record(user: &User) -> RecordWrite {
+    RecordWrite { key: [USER_PREFIX, &user.name].concat(), value: Some(user.encode_to_vec().into()) }
 }
 
-pub fn role_record(role: &Role) -> Write {
-    Write { key: [ROLE_PREFIX, &role.name].concat(), value: Some(role.encode_to_vec().into()) }
+pub fn role_record(role: &Role) -> RecordWrite {
+    RecordWrite { key: [ROLE_PREFIX, &role.name].concat(), value: Some(role.encode_to_vec().into()) }
 }
 
 /// Returns the pairs of a whole tree of auth records.
 pub fn all(enabled: bool, revision: u64, users: &[User], roles: &[Role]) -> Vec<(Bytes, Bytes)> {
     let records = users.iter().map(user_record).chain(roles.iter().map(role_record));
     let records = records.chain([state_record(enabled, revision)]);
-    records.map(|Write { key, value }| (key.into(), value.unwrap_or_default())).collect()
+    records.map(|RecordWrite { key, value }| (key.into(), value.unwrap_or_default())).collect()
 }

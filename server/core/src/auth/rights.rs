@@ -9,12 +9,15 @@
 use bytes::Bytes;
 use cairn_proto::authpb::{Permission, permission::Type};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::auth_rights::*;
+
 /// The end of an open range on the wire.
 pub const OPEN: &[u8] = b"\0";
 
 /// The end of an interval: before a key, or open.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum End {
+enum IntervalEnd {
     Before(Bytes),
     Open,
 }
@@ -22,15 +25,15 @@ enum End {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Interval {
     start: Bytes,
-    end: End,
+    end: IntervalEnd,
 }
 
 impl Interval {
     fn granted(key: &Bytes, range_end: &Bytes) -> Interval {
         let end = match &range_end[..] {
-            [] => End::Before([&key[..], b"\0"].concat().into()),
-            OPEN => End::Open,
-            _ => End::Before(range_end.clone()),
+            [] => IntervalEnd::Before([&key[..], b"\0"].concat().into()),
+            OPEN => IntervalEnd::Open,
+            _ => IntervalEnd::Before(range_end.clone()),
         };
         Interval { start: key.clone(), end }
     }
@@ -41,14 +44,14 @@ impl Interval {
 pub struct Intervals(Vec<Interval>);
 
 impl Intervals {
-    fn of(mut intervals: Vec<Interval>) -> Intervals {
+    fn new(mut intervals: Vec<Interval>) -> Intervals {
         intervals.sort_unstable_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<Interval> = Vec::new();
         for next in intervals {
             match merged.last_mut() {
                 // Adjacent intervals merge too: together they cover ranges that neither covers alone.
-                Some(last) if last.end >= End::Before(next.start.clone()) => {
-                    last.end = std::mem::replace(&mut last.end, End::Open).max(next.end);
+                Some(last) if last.end >= IntervalEnd::Before(next.start.clone()) => {
+                    last.end = std::mem::replace(&mut last.end, IntervalEnd::Open).max(next.end);
                 }
                 _ => merged.push(next),
             }
@@ -57,12 +60,12 @@ impl Intervals {
     }
 
     /// Returns how far the set reaches from `key` without a gap.
-    fn reach(&self, key: &[u8]) -> Reach {
+    fn coverage(&self, key: &[u8]) -> Coverage {
         let at = self.0.partition_point(|interval| interval.start[..] <= *key);
         match at.checked_sub(1).map(|at| &self.0[at].end) {
-            Some(End::Open) => Reach::Everywhere,
-            Some(End::Before(end)) if key < &end[..] => Reach::Before(end.clone()),
-            _ => Reach::Nowhere,
+            Some(IntervalEnd::Open) => Coverage::Everywhere,
+            Some(IntervalEnd::Before(end)) if key < &end[..] => Coverage::Before(end.clone()),
+            _ => Coverage::Nowhere,
         }
     }
 
@@ -71,17 +74,17 @@ impl Intervals {
         let at = self.0.partition_point(|interval| interval.start[..] <= *key);
         let Some(interval) = at.checked_sub(1).map(|at| &self.0[at]) else { return false };
         match &interval.end {
-            End::Open => true,
-            End::Before(_) if range_end == OPEN => false,
-            End::Before(end) if range_end > key => *range_end <= end[..],
-            End::Before(end) => *key < end[..],
+            IntervalEnd::Open => true,
+            IntervalEnd::Before(_) if range_end == OPEN => false,
+            IntervalEnd::Before(end) if range_end > key => *range_end <= end[..],
+            IntervalEnd::Before(end) => *key < end[..],
         }
     }
 }
 
 /// How far rights reach from a given key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reach {
+pub enum Coverage {
     /// The rights do not cover the key itself.
     Nowhere,
     /// The rights cover all keys up to this one, which is excluded.
@@ -101,7 +104,7 @@ pub struct Rights {
 
 impl Rights {
     /// Returns the union of the granted permissions.
-    pub fn of<'a>(root: bool, permissions: impl Iterator<Item = &'a Permission>) -> Rights {
+    pub fn from_permissions<'a>(root: bool, permissions: impl Iterator<Item = &'a Permission>) -> Rights {
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for permission in permissions {
             let interval = Interval::granted(&permission.key, &permission.range_end);
@@ -116,7 +119,7 @@ impl Rights {
                 Err(_) => {}
             }
         }
-        Rights { root, read: Intervals::of(read), write: Intervals::of(write) }
+        Rights { root, read: Intervals::new(read), write: Intervals::new(write) }
     }
 
     pub fn may_read(&self, key: &[u8], range_end: &[u8]) -> bool {
@@ -128,13 +131,13 @@ impl Rights {
     }
 
     /// Returns how far the user may read from this key on without a gap.
-    pub fn read_reach(&self, key: &[u8]) -> Reach {
-        if self.root { Reach::Everywhere } else { self.read.reach(key) }
+    pub fn read_coverage(&self, key: &[u8]) -> Coverage {
+        if self.root { Coverage::Everywhere } else { self.read.coverage(key) }
     }
 
     /// Returns how far the user may write from this key on without a gap.
-    pub fn write_reach(&self, key: &[u8]) -> Reach {
-        if self.root { Reach::Everywhere } else { self.write.reach(key) }
+    pub fn write_coverage(&self, key: &[u8]) -> Coverage {
+        if self.root { Coverage::Everywhere } else { self.write.coverage(key) }
     }
 }
 
@@ -156,7 +159,7 @@ mod tests {
                 range_end: Bytes::from_static(end.as_bytes()),
             })
             .collect();
-        Rights::of(false, permissions.iter())
+        Rights::from_permissions(false, permissions.iter())
     }
 
     // rule: AU-17
@@ -188,25 +191,28 @@ mod tests {
     #[test]
     fn rights_reach_from_a_key_to_the_end_of_what_covers_it() {
         let rights = read(&[("b", "d"), ("d", "f"), ("k", ""), ("x", "\0")]);
-        let before = |end: &'static str| Reach::Before(Bytes::from_static(end.as_bytes()));
-        for (key, reach) in [
-            ("a", Reach::Nowhere),
+        let before = |end: &'static str| Coverage::Before(Bytes::from_static(end.as_bytes()));
+        for (key, coverage) in [
+            ("a", Coverage::Nowhere),
             ("b", before("f")),
             ("ez", before("f")),
-            ("f", Reach::Nowhere),
+            ("f", Coverage::Nowhere),
             ("k", before("k\0")),
-            ("y", Reach::Everywhere),
+            ("y", Coverage::Everywhere),
         ] {
-            assert_eq!(rights.read_reach(key.as_bytes()), reach, "{key}");
-            assert_eq!(rights.write_reach(key.as_bytes()), Reach::Nowhere);
+            assert_eq!(rights.read_coverage(key.as_bytes()), coverage, "{key}");
+            assert_eq!(rights.write_coverage(key.as_bytes()), Coverage::Nowhere);
         }
         let root = Rights { root: true, ..Rights::default() };
-        assert_eq!((root.read_reach(b"a"), root.write_reach(b"")), (Reach::Everywhere, Reach::Everywhere));
+        assert_eq!(
+            (root.read_coverage(b"a"), root.write_coverage(b"")),
+            (Coverage::Everywhere, Coverage::Everywhere)
+        );
     }
 
     // rule: AU-17
     #[test]
-    fn s16_only_an_open_end_covers_an_open_end() {
+    fn only_an_open_end_covers_an_open_end() {
         for ranges in [&[("a", "")][..], &[("a", "\u{7f}")], &[("\0", ""), ("a", "z")]] {
             assert!(!read(ranges).may_read(b"a", b"\0"), "{ranges:?}");
         }
@@ -219,7 +225,7 @@ mod tests {
 
     // rule: AU-15
     #[test]
-    fn s22_an_empty_range_cannot_be_granted() {
+    fn an_empty_range_cannot_be_granted() {
         for (key, end, can) in [
             ("", "", false),
             ("", "\0", false),
@@ -239,6 +245,6 @@ mod tests {
     #[test]
     fn an_unknown_type_grants_nothing() {
         let permission = Permission { perm_type: 7, key: Bytes::from_static(b"a"), range_end: Bytes::new() };
-        assert_eq!(Rights::of(false, std::iter::once(&permission)), Rights::default());
+        assert_eq!(Rights::from_permissions(false, std::iter::once(&permission)), Rights::default());
     }
 }

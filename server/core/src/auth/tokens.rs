@@ -32,7 +32,7 @@ const NEIGHBOURS: usize = 8;
 /// The most tokens in one sweep. The next sweep continues after them.
 const SWEPT_MAX: usize = 4096;
 
-struct Token {
+struct TokenEntry {
     /// The whole token with its letters, because a client could guess the number alone.
     name: Box<str>,
     user: Arc<str>,
@@ -41,7 +41,7 @@ struct Token {
 
 /// The tokens of one user, by the index of their entries.
 #[derive(Default)]
-struct Owned {
+struct UserTokens {
     entries: BTreeSet<u64>,
     /// The last entry that the search for a token to remove looked at.
     hand: u64,
@@ -50,15 +50,15 @@ struct Owned {
 /// See the module.
 pub struct Tokens {
     /// The tokens, by the index of the entry that issued each.
-    known: BTreeMap<u64, Token>,
-    by_user: HashMap<Arc<str>, Owned>,
+    known: BTreeMap<u64, TokenEntry>,
+    by_user: HashMap<Arc<str>, UserTokens>,
     /// The last entries that the search for a token to remove, and the sweep, looked at.
     hand: u64,
     swept: u64,
     max: usize,
     per_user_max: usize,
     /// How many tokens were looked at to make room or to sweep.
-    looked_at: u64,
+    scanned: u64,
 }
 
 impl Default for Tokens {
@@ -95,7 +95,7 @@ impl Tokens {
             swept: 0,
             max,
             per_user_max,
-            looked_at: 0,
+            scanned: 0,
         }
     }
 
@@ -104,7 +104,7 @@ impl Tokens {
         let Some(index) = index_of(token) else { return };
         let user = self.by_user.get_key_value(user).map_or_else(|| user.into(), |(known, _)| known.clone());
         let near = match self.by_user.get_mut(&user) {
-            Some(Owned { entries, hand }) if entries.len() >= self.per_user_max => {
+            Some(UserTokens { entries, hand }) if entries.len() >= self.per_user_max => {
                 neighbours(hand, |range| entries.range(range).copied())
             }
             _ if self.known.len() >= self.max => {
@@ -114,12 +114,12 @@ impl Tokens {
         };
         self.drop_oldest(&near);
         self.by_user.entry(user.clone()).or_default().entries.insert(index);
-        self.known.insert(index, Token { name: token.into(), user, used_ms: AtomicU64::new(now_ms) });
+        self.known.insert(index, TokenEntry { name: token.into(), user, used_ms: AtomicU64::new(now_ms) });
     }
 
     /// Removes the token that was unused for longest among `near`, to make room.
     fn drop_oldest(&mut self, near: &[u64]) {
-        self.looked_at += near.len() as u64;
+        self.scanned += near.len() as u64;
         let used = |index: &&u64| self.known.get(index).map(|token| token.used_ms.load(Ordering::Relaxed));
         if let Some(oldest) = near.iter().min_by_key(used) {
             self.remove(*oldest);
@@ -162,15 +162,15 @@ impl Tokens {
     /// Removes expired tokens. Looks at a limited number in each call, and reaches every token in turn.
     pub fn sweep(&mut self, now_ms: u64, ttl_ms: u64) {
         let all = after(self.swept, |from| self.known.range(from));
-        let looked_at: Vec<(u64, bool)> = all
+        let scanned: Vec<(u64, bool)> = all
             .take(SWEPT_MAX)
             .map(|(index, token)| {
                 (*index, now_ms.saturating_sub(token.used_ms.load(Ordering::Relaxed)) >= ttl_ms)
             })
             .collect();
-        self.looked_at += looked_at.len() as u64;
-        self.swept = looked_at.last().map_or(0, |(index, _)| *index);
-        for (index, ended) in looked_at {
+        self.scanned += scanned.len() as u64;
+        self.swept = scanned.last().map_or(0, |(index, _)| *index);
+        for (index, ended) in scanned {
             if ended {
                 self.remove(index);
             }
@@ -215,37 +215,37 @@ mod tests {
     }
 
     #[test]
-    fn s09_a_login_looks_at_as_many_tokens_in_a_large_full_table_as_in_a_small_one() {
+    fn a_login_looks_at_as_many_tokens_in_a_large_full_table_as_in_a_small_one() {
         const LOGINS: u64 = 1000;
         for (max, per_user_max, users) in
             [(1 << 10, usize::MAX, 1), (1 << 16, usize::MAX, 1), (1 << 16, 1 << 10, 1 << 6)]
         {
             let mut tokens = full(max, per_user_max, users);
             assert_eq!(tokens.len(), max);
-            let before = tokens.looked_at;
+            let before = tokens.scanned;
             for n in 1..=LOGINS {
                 tokens.add(&name("x", max as u64 + n), "u0", max as u64 + n);
             }
-            let looked_at = tokens.looked_at - before;
-            assert_eq!(looked_at, LOGINS * NEIGHBOURS as u64, "{max} tokens, {per_user_max} of a user");
+            let scanned = tokens.scanned - before;
+            assert_eq!(scanned, LOGINS * NEIGHBOURS as u64, "{max} tokens, {per_user_max} of a user");
             assert_eq!(tokens.len(), max);
         }
     }
 
     #[test]
-    fn s09_a_sweep_looks_at_some_tokens_and_the_next_ones_at_the_rest() {
+    fn a_sweep_looks_at_some_tokens_and_the_next_ones_at_the_rest() {
         let mut tokens = full(3 * SWEPT_MAX, 3 * SWEPT_MAX, 1);
         let later = 1 << 20;
         for left in [2, 1, 0] {
             tokens.sweep(later, 1000);
             assert_eq!(tokens.len(), left * SWEPT_MAX);
         }
-        assert_eq!(tokens.looked_at, 3 * SWEPT_MAX as u64);
+        assert_eq!(tokens.scanned, 3 * SWEPT_MAX as u64);
         assert!(tokens.by_user.is_empty());
     }
 
     #[test]
-    fn s09_a_user_at_the_bound_pushes_out_none_but_its_own_tokens_and_used_ones_last() {
+    fn a_user_at_the_bound_pushes_out_none_but_its_own_tokens_and_used_ones_last() {
         let mut tokens = Tokens::bounded(1000, 100);
         tokens.add("x.1", "alice", 0);
         tokens.add("x.2", "mallory", 0);

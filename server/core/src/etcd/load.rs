@@ -20,15 +20,15 @@ use crate::{
     lessor::StoredLease,
     limits::{
         LIMITS_MAX, Limit,
-        records::{MARK, Record, key_of},
+        records::{LimitRecord, MARK, key_of},
     },
-    mirror::{self, Users},
+    mirror::{self, UsersStep},
     state::{alarms::Alarms, cluster_version_entry, lease_entry},
 };
 use bytes::Bytes;
 use cairn_bbolt::{Database, ReadAt, ReadError};
 use cairn_engine::Db;
-use cairn_mvcc::{Change, KvRef, Loader, Revision, SmallTree};
+use cairn_mvcc::{KvRef, Loader, Revision, SmallTree, StoredChange};
 use cairn_proto::{authpb, etcdserverpb::AlarmMember, membershippb::Member};
 use prost::Message;
 use std::collections::HashMap;
@@ -71,7 +71,7 @@ type Result<T, E = LoadError> = std::result::Result<T, E>;
 
 /// Facts about the loaded data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Loaded {
+pub struct LoadSummary {
     pub revision: i64,
     pub compact_revision: i64,
     pub changes: u64,
@@ -81,7 +81,7 @@ pub struct Loaded {
 }
 
 /// An open database of etcd.
-pub struct Source<R> {
+pub struct EtcdDatabase<R> {
     database: Database<R>,
     /// The compact revision: reads below it are refused.
     compact: i64,
@@ -91,12 +91,12 @@ pub struct Source<R> {
     storage_version: Option<Version>,
 }
 
-impl<R: ReadAt> Source<R> {
+impl<R: ReadAt> EtcdDatabase<R> {
     /// Opens a database, and reads what it says about itself.
     ///
     /// # Errors
     /// If the database is damaged, or not from etcd.
-    pub fn open(source: R) -> Result<Source<R>> {
+    pub fn open(source: R) -> Result<EtcdDatabase<R>> {
         let database = Database::open(source)?;
         if database.bucket(KEY)?.is_none() {
             return Err(LoadError::NoBucket("key"));
@@ -116,7 +116,7 @@ impl<R: ReadAt> Source<R> {
         let storage_version =
             storage_version.and_then(|text| Version::parse(&String::from_utf8_lossy(&text)));
         let (compact, interrupted) = (finished.max(scheduled), scheduled > finished);
-        Ok(Source { database, compact, interrupted, storage_version })
+        Ok(EtcdDatabase { database, compact, interrupted, storage_version })
     }
 
     pub fn storage_version(&self) -> Option<Version> {
@@ -142,16 +142,16 @@ impl<R: ReadAt> Source<R> {
         &self,
         db: &Db,
         after: &mut dyn FnMut(&Db, usize) -> cairn_engine::Result<()>,
-    ) -> Result<Loaded> {
-        let mut load = Load {
+    ) -> Result<LoadSummary> {
+        let mut load = DatabaseLoader {
             loader: Loader::new(db.clone(), self.compact)?,
             db,
             after,
-            loaded: Loaded { compact_revision: self.compact, ..Loaded::default() },
+            loaded: LoadSummary { compact_revision: self.compact, ..LoadSummary::default() },
         };
         self.small(&mut load)?;
         let last = self.history(&mut load)?;
-        let Load { loader, mut loaded, .. } = load;
+        let DatabaseLoader { loader, mut loaded, .. } = load;
         loaded.revision = last;
         loader.finish(loaded.revision)?;
         Ok(loaded)
@@ -185,7 +185,7 @@ impl<R: ReadAt> Source<R> {
     /// If a record cannot be read, and the errors of `each`.
     pub fn changes<E: From<LoadError>>(
         &self,
-        mut each: impl FnMut(Change<'_>) -> Result<(), E>,
+        mut each: impl FnMut(StoredChange<'_>) -> Result<(), E>,
     ) -> Result<i64, E> {
         let newest = self.newest_before_compaction()?;
         let mut last = self.compact.max(1);
@@ -204,16 +204,16 @@ impl<R: ReadAt> Source<R> {
             if left_over {
                 return Ok(());
             }
-            each(Change { revision, delete, kv: KvRef { modified: revision.main, ..kv } })
+            each(StoredChange { revision, delete, kv: KvRef { modified: revision.main, ..kv } })
         })?;
         Ok(last)
     }
 
     /// Loads the bucket `key`, and returns the revision of the database.
-    fn history(&self, load: &mut Load<'_>) -> Result<i64> {
+    fn history(&self, load: &mut DatabaseLoader<'_>) -> Result<i64> {
         let (mut waiting, mut waiting_bytes) = (Vec::new(), 0);
         let last = self.changes::<LoadError>(|change| {
-            let change = mirror::Change::of(change);
+            let change = mirror::MirrorChange::of(change);
             waiting_bytes += change.encoded_len();
             waiting.push(change);
             if waiting_bytes >= TXN_BYTES {
@@ -226,7 +226,7 @@ impl<R: ReadAt> Source<R> {
         Ok(last)
     }
 
-    fn small(&self, load: &mut Load<'_>) -> Result<()> {
+    fn small(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
         let mut leases = Vec::new();
         self.records(LEASE, |key, value| {
             let LeaseRecord { id, ttl_s, remaining_s } = decode(LEASE, key, value)?;
@@ -256,18 +256,18 @@ impl<R: ReadAt> Source<R> {
         Ok(())
     }
 
-    fn load_users(&self, load: &mut Load<'_>) -> Result<()> {
-        let Users { enabled, revision, users, roles } = self.users()?;
+    fn load_users(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
+        let UsersStep { enabled, revision, users, roles } = self.users()?;
         (load.loaded.users, load.loaded.roles) = (users.len() as u64, roles.len() as u64);
         let pairs = records::all(enabled, revision, &users, &roles).into_iter();
         load.small(SmallTree::Auth, &mut pairs.map(|(key, value)| (key.into(), value)).collect())
     }
 
     /// Loads the limits of a database that Cairn wrote. Their keys are counted later.
-    fn load_limits(&self, load: &mut Load<'_>) -> Result<()> {
+    fn load_limits(&self, load: &mut DatabaseLoader<'_>) -> Result<()> {
         let mut pairs = Vec::new();
         self.records::<LoadError>(LIMITS, |key, value| {
-            let record = Record::checked(decode::<Limit>(LIMITS, key, value)?);
+            let record = LimitRecord::checked(decode::<Limit>(LIMITS, key, value)?);
             let record = record.map_err(|_| bad(LIMITS, key, "it is no valid limit"))?;
             if pairs.len() == LIMITS_MAX {
                 return Err(bad(LIMITS, key, "there are too many limits"));
@@ -286,8 +286,8 @@ impl<R: ReadAt> Source<R> {
     ///
     /// # Errors
     /// If a record cannot be read.
-    pub fn users(&self) -> Result<Users> {
-        Ok(Users {
+    pub fn users(&self) -> Result<UsersStep> {
+        Ok(UsersStep {
             enabled: self.value(AUTH, AUTH_ENABLED)?.is_some_and(|value| value == [1]),
             revision: self.number(AUTH, AUTH_REVISION)?.max(1),
             users: self.all(AUTH_USERS, |value| authpb::User::decode(value).ok())?,
@@ -351,16 +351,16 @@ impl<R: ReadAt> Source<R> {
     }
 }
 
-struct Load<'a> {
+struct DatabaseLoader<'a> {
     loader: Loader,
     db: &'a Db,
     after: &'a mut dyn FnMut(&Db, usize) -> cairn_engine::Result<()>,
-    loaded: Loaded,
+    loaded: LoadSummary,
 }
 
-impl Load<'_> {
-    fn changes(&mut self, records: &[mirror::Change], bytes: usize) -> Result<()> {
-        self.loader.load(records.iter().map(mirror::Change::borrowed))?;
+impl DatabaseLoader<'_> {
+    fn changes(&mut self, records: &[mirror::MirrorChange], bytes: usize) -> Result<()> {
+        self.loader.load(records.iter().map(mirror::MirrorChange::borrowed))?;
         self.loaded.changes += records.len() as u64;
         Ok((self.after)(self.db, bytes)?)
     }

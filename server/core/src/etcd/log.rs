@@ -12,6 +12,9 @@ use bytes::Bytes;
 use prost::Message;
 use std::io::{self, Read};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::etcd_log::*;
+
 /// The largest record. etcd's requests have 1.5 MiB by default.
 pub const RECORD_BYTES_MAX: u64 = 128 << 20;
 /// The most bytes of entries after the database. etcd writes its database ten times a second.
@@ -44,7 +47,7 @@ pub enum LogError {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct WalRecord {
     #[prost(int64, tag = "1")]
     kind: i64,
     #[prost(uint32, tag = "2")]
@@ -55,7 +58,7 @@ struct Record {
 
 /// The member that wrote a log.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Owner {
+pub struct LogOwner {
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
     #[prost(uint64, tag = "2")]
@@ -63,7 +66,7 @@ pub struct Owner {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Entry {
+pub struct EtcdEntry {
     /// 0 for a request. Other kinds change the membership.
     #[prost(int32, tag = "1")]
     pub kind: i32,
@@ -75,9 +78,9 @@ pub struct Entry {
     pub data: Bytes,
 }
 
-impl Entry {
+impl EtcdEntry {
     fn bytes(&self) -> usize {
-        size_of::<Entry>() + self.data.len()
+        size_of::<EtcdEntry>() + self.data.len()
     }
 }
 
@@ -90,7 +93,7 @@ pub struct HardState {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Snapshot {
+struct SnapshotRecord {
     #[prost(uint64, tag = "1")]
     index: u64,
     #[prost(uint64, tag = "2")]
@@ -99,11 +102,11 @@ struct Snapshot {
 
 /// The end of a log.
 #[derive(Debug, Default)]
-pub struct Tail {
-    pub owner: Owner,
+pub struct LogTail {
+    pub owner: LogOwner,
     pub hard_state: HardState,
     /// The entries after the database, without gaps.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<EtcdEntry>,
     /// Whether the log ends in a record that a crash has torn.
     pub torn: bool,
 }
@@ -124,7 +127,7 @@ pub struct LogReader {
     snapshot_term: u64,
     /// The term of the last entry record. Each such record ends the log, because it replaces all later entries.
     entry_term: u64,
-    tail: Tail,
+    tail: LogTail,
     tail_bytes: usize,
 }
 
@@ -173,8 +176,8 @@ impl LogReader {
     }
 
     /// Decodes a record, if it continues the running checksum (WA-4).
-    fn checked(&self, bytes: &[u8]) -> Option<Record> {
-        let record = Record::decode(bytes).ok()?;
+    fn checked(&self, bytes: &[u8]) -> Option<WalRecord> {
+        let record = WalRecord::decode(bytes).ok()?;
         let fits = match self.checksum {
             Some(before) => crc32c::crc32c_append(before, &record.data) == record.checksum,
             None => record.kind == CHECKSUM,
@@ -191,14 +194,14 @@ impl LogReader {
         end.and_then(|end| self.checked(frame.get(..end)?)).is_some()
     }
 
-    fn record(&mut self, Record { kind, data, .. }: Record) -> Option<()> {
+    fn record(&mut self, WalRecord { kind, data, .. }: WalRecord) -> Option<()> {
         match kind {
             METADATA => {
-                let before = std::mem::replace(&mut self.tail.owner, Owner::decode(data).ok()?);
+                let before = std::mem::replace(&mut self.tail.owner, LogOwner::decode(data).ok()?);
                 return (before.member_id == 0 || before == self.tail.owner).then_some(());
             }
             ENTRY => {
-                let entry = Entry::decode(data).ok()?;
+                let entry = EtcdEntry::decode(data).ok()?;
                 self.void(|old| old.index >= entry.index);
                 self.entry_term = entry.term;
                 if entry.index > self.after {
@@ -208,7 +211,7 @@ impl LogReader {
             }
             HARD_STATE => self.tail.hard_state = HardState::decode(data).ok()?,
             SNAPSHOT => {
-                let Snapshot { index, term } = Snapshot::decode(data).ok()?;
+                let SnapshotRecord { index, term } = SnapshotRecord::decode(data).ok()?;
                 // A leader's snapshot replaces the entries of a deposed leader.
                 self.void(|old| old.index >= index && old.term < term);
                 if index > self.snapshot_index {
@@ -221,7 +224,7 @@ impl LogReader {
         Some(())
     }
 
-    fn void(&mut self, is_void: impl Fn(&Entry) -> bool) {
+    fn void(&mut self, is_void: impl Fn(&EtcdEntry) -> bool) {
         while let Some(entry) = self.tail.entries.pop_if(|entry| is_void(entry)) {
             self.tail_bytes -= entry.bytes();
         }
@@ -249,7 +252,7 @@ impl LogReader {
     ///
     /// # Errors
     /// If an entry is missing between the database and the end of the log.
-    pub fn finish(self) -> Result<Tail, LogError> {
+    pub fn finish(self) -> Result<LogTail, LogError> {
         if self.tail.owner.member_id == 0 {
             return Err(LogError::NoMember);
         }

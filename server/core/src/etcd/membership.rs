@@ -7,7 +7,7 @@
 
 use super::{
     MemberRecord,
-    log::{Entry, Tail},
+    log::{EtcdEntry, LogTail},
 };
 use bytes::Bytes;
 use cairn_proto::membershippb::Member;
@@ -42,8 +42,8 @@ struct ConfChange {
 ///
 /// # Errors
 /// If an entry does not add a voter.
-pub fn founders(entries: &[Entry]) -> Result<Vec<Member>, MembershipError> {
-    let founder = |entry: &Entry| {
+pub fn founders(entries: &[EtcdEntry]) -> Result<Vec<Member>, MembershipError> {
+    let founder = |entry: &EtcdEntry| {
         let change = ConfChange::decode(entry.data.clone()).ok();
         change
             .filter(|change| entry.kind == CONF_CHANGE && change.kind == ADD_VOTER)
@@ -60,7 +60,7 @@ pub fn founders(entries: &[Entry]) -> Result<Vec<Member>, MembershipError> {
 ///
 /// # Errors
 /// If a change cannot be read.
-pub fn voter_sets(members: &[Member], tail: &Tail) -> Result<Vec<BTreeSet<u64>>, MembershipError> {
+pub fn voter_sets(members: &[Member], tail: &LogTail) -> Result<Vec<BTreeSet<u64>>, MembershipError> {
     let is_voter = |member: &&Member| member.raft_attributes.as_ref().is_none_or(|raft| !raft.is_learner);
     let mut voters: BTreeSet<u64> = members.iter().filter(is_voter).map(|member| member.id).collect();
     let mut sets = Vec::new();

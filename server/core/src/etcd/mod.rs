@@ -13,15 +13,18 @@ mod release;
 mod requests;
 mod save;
 
-pub use load::{LoadError, Loaded, Source};
+pub use load::{EtcdDatabase, LoadError, LoadSummary};
 pub use older::{ConvertError, OLDEST, convert};
 pub use release::{ParseReleaseError, Release};
-pub use requests::{Replay, ReplayError, Replayed, replay};
-pub use save::{Image, Moment, SaveError};
+pub use requests::{LogReplayer, ReplayError, ReplaySummary, replay};
+pub use save::{DatabaseImage, SaveError, StateCapture};
 
 use cairn_mvcc::Revision;
 use cairn_proto::membershippb::{Attributes, Member, RaftAttributes};
 use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::etcd::*;
 
 // The buckets, in the order of the file.
 const ALARM: &[u8] = b"alarm";
@@ -85,7 +88,7 @@ struct ConfState {
 
 /// BB-16.
 #[derive(Serialize, Deserialize)]
-struct Downgrade {
+struct DowngradeRecord {
     #[serde(rename = "target-version")]
     target_version: String,
     enabled: bool,

@@ -10,7 +10,7 @@ use super::{
     save::{FIRST_STORAGE_VERSION, LeaseRecord},
 };
 use crate::Version;
-use cairn_bbolt::{Database, Layout, Pairs, ReadAt, ReadError, WriteError};
+use cairn_bbolt::{Database, Layout, PairSink, ReadAt, ReadError, WriteError};
 use prost::Message as _;
 use std::io::Write;
 
@@ -33,7 +33,7 @@ pub fn convert(source: impl ReadAt, version: Version, out: &mut dyn Write) -> Re
     let database = Database::open(source)?;
     let is_newer =
         |text: &[u8]| Version::parse(&String::from_utf8_lossy(text)).is_some_and(|found| found > version);
-    let fill = |pairs: &mut Pairs<'_>| {
+    let fill = |pairs: &mut PairSink<'_>| {
         for name in database.buckets()? {
             let Some(bucket) = database.bucket(&name)? else { continue };
             pairs.bucket(&name)?;
@@ -55,5 +55,5 @@ pub fn convert(source: impl ReadAt, version: Version, out: &mut dyn Write) -> Re
         }
         Ok::<_, ConvertError>(())
     };
-    Layout::of(fill)?.write(out, fill)
+    Layout::measure(fill)?.write(out, fill)
 }

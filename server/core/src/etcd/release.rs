@@ -28,7 +28,7 @@ pub struct ParseReleaseError;
 
 /// A rule that Cairn follows, and that early releases of etcd lack.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Rule {
+pub(super) enum ApplyRule {
     /// The operations of an inner transaction need permissions.
     InnerPermissions,
     /// A put in a transaction needs permissions for its lease and for `prev_kv`.
@@ -44,16 +44,16 @@ pub(super) enum Rule {
     AlarmsKeepChecks,
 }
 
-impl Rule {
+impl ApplyRule {
     /// Returns the first patch with this rule of the versions 3.4, 3.5, 3.6 and 3.7.
     fn first_patches(self) -> [u32; 4] {
         match self {
-            Rule::InnerPermissions => [42, 28, 9, 0],
-            Rule::PutOptionPermissions => [44, 30, 11, 0],
-            Rule::InnerPutsNeedSpace => [NEVER, 33, 14, 1],
-            Rule::GrantableRanges => [25, 8, 0, 0],
-            Rule::AuthAdvancesIndex => [8, 0, 0, 0],
-            Rule::AlarmsKeepChecks => [NEVER, NEVER, 0, 0],
+            ApplyRule::InnerPermissions => [42, 28, 9, 0],
+            ApplyRule::PutOptionPermissions => [44, 30, 11, 0],
+            ApplyRule::InnerPutsNeedSpace => [NEVER, 33, 14, 1],
+            ApplyRule::GrantableRanges => [25, 8, 0, 0],
+            ApplyRule::AuthAdvancesIndex => [8, 0, 0, 0],
+            ApplyRule::AlarmsKeepChecks => [NEVER, NEVER, 0, 0],
         }
     }
 }
@@ -73,7 +73,7 @@ impl Release {
         cluster < OLDEST || self.version == cluster || self.version.below() == Some(cluster)
     }
 
-    pub(super) fn has(self, rule: Rule) -> bool {
+    pub(super) fn has(self, rule: ApplyRule) -> bool {
         self.patch >= rule.first_patches()[(self.version.minor - OLDEST.minor) as usize]
     }
 }

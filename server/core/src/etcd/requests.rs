@@ -9,24 +9,24 @@
 //! Never     takes over members, versions, tokens or data of the v2 API.
 
 use super::{
-    log::Entry,
-    release::{Release, Rule},
+    log::EtcdEntry,
+    release::{ApplyRule, Release},
 };
 use crate::{
-    Command, Refusal, Version,
+    Command, RpcError, Version,
     auth::{
         Identity,
         command::{AuthCommand, encode_base64},
-        needs::Judge,
+        needs::AccessChecker,
         rights,
     },
     command::BadCommand,
-    door::txn_cost,
     replica::{
-        Committed,
+        CommittedEntry,
         log::{EntryKind, LogEntry},
     },
-    state::{Carried, Fatal, Outcome, State},
+    state::{BatchOutcome, FatalError, ProposalContext, State},
+    validate::txn_cost,
 };
 use cairn_engine::Db;
 use cairn_mvcc::OpError;
@@ -39,7 +39,7 @@ const TERM: u64 = 1;
 
 /// What a replay did.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Replayed {
+pub struct ReplaySummary {
     /// How many requests were applied. They have the indexes from 1 on, in term 1.
     pub requests: u64,
     /// etcd's indexes of the requests whose senders lacked a permission.
@@ -51,7 +51,7 @@ pub struct Replayed {
 #[non_exhaustive]
 pub enum ReplayError {
     #[error(transparent)]
-    State(#[from] Fatal),
+    State(#[from] FatalError),
     #[error(
         "some releases of etcd accept the request at index {index} of the log and others refuse it, and the files do \
          not name the release"
@@ -70,22 +70,22 @@ struct Version2 {
     request: Option<bytes::Bytes>,
 }
 
-/// Applies `entries` to a newly loaded store, as a [`Replay`] that does not know the release. Calls `after` after each
+/// Applies `entries` to a newly loaded store, as a [`LogReplayer`] that does not know the release. Calls `after` after each
 /// transaction.
 ///
 /// # Errors
 /// If an entry cannot be read, its outcome depends on the release, or the store fails.
 pub fn replay(
     db: &Db,
-    entries: &[Entry],
+    entries: &[EtcdEntry],
     hash: &dyn Fn(&str) -> Option<String>,
     after: &dyn Fn(&Db) -> cairn_engine::Result<()>,
-) -> Result<Replayed, Fatal> {
+) -> Result<ReplaySummary, FatalError> {
     let fatal = |index, error| match error {
         ReplayError::State(fatal) => fatal,
-        other => Fatal::Entry { index, why: other.to_string() },
+        other => FatalError::Entry { index, why: other.to_string() },
     };
-    let mut replay = Replay::new(db, None).map_err(|error| fatal(0, error))?;
+    let mut replay = LogReplayer::new(db, None).map_err(|error| fatal(0, error))?;
     for entry in entries {
         replay.apply(entry, hash).map_err(|error| fatal(entry.index, error))?;
         after(db)?;
@@ -94,7 +94,7 @@ pub fn replay(
 }
 
 /// Applies the entries of etcd's log by the rules of the release that wrote them.
-pub struct Replay {
+pub struct LogReplayer {
     state: State,
     /// The release that the operator named, or else the one with the fewest checks that the database allows.
     release: Release,
@@ -103,12 +103,12 @@ pub struct Replay {
     had_both_alarms: bool,
     /// Whether the log has had a change of users or roles.
     had_auth_change: bool,
-    replayed: Replayed,
+    replayed: ReplaySummary,
     accepted_by_release: u64,
 }
 
 /// How to apply a request that only the release accepts.
-enum Exception {
+enum LegacyApply {
     Txn,
     Role(Role),
 }
@@ -119,18 +119,18 @@ enum CheckError {
     Store(OpError),
 }
 
-impl From<Refusal> for CheckError {
-    fn from(_: Refusal) -> CheckError {
+impl From<RpcError> for CheckError {
+    fn from(_: RpcError) -> CheckError {
         CheckError::Refused
     }
 }
 
-impl Replay {
+impl LogReplayer {
     /// Begins on a newly loaded store. `release` is the etcd that wrote the log, if the operator has named it.
     ///
     /// # Errors
     /// If the store cannot be read, or the release does not fit the version of the cluster.
-    pub fn new(db: &Db, release: Option<Release>) -> Result<Replay, ReplayError> {
+    pub fn new(db: &Db, release: Option<Release>) -> Result<LogReplayer, ReplayError> {
         let state = crate::replay::replay(db, Vec::new(), |_| Ok(()))?;
         let cluster = state.cluster().version;
         if let Some((release, cluster)) = release.zip(cluster)
@@ -138,13 +138,13 @@ impl Replay {
         {
             return Err(ReplayError::WrongRelease { release, cluster });
         }
-        Ok(Replay {
+        Ok(LogReplayer {
             state,
             release: release.unwrap_or(Release::first_of(cluster)),
             is_release_known: release.is_some(),
             had_both_alarms: false,
             had_auth_change: false,
-            replayed: Replayed::default(),
+            replayed: ReplaySummary::default(),
             accepted_by_release: 0,
         })
     }
@@ -153,9 +153,13 @@ impl Replay {
     ///
     /// # Errors
     /// If the entry cannot be read, its outcome is uncertain, or the store fails. The store is then unusable.
-    pub fn apply(&mut self, entry: &Entry, hash: &dyn Fn(&str) -> Option<String>) -> Result<(), ReplayError> {
+    pub fn apply(
+        &mut self,
+        entry: &EtcdEntry,
+        hash: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<(), ReplayError> {
         let index = entry.index;
-        let request = request(entry, hash).map_err(|why| Fatal::Entry { index, why })?;
+        let request = request(entry, hash).map_err(|why| FatalError::Entry { index, why })?;
         let Some((command, by)) = request else { return Ok(()) };
         let alarms = &self.state.cluster().alarms;
         self.had_both_alarms |= alarms.has(AlarmType::Nospace) && alarms.has(AlarmType::Corrupt);
@@ -167,18 +171,18 @@ impl Replay {
         self.accepted_by_release += u64::from(exception.is_some());
         self.replayed.requests += 1;
         let (kind, data) = (EntryKind::Normal, entry.data.clone());
-        let committed = Committed {
+        let committed = CommittedEntry {
             entry: LogEntry { index: self.replayed.requests, term: TERM, kind, data },
-            carried: Some(Carried { command: Some(command), by, answer: () }),
+            carried: Some(ProposalContext { command: Some(command), by, answer: () }),
         };
-        let mut outcome = Outcome::default();
+        let mut outcome = BatchOutcome::default();
         match exception {
             None => self.state.apply(0, vec![committed], &mut outcome, |_, _| {})?,
-            Some(Exception::Txn) => self.state.apply_txn_unchecked(committed, &mut outcome)?,
-            Some(Exception::Role(role)) => self.state.put_role_unchecked(&role, TERM)?,
+            Some(LegacyApply::Txn) => self.state.apply_txn_unchecked(committed, &mut outcome)?,
+            Some(LegacyApply::Role(role)) => self.state.put_role_unchecked(&role, TERM)?,
         }
         match outcome.answers.pop() {
-            Some(((), Err(refusal))) => self.confirm_refusal(index, refusal),
+            Some(((), Err(error))) => self.confirm_rejection(index, error),
             _ => Ok(()),
         }
     }
@@ -188,21 +192,21 @@ impl Replay {
         self.accepted_by_release
     }
 
-    pub fn finish(self) -> Replayed {
+    pub fn finish(self) -> ReplaySummary {
         self.replayed
     }
 
     /// Returns how to apply a request, if the release accepts it and Cairn does not.
-    fn exception(&self, command: &Command, by: Option<&Identity>) -> Result<Option<Exception>, Fatal> {
+    fn exception(&self, command: &Command, by: Option<&Identity>) -> Result<Option<LegacyApply>, FatalError> {
         Ok(match command {
             Command::Txn(txn) => {
                 let differs =
                     !self.admits(Release::STRICTEST, txn, by)? && self.admits(self.release, txn, by)?;
-                differs.then_some(Exception::Txn)
+                differs.then_some(LegacyApply::Txn)
             }
             Command::Auth(command) => match &**command {
-                AuthCommand::RoleGrantPermission(grant) if !self.release.has(Rule::GrantableRanges) => {
-                    self.role_with_empty_range(grant, by).map(Exception::Role)
+                AuthCommand::RoleGrantPermission(grant) if !self.release.has(ApplyRule::GrantableRanges) => {
+                    self.role_with_empty_range(grant, by).map(LegacyApply::Role)
                 }
                 _ => None,
             },
@@ -211,9 +215,14 @@ impl Replay {
     }
 
     /// Returns whether a transaction passes the checks of alarms and permissions that a release makes.
-    fn admits(&self, release: Release, txn: &pb::TxnRequest, by: Option<&Identity>) -> Result<bool, Fatal> {
+    fn admits(
+        &self,
+        release: Release,
+        txn: &pb::TxnRequest,
+        by: Option<&Identity>,
+    ) -> Result<bool, FatalError> {
         let is_put = |op: &pb::RequestOp| matches!(op.request, Some(Request::RequestPut(_)));
-        let grows = if release.has(Rule::InnerPutsNeedSpace) {
+        let grows = if release.has(ApplyRule::InnerPutsNeedSpace) {
             txn_cost(txn) > 0
         } else {
             txn.success.iter().chain(&txn.failure).any(is_put)
@@ -224,7 +233,7 @@ impl Replay {
         let (grants, reader) = (self.state.auth().grants(by), self.state.reader());
         let mut next_key =
             |lease, from: &[u8]| reader.next_key_of_lease(lease, from).map_err(CheckError::Store);
-        match Judge::new(&grants, &mut next_key).txn(&checked_part(release, txn)) {
+        match AccessChecker::new(&grants, &mut next_key).txn(&checked_part(release, txn)) {
             Ok(()) => Ok(true),
             Err(CheckError::Refused) => Ok(false),
             Err(CheckError::Store(error)) => Err(error.into()),
@@ -247,16 +256,16 @@ impl Replay {
     }
 
     /// Checks that etcd has refused the request too, and records a lack of permission.
-    fn confirm_refusal(&mut self, index: u64, refusal: Refusal) -> Result<(), ReplayError> {
+    fn confirm_rejection(&mut self, index: u64, error: RpcError) -> Result<(), ReplayError> {
         let is_denied =
-            matches!(refusal, errors::PERMISSION_DENIED | errors::AUTH_OLD_REVISION | errors::USER_EMPTY);
+            matches!(error, errors::PERMISSION_DENIED | errors::AUTH_OLD_REVISION | errors::USER_EMPTY);
         let replaced_check = is_denied && !self.state.cluster().alarms.is_empty()
-            || self.had_both_alarms && matches!(refusal, errors::NO_SPACE | errors::CORRUPT);
-        let why = if replaced_check && !self.release.has(Rule::AlarmsKeepChecks) {
+            || self.had_both_alarms && matches!(error, errors::NO_SPACE | errors::CORRUPT);
+        let why = if replaced_check && !self.release.has(ApplyRule::AlarmsKeepChecks) {
             "during an alarm, etcd 3.4 and 3.5 skip its checks unless they have restarted"
-        } else if refusal == errors::AUTH_OLD_REVISION
+        } else if error == errors::AUTH_OLD_REVISION
             && self.had_auth_change
-            && !self.release.has(Rule::AuthAdvancesIndex)
+            && !self.release.has(ApplyRule::AuthAdvancesIndex)
         {
             if !self.is_release_known {
                 return Err(ReplayError::ReleaseNeeded { index });
@@ -274,10 +283,10 @@ impl Replay {
 fn checked_part(release: Release, txn: &pb::TxnRequest) -> pb::TxnRequest {
     let checked = |op: &pb::RequestOp| {
         let request = match &op.request {
-            Some(Request::RequestTxn(inner)) => {
-                release.has(Rule::InnerPermissions).then(|| Request::RequestTxn(checked_part(release, inner)))
-            }
-            Some(Request::RequestPut(put)) if !release.has(Rule::PutOptionPermissions) => {
+            Some(Request::RequestTxn(inner)) => release
+                .has(ApplyRule::InnerPermissions)
+                .then(|| Request::RequestTxn(checked_part(release, inner))),
+            Some(Request::RequestPut(put)) if !release.has(ApplyRule::PutOptionPermissions) => {
                 Some(Request::RequestPut(pb::PutRequest { key: put.key.clone(), ..Default::default() }))
             }
             other => other.clone(),
@@ -293,7 +302,7 @@ fn checked_part(release: Release, txn: &pb::TxnRequest) -> pb::TxnRequest {
 
 /// Decodes the request of an entry, and its sender. Returns `None` if it changes no data.
 fn request(
-    entry: &Entry,
+    entry: &EtcdEntry,
     hash: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Option<(Command, Option<Identity>)>, String> {
     let is_version_2 = Version2::decode(entry.data.clone()).is_ok_and(|old| old.request.is_some());
@@ -333,7 +342,7 @@ fn request(
 }
 
 /// etcd sends some reads through its log (AU-21).
-fn only_reads(entry: &Entry) -> bool {
+fn only_reads(entry: &EtcdEntry) -> bool {
     pb::InternalRaftRequest::decode(entry.data.clone()).is_ok_and(|r| {
         r.range.is_some()
             || r.auth_status.is_some()

@@ -9,8 +9,8 @@
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION, CONF_STATE,
-    CONSISTENT_INDEX, ConfState, DOWNGRADE, Downgrade, FINISHED_COMPACTION, KEY, LEASE, LIMITS, MEMBERS,
-    MEMBERS_REMOVED, META, MemberRecord, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM, TOMBSTONE,
+    CONSISTENT_INDEX, ConfState, DOWNGRADE, DowngradeRecord, FINISHED_COMPACTION, KEY, LEASE, LIMITS,
+    MEMBERS, MEMBERS_REMOVED, META, MemberRecord, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM, TOMBSTONE,
     revision_key,
 };
 use crate::{
@@ -18,10 +18,10 @@ use crate::{
     auth::Auth,
     lessor::StoredLease,
     limits::{Limit, records::key_of},
-    state::{ClusterView, Fatal, members, stored_auth, stored_lease, stored_limits},
+    state::{ClusterView, FatalError, members, stored_auth, stored_lease, stored_limits},
 };
-use cairn_bbolt::{Layout, Pairs, WriteError};
-use cairn_mvcc::{Change, InspectedStore, KvRef, OpError, Revision, SmallTree};
+use cairn_bbolt::{Layout, PairSink, WriteError};
+use cairn_mvcc::{InspectedStore, KvRef, OpError, Revision, SmallTree, StoredChange};
 use prost::Message as _;
 use std::{io::Write, sync::Arc};
 
@@ -37,7 +37,7 @@ pub enum SaveError {
     #[error(transparent)]
     Store(#[from] OpError),
     #[error(transparent)]
-    State(#[from] Fatal),
+    State(#[from] FatalError),
     #[error(transparent)]
     Write(#[from] WriteError),
     /// The caller no longer wants the image.
@@ -52,21 +52,21 @@ impl From<cairn_engine::Error> for SaveError {
 }
 
 /// The image of a store, ready to be written.
-pub struct Image {
-    content: Content,
+pub struct DatabaseImage {
+    content: ImageContent,
     layout: Layout,
 }
 
 /// The state between two batches of entries. A view alone is not enough while a writer runs, because it shows the
 /// newest leases and users.
-pub struct Moment {
+pub struct StateCapture {
     pub stored: InspectedStore,
     pub leases: Vec<StoredLease>,
     pub auth: Arc<Auth>,
 }
 
-impl Image {
-    /// Plans the image of a store that has no writer. See [`Image::at`].
+impl DatabaseImage {
+    /// Plans the image of a store that has no writer. See [`DatabaseImage::at`].
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -74,11 +74,11 @@ impl Image {
         stored: InspectedStore,
         version: Version,
         wanted: Box<dyn Fn() -> bool + Send>,
-    ) -> Result<Image, SaveError> {
+    ) -> Result<DatabaseImage, SaveError> {
         let auth = Arc::new(stored_auth(stored.small_scan(SmallTree::Auth)?)?);
         let leases = stored.small_scan(SmallTree::Lease)?;
         let leases = leases.iter().map(|(_, value)| stored_lease(value)).collect::<Result<_, _>>()?;
-        Image::at(Moment { stored, leases, auth }, version, wanted)
+        DatabaseImage::at(StateCapture { stored, leases, auth }, version, wanted)
     }
 
     /// Plans the image of a moment in one pass through its history. `version` is the version of etcd that will read
@@ -87,17 +87,17 @@ impl Image {
     /// # Errors
     /// If the store cannot be read.
     pub fn at(
-        moment: Moment,
+        moment: StateCapture,
         version: Version,
         wanted: Box<dyn Fn() -> bool + Send>,
-    ) -> Result<Image, SaveError> {
-        let Moment { stored, mut leases, auth } = moment;
+    ) -> Result<DatabaseImage, SaveError> {
+        let StateCapture { stored, mut leases, auth } = moment;
         leases.sort_unstable_by_key(|lease| lease.id.to_be_bytes());
         let cluster = ClusterView::restore(|tree| stored.small_scan(tree))?;
         let limits = stored_limits(&stored.small_scan(SmallTree::Meta)?)?;
-        let content = Content { stored, cluster, limits, leases, auth, version, wanted };
-        let layout = Layout::of(|pairs| content.fill(pairs))?;
-        Ok(Image { content, layout })
+        let content = ImageContent { stored, cluster, limits, leases, auth, version, wanted };
+        let layout = Layout::measure(|pairs| content.fill(pairs))?;
+        Ok(DatabaseImage { content, layout })
     }
 
     /// Returns the size of the image.
@@ -114,7 +114,7 @@ impl Image {
     }
 }
 
-struct Content {
+struct ImageContent {
     stored: InspectedStore,
     cluster: ClusterView,
     limits: Vec<Limit>,
@@ -124,8 +124,8 @@ struct Content {
     wanted: Box<dyn Fn() -> bool + Send>,
 }
 
-impl Content {
-    fn fill(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+impl ImageContent {
+    fn fill(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         self.alarms(pairs)?;
         self.users(pairs)?;
         self.limits(pairs)?;
@@ -136,7 +136,7 @@ impl Content {
         self.meta(pairs)
     }
 
-    fn alarms(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn alarms(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         pairs.bucket(ALARM)?;
         let mut keys: Vec<Vec<u8>> =
             self.cluster.alarms.list(0).iter().map(|alarm| alarm.encode_to_vec()).collect();
@@ -147,7 +147,7 @@ impl Content {
         Ok(())
     }
 
-    fn users(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn users(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         pairs.bucket(AUTH)?;
         pairs.pair(AUTH_ENABLED, &[u8::from(self.auth.enabled())])?;
         pairs.pair(AUTH_REVISION, &self.auth.revision().to_be_bytes())?;
@@ -163,7 +163,7 @@ impl Content {
     }
 
     /// Writes the limits without their usage: etcd ignores the bucket, and may change the keys.
-    fn limits(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn limits(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         if !self.limits.is_empty() {
             pairs.bucket(LIMITS)?;
         }
@@ -173,26 +173,26 @@ impl Content {
         Ok(())
     }
 
-    fn cluster(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn cluster(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         pairs.bucket(CLUSTER)?;
         if let Some(version) = self.cluster.version {
             pairs.pair(CLUSTER_VERSION, version.min(self.version).to_string().as_bytes())?;
         }
         if let Some(target) = self.cluster.downgrade {
-            let downgrade = Downgrade { target_version: target.to_string(), enabled: true };
+            let downgrade = DowngradeRecord { target_version: target.to_string(), enabled: true };
             pairs.pair(DOWNGRADE, &json(&downgrade))?;
         }
         Ok(())
     }
 
     /// Writes the readable changes of the store: the state at the compact revision, and everything after it.
-    fn history(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn history(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         pairs.bucket(KEY)?;
         let mut message = Vec::new();
         let (mut last, mut unasked) = (0, 0);
         let compact = self.stored.compact_revision();
         self.stored.kept_changes(|change| {
-            let Change { revision, delete, kv } = change;
+            let StoredChange { revision, delete, kv } = change;
             let mut key = revision_key(revision).to_vec();
             message.clear();
             if delete {
@@ -219,7 +219,7 @@ impl Content {
         Ok(())
     }
 
-    fn leases(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn leases(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         pairs.bucket(LEASE)?;
         for lease in &self.leases {
             let key = lease.id.to_be_bytes();
@@ -228,7 +228,7 @@ impl Content {
         Ok(())
     }
 
-    fn members(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn members(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         let name = |id: u64| format!("{id:x}").into_bytes();
         pairs.bucket(MEMBERS)?;
         let mut records: Vec<_> =
@@ -246,7 +246,7 @@ impl Content {
         Ok(())
     }
 
-    fn meta(&self, pairs: &mut Pairs<'_>) -> Result<(), SaveError> {
+    fn meta(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
         let (index, term) = self.stored.applied();
         let (voters, learners) = self.cluster.members.voters_and_learners();
         let compact = revision_key(Revision::new(self.stored.compact_revision(), 0));

@@ -5,7 +5,7 @@
 //! Holds     a cluster without limits for users costs a request one load.
 //! Never     changes a limit: the state does, and publishes the result here.
 
-use super::{Limit, LimitStatus, Subject, rate::Throttle, records::Record};
+use super::{Limit, LimitStatus, Subject, rate::Throttle, records::LimitRecord};
 use bytes::Bytes;
 use std::{
     collections::BTreeMap,
@@ -51,8 +51,8 @@ impl LimitsCell {
         all
     }
 
-    pub(crate) fn publish(&self, record: &Record) {
-        let Record { limit, keys, bytes, uncounted } = record;
+    pub(crate) fn publish(&self, record: &LimitRecord) {
+        let LimitRecord { limit, keys, bytes, uncounted } = record;
         if !limit.subject.is_prefix() {
             return self.publish_user(limit);
         }

@@ -30,17 +30,17 @@ pub enum LimitEntry {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Envelope {
+struct LimitEnvelope {
     #[prost(oneof = "LimitEntry", tags = "1, 2")]
     entry: Option<LimitEntry>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Whole {
+struct LimitRequest {
     #[prost(message, required, tag = "100")]
     header: RequestHeader,
     #[prost(message, required, tag = "15200")]
-    envelope: Envelope,
+    envelope: LimitEnvelope,
 }
 
 impl LimitEntry {
@@ -52,7 +52,7 @@ impl LimitEntry {
     pub fn encode_by(self, request_id: u64, by: Option<&Identity>) -> Bytes {
         let (username, auth_revision) = by.map(|by| (by.user.to_string(), by.revision)).unwrap_or_default();
         let mut out = Vec::new();
-        encoding::message::encode(FIELD, &Envelope { entry: Some(self) }, &mut out);
+        encoding::message::encode(FIELD, &LimitEnvelope { entry: Some(self) }, &mut out);
         let header = RequestHeader { id: request_id, username, auth_revision };
         encoding::message::encode(HEADER_FIELD, &header, &mut out);
         out.into()
@@ -63,7 +63,7 @@ impl LimitEntry {
         if !LimitEntry::is_in(data) {
             return None;
         }
-        let Whole { header, envelope } = Whole::decode(data.clone()).ok()?;
+        let LimitRequest { header, envelope } = LimitRequest::decode(data.clone()).ok()?;
         let by = (header.auth_revision != 0)
             .then(|| Identity { user: header.username.into(), revision: header.auth_revision });
         Some((envelope.entry?, by))

@@ -12,7 +12,7 @@ pub mod rate;
 pub(crate) mod records;
 pub(crate) mod texts;
 
-use crate::Refusal;
+use crate::RpcError;
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
@@ -28,22 +28,22 @@ const NOT_FOUND: u32 = 5;
 const RESOURCE_EXHAUSTED: u32 = 8;
 const FAILED_PRECONDITION: u32 = 9;
 
-pub const NO_SUCH_LIMIT: Refusal = Refusal {
+pub const NO_SUCH_LIMIT: RpcError = RpcError {
     symbol: "LimitNotFound",
     code: NOT_FOUND,
     text: "cairn: no such limit: `cairnctl limit list` shows the limits",
 };
-pub const BAD_SUBJECT: Refusal = Refusal {
+pub const BAD_SUBJECT: RpcError = RpcError {
     symbol: "LimitBadSubject",
     code: INVALID_ARGUMENT,
     text: "cairn: a limit needs a user or a prefix of at most 256 bytes",
 };
-pub const NO_BOUND: Refusal = Refusal {
+pub const NO_BOUND: RpcError = RpcError {
     symbol: "LimitNoBound",
     code: INVALID_ARGUMENT,
     text: "cairn: a limit needs a bound above 0: give one, or use `cairnctl limit remove`",
 };
-pub const TOO_MANY_LIMITS: Refusal = Refusal {
+pub const TOO_MANY_LIMITS: RpcError = RpcError {
     symbol: "LimitTooMany",
     code: FAILED_PRECONDITION,
     text: "cairn: a cluster has at most 1000 limits: remove one first",
@@ -106,7 +106,7 @@ pub struct Limit {
 }
 
 impl Limit {
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), RpcError> {
         if !self.subject.is_valid() {
             return Err(BAD_SUBJECT);
         }
@@ -148,7 +148,7 @@ impl ChangeRequest {
     ///
     /// # Errors
     /// If there is nothing to remove, or the result is no valid limit.
-    pub fn applied_to(&self, before: Option<&Limit>) -> Result<Option<Limit>, Refusal> {
+    pub fn applied_to(&self, before: Option<&Limit>) -> Result<Option<Limit>, RpcError> {
         if self.remove {
             return before.map(|_| None).ok_or(NO_SUCH_LIMIT);
         }
@@ -219,12 +219,12 @@ impl LimitList {
 }
 
 /// Returns the refusal of a first limit, because a member has not said that it knows limits.
-pub fn unsupported_by(member_id: u64) -> Refusal {
+pub fn unsupported_by(member_id: u64) -> RpcError {
     const STEP: &str = "start it with this version of Cairn, or remove it";
     let text = format!("cairn: member {member_id:x} is down, or its version has no limits: {STEP}");
     let general =
         "cairn: a member is down, or its version has no limits: start all with this version of Cairn";
-    Refusal {
+    RpcError {
         symbol: "LimitUnsupported",
         code: FAILED_PRECONDITION,
         text: texts::keep(text).unwrap_or(general),
@@ -232,14 +232,14 @@ pub fn unsupported_by(member_id: u64) -> Refusal {
 }
 
 /// Returns the refusal of a write that would grow a prefix beyond its limit.
-pub(crate) fn prefix_full(prefix: &[u8], is_of_keys: bool) -> Refusal {
+pub(crate) fn prefix_full(prefix: &[u8], is_of_keys: bool) -> RpcError {
     let (prefix, bound) = (prefix.escape_ascii(), if is_of_keys { "keys" } else { "bytes" });
     let text = format!(
         "cairn: the write would exceed the limit on {bound} under prefix \"{prefix}\": delete keys there, or raise \
          the limit with `cairnctl limit set`"
     );
     let general = "cairn: the write would exceed the limit of a prefix: see `cairnctl limit list`";
-    Refusal {
+    RpcError {
         symbol: "LimitPrefixFull",
         code: RESOURCE_EXHAUSTED,
         text: texts::keep(text).unwrap_or(general),

@@ -55,34 +55,34 @@ impl Drop for Delay {
 
 /// See the module. Times are nanoseconds of one clock that never goes back.
 #[derive(Debug, Default)]
-pub struct Throttle(Mutex<Inner>);
+pub struct Throttle(Mutex<ThrottleState>);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct ThrottleState {
     /// The limit and the counts. Its usage is that of the second before `second`.
     status: LimitStatus,
-    requests: Bucket,
-    bytes: Bucket,
+    requests: RateBucket,
+    bytes: RateBucket,
     /// The current second, and its requests and bytes so far.
     second: u64,
     used: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Bucket {
+struct RateBucket {
     /// 0 means no bound.
     per_second: u64,
     full_at_ns: u64,
 }
 
-impl Bucket {
-    fn without(self, now_ns: u64, tokens: u64) -> Bucket {
+impl RateBucket {
+    fn without(self, now_ns: u64, tokens: u64) -> RateBucket {
         if self.per_second == 0 {
             return self;
         }
         let cost_ns = u128::from(tokens) * u128::from(SECOND_NS) / u128::from(self.per_second);
         let cost_ns = u64::try_from(cost_ns).unwrap_or(u64::MAX);
-        Bucket { full_at_ns: self.full_at_ns.max(now_ns).saturating_add(cost_ns), ..self }
+        RateBucket { full_at_ns: self.full_at_ns.max(now_ns).saturating_add(cost_ns), ..self }
     }
 
     /// Returns the time until the bucket has no debt.
@@ -93,7 +93,7 @@ impl Bucket {
     /// A new rate begins with a full bucket, so an operator can forgive a debt.
     fn set_rate(&mut self, per_second: u64) {
         if per_second != self.per_second {
-            *self = Bucket { per_second, full_at_ns: 0 };
+            *self = RateBucket { per_second, full_at_ns: 0 };
         }
     }
 }
@@ -160,7 +160,7 @@ impl Throttle {
         inner.status.clone()
     }
 
-    fn delay(self: &Arc<Self>, inner: &mut Inner, duration: Duration) -> Option<Delay> {
+    fn delay(self: &Arc<Self>, inner: &mut ThrottleState, duration: Duration) -> Option<Delay> {
         (!duration.is_zero()).then(|| {
             inner.status.delayed += 1;
             inner.status.waiting += 1;
@@ -169,12 +169,12 @@ impl Throttle {
         })
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, ThrottleState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inner {
+impl ThrottleState {
     fn add_usage(&mut self, now_ns: u64, requests: u64, bytes: u64) {
         let second = now_ns / SECOND_NS;
         if second > self.second {

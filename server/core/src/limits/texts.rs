@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The texts of refusals that name a prefix or a member.
 //!
-//! Owns      one copy of each such text. A [`Refusal`](crate::Refusal) borrows its text for the life of the process.
+//! Owns      one copy of each such text. A [`RpcError`](crate::RpcError) borrows its text for the life of the process.
 //! Holds     at most [`TEXTS_MAX`] texts are kept. Only an operator's changes can bring a new one.
 //! Never     frees a text.
 
@@ -18,12 +18,12 @@ const TEXTS_MAX: usize = 8 * LIMITS_MAX;
 pub(crate) fn keep(text: String) -> Option<&'static str> {
     static TEXTS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let mut texts = TEXTS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(kept) = texts.get(text.as_str()) {
-        return Some(kept);
+    if let Some(interned) = texts.get(text.as_str()) {
+        return Some(interned);
     }
     (texts.len() < TEXTS_MAX).then(|| {
-        let kept: &'static str = text.leak();
-        texts.insert(kept);
-        kept
+        let interned: &'static str = text.leak();
+        texts.insert(interned);
+        interned
     })
 }

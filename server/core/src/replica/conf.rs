@@ -12,6 +12,9 @@ use cairn_proto::membershippb;
 use prost::Message;
 use raft::eraftpb;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::replica_conf::*;
+
 #[derive(Clone, PartialEq, Message)]
 struct SingleMessage {
     #[prost(int32, tag = "1")]
@@ -39,7 +42,7 @@ struct ChangeMessage {
 
 /// What happens to one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ChangeKind {
     AddVoter = 0,
     Remove = 1,
     AddLearner = 2,
@@ -49,13 +52,15 @@ pub enum Kind {
     Promote = 4,
 }
 
-impl Kind {
+impl ChangeKind {
     /// Returns the type of change that raft-rs gets to see.
     fn to_raft(self) -> eraftpb::ConfChangeType {
         match self {
-            Kind::AddVoter | Kind::Update | Kind::Promote => eraftpb::ConfChangeType::AddNode,
-            Kind::Remove => eraftpb::ConfChangeType::RemoveNode,
-            Kind::AddLearner => eraftpb::ConfChangeType::AddLearnerNode,
+            ChangeKind::AddVoter | ChangeKind::Update | ChangeKind::Promote => {
+                eraftpb::ConfChangeType::AddNode
+            }
+            ChangeKind::Remove => eraftpb::ConfChangeType::RemoveNode,
+            ChangeKind::AddLearner => eraftpb::ConfChangeType::AddLearnerNode,
         }
     }
 }
@@ -65,7 +70,7 @@ impl Kind {
 pub struct ConfChange {
     /// The id of the request, if a member proposed the change.
     pub request_id: u64,
-    pub kind: Kind,
+    pub kind: ChangeKind,
     pub member_id: u64,
     /// The cluster's id in the first changes of a cluster, otherwise 0.
     pub cluster_id: u64,
@@ -109,11 +114,11 @@ impl ConfChange {
             return Err(BadChange(format!("{} changes in one", message.changes.len())));
         };
         let kind = match (single.change_type, message.kind) {
-            (0, 0) => Kind::AddVoter,
-            (1, 0) => Kind::Remove,
-            (2, 0) => Kind::AddLearner,
-            (0, 3) => Kind::Update,
-            (0, 4) => Kind::Promote,
+            (0, 0) => ChangeKind::AddVoter,
+            (1, 0) => ChangeKind::Remove,
+            (2, 0) => ChangeKind::AddLearner,
+            (0, 3) => ChangeKind::Update,
+            (0, 4) => ChangeKind::Promote,
             other => return Err(BadChange(format!("kind {other:?}"))),
         };
         let mut context = message.context.clone();
@@ -132,11 +137,11 @@ impl ConfChange {
 
     /// Returns the change of voters and learners for Raft, or `None` if there is none.
     pub(super) fn to_raft(&self) -> Option<eraftpb::ConfChangeV2> {
-        if self.kind == Kind::Update {
+        if self.kind == ChangeKind::Update {
             return None;
         }
         let mut change_type = self.kind.to_raft();
-        if planted("learner-counted") && self.kind == Kind::AddLearner {
+        if planted("learner-counted") && self.kind == ChangeKind::AddLearner {
             change_type = eraftpb::ConfChangeType::AddNode;
         }
         let single = eraftpb::ConfChangeSingle { change_type, node_id: self.member_id, ..Default::default() };
@@ -150,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_change_survives_its_bytes_and_garbage_is_refused() {
-        use Kind::*;
+        use ChangeKind::*;
         for kind in [AddVoter, Remove, AddLearner, Update, Promote] {
             let change = ConfChange {
                 request_id: 9,

@@ -10,7 +10,7 @@ use super::{
     log::{EntryKind, LogEntry, LogError},
     message::PeerMessage,
 };
-use crate::Refusal;
+use crate::RpcError;
 use bytes::Bytes;
 
 /// A request to the member that goes through the log. `W` is what the host keeps with it.
@@ -75,7 +75,7 @@ pub enum Input<W, R> {
 
 /// A committed entry to apply.
 #[derive(Debug)]
-pub struct Committed<W> {
+pub struct CommittedEntry<W> {
     pub entry: LogEntry,
     /// What the host kept with the proposal, if this member proposed it.
     pub carried: Option<W>,
@@ -97,11 +97,11 @@ pub struct Effects<W, R> {
     /// The log has new records to sync.
     pub sync: bool,
     pub messages: Vec<PeerMessage>,
-    pub committed: Vec<Committed<W>>,
+    pub committed: Vec<CommittedEntry<W>>,
     /// The host may answer these reads once it has applied this index.
     pub reads: Vec<(u64, Vec<R>)>,
-    pub refused: Vec<(W, Refusal)>,
-    pub refused_reads: Vec<(R, Refusal)>,
+    pub refused: Vec<(W, RpcError)>,
+    pub refused_reads: Vec<(R, RpcError)>,
     /// How many rounds of reads got no answer in time and were repeated.
     pub slow_reads: u64,
     /// The new leadership, if it changed.
@@ -116,12 +116,12 @@ pub struct Effects<W, R> {
     /// The cluster removed this member. The host stops it after its peers had time to learn of the removal.
     pub removed: bool,
     /// Why the member must stop. The host must not call the replica again.
-    pub failed: Option<Stopped>,
+    pub failed: Option<ReplicaError>,
 }
 
 /// Why a replica cannot continue.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Stopped {
+pub enum ReplicaError {
     /// The log accepts no more records, or cannot be read.
     #[error("{0}")]
     Log(#[from] LogError),

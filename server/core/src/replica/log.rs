@@ -15,6 +15,9 @@ use raft::{
 };
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::replica_log::*;
+
 /// One entry of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEntry {
@@ -73,7 +76,7 @@ pub enum LogError {
 }
 
 /// The log under a replica. The replica shares it with the thread that syncs it.
-pub trait Log: Send + Sync {
+pub trait RaftLog: Send + Sync {
     /// Appends records, which are readable at once. Returns the number of their batch. They are durable after a sync
     /// that covers this batch. An entry with index i replaces all earlier entries with index i and above.
     ///
@@ -91,7 +94,7 @@ pub trait Log: Send + Sync {
     fn last_index(&self) -> u64;
 }
 
-impl Log for Wal {
+impl RaftLog for Wal {
     fn append(&self, entries: &[LogEntry], promise: Option<Promise>) -> Result<u64, LogError> {
         let mut batch = 0;
         let mut records: Vec<Record> = Vec::with_capacity(entries.len() + 1);
@@ -152,7 +155,7 @@ const APPEND_BYTES: usize = 4 << 20;
 
 /// The log as raft-rs uses it.
 pub(super) struct LogStorage {
-    log: Arc<dyn Log>,
+    log: Arc<dyn RaftLog>,
     initial: RaftState,
     /// Why entries could not be read. If raft-rs got this error, it would end the process. It continues if it gets
     /// fewer entries than it asked for, so the replica checks this field after each step.
@@ -162,7 +165,7 @@ pub(super) struct LogStorage {
 }
 
 impl LogStorage {
-    pub fn new(log: Arc<dyn Log>, promise: Promise, voters: Vec<u64>, learners: Vec<u64>) -> LogStorage {
+    pub fn new(log: Arc<dyn RaftLog>, promise: Promise, voters: Vec<u64>, learners: Vec<u64>) -> LogStorage {
         let hard_state = HardState {
             term: promise.term,
             vote: promise.vote,

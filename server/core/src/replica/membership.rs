@@ -8,7 +8,7 @@
 
 use super::{
     Effects, Replica,
-    conf::{ConfChange, Kind},
+    conf::{ChangeKind, ConfChange},
 };
 use crate::mutants::planted;
 use raft::eraftpb::{self, EntryType};
@@ -19,7 +19,7 @@ impl<W, R> Replica<W, R> {
     /// the only member that knew.
     pub(super) fn leave(&mut self, effects: &mut Effects<W, R>) {
         let Some(removal) = self.leaving else { return };
-        if self.told_commit >= removal {
+        if self.announced_commit >= removal {
             self.leaving = None;
             effects.removed = true;
         } else if self.leads()
@@ -47,29 +47,29 @@ impl<W, R> Replica<W, R> {
             self.node.transfer_leader(other);
             return;
         }
-        let (data, carried) = self.proposals.next_change().expect("there is one");
+        let (data, context) = self.proposals.next_change().expect("there is one");
         let entry = eraftpb::Entry { entry_type: EntryType::EntryConfChangeV2, data, ..Default::default() };
-        self.append(vec![entry], Vec::from_iter(carried), effects);
+        self.append(vec![entry], Vec::from_iter(context), effects);
     }
 
     pub(super) fn on_conf_applied(&mut self, index: u64, change: Option<ConfChange>) {
         self.change_committed = self.change_committed.max(index);
         if let Some(change) = change {
-            if change.kind == Kind::Remove && change.member_id == self.node.raft.id {
+            if change.kind == ChangeKind::Remove && change.member_id == self.node.raft.id {
                 // For Raft this member stays in the cluster until the others continue without it.
                 self.leaving = Some(index);
                 self.on_applied(index);
                 return;
             }
-            let told = change.kind != Kind::Promote || !planted("promotion-not-told-to-raft");
-            if let Some(for_raft) = change.to_raft().filter(|_| told) {
+            let informs_raft = change.kind != ChangeKind::Promote || !planted("promotion-not-told-to-raft");
+            if let Some(for_raft) = change.to_raft().filter(|_| informs_raft) {
                 // The state checked the change against its members, so Raft accepts it.
                 self.node
                     .apply_conf_change(&for_raft)
                     .expect("the state checked this change of the membership");
                 self.drawn_for = None;
             }
-            if change.kind == Kind::Remove {
+            if change.kind == ChangeKind::Remove {
                 self.sending.remove(&change.member_id);
             }
         }

@@ -4,7 +4,7 @@
 //! Owns      the form of a message between members, its translation to raft-rs's form, and the rules for a valid
 //!           message.
 //! Holds     1. the bytes from peers are read with our own messages, never with those of raft-rs;
-//!           2. raft-rs ends the process for some invalid messages: [`judge`] lets none of them pass.
+//!           2. raft-rs ends the process for some invalid messages: [`validate`] lets none of them pass.
 //! Never     decides what a message means: Raft does.
 
 use super::{
@@ -187,7 +187,7 @@ impl PeerEntry {
         u8::try_from(self.kind).ok().and_then(EntryKind::from_number)
     }
 
-    /// Converts the entry for the log. [`judge`] has checked its kind.
+    /// Converts the entry for the log. [`validate`] has checked its kind.
     pub(super) fn into_log(self) -> LogEntry {
         let kind = self.log_kind().expect("a message that was judged has known kinds");
         LogEntry { index: self.index, term: self.term, kind, data: self.data }
@@ -198,24 +198,24 @@ impl PeerEntry {
 /// acknowledgements up to a higher index. So a turn with many inputs sends one message to each peer.
 pub(super) fn gather(messages: &mut Vec<PeerMessage>) {
     let mut last: Vec<(u64, usize)> = Vec::new();
-    let mut kept: Vec<PeerMessage> = Vec::with_capacity(messages.len());
+    let mut merged: Vec<PeerMessage> = Vec::with_capacity(messages.len());
     for message in messages.drain(..) {
         if message.is_urgent() {
-            kept.push(message);
+            merged.push(message);
             continue;
         }
-        let place = last.iter_mut().find(|(to, _)| *to == message.to);
-        let Some((_, at)) = place else {
-            last.push((message.to, kept.len()));
-            kept.push(message);
+        let slot = last.iter_mut().find(|(to, _)| *to == message.to);
+        let Some((_, at)) = slot else {
+            last.push((message.to, merged.len()));
+            merged.push(message);
             continue;
         };
-        if let Some(message) = kept[*at].absorb(message) {
-            *at = kept.len();
-            kept.push(message);
+        if let Some(message) = merged[*at].absorb(message) {
+            *at = merged.len();
+            merged.push(message);
         }
     }
-    *messages = kept;
+    *messages = merged;
 }
 
 impl PeerMessage {
@@ -246,7 +246,7 @@ impl PeerMessage {
 
 /// The state of this member when a message arrives.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Known {
+pub(super) struct LocalState {
     pub id: u64,
     pub term: u64,
     pub leader: u64,
@@ -257,7 +257,7 @@ pub(super) struct Known {
 
 /// What to do with a message.
 #[derive(PartialEq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum MessageDecision {
     Step(MessageKind),
     /// The message is outdated, or of no use now.
     Drop,
@@ -270,16 +270,16 @@ pub(super) enum Verdict {
 }
 
 /// Checks a message against Raft's rules, so that raft-rs sees only valid ones.
-pub(super) fn judge(m: &PeerMessage, known: &Known) -> Verdict {
-    let Some(kind) = m.kind() else { return Verdict::Refuse("a kind of message that is not known") };
+pub(super) fn validate(m: &PeerMessage, known: &LocalState) -> MessageDecision {
+    let Some(kind) = m.kind() else { return MessageDecision::Refuse("a kind of message that is not known") };
     match rules(m, kind, known) {
-        Err(why) => Verdict::Refuse(why),
+        Err(reason) => MessageDecision::Refuse(reason),
         Ok(()) => in_time(m, kind, known),
     }
 }
 
 /// Checks the rules that do not depend on this member's state.
-fn rules(m: &PeerMessage, kind: MessageKind, known: &Known) -> Result<(), &'static str> {
+fn rules(m: &PeerMessage, kind: MessageKind, known: &LocalState) -> Result<(), &'static str> {
     use MessageKind::*;
     let must = |holds: bool, why| if holds { Ok(()) } else { Err(why) };
     must(m.to == known.id, "a message for another member")?;
@@ -356,22 +356,26 @@ fn propose(m: &PeerMessage) -> Result<(), &'static str> {
 }
 
 /// Checks the rules for a message of the current term, and drops messages that are of no use now.
-fn in_time(m: &PeerMessage, kind: MessageKind, known: &Known) -> Verdict {
+fn in_time(m: &PeerMessage, kind: MessageKind, known: &LocalState) -> MessageDecision {
     use MessageKind::*;
     let current = m.term == known.term;
     match kind {
         Append | Heartbeat if current && ![0, m.from].contains(&known.leader) => {
-            Verdict::Refuse("a second leader of one term")
+            MessageDecision::Refuse("a second leader of one term")
         }
         // A leader's heartbeat never names a commit index above what this member acknowledged.
-        Heartbeat if m.term >= known.term && m.commit > known.last => Verdict::Lost { commit: m.commit },
+        Heartbeat if m.term >= known.term && m.commit > known.last => {
+            MessageDecision::Lost { commit: m.commit }
+        }
         AppendResponse if current && known.leads && m.index > known.last && !m.reject => {
-            Verdict::Refuse("an entry acknowledged that was never sent")
+            MessageDecision::Refuse("an entry acknowledged that was never sent")
         }
         // raft-rs asserts that a new leader has persisted its log.
-        TimeoutNow if !current || m.from != known.leader || known.persisted < known.last => Verdict::Drop,
-        ReadIndex if !known.leads => Verdict::Drop,
-        _ => Verdict::Step(kind),
+        TimeoutNow if !current || m.from != known.leader || known.persisted < known.last => {
+            MessageDecision::Drop
+        }
+        ReadIndex if !known.leads => MessageDecision::Drop,
+        _ => MessageDecision::Step(kind),
     }
 }
 
@@ -379,7 +383,7 @@ fn in_time(m: &PeerMessage, kind: MessageKind, known: &Known) -> Verdict {
 mod tests {
     use super::*;
 
-    const US: Known = Known { id: 1, term: 5, leader: 2, leads: false, last: 9, persisted: 9 };
+    const US: LocalState = LocalState { id: 1, term: 5, leader: 2, leads: false, last: 9, persisted: 9 };
 
     fn message(kind: MessageKind) -> PeerMessage {
         PeerMessage { kind: kind as i32, to: 1, from: 2, term: 5, ..Default::default() }
@@ -390,7 +394,7 @@ mod tests {
     }
 
     fn refused(m: &PeerMessage) -> bool {
-        matches!(judge(m, &US), Verdict::Refuse(_))
+        matches!(validate(m, &US), MessageDecision::Refuse(_))
     }
 
     #[test]
@@ -446,7 +450,7 @@ mod tests {
     fn nothing_that_would_end_the_process_passes() {
         use MessageKind::*;
         let append = |index, log_term, entries| PeerMessage { index, log_term, entries, ..message(Append) };
-        assert_eq!(judge(&append(9, 5, vec![entry(10, 5)]), &US), Verdict::Step(Append));
+        assert_eq!(validate(&append(9, 5, vec![entry(10, 5)]), &US), MessageDecision::Step(Append));
         // raft-rs takes an index after the end of our log with term 0 for a match.
         assert!(refused(&append(20, 0, vec![])));
         assert!(refused(&append(0, 3, vec![])));
@@ -487,7 +491,7 @@ mod tests {
             ..message(MessageKind::Propose)
         };
         let compact = Command::Compact(cairn_proto::etcdserverpb::CompactionRequest::default()).encode(7);
-        assert_eq!(judge(&propose(0, &compact), &US), Verdict::Step(MessageKind::Propose));
+        assert_eq!(validate(&propose(0, &compact), &US), MessageDecision::Step(MessageKind::Propose));
         assert!(refused(&propose(0, b"\xff\xff")));
         assert!(refused(&propose(1, &compact)));
         assert!(refused(&propose(2, &compact)));
@@ -498,23 +502,31 @@ mod tests {
     fn what_comes_at_the_wrong_time_is_dropped_and_lost_entries_are_seen() {
         use MessageKind::*;
         assert_eq!(
-            judge(&PeerMessage { commit: 10, ..message(Heartbeat) }, &US),
-            Verdict::Lost { commit: 10 }
+            validate(&PeerMessage { commit: 10, ..message(Heartbeat) }, &US),
+            MessageDecision::Lost { commit: 10 }
         );
         let old = PeerMessage { commit: 10, term: 4, ..message(Heartbeat) };
-        assert_eq!(judge(&old, &US), Verdict::Step(Heartbeat), "an old leader knows nothing of now");
-        assert_eq!(judge(&PeerMessage { from: 3, ..message(TimeoutNow) }, &US), Verdict::Drop);
-        assert_eq!(judge(&message(TimeoutNow), &US), Verdict::Step(TimeoutNow));
-        let writing = Known { persisted: 8, ..US };
-        assert_eq!(judge(&message(TimeoutNow), &writing), Verdict::Drop, "nobody campaigns while it writes");
+        assert_eq!(
+            validate(&old, &US),
+            MessageDecision::Step(Heartbeat),
+            "an old leader knows nothing of now"
+        );
+        assert_eq!(validate(&PeerMessage { from: 3, ..message(TimeoutNow) }, &US), MessageDecision::Drop);
+        assert_eq!(validate(&message(TimeoutNow), &US), MessageDecision::Step(TimeoutNow));
+        let writing = LocalState { persisted: 8, ..US };
+        assert_eq!(
+            validate(&message(TimeoutNow), &writing),
+            MessageDecision::Drop,
+            "nobody campaigns while it writes"
+        );
         for kind in [Append, Heartbeat] {
             let second = PeerMessage { from: 3, commit: 10, ..message(kind) };
             assert!(refused(&second), "member 2 leads in this term");
             assert!(!refused(&PeerMessage { term: 6, ..second }), "in another it may be this one");
         }
-        let leading = Known { leads: true, leader: 1, ..US };
+        let leading = LocalState { leads: true, leader: 1, ..US };
         let ack = PeerMessage { index: 10, ..message(AppendResponse) };
-        assert!(matches!(judge(&ack, &leading), Verdict::Refuse(_)));
-        assert!(matches!(judge(&message(Heartbeat), &leading), Verdict::Refuse(_)));
+        assert!(matches!(validate(&ack, &leading), MessageDecision::Refuse(_)));
+        assert!(matches!(validate(&message(Heartbeat), &leading), MessageDecision::Refuse(_)));
     }
 }

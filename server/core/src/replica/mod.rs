@@ -10,37 +10,40 @@
 //! Never     applies entries, reads a clock, uses unseeded random numbers, or waits for a disk.
 
 pub mod conf;
-mod gathered;
+mod election;
 #[cfg(feature = "mutants")]
 mod invariants;
 mod io;
 pub mod log;
 mod membership;
 pub mod message;
+mod proposal_buffer;
 mod proposals;
 mod proposing;
 mod reads;
 mod receiving;
-mod turns;
 
 use crate::{LogIndex, MemberId, Term, mutants::planted};
 use bytes::Bytes;
 use cairn_proto::errors;
 use conf::ConfChange;
-use gathered::Gathered;
-pub use io::{Committed, Effects, Input, Leadership, Proposal, Stopped};
-use log::{EntryKind, Log, LogEntry, LogStorage, Promise, from_raft};
+pub use io::{CommittedEntry, Effects, Input, Leadership, Proposal, ReplicaError};
+use log::{EntryKind, LogEntry, LogStorage, Promise, RaftLog, from_raft};
 use message::{PeerEntry, PeerMessage, gather};
-use proposals::Proposals;
+use proposal_buffer::ProposalBuffer;
+use proposals::PendingProposals;
 use raft::{
     Config, RawNode, StateRole,
     eraftpb::{self, Message},
 };
-use reads::Reads;
+use reads::PendingReads;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::replica::*;
 
 /// The old name of [`message`].
 #[deprecated(note = "use `message`")]
@@ -83,7 +86,7 @@ pub struct ReplicaConfig {
 
 /// Why a replica cannot start. Raft would panic or damage data.
 #[derive(Debug, thiserror::Error)]
-pub enum StartRefused {
+pub enum ReplicaStartError {
     #[error("the log ends at entry {last}, but entry {known} is known to be committed: entries were lost")]
     EntriesLost { last: u64, known: u64 },
     #[error("the log begins at entry {first}, but only {applied} entries are applied")]
@@ -105,7 +108,7 @@ struct InSync {
 /// See the module.
 pub struct Replica<W, R> {
     node: RawNode<LogStorage>,
-    log: Arc<dyn Log>,
+    log: Arc<dyn RaftLog>,
     seed: u64,
     draws: u64,
     /// The term, role and leader for which the timeout was drawn.
@@ -113,21 +116,21 @@ pub struct Replica<W, R> {
     staggered: bool,
     election_ticks: usize,
     timeout: usize,
-    patience_ms: u64,
-    proposals: Proposals<W>,
-    gathered: Gathered<W>,
+    timeout_ms: u64,
+    proposals: PendingProposals<W>,
+    gathered: ProposalBuffer<W>,
     in_sync: VecDeque<InSync>,
     durable_term: u64,
     /// The recorded commit index, and the commit index in the newest durable record.
     recorded_commit: u64,
     durable_commit: u64,
     /// The highest commit index that a leader reported since the start.
-    told_commit: u64,
+    announced_commit: u64,
     /// The entry that removed this member, once it is applied.
     leaving: Option<u64>,
     /// The newest change of the membership that is committed, as far as this member knows.
     change_committed: u64,
-    reads: Reads<R>,
+    reads: PendingReads<R>,
     leadership: Leadership,
     /// The last index of the log when this member became the only one in this run. Until then, lost members may have
     /// shown clients entries up to there.
@@ -155,17 +158,17 @@ impl<W, R> Replica<W, R> {
     ///
     /// # Errors
     /// If the log does not fit the state.
-    pub fn new(config: ReplicaConfig, log: Arc<dyn Log>) -> Result<Replica<W, R>, StartRefused> {
+    pub fn new(config: ReplicaConfig, log: Arc<dyn RaftLog>) -> Result<Replica<W, R>, ReplicaStartError> {
         let mut promise = config.promise;
         if !planted("commit-behind-applied-at-open") {
             promise.commit = promise.commit.max(config.applied);
         }
         let (first, last) = (log.first_index(), log.last_index());
         if promise.commit > last {
-            return Err(StartRefused::EntriesLost { last, known: promise.commit });
+            return Err(ReplicaStartError::EntriesLost { last, known: promise.commit });
         }
         if first > config.applied + 1 {
-            return Err(StartRefused::Gap { first, applied: config.applied });
+            return Err(ReplicaStartError::Gap { first, applied: config.applied });
         }
         let storage = LogStorage::new(log.clone(), promise, config.voters, config.learners);
         let raft_config = Config {
@@ -181,8 +184,8 @@ impl<W, R> Replica<W, R> {
             ..Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let node =
-            RawNode::new(&raft_config, storage, &logger).map_err(|e| StartRefused::Raft(e.to_string()))?;
+        let node = RawNode::new(&raft_config, storage, &logger)
+            .map_err(|e| ReplicaStartError::Raft(e.to_string()))?;
         let mut replica = Replica {
             node,
             log,
@@ -192,17 +195,17 @@ impl<W, R> Replica<W, R> {
             staggered: config.staggered,
             election_ticks: config.election_ticks,
             timeout: config.election_ticks,
-            patience_ms: config.patience_ms,
-            proposals: Proposals::default(),
-            gathered: Gathered::default(),
+            timeout_ms: config.patience_ms,
+            proposals: PendingProposals::default(),
+            gathered: ProposalBuffer::default(),
             in_sync: VecDeque::new(),
             durable_term: promise.term,
             recorded_commit: promise.commit,
             durable_commit: promise.commit,
-            told_commit: 0,
+            announced_commit: 0,
             leaving: None,
             change_committed: 0,
-            reads: Reads::new(config.boot_nonce),
+            reads: PendingReads::new(config.boot_nonce),
             leadership: Leadership { term: promise.term, ..Leadership::default() },
             alone_after: 0,
             was_alone: true,
@@ -340,7 +343,7 @@ impl<W, R> Replica<W, R> {
         // This must happen before Raft's own tick. That tick may end the leadership while this member's own proposals
         // are still in `gathered`.
         if !self.leads() {
-            self.gathered.expire(now_ms, self.patience_ms);
+            self.gathered.expire(now_ms, self.timeout_ms);
         }
         // raft-rs asserts that a new leader has persisted its log. So the time until a member campaigns stands still
         // while its own log is being written.
@@ -348,10 +351,10 @@ impl<W, R> Replica<W, R> {
             self.node.tick();
         }
         let mut late = Vec::new();
-        effects.slow_reads += self.reads.tick(now_ms, self.patience_ms, &mut late);
+        effects.slow_reads += self.reads.tick(now_ms, self.timeout_ms, &mut late);
         effects.refused_reads.extend(late.into_iter().map(|read| (read, errors::TIMEOUT)));
         let has_leader = self.reachable_leader().is_some();
-        self.proposals.tick(now_ms, self.patience_ms, has_leader, &mut effects.refused);
+        self.proposals.tick(now_ms, self.timeout_ms, has_leader, &mut effects.refused);
         let (first, progress) = (self.log.first_index(), self.node.raft.prs());
         self.sending.retain(|peer, ticks| {
             let caught_up = progress.get(*peer).is_none_or(|progress| progress.matched + 1 >= first);
@@ -364,7 +367,7 @@ impl<W, R> Replica<W, R> {
                 }
             }
         });
-        self.ask(now_ms);
+        self.request_read_index(now_ms);
     }
 
     /// Skips ticks while there is no leader. Nothing else counts ticks at that time.
@@ -379,10 +382,10 @@ impl<W, R> Replica<W, R> {
     /// Starts one round for all reads that wait at this moment.
     fn on_read(&mut self, now_ms: u64, reads: Vec<R>) {
         self.reads.push(now_ms, reads);
-        self.ask(now_ms);
+        self.request_read_index(now_ms);
     }
 
-    fn ask(&mut self, now_ms: u64) {
+    fn request_read_index(&mut self, now_ms: u64) {
         if let Some(context) = self.reads.begin(now_ms) {
             self.node.read_index(context);
         }
@@ -438,7 +441,7 @@ impl<W, R> Replica<W, R> {
                 return;
             }
             for state in ready.take_read_states() {
-                if let Some(reads) = self.reads.answered(&state.request_ctx) {
+                if let Some(reads) = self.reads.on_response(&state.request_ctx) {
                     effects.reads.push((state.index, reads));
                 }
             }
@@ -524,7 +527,7 @@ impl<W, R> Replica<W, R> {
         for entry in committed {
             let entry = from_raft(entry);
             let carried = self.proposals.committed(&entry, &mut effects.refused);
-            effects.committed.push(Committed { entry, carried });
+            effects.committed.push(CommittedEntry { entry, carried });
         }
     }
 
@@ -556,14 +559,14 @@ impl<W, R> Replica<W, R> {
             let led = Some((MemberId(now.leader), Term(now.term)));
             // Without a leader, reads wait for one as long as their timeout allows (KV-25).
             if std::mem::replace(&mut self.led_by, led).is_some_and(|before| led != Some(before)) {
-                let asked = self.reads.abort();
-                effects.refused_reads.extend(asked.map(|read| (read, errors::LEADER_CHANGED)));
+                let aborted = self.reads.abort();
+                effects.refused_reads.extend(aborted.map(|read| (read, errors::LEADER_CHANGED)));
             }
         }
-        let mut again = Vec::new();
+        let mut retries = Vec::new();
         if before.leads && !leads {
-            again.append(&mut self.proposals.deposed(now_ms));
-            again.append(&mut self.gathered.own);
+            retries.append(&mut self.proposals.deposed(now_ms));
+            retries.append(&mut self.gathered.own);
         }
         if leads {
             let last = self.node.raft.raft_log.last_index();
@@ -577,8 +580,8 @@ impl<W, R> Replica<W, R> {
                 self.hand_on(now.leader, orphans, 1, effects);
             }
         }
-        let proposes = !again.is_empty() || now.leader != 0 && self.proposals.wait();
-        self.on_propose(now_ms, again, effects);
+        let proposes = !retries.is_empty() || now.leader != 0 && self.proposals.wait();
+        self.on_propose(now_ms, retries, effects);
         proposes
     }
 }

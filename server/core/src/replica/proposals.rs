@@ -14,11 +14,11 @@ use super::{
     message::PeerEntry,
 };
 use crate::{
-    RETRY_ELSEWHERE, Refusal, command,
+    RETRY_ELSEWHERE, RpcError, command,
     mutants::planted,
     replica::{
         Proposal,
-        conf::{ConfChange, Kind},
+        conf::{ChangeKind, ConfChange},
     },
 };
 use bytes::Bytes;
@@ -26,13 +26,13 @@ use cairn_proto::errors;
 use std::collections::{BTreeMap, VecDeque};
 
 /// See the module.
-pub(super) struct Proposals<W> {
+pub(super) struct PendingProposals<W> {
     /// Entries that this member appended as leader: the index, the term, and what the host kept.
     proposed: VecDeque<(u64, u64, W)>,
     /// When this member lost the leadership, while it still has entries of its own.
     deposed_ms: Option<u64>,
     /// Proposals that were sent to another leader, by request id.
-    forwarded: BTreeMap<u64, Forwarded<W>>,
+    forwarded: BTreeMap<u64, ForwardedProposal<W>>,
     /// Proposals that wait for a leader (LIMIT-7), with the time when each began to wait.
     leaderless: VecDeque<(u64, Proposal<W>)>,
     /// Changes of the membership that wait until the previous one is applied. The second part is set if this member
@@ -42,11 +42,11 @@ pub(super) struct Proposals<W> {
     decided_term: u64,
 }
 
-struct Forwarded<W> {
+struct ForwardedProposal<W> {
     since_ms: u64,
     kind: EntryKind,
     data: Bytes,
-    carried: W,
+    context: W,
     /// The term of the leader that got it.
     term: u64,
     /// Ticks since this member learned that the proposal may be lost.
@@ -57,7 +57,7 @@ struct Forwarded<W> {
 /// leader to the new one.
 const DOUBTED_TICKS: u32 = 2;
 
-impl<W> Forwarded<W> {
+impl<W> ForwardedProposal<W> {
     /// Counts a tick, and returns whether the proposal must be lost. It may be lost if an entry of a later term is
     /// committed, or if the connection broke. It counts as lost if it then does not appear in time. Ticks without a
     /// leader do not count, because no entry can appear then.
@@ -80,9 +80,9 @@ fn id_of(is_normal: bool, data: &Bytes) -> Option<u64> {
     }
 }
 
-impl<W> Default for Proposals<W> {
+impl<W> Default for PendingProposals<W> {
     fn default() -> Self {
-        Proposals {
+        PendingProposals {
             proposed: VecDeque::new(),
             deposed_ms: None,
             forwarded: BTreeMap::new(),
@@ -93,7 +93,7 @@ impl<W> Default for Proposals<W> {
     }
 }
 
-impl<W> Proposals<W> {
+impl<W> PendingProposals<W> {
     pub fn len(&self) -> usize {
         self.proposed.len() + self.forwarded.len() + self.leaderless.len() + self.changes.len()
     }
@@ -104,20 +104,20 @@ impl<W> Proposals<W> {
         &mut self,
         first: u64,
         term: u64,
-        carried: impl IntoIterator<Item = W>,
-        refused: &mut Vec<(W, Refusal)>,
+        context: impl IntoIterator<Item = W>,
+        refused: &mut Vec<(W, RpcError)>,
     ) {
         while self.proposed.back().is_some_and(|(index, ..)| *index >= first) {
             let (_, _, waiting) = self.proposed.pop_back().expect("it is the back");
             refused.push((waiting, errors::TIMEOUT_DUE_TO_LEADER_FAIL));
         }
-        self.proposed.extend((first..).zip(carried).map(|(index, carried)| (index, term, carried)));
+        self.proposed.extend((first..).zip(context).map(|(index, context)| (index, term, context)));
     }
 
     /// Records that a proposal is sent to the leader of `term`.
     pub fn forward(&mut self, since_ms: u64, term: u64, proposal: Proposal<W>) {
-        let Proposal { id, kind, data, carried, .. } = proposal;
-        self.forwarded.insert(id, Forwarded { since_ms, kind, data, carried, term, doubted: None });
+        let Proposal { id, kind, data, carried: context, .. } = proposal;
+        self.forwarded.insert(id, ForwardedProposal { since_ms, kind, data, context, term, doubted: None });
     }
 
     /// Takes back proposals that could not be sent to the leader. They wait for a leader again, but their timeout
@@ -126,9 +126,10 @@ impl<W> Proposals<W> {
         for entry in entries {
             let Some(id) = id_of(entry.kind == EntryKind::Normal as i32, &entry.data) else { continue };
             let Some(back) = self.forwarded.remove(&id) else { continue };
-            let Forwarded { since_ms, kind, data, carried, .. } = back;
+            let ForwardedProposal { since_ms, kind, data, context, .. } = back;
             let at = self.leaderless.partition_point(|(since, _)| *since <= since_ms);
-            self.leaderless.insert(at, (since_ms, Proposal { id, kind, leader_only: false, data, carried }));
+            self.leaderless
+                .insert(at, (since_ms, Proposal { id, kind, leader_only: false, data, carried: context }));
         }
     }
 
@@ -169,13 +170,13 @@ impl<W> Proposals<W> {
     }
 
     pub fn next_change(&mut self) -> Option<(Bytes, Option<W>)> {
-        self.changes.pop_front().map(|(data, ours)| (data, ours.map(|(_, carried)| carried)))
+        self.changes.pop_front().map(|(data, ours)| (data, ours.map(|(_, context)| context)))
     }
 
     /// Returns whether the next change removes the member `id`.
     pub fn next_change_removes(&self, id: u64) -> bool {
         let next = self.changes.front().and_then(|(data, _)| ConfChange::decode(data).ok());
-        next.is_some_and(|change| change.kind == Kind::Remove && change.member_id == id)
+        next.is_some_and(|change| change.kind == ChangeKind::Remove && change.member_id == id)
     }
 
     /// Takes the changes that other members forwarded to this one, which no longer leads.
@@ -197,19 +198,19 @@ impl<W> Proposals<W> {
         self.deposed_ms = Some(now_ms);
         let own = self.take_changes(true).into_iter();
         let own = own.filter_map(|(data, ours)| ours.map(|(id, w)| (id, data, w)));
-        own.map(|(id, data, carried)| Proposal {
+        own.map(|(id, data, context)| Proposal {
             id,
             kind: EntryKind::ConfChangeV2,
             leader_only: false,
             data,
-            carried,
+            carried: context,
         })
         .collect()
     }
 
     /// Notes that this member leads again, with a log that ends at `last`. Entries that it appended after that are
     /// lost.
-    pub fn elected(&mut self, last: u64, refused: &mut Vec<(W, Refusal)>) {
+    pub fn elected(&mut self, last: u64, refused: &mut Vec<(W, RpcError)>) {
         self.deposed_ms = None;
         while self.proposed.back().is_some_and(|(index, ..)| *index > last) {
             let (.., waiting) = self.proposed.pop_back().expect("it is the back");
@@ -219,7 +220,7 @@ impl<W> Proposals<W> {
 
     /// Returns what the host kept with a committed entry, if this member proposed it. Refuses this member's older
     /// proposals that are still not committed. They never will be, because terms never decrease along the log.
-    pub fn committed(&mut self, entry: &LogEntry, refused: &mut Vec<(W, Refusal)>) -> Option<W> {
+    pub fn committed(&mut self, entry: &LogEntry, refused: &mut Vec<(W, RpcError)>) -> Option<W> {
         self.decided_term = self.decided_term.max(entry.term);
         while let Some((index, term, _)) = self.proposed.front() {
             if *index > entry.index && *term >= entry.term {
@@ -239,29 +240,29 @@ impl<W> Proposals<W> {
         }
         let id = id_of(entry.kind == EntryKind::Normal, &entry.data)?;
         self.forwarded.get(&id).filter(|forwarded| forwarded.data == entry.data)?;
-        self.forwarded.remove(&id).map(|forwarded| forwarded.carried)
+        self.forwarded.remove(&id).map(|forwarded| forwarded.context)
     }
 
-    /// Counts a tick. Refuses lost proposals, and proposals that have waited longer than `patience_ms`.
-    pub fn tick(&mut self, now_ms: u64, patience_ms: u64, has_leader: bool, refused: &mut Vec<(W, Refusal)>) {
-        let late = |since_ms: u64| now_ms >= since_ms.saturating_add(patience_ms);
+    /// Counts a tick. Refuses lost proposals, and proposals that have waited longer than `timeout_ms`.
+    pub fn tick(&mut self, now_ms: u64, timeout_ms: u64, has_leader: bool, refused: &mut Vec<(W, RpcError)>) {
+        let late = |since_ms: u64| now_ms >= since_ms.saturating_add(timeout_ms);
         while self.leaderless.front().is_some_and(|(since_ms, _)| late(*since_ms)) {
             let (_, proposal) = self.leaderless.pop_front().expect("it is the front");
             refused.push((proposal.carried, errors::CONTEXT_DEADLINE_EXCEEDED));
         }
         let decided_term = self.decided_term;
-        let given_up = self.forwarded.extract_if(.., |_, forwarded| {
+        let expired = self.forwarded.extract_if(.., |_, forwarded| {
             forwarded.is_lost(decided_term, has_leader) || late(forwarded.since_ms)
         });
-        refused.extend(given_up.map(|(_, forwarded)| {
-            let why = if late(forwarded.since_ms) {
+        refused.extend(expired.map(|(_, forwarded)| {
+            let error = if late(forwarded.since_ms) {
                 errors::TIMEOUT
             } else if forwarded.term < decided_term {
                 errors::TIMEOUT_DUE_TO_LEADER_FAIL
             } else {
                 errors::TIMEOUT_DUE_TO_CONNECTION_LOST
             };
-            (forwarded.carried, why)
+            (forwarded.context, error)
         }));
         if self.deposed_ms.is_some_and(late) {
             self.deposed_ms = None;
@@ -271,12 +272,12 @@ impl<W> Proposals<W> {
     }
 
     /// Refuses everything, because the member stops. Clients may repeat only what reached no log and no leader.
-    pub fn drain(&mut self, refused: &mut Vec<(W, Refusal)>) {
+    pub fn drain(&mut self, refused: &mut Vec<(W, RpcError)>) {
         refused.extend(self.leaderless.drain(..).map(|(_, proposal)| (proposal.carried, RETRY_ELSEWHERE)));
-        refused.extend(self.proposed.drain(..).map(|(.., carried)| (carried, errors::STOPPED)));
+        refused.extend(self.proposed.drain(..).map(|(.., context)| (context, errors::STOPPED)));
         let forwarded = std::mem::take(&mut self.forwarded).into_values();
-        refused.extend(forwarded.map(|forwarded| (forwarded.carried, errors::STOPPED)));
+        refused.extend(forwarded.map(|forwarded| (forwarded.context, errors::STOPPED)));
         let changes = self.changes.drain(..).filter_map(|(_, ours)| ours);
-        refused.extend(changes.map(|(_, carried)| (carried, RETRY_ELSEWHERE)));
+        refused.extend(changes.map(|(_, context)| (context, RETRY_ELSEWHERE)));
     }
 }

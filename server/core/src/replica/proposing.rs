@@ -10,10 +10,10 @@
 
 use super::{
     BYTES_PER_APPEND, Proposal, Replica,
-    gathered::Gathered,
     io::Effects,
     log::EntryKind,
     message::{BYTES_PER_MESSAGE, HOPS_MAX, MessageKind, PeerEntry, PeerMessage},
+    proposal_buffer::ProposalBuffer,
 };
 use crate::mutants::planted;
 use bytes::Bytes;
@@ -104,22 +104,22 @@ impl<W, R> Replica<W, R> {
         let own = due.own.into_iter().map(|proposal| (proposal.data, Some(proposal.carried)));
         let others = due.others.into_iter().map(|entry| (entry.data, None));
         // Raft sends one append for each proposal message, so none may exceed the size of an append.
-        let (mut entries, mut carried, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (data, kept) in own.chain(others) {
+        let (mut entries, mut context, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (data, own_context) in own.chain(others) {
             if bytes + data.len() > BYTES_PER_APPEND && !entries.is_empty() {
-                self.append(std::mem::take(&mut entries), std::mem::take(&mut carried), effects);
+                self.append(std::mem::take(&mut entries), std::mem::take(&mut context), effects);
                 bytes = 0;
             }
             bytes += data.len();
             entries.push(eraftpb::Entry { entry_type: EntryType::EntryNormal, data, ..Default::default() });
-            carried.extend(kept);
+            context.extend(own_context);
         }
-        self.append(entries, carried, effects);
+        self.append(entries, context, effects);
     }
 
     /// Forwards proposals from other members to the leader, because this member does not lead.
     pub(super) fn hand_on_gathered(&mut self, effects: &mut Effects<W, R>) {
-        let Gathered { own, others, hops, .. } = std::mem::take(&mut self.gathered);
+        let ProposalBuffer { own, others, hops, .. } = std::mem::take(&mut self.gathered);
         assert!(own.is_empty(), "its own were taken when it stopped leading");
         if hops < HOPS_MAX && !others.is_empty() {
             self.hand_on(self.node.raft.leader_id, others, hops + 1, effects);
@@ -129,7 +129,7 @@ impl<W, R> Replica<W, R> {
     pub(super) fn append(
         &mut self,
         entries: Vec<eraftpb::Entry>,
-        carried: Vec<W>,
+        context: Vec<W>,
         effects: &mut Effects<W, R>,
     ) {
         if entries.is_empty() {
@@ -140,8 +140,8 @@ impl<W, R> Replica<W, R> {
         let mut message = Message { from: self.node.raft.id, entries: entries.into(), ..Default::default() };
         message.set_msg_type(MessageType::MsgPropose);
         match self.node.raft.step(message) {
-            Ok(()) => self.proposals.appended(first, term, carried, &mut effects.refused),
-            Err(_) => effects.refused.extend(carried.into_iter().map(|c| (c, errors::PROPOSAL_DROPPED))),
+            Ok(()) => self.proposals.appended(first, term, context, &mut effects.refused),
+            Err(_) => effects.refused.extend(context.into_iter().map(|c| (c, errors::PROPOSAL_DROPPED))),
         }
     }
 

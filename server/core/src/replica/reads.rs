@@ -16,23 +16,23 @@ const RETRY_MS: u64 = 500;
 const ROUNDS_MAX: usize = 4;
 
 /// See the module.
-pub(super) struct Reads<R> {
+pub(super) struct PendingReads<R> {
     nonce: u64,
     contexts: u64,
-    rounds: VecDeque<Round<R>>,
+    rounds: VecDeque<ReadRound<R>>,
     /// Reads that belong to no round yet, with the time when each began to wait.
     waiting: Vec<(u64, R)>,
 }
 
-struct Round<R> {
+struct ReadRound<R> {
     context: u64,
-    asked_ms: u64,
+    requested_ms: u64,
     waiting: Vec<(u64, R)>,
 }
 
-impl<R> Reads<R> {
-    pub fn new(nonce: u64) -> Reads<R> {
-        Reads { nonce, contexts: 0, rounds: VecDeque::new(), waiting: Vec::new() }
+impl<R> PendingReads<R> {
+    pub fn new(nonce: u64) -> PendingReads<R> {
+        PendingReads { nonce, contexts: 0, rounds: VecDeque::new(), waiting: Vec::new() }
     }
 
     pub fn push(&mut self, now_ms: u64, reads: Vec<R>) {
@@ -48,7 +48,7 @@ impl<R> Reads<R> {
             self.contexts += 1;
         }
         let waiting = std::mem::take(&mut self.waiting);
-        self.rounds.push_back(Round { context: self.contexts, asked_ms: now_ms, waiting });
+        self.rounds.push_back(ReadRound { context: self.contexts, requested_ms: now_ms, waiting });
         let mut bytes = Vec::with_capacity(CONTEXT_BYTES);
         bytes.extend_from_slice(&self.nonce.to_be_bytes());
         bytes.extend_from_slice(&self.contexts.to_be_bytes());
@@ -56,7 +56,7 @@ impl<R> Reads<R> {
     }
 
     /// Returns the reads of the round with this context, if it is a running round of this boot.
-    pub fn answered(&mut self, context: &[u8]) -> Option<Vec<R>> {
+    pub fn on_response(&mut self, context: &[u8]) -> Option<Vec<R>> {
         let (nonce, counter) = context.split_first_chunk::<8>()?;
         let counter = u64::from_be_bytes(counter.try_into().ok()?);
         if *nonce != self.nonce.to_be_bytes() && !planted("read-context-of-another-boot") {
@@ -68,15 +68,15 @@ impl<R> Reads<R> {
     }
 
     /// Takes back rounds without an answer, so that they are repeated. Returns their number. Puts reads that have
-    /// waited longer than `patience_ms` into `late`.
-    pub fn tick(&mut self, now_ms: u64, patience_ms: u64, late: &mut Vec<R>) -> u64 {
-        let stale = self.rounds.iter().filter(|round| now_ms >= round.asked_ms + RETRY_MS).count() as u64;
+    /// waited longer than `timeout_ms` into `late`.
+    pub fn tick(&mut self, now_ms: u64, timeout_ms: u64, late: &mut Vec<R>) -> u64 {
+        let stale = self.rounds.iter().filter(|round| now_ms >= round.requested_ms + RETRY_MS).count() as u64;
         if stale > 0 {
-            let mut again: Vec<_> = self.rounds.drain(..).flat_map(|round| round.waiting).collect();
-            again.append(&mut self.waiting);
-            self.waiting = again;
+            let mut retries: Vec<_> = self.rounds.drain(..).flat_map(|round| round.waiting).collect();
+            retries.append(&mut self.waiting);
+            self.waiting = retries;
         }
-        let due = |(since_ms, _): &mut (u64, R)| now_ms >= since_ms.saturating_add(patience_ms);
+        let due = |(since_ms, _): &mut (u64, R)| now_ms >= since_ms.saturating_add(timeout_ms);
         late.extend(self.waiting.extract_if(.., due).map(|(_, read)| read));
         stale
     }

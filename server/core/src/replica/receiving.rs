@@ -7,9 +7,9 @@
 //! Never     sends: outgoing messages are effects.
 
 use super::{
-    Effects, Replica, Stopped,
+    Effects, Replica, ReplicaError,
     log::EntryKind,
-    message::{HOPS_MAX, Known, MessageKind, PeerMessage, Verdict, judge},
+    message::{HOPS_MAX, LocalState, MessageDecision, MessageKind, PeerMessage, validate},
 };
 use crate::{LogIndex, Term, mutants::planted};
 use raft::StateRole;
@@ -38,7 +38,7 @@ impl<W, R> Replica<W, R> {
 
     pub(super) fn on_message(&mut self, now_ms: u64, message: PeerMessage, effects: &mut Effects<W, R>) {
         let raft = &self.node.raft;
-        let known = Known {
+        let known = LocalState {
             id: raft.id,
             term: raft.term,
             leader: raft.leader_id,
@@ -47,15 +47,15 @@ impl<W, R> Replica<W, R> {
             persisted: raft.raft_log.persisted,
         };
         let (from, term, commit) = (message.from, message.term, message.commit);
-        let kind = match judge(&message, &known) {
-            Verdict::Step(kind) => kind,
-            Verdict::Drop => return,
-            Verdict::Refuse(why) => {
-                effects.misbehaved.push((from, why));
+        let kind = match validate(&message, &known) {
+            MessageDecision::Step(kind) => kind,
+            MessageDecision::Drop => return,
+            MessageDecision::Refuse(reason) => {
+                effects.misbehaved.push((from, reason));
                 return;
             }
-            Verdict::Lost { commit } => {
-                effects.failed = Some(Stopped::EntriesLost { commit, last: known.last });
+            MessageDecision::Lost { commit } => {
+                effects.failed = Some(ReplicaError::EntriesLost { commit, last: known.last });
                 return;
             }
         };
@@ -71,7 +71,7 @@ impl<W, R> Replica<W, R> {
         let followed = term == self.node.raft.term && from == self.node.raft.leader_id;
         self.leader_unreachable &= !followed;
         if followed && matches!(kind, MessageKind::Append | MessageKind::Heartbeat) {
-            self.told_commit = self.told_commit.max(commit);
+            self.announced_commit = self.announced_commit.max(commit);
         }
         match kind {
             MessageKind::Append if followed && fits => self.announcing = false,

@@ -7,7 +7,7 @@
 //!           2. CORRUPT takes precedence over NOSPACE (ALARM-6).
 //! Never     raises or ends an alarm on its own: the member that finds a reason proposes it.
 
-use crate::{Command, Refusal, door::txn_cost};
+use crate::{Command, RpcError, validate::txn_cost};
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb};
 use pb::AlarmType;
@@ -17,12 +17,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
     /// Sorted by type first, so that all alarms of one type are a range.
-    active: BTreeMap<(i32, u64), End>,
+    active: BTreeMap<(i32, u64), ClearedBy>,
 }
 
 /// Who ends an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum ClearedBy {
     Operator,
     /// The member that raised it, once it has room.
     Member,
@@ -31,13 +31,13 @@ enum End {
 /// The length of an alarm's key in the store: type and member, both big-endian.
 const KEY_BYTES: usize = 12;
 /// The stored value of an alarm that its member ends. Other alarms have an empty value.
-const UNTIL_ROOM: &[u8] = b"until room";
+const UNTIL_SPACE: &[u8] = b"until room";
 
 impl Alarms {
     /// Raises an alarm that an operator must end. This also applies if its member raised it before. Returns false if
     /// it was already on.
     pub fn set(&mut self, member: u64, alarm: i32) -> bool {
-        self.active.insert((alarm, member), End::Operator).is_none()
+        self.active.insert((alarm, member), ClearedBy::Operator).is_none()
     }
 
     /// Raises a member's NOSPACE, which ends once the member has room. Returns the value to store, or `None` if the
@@ -47,13 +47,13 @@ impl Alarms {
         if self.active.contains_key(&key) {
             return None;
         }
-        self.active.insert(key, End::Member);
-        Some(Bytes::from_static(UNTIL_ROOM))
+        self.active.insert(key, ClearedBy::Member);
+        Some(Bytes::from_static(UNTIL_SPACE))
     }
 
     /// Returns the members whose NOSPACE ends once they have room.
     pub fn until_room(&self) -> impl Iterator<Item = u64> {
-        let by_member = self.active.iter().filter(|(_, end)| **end == End::Member);
+        let by_member = self.active.iter().filter(|(_, end)| **end == ClearedBy::Member);
         by_member.map(|((_, member), _)| *member)
     }
 
@@ -89,7 +89,7 @@ impl Alarms {
     ///
     /// # Errors
     /// The error of the alarm that forbids the request.
-    pub fn admit_command(&self, command: &Command) -> Result<(), Refusal> {
+    pub fn admit_command(&self, command: &Command) -> Result<(), RpcError> {
         match command {
             Command::Put(_) | Command::LeaseGrant(_) | Command::Mirror(_) => self.admit(true),
             Command::Txn(r) => self.admit(txn_cost(r) > 0),
@@ -103,7 +103,7 @@ impl Alarms {
 
     /// Checks whether the active alarms allow a request. `grows` means that the request needs space (ALARM-4 to
     /// ALARM-6).
-    pub fn admit(&self, grows: bool) -> Result<(), Refusal> {
+    pub fn admit(&self, grows: bool) -> Result<(), RpcError> {
         if self.has(AlarmType::Corrupt) {
             Err(errors::CORRUPT)
         } else if grows && self.has(AlarmType::Nospace) {
@@ -126,7 +126,7 @@ impl Alarms {
         let (alarm, member) = key.split_at(4);
         let alarm = i32::from_be_bytes(alarm.try_into().expect("four bytes"));
         let member = u64::from_be_bytes(member.try_into().expect("eight bytes"));
-        let end = if &value[..] == UNTIL_ROOM { End::Member } else { End::Operator };
+        let end = if &value[..] == UNTIL_SPACE { ClearedBy::Member } else { ClearedBy::Operator };
         self.active.insert((alarm, member), end);
         true
     }

@@ -6,12 +6,12 @@
 //! Never     commits: one batch holds all entries that are applied together.
 
 use super::{
-    AlarmChange, Applied, CLUSTER_ID, ClusterView, Compacted, Fatal, LeaseChanges, alarms::Alarms,
-    lease_entry, limiting::Limits, members::REMOVED, mirroring,
+    AlarmChange, AppliedCompaction, ApplyResult, CLUSTER_ID, ClusterView, FatalError, LeaseChanges,
+    alarms::Alarms, lease_entry, limiting::AppliedLimits, members::REMOVED, mirroring,
 };
 use crate::{
-    Command, Refusal,
-    auth::{Auth, Identity, cell::AuthCell, command::AuthCommand, needs, needs::Judge, tokens},
+    Command, RpcError,
+    auth::{Auth, Identity, cell::AuthCell, command::AuthCommand, needs, needs::AccessChecker, tokens},
     command::request_id,
     convert,
     ids::ClusterId,
@@ -19,7 +19,7 @@ use crate::{
     mirror,
     mutants::planted,
     replica::{
-        conf::{ConfChange, Kind},
+        conf::{ChangeKind, ConfChange},
         log::LogEntry,
     },
 };
@@ -31,7 +31,7 @@ use prost::Message;
 
 /// What a batch has changed outside the store.
 #[derive(Default)]
-pub(super) struct Flags {
+pub(super) struct BatchEffects {
     pub(super) cluster_changed: bool,
     pub(super) leases: LeaseChanges,
     pub(super) compacted: Option<i64>,
@@ -41,70 +41,72 @@ pub(super) struct Flags {
 }
 
 /// A batch while its entries are applied.
-pub(super) struct Applying<'a, 'b> {
+pub(super) struct BatchApplier<'a, 'b> {
     pub(super) batch: &'a mut Batch<'b>,
     pub(super) lessor: &'a mut Lessor,
     pub(super) cluster: &'a mut ClusterView,
     pub(super) auth: &'a mut Auth,
     pub(super) auth_cell: &'a AuthCell,
-    pub(super) limits: &'a mut Limits,
+    pub(super) limits: &'a mut AppliedLimits,
     pub(super) token_index_min: u64,
     /// The sender of the current request.
     pub(super) by: Option<Identity>,
     pub(super) now_ms: u64,
     /// The index of the current entry.
     pub(super) index: u64,
-    pub(super) outcome_flags: Flags,
+    pub(super) outcome_flags: BatchEffects,
 }
 
 /// A refusal of this request, or a failure that stops the member.
-pub(super) enum Failure {
-    Refused(Refusal),
-    Fatal(Fatal),
+pub(super) enum ApplyError {
+    Refused(RpcError),
+    Fatal(FatalError),
 }
 
-impl Failure {
+impl ApplyError {
     /// Separates the answer to a request from a failure that stops the member.
-    pub(super) fn split(done: Result<Applied, Failure>) -> Result<Result<Applied, Refusal>, Fatal> {
+    pub(super) fn split(
+        done: Result<ApplyResult, ApplyError>,
+    ) -> Result<Result<ApplyResult, RpcError>, FatalError> {
         match done {
             Ok(applied) => Ok(Ok(applied)),
-            Err(Failure::Refused(refusal)) => Ok(Err(refusal)),
-            Err(Failure::Fatal(fatal)) => Err(fatal),
+            Err(ApplyError::Refused(error)) => Ok(Err(error)),
+            Err(ApplyError::Fatal(fatal)) => Err(fatal),
         }
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
-        Failure::Refused(refusal)
+impl From<RpcError> for ApplyError {
+    fn from(error: RpcError) -> ApplyError {
+        ApplyError::Refused(error)
     }
 }
 
-impl From<OpError> for Failure {
-    fn from(error: OpError) -> Failure {
-        match convert::refusal(error) {
-            Ok(refusal) => Failure::Refused(refusal),
-            Err(engine) => Failure::Fatal(Fatal::Engine(engine)),
+impl From<OpError> for ApplyError {
+    fn from(error: OpError) -> ApplyError {
+        match convert::rpc_error(error) {
+            Ok(error) => ApplyError::Refused(error),
+            Err(engine) => ApplyError::Fatal(FatalError::Engine(engine)),
         }
     }
 }
 
-impl From<cairn_engine::Error> for Failure {
-    fn from(error: cairn_engine::Error) -> Failure {
-        Failure::Fatal(Fatal::Engine(error))
+impl From<cairn_engine::Error> for ApplyError {
+    fn from(error: cairn_engine::Error) -> ApplyError {
+        ApplyError::Fatal(FatalError::Engine(error))
     }
 }
 
 /// Returns a function that looks up the keys of a lease.
-fn next_attached(batch: &Batch<'_>) -> impl FnMut(i64, &[u8]) -> Result<Option<Bytes>, Failure> {
+fn next_attached(batch: &Batch<'_>) -> impl FnMut(i64, &[u8]) -> Result<Option<Bytes>, ApplyError> {
     |lease, from| Ok(batch.next_key_of_lease(lease, from)?)
 }
 
-impl Applying<'_, '_> {
+impl BatchApplier<'_, '_> {
     /// Applies one request. A refusal is a normal result.
-    pub(super) fn command(&mut self, command: Command) -> Result<Result<Applied, Refusal>, Fatal> {
-        if let Err(refusal) = self.cluster.alarms.admit_command(&command) {
-            return Ok(Err(refusal));
+    pub(super) fn command(&mut self, command: Command) -> Result<Result<ApplyResult, RpcError>, FatalError> {
+        if let Err(error) = self.cluster.alarms.admit_command(&command) {
+            return Ok(Err(error));
         }
         if self.cluster.mirror.is_active() && mirroring::is_write(&command) {
             return Ok(Err(mirror::READ_ONLY));
@@ -116,7 +118,7 @@ impl Applying<'_, '_> {
             Command::Compact(r) => self.compact(&r),
             Command::Skip { by } => self.skip(by),
             Command::LeaseGrant(r) => self.lease_grant(&r),
-            Command::LeaseRevoke(r) => self.lease_revoke_asked(r.id),
+            Command::LeaseRevoke(r) => self.lease_revoke_request(r.id),
             Command::LeaseEnd { id, granted_index }
                 if self.lessor.is_granted_by(id, granted_index) || planted("end-of-any-lease-of-that-id") =>
             {
@@ -127,7 +129,7 @@ impl Applying<'_, '_> {
             Command::LeaseEnd { .. } => Err(errors::LEASE_NOT_FOUND.into()),
             Command::LeaseCheckpoint(r) => self.lease_checkpoint(&r),
             Command::Alarm(r) => self.alarm(&r),
-            Command::NoRoom { member_id } => self.no_room(member_id),
+            Command::NoRoom { member_id } => self.raise_no_space(member_id),
             Command::ClusterVersion(r) => self.cluster_version(&r),
             Command::MemberAttributes(r) => self.member_attributes(r),
             Command::Downgrade(r) => self.downgrade(&r),
@@ -137,41 +139,45 @@ impl Applying<'_, '_> {
             Command::Auth(command) => self.change_auth(&command),
             Command::Mirror(request) => self.mirror(*request),
         };
-        Failure::split(done)
+        ApplyError::split(done)
     }
 
-    fn put(&mut self, r: pb::PutRequest) -> Result<Applied, Failure> {
+    fn put(&mut self, r: pb::PutRequest) -> Result<ApplyResult, ApplyError> {
         let grants = self.auth.grants(self.by.as_ref());
-        Judge::new(&grants, &mut next_attached(self.batch)).put(&r)?;
+        AccessChecker::new(&grants, &mut next_attached(self.batch)).put(&r)?;
         let (op, leases) = (convert::put_op(r), |id| self.lessor.contains(id));
         let done = self.limits.enforce(|admit| self.batch.put_metered(&op, &leases, admit))?;
-        Ok(Applied::Put { revision: done.revision, prev_kv: done.prev_kv })
+        Ok(ApplyResult::Put { revision: done.revision, prev_kv: done.prev_kv })
     }
 
-    fn delete_range(&mut self, r: pb::DeleteRangeRequest) -> Result<Applied, Failure> {
+    fn delete_range(&mut self, r: pb::DeleteRangeRequest) -> Result<ApplyResult, ApplyError> {
         needs::delete_range(&self.auth.grants(self.by.as_ref()), &r)?;
         let done = self.batch.delete_range(&convert::delete_op(r))?;
-        Ok(Applied::DeleteRange { revision: done.revision, deleted: done.deleted, prev_kvs: done.prev_kvs })
+        Ok(ApplyResult::DeleteRange {
+            revision: done.revision,
+            deleted: done.deleted,
+            prev_kvs: done.prev_kvs,
+        })
     }
 
-    fn txn(&mut self, r: pb::TxnRequest) -> Result<Applied, Failure> {
+    fn txn(&mut self, r: pb::TxnRequest) -> Result<ApplyResult, ApplyError> {
         let grants = self.auth.grants(self.by.as_ref());
-        Judge::new(&grants, &mut next_attached(self.batch)).txn(&r)?;
+        AccessChecker::new(&grants, &mut next_attached(self.batch)).txn(&r)?;
         let (op, leases) = (convert::txn_op(r), |id| self.lessor.contains(id));
         let done = self.limits.enforce(|admit| self.batch.txn_metered(&op, &leases, admit))?;
-        Ok(Applied::Txn(done))
+        Ok(ApplyResult::Txn(done))
     }
 
-    pub(super) fn compact(&mut self, r: &pb::CompactionRequest) -> Result<Applied, Failure> {
+    pub(super) fn compact(&mut self, r: &pb::CompactionRequest) -> Result<ApplyResult, ApplyError> {
         failpoint("compactBeforeCommitScheduledCompact");
         self.batch.compact(r.revision)?;
         self.outcome_flags.compacted = Some(r.revision);
-        Ok(Applied::Compact { revision: self.batch.revision() })
+        Ok(ApplyResult::Compact { revision: self.batch.revision() })
     }
 
     /// Describes the compaction that this entry has just applied.
-    pub(super) fn last_compaction(&self, entry: &LogEntry) -> Option<Compacted> {
-        Some(Compacted {
+    pub(super) fn last_compaction(&self, entry: &LogEntry) -> Option<AppliedCompaction> {
+        Some(AppliedCompaction {
             revision: self.outcome_flags.compacted?,
             user: self.by.as_ref().map(|by| by.user.clone()),
             request_id: request_id(&entry.data).unwrap_or_default(),
@@ -179,32 +185,32 @@ impl Applying<'_, '_> {
     }
 
     /// Skips revisions. No client requests this, so no alarm refuses it.
-    fn skip(&mut self, by: u64) -> Result<Applied, Failure> {
+    fn skip(&mut self, by: u64) -> Result<ApplyResult, ApplyError> {
         self.batch.skip(by)?;
         let revision = self.batch.revision();
         self.outcome_flags.compacted = Some(revision);
         self.outcome_flags.skipped = Some(revision);
-        Ok(Applied::Compact { revision })
+        Ok(ApplyResult::Compact { revision })
     }
 
-    fn lease_grant(&mut self, r: &pb::LeaseGrantRequest) -> Result<Applied, Failure> {
+    fn lease_grant(&mut self, r: &pb::LeaseGrantRequest) -> Result<ApplyResult, ApplyError> {
         if r.ttl > MAX_TTL_S {
             return Err(errors::LEASE_TTL_TOO_LARGE.into());
         }
         let granted = self.lessor.grant(self.now_ms, self.index, r.id, r.ttl);
         self.store_lease(granted.ok_or(errors::LEASE_EXIST)?)?;
         self.outcome_flags.leases.granted_ttls_s.push(r.ttl);
-        Ok(Applied::LeaseGrant { revision: self.batch.revision(), id: r.id, ttl_s: r.ttl })
+        Ok(ApplyResult::LeaseGrant { revision: self.batch.revision(), id: r.id, ttl_s: r.ttl })
     }
 
     /// Applies a client's revoke. The leader's own revoke of an expired lease needs no permissions.
-    fn lease_revoke_asked(&mut self, id: i64) -> Result<Applied, Failure> {
+    fn lease_revoke_request(&mut self, id: i64) -> Result<ApplyResult, ApplyError> {
         let grants = self.auth.grants(self.by.as_ref());
-        Judge::new(&grants, &mut next_attached(self.batch)).write_attached(id)?;
+        AccessChecker::new(&grants, &mut next_attached(self.batch)).write_attached(id)?;
         self.lease_revoke(id)
     }
 
-    fn lease_revoke(&mut self, id: i64) -> Result<Applied, Failure> {
+    fn lease_revoke(&mut self, id: i64) -> Result<ApplyResult, ApplyError> {
         if !self.lessor.revoke(id) {
             return Err(errors::LEASE_NOT_FOUND.into());
         }
@@ -216,26 +222,26 @@ impl Applying<'_, '_> {
         self.batch.delete_keys(&keys)?;
         self.batch.small_delete(SmallTree::Lease, &id.to_be_bytes())?;
         self.outcome_flags.leases.revoked += 1;
-        Ok(Applied::LeaseRevoke { revision: self.batch.revision() })
+        Ok(ApplyResult::LeaseRevoke { revision: self.batch.revision() })
     }
 
-    fn lease_checkpoint(&mut self, r: &pb::LeaseCheckpointRequest) -> Result<Applied, Failure> {
+    fn lease_checkpoint(&mut self, r: &pb::LeaseCheckpointRequest) -> Result<ApplyResult, ApplyError> {
         for checkpoint in &r.checkpoints {
             // The lease may have ended in the meantime. It then needs no checkpoint.
             if let Some(lease) = self.lessor.checkpoint(checkpoint.id, checkpoint.remaining_ttl) {
                 self.store_lease(lease)?;
             }
         }
-        Ok(Applied::Done)
+        Ok(ApplyResult::Done)
     }
 
-    pub(super) fn store_lease(&mut self, lease: StoredLease) -> Result<(), Failure> {
+    pub(super) fn store_lease(&mut self, lease: StoredLease) -> Result<(), ApplyError> {
         let (key, value) = lease_entry(lease);
         self.batch.small_put(SmallTree::Lease, &key, value)?;
         Ok(())
     }
 
-    fn alarm(&mut self, r: &pb::AlarmRequest) -> Result<Applied, Failure> {
+    fn alarm(&mut self, r: &pb::AlarmRequest) -> Result<ApplyResult, ApplyError> {
         use pb::alarm_request::AlarmAction;
         let one = || vec![pb::AlarmMember { member_id: r.member_id, alarm: r.alarm }];
         let key = Alarms::key(r.member_id, r.alarm);
@@ -267,7 +273,7 @@ impl Applying<'_, '_> {
             }
             Err(_) => return Err(errors::UNKNOWN_METHOD.into()),
         };
-        Ok(Applied::Alarm { revision: self.batch.revision(), alarms })
+        Ok(ApplyResult::Alarm { revision: self.batch.revision(), alarms })
     }
 
     fn note_alarm(&mut self, r: &pb::AlarmRequest, raised: bool) {
@@ -276,7 +282,7 @@ impl Applying<'_, '_> {
     }
 
     /// Raises the alarm of a full member, which that member will end.
-    fn no_room(&mut self, member_id: u64) -> Result<Applied, Failure> {
+    fn raise_no_space(&mut self, member_id: u64) -> Result<ApplyResult, ApplyError> {
         let alarm = pb::AlarmType::Nospace as i32;
         if let Some(value) = self.cluster.alarms.set_until_room(member_id) {
             self.batch.small_put(SmallTree::Alarm, &Alarms::key(member_id, alarm), value)?;
@@ -284,27 +290,27 @@ impl Applying<'_, '_> {
             self.outcome_flags.alarms.push(AlarmChange { member_id, alarm, raised: true });
         }
         let alarms = vec![pb::AlarmMember { member_id, alarm }];
-        Ok(Applied::Alarm { revision: self.batch.revision(), alarms })
+        Ok(ApplyResult::Alarm { revision: self.batch.revision(), alarms })
     }
 
     fn member_attributes(
         &mut self,
         r: membershippb::ClusterMemberAttrSetRequest,
-    ) -> Result<Applied, Failure> {
+    ) -> Result<ApplyResult, ApplyError> {
         let attributes = r.member_attributes.unwrap_or_default();
         if let Some(member) = self.cluster.members.set_attributes(r.member_id, attributes) {
             let value = member.encode_to_vec().into();
             self.batch.small_put(SmallTree::Member, &r.member_id.to_be_bytes(), value)?;
             self.outcome_flags.cluster_changed = true;
         }
-        Ok(Applied::Done)
+        Ok(ApplyResult::Done)
     }
 
-    fn change_auth(&mut self, command: &AuthCommand) -> Result<Applied, Failure> {
+    fn change_auth(&mut self, command: &AuthCommand) -> Result<ApplyResult, ApplyError> {
         let change = self.auth.apply(self.by.as_ref(), command)?;
         let revision = self.batch.revision();
         if let AuthCommand::Authenticate(r) = command {
-            return Ok(Applied::Authenticate { revision, token: self.issue_token(r) });
+            return Ok(ApplyResult::Authenticate { revision, token: self.issue_token(r) });
         }
         let moves_role = matches!(command, AuthCommand::UserGrantRole(_) | AuthCommand::UserRevokeRole(_));
         for write in change.writes {
@@ -318,7 +324,7 @@ impl Applying<'_, '_> {
             }
         }
         self.auth_cell.end_tokens(&change.tokens);
-        Ok(Applied::Auth { revision })
+        Ok(ApplyResult::Auth { revision })
     }
 
     /// Adds the simple token of this entry. Returns `None` if its proposer makes tokens of another kind.
@@ -334,11 +340,14 @@ impl Applying<'_, '_> {
     }
 
     /// Applies a change of the membership to the records, or refuses it.
-    pub(super) fn conf_change(&mut self, entry: &LogEntry) -> Result<Result<ConfChange, Refusal>, Fatal> {
+    pub(super) fn conf_change(
+        &mut self,
+        entry: &LogEntry,
+    ) -> Result<Result<ConfChange, RpcError>, FatalError> {
         let change = ConfChange::decode(&entry.data)
-            .map_err(|why| Fatal::Entry { index: entry.index, why: why.to_string() })?;
-        if let Err(refusal) = self.cluster.members.check(&change) {
-            return Ok(Err(refusal));
+            .map_err(|error| FatalError::Entry { index: entry.index, why: error.to_string() })?;
+        if let Err(error) = self.cluster.members.check(&change) {
+            return Ok(Err(error));
         }
         if change.cluster_id != 0 && self.cluster.cluster_id.is_none() {
             self.cluster.cluster_id = Some(ClusterId(change.cluster_id));
@@ -348,7 +357,7 @@ impl Applying<'_, '_> {
         let record = self.cluster.members.apply(&change).map(Message::encode_to_vec);
         let value = record.map_or(Bytes::from_static(REMOVED), Bytes::from);
         let id = change.member_id.to_be_bytes();
-        if change.kind == Kind::Remove && planted("removed-id-forgotten") {
+        if change.kind == ChangeKind::Remove && planted("removed-id-forgotten") {
             self.batch.small_delete(SmallTree::Member, &id)?;
         } else {
             self.batch.small_put(SmallTree::Member, &id, value)?;

@@ -9,23 +9,23 @@
 //! Never     refuses a step of a migration, the end of a lease, or any write that does not grow a prefix.
 
 use super::{
-    Applied, Fatal,
-    applying::{Applying, Failure},
+    ApplyResult, FatalError,
+    applying::{ApplyError, BatchApplier},
 };
 use crate::{
-    Refusal,
+    RpcError,
     command::BadCommand,
     limits::{
         ChangeRequest, KEYS_PER_COUNT, LIMITS_MAX, Limit, Subject, TOO_MANY_LIMITS,
         cell::LimitsCell,
         entry::LimitEntry,
         prefix_full,
-        records::{self, MARK, Record},
+        records::{self, LimitRecord, MARK},
     },
     replica::log::LogEntry,
 };
 use bytes::Bytes;
-use cairn_mvcc::{AdmitExcess, Batch, Excess, Meter, Meters, OpError, SmallTree, Usage};
+use cairn_mvcc::{AdmitExcess, Batch, Excess, Meter, Meters, OpError, PrefixUsage, SmallTree};
 use cairn_proto::errors;
 use prost::Message as _;
 use std::{
@@ -37,18 +37,18 @@ use std::{
 /// Returns the limits among the pairs of the tree of single values.
 ///
 /// # Errors
-/// [`Fatal::Stored`].
-pub fn stored_limits(pairs: &[(Bytes, Bytes)]) -> Result<Vec<Limit>, Fatal> {
+/// [`FatalError::Stored`].
+pub fn stored_limits(pairs: &[(Bytes, Bytes)]) -> Result<Vec<Limit>, FatalError> {
     Ok(stored_records(pairs)?.into_iter().map(|record| record.limit).collect())
 }
 
-fn stored_records(pairs: &[(Bytes, Bytes)]) -> Result<Vec<Record>, Fatal> {
-    records::among(pairs).map_err(|why| Fatal::Stored { what: "limit", why: why.to_string() })
+fn stored_records(pairs: &[(Bytes, Bytes)]) -> Result<Vec<LimitRecord>, FatalError> {
+    records::among(pairs).map_err(|error| FatalError::Stored { what: "limit", why: error.to_string() })
 }
 
 /// See the module.
 #[derive(Default)]
-pub(super) struct Limits {
+pub(super) struct AppliedLimits {
     by_subject: BTreeMap<Subject, Limit>,
     /// Empty while a batch has them.
     meters: Meters,
@@ -57,9 +57,9 @@ pub(super) struct Limits {
     pub(super) cell: Arc<LimitsCell>,
 }
 
-impl Limits {
-    pub(super) fn restore(pairs: &[(Bytes, Bytes)]) -> Result<Limits, Fatal> {
-        let mut limits = Limits::default();
+impl AppliedLimits {
+    pub(super) fn restore(pairs: &[(Bytes, Bytes)]) -> Result<AppliedLimits, FatalError> {
+        let mut limits = AppliedLimits::default();
         for record in stored_records(pairs)? {
             limits.cell.publish(&record);
             set_meter(&mut limits.meters, &record);
@@ -103,16 +103,16 @@ impl Limits {
     pub(super) fn enforce<T>(
         &self,
         write: impl FnOnce(AdmitExcess<'_>) -> Result<Option<T>, OpError>,
-    ) -> Result<T, Failure> {
-        let mut refusal = None;
+    ) -> Result<T, ApplyError> {
+        let mut rejection = None;
         let done = write(&mut |excess| {
-            refusal = self.refusal_of(excess);
-            refusal.is_none()
+            rejection = self.error_for(excess);
+            rejection.is_none()
         })?;
-        done.ok_or_else(|| refusal.expect("only a refusal keeps a write from running").into())
+        done.ok_or_else(|| rejection.expect("only a refusal keeps a write from running").into())
     }
 
-    fn refusal_of(&self, all: &[Excess]) -> Option<Refusal> {
+    fn error_for(&self, all: &[Excess]) -> Option<RpcError> {
         let mut refusing = None;
         for excess in all {
             let limit = &self.by_subject[&Subject::prefix(excess.prefix.clone())];
@@ -128,24 +128,24 @@ fn meter_of<'m>(meters: &'m Meters, limit: &Limit) -> Option<&'m Meter> {
 }
 
 /// Returns a limit with the usage that is known for its subject.
-fn record_of(meters: &Meters, limit: Limit) -> Record {
+fn record_of(meters: &Meters, limit: Limit) -> LimitRecord {
     match meter_of(meters, &limit) {
         Some(Meter { usage, uncounted, .. }) => {
-            Record { limit, keys: usage.keys, bytes: usage.bytes, uncounted: uncounted.clone() }
+            LimitRecord { limit, keys: usage.keys, bytes: usage.bytes, uncounted: uncounted.clone() }
         }
-        None => Record::new(limit),
+        None => LimitRecord::new(limit),
     }
 }
 
-fn set_meter(meters: &mut Meters, Record { limit, keys, bytes, uncounted }: &Record) {
+fn set_meter(meters: &mut Meters, LimitRecord { limit, keys, bytes, uncounted }: &LimitRecord) {
     if limit.subject.is_prefix() {
         let bound = |max: u64| {
             i64::try_from(max).ok().filter(|max| *max > 0 && uncounted.is_none()).unwrap_or(i64::MAX)
         };
-        let max = Usage::new(bound(limit.count_max), bound(limit.bytes_max));
+        let max = PrefixUsage::new(bound(limit.count_max), bound(limit.bytes_max));
         meters.insert(
             limit.subject.name.clone(),
-            Meter::new(max, Usage::new(*keys, *bytes), uncounted.clone()),
+            Meter::new(max, PrefixUsage::new(*keys, *bytes), uncounted.clone()),
         );
     }
 }
@@ -158,20 +158,23 @@ fn count(batch: &mut Batch<'_>, limit: &Limit) -> Result<(), cairn_engine::Error
     Ok(())
 }
 
-impl Applying<'_, '_> {
+impl BatchApplier<'_, '_> {
     /// Applies an entry about limits. A refusal is a normal result.
-    pub(super) fn apply_limit_entry(&mut self, entry: &LogEntry) -> Result<Result<Applied, Refusal>, Fatal> {
-        let unknown = || Fatal::Entry { index: entry.index, why: BadCommand::Unknown.to_string() };
+    pub(super) fn apply_limit_entry(
+        &mut self,
+        entry: &LogEntry,
+    ) -> Result<Result<ApplyResult, RpcError>, FatalError> {
+        let unknown = || FatalError::Entry { index: entry.index, why: BadCommand::Unknown.to_string() };
         let (entry, by) = LimitEntry::decode_by(&entry.data).ok_or_else(unknown)?;
         self.by = by;
         let done = match entry {
             LimitEntry::Change(request) => self.change_limit(&request),
-            LimitEntry::Count(()) => self.limits.count_next(self.batch).map(drop).map_err(Failure::from),
+            LimitEntry::Count(()) => self.limits.count_next(self.batch).map(drop).map_err(ApplyError::from),
         };
-        Failure::split(done.map(|()| Applied::Done))
+        ApplyError::split(done.map(|()| ApplyResult::Done))
     }
 
-    fn change_limit(&mut self, request: &ChangeRequest) -> Result<(), Failure> {
+    fn change_limit(&mut self, request: &ChangeRequest) -> Result<(), ApplyError> {
         self.auth.check_root(self.by.as_ref())?;
         let subject = &request.subject;
         let before = self.limits.by_subject.get(subject);
@@ -187,14 +190,14 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    fn check_new_limit(&self, subject: &Subject) -> Result<(), Refusal> {
+    fn check_new_limit(&self, subject: &Subject) -> Result<(), RpcError> {
         if !subject.is_prefix() && !str::from_utf8(&subject.name).is_ok_and(|name| self.auth.has_user(name)) {
             return Err(errors::USER_NOT_FOUND);
         }
         if self.limits.by_subject.len() < LIMITS_MAX { Ok(()) } else { Err(TOO_MANY_LIMITS) }
     }
 
-    fn set_limit(&mut self, limit: Limit) -> Result<(), Failure> {
+    fn set_limit(&mut self, limit: Limit) -> Result<(), ApplyError> {
         if self.limits.by_subject.is_empty() {
             self.batch.small_put(SmallTree::Auth, MARK, Bytes::new())?;
         }
@@ -208,7 +211,7 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    fn remove_limit(&mut self, subject: &Subject) -> Result<(), Failure> {
+    fn remove_limit(&mut self, subject: &Subject) -> Result<(), ApplyError> {
         if subject.is_prefix() {
             self.batch.meters_mut().remove(&subject.name);
         }

@@ -7,8 +7,8 @@
 //! Never     checks a quorum or a caller's rights.
 
 use crate::{
-    Refusal,
-    replica::conf::{ConfChange, Kind},
+    RpcError,
+    replica::conf::{ChangeKind, ConfChange},
 };
 use cairn_proto::{errors, membershippb::Member};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,23 +72,25 @@ impl Members {
     }
 
     /// Checks whether a change may be applied (CL-2). Every member checks the same records, so all agree.
-    pub fn check(&self, change: &ConfChange) -> Result<(), Refusal> {
+    pub fn check(&self, change: &ConfChange) -> Result<(), RpcError> {
         let id = change.member_id;
         if self.removed.contains(&id) {
             return Err(errors::MEMBER_NOT_FOUND);
         }
         let known = self.by_id.get(&id);
         match change.kind {
-            Kind::Remove | Kind::Update | Kind::Promote if known.is_none() => Err(errors::MEMBER_NOT_FOUND),
-            Kind::Remove if self.is_last_voter(id) => Err(errors::MEMBER_NOT_ENOUGH_STARTED),
-            Kind::Promote if !known.is_some_and(is_learner) => Err(errors::MEMBER_NOT_LEARNER),
-            Kind::Remove | Kind::Promote => Ok(()),
-            Kind::AddVoter | Kind::AddLearner if known.is_some() => Err(errors::MEMBER_EXIST),
-            Kind::AddVoter | Kind::AddLearner | Kind::Update => self.check_record(change),
+            ChangeKind::Remove | ChangeKind::Update | ChangeKind::Promote if known.is_none() => {
+                Err(errors::MEMBER_NOT_FOUND)
+            }
+            ChangeKind::Remove if self.is_last_voter(id) => Err(errors::MEMBER_NOT_ENOUGH_STARTED),
+            ChangeKind::Promote if !known.is_some_and(is_learner) => Err(errors::MEMBER_NOT_LEARNER),
+            ChangeKind::Remove | ChangeKind::Promote => Ok(()),
+            ChangeKind::AddVoter | ChangeKind::AddLearner if known.is_some() => Err(errors::MEMBER_EXIST),
+            ChangeKind::AddVoter | ChangeKind::AddLearner | ChangeKind::Update => self.check_record(change),
         }
     }
 
-    fn check_record(&self, change: &ConfChange) -> Result<(), Refusal> {
+    fn check_record(&self, change: &ConfChange) -> Result<(), RpcError> {
         // The record must have the id of the change. Otherwise a restart would load it as another member's.
         let new = change.member.as_ref().filter(|new| new.id == change.member_id);
         let new = new.ok_or(errors::MEMBER_NOT_FOUND)?;
@@ -98,7 +100,7 @@ impl Members {
             return Err(errors::PEER_URL_EXIST);
         }
         let learners = self.iter().filter(|member| is_learner(member)).count() as u64;
-        let limited = change.kind == Kind::AddLearner && change.learners_max > 0;
+        let limited = change.kind == ChangeKind::AddLearner && change.learners_max > 0;
         if limited && learners >= change.learners_max.into() {
             return Err(errors::TOO_MANY_LEARNERS);
         }
@@ -114,21 +116,22 @@ impl Members {
     pub fn apply(&mut self, change: &ConfChange) -> Option<&Member> {
         let id = change.member_id;
         match change.kind {
-            Kind::Remove => {
+            ChangeKind::Remove => {
                 self.by_id.remove(&id);
                 self.removed.insert(id);
             }
-            Kind::AddVoter | Kind::AddLearner => {
+            ChangeKind::AddVoter | ChangeKind::AddLearner => {
                 let mut member = change.member.clone().expect("an addition was checked to bring its record");
-                member.raft_attributes.get_or_insert_default().is_learner = change.kind == Kind::AddLearner;
+                member.raft_attributes.get_or_insert_default().is_learner =
+                    change.kind == ChangeKind::AddLearner;
                 self.by_id.insert(id, member);
             }
-            Kind::Update | Kind::Promote => {
+            ChangeKind::Update | ChangeKind::Promote => {
                 let member = self.by_id.get_mut(&id).expect("the change was checked to name a member");
                 let attributes = member.raft_attributes.get_or_insert_default();
                 // New URLs do not promote a learner, and a promotion does not change URLs (CL-6).
                 match change.kind {
-                    Kind::Promote => attributes.is_learner = false,
+                    ChangeKind::Promote => attributes.is_learner = false,
                     _ => attributes.peer_urls = change.member.as_ref().map(peer_urls_of).unwrap_or_default(),
                 }
             }
@@ -154,7 +157,7 @@ mod tests {
     use super::*;
     use cairn_proto::membershippb::RaftAttributes;
 
-    fn change(kind: Kind, id: u64, url: &str) -> ConfChange {
+    fn change(kind: ChangeKind, id: u64, url: &str) -> ConfChange {
         let raft_attributes = RaftAttributes { peer_urls: vec![url.to_owned()], is_learner: false };
         let member = Member { id, raft_attributes: Some(raft_attributes), member_attributes: None };
         ConfChange {
@@ -168,13 +171,13 @@ mod tests {
     }
 
     /// Applies the changes in order. Each line has a change and its expected result.
-    fn script(lines: &[(Kind, u64, &str, Result<(), Refusal>)]) -> Members {
+    fn script(lines: &[(ChangeKind, u64, &str, Result<(), RpcError>)]) -> Members {
         let mut members = Members::default();
         for (kind, id, url, expected) in lines {
             let change = change(*kind, *id, url);
             assert_eq!(members.check(&change), *expected, "{kind:?} of {id} with {url}");
             if expected.is_ok() {
-                assert_eq!(members.apply(&change).is_none(), *kind == Kind::Remove);
+                assert_eq!(members.apply(&change).is_none(), *kind == ChangeKind::Remove);
             }
         }
         members
@@ -182,19 +185,19 @@ mod tests {
 
     #[test]
     fn a_record_of_another_member_is_refused() {
-        let members = script(&[(Kind::AddVoter, 1, "http://a:1", Ok(()))]);
-        for kind in [Kind::AddVoter, Kind::AddLearner] {
+        let members = script(&[(ChangeKind::AddVoter, 1, "http://a:1", Ok(()))]);
+        for kind in [ChangeKind::AddVoter, ChangeKind::AddLearner] {
             let other = ConfChange { member_id: 2, ..change(kind, 3, "http://b:1") };
             assert_eq!(members.check(&other), Err(errors::MEMBER_NOT_FOUND), "{kind:?}");
         }
-        let other = ConfChange { member_id: 1, ..change(Kind::Update, 3, "http://b:1") };
+        let other = ConfChange { member_id: 1, ..change(ChangeKind::Update, 3, "http://b:1") };
         assert_eq!(members.check(&other), Err(errors::MEMBER_NOT_FOUND));
     }
 
     // rule: CL-2, CL-14, ID-6
     #[test]
     fn changes_are_checked_against_what_is_recorded() {
-        use Kind::*;
+        use ChangeKind::*;
         let mut members = script(&[
             (AddVoter, 1, "http://a", Ok(())),
             (AddVoter, 1, "http://b", Err(errors::MEMBER_EXIST)),
@@ -218,7 +221,7 @@ mod tests {
     // rule: CL-3
     #[test]
     fn urls_are_compared_as_texts() {
-        use Kind::*;
+        use ChangeKind::*;
         script(&[
             (AddVoter, 1, "http://localhost:2380", Ok(())),
             // URLs are compared as text. Another name for the same place, or other letter cases, make another URL.
@@ -233,7 +236,7 @@ mod tests {
     // rule: CL-2, CL-6, LR-1
     #[test]
     fn a_learner_is_promoted_once_and_another_has_to_wait() {
-        use Kind::*;
+        use ChangeKind::*;
         let members = script(&[
             (AddVoter, 1, "http://a", Ok(())),
             (AddLearner, 2, "http://b", Ok(())),

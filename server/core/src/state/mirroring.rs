@@ -8,8 +8,8 @@
 //! Never     talks to the source: `cairnctl` does.
 
 use super::{
-    Applied, MIRROR,
-    applying::{Applying, Failure},
+    ApplyResult, MIRROR,
+    applying::{ApplyError, BatchApplier},
     stored_auth,
 };
 use crate::{
@@ -18,8 +18,8 @@ use crate::{
     lessor::MAX_TTL_S,
     limits::records::MARK,
     mirror::{
-        Change, Leap, Leases, MISFIT, Mirror, NOT_EMPTY, OTHER_SOURCE, OUT_OF_TURN, PART_BYTES, PARTS_MAX,
-        Part, Phase, Step, StepRequest, Users,
+        LeapStep, LeasesStep, MISFIT, Mirror, MirrorChange, MirrorPhase, MirrorStep, NOT_EMPTY, OTHER_SOURCE,
+        OUT_OF_TURN, PART_BYTES, PARTS_MAX, StepPart, StepRequest, UsersStep,
     },
 };
 use cairn_mvcc::SmallTree;
@@ -47,51 +47,51 @@ fn part_key(number: u32) -> Vec<u8> {
     [b"mirror_part/", &number.to_be_bytes()[..]].concat()
 }
 
-fn fits(fits: bool) -> Result<(), Failure> {
+fn fits(fits: bool) -> Result<(), ApplyError> {
     if fits { Ok(()) } else { Err(MISFIT.into()) }
 }
 
-impl Applying<'_, '_> {
-    pub(super) fn mirror(&mut self, request: StepRequest) -> Result<Applied, Failure> {
+impl BatchApplier<'_, '_> {
+    pub(super) fn mirror(&mut self, request: StepRequest) -> Result<ApplyResult, ApplyError> {
         self.auth.check_root(self.by.as_ref())?;
         let StepRequest { source, after, step } = request;
         let mirror = self.cluster.mirror;
         match step.ok_or(MISFIT)? {
-            Step::Begin(()) => self.begin_mirror(source),
+            MirrorStep::Begin(()) => self.begin_mirror(source),
             _ if !mirror.is_active() || mirror.source != source => Err(OTHER_SOURCE.into()),
             _ if after != self.batch.revision() => Err(OUT_OF_TURN.into()),
-            Step::Leap(leap) => self.leap(&leap),
-            Step::Leases(leases) => self.mirror_leases(leases),
-            Step::Users(users) => self.mirror_users(&users),
-            Step::Part(part) => self.take_part(part),
-            _ if mirror.phase() == Phase::Copying => Err(MISFIT.into()),
-            Step::Repeat(repeat) => {
-                let changes: Vec<_> = repeat.changes.iter().map(Change::borrowed).collect();
+            MirrorStep::Leap(leap) => self.leap(&leap),
+            MirrorStep::Leases(leases) => self.mirror_leases(leases),
+            MirrorStep::Users(users) => self.mirror_users(&users),
+            MirrorStep::Part(part) => self.take_part(part),
+            _ if mirror.phase() == MirrorPhase::Copying => Err(MISFIT.into()),
+            MirrorStep::Repeat(repeat) => {
+                let changes: Vec<_> = repeat.changes.iter().map(MirrorChange::borrowed).collect();
                 fits(self.batch.repeat(&changes)?)
             }
-            Step::Compact(revision) => {
+            MirrorStep::Compact(revision) => {
                 self.compact(&pb::CompactionRequest { revision, physical: false }).map(drop)
             }
-            Step::Open(()) => {
+            MirrorStep::Open(()) => {
                 self.take_parts()?;
                 self.lessor.resume(self.now_ms);
-                self.set_phase(source, Phase::Open)
+                self.set_phase(source, MirrorPhase::Open)
             }
         }?;
-        Ok(Applied::Done)
+        Ok(ApplyResult::Done)
     }
 
-    fn begin_mirror(&mut self, source: u64) -> Result<(), Failure> {
+    fn begin_mirror(&mut self, source: u64) -> Result<(), ApplyError> {
         let has_users = self.auth.revision() != Auth::default().revision();
         let has_data = self.batch.revision() > 1 || !self.lessor.is_empty() || has_users;
-        if has_data || self.cluster.mirror.phase() != Phase::Unused {
+        if has_data || self.cluster.mirror.phase() != MirrorPhase::Unused {
             return Err(NOT_EMPTY.into());
         }
         self.lessor.pause();
-        self.set_phase(source, Phase::Following)
+        self.set_phase(source, MirrorPhase::Following)
     }
 
-    fn set_phase(&mut self, source: u64, phase: Phase) -> Result<(), Failure> {
+    fn set_phase(&mut self, source: u64, phase: MirrorPhase) -> Result<(), ApplyError> {
         let mirror = Mirror { source, phase: phase as i32 };
         if mirror != self.cluster.mirror {
             self.batch.small_put(SmallTree::Meta, MIRROR, mirror.encode_to_vec().into())?;
@@ -101,17 +101,20 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    fn leap(&mut self, leap: &Leap) -> Result<(), Failure> {
-        let kept: Vec<_> = leap.kept.iter().map(Change::borrowed).collect();
+    fn leap(&mut self, leap: &LeapStep) -> Result<(), ApplyError> {
+        let kept: Vec<_> = leap.kept.iter().map(MirrorChange::borrowed).collect();
         fits(self.batch.leap(leap.to, &leap.stale, &kept, leap.last)?)?;
         self.outcome_flags.skipped = Some(leap.to);
         if leap.last {
             self.outcome_flags.compacted = Some(leap.to);
         }
-        self.set_phase(self.cluster.mirror.source, if leap.last { Phase::Following } else { Phase::Copying })
+        self.set_phase(
+            self.cluster.mirror.source,
+            if leap.last { MirrorPhase::Following } else { MirrorPhase::Copying },
+        )
     }
 
-    fn mirror_leases(&mut self, Leases { granted, ended }: Leases) -> Result<(), Failure> {
+    fn mirror_leases(&mut self, LeasesStep { granted, ended }: LeasesStep) -> Result<(), ApplyError> {
         fits(granted.iter().all(|(id, ttl_s)| *id != 0 && (1..=MAX_TTL_S).contains(ttl_s)))?;
         for id in ended.iter().chain(granted.keys()) {
             if self.lessor.revoke(*id) {
@@ -127,7 +130,7 @@ impl Applying<'_, '_> {
     }
 
     /// Replaces all users and roles. All tokens end, because any password may have changed.
-    fn mirror_users(&mut self, users: &Users) -> Result<(), Failure> {
+    fn mirror_users(&mut self, users: &UsersStep) -> Result<(), ApplyError> {
         let pairs = records::all(users.enabled, users.revision, &users.users, &users.roles);
         let auth = stored_auth(pairs.clone()).map_err(|_| MISFIT)?;
         for (key, _) in self.batch.small_scan(SmallTree::Auth)?.into_iter().filter(|(key, _)| key != MARK) {
@@ -143,7 +146,7 @@ impl Applying<'_, '_> {
     }
 
     /// Stores a part. The last one removes all parts, even if their step is refused.
-    fn take_part(&mut self, Part { number, bytes, checksum }: Part) -> Result<(), Failure> {
+    fn take_part(&mut self, StepPart { number, bytes, checksum }: StepPart) -> Result<(), ApplyError> {
         fits(number < PARTS_MAX && bytes.len() <= PART_BYTES)?;
         if number == 0 {
             self.take_parts()?;
@@ -157,12 +160,12 @@ impl Applying<'_, '_> {
             return Err(OUT_OF_TURN.into());
         }
         let request = StepRequest::decode(&whole[..]).map_err(|_| MISFIT)?;
-        fits(!matches!(request.step, Some(Step::Part(_))))?;
+        fits(!matches!(request.step, Some(MirrorStep::Part(_))))?;
         self.mirror(request).map(drop)
     }
 
     /// Removes the stored parts, and returns their bytes.
-    fn take_parts(&mut self) -> Result<Vec<u8>, Failure> {
+    fn take_parts(&mut self) -> Result<Vec<u8>, ApplyError> {
         let mut whole = Vec::new();
         for key in (0..PARTS_MAX).map(part_key) {
             let Some(bytes) = self.batch.small_get(SmallTree::Meta, &key)? else { break };

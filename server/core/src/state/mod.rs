@@ -21,7 +21,7 @@ mod unchecked;
 mod versions;
 
 use crate::{
-    Command, Refusal,
+    Command, RpcError,
     auth::{Auth, Identity, cell::AuthCell},
     command::CommandKind,
     ids::{ClusterId, EntryId, LogIndex, Term},
@@ -29,27 +29,30 @@ use crate::{
     limits::{cell::LimitsCell, entry::LimitEntry, records::MARK},
     mirror::Mirror,
     replica::{
-        Committed,
+        CommittedEntry,
         conf::ConfChange,
         log::{EntryKind, LogEntry},
     },
     version::Version,
 };
 use alarms::Alarms;
-use applying::{Applying, Flags};
+use applying::{BatchApplier, BatchEffects};
 use bytes::Bytes;
 use cairn_engine::failpoints::failpoint;
 use cairn_mvcc::{OpError, Reader, RevisionEvents, SmallTree, Store, TxnDone};
 use cairn_proto::{etcdserverpb as pb, membershippb};
-use limiting::Limits;
+use limiting::AppliedLimits;
 pub use limiting::stored_limits;
 use members::{Members, REMOVED};
 use prost::Message;
 use std::sync::{Arc, Mutex};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::state::*;
+
 /// What a proposer keeps of a request until it is applied: the decoded request, its sender, and where the answer
 /// goes.
-pub struct Carried<A> {
+pub struct ProposalContext<A> {
     /// `None` for a change of the membership or of a limit, because every member decodes its entry.
     pub command: Option<Command>,
     /// The sender, as in the header of the entry.
@@ -59,7 +62,7 @@ pub struct Carried<A> {
 
 /// Why the state cannot continue. The member stops, because it is unclear what was applied.
 #[derive(Debug, thiserror::Error)]
-pub enum Fatal {
+pub enum FatalError {
     #[error("{0}")]
     Engine(#[from] cairn_engine::Error),
     #[error("{0}")]
@@ -77,18 +80,18 @@ pub enum Fatal {
     NewerCluster { cluster: Version },
 }
 
-impl From<OpError> for Fatal {
-    fn from(error: OpError) -> Fatal {
+impl From<OpError> for FatalError {
+    fn from(error: OpError) -> FatalError {
         match error {
-            OpError::Engine(error) => Fatal::Engine(error),
-            other => Fatal::Store(other),
+            OpError::Engine(error) => FatalError::Engine(error),
+            other => FatalError::Store(other),
         }
     }
 }
 
 /// The result of a request, before it becomes a message with a header.
 #[derive(Debug)]
-pub enum Applied {
+pub enum ApplyResult {
     Put {
         revision: i64,
         prev_kv: Option<Bytes>,
@@ -130,8 +133,8 @@ pub enum Applied {
 }
 
 /// The result of a batch of entries.
-pub struct Outcome<A> {
-    pub answers: Vec<(A, Result<Applied, Refusal>)>,
+pub struct BatchOutcome<A> {
+    pub answers: Vec<(A, Result<ApplyResult, RpcError>)>,
     pub events: Vec<Arc<RevisionEvents>>,
     /// Changes of the membership, with the index of each. `None` means that the change was refused.
     pub conf: Vec<(u64, Option<ConfChange>)>,
@@ -142,7 +145,7 @@ pub struct Outcome<A> {
     /// The compact revision, if the batch compacted the history. The store then has old data to purge.
     pub compacted: Option<i64>,
     /// Each compaction, with its sender.
-    pub compactions: Vec<Compacted>,
+    pub compactions: Vec<AppliedCompaction>,
     /// Alarms that were raised or cleared.
     pub alarms: Vec<AlarmChange>,
     /// The last skipped revision, if the batch skipped revisions.
@@ -153,7 +156,7 @@ pub struct Outcome<A> {
 
 /// An applied compaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Compacted {
+pub struct AppliedCompaction {
     pub revision: i64,
     /// The user who requested it, if authentication is on.
     pub user: Option<Arc<str>>,
@@ -180,9 +183,9 @@ pub struct LeaseChanges {
     pub expired: usize,
 }
 
-impl<A> Default for Outcome<A> {
+impl<A> Default for BatchOutcome<A> {
     fn default() -> Self {
-        Outcome {
+        BatchOutcome {
             answers: Vec::new(),
             events: Vec::new(),
             conf: Vec::new(),
@@ -220,11 +223,14 @@ impl ClusterView {
     /// If they cannot be read.
     pub fn restore(
         scan: impl Fn(SmallTree) -> cairn_engine::Result<Vec<(Bytes, Bytes)>>,
-    ) -> Result<ClusterView, Fatal> {
+    ) -> Result<ClusterView, FatalError> {
         let mut cluster = ClusterView::default();
         for (key, value) in scan(SmallTree::Alarm)? {
             if !cluster.alarms.restore_entry(&key, &value) {
-                return Err(Fatal::Stored { what: "alarm", why: format!("a key of {} bytes", key.len()) });
+                return Err(FatalError::Stored {
+                    what: "alarm",
+                    why: format!("a key of {} bytes", key.len()),
+                });
             }
         }
         for (key, value) in scan(SmallTree::Member)? {
@@ -237,7 +243,7 @@ impl ClusterView {
             match &key[..] {
                 CLUSTER_ID => {
                     let id = <[u8; 8]>::try_from(&value[..]);
-                    let id = id.map_err(|e| Fatal::Stored { what: "cluster id", why: e.to_string() })?;
+                    let id = id.map_err(|e| FatalError::Stored { what: "cluster id", why: e.to_string() })?;
                     cluster.cluster_id = Some(ClusterId(u64::from_be_bytes(id)));
                 }
                 CLUSTER_VERSION => cluster.version = Some(versions::stored("cluster version", &value)?),
@@ -255,12 +261,12 @@ impl ClusterView {
 /// Loads the users and roles from the pairs of their tree.
 ///
 /// # Errors
-/// [`Fatal::Stored`].
-pub fn stored_auth(pairs: Vec<(Bytes, Bytes)>) -> Result<Auth, Fatal> {
+/// [`FatalError::Stored`].
+pub fn stored_auth(pairs: Vec<(Bytes, Bytes)>) -> Result<Auth, FatalError> {
     let mut auth = Auth::default();
     for (key, value) in pairs.into_iter().filter(|(key, _)| key != MARK) {
         auth.restore(&key, &value)
-            .map_err(|why| Fatal::Stored { what: "user or role", why: why.to_string() })?;
+            .map_err(|why| FatalError::Stored { what: "user or role", why: why.to_string() })?;
     }
     Ok(auth)
 }
@@ -272,7 +278,7 @@ pub struct State {
     cluster: ClusterView,
     auth: Auth,
     auth_cell: Arc<AuthCell>,
-    limits: Limits,
+    limits: AppliedLimits,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
     applied_index: u64,
@@ -295,8 +301,8 @@ struct LeaseRecord {
 /// Decodes a value from the tree of leases.
 ///
 /// # Errors
-/// [`Fatal::Stored`].
-pub fn stored_lease(value: &Bytes) -> Result<StoredLease, Fatal> {
+/// [`FatalError::Stored`].
+pub fn stored_lease(value: &Bytes) -> Result<StoredLease, FatalError> {
     let LeaseRecord { id, ttl_s, remaining_s, granted_index } = decode("lease", value)?;
     Ok(StoredLease { id, ttl_s, remaining_s, granted_index })
 }
@@ -327,7 +333,7 @@ impl State {
         store: Store,
         lessor: Arc<Mutex<Lessor>>,
         applied: impl Into<EntryId>,
-    ) -> Result<State, Fatal> {
+    ) -> Result<State, FatalError> {
         let reader = store.reader();
         let cluster = ClusterView::restore(|tree| reader.small_scan(tree))?;
         let mut leases = lessor.lock().expect("no one panics while holding the lessor");
@@ -342,7 +348,7 @@ impl State {
         let auth = stored_auth(reader.small_scan(SmallTree::Auth)?)?;
         let auth_cell = Arc::new(AuthCell::default());
         auth_cell.publish(auth.clone());
-        let limits = Limits::restore(&reader.small_scan(SmallTree::Meta)?)?;
+        let limits = AppliedLimits::restore(&reader.small_scan(SmallTree::Meta)?)?;
         let EntryId { index: LogIndex(applied_index), term: Term(applied_term) } = applied.into();
         Ok(State {
             store,
@@ -405,15 +411,15 @@ impl State {
     pub fn apply<A>(
         &mut self,
         now_ms: u64,
-        entries: Vec<Committed<Carried<A>>>,
-        outcome: &mut Outcome<A>,
+        entries: Vec<CommittedEntry<ProposalContext<A>>>,
+        outcome: &mut BatchOutcome<A>,
         mut done: impl FnMut(CommandKind, bool),
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let Some(last) = entries.last() else { return Ok(()) };
         let (index, term) = (last.entry.index, last.entry.term);
         let mut batch = self.store.batch()?;
         self.limits.begin(&mut batch);
-        let mut applying = Applying {
+        let mut applying = BatchApplier {
             batch: &mut batch,
             lessor: &mut self.lessor.lock().expect("no one panics while holding the lessor"),
             cluster: &mut self.cluster,
@@ -424,9 +430,9 @@ impl State {
             by: None,
             now_ms,
             index: 0,
-            outcome_flags: Flags::default(),
+            outcome_flags: BatchEffects::default(),
         };
-        for Committed { entry, carried } in entries {
+        for CommittedEntry { entry, carried: context } in entries {
             self.applied_index += 1;
             assert_eq!(entry.index, self.applied_index, "entries are applied in order, each once");
             applying.index = entry.index;
@@ -435,15 +441,17 @@ impl State {
                 EntryKind::Normal if LimitEntry::is_in(&entry.data) => {
                     let result = applying.apply_limit_entry(&entry)?;
                     done(CommandKind::Unknown, result.is_ok());
-                    outcome.answers.extend(carried.map(|carried| (carried.answer, result)));
+                    outcome.answers.extend(context.map(|context| (context.answer, result)));
                 }
                 EntryKind::Normal => {
                     failpoint("beforeApplyOneEntryNormal");
-                    let (command, by, answer) = match carried {
-                        Some(Carried { command: Some(command), by, answer }) => (command, by, Some(answer)),
+                    let (command, by, answer) = match context {
+                        Some(ProposalContext { command: Some(command), by, answer }) => {
+                            (command, by, Some(answer))
+                        }
                         other => {
                             let (command, by) = decode_command(&entry)?;
-                            (command, by, other.map(|carried| carried.answer))
+                            (command, by, other.map(|context| context.answer))
                         }
                     };
                     applying.by = by;
@@ -458,16 +466,16 @@ impl State {
                 EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
                     failpoint("beforeApplyOneConfChange");
                     let change = applying.conf_change(&entry)?;
-                    if let Some(Carried { answer, .. }) = carried {
+                    if let Some(ProposalContext { answer, .. }) = context {
                         let members = || applying.cluster.members.iter().cloned().collect();
-                        let result = change.as_ref().map(|_| Applied::Members(members()));
-                        outcome.answers.push((answer, result.map_err(|refusal| *refusal)));
+                        let result = change.as_ref().map(|_| ApplyResult::Members(members()));
+                        outcome.answers.push((answer, result.map_err(|error| *error)));
                     }
                     outcome.conf.push((entry.index, change.ok()));
                 }
             }
         }
-        let Flags { cluster_changed, leases, compacted, skipped, auth_changed, alarms } =
+        let BatchEffects { cluster_changed, leases, compacted, skipped, auth_changed, alarms } =
             applying.outcome_flags;
         if auth_changed {
             outcome.auth_changed = true;
@@ -490,11 +498,11 @@ impl State {
     }
 }
 
-fn decode<M: Message + Default>(what: &'static str, bytes: &Bytes) -> Result<M, Fatal> {
-    M::decode(bytes.clone()).map_err(|e| Fatal::Stored { what, why: e.to_string() })
+fn decode<M: Message + Default>(what: &'static str, bytes: &Bytes) -> Result<M, FatalError> {
+    M::decode(bytes.clone()).map_err(|e| FatalError::Stored { what, why: e.to_string() })
 }
 
-fn decode_command(entry: &LogEntry) -> Result<(Command, Option<Identity>), Fatal> {
+fn decode_command(entry: &LogEntry) -> Result<(Command, Option<Identity>), FatalError> {
     Command::decode_by(entry.data.clone())
-        .map_err(|why| Fatal::Entry { index: entry.index, why: why.to_string() })
+        .map_err(|why| FatalError::Entry { index: entry.index, why: why.to_string() })
 }

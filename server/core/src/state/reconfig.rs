@@ -7,14 +7,17 @@
 //! Never     checks a change against the records: every member does that when it applies the change.
 
 use super::members::{Members, is_learner};
-use crate::{Refusal, replica::conf::Kind};
+use crate::{RpcError, replica::conf::ChangeKind};
 use cairn_proto::{errors, membershippb::Member};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::state_reconfig::*;
 
 /// How long a member must have been connected to count as healthy.
 pub const HEALTHY_MS: u64 = 5_000;
 
 /// What a member sees of its cluster.
-pub struct Seen<'a> {
+pub struct ClusterHealth<'a> {
     pub members: &'a Members,
     /// The member that checks. It is always connected to itself.
     pub own: u64,
@@ -27,21 +30,21 @@ pub fn is_started(member: &Member) -> bool {
     member.member_attributes.as_ref().is_some_and(|attributes| !attributes.name.is_empty())
 }
 
-impl Seen<'_> {
+impl ClusterHealth<'_> {
     /// Checks whether this change may happen to the member with this id (SR-1 to SR-5).
     ///
     /// # Errors
     /// If the quorum would then depend on members that have not started or are not connected.
-    pub fn check(&self, kind: Kind, id: u64) -> Result<(), Refusal> {
+    pub fn check(&self, kind: ChangeKind, id: u64) -> Result<(), RpcError> {
         match kind {
-            Kind::AddVoter => {
+            ChangeKind::AddVoter => {
                 self.enough_started_with_one_more()?;
                 self.healthy_to_add()
             }
-            Kind::AddLearner => self.healthy_to_add(),
-            Kind::Promote => enough(self.voters().count() + 1, self.started(None) + 1),
-            Kind::Remove => self.may_remove(id),
-            Kind::Update => Ok(()),
+            ChangeKind::AddLearner => self.healthy_to_add(),
+            ChangeKind::Promote => enough(self.voters().count() + 1, self.started(None) + 1),
+            ChangeKind::Remove => self.may_remove(id),
+            ChangeKind::Update => Ok(()),
         }
     }
 
@@ -55,13 +58,13 @@ impl Seen<'_> {
     }
 
     /// Checks SR-1. A single member may always get a second one, which can then be restored from it.
-    fn enough_started_with_one_more(&self) -> Result<(), Refusal> {
+    fn enough_started_with_one_more(&self) -> Result<(), RpcError> {
         let (all, started) = (self.voters().count() + 1, self.started(None));
         if (started, all) == (1, 2) { Ok(()) } else { enough(all, started) }
     }
 
     /// Checks SR-2.
-    fn healthy_to_add(&self) -> Result<(), Refusal> {
+    fn healthy_to_add(&self) -> Result<(), RpcError> {
         let voters = self.voters().count();
         if voters == 1 || self.connected() > voters.div_ceil(2) {
             return Ok(());
@@ -70,7 +73,7 @@ impl Seen<'_> {
     }
 
     /// Checks SR-3 and SR-4.
-    fn may_remove(&self, id: u64) -> Result<(), Refusal> {
+    fn may_remove(&self, id: u64) -> Result<(), RpcError> {
         if self.members.get(id).is_some_and(is_learner) {
             return Ok(());
         }
@@ -94,7 +97,7 @@ impl Seen<'_> {
 }
 
 /// Checks that the started voters are a quorum of `all`.
-fn enough(all: usize, started: usize) -> Result<(), Refusal> {
+fn enough(all: usize, started: usize) -> Result<(), RpcError> {
     if started > all / 2 { Ok(()) } else { Err(errors::MEMBER_NOT_ENOUGH_STARTED) }
 }
 
@@ -106,7 +109,7 @@ mod tests {
     /// Checks a change. `members` has one letter for each member from id 1 on: `S` for a voter that has started, `n`
     /// for one that has not, `L` for a learner. `links` shows their connections: `=` long enough, `-` too short, a
     /// blank for none. Member 1 does the check.
-    fn check(members: &str, links: &str, kind: Kind, id: u64) -> Result<(), Refusal> {
+    fn check(members: &str, links: &str, kind: ChangeKind, id: u64) -> Result<(), RpcError> {
         let mut all = Members::default();
         for (letter, id) in members.chars().zip(1..) {
             let name = if letter == 'n' { "" } else { "m" };
@@ -123,16 +126,16 @@ mod tests {
             b'-' => Some(HEALTHY_MS - 1),
             _ => None,
         };
-        Seen { members: &all, own: 1, connected_ms: &connected_ms }.check(kind, id)
+        ClusterHealth { members: &all, own: 1, connected_ms: &connected_ms }.check(kind, id)
     }
 
-    const FEW: Result<(), Refusal> = Err(errors::MEMBER_NOT_ENOUGH_STARTED);
-    const ILL: Result<(), Refusal> = Err(errors::UNHEALTHY);
+    const FEW: Result<(), RpcError> = Err(errors::MEMBER_NOT_ENOUGH_STARTED);
+    const ILL: Result<(), RpcError> = Err(errors::UNHEALTHY);
 
     // rule: SR-1, SR-2, LR-7
     #[test]
     fn a_voter_is_added_where_a_quorum_with_it_has_started_and_is_connected() {
-        use Kind::*;
+        use ChangeKind::*;
         for (members, links, kind, expected) in [
             ("S", "=", AddVoter, Ok(())),
             ("Sn", "= ", AddVoter, FEW),
@@ -173,7 +176,7 @@ mod tests {
         ] {
             let links = format!("{links}      ");
             assert_eq!(
-                check(members, &links, Kind::Remove, id),
+                check(members, &links, ChangeKind::Remove, id),
                 expected,
                 "{id} of {members} seen as {links:?}"
             );
@@ -186,8 +189,8 @@ mod tests {
         for (members, expected) in
             [("SL", Ok(())), ("SSL", Ok(())), ("SnL", Ok(())), ("SnnL", FEW), ("SSnL", Ok(()))]
         {
-            assert_eq!(check(members, "      ", Kind::Promote, 9), expected, "{members}");
-            assert_eq!(check(members, "      ", Kind::Update, 9), Ok(()), "URLs endanger no quorum");
+            assert_eq!(check(members, "      ", ChangeKind::Promote, 9), expected, "{members}");
+            assert_eq!(check(members, "      ", ChangeKind::Update, 9), Ok(()), "URLs endanger no quorum");
         }
     }
 }

@@ -6,7 +6,7 @@
 //!           2. the same state and the same founders give the same new state on every member.
 //! Never     touches the log: the code that makes the new members makes their logs.
 
-use super::{CLUSTER_ID, Fatal, State, alarms::Alarms, members::Members};
+use super::{CLUSTER_ID, FatalError, State, alarms::Alarms, members::Members};
 use crate::{EntryId, LogIndex, Term, founders::Founders};
 use bytes::Bytes;
 use cairn_mvcc::SmallTree;
@@ -20,7 +20,7 @@ impl State {
     ///
     /// # Errors
     /// As for a batch of entries.
-    pub fn refound(&mut self, founders: &Founders) -> Result<(), Fatal> {
+    pub fn refound(&mut self, founders: &Founders) -> Result<(), FatalError> {
         let EntryId { index: LogIndex(index), term: Term(term) } = self.last_applied();
         let mut batch = self.store.batch()?;
         for (key, _) in batch.small_scan(SmallTree::Member)? {

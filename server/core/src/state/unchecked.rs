@@ -5,10 +5,10 @@
 //! Holds     each request takes one index, like any other entry.
 //! Never     runs in a member: only the conversion of etcd's files calls it.
 
-use super::{Carried, Fatal, Outcome, State, stored_auth};
+use super::{BatchOutcome, FatalError, ProposalContext, State, stored_auth};
 use crate::{
     auth::{Auth, records},
-    replica::Committed,
+    replica::CommittedEntry,
 };
 use cairn_mvcc::SmallTree;
 use cairn_proto::authpb::Role;
@@ -22,9 +22,9 @@ impl State {
     /// Applies a transaction as if authentication and all alarms were off.
     pub(crate) fn apply_txn_unchecked<A>(
         &mut self,
-        txn: Committed<Carried<A>>,
-        outcome: &mut Outcome<A>,
-    ) -> Result<(), Fatal> {
+        txn: CommittedEntry<ProposalContext<A>>,
+        outcome: &mut BatchOutcome<A>,
+    ) -> Result<(), FatalError> {
         let checks = (mem::take(&mut self.auth), mem::take(&mut self.cluster.alarms));
         let applied = self.apply(0, vec![txn], outcome, |_, _| {});
         (self.auth, self.cluster.alarms) = checks;
@@ -32,7 +32,7 @@ impl State {
     }
 
     /// Replaces a role as the next entry, whatever the ranges of its permissions are.
-    pub(crate) fn put_role_unchecked(&mut self, role: &Role, term: u64) -> Result<(), Fatal> {
+    pub(crate) fn put_role_unchecked(&mut self, role: &Role, term: u64) -> Result<(), FatalError> {
         let mut batch = self.store.batch()?;
         let switch = records::state_record(self.auth.enabled(), self.auth.revision() + 1);
         for record in [records::role_record(role), switch] {

@@ -9,6 +9,9 @@ use bytes::Bytes;
 use cairn_mvcc::{Event, EventKind, HistoryBudget, KeyRange, OpError, Reader, RevisionEvents};
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::watch_history::*;
+
 /// Why the history could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
@@ -20,7 +23,7 @@ pub enum HistoryError {
 
 /// A part of the history.
 #[derive(Debug)]
-pub struct Chunk {
+pub struct HistoryChunk {
     pub revisions: Vec<Arc<RevisionEvents>>,
     /// `revisions` has every requested event up to this revision.
     pub covered: i64,
@@ -45,7 +48,7 @@ pub trait History {
         from: i64,
         to: i64,
         bytes_max: usize,
-    ) -> Result<Chunk, HistoryError>;
+    ) -> Result<HistoryChunk, HistoryError>;
 
     /// Returns the encoded pair of `key` at `revision`, or `None` if the key did not exist or the revision is
     /// compacted.
@@ -82,7 +85,7 @@ impl ReaderHistory {
     }
 }
 
-fn told(error: OpError) -> HistoryError {
+fn history_error(error: OpError) -> HistoryError {
     match error {
         OpError::Compacted => HistoryError::Compacted,
         other => HistoryError::Failed(other),
@@ -91,23 +94,29 @@ fn told(error: OpError) -> HistoryError {
 
 impl History for ReaderHistory {
     fn compact_revision(&self) -> Result<i64, HistoryError> {
-        self.reader.compact_revision().map_err(told)
+        self.reader.compact_revision().map_err(history_error)
     }
 
-    fn events(&self, ranges: &[KeyRange], from: i64, to: i64, bytes: usize) -> Result<Chunk, HistoryError> {
+    fn events(
+        &self,
+        ranges: &[KeyRange],
+        from: i64,
+        to: i64,
+        bytes: usize,
+    ) -> Result<HistoryChunk, HistoryError> {
         let budget = HistoryBudget { entries: self.entries_max, revisions: self.revisions_max, bytes };
-        let done = self.reader.history(ranges, from, to, budget).map_err(told)?;
-        Ok(Chunk { revisions: done.revisions, covered: done.next - 1 })
+        let done = self.reader.history(ranges, from, to, budget).map_err(history_error)?;
+        Ok(HistoryChunk { revisions: done.revisions, covered: done.next - 1 })
     }
 
     fn kv_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, HistoryError> {
         match self.reader.get_at(key, revision) {
             Ok(kv) => Ok(kv),
             Err(OpError::Compacted) => Ok(None),
-            Err(other) => Err(told(other)),
+            Err(other) => Err(history_error(other)),
         }
     }
     fn pair_before(&self, main: i64, event: &Event) -> Result<Option<Bytes>, HistoryError> {
-        self.reader.pair_before(main, event).map_err(told)
+        self.reader.pair_before(main, event).map_err(history_error)
     }
 }

@@ -12,10 +12,10 @@
 
 use super::{
     interest::Interest,
-    outbox::{Events, Out, Outbox, Outboxes},
-    ranges::Ranges,
-    ring::Ring,
-    slab::{Key, Slab},
+    outbox::{Events, Outbox, OutboxItem, OutboxTotals},
+    ranges::WatcherIndex,
+    ring::RevisionRing,
+    slab::{Slab, SlabKey},
 };
 use crate::{boot::draw, mutants::planted};
 use cairn_mvcc::{Event, EventKind};
@@ -57,14 +57,14 @@ pub const WATCHERS_PER_STEP: usize = 1000;
 const PROGRESS_INTERVAL_MIN_MS: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct StreamId(Key);
+pub struct StreamId(SlabKey);
 
 impl StreamId {
     /// Sorts before every other id.
-    pub(super) const FIRST: StreamId = StreamId(Key::FIRST);
+    pub(super) const FIRST: StreamId = StreamId(SlabKey::FIRST);
 }
 
-pub type WatcherKey = Key;
+pub type WatcherKey = SlabKey;
 
 /// Returns whether a user, if known, may watch from a key to an end. The error is the reason for the client.
 pub type May<'a> = &'a dyn Fn(Option<&str>, &[u8], &[u8]) -> Result<(), &'static str>;
@@ -87,7 +87,7 @@ pub struct HubStats {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum State {
+pub(super) enum WatcherState {
     /// The watcher is in the ranges.
     Synced,
     /// The watcher needs everything from its `next` revision on, and is in its stream's `lagging` list.
@@ -108,7 +108,7 @@ pub(super) struct Watcher {
     /// The watcher needs no event below this revision: it has them, or did not ask for them.
     pub next: i64,
     /// The client chose the start revision.
-    asked_start: bool,
+    has_start_revision: bool,
     pub no_put: bool,
     pub no_delete: bool,
     pub prev_kv: bool,
@@ -118,7 +118,7 @@ pub(super) struct Watcher {
     pub had_events: Cell<bool>,
     /// The watcher kept up, and lags only because the hub left a revision to the catch-up thread.
     pub postponed: bool,
-    pub state: State,
+    pub state: WatcherState,
 }
 
 impl Watcher {
@@ -133,11 +133,11 @@ impl Watcher {
 
     /// Returns whether the watcher has everything up to `revision`, and its start is not above it (WATCH-37).
     pub fn has_all(&self, revision: i64) -> bool {
-        self.state == State::Synced && !(self.asked_start && self.next > revision)
+        self.state == WatcherState::Synced && !(self.has_start_revision && self.next > revision)
     }
 }
 
-pub(super) struct Stream {
+pub(super) struct HubStream {
     pub outbox: Arc<Outbox>,
     pub watchers: BTreeMap<i64, WatcherKey>,
     next_id: i64,
@@ -162,19 +162,19 @@ pub struct Hub {
     options: HubOptions,
     /// The synced watchers have every event up to this revision.
     pub(super) revision: i64,
-    pub(super) streams: Slab<Stream>,
+    pub(super) streams: Slab<HubStream>,
     streams_opened: u64,
     pub(super) watchers: Slab<Watcher>,
     /// The synced watchers: those without `prev_kv`, then those with it.
-    pub(super) ranges: [Ranges<WatcherKey>; 2],
-    pub(super) ring: Ring,
+    pub(super) ranges: [WatcherIndex<WatcherKey>; 2],
+    pub(super) ring: RevisionRing,
     /// Streams with room and with lagging watchers, ordered by the first revision that any of the watchers needs.
     pub(super) ready: BTreeSet<(i64, StreamId)>,
     /// The watchers of closed streams.
     closed: Vec<BTreeMap<i64, WatcherKey>>,
     pub(super) progress: BTreeSet<(u64, StreamId)>,
     pub(super) wakers: Vec<Waker>,
-    pub(super) outboxes: Arc<Outboxes>,
+    pub(super) outboxes: Arc<OutboxTotals>,
     /// Whether the last plan read the history.
     pub(super) read_history: bool,
     slow: usize,
@@ -185,7 +185,7 @@ impl Hub {
     /// Makes a hub for a store at `revision`.
     pub fn new(revision: i64, options: HubOptions) -> Hub {
         Hub {
-            ring: Ring::new(options.ring_bytes_max, options.ring_revisions_max),
+            ring: RevisionRing::new(options.ring_bytes_max, options.ring_revisions_max),
             options,
             revision: if planted("watch-begins-one-revision-late") { revision - 1 } else { revision },
             streams: Slab::default(),
@@ -226,7 +226,7 @@ impl Hub {
             events_delivered: self.events_delivered,
             pending_events: self.outboxes.events.load(Ordering::Relaxed),
             pending_bytes: self.outboxes.bytes.load(Ordering::Relaxed),
-            looks: self.watchers.looks() + self.ranges.iter().map(Ranges::looks).sum::<u64>(),
+            looks: self.watchers.scanned() + self.ranges.iter().map(WatcherIndex::scanned).sum::<u64>(),
         }
     }
 
@@ -235,16 +235,20 @@ impl Hub {
         std::mem::take(&mut self.wakers)
     }
 
-    /// Opens a stream. The outbox calls `room` when it was full and has room again.
-    pub fn open_stream(&mut self, now_ms: u64, room: Arc<dyn Fn() + Send + Sync>) -> (StreamId, Arc<Outbox>) {
+    /// Opens a stream. The outbox calls `on_drained` when it was full and has room again.
+    pub fn open_stream(
+        &mut self,
+        now_ms: u64,
+        on_drained: Arc<dyn Fn() + Send + Sync>,
+    ) -> (StreamId, Arc<Outbox>) {
         self.streams_opened += 1;
         let interval_ms = self.options.progress_interval_ms.max(PROGRESS_INTERVAL_MIN_MS);
         let tenth = interval_ms / 10;
         let jitter_ms =
             if tenth == 0 { 0 } else { draw(self.options.seed, self.streams_opened) % (tenth + 1) };
         let all = self.outboxes.clone();
-        let key = self.streams.insert_with(|key| Stream {
-            outbox: Arc::new(Outbox::of_stream(StreamId(key), room, all)),
+        let key = self.streams.insert_with(|key| HubStream {
+            outbox: Arc::new(Outbox::of_stream(StreamId(key), on_drained, all)),
             watchers: BTreeMap::new(),
             next_id: 0,
             lagging: BTreeSet::new(),
@@ -286,7 +290,7 @@ impl Hub {
 
     /// Closes all streams, because the member stops.
     pub fn close(&mut self) {
-        let streams = (0..self.streams.places()).filter_map(|place| self.streams.at(place));
+        let streams = (0..self.streams.slot_count()).filter_map(|place| self.streams.at(place));
         let ids: Vec<StreamId> = streams.map(|(key, _)| StreamId(key)).collect();
         ids.into_iter().for_each(|id| self.close_stream(id));
     }
@@ -313,9 +317,9 @@ impl Hub {
             Err(reason) => return self.refuse(id, reason, now),
         };
         let watch_id = stream.pick_id(request.watch_id);
-        let asked_start = request.start_revision != 0;
-        let next = if asked_start { request.start_revision } else { now + 1 };
-        if asked_start && next > self.revision {
+        let has_start_revision = request.start_revision != 0;
+        let next = if has_start_revision { request.start_revision } else { now + 1 };
+        if has_start_revision && next > self.revision {
             stream.future.insert((next, watch_id));
         }
         let filtered = |kind: pb::watch_create_request::FilterType| request.filters.contains(&(kind as i32));
@@ -326,7 +330,7 @@ impl Hub {
             owner,
             interest,
             next,
-            asked_start,
+            has_start_revision,
             no_put: filtered(pb::watch_create_request::FilterType::Noput),
             no_delete: filtered(pb::watch_create_request::FilterType::Nodelete),
             prev_kv: request.prev_kv,
@@ -334,17 +338,21 @@ impl Hub {
             progress_notify: request.progress_notify,
             had_events: Cell::new(false),
             postponed: false,
-            state: State::Ended,
+            state: WatcherState::Ended,
         });
         stream.watchers.insert(watch_id, key);
         stream.unsynced += 1;
-        self.set_state(key, if next > self.revision { State::Synced } else { State::Lagging }, next);
-        self.push(id, Out::Created { watch_id, revision: now });
+        self.set_state(
+            key,
+            if next > self.revision { WatcherState::Synced } else { WatcherState::Lagging },
+            next,
+        );
+        self.push(id, OutboxItem::Created { watch_id, revision: now });
     }
 
     /// Answers a create request that failed a check of the hub or of the user's permissions (WATCH-8).
     pub fn refuse(&mut self, id: StreamId, reason: &str, now: i64) {
-        self.push(id, Out::Refused { reason: reason.to_owned(), revision: now });
+        self.push(id, OutboxItem::Refused { reason: reason.to_owned(), revision: now });
     }
 
     /// Cancels a watcher. An unknown id gets no answer (WATCH-31).
@@ -352,26 +360,26 @@ impl Hub {
         let Some(stream) = self.streams.get_mut(id.0) else { return };
         let Some(key) = stream.watchers.remove(&watch_id) else { return };
         self.drop_watcher(key);
-        self.push(id, Out::Canceled { watch_id, revision: now });
+        self.push(id, OutboxItem::Canceled { watch_id, revision: now });
     }
 
     /// Ends the watchers that `may` refuses after a change of permissions. Looks at `max` places from `from` on, and
     /// returns the place for the next call.
     pub fn recheck(&mut self, from: usize, max: usize, may: May<'_>) -> Option<usize> {
-        let to = from.saturating_add(max).min(self.watchers.places());
+        let to = from.saturating_add(max).min(self.watchers.slot_count());
         for place in from..to {
             let Some((key, watcher)) = self.watchers.at(place) else { continue };
             let (start, end) = watcher.interest.on_wire();
             let refused = may(watcher.owner.as_deref(), start, end).err();
-            let Some(reason) = refused.filter(|_| watcher.state != State::Ended) else { continue };
+            let Some(reason) = refused.filter(|_| watcher.state != WatcherState::Ended) else { continue };
             let (id, watch_id) = (watcher.stream, watcher.watch_id);
             // The watchers of a closed stream are removed with it.
             let Some(stream) = self.streams.get_mut(id.0) else { continue };
             stream.watchers.remove(&watch_id);
             self.drop_watcher(key);
-            self.push(id, Out::Revoked { watch_id, reason, revision: self.revision });
+            self.push(id, OutboxItem::Revoked { watch_id, reason, revision: self.revision });
         }
-        (to < self.watchers.places()).then_some(to)
+        (to < self.watchers.slot_count()).then_some(to)
     }
 
     /// Makes every synced watcher lag from its next revision, because a snapshot was installed or revisions were
@@ -380,26 +388,26 @@ impl Hub {
         let next = self.revision + 1;
         self.ring.clear();
         self.revision = self.revision.max(revision);
-        for place in 0..self.watchers.places() {
+        for place in 0..self.watchers.slot_count() {
             let Some((key, watcher)) = self.watchers.at(place) else { continue };
             let next = next.max(watcher.next);
-            if watcher.state == State::Synced && next <= self.revision {
-                self.set_state(key, State::Lagging, next);
+            if watcher.state == WatcherState::Synced && next <= self.revision {
+                self.set_state(key, WatcherState::Lagging, next);
             }
         }
     }
 
     // ---- shared by creation, publishing and catching up ----
 
-    pub(super) fn stream(&self, id: StreamId) -> Option<&Stream> {
+    pub(super) fn stream(&self, id: StreamId) -> Option<&HubStream> {
         self.streams.get(id.0)
     }
 
-    pub(super) fn stream_mut(&mut self, id: StreamId) -> Option<&mut Stream> {
+    pub(super) fn stream_mut(&mut self, id: StreamId) -> Option<&mut HubStream> {
         self.streams.get_mut(id.0)
     }
 
-    pub(super) fn push(&mut self, id: StreamId, out: Out) {
+    pub(super) fn push(&mut self, id: StreamId, out: OutboxItem) {
         if let Some(stream) = self.streams.get(id.0) {
             self.wakers.extend(stream.outbox.push(out));
         }
@@ -412,7 +420,8 @@ impl Hub {
         let delivered = events.len() as u64;
         // As in etcd, a watcher that is behind gets many revisions in a response (WATCH-24).
         let events = if watcher.postponed { events } else { events.whole() };
-        let out = Out::Events { watch_id: watcher.watch_id, revision, fragment: watcher.fragment, events };
+        let out =
+            OutboxItem::Events { watch_id: watcher.watch_id, revision, fragment: watcher.fragment, events };
         let taken = stream.outbox.offer(out, stream.watchers.len(), &mut self.wakers);
         if taken {
             watcher.had_events.set(true);
@@ -425,27 +434,27 @@ impl Hub {
 
     /// Moves a watcher from the list of its state to the list of the new state. `next` is the first revision that it
     /// still needs.
-    pub(super) fn set_state(&mut self, key: WatcherKey, state: State, next: i64) {
+    pub(super) fn set_state(&mut self, key: WatcherKey, state: WatcherState, next: i64) {
         let watcher = self.watchers.get_mut(key).expect("the caller checked that it lives");
         let was = (std::mem::replace(&mut watcher.state, state), std::mem::replace(&mut watcher.next, next));
-        watcher.postponed &= state != State::Synced;
+        watcher.postponed &= state != WatcherState::Synced;
         let ranges = &mut self.ranges[usize::from(watcher.prev_kv)];
-        let slow = |state| matches!(state, State::Lagging | State::Reading);
+        let slow = |state| matches!(state, WatcherState::Lagging | WatcherState::Reading);
         self.slow = self.slow + usize::from(slow(state)) - usize::from(slow(was.0));
-        if was.0 == State::Synced {
+        if was.0 == WatcherState::Synced {
             ranges.remove(watcher.interest.clone(), key);
         }
-        if state == State::Synced {
+        if state == WatcherState::Synced {
             ranges.insert(watcher.interest.clone(), key);
         }
         let id = watcher.stream;
         let Some(stream) = self.streams.get_mut(id.0) else { return };
-        stream.unsynced =
-            stream.unsynced + usize::from(state != State::Synced) - usize::from(was.0 != State::Synced);
-        if was.0 == State::Lagging {
+        stream.unsynced = stream.unsynced + usize::from(state != WatcherState::Synced)
+            - usize::from(was.0 != WatcherState::Synced);
+        if was.0 == WatcherState::Lagging {
             stream.lagging.remove(&(was.1, key));
         }
-        if state == State::Lagging {
+        if state == WatcherState::Lagging {
             stream.lagging.insert((next, key));
         }
         self.list(id);
@@ -469,7 +478,7 @@ impl Hub {
 
     fn drop_watcher(&mut self, key: WatcherKey) {
         let next = self.watchers.get(key).expect("a stream lists living watchers").next;
-        self.set_state(key, State::Ended, next);
+        self.set_state(key, WatcherState::Ended, next);
         let watcher = self.watchers.remove(key).expect("it was just there");
         if let Some(stream) = self.streams.get_mut(watcher.stream.0) {
             stream.unsynced -= 1;
@@ -478,11 +487,11 @@ impl Hub {
     }
 }
 
-impl Stream {
+impl HubStream {
     /// Returns the id that the client asked for. For 0 it picks the next number that is not in use (WATCH-5).
-    fn pick_id(&mut self, asked: i64) -> i64 {
-        if asked != 0 {
-            return asked;
+    fn pick_id(&mut self, requested: i64) -> i64 {
+        if requested != 0 {
+            return requested;
         }
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;

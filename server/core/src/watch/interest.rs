@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The key or interval that a watcher watches.
 //!
-//! Owns      its two forms: [`Watched`] for reading and writing, [`Interest`] for little memory.
+//! Owns      its two forms: [`WatchTarget`] for reading and writing, [`Interest`] for little memory.
 //! Holds     all copies of an [`Interest`] share one allocation, so an idle watcher stores its key once.
 //! Never     knows the watchers.
 
@@ -9,36 +9,39 @@ use bytes::Bytes;
 use cairn_mvcc::{KeyRange, RangeEnd};
 use std::{cmp::Ordering, fmt, sync::Arc};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::watch_interest::*;
+
 /// The end of a range: before a key, or open.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum End {
+pub enum KeyBound {
     Before(Bytes),
     Open,
 }
 
 /// What a watcher watches.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Watched {
+pub enum WatchTarget {
     Key(Bytes),
     /// Half-open, never empty.
-    Range(Bytes, End),
+    Range(Bytes, KeyBound),
 }
 
-impl Watched {
+impl WatchTarget {
     /// Returns key and end in the form of a request.
     pub fn on_wire(&self) -> (&[u8], &[u8]) {
         match self {
-            Watched::Key(key) => (key, b""),
-            Watched::Range(start, End::Open) => (start, OPEN),
-            Watched::Range(start, End::Before(end)) => (start, end),
+            WatchTarget::Key(key) => (key, b""),
+            WatchTarget::Range(start, KeyBound::Open) => (start, OPEN),
+            WatchTarget::Range(start, KeyBound::Before(end)) => (start, end),
         }
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
-            Watched::Key(only) => only == key,
-            Watched::Range(start, End::Open) => &start[..] <= key,
-            Watched::Range(start, End::Before(end)) => &start[..] <= key && key < &end[..],
+            WatchTarget::Key(only) => only == key,
+            WatchTarget::Range(start, KeyBound::Open) => &start[..] <= key,
+            WatchTarget::Range(start, KeyBound::Before(end)) => &start[..] <= key && key < &end[..],
         }
     }
 
@@ -53,7 +56,7 @@ const OPEN: &[u8] = b"\0";
 /// The length of the start, in bytes, takes this many bytes.
 const HEAD: usize = 4;
 
-/// A [`Watched`] in one allocation: the length of the start, the start, and the end in the form of a request.
+/// A [`WatchTarget`] in one allocation: the length of the start, the start, and the end in the form of a request.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Interest(Arc<[u8]>);
 
@@ -73,8 +76,8 @@ impl EndRef<'_> {
     }
 }
 
-impl From<&Watched> for Interest {
-    fn from(watched: &Watched) -> Interest {
+impl From<&WatchTarget> for Interest {
+    fn from(watched: &WatchTarget) -> Interest {
         let (start, end) = watched.on_wire();
         Interest::new(start, end)
     }

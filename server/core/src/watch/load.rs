@@ -14,7 +14,7 @@ pub const BUSY_RESPONSES: usize = 1024;
 const AHEAD_MAX: usize = 2 * BUSY_RESPONSES;
 
 #[derive(Default)]
-pub(super) struct Load {
+pub(super) struct StreamLoad {
     /// The responses that the stream was ahead of the rate at `at_ms`.
     ahead: usize,
     at_ms: u64,
@@ -22,7 +22,7 @@ pub(super) struct Load {
     counted: usize,
 }
 
-impl Load {
+impl StreamLoad {
     pub fn count(&mut self, responses: usize) {
         self.counted += responses;
     }

@@ -40,8 +40,11 @@ pub mod response;
 mod ring;
 pub mod slab;
 
-pub use catchup::{Caught, Plan, Step};
-pub use history::{Chunk, History, HistoryError, ReaderHistory};
+pub use catchup::{CatchUpPlan, CatchUpResult, CatchUpStep};
+pub use history::{History, HistoryChunk, HistoryError, ReaderHistory};
 pub use hub::{Hub, HubOptions, HubStats, StreamId};
-pub use outbox::{Events, Out, Outbox};
-pub use publish::News;
+pub use outbox::{Events, Outbox, OutboxItem};
+pub use publish::PendingEvents;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::watch::*;

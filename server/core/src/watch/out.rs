@@ -63,7 +63,7 @@ impl<'a> IntoIterator for &'a Events {
 
 /// One response before its header.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Out {
+pub enum OutboxItem {
     Created {
         watch_id: i64,
         revision: i64,
@@ -101,10 +101,10 @@ pub enum Out {
     },
 }
 
-impl Out {
+impl OutboxItem {
     pub(super) fn events(&self) -> Option<&Events> {
         match self {
-            Out::Events { events, .. } => Some(events),
+            OutboxItem::Events { events, .. } => Some(events),
             _ => None,
         }
     }
@@ -114,8 +114,8 @@ impl Out {
     }
 }
 
-impl Out {
-    /// Returns how many responses with events [`Out::split`] makes of this one.
+impl OutboxItem {
+    /// Returns how many responses with events [`OutboxItem::split`] makes of this one.
     pub(super) fn split_count(&self) -> usize {
         self.events().map_or(0, |events| events.revisions.as_ref().map_or(1, |revisions| revisions.len()))
     }
@@ -125,9 +125,12 @@ impl Out {
     }
 
     /// Calls `send` with a response for each revision, which has that revision in its header (WATCH-25).
-    pub(super) fn split(self, mut send: impl FnMut(Out)) {
-        let Out::Events {
-            watch_id, fragment, events: Events { list, revisions: Some(revisions), .. }, ..
+    pub(super) fn split(self, mut send: impl FnMut(OutboxItem)) {
+        let OutboxItem::Events {
+            watch_id,
+            fragment,
+            events: Events { list, revisions: Some(revisions), .. },
+            ..
         } = &self
         else {
             return send(self);
@@ -135,31 +138,32 @@ impl Out {
         let ends = revisions.iter().skip(1).map(|(_, first)| *first).chain([list.len()]);
         for (&(revision, first), end) in revisions.iter().zip(ends) {
             let events = list[first..end].to_vec().into();
-            send(Out::Events { watch_id: *watch_id, revision, fragment: *fragment, events });
+            send(OutboxItem::Events { watch_id: *watch_id, revision, fragment: *fragment, events });
         }
     }
 
     /// Returns the watcher of a response with events.
     fn receiver(&self) -> Option<i64> {
-        if let Out::Events { watch_id, .. } = self { Some(*watch_id) } else { None }
+        if let OutboxItem::Events { watch_id, .. } = self { Some(*watch_id) } else { None }
     }
 }
 
 /// Returns the same events in fewer responses.
-pub(super) fn join(mut queue: VecDeque<Out>) -> VecDeque<Out> {
+pub(super) fn join(mut queue: VecDeque<OutboxItem>) -> VecDeque<OutboxItem> {
     let queue = queue.make_contiguous();
-    queue.split_mut(|out| out.events().is_none()).for_each(|events| events.sort_by_key(Out::receiver));
+    queue.split_mut(|out| out.events().is_none()).for_each(|events| events.sort_by_key(OutboxItem::receiver));
     let (mut rest, mut joined) = (&*queue, VecDeque::new());
-    let mut before: &[Out] = &[];
+    let mut before: &[OutboxItem] = &[];
     while !rest.is_empty() {
         let parts;
         (parts, rest) = rest.split_at(joinable(rest));
         // The last part has the newest revision for the header.
         let mut out = parts[parts.len() - 1].clone();
-        if let (Out::Events { events, .. }, 2..) = (&mut out, parts.len()) {
+        if let (OutboxItem::Events { events, .. }, 2..) = (&mut out, parts.len()) {
             // Watchers of the same keys go on sharing one list.
-            let shared = joined.back().and_then(Out::events).filter(|_| lists(parts).eq(lists(before)));
-            let all = parts.iter().filter_map(Out::events).flatten().cloned();
+            let shared =
+                joined.back().and_then(OutboxItem::events).filter(|_| lists(parts).eq(lists(before)));
+            let all = parts.iter().filter_map(OutboxItem::events).flatten().cloned();
             *events = shared.cloned().unwrap_or_else(|| all.collect::<Vec<_>>().into());
         }
         joined.push_back(out);
@@ -169,10 +173,10 @@ pub(super) fn join(mut queue: VecDeque<Out>) -> VecDeque<Out> {
 }
 
 /// Returns how many of the first responses become one.
-fn joinable(responses: &[Out]) -> usize {
+fn joinable(responses: &[OutboxItem]) -> usize {
     let same = responses.iter().take_while(|out| out.receiver() == responses[0].receiver());
     let (mut count, mut bytes) = (0, 0);
-    let fitting = same.map_while(Out::events).take_while(|events| {
+    let fitting = same.map_while(OutboxItem::events).take_while(|events| {
         (count, bytes) = (count + events.len(), bytes + events.bytes);
         count <= JOINED_EVENTS_MAX && bytes <= JOINED_BYTES_MAX
     });
@@ -180,8 +184,8 @@ fn joinable(responses: &[Out]) -> usize {
 }
 
 /// Returns the addresses of the responses' lists.
-fn lists(responses: &[Out]) -> impl Iterator<Item = *const Bytes> {
-    responses.iter().filter_map(Out::events).map(|events| events.as_ptr())
+fn lists(responses: &[OutboxItem]) -> impl Iterator<Item = *const Bytes> {
+    responses.iter().filter_map(OutboxItem::events).map(|events| events.as_ptr())
 }
 
 #[cfg(test)]
@@ -192,9 +196,9 @@ mod tests {
         revisions.iter().map(|revision| Bytes::from(vec![*revision])).collect::<Vec<_>>().into()
     }
 
-    fn to(watch_id: i64, events: &Events) -> Out {
+    fn to(watch_id: i64, events: &Events) -> OutboxItem {
         let revision = events[events.len() - 1][0].into();
-        Out::Events { watch_id, revision, fragment: false, events: events.clone() }
+        OutboxItem::Events { watch_id, revision, fragment: false, events: events.clone() }
     }
 
     // rule: WATCH-23, WATCH-27
@@ -209,8 +213,10 @@ mod tests {
     // rule: WATCH-31, WATCH-39
     #[test]
     fn no_event_passes_a_response_of_another_kind() {
-        for other in [Out::Progress { watch_id: -1, revision: 1 }, Out::Canceled { watch_id: 7, revision: 1 }]
-        {
+        for other in [
+            OutboxItem::Progress { watch_id: -1, revision: 1 },
+            OutboxItem::Canceled { watch_id: 7, revision: 1 },
+        ] {
             let queue = [to(7, &list(&[1])), other.clone(), other, to(3, &list(&[2])), to(7, &list(&[2]))];
             assert_eq!(join(queue.clone().into()), queue);
         }
@@ -223,7 +229,10 @@ mod tests {
             [(1, 2300, [1000, 1000, 300]), (50_000, 5, [2, 2, 1]), (200_000, 3, [1; 3])]
         {
             let joined = join(vec![to(7, &vec![Bytes::from(vec![1; bytes])].into()); count].into());
-            assert!(joined.iter().filter_map(Out::events).map(|events| events.len()).eq(wanted), "{bytes}");
+            assert!(
+                joined.iter().filter_map(OutboxItem::events).map(|events| events.len()).eq(wanted),
+                "{bytes}"
+            );
         }
     }
 }

@@ -13,13 +13,13 @@
 
 use super::{
     hub::StreamId,
-    load::Load,
+    load::StreamLoad,
     out::{OUT_BYTES, join},
-    pace::Pace,
+    pace::StreamPace,
 };
 pub use super::{
     load::BUSY_RESPONSES,
-    out::{Events, Out},
+    out::{Events, OutboxItem},
 };
 use std::{
     collections::VecDeque,
@@ -30,6 +30,9 @@ use std::{
     },
     task::{Context, Poll, Waker},
 };
+
+#[doc(hidden)]
+pub use crate::compat::aliases::watch_outbox::*;
 
 /// The most responses with events that wait in one stream. A stream with many watchers may have two for each
 /// (WATCH-42).
@@ -48,20 +51,20 @@ const PAUSED_BYTES_MAX: usize = BYTES_MAX / 4;
 pub const ANSWERS_MAX: usize = 128;
 
 /// The totals of all outboxes of a hub, and the streams that have room again.
-pub(super) struct Outboxes {
+pub(super) struct OutboxTotals {
     pub events: Arc<AtomicUsize>,
     pub bytes: AtomicUsize,
     pub bytes_max: AtomicUsize,
     /// Whether busy streams gather revisions.
     pub gathering: AtomicBool,
-    /// The sum of `Inner::taken` over all streams.
+    /// The sum of `OutboxState::taken` over all streams.
     taken_bytes: AtomicUsize,
     drained: Mutex<Vec<StreamId>>,
 }
 
-impl Default for Outboxes {
-    fn default() -> Outboxes {
-        Outboxes {
+impl Default for OutboxTotals {
+    fn default() -> OutboxTotals {
+        OutboxTotals {
             events: Arc::default(),
             bytes: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(ALL_BYTES_MAX),
@@ -72,7 +75,7 @@ impl Default for Outboxes {
     }
 }
 
-impl Outboxes {
+impl OutboxTotals {
     /// Returns how many bytes one stream may hold: at most as many as all streams have left. So a few clients that
     /// read nothing cannot use up the total.
     fn share(&self) -> usize {
@@ -81,7 +84,7 @@ impl Outboxes {
     }
 
     /// Returns how much is left for large responses: half of the total, less the bytes that wait or may be unsent.
-    pub fn room_for_large(&self) -> usize {
+    pub fn bytes_for_large(&self) -> usize {
         let used = self.bytes.load(Ordering::Relaxed) + self.taken_bytes.load(Ordering::Relaxed);
         (self.bytes_max.load(Ordering::Relaxed) / 2).saturating_sub(used)
     }
@@ -91,12 +94,12 @@ impl Outboxes {
         std::mem::take(&mut *self.drained.lock().expect("nothing fails under this lock"))
     }
 
-    fn add(&self, out: &Out) {
+    fn add(&self, out: &OutboxItem) {
         self.events.fetch_add(out.events().map_or(0, |events| events.len()), Ordering::Relaxed);
         self.bytes.fetch_add(out.bytes(), Ordering::Relaxed);
     }
 
-    fn sub(&self, out: &Out) {
+    fn sub(&self, out: &OutboxItem) {
         self.events.fetch_sub(out.events().map_or(0, |events| events.len()), Ordering::Relaxed);
         self.bytes.fetch_sub(out.bytes(), Ordering::Relaxed);
     }
@@ -105,10 +108,10 @@ impl Outboxes {
 /// See the module. The hub and the stream's task share it.
 pub struct Outbox {
     id: StreamId,
-    inner: Mutex<Inner>,
+    inner: Mutex<OutboxState>,
     /// The outbox calls this when a full stream has room again.
-    room: Arc<dyn Fn() + Send + Sync>,
-    all: Arc<Outboxes>,
+    on_drained: Arc<dyn Fn() + Send + Sync>,
+    all: Arc<OutboxTotals>,
 }
 
 impl Drop for Outbox {
@@ -128,21 +131,21 @@ impl fmt::Debug for Outbox {
 }
 
 #[derive(Default)]
-struct Inner {
-    queue: VecDeque<Out>,
+struct OutboxState {
+    queue: VecDeque<OutboxItem>,
     /// The bytes of the last two responses that were taken. The connection keeps copies until the client reads them.
     taken: [usize; 2],
     /// Responses with events in the queue, and answers to requests.
     responses: usize,
-    answers: usize,
+    replies: usize,
     bytes: usize,
     /// The client took everything and asked for more.
     hungry: bool,
     /// The outbox refused events, and the hub waits for room.
     refused: bool,
     closed: bool,
-    load: Load,
-    pace: Pace,
+    load: StreamLoad,
+    pace: StreamPace,
     /// Set while the stream pauses.
     pause_ends_ms: Option<u64>,
     reader: Option<Waker>,
@@ -152,48 +155,52 @@ struct Inner {
 impl Outbox {
     /// Makes an outbox that belongs to no hub. `pending` counts its events.
     #[deprecated(note = "a hub makes the outbox of each of its streams")]
-    pub fn new(room: Arc<dyn Fn() + Send + Sync>, pending: Arc<AtomicUsize>) -> Outbox {
+    pub fn new(on_drained: Arc<dyn Fn() + Send + Sync>, pending: Arc<AtomicUsize>) -> Outbox {
         Outbox::of_stream(
             StreamId::FIRST,
-            room,
-            Arc::new(Outboxes { events: pending, ..Outboxes::default() }),
+            on_drained,
+            Arc::new(OutboxTotals { events: pending, ..OutboxTotals::default() }),
         )
     }
 
-    pub(super) fn of_stream(id: StreamId, room: Arc<dyn Fn() + Send + Sync>, all: Arc<Outboxes>) -> Outbox {
-        Outbox { id, inner: Mutex::default(), room, all }
+    pub(super) fn of_stream(
+        id: StreamId,
+        on_drained: Arc<dyn Fn() + Send + Sync>,
+        all: Arc<OutboxTotals>,
+    ) -> Outbox {
+        Outbox { id, inner: Mutex::default(), on_drained, all }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, OutboxState> {
         self.inner.lock().expect("no one panics while holding an outbox")
     }
 
     /// Takes the oldest response. Returns `Ready(None)` once the outbox is closed and empty.
-    pub fn poll_pop(&self, cx: &mut Context<'_>) -> Poll<Option<Out>> {
+    pub fn poll_pop(&self, cx: &mut Context<'_>) -> Poll<Option<OutboxItem>> {
         let (out, closed) = self.take(Some(cx));
         if out.is_none() && !closed { Poll::Pending } else { Poll::Ready(out) }
     }
 
     /// Takes the oldest response, if any. An empty outbox then counts the client as waiting.
-    pub fn pop(&self) -> Option<Out> {
+    pub fn pop(&self) -> Option<OutboxItem> {
         self.take(None).0
     }
 
     /// Takes the oldest response, if any. Callers use [`Outbox::poll_pop`] when this returns `None`.
-    pub fn pop_ready(&self) -> Option<Out> {
+    pub fn pop_ready(&self) -> Option<OutboxItem> {
         if self.is_empty() { None } else { self.pop() }
     }
 
     /// Takes the oldest response, and returns whether the outbox is closed. If the queue is empty, the next response
     /// wakes `cx`.
-    fn take(&self, cx: Option<&mut Context<'_>>) -> (Option<Out>, bool) {
+    fn take(&self, cx: Option<&mut Context<'_>>) -> (Option<OutboxItem>, bool) {
         let mut inner = self.lock();
         inner.pause_ends_ms = None;
         let out = inner.queue.pop_front();
         match &out {
             Some(out) => {
                 inner.bytes -= out.bytes();
-                let count = if out.events().is_some() { &mut inner.responses } else { &mut inner.answers };
+                let count = if out.events().is_some() { &mut inner.responses } else { &mut inner.replies };
                 *count -= 1;
                 if out.events().is_some() {
                     inner.load.count(out.split_count());
@@ -210,28 +217,28 @@ impl Outbox {
                 inner.reader = cx.map(|cx| cx.waker().clone());
             }
         }
-        let room = inner.refused && inner.has_drained(self.all.share());
-        inner.refused &= !room;
-        let writer = if inner.answers < ANSWERS_MAX { inner.writer.take() } else { None };
+        let drained = inner.refused && inner.has_drained(self.all.share());
+        inner.refused &= !drained;
+        let writer = if inner.replies < ANSWERS_MAX { inner.writer.take() } else { None };
         let closed = inner.closed;
         drop(inner);
         if let Some(writer) = writer {
             writer.wake();
         }
-        if room {
+        if drained {
             self.all.drained.lock().expect("nothing fails under this lock").push(self.id);
-            (self.room)();
+            (self.on_drained)();
         }
         (out, closed)
     }
 
     /// Calls `send` with each revision of a response that was just taken, or with the whole response if the stream is
     /// busy. `now_ms` is called only for a response that can be split.
-    pub fn split(&self, out: Out, now_ms: impl FnOnce() -> u64, mut send: impl FnMut(Out)) {
+    pub fn split(&self, out: OutboxItem, now_ms: impl FnOnce() -> u64, mut send: impl FnMut(OutboxItem)) {
         if out.can_split() && !self.gathers(&mut self.lock(), now_ms()) { out.split(send) } else { send(out) }
     }
 
-    fn gathers(&self, inner: &mut Inner, now_ms: u64) -> bool {
+    fn gathers(&self, inner: &mut OutboxState, now_ms: u64) -> bool {
         inner.load.is_busy(now_ms) && self.all.gathering.load(Ordering::Relaxed)
     }
 
@@ -259,11 +266,12 @@ impl Outbox {
     /// Ends a pause, and joins the waiting responses of each watcher.
     pub fn join(&self) {
         let inner = &mut *self.lock();
-        let split_count = |queue: &VecDeque<Out>| queue.iter().map(Out::split_count).sum::<usize>();
+        let split_count =
+            |queue: &VecDeque<OutboxItem>| queue.iter().map(OutboxItem::split_count).sum::<usize>();
         let separate = split_count(&inner.queue);
         inner.queue = join(std::mem::take(&mut inner.queue));
         inner.load.count(separate - split_count(&inner.queue));
-        let after = inner.queue.len() - inner.answers;
+        let after = inner.queue.len() - inner.replies;
         let before = std::mem::replace(&mut inner.responses, after);
         inner.bytes -= (before - after) * OUT_BYTES;
         self.all.bytes.fetch_sub((before - after) * OUT_BYTES, Ordering::Relaxed);
@@ -274,25 +282,25 @@ impl Outbox {
     /// Waits until the stream may answer another client request.
     pub fn poll_answerable(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut inner = self.lock();
-        if inner.closed || inner.answers < ANSWERS_MAX {
+        if inner.closed || inner.replies < ANSWERS_MAX {
             return Poll::Ready(());
         }
         inner.writer = Some(cx.waker().clone());
         Poll::Pending
     }
 
-    /// Returns whether a small response fits, for a stream with this many watchers. If not, the outbox calls `room`
+    /// Returns whether a small response fits, for a stream with this many watchers. If not, the outbox calls `on_drained`
     /// once it does.
-    pub(super) fn has_room(&self, watchers: usize) -> bool {
+    pub(super) fn has_capacity(&self, watchers: usize) -> bool {
         let mut inner = self.lock();
         let fits = inner.fits(OUT_BYTES, watchers, self.all.share());
         inner.refused |= !fits;
         fits
     }
 
-    /// Puts events in if they fit, and adds the task to wake to `wakers`. If they do not fit, the outbox calls `room`
+    /// Puts events in if they fit, and adds the task to wake to `wakers`. If they do not fit, the outbox calls `on_drained`
     /// once it has space.
-    pub(super) fn offer(&self, out: Out, watchers: usize, wakers: &mut Vec<Waker>) -> bool {
+    pub(super) fn offer(&self, out: OutboxItem, watchers: usize, wakers: &mut Vec<Waker>) -> bool {
         let mut inner = self.lock();
         if !inner.closed && !inner.fits(out.bytes(), watchers, self.all.share()) {
             inner.refused = true;
@@ -304,17 +312,17 @@ impl Outbox {
     }
 
     /// Puts a response in, and returns the task to wake.
-    pub(super) fn push(&self, out: Out) -> Option<Waker> {
+    pub(super) fn push(&self, out: OutboxItem) -> Option<Waker> {
         self.put(self.lock(), out)
     }
 
-    fn put(&self, mut inner: MutexGuard<'_, Inner>, out: Out) -> Option<Waker> {
+    fn put(&self, mut inner: MutexGuard<'_, OutboxState>, out: OutboxItem) -> Option<Waker> {
         if inner.closed {
             return None;
         }
         self.all.add(&out);
         inner.bytes += out.bytes();
-        let count = if out.events().is_some() { &mut inner.responses } else { &mut inner.answers };
+        let count = if out.events().is_some() { &mut inner.responses } else { &mut inner.replies };
         *count += 1;
         inner.hungry = false;
         inner.queue.push_back(out);
@@ -340,9 +348,9 @@ impl Outbox {
     }
 }
 
-impl Inner {
+impl OutboxState {
     fn is_urgent(&self) -> bool {
-        self.answers > 0 || self.refused || self.closed || self.bytes >= PAUSED_BYTES_MAX
+        self.replies > 0 || self.refused || self.closed || self.bytes >= PAUSED_BYTES_MAX
     }
 
     /// Returns whether a response of this size fits, for a stream with this many watchers.
@@ -364,22 +372,22 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn outbox(all: &Arc<Outboxes>) -> Outbox {
+    fn outbox(all: &Arc<OutboxTotals>) -> Outbox {
         Outbox::of_stream(StreamId::FIRST, Arc::new(|| {}), all.clone())
     }
 
-    fn events(bytes: &[usize]) -> Out {
+    fn events(bytes: &[usize]) -> OutboxItem {
         let events = bytes.iter().map(|n| Bytes::from(vec![0; *n])).collect::<Vec<_>>().into();
-        Out::Events { watch_id: 1, revision: 2, fragment: false, events }
+        OutboxItem::Events { watch_id: 1, revision: 2, fragment: false, events }
     }
 
     #[test]
     fn events_wait_until_they_are_taken_or_their_stream_is_gone() {
-        let all = Arc::<Outboxes>::default();
+        let all = Arc::<OutboxTotals>::default();
         let (one, other) = (outbox(&all), outbox(&all));
         let waiting = || (all.events.load(Ordering::Relaxed), all.bytes.load(Ordering::Relaxed) > 0);
         one.push(events(&[0; 2]));
-        one.push(Out::Progress { watch_id: 1, revision: 2 });
+        one.push(OutboxItem::Progress { watch_id: 1, revision: 2 });
         other.push(events(&[0; 3]));
         assert_eq!(waiting(), (5, true));
         assert!(one.pop().is_some_and(|out| out.events().is_some()));
@@ -393,7 +401,7 @@ mod tests {
     }
 
     /// Returns an outbox whose task waits in a pause, and that has taken 200 responses meanwhile.
-    fn paused(all: &Arc<Outboxes>) -> Outbox {
+    fn paused(all: &Arc<OutboxTotals>) -> Outbox {
         let (outbox, mut wakers) = (outbox(all), Vec::new());
         for _ in 0..=BUSY_RESPONSES {
             outbox.push(events(&[1]));
@@ -412,7 +420,7 @@ mod tests {
 
     #[test]
     fn the_events_of_a_pause_leave_as_one_response() {
-        let all = Arc::<Outboxes>::default();
+        let all = Arc::<OutboxTotals>::default();
         let outbox = paused(&all);
         outbox.join();
         assert_eq!([outbox.pop(), outbox.pop()], [Some(events(&[1; 200])), None]);
@@ -421,9 +429,11 @@ mod tests {
 
     #[test]
     fn an_answer_and_many_bytes_end_a_pause() {
-        for out in
-            [Out::Created { watch_id: 2, revision: 2 }, events(&[PAUSED_BYTES_MAX]), events(&[BYTES_MAX])]
-        {
+        for out in [
+            OutboxItem::Created { watch_id: 2, revision: 2 },
+            events(&[PAUSED_BYTES_MAX]),
+            events(&[BYTES_MAX]),
+        ] {
             let (outbox, mut wakers) = (paused(&Arc::default()), Vec::new());
             outbox.offer(out, 1, &mut wakers);
             assert!(wakers.len() == 1 && is_urgent(&outbox));
@@ -432,7 +442,7 @@ mod tests {
 
     #[test]
     fn streams_that_nobody_reads_leave_room_for_the_others() {
-        let all = Arc::<Outboxes>::default();
+        let all = Arc::<OutboxTotals>::default();
         let mut wakers = Vec::new();
         for streams in [10, 100] {
             let unread: Vec<Outbox> = (0..streams).map(|_| outbox(&all)).collect();

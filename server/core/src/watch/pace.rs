@@ -17,7 +17,7 @@ const VAIN_PAUSES_MAX: u32 = 4;
 const FREE_RESPONSES: i64 = 4096;
 
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct StreamPace {
     /// The responses that the stream was ahead of its rate at `at_ms`.
     ahead: i64,
     at_ms: u64,
@@ -26,7 +26,7 @@ pub(super) struct Pace {
     vain_pauses: u32,
 }
 
-impl Pace {
+impl StreamPace {
     pub fn count_response(&mut self) {
         self.sent += 1;
     }
@@ -59,7 +59,7 @@ mod tests {
 
     /// Returns the pauses in 10,000 rounds. Each round sends `each` responses, and each pause joins `gathered` into them.
     fn pauses(each: usize, round_ms: u64, gathered: usize) -> Vec<u64> {
-        let (mut pace, mut now_ms) = (Pace::default(), 0);
+        let (mut pace, mut now_ms) = (StreamPace::default(), 0);
         let round = |_| {
             now_ms += round_ms;
             (0..each).for_each(|_| pace.count_response());

@@ -8,7 +8,7 @@
 
 use super::{
     hub::{Hub, StreamId, WATCHERS_PER_STEP, WatcherKey},
-    outbox::{ANSWERS_MAX, Out},
+    outbox::{ANSWERS_MAX, OutboxItem},
 };
 use crate::mutants::planted;
 use std::ops::Bound;
@@ -23,7 +23,7 @@ impl Hub {
         }
         let all_synced = stream.unsynced == 0 && stream.future.is_empty();
         if !stream.watchers.is_empty() && (all_synced || planted("watch-progress-while-lagging")) {
-            self.push(id, Out::Progress { watch_id: -1, revision });
+            self.push(id, OutboxItem::Progress { watch_id: -1, revision });
         }
     }
 
@@ -67,7 +67,7 @@ impl Hub {
         }
         let stream = self.stream(id).expect("its watcher lives");
         if stream.outbox.len() < ANSWERS_MAX.max(stream.watchers.len()) {
-            self.push(id, Out::Progress { watch_id, revision });
+            self.push(id, OutboxItem::Progress { watch_id, revision });
         }
     }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Gives new revisions to the synced watchers.
 //!
-//! Owns      the three steps: [`Hub::prepare`] under the hub's lock, [`News::read`] without it, [`Hub::announce`]
+//! Owns      the three steps: [`Hub::prepare`] under the hub's lock, [`PendingEvents::read`] without it, [`Hub::announce`]
 //!           under it again.
 //! Holds     1. a watcher gets all its events of one revision in one response (WATCH-23). Revisions that are
 //!              announced together take one place in its outbox, which splits them when they leave;
@@ -12,10 +12,10 @@
 
 use super::{
     catchup::{History, HistoryError},
-    hub::{Hub, State, StreamId, Watcher, WatcherKey},
-    outbox::{Events, Out},
-    ranges::Set,
-    ring::{Encoded, before_among},
+    hub::{Hub, StreamId, Watcher, WatcherKey, WatcherState},
+    outbox::{Events, OutboxItem},
+    ranges::WatcherSet,
+    ring::{EncodedRevision, before_among},
 };
 use crate::mutants::planted;
 use bytes::Bytes;
@@ -26,6 +26,9 @@ use std::{
     task::Waker,
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::watch_publish::*;
+
 /// The most pairs of an event and a matching range for one revision.
 pub const HITS_MAX: usize = 10_000;
 /// The most revisions, and bytes of their pairs, that are announced under one hold of the hub's lock. A single
@@ -34,14 +37,14 @@ const REVISIONS_PER_PART: usize = 500;
 const BYTES_PER_PART: usize = 1 << 20;
 
 /// New revisions before their announcement.
-pub struct News {
-    revisions: VecDeque<Arc<Encoded>>,
+pub struct PendingEvents {
+    revisions: VecDeque<Arc<EncodedRevision>>,
     /// Events that need their old value: the index of the revision, the index of the event in it, and the old value
     /// if the ring has it.
     wanted: Vec<(usize, usize, Option<Bytes>)>,
 }
 
-impl News {
+impl PendingEvents {
     /// Reads the old values that watchers want. Needs no lock, and may wait for the disk.
     ///
     /// # Errors
@@ -77,8 +80,8 @@ pub fn parts(revisions: &[Arc<RevisionEvents>]) -> impl Iterator<Item = &[Arc<Re
 }
 
 /// An event, and a range that matches its key.
-struct Hit<'a> {
-    watchers: &'a Set<WatcherKey>,
+struct EventMatch<'a> {
+    watchers: &'a WatcherSet<WatcherKey>,
     /// The first watcher of the range. It identifies the range.
     first: WatcherKey,
     /// The index of the revision, and of the event in it.
@@ -87,7 +90,7 @@ struct Hit<'a> {
 
 /// The result of giving events to the matching watchers.
 #[derive(Default)]
-struct Given {
+struct FanOut {
     wakers: Vec<Waker>,
     events: u64,
     /// Watchers that got nothing: the first revision that each needs, and its stream if that is full.
@@ -106,20 +109,21 @@ impl Hub {
         history: &dyn History,
     ) -> Result<(), HistoryError> {
         for part in parts(revisions) {
-            let mut news = self.prepare(part);
-            news.read(history)?;
-            self.announce(&news);
+            let mut pending = self.prepare(part);
+            pending.read(history)?;
+            self.announce(&pending);
         }
         Ok(())
     }
 
     /// Finds the events that need their old value.
-    pub fn prepare(&self, revisions: &[Arc<RevisionEvents>]) -> News {
-        let revisions: VecDeque<Arc<Encoded>> = revisions.iter().map(|r| self.ring.encoded(r)).collect();
+    pub fn prepare(&self, revisions: &[Arc<RevisionEvents>]) -> PendingEvents {
+        let revisions: VecDeque<Arc<EncodedRevision>> =
+            revisions.iter().map(|r| self.ring.encoded(r)).collect();
         let mut wanted = Vec::new();
         let [_, with_before] = &self.ranges;
         if !with_before.is_empty() {
-            for (place, revision) in
+            for (position, revision) in
                 revisions.iter().enumerate().filter(|(_, r)| r.events().len() <= HITS_MAX)
             {
                 let main = revision.main();
@@ -127,33 +131,33 @@ impl Hub {
                     if event.prev.is_some() && with_before.any(&event.key) {
                         let before = self.ring.before(main, event);
                         let before = before.or_else(|| before_among(&revisions, main, event));
-                        wanted.push((place, at, before));
+                        wanted.push((position, at, before));
                     }
                 }
             }
         }
-        News { revisions, wanted }
+        PendingEvents { revisions, wanted }
     }
 
     /// Gives new revisions to the synced watchers.
-    pub fn announce(&mut self, news: &News) {
+    pub fn announce(&mut self, pending: &PendingEvents) {
         let mut begin = 0;
-        while begin < news.revisions.len() {
-            begin = self.announce_some(news, begin);
+        while begin < pending.revisions.len() {
+            begin = self.announce_some(pending, begin);
         }
     }
 
     /// Announces revisions from the index `begin` on. Returns the index for the next call.
-    fn announce_some(&mut self, news: &News, begin: usize) -> usize {
-        let mut hits: Vec<Hit<'_>> = Vec::new();
+    fn announce_some(&mut self, pending: &PendingEvents, begin: usize) -> usize {
+        let mut hits: Vec<EventMatch<'_>> = Vec::new();
         let mut end = begin;
         let mut too_many = false;
-        while end < news.revisions.len() && hits.len() <= HITS_MAX && !too_many {
+        while end < pending.revisions.len() && hits.len() <= HITS_MAX && !too_many {
             let before = hits.len();
-            for (at, event) in news.revisions[end].events().iter().enumerate() {
+            for (at, event) in pending.revisions[end].events().iter().enumerate() {
                 for ranges in &self.ranges {
                     ranges.sets(&event.key, &mut |watchers| {
-                        hits.push(Hit { watchers, first: watchers.first(), at: (end, at) });
+                        hits.push(EventMatch { watchers, first: watchers.first(), at: (end, at) });
                         true
                     });
                 }
@@ -170,29 +174,29 @@ impl Hub {
         if hits.first().map(|hit| hit.at) != hits.last().map(|hit| hit.at) {
             hits.sort_unstable_by_key(|hit| (hit.first, hit.at));
         }
-        let given = self.give(&hits, news);
+        let fan_out = self.fan_out(&hits, pending);
         drop(hits);
-        self.wakers.extend(given.wakers);
-        self.events_delivered += given.events;
-        for (key, next, full) in given.behind {
+        self.wakers.extend(fan_out.wakers);
+        self.events_delivered += fan_out.events;
+        for (key, next, full) in fan_out.behind {
             if let Some(stream) = full.and_then(|id| self.stream_mut(id)) {
                 stream.full = true;
             }
             self.watchers.get_mut(key).expect("the ranges have living watchers").postponed = full.is_none();
-            self.set_state(key, State::Lagging, next);
+            self.set_state(key, WatcherState::Lagging, next);
         }
-        for revision in news.revisions.range(begin..end) {
+        for revision in pending.revisions.range(begin..end) {
             self.pass(revision);
         }
         if too_many {
-            self.postpone(&news.revisions[end]);
+            self.postpone(&pending.revisions[end]);
             end += 1;
         }
         end
     }
 
     /// Marks a revision as given to the synced watchers, and adds it to the ring.
-    fn pass(&mut self, revision: &Arc<Encoded>) {
+    fn pass(&mut self, revision: &Arc<EncodedRevision>) {
         let main = revision.main();
         assert!(main > self.revision, "revision {main} after {}", self.revision);
         self.revision = main;
@@ -200,7 +204,7 @@ impl Hub {
     }
 
     /// Makes all watchers of a revision lag, because it has too many events for too many ranges.
-    fn postpone(&mut self, revision: &Arc<Encoded>) {
+    fn postpone(&mut self, revision: &Arc<EncodedRevision>) {
         let main = revision.main();
         let mut watchers = Vec::new();
         for event in revision.events() {
@@ -212,7 +216,8 @@ impl Hub {
                 let watcher = self.watchers.get_mut(key).expect("the ranges have living watchers");
                 watcher.postponed = true;
                 let (id, next) = (watcher.stream, watcher.next.max(main));
-                let state = if self.stream(id).is_some() { State::Lagging } else { State::Ended };
+                let state =
+                    if self.stream(id).is_some() { WatcherState::Lagging } else { WatcherState::Ended };
                 self.set_state(key, state, next);
             }
         }
@@ -220,59 +225,59 @@ impl Hub {
     }
 
     /// Gives each matching watcher its events in one response. The hits are sorted by range.
-    fn give(&self, hits: &[Hit<'_>], news: &News) -> Given {
-        let mut given = Given::default();
+    fn fan_out(&self, hits: &[EventMatch<'_>], pending: &PendingEvents) -> FanOut {
+        let mut fan_out = FanOut::default();
         for hits in hits.chunk_by(|a, b| a.first == b.first) {
             // Watchers with the same filters share a list. `late` has the lists of watchers that start in the middle
             // of it.
-            let mut lists: [Option<List>; 4] = Default::default();
-            let mut late: BTreeMap<(i64, usize), List> = BTreeMap::new();
-            let main_of = |hit: &Hit<'_>| news.revisions[hit.at.0].main();
+            let mut lists: [Option<EventList>; 4] = Default::default();
+            let mut late: BTreeMap<(i64, usize), EventList> = BTreeMap::new();
+            let main_of = |hit: &EventMatch<'_>| pending.revisions[hit.at.0].main();
             let (first, last) = (main_of(&hits[0]), main_of(&hits[hits.len() - 1]));
             for key in hits[0].watchers.iter() {
                 let watcher = self.watchers.get(key).expect("the ranges have living watchers");
                 let filters = usize::from(watcher.no_put) * 2 + usize::from(watcher.no_delete);
-                let list = || list(hits, news, watcher);
+                let list = || list(hits, pending, watcher);
                 let list = match watcher.next {
                     next if next <= first => lists[filters].get_or_insert_with(list),
                     next if next <= last => late.entry((next, filters)).or_insert_with(list),
                     _ if planted("watch-future-start-ignored") => lists[filters].get_or_insert_with(list),
                     _ => continue,
                 };
-                self.give_one(key, watcher, list, &mut given);
+                self.give_one(key, watcher, list, &mut fan_out);
             }
         }
-        given
+        fan_out
     }
 
-    fn give_one(&self, key: WatcherKey, watcher: &Watcher, list: &List, given: &mut Given) {
+    fn give_one(&self, key: WatcherKey, watcher: &Watcher, list: &EventList, fan_out: &mut FanOut) {
         let id = watcher.stream;
         let Some(stream) = self.stream(id) else { return };
         let (events, revision) = match list {
-            List::Nothing => return,
-            List::Unread { first } => return given.behind.push((key, *first, None)),
-            List::Events { events, last, .. } => (events, *last),
+            EventList::Nothing => return,
+            EventList::Unread { first } => return fan_out.behind.push((key, *first, None)),
+            EventList::Events { events, last, .. } => (events, *last),
         };
         let (watch_id, fragment) = (watcher.watch_id, watcher.fragment);
-        let out = |events| Out::Events { watch_id, revision, fragment, events };
+        let out = |events| OutboxItem::Events { watch_id, revision, fragment, events };
         if planted("watch-revision-in-two-responses") && events.len() > 1 {
             for event in events {
-                given.wakers.extend(stream.outbox.push(out(vec![event.clone()].into())));
+                fan_out.wakers.extend(stream.outbox.push(out(vec![event.clone()].into())));
             }
             return;
         }
-        if stream.outbox.offer(out(events.clone()), stream.watchers.len(), &mut given.wakers) {
+        if stream.outbox.offer(out(events.clone()), stream.watchers.len(), &mut fan_out.wakers) {
             watcher.had_events.set(true);
-            given.events += events.len() as u64;
+            fan_out.events += events.len() as u64;
         } else if !planted("watch-lagging-dropped") {
-            let List::Events { first, .. } = list else { unreachable!("it was just seen") };
-            given.behind.push((key, *first, Some(id)));
+            let EventList::Events { first, .. } = list else { unreachable!("it was just seen") };
+            fan_out.behind.push((key, *first, Some(id)));
         }
     }
 }
 
 /// The events of some hits for one watcher.
-enum List {
+enum EventList {
     Nothing,
     /// An old value is missing, because the watcher joined after `prepare`.
     Unread {
@@ -285,8 +290,8 @@ enum List {
     },
 }
 
-fn list(hits: &[Hit<'_>], news: &News, watcher: &Watcher) -> List {
-    let wanted = hits.iter().map(|hit| (&news.revisions[hit.at.0], hit.at.1));
+fn list(hits: &[EventMatch<'_>], pending: &PendingEvents, watcher: &Watcher) -> EventList {
+    let wanted = hits.iter().map(|hit| (&pending.revisions[hit.at.0], hit.at.1));
     let wanted = wanted.filter(|(revision, at)| watcher.wants(revision.main(), &revision.events()[*at]));
     let mut ends = None;
     let mut events = Vec::new();
@@ -307,11 +312,11 @@ fn list(hits: &[Hit<'_>], news: &News, watcher: &Watcher) -> List {
         }
     }
     match ends {
-        None => List::Nothing,
-        Some((first, _)) if missing => List::Unread { first },
-        Some((first, last)) if first == last => List::Events { events: events.into(), first, last },
+        None => EventList::Nothing,
+        Some((first, _)) if missing => EventList::Unread { first },
+        Some((first, last)) if first == last => EventList::Events { events: events.into(), first, last },
         Some((first, last)) => {
-            List::Events { events: Events::from(events).with_revisions(revisions), first, last }
+            EventList::Events { events: Events::from(events).with_revisions(revisions), first, last }
         }
     }
 }

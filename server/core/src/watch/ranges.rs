@@ -3,13 +3,13 @@
 //!
 //! Owns      the watched keys and ranges, with the watchers of each.
 //! Holds     1. equal ranges share one node, so ten thousand watchers of one prefix cost one comparison;
-//!           2. a node's `reach` is the range with the furthest end in its subtree, so a lookup skips subtrees that
+//!           2. a node's `furthest` is the range with the furthest end in its subtree, so a lookup skips subtrees that
 //!              end before the key;
 //!           3. removing a watcher takes O(log n) steps, even if many have the same range.
 //! Never     uses random numbers: the order of insertions determines the shape.
 
 use super::interest::Interest;
-pub use super::interest::{End, Watched};
+pub use super::interest::{KeyBound, WatchTarget};
 use cairn_engine::random::draw;
 use std::{
     borrow::Borrow,
@@ -18,64 +18,67 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::watch_ranges::*;
+
 /// The watchers, by watched key or range.
 #[derive(Debug)]
-pub struct Ranges<W> {
-    keys: BTreeMap<Start, Set<W>>,
+pub struct WatcherIndex<W> {
+    keys: BTreeMap<ByStart, WatcherSet<W>>,
     root: Link<W>,
     inserted: u64,
     /// How many ranges lookups have visited.
-    looks: Cell<u64>,
+    scanned: Cell<u64>,
 }
 
 /// The watchers of one key or range. Most have one watcher, which needs no allocation.
 #[derive(Debug)]
 #[expect(clippy::box_collection, reason = "it keeps the common case small")]
-pub(super) enum Set<W> {
+pub(super) enum WatcherSet<W> {
     One(W),
     Many(Box<BTreeSet<W>>),
 }
 
 /// An interest that maps find by its start.
 #[derive(Debug)]
-struct Start(Interest);
+struct ByStart(Interest);
 
-type Link<W> = Option<Box<Node<W>>>;
+type Link<W> = Option<Box<RangeNode<W>>>;
 
 #[derive(Debug)]
-struct Node<W> {
+struct RangeNode<W> {
     range: Interest,
     /// The range in this subtree with the furthest end.
-    reach: Interest,
+    furthest: Interest,
     /// The heap order, largest on top. With the search order it determines the shape.
     priority: u64,
-    watchers: Set<W>,
+    watchers: WatcherSet<W>,
     left: Link<W>,
     right: Link<W>,
 }
 
-impl<W> Default for Ranges<W> {
-    fn default() -> Ranges<W> {
-        Ranges { keys: BTreeMap::new(), root: None, inserted: 0, looks: Cell::new(0) }
+impl<W> Default for WatcherIndex<W> {
+    fn default() -> WatcherIndex<W> {
+        WatcherIndex { keys: BTreeMap::new(), root: None, inserted: 0, scanned: Cell::new(0) }
     }
 }
 
-impl<W: Copy + Ord> Ranges<W> {
+impl<W: Copy + Ord> WatcherIndex<W> {
     pub fn insert(&mut self, watched: impl Into<Interest>, watcher: W) {
         let watched = watched.into();
         if watched.is_key() {
             match self.keys.get_mut(watched.start()) {
                 Some(watchers) => watchers.insert(watcher),
-                None => drop(self.keys.insert(Start(watched), Set::One(watcher))),
+                None => drop(self.keys.insert(ByStart(watched), WatcherSet::One(watcher))),
             }
             return;
         }
         self.inserted += 1;
-        let node = Node {
-            reach: watched.clone(),
+        let node = RangeNode {
+            furthest: watched.clone(),
             range: watched,
             priority: draw(0, self.inserted),
-            watchers: Set::One(watcher),
+            watchers: WatcherSet::One(watcher),
             left: None,
             right: None,
         };
@@ -99,13 +102,13 @@ impl<W: Copy + Ord> Ranges<W> {
     }
 
     /// Returns how many ranges lookups have visited.
-    pub(super) fn looks(&self) -> u64 {
-        self.looks.get()
+    pub(super) fn scanned(&self) -> u64 {
+        self.scanned.get()
     }
 
     /// Calls `found` for every watcher that watches `key`.
     pub fn matching(&self, key: &[u8], mut found: impl FnMut(W)) {
-        self.sets(key, &mut |watchers: &Set<W>| {
+        self.sets(key, &mut |watchers: &WatcherSet<W>| {
             watchers.iter().for_each(&mut found);
             true
         });
@@ -118,19 +121,19 @@ impl<W: Copy + Ord> Ranges<W> {
 
     /// Calls `found` with the watchers of each range that contains `key`, until it returns `false`. Returns its last
     /// result.
-    pub(super) fn sets<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a Set<W>) -> bool) -> bool {
-        let mut looks = 1;
-        let last = self.keys.get(key).is_none_or(&mut *found) && stab(&self.root, key, found, &mut looks);
-        self.looks.set(self.looks.get() + looks);
+    pub(super) fn sets<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a WatcherSet<W>) -> bool) -> bool {
+        let mut scanned = 1;
+        let last = self.keys.get(key).is_none_or(&mut *found) && stab(&self.root, key, found, &mut scanned);
+        self.scanned.set(self.scanned.get() + scanned);
         last
     }
 }
 
-impl<W: Copy + Ord> Set<W> {
+impl<W: Copy + Ord> WatcherSet<W> {
     pub fn iter(&self) -> impl Iterator<Item = W> + '_ {
         let (one, many) = match self {
-            Set::One(watcher) => (Some(*watcher), None),
-            Set::Many(watchers) => (None, Some(watchers.iter().copied())),
+            WatcherSet::One(watcher) => (Some(*watcher), None),
+            WatcherSet::Many(watchers) => (None, Some(watchers.iter().copied())),
         };
         one.into_iter().chain(many.into_iter().flatten())
     }
@@ -142,16 +145,16 @@ impl<W: Copy + Ord> Set<W> {
 
     fn insert(&mut self, watcher: W) {
         match self {
-            Set::One(first) => *self = Set::Many(Box::new(BTreeSet::from([*first, watcher]))),
-            Set::Many(watchers) => drop(watchers.insert(watcher)),
+            WatcherSet::One(first) => *self = WatcherSet::Many(Box::new(BTreeSet::from([*first, watcher]))),
+            WatcherSet::Many(watchers) => drop(watchers.insert(watcher)),
         }
     }
 
     /// Removes a watcher. Returns whether the set is now empty.
     fn remove(&mut self, watcher: W) -> bool {
         match self {
-            Set::One(only) => *only == watcher,
-            Set::Many(watchers) => {
+            WatcherSet::One(only) => *only == watcher,
+            WatcherSet::Many(watchers) => {
                 watchers.remove(&watcher);
                 watchers.is_empty()
             }
@@ -159,37 +162,37 @@ impl<W: Copy + Ord> Set<W> {
     }
 }
 
-impl Borrow<[u8]> for Start {
+impl Borrow<[u8]> for ByStart {
     fn borrow(&self) -> &[u8] {
         self.0.start()
     }
 }
 
-impl Ord for Start {
-    fn cmp(&self, other: &Start) -> Ordering {
+impl Ord for ByStart {
+    fn cmp(&self, other: &ByStart) -> Ordering {
         self.0.start().cmp(other.0.start())
     }
 }
 
-impl PartialOrd for Start {
-    fn partial_cmp(&self, other: &Start) -> Option<Ordering> {
+impl PartialOrd for ByStart {
+    fn partial_cmp(&self, other: &ByStart) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Start {
-    fn eq(&self, other: &Start) -> bool {
+impl PartialEq for ByStart {
+    fn eq(&self, other: &ByStart) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Start {}
+impl Eq for ByStart {}
 
-impl<W> Node<W> {
+impl<W> RangeNode<W> {
     fn update(mut self: Box<Self>) -> Box<Self> {
-        let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.reach);
-        let reach = below.fold(&self.range, |a, b| if b.end() > a.end() { b } else { a }).clone();
-        self.reach = reach;
+        let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.furthest);
+        let furthest = below.fold(&self.range, |a, b| if b.end() > a.end() { b } else { a }).clone();
+        self.furthest = furthest;
         self
     }
 
@@ -208,7 +211,7 @@ impl<W> Node<W> {
     }
 }
 
-fn insert<W: Copy + Ord>(link: Link<W>, new: Box<Node<W>>) -> Box<Node<W>> {
+fn insert<W: Copy + Ord>(link: Link<W>, new: Box<RangeNode<W>>) -> Box<RangeNode<W>> {
     let Some(mut node) = link else { return new };
     match new.range.order(&node.range) {
         Ordering::Equal => {
@@ -260,21 +263,21 @@ fn merge<W>(left: Link<W>, right: Link<W>) -> Link<W> {
 fn stab<'a, W>(
     link: &'a Link<W>,
     key: &[u8],
-    found: &mut impl FnMut(&'a Set<W>) -> bool,
-    looks: &mut u64,
+    found: &mut impl FnMut(&'a WatcherSet<W>) -> bool,
+    scanned: &mut u64,
 ) -> bool {
     let Some(node) = link else { return true };
-    *looks += 1;
-    if !node.reach.end().is_after(key) {
+    *scanned += 1;
+    if !node.furthest.end().is_after(key) {
         return true;
     }
-    if !stab(&node.left, key, found, looks) {
+    if !stab(&node.left, key, found, scanned) {
         return false;
     }
     if node.range.start() > key {
         return true;
     }
-    (!node.range.end().is_after(key) || found(&node.watchers)) && stab(&node.right, key, found, looks)
+    (!node.range.end().is_after(key) || found(&node.watchers)) && stab(&node.right, key, found, scanned)
 }
 
 #[cfg(test)]
@@ -289,8 +292,8 @@ mod tests {
     // rule: WATCH-4
     #[test]
     fn matches_are_those_of_a_list_of_all_watchers() {
-        let mut ranges = Ranges::default();
-        let mut list: Vec<(u64, Watched)> = Vec::new();
+        let mut ranges = WatcherIndex::default();
+        let mut list: Vec<(u64, WatchTarget)> = Vec::new();
         let mut matched = 0;
         for step in 0..20_000u64 {
             let draw = draw(0, step + 7);
@@ -300,9 +303,9 @@ mod tests {
             } else if list.len() < 60 {
                 let (a, b) = (key(draw >> 16), key(draw >> 32));
                 let watched = match draw % 5 {
-                    0 => Watched::Key(a),
-                    1 => Watched::Range(a, End::Open),
-                    _ if a < b => Watched::Range(a, End::Before(b)),
+                    0 => WatchTarget::Key(a),
+                    1 => WatchTarget::Range(a, KeyBound::Open),
+                    _ if a < b => WatchTarget::Range(a, KeyBound::Before(b)),
                     _ => continue,
                 };
                 ranges.insert(&watched, step);
@@ -354,8 +357,8 @@ mod tests {
     }
 
     /// Returns the comparisons for each watcher while all watchers of the same keys are removed.
-    fn compared(watchers: u64, watched: &Watched) -> u64 {
-        let mut ranges = Ranges::default();
+    fn compared(watchers: u64, watched: &WatchTarget) -> u64 {
+        let mut ranges = WatcherIndex::default();
         (0..watchers).for_each(|n| ranges.insert(watched, Counted(n)));
         COMPARED.set(0);
         (0..watchers).for_each(|n| ranges.remove(watched, Counted(n)));
@@ -365,7 +368,7 @@ mod tests {
 
     #[test]
     fn watchers_of_the_same_keys_leave_at_a_cost_that_does_not_grow_with_their_number() {
-        for watched in [Watched::Key(key(1)), Watched::Range(key(1), End::Open)] {
+        for watched in [WatchTarget::Key(key(1)), WatchTarget::Range(key(1), KeyBound::Open)] {
             let (few, many) = (compared(1_000, &watched), compared(16_000, &watched));
             println!("{watched:?}: {few} comparisons each with 1,000 watchers, {many} with 16,000");
             assert!(many <= 2 * few + 8, "{few} comparisons each with 1,000 watchers, {many} with 16,000");

@@ -6,7 +6,7 @@
 //!           marked as the last (WATCH-33).
 //! Never     decides what to send: the hub did.
 
-use super::outbox::Out;
+use super::outbox::OutboxItem;
 use cairn_proto::{etcdserverpb::ResponseHeader, serve::WatchResponse};
 use prost::Message;
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 /// The watch id of answers that belong to no watcher (WATCH-8, WATCH-37).
 const NO_WATCHER: i64 = -1;
 
-impl Out {
+impl OutboxItem {
     /// Returns the messages for this entry, usually one. `header` has no revision yet. Responses above
     /// `fragment_bytes` are cut (WATCH-32).
     pub fn into_responses(self, header: ResponseHeader, fragment_bytes: usize) -> Vec<WatchResponse> {
@@ -27,10 +27,10 @@ impl Out {
     pub fn respond(self, header: ResponseHeader, fragment_bytes: usize, to: &mut VecDeque<WatchResponse>) {
         let header_at = |revision| Some(ResponseHeader { revision, ..header });
         let response = match self {
-            Out::Created { watch_id, revision } => {
+            OutboxItem::Created { watch_id, revision } => {
                 WatchResponse { header: header_at(revision), watch_id, created: true, ..Default::default() }
             }
-            Out::Refused { reason, revision } => WatchResponse {
+            OutboxItem::Refused { reason, revision } => WatchResponse {
                 header: header_at(revision),
                 watch_id: NO_WATCHER,
                 created: true,
@@ -38,27 +38,27 @@ impl Out {
                 cancel_reason: reason,
                 ..Default::default()
             },
-            Out::Canceled { watch_id, revision } => {
+            OutboxItem::Canceled { watch_id, revision } => {
                 WatchResponse { header: header_at(revision), watch_id, canceled: true, ..Default::default() }
             }
-            Out::Revoked { watch_id, reason, revision } => WatchResponse {
+            OutboxItem::Revoked { watch_id, reason, revision } => WatchResponse {
                 header: header_at(revision),
                 watch_id,
                 canceled: true,
                 cancel_reason: reason.to_owned(),
                 ..Default::default()
             },
-            Out::Compacted { watch_id, compact_revision } => WatchResponse {
+            OutboxItem::Compacted { watch_id, compact_revision } => WatchResponse {
                 header: header_at(0),
                 watch_id,
                 canceled: true,
                 compact_revision,
                 ..Default::default()
             },
-            Out::Progress { watch_id, revision } => {
+            OutboxItem::Progress { watch_id, revision } => {
                 WatchResponse { header: header_at(revision), watch_id, ..Default::default() }
             }
-            Out::Events { watch_id, revision, fragment, events } => {
+            OutboxItem::Events { watch_id, revision, fragment, events } => {
                 let events = events.to_vec();
                 let whole =
                     WatchResponse { header: header_at(revision), watch_id, events, ..Default::default() };
@@ -99,7 +99,7 @@ mod tests {
 
     fn sizes(event_bytes: &[usize], fragment: bool, limit: usize) -> Vec<(usize, bool)> {
         let events = event_bytes.iter().map(|n| Bytes::from(vec![0; *n])).collect::<Vec<_>>().into();
-        let out = Out::Events { watch_id: 3, revision: 9, fragment, events };
+        let out = OutboxItem::Events { watch_id: 3, revision: 9, fragment, events };
         let responses = out.into_responses(ResponseHeader::default(), limit);
         for response in &responses {
             assert_eq!(response.watch_id, 3);
@@ -125,16 +125,16 @@ mod tests {
     #[test]
     fn every_kind_of_answer_has_its_header_and_flags() {
         let header = ResponseHeader { cluster_id: 1, member_id: 2, raft_term: 3, revision: 0 };
-        let one = |out: Out| {
+        let one = |out: OutboxItem| {
             let r = out.into_responses(header, 100).remove(0);
             (r.header.map_or(-9, |h| h.revision), r.watch_id, r.created, r.canceled, r.compact_revision)
         };
-        assert_eq!(one(Out::Created { watch_id: 4, revision: 7 }), (7, 4, true, false, 0));
-        assert_eq!(one(Out::Refused { reason: "no".into(), revision: 7 }), (7, -1, true, true, 0));
-        assert_eq!(one(Out::Canceled { watch_id: 4, revision: 7 }), (7, 4, false, true, 0));
-        let revoked = Out::Revoked { watch_id: 4, reason: "no", revision: 7 };
+        assert_eq!(one(OutboxItem::Created { watch_id: 4, revision: 7 }), (7, 4, true, false, 0));
+        assert_eq!(one(OutboxItem::Refused { reason: "no".into(), revision: 7 }), (7, -1, true, true, 0));
+        assert_eq!(one(OutboxItem::Canceled { watch_id: 4, revision: 7 }), (7, 4, false, true, 0));
+        let revoked = OutboxItem::Revoked { watch_id: 4, reason: "no", revision: 7 };
         assert_eq!(one(revoked), (7, 4, false, true, 0));
-        assert_eq!(one(Out::Compacted { watch_id: 4, compact_revision: 5 }), (0, 4, false, true, 5));
-        assert_eq!(one(Out::Progress { watch_id: -1, revision: 7 }), (7, -1, false, false, 0));
+        assert_eq!(one(OutboxItem::Compacted { watch_id: 4, compact_revision: 5 }), (0, 4, false, true, 5));
+        assert_eq!(one(OutboxItem::Progress { watch_id: -1, revision: 7 }), (7, -1, false, false, 0));
     }
 }

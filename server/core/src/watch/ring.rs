@@ -22,7 +22,7 @@ const EVENT_BYTES: usize = 160;
 
 /// A revision, with its events as far as they have been encoded.
 #[derive(Debug)]
-pub(super) struct Encoded {
+pub(super) struct EncodedRevision {
     revision: Arc<RevisionEvents>,
     plain: OnceLock<Box<[OnceLock<Bytes>]>>,
     with_before: OnceLock<Box<[OnceLock<Bytes>]>>,
@@ -31,10 +31,10 @@ pub(super) struct Encoded {
     total: Arc<AtomicUsize>,
 }
 
-impl Encoded {
+impl EncodedRevision {
     /// Makes an entry whose bytes count in `total` until it is dropped.
-    pub fn new(revision: Arc<RevisionEvents>, total: &Arc<AtomicUsize>) -> Encoded {
-        let encoded = Encoded {
+    pub fn new(revision: Arc<RevisionEvents>, total: &Arc<AtomicUsize>) -> EncodedRevision {
+        let encoded = EncodedRevision {
             plain: OnceLock::new(),
             with_before: OnceLock::new(),
             bytes: AtomicUsize::new(0),
@@ -91,7 +91,7 @@ impl Encoded {
     }
 }
 
-impl Drop for Encoded {
+impl Drop for EncodedRevision {
     fn drop(&mut self) {
         self.total.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
     }
@@ -115,12 +115,18 @@ fn encode(event: &Event, before: Option<&Bytes>) -> Bytes {
 }
 
 /// Returns the old value of an event of revision `main`, if one of `revisions` wrote it. They are sorted.
-pub(super) fn before_among(revisions: &VecDeque<Arc<Encoded>>, main: i64, event: &Event) -> Option<Bytes> {
+pub(super) fn before_among(
+    revisions: &VecDeque<Arc<EncodedRevision>>,
+    main: i64,
+    event: &Event,
+) -> Option<Bytes> {
     // The old value is from before the transaction, so changes in the same transaction do not count.
     let change = event.prev.filter(|change| change.main < main)?;
     // Unless the store has skipped revisions, the distance from the first one is the place.
     let found = match usize::try_from(change.main - revisions.front()?.main()).ok()? {
-        place if revisions.get(place).is_some_and(|revision| revision.main() == change.main) => place,
+        position if revisions.get(position).is_some_and(|revision| revision.main() == change.main) => {
+            position
+        }
         _ => revisions.binary_search_by_key(&change.main, |revision| revision.main()).ok()?,
     };
     let events = revisions[found].events();
@@ -129,16 +135,16 @@ pub(super) fn before_among(revisions: &VecDeque<Arc<Encoded>>, main: i64, event:
 }
 
 /// The newest revisions, for watchers that fall slightly behind.
-pub(super) struct Ring {
-    revisions: VecDeque<Arc<Encoded>>,
+pub(super) struct RevisionRing {
+    revisions: VecDeque<Arc<EncodedRevision>>,
     bytes: Arc<AtomicUsize>,
     bytes_max: usize,
     revisions_max: usize,
 }
 
-impl Ring {
-    pub fn new(bytes_max: usize, revisions_max: usize) -> Ring {
-        Ring { revisions: VecDeque::new(), bytes: Arc::default(), bytes_max, revisions_max }
+impl RevisionRing {
+    pub fn new(bytes_max: usize, revisions_max: usize) -> RevisionRing {
+        RevisionRing { revisions: VecDeque::new(), bytes: Arc::default(), bytes_max, revisions_max }
     }
 
     pub fn bytes(&self) -> usize {
@@ -146,15 +152,15 @@ impl Ring {
     }
 
     /// Prepares a revision for the ring. The ring counts its bytes from now on.
-    pub fn encoded(&self, revision: &Arc<RevisionEvents>) -> Arc<Encoded> {
-        Arc::new(Encoded::new(revision.clone(), &self.bytes))
+    pub fn encoded(&self, revision: &Arc<RevisionEvents>) -> Arc<EncodedRevision> {
+        Arc::new(EncodedRevision::new(revision.clone(), &self.bytes))
     }
 
     pub fn clear(&mut self) {
         self.revisions.clear();
     }
 
-    pub fn push(&mut self, revision: Arc<Encoded>) {
+    pub fn push(&mut self, revision: Arc<EncodedRevision>) {
         self.revisions.push_back(revision);
         while self.revisions.len() > self.revisions_max || self.bytes() > self.bytes_max {
             if self.revisions.pop_front().is_none() {
@@ -169,7 +175,7 @@ impl Ring {
     }
 
     /// Returns up to `max` revisions from `next` on.
-    pub fn from(&self, next: i64, max: usize) -> VecDeque<Arc<Encoded>> {
+    pub fn from(&self, next: i64, max: usize) -> VecDeque<Arc<EncodedRevision>> {
         let start = self.revisions.partition_point(|revision| revision.main() < next);
         self.revisions.range(start..).take(max).cloned().collect()
     }

@@ -265,7 +265,7 @@ fn rights_are_those_of_a_model_that_looks_at_every_key() {
         let by = [Some(ROOT), Some(ROOT), Some(ROOT), Some("alice"), Some("nobody"), None][draws.below(6)];
         let identity = by.map(|user| Identity { user: user.into(), revision: auth.revision() });
         let (ours, theirs) = (auth.apply(identity.as_ref(), &step.command()), model.apply(by, &step));
-        let outcome = ours.as_ref().err().map_or("ok", |refusal| refusal.text);
+        let outcome = ours.as_ref().err().map_or("ok", |rejection| rejection.text);
         assert_eq!(ours.as_ref().err(), theirs.as_ref().err(), "step {number}: {step:?} by {by:?}");
         *met.entry(outcome).or_default() += 1;
         for write in ours.into_iter().flat_map(|change| change.writes) {

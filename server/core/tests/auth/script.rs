@@ -16,10 +16,10 @@ use cairn_core::{
     },
     lessor::Lessor,
     replica::{
-        Committed,
+        CommittedEntry,
         log::{EntryKind, LogEntry},
     },
-    state::{Applied, Outcome, State},
+    state::{ApplyResult, BatchOutcome, State},
 };
 use cairn_engine::{Db, InstallId, Options, sim::SimVfs};
 use cairn_mvcc::{SCHEMA, Store};
@@ -211,11 +211,11 @@ impl World {
         let data = World::command(&words).encode_by(self.index, by.as_ref());
         let entry = LogEntry { index: self.index, term: 1, kind: EntryKind::Normal, data };
         // Applies the entry from its bytes, as a follower does.
-        let mut outcome: Outcome<()> = Outcome::default();
+        let mut outcome: BatchOutcome<()> = BatchOutcome::default();
         let mut succeeded = None;
         let (command, by) = Command::decode_by(entry.data.clone()).expect("it is one");
-        let carried = cairn_core::state::Carried { command: Some(command), by, answer: () };
-        let entries = vec![Committed { entry, carried: Some(carried) }];
+        let carried = cairn_core::state::ProposalContext { command: Some(command), by, answer: () };
+        let entries = vec![CommittedEntry { entry, carried: Some(carried) }];
         self.state.apply(0, entries, &mut outcome, |_, ok| succeeded = Some(ok)).expect("it applies");
         let result = outcome.answers.pop().expect("one answer").1;
         assert_eq!(succeeded, Some(result.is_ok()));
@@ -230,17 +230,17 @@ impl World {
             format!(", revision {}", after.revision())
         };
         match result {
-            Err(refusal) => format!("error: {}", refusal.text),
-            Ok(Applied::Authenticate { token, .. }) => format!("token {token:?}"),
+            Err(rejection) => format!("error: {}", rejection.text),
+            Ok(ApplyResult::Authenticate { token, .. }) => format!("token {token:?}"),
             Ok(_) => format!("ok{moved}"),
         }
     }
 }
 
-fn told(result: Result<Vec<String>, cairn_core::Refusal>) -> String {
+fn told(result: Result<Vec<String>, cairn_core::RpcError>) -> String {
     match result {
         Ok(names) => names.join(" "),
-        Err(refusal) => format!("error: {}", refusal.text),
+        Err(rejection) => format!("error: {}", rejection.text),
     }
 }
 
@@ -577,7 +577,7 @@ fn what_is_written_is_judged_when_it_is_applied() {
 // rule: AUTH-3
 // rule: AUTH-7
 #[test]
-fn s15_a_lease_belongs_to_those_who_may_write_its_keys() {
+fn a_lease_belongs_to_those_who_may_write_its_keys() {
     check(
         r#"user-add root
         grant root root

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use cairn_core::{
     Command,
     replica::{
-        Effects, Input, Leadership, Proposal, Replica, ReplicaConfig, Stopped, bootstrap_entries,
-        conf::{ConfChange, Kind},
-        log::{EntryKind, Log},
+        Effects, Input, Leadership, Proposal, Replica, ReplicaConfig, ReplicaError, bootstrap_entries,
+        conf::{ChangeKind, ConfChange},
+        log::{EntryKind, RaftLog},
         message::{MessageKind, PeerEntry, PeerMessage},
     },
 };
@@ -45,7 +45,7 @@ struct Cluster {
     cut: Vec<(u64, u64)>,
 }
 
-fn change(kind: Kind, member_id: u64) -> ConfChange {
+fn change(kind: ChangeKind, member_id: u64) -> ConfChange {
     ConfChange { request_id: 77, kind, member_id, cluster_id: 5, member: None, learners_max: 0 }
 }
 
@@ -70,7 +70,7 @@ fn replica(id: u64, log: &Arc<MemLog>, applied: u64, voters: Vec<u64>) -> Replic
 impl Cluster {
     /// Makes members 1 to `n`, before any election.
     fn of(n: u64) -> Cluster {
-        let founders: Vec<_> = (1..=n).map(|id| change(Kind::AddVoter, id)).collect();
+        let founders: Vec<_> = (1..=n).map(|id| change(ChangeKind::AddVoter, id)).collect();
         let (entries, promise) = bootstrap_entries(&founders);
         let mut cluster = Cluster { members: BTreeMap::new(), now_ms: 0, cut: Vec::new() };
         for id in 1..=n {
@@ -359,7 +359,7 @@ fn a_read_that_waits_while_another_takes_the_lead_is_refused() {
 fn who_is_left_alone_is_so_once_it_applied_what_the_others_may_have_answered() {
     let mut cluster = Cluster::led(2);
     cluster.tick(1);
-    let removal = ConfChange { request_id: 9, ..change(Kind::Remove, 2) };
+    let removal = ConfChange { request_id: 9, ..change(ChangeKind::Remove, 2) };
     let (kind, data) = (EntryKind::ConfChangeV2, removal.encode());
     let proposal = Proposal { id: 9, kind, leader_only: false, data, carried: "removal" };
     cluster.step(1, Input::Propose(vec![proposal]));
@@ -431,7 +431,7 @@ fn what_a_leader_appended_before_it_was_deposed_is_refused_when_it_leads_again()
 fn a_sole_voter_answers_by_itself_only_while_it_has_no_learner() {
     let mut cluster = Cluster::led(1);
     assert!(cluster.leadership(1).alone);
-    let data = change(Kind::AddLearner, 2).encode();
+    let data = change(ChangeKind::AddLearner, 2).encode();
     let kind = EntryKind::ConfChangeV2;
     let proposal = Proposal { id: 77, kind, leader_only: false, data, carried: "add" };
     cluster.step(1, Input::Propose(vec![proposal]));
@@ -475,7 +475,7 @@ fn a_leader_whose_log_hangs_gives_up_and_does_not_campaign_until_it_is_written()
 #[test]
 fn a_removed_member_is_told_and_the_rest_go_on() {
     let mut cluster = Cluster::led(3);
-    let remove = change(Kind::Remove, 3);
+    let remove = change(ChangeKind::Remove, 3);
     let data = remove.encode();
     let kind = EntryKind::ConfChangeV2;
     let proposal = Proposal { id: 77, kind, leader_only: false, data, carried: "remove" };
@@ -494,7 +494,7 @@ fn a_removed_member_is_told_and_the_rest_go_on() {
 #[test]
 fn a_leader_that_is_to_be_removed_hands_over_first() {
     let mut cluster = Cluster::led(3);
-    let data = change(Kind::Remove, 1).encode();
+    let data = change(ChangeKind::Remove, 1).encode();
     let kind = EntryKind::ConfChangeV2;
     let proposal = Proposal { id: 77, kind, leader_only: false, data, carried: "remove" };
     cluster.step(1, Input::Propose(vec![proposal]));
@@ -512,7 +512,7 @@ fn a_leader_that_is_to_be_removed_hands_over_first() {
 fn changes_of_the_membership_follow_each_other() {
     let mut cluster = Cluster::led(3);
     for (id, learner) in [(1, 4), (2, 5)] {
-        let change = ConfChange { request_id: learner, ..change(Kind::AddLearner, learner) };
+        let change = ConfChange { request_id: learner, ..change(ChangeKind::AddLearner, learner) };
         let kind = EntryKind::ConfChangeV2;
         let data = change.encode();
         let proposal = Proposal { id: learner, kind, leader_only: false, data, carried: "add" };
@@ -535,7 +535,7 @@ fn a_member_whose_disk_lost_entries_stops() {
     cluster.start(3, empty, 0, Vec::new());
     cluster.tick(1);
     let failed = cluster.member(3).effects.failed.take();
-    assert!(matches!(failed, Some(Stopped::EntriesLost { last: 0, .. })), "{failed:?}");
+    assert!(matches!(failed, Some(ReplicaError::EntriesLost { last: 0, .. })), "{failed:?}");
 }
 
 #[test]

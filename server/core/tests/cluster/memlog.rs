@@ -4,7 +4,7 @@
 //! Owns      the entries, and the count of appends. The code that drives the replica decides what is durable.
 //! Never     fails.
 
-use cairn_core::replica::log::{Log, LogEntry, LogError, Promise};
+use cairn_core::replica::log::{LogEntry, LogError, Promise, RaftLog};
 use std::sync::Mutex;
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl MemLog {
     }
 }
 
-impl Log for MemLog {
+impl RaftLog for MemLog {
     fn append(&self, entries: &[LogEntry], promise: Option<Promise>) -> Result<u64, LogError> {
         let mut inner = self.0.lock().expect("one thread");
         for entry in entries {

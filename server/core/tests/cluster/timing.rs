@@ -11,7 +11,7 @@ const ELECTION_TICKS: u64 = 10;
 
 /// Returns the ticks until a member that receives nothing campaigns.
 fn ticks_to_campaign(seed: u64, passed_over: usize) -> u64 {
-    let founders: Vec<_> = (1..=3).map(|id| change(Kind::AddVoter, id)).collect();
+    let founders: Vec<_> = (1..=3).map(|id| change(ChangeKind::AddVoter, id)).collect();
     let (entries, promise) = bootstrap_entries(&founders);
     let log = Arc::new(MemLog::default());
     log.append(&entries, Some(promise)).expect("memory");
@@ -73,28 +73,28 @@ fn an_election_waits_for_one_to_two_timeouts_and_a_leader_without_a_quorum_gives
 fn who_asks(n: u64, also_lost: u64) -> Vec<(u64, u64)> {
     let mut cluster = Cluster::led(n);
     cluster.tick(1);
-    let mut asked: Vec<(u64, u64)> = Vec::new();
+    let mut requested: Vec<(u64, u64)> = Vec::new();
     for tick in 1..2 * ELECTION_TICKS {
         for id in (2..=n).filter(|id| *id != also_lost) {
             cluster.step(id, Input::Tick);
             let sent = std::mem::take(&mut cluster.member(id).effects.messages);
             let asks = sent.iter().any(|message| message.kind == MessageKind::PreVote as i32);
-            if asks && asked.iter().all(|(known, _)| *known != id) {
-                asked.push((id, tick));
+            if asks && requested.iter().all(|(known, _)| *known != id) {
+                requested.push((id, tick));
             }
         }
     }
-    asked
+    requested
 }
 
 // rule: RT-1
 #[test]
 fn voters_that_lose_a_leader_ask_for_votes_in_turn_and_the_first_soonest() {
-    let asked = who_asks(3, 0);
-    assert_eq!(asked[0], (2, ELECTION_TICKS + 1), "all others have waited for a timeout by then");
-    assert_eq!(asked[1].0, 3);
-    assert!((15..20).contains(&asked[1].1), "{asked:?}");
-    let order = |asked: Vec<(u64, u64)>| asked.into_iter().map(|(id, _)| id).collect::<Vec<_>>();
+    let requested = who_asks(3, 0);
+    assert_eq!(requested[0], (2, ELECTION_TICKS + 1), "all others have waited for a timeout by then");
+    assert_eq!(requested[1].0, 3);
+    assert!((15..20).contains(&requested[1].1), "{requested:?}");
+    let order = |requested: Vec<(u64, u64)>| requested.into_iter().map(|(id, _)| id).collect::<Vec<_>>();
     assert_eq!(order(who_asks(5, 0)), [2, 3, 4, 5]);
     assert_eq!(order(who_asks(5, 2)), [3, 4, 5], "who is lost too is not waited for");
 }
@@ -150,8 +150,8 @@ fn what_comes_together_is_one_append_and_one_message_to_each_peer() {
     assert_eq!(follower.log.batches(), batches + 1);
     assert!(follower.effects.messages.is_empty(), "nothing is durable yet");
     cluster.work(2);
-    let answers = &cluster.member(2).effects.messages;
-    assert_eq!(answers.iter().map(|m| (m.to, m.index)).collect::<Vec<_>>(), [(1, last + 5)]);
+    let responses = &cluster.member(2).effects.messages;
+    assert_eq!(responses.iter().map(|m| (m.to, m.index)).collect::<Vec<_>>(), [(1, last + 5)]);
 }
 
 /// Returns the appends with entries from member 1 to member 2.
@@ -204,8 +204,8 @@ fn what_is_proposed_while_entries_are_on_their_way_goes_out_with_the_news_of_the
 
     cluster.step(2, Input::Received(Box::new(first[0].clone())));
     cluster.work(2);
-    for answer in std::mem::take(&mut cluster.member(2).effects.messages) {
-        cluster.step(1, Input::Received(Box::new(answer)));
+    for response in std::mem::take(&mut cluster.member(2).effects.messages) {
+        cluster.step(1, Input::Received(Box::new(response)));
     }
     let both = appends(&mut cluster);
     let told: Vec<_> = both.iter().map(|m| (m.commit, m.entries.len())).collect();
@@ -379,7 +379,7 @@ fn a_change_of_the_membership_waits_at_its_leader_for_as_long_as_its_caller_does
     let mut cluster = Cluster::led(1);
     cluster.member(1).hung = true;
     for (id, learner) in [(5, 2), (6, 3)] {
-        let data = ConfChange { request_id: id, ..change(Kind::AddLearner, learner) }.encode();
+        let data = ConfChange { request_id: id, ..change(ChangeKind::AddLearner, learner) }.encode();
         let kind = EntryKind::ConfChangeV2;
         let proposal = Proposal { id, kind, leader_only: false, data, carried: "add" };
         cluster.step(1, Input::Propose(vec![proposal]));

@@ -10,7 +10,7 @@ use cairn_core::{
     Command, Version,
     auth::command::AuthCommand,
     replica::{
-        conf::{ConfChange, Kind},
+        conf::{ChangeKind, ConfChange},
         log::EntryKind,
     },
 };
@@ -52,11 +52,11 @@ fn run(input: &[u8]) -> bool {
     done > 1
 }
 
-fn change(kind: Kind, member_id: u64, url: &str) -> (EntryKind, Bytes) {
+fn change(kind: ChangeKind, member_id: u64, url: &str) -> (EntryKind, Bytes) {
     let raft_attributes = membershippb::RaftAttributes { peer_urls: vec![url.into()], is_learner: false };
     let member =
         membershippb::Member { id: member_id, raft_attributes: Some(raft_attributes), ..Default::default() };
-    let member = (kind != Kind::Remove && kind != Kind::Promote).then_some(member);
+    let member = (kind != ChangeKind::Remove && kind != ChangeKind::Promote).then_some(member);
     let change = ConfChange { request_id: 3, kind, member_id, cluster_id: 5, member, learners_max: 1 };
     (EntryKind::ConfChangeV2, change.encode())
 }
@@ -141,16 +141,16 @@ fn samples() -> Vec<Vec<u8>> {
     let normal = |command: Command| (EntryKind::Normal, command.encode(11));
     let users = auth_commands().into_iter().map(|command| normal(Command::Auth(Box::new(command))));
     let members = vec![
-        change(Kind::AddVoter, 1, "http://a:1"),
-        change(Kind::AddVoter, 2, "http://b:1"),
-        change(Kind::AddLearner, 3, "http://c:1"),
+        change(ChangeKind::AddVoter, 1, "http://a:1"),
+        change(ChangeKind::AddVoter, 2, "http://b:1"),
+        change(ChangeKind::AddLearner, 3, "http://c:1"),
         normal(Command::MemberAttributes(membershippb::ClusterMemberAttrSetRequest {
             member_id: 2,
             member_attributes: Some(attributes),
         })),
-        change(Kind::Update, 2, "http://d:1"),
-        change(Kind::Promote, 3, ""),
-        change(Kind::Remove, 1, ""),
+        change(ChangeKind::Update, 2, "http://d:1"),
+        change(ChangeKind::Promote, 3, ""),
+        change(ChangeKind::Remove, 1, ""),
         normal(Command::Put(put("a", 0))),
         normal(Command::Txn(txn)),
     ];

@@ -2,7 +2,7 @@
 //! Writes segments of etcd's log for tests, from the rules WA-2 to WA-5.
 
 use bytes::Bytes;
-use cairn_core::etcd::log::{Entry, HardState, Owner};
+use cairn_core::etcd::log::{EtcdEntry, HardState, LogOwner};
 use prost::Message;
 
 #[derive(Clone, PartialEq, Message)]
@@ -17,11 +17,11 @@ pub struct Record {
 
 /// Returns the records with which each segment begins.
 pub fn head() -> Vec<Record> {
-    vec![record(4, &()), record(1, &Owner { member_id: 7, cluster_id: 8 })]
+    vec![record(4, &()), record(1, &LogOwner { member_id: 7, cluster_id: 8 })]
 }
 
 pub fn entry(index: u64, term: u64, data: Bytes) -> Record {
-    record(2, &Entry { kind: 0, term, index, data })
+    record(2, &EtcdEntry { kind: 0, term, index, data })
 }
 
 pub fn commit(commit: u64) -> Record {

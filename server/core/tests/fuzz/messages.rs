@@ -10,8 +10,9 @@ use bytes::Bytes;
 use cairn_core::{
     Command,
     auth::{command::AuthCommand, needs, needs::Grants, rights::Rights},
-    convert, door,
+    convert,
     replica::log::EntryKind,
+    validate,
 };
 use cairn_engine::{fuzz::Target, sim::SplitMix};
 use cairn_proto::{
@@ -53,14 +54,14 @@ fn auth(command: AuthCommand) -> bool {
 
 requests! {
     pb::RangeRequest => |r| {
-        let good = door::check_range(&r).is_ok();
-        assert!(good || door::check_range_stream(&r).is_err());
+        let good = validate::check_range(&r).is_ok();
+        assert!(good || validate::check_range_stream(&r).is_err());
         convert::range_op(r);
         good
     };
-    pb::PutRequest => |r| door::check_put(&r).is_ok() && door::put_cost(&r) > 0 && logged(Command::Put(r));
-    pb::DeleteRangeRequest => |r| door::check_delete_range(&r).is_ok() && logged(Command::DeleteRange(r));
-    pb::TxnRequest => |r| door::check_txn(&r, TXN_OPS_MAX).is_ok() && logged(Command::Txn(r));
+    pb::PutRequest => |r| validate::check_put(&r).is_ok() && validate::put_cost(&r) > 0 && logged(Command::Put(r));
+    pb::DeleteRangeRequest => |r| validate::check_delete_range(&r).is_ok() && logged(Command::DeleteRange(r));
+    pb::TxnRequest => |r| validate::check_txn(&r, TXN_OPS_MAX).is_ok() && logged(Command::Txn(r));
     pb::CompactionRequest => |r| logged(Command::Compact(r));
     pb::WatchRequest => any;
     pb::LeaseGrantRequest => |r| logged(Command::LeaseGrant(r));
@@ -156,14 +157,14 @@ pub const TXN: Target =
 
 fn txn(input: &[u8]) -> bool {
     let Ok(request) = pb::TxnRequest::decode(input) else { return false };
-    let shape = door::check_txn(&request, TXN_OPS_MAX);
-    let path = door::txn_path(&request);
-    let cost = door::txn_cost(&request);
-    if path != door::TxnPath::Propose {
+    let shape = validate::check_txn(&request, TXN_OPS_MAX);
+    let path = validate::txn_path(&request);
+    let cost = validate::txn_cost(&request);
+    if path != validate::TxnPath::Propose {
         assert_eq!(cost, 0, "what only reads costs nothing");
     }
     let perm = Permission { perm_type: Type::Readwrite as i32, key: "a".into(), range_end: "n".into() };
-    let rights = Rights::of(false, [&perm].into_iter());
+    let rights = Rights::from_permissions(false, [&perm].into_iter());
     let attached =
         &mut |lease: i64| Ok::<Vec<Bytes>, WireError>(if lease == 7 { vec!["z".into()] } else { vec![] });
     // Permission for everything includes every smaller permission.
@@ -221,7 +222,7 @@ fn txns() -> Vec<Vec<u8>> {
         })
     };
     let reads = pb::TxnRequest { success: vec![range("a", "b")], ..Default::default() };
-    [flat.clone(), nest(2, &flat), nest(door::TXN_DEPTH_MAX, &reads), reads]
+    [flat.clone(), nest(2, &flat), nest(validate::TXN_DEPTH_MAX, &reads), reads]
         .iter()
         .map(Message::encode_to_vec)
         .collect()

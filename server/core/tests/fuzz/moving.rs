@@ -11,8 +11,8 @@ use bytes::Bytes;
 use cairn_core::{
     Command, Version,
     auth::command::AuthCommand,
-    etcd::{Image, Source, log::LogReader, replay},
-    mirror::{Change, Leap, Leases, Repeat, Step, StepRequest, Users},
+    etcd::{DatabaseImage, EtcdDatabase, log::LogReader, replay},
+    mirror::{LeapStep, LeasesStep, MirrorChange, MirrorStep, RepeatStep, StepRequest, UsersStep},
     replica::log::EntryKind,
 };
 use cairn_engine::{Db, fuzz::Target};
@@ -40,7 +40,7 @@ fn is_sound(db: &Db) -> bool {
 }
 
 fn load(input: &[u8]) -> bool {
-    let Ok(source) = Source::open(input) else { return false };
+    let Ok(source) = EtcdDatabase::open(input) else { return false };
     let db = World::new().into_db();
     source.members().is_ok() && source.load(&db, &mut |_, _| Ok(())).is_ok() && is_sound(&db)
 }
@@ -101,7 +101,7 @@ fn databases() -> Vec<Vec<u8>> {
     let (mut world, mut file) = (World::new(), Vec::new());
     assert!(requests().into_iter().all(|data| world.apply(&[(EntryKind::Normal, data)])));
     let stored = InspectedStore::new(world.into_db().view()).expect("it is read");
-    Image::of(stored, Version::new(3, 7), Box::new(|| true))
+    DatabaseImage::of(stored, Version::new(3, 7), Box::new(|| true))
         .and_then(|image| image.write(&mut file))
         .expect("an image");
     vec![file]
@@ -118,18 +118,18 @@ fn steps() -> Vec<Vec<u8>> {
     let change = |key: &'static str, create_revision, mod_revision, version| {
         let kv =
             KeyValue { key: key.into(), create_revision, mod_revision, version, lease: 5, value: "v".into() };
-        Change { kv, sub: 0, delete: version == 0 }
+        MirrorChange { kv, sub: 0, delete: version == 0 }
     };
-    let leap = |to, stale, kept| Step::Leap(Leap { to, stale, kept, last: true });
+    let leap = |to, stale, kept| MirrorStep::Leap(LeapStep { to, stale, kept, last: true });
     let steps = [
-        (1, Step::Begin(())),
+        (1, MirrorStep::Begin(())),
         (1, leap(9, Vec::new(), vec![change("a", 2, 5, 3), change("b", 7, 7, 1)])),
-        (9, Step::Repeat(Repeat { changes: vec![change("a", 2, 10, 4), change("b", 0, 11, 0)] })),
-        (11, Step::Compact(10)),
+        (9, MirrorStep::Repeat(RepeatStep { changes: vec![change("a", 2, 10, 4), change("b", 0, 11, 0)] })),
+        (11, MirrorStep::Compact(10)),
         (11, leap(20, vec!["a".into()], vec![change("a", 15, 15, 1)])),
-        (20, Step::Leases(Leases { granted: [(5, 60)].into(), ended: vec![6] })),
-        (20, Step::Users(Users { revision: 4, ..Users::default() })),
-        (20, Step::Open(())),
+        (20, MirrorStep::Leases(LeasesStep { granted: [(5, 60)].into(), ended: vec![6] })),
+        (20, MirrorStep::Users(UsersStep { revision: 4, ..UsersStep::default() })),
+        (20, MirrorStep::Open(())),
     ];
     let encoded =
         |(after, step)| StepRequest { source: 3, after, step: Some(step) }.encode_length_delimited_to_vec();

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use cairn_core::{
     Command,
     replica::{
-        Effects, Input, Proposal, Replica, ReplicaConfig, Stopped, bootstrap_entries,
-        conf::{ConfChange, Kind},
-        log::{EntryKind, Log},
+        Effects, Input, Proposal, Replica, ReplicaConfig, ReplicaError, bootstrap_entries,
+        conf::{ChangeKind, ConfChange},
+        log::{EntryKind, RaftLog},
         message::{MessageKind, PeerMessage},
     },
     state::members::Members,
@@ -74,7 +74,7 @@ fn founders() -> [ConfChange; 3] {
         };
         ConfChange {
             request_id: 0,
-            kind: Kind::AddVoter,
+            kind: ChangeKind::AddVoter,
             member_id,
             cluster_id: 5,
             member: Some(member),
@@ -231,11 +231,11 @@ fn run(input: &[u8]) -> bool {
             None if member.effects.removed => break,
             None => {}
             // After such a message, the replica must stop.
-            Some(Stopped::EntriesLost { commit, last }) => {
+            Some(ReplicaError::EntriesLost { commit, last }) => {
                 assert!(commit > last);
                 break;
             }
-            Some(Stopped::Log(error)) => panic!("a log in memory does not fail: {error}"),
+            Some(ReplicaError::Log(error)) => panic!("a log in memory does not fail: {error}"),
         }
     }
     taken > 5

@@ -9,7 +9,7 @@ use super::program::{Program, push_piece};
 use bytes::Bytes;
 use cairn_core::{
     auth::rights::{OPEN, Rights, is_grantable},
-    watch::ranges::{End, Ranges, Watched},
+    watch::ranges::{KeyBound, WatchTarget, WatcherIndex},
 };
 use cairn_engine::{fuzz::Target, sim::SplitMix};
 use cairn_proto::authpb::{Permission, permission::Type};
@@ -63,7 +63,7 @@ fn granted(input: &[u8]) -> bool {
             permissions.push(permission);
         }
     }
-    let rights = Rights::of(false, permissions.iter());
+    let rights = Rights::from_permissions(false, permissions.iter());
     let mut allowed = 0;
     for _ in 0..20 {
         let (start, end) = (key(&mut program), key(&mut program));
@@ -93,7 +93,7 @@ fn granted(input: &[u8]) -> bool {
 
 fn watched(input: &[u8]) -> bool {
     let mut program = Program::new(input);
-    let (mut ranges, mut list) = (Ranges::default(), Vec::<(usize, Watched)>::new());
+    let (mut ranges, mut list) = (WatcherIndex::default(), Vec::<(usize, WatchTarget)>::new());
     let mut found_all = 0;
     for step in 0..STEPS_MAX {
         let Some(op) = program.next() else { break };
@@ -105,9 +105,9 @@ fn watched(input: &[u8]) -> bool {
             _ => {
                 let (start, end) = (key(&mut program), key(&mut program));
                 let watched = match &end[..] {
-                    [] => Watched::Key(start),
-                    OPEN => Watched::Range(start, End::Open),
-                    _ if start < end => Watched::Range(start, End::Before(end)),
+                    [] => WatchTarget::Key(start),
+                    OPEN => WatchTarget::Range(start, KeyBound::Open),
+                    _ if start < end => WatchTarget::Range(start, KeyBound::Before(end)),
                     _ => continue,
                 };
                 ranges.insert(&watched, step);

@@ -10,10 +10,10 @@ use cairn_core::{
     EntryId,
     lessor::Lessor,
     replica::{
-        Committed,
+        CommittedEntry,
         log::{EntryKind, LogEntry},
     },
-    state::{ClusterView, Fatal, Outcome, State},
+    state::{BatchOutcome, ClusterView, FatalError, State},
 };
 use cairn_engine::{Db, InstallId, Options, sim::SimVfs};
 use cairn_mvcc::{KeyRange, RangeOp, SCHEMA, SmallTree, Store};
@@ -54,15 +54,15 @@ impl World {
     /// Applies entries in one batch. Returns false if no version can apply one of them.
     pub fn apply(&mut self, entries: &[(EntryKind, Bytes)]) -> bool {
         let first = self.state.last_applied().index.0 + 1;
-        let entry = |(index, (kind, data)): (u64, &(EntryKind, Bytes))| Committed {
+        let entry = |(index, (kind, data)): (u64, &(EntryKind, Bytes))| CommittedEntry {
             entry: LogEntry { index, term: 1, kind: *kind, data: data.clone() },
             carried: None,
         };
         let entries = (first..).zip(entries).map(entry).collect();
-        let mut outcome: Outcome<()> = Outcome::default();
+        let mut outcome: BatchOutcome<()> = BatchOutcome::default();
         match self.state.apply(5_000, entries, &mut outcome, |_, good| self.done += usize::from(good)) {
             Ok(()) => true,
-            Err(Fatal::Entry { .. } | Fatal::NewerCluster { .. }) => false,
+            Err(FatalError::Entry { .. } | FatalError::NewerCluster { .. }) => false,
             Err(other) => panic!("the engine failed: {other}"),
         }
     }

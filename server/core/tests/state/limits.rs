@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use cairn_core::{
-    Command, EntryId, Refusal,
+    Command, EntryId, RpcError,
     auth::{Auth, command::AuthCommand},
     boot::draw,
     lessor::Lessor,
@@ -17,12 +17,12 @@ use cairn_core::{
         entry::LimitEntry,
         rate::{Throttle, WAIT_MAX},
     },
-    mirror::{Change, Leap, Repeat, Step, StepRequest, Users},
+    mirror::{LeapStep, MirrorChange, MirrorStep, RepeatStep, StepRequest, UsersStep},
     replica::{
-        Committed,
+        CommittedEntry,
         log::{EntryKind, LogEntry},
     },
-    state::{Carried, Outcome, State},
+    state::{BatchOutcome, ProposalContext, State},
 };
 use cairn_engine::{Db, InstallId, Options, sim::SimVfs};
 use cairn_mvcc::{KeyRange, KvRef, PurgeBudget, RangeOp, SCHEMA, SmallTree, Store};
@@ -61,18 +61,18 @@ impl Node {
     }
 
     /// Applies the entries as one batch.
-    fn apply_all(&mut self, entries: Vec<Bytes>) -> Vec<Result<(), Refusal>> {
-        let committed = |(data, index)| Committed {
+    fn apply_all(&mut self, entries: Vec<Bytes>) -> Vec<Result<(), RpcError>> {
+        let committed = |(data, index)| CommittedEntry {
             entry: LogEntry { index, term: 1, kind: EntryKind::Normal, data },
-            carried: Some(Carried { command: None, by: None, answer: () }),
+            carried: Some(ProposalContext { command: None, by: None, answer: () }),
         };
         let entries = entries.into_iter().zip(self.state.last_applied().index.0 + 1..).map(committed);
-        let mut outcome = Outcome::default();
+        let mut outcome = BatchOutcome::default();
         self.state.apply(0, entries.collect(), &mut outcome, |_, _| {}).expect("applies");
         outcome.answers.into_iter().map(|((), result)| result.map(drop)).collect()
     }
 
-    fn apply(&mut self, entry: Bytes) -> Result<(), Refusal> {
+    fn apply(&mut self, entry: Bytes) -> Result<(), RpcError> {
         self.apply_all(vec![entry]).remove(0)
     }
 
@@ -341,21 +341,21 @@ fn a_migration_is_counted_and_never_refused() {
     let created = |key: &'static str, revision| {
         let (create_revision, mod_revision, value) = (revision, revision, "value".into());
         let kv = KeyValue { key: key.into(), create_revision, mod_revision, version: 1, value, lease: 0 };
-        Change { kv, sub: 0, delete: false }
+        MirrorChange { kv, sub: 0, delete: false }
     };
     for (after, step) in [
-        (1, Step::Begin(())),
-        (1, Step::Repeat(Repeat { changes: vec![created("k1", 2), created("k2", 3)] })),
+        (1, MirrorStep::Begin(())),
+        (1, MirrorStep::Repeat(RepeatStep { changes: vec![created("k1", 2), created("k2", 3)] })),
         (
             3,
-            Step::Leap(Leap {
+            MirrorStep::Leap(LeapStep {
                 to: 900,
                 stale: vec!["k1".into()],
                 kept: vec![created("k33", 800)],
                 last: true,
             }),
         ),
-        (900, Step::Users(Users::default())),
+        (900, MirrorStep::Users(UsersStep::default())),
     ] {
         let step = Command::Mirror(Box::new(StepRequest { source: 9, after, step: Some(step) }));
         assert_eq!(node.apply(step.encode(1)), Ok(()));
@@ -368,14 +368,14 @@ fn a_migration_is_counted_and_never_refused() {
 fn limits_are_bounded_in_number_and_form() {
     let mut node = Node::new();
     let prefix = |n: usize| Subject::prefix(format!("{n}/"));
-    for (entry, refusal) in [
+    for (entry, rejection) in [
         (set(prefix(0), 0, 0), NO_BOUND),
         (set(Subject::default(), 1, 1), BAD_SUBJECT),
         (set(Subject::prefix(vec![b'k'; NAME_BYTES_MAX + 1]), 1, 1), BAD_SUBJECT),
         (set(Subject::user("nobody"), 1, 1), errors::USER_NOT_FOUND),
         (change(ChangeRequest::removal(prefix(0))), NO_SUCH_LIMIT),
     ] {
-        assert_eq!(node.apply(entry), Err(refusal));
+        assert_eq!(node.apply(entry), Err(rejection));
     }
     let results = node.apply_all((0..=LIMITS_MAX).map(|n| set(prefix(n), u64::MAX, u64::MAX)).collect());
     assert_eq!(results[LIMITS_MAX - 1..], [Ok(()), Err(TOO_MANY_LIMITS)]);

@@ -6,7 +6,7 @@
 //! Never     measures time.
 
 use crate::script::World;
-use cairn_core::watch::{HubOptions, Out, hub::WATCHERS_PER_STEP, outbox};
+use cairn_core::watch::{HubOptions, OutboxItem, hub::WATCHERS_PER_STEP, outbox};
 use std::collections::BTreeSet;
 
 fn world() -> World {
@@ -39,7 +39,7 @@ fn bytes_waiting(world: &World) -> usize {
     let mut bytes = 0;
     for outbox in world.outboxes() {
         while let Some(out) = outbox.pop() {
-            if let Out::Events { events, .. } = out {
+            if let OutboxItem::Events { events, .. } = out {
                 bytes += events.iter().map(|event| event.len()).sum::<usize>();
             }
         }
@@ -80,7 +80,7 @@ fn an_event_is_encoded_once_for_all_who_are_sent_it() {
     let mut sent = 0;
     for outbox in world.outboxes() {
         while let Some(out) = outbox.pop() {
-            if let Out::Events { events, .. } = out {
+            if let OutboxItem::Events { events, .. } = out {
                 copies.extend(events.iter().map(|event| event.as_ptr() as usize));
                 sent += events.len();
             }
@@ -162,7 +162,7 @@ fn streams_that_take_one_response_and_then_stall_share_a_bound() {
             world.outboxes().skip(first).for_each(|outbox| while outbox.pop().is_some() {});
             run(&mut world, &["catchup"]);
             for outbox in world.outboxes().skip(first) {
-                let Some(Out::Events { events, .. }) = outbox.pop() else {
+                let Some(OutboxItem::Events { events, .. }) = outbox.pop() else {
                     panic!("a client that waits is served")
                 };
                 taken += events.iter().map(|event| event.len()).sum::<usize>();

@@ -6,7 +6,9 @@
 //! Never     looks inside the hub.
 
 use bytes::Bytes;
-use cairn_core::watch::{Chunk, History, HistoryError, Hub, HubOptions, Out, Outbox, Step, StreamId};
+use cairn_core::watch::{
+    CatchUpStep, History, HistoryChunk, HistoryError, Hub, HubOptions, Outbox, OutboxItem, StreamId,
+};
 use cairn_mvcc::{Event, EventKind, KeyRange, Revision, RevisionEvents};
 use cairn_proto::{
     etcdserverpb::{ResponseHeader, WatchCreateRequest},
@@ -86,12 +88,12 @@ impl History for Store {
         from: i64,
         to: i64,
         bytes_max: usize,
-    ) -> Result<Chunk, HistoryError> {
+    ) -> Result<HistoryChunk, HistoryError> {
         let wants = |key: &[u8]| ranges.iter().any(|range| range.contains(key));
         if from < self.compacted {
             return Err(HistoryError::Compacted);
         }
-        let mut chunk = Chunk { revisions: Vec::new(), covered: to };
+        let mut chunk = HistoryChunk { revisions: Vec::new(), covered: to };
         let mut bytes = 0;
         for revision in self.revisions.iter().filter(|r| (from..=to).contains(&r.main)) {
             let events: Vec<Event> = revision.events.iter().filter(|e| wants(&e.key)).cloned().collect();
@@ -210,12 +212,12 @@ impl World {
             }
             ["catchup"] => loop {
                 match self.hub.plan(&self.store).expect("the model never fails") {
-                    Step::Read(plan) => {
+                    CatchUpStep::Read(plan) => {
                         let caught = plan.read(&self.store).expect("the model never fails");
                         self.hub.deliver(caught, &self.store).expect("the model never fails");
                     }
-                    Step::Again => {}
-                    Step::Idle => break,
+                    CatchUpStep::Again => {}
+                    CatchUpStep::Idle => break,
                 }
             },
             ["restart"] => {
@@ -268,7 +270,8 @@ impl World {
         for _ in 0..count {
             let Some(entry) = outbox.pop() else { break };
             let mut responses = Vec::new();
-            let send = |out: Out| responses.extend(out.into_responses(ResponseHeader::default(), 2_097_152));
+            let send =
+                |out: OutboxItem| responses.extend(out.into_responses(ResponseHeader::default(), 2_097_152));
             outbox.split(entry, || self.now_ms, send);
             for r in responses {
                 let revision = r.header.as_ref().map_or(-1, |h| h.revision);

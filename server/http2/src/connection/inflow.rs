@@ -10,43 +10,43 @@
 //!           plus the small window of each stream.
 //! Never     decides on a size: the owner knows how much memory there is.
 
-use super::{Connection, Stream};
+use super::{Connection, StreamState};
 use crate::{
     frame::{self, StreamId},
     limits::{STREAM_WINDOW_BYTES, THROTTLED_WINDOW_BYTES},
-    window::Window,
+    window::ReceiveWindow,
 };
 
 /// What the first window of each stream loses in a throttle.
 const THROTTLE_STEP: i64 = (STREAM_WINDOW_BYTES - THROTTLED_WINDOW_BYTES) as i64;
 
-pub(super) struct Inflow {
-    pub window: Window,
+pub(super) struct ReceiveFlow {
+    pub window: ReceiveWindow,
     size: usize,
     /// Bytes of all requests that the owner has not released.
     pub held: usize,
     pub received: u64,
-    throttle: Throttle,
+    throttle: ThrottleState,
     /// SETTINGS frames of the server that the client has not confirmed.
     unconfirmed: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Throttle {
+enum ThrottleState {
     Off,
     /// It begins after this many confirmations.
     Announced(u32),
     On,
 }
 
-impl Inflow {
-    pub fn new(size: usize) -> Inflow {
-        Inflow {
-            window: Window::new(size),
+impl ReceiveFlow {
+    pub fn new(size: usize) -> ReceiveFlow {
+        ReceiveFlow {
+            window: ReceiveWindow::new(size),
             size,
             held: 0,
             received: 0,
-            throttle: Throttle::Off,
+            throttle: ThrottleState::Off,
             unconfirmed: 1,
         }
     }
@@ -54,20 +54,20 @@ impl Inflow {
     /// Returns the size of a stream's window, if the owner has memory for `allowed` bytes of it.
     pub fn stream_window(&self, allowed: usize) -> usize {
         match self.throttle {
-            Throttle::On => allowed.clamp(THROTTLED_WINDOW_BYTES, STREAM_WINDOW_BYTES),
-            Throttle::Off | Throttle::Announced(_) => STREAM_WINDOW_BYTES,
+            ThrottleState::On => allowed.clamp(THROTTLED_WINDOW_BYTES, STREAM_WINDOW_BYTES),
+            ThrottleState::Off | ThrottleState::Announced(_) => STREAM_WINDOW_BYTES,
         }
     }
 
     /// Returns the size of an update for the connection's window, if one is due.
     pub fn refill(&mut self) -> Option<usize> {
         // In a throttle the windows of the streams are the bound.
-        self.window.refill(self.size, if self.throttle == Throttle::On { 0 } else { self.held })
+        self.window.refill(self.size, if self.throttle == ThrottleState::On { 0 } else { self.held })
     }
 }
 
-impl Stream {
-    fn refill(&mut self, inflow: &Inflow) -> Option<usize> {
+impl StreamState {
+    fn refill(&mut self, inflow: &ReceiveFlow) -> Option<usize> {
         self.receiving.as_mut()?.refill(inflow.stream_window(self.allowed), self.held)
     }
 }
@@ -110,7 +110,7 @@ impl Connection {
 
     /// The size of the connection's window, or more while the client has not used up a larger one.
     pub fn promised_bytes(&self) -> usize {
-        let held = if self.inflow.throttle == Throttle::On { 0 } else { self.inflow.held };
+        let held = if self.inflow.throttle == ThrottleState::On { 0 } else { self.inflow.held };
         self.inflow.size.max(self.inflow.window.open_bytes() + held)
     }
 
@@ -125,7 +125,7 @@ impl Connection {
     }
 
     pub fn is_throttled(&self) -> bool {
-        self.inflow.throttle != Throttle::Off
+        self.inflow.throttle != ThrottleState::Off
     }
 
     /// Begins or ends a throttle. It takes effect once the client has confirmed it.
@@ -135,8 +135,9 @@ impl Connection {
         }
         let bytes = if is_throttled { THROTTLED_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
         self.send_setting(frame::INITIAL_WINDOW_SIZE, bytes as u32);
-        let next = if is_throttled { Throttle::Announced(self.inflow.unconfirmed) } else { Throttle::Off };
-        if std::mem::replace(&mut self.inflow.throttle, next) == Throttle::On {
+        let next =
+            if is_throttled { ThrottleState::Announced(self.inflow.unconfirmed) } else { ThrottleState::Off };
+        if std::mem::replace(&mut self.inflow.throttle, next) == ThrottleState::On {
             self.shift_stream_windows(THROTTLE_STEP);
         }
     }
@@ -154,12 +155,12 @@ impl Connection {
     pub(super) fn on_settings_confirmed(&mut self) {
         self.inflow.unconfirmed = self.inflow.unconfirmed.saturating_sub(1);
         match self.inflow.throttle {
-            Throttle::Announced(1) => {
-                self.inflow.throttle = Throttle::On;
+            ThrottleState::Announced(1) => {
+                self.inflow.throttle = ThrottleState::On;
                 self.shift_stream_windows(-THROTTLE_STEP);
             }
-            Throttle::Announced(left) => self.inflow.throttle = Throttle::Announced(left - 1),
-            Throttle::Off | Throttle::On => {}
+            ThrottleState::Announced(left) => self.inflow.throttle = ThrottleState::Announced(left - 1),
+            ThrottleState::Off | ThrottleState::On => {}
         }
     }
 

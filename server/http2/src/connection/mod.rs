@@ -2,36 +2,36 @@
 //! One connection of a server.
 //!
 //! Owns      the open streams, and how a stream closes. `receive` handles frames, `requests` opens streams, `send`
-//!           takes answers, `inflow` has the windows for requests, and `life` has the timers.
+//!           takes answers, `inflow` has the windows for requests, and `lifecycle` has the timers.
 //! Holds     1. a closed stream keeps nothing: its data is dropped, and its part of the window is free again;
 //!           2. a call for a stream that has closed does nothing, so the owner need not ask first.
 //! Never     keeps the body of a request: the owner does, and says when it has used it.
 
 mod inflow;
-mod life;
+mod lifecycle;
 mod receive;
 mod requests;
 mod send;
 
 use crate::{
-    budget::{Budget, Debts},
-    error::Code,
+    budget::{FrameBudget, ListenerDebt},
+    error::ErrorCode,
     frame::{self, PREFACE, StreamId},
-    guard::Guard,
-    head::Head,
-    hpack::{Block, Decoder},
+    guard::FloodGuard,
+    head::RequestHead,
+    hpack::{HeaderBlock, HpackDecoder},
     limits::{
-        CONNECTION_WINDOW_BYTES, FIRST_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, RESETS_KEPT,
+        CONNECTION_WINDOW_BYTES, FIRST_WINDOW_BYTES, FRAME_BYTES_MAX, HEAD_BYTES_MAX, RESET_HISTORY_MAX,
         STREAM_WINDOW_BYTES, Settings,
     },
-    output::Output,
+    output::OutputBuffer,
     resets::ResetLimiter,
-    window::Window,
+    window::ReceiveWindow,
 };
 use bytes::Bytes;
-use inflow::Inflow;
-use life::Life;
-use requests::Fragments;
+use inflow::ReceiveFlow;
+use lifecycle::Lifecycle;
+use requests::HeaderFragments;
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
     sync::Arc,
@@ -39,16 +39,16 @@ use std::{
 };
 
 /// A connection without streams keeps room for this many.
-const STREAMS_KEPT: usize = 256;
+const IDLE_CAPACITY: usize = 256;
 
 /// A map by stream. Its hash has a random seed, because the client chooses the numbers.
 pub type StreamMap<T> = HashMap<StreamId, T, foldhash::fast::RandomState>;
 
 /// What happened on a stream.
 #[derive(Debug)]
-pub enum Event<'a> {
+pub enum StreamEvent<'a> {
     /// A request begins.
-    Head(Head),
+    Head(RequestHead),
     /// A part of its body. The owner calls [`Connection::release`] once it has used the bytes.
     Data(&'a [u8]),
     /// The request is complete.
@@ -60,11 +60,11 @@ pub enum Event<'a> {
 }
 
 /// The owner's function that takes events.
-type Events<'o> = &'o mut dyn FnMut(StreamId, Event<'_>);
+type Events<'o> = &'o mut dyn FnMut(StreamId, StreamEvent<'_>);
 
 /// What the owner does next about input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum InputAction {
     /// Reads the socket.
     Read,
     /// Lets other connections work, and then calls [`Connection::receive`] without new bytes.
@@ -77,23 +77,23 @@ pub enum Next {
 
 /// What follows data of an answer.
 #[derive(Default, Debug)]
-pub enum Then {
+pub enum AfterData {
     #[default]
     More,
     End,
-    Trailers(Block),
+    Trailers(HeaderBlock),
 }
 
 /// Whether [`Connection::abandon`] may end a stream whose client takes no data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Patience {
+pub enum StallPolicy {
     Limited,
     Endless,
 }
 
-struct Stream {
+struct StreamState {
     /// `None` once the request is complete.
-    receiving: Option<Window>,
+    receiving: Option<ReceiveWindow>,
     /// Bytes of the request that the owner has not released.
     held: usize,
     /// Bytes of the request for which the owner has memory, from the last one that it has released.
@@ -105,9 +105,9 @@ struct Stream {
     /// Negative if the client has made its windows smaller.
     send_window: i64,
     unsent: Bytes,
-    then: Then,
+    then: AfterData,
     is_queued: bool,
-    patience: Patience,
+    stall_policy: StallPolicy,
     sent_bytes: u64,
     /// Since when `unsent` has not moved, or when the stream opened.
     waits_since: Instant,
@@ -122,10 +122,10 @@ struct Stream {
 pub struct Connection {
     settings: Settings,
     now: Instant,
-    life: Life,
-    guard: Guard,
+    lifecycle: Lifecycle,
+    guard: FloodGuard,
     resets: ResetLimiter,
-    budget: Option<Budget>,
+    budget: Option<FrameBudget>,
     /// True once the client has begun a gRPC call. The connection then forgives the frames that grpc-go forgives.
     has_grpc: bool,
 
@@ -136,11 +136,11 @@ pub struct Connection {
     is_behind: bool,
     /// The cost of the frames of this turn, in units of the budget.
     spent: f64,
-    fragments: Option<Fragments>,
-    decoder: Decoder,
-    inflow: Inflow,
+    fragments: Option<HeaderFragments>,
+    decoder: HpackDecoder,
+    inflow: ReceiveFlow,
 
-    streams: StreamMap<Stream>,
+    streams: StreamMap<StreamState>,
     last_stream: StreamId,
     /// The newest streams that the server has reset.
     were_reset: BTreeSet<StreamId>,
@@ -148,9 +148,9 @@ pub struct Connection {
     /// The headers of open streams beyond what is free for each.
     head_bytes: usize,
 
-    output: Output,
+    output: OutputBuffer,
     /// The output up to here has parts of answers.
-    answer_bytes: usize,
+    response_bytes: usize,
     has_answered: bool,
     /// The streams that have data and room in their own window, in the order of their turns.
     queue: VecDeque<StreamId>,
@@ -164,14 +164,14 @@ pub struct Connection {
 impl Connection {
     /// With `debts`, the connection has a budget. Connections between members have none, because most of their
     /// messages get no answer.
-    pub fn new(settings: Settings, debts: Option<Arc<Debts>>, now: Instant) -> Connection {
+    pub fn new(settings: Settings, debts: Option<Arc<ListenerDebt>>, now: Instant) -> Connection {
         Connection::with_window(settings, debts, now, CONNECTION_WINDOW_BYTES)
     }
 
     /// As [`Connection::new`], with another size of the connection's window. It has at least [`FIRST_WINDOW_BYTES`].
     pub fn with_window(
         settings: Settings,
-        debts: Option<Arc<Debts>>,
+        debts: Option<Arc<ListenerDebt>>,
         now: Instant,
         window_bytes: usize,
     ) -> Connection {
@@ -179,25 +179,25 @@ impl Connection {
         Connection {
             settings,
             now,
-            life: Life::new(now),
-            guard: Guard::new(settings.pings, now),
+            lifecycle: Lifecycle::new(now),
+            guard: FloodGuard::new(settings.pings, now),
             resets: ResetLimiter::new(now),
-            budget: debts.map(|debts| Budget::new(debts, now)),
+            budget: debts.map(|debts| FrameBudget::new(debts, now)),
             has_grpc: false,
             preface: PREFACE,
             input: Vec::new(),
             is_behind: false,
             spent: 0.0,
             fragments: None,
-            decoder: Decoder::default(),
-            inflow: Inflow::new(window_bytes),
+            decoder: HpackDecoder::default(),
+            inflow: ReceiveFlow::new(window_bytes),
             streams: StreamMap::default(),
             last_stream: 0,
             were_reset: BTreeSet::new(),
             stream_errors: 0,
             head_bytes: 0,
             output: greeting(settings, window_bytes),
-            answer_bytes: 0,
+            response_bytes: 0,
             has_answered: false,
             queue: VecDeque::new(),
             unsent_bytes: 0,
@@ -218,21 +218,21 @@ impl Connection {
     }
 
     /// Ends a stream at once.
-    pub fn reset(&mut self, id: StreamId, code: Code) {
+    pub fn reset(&mut self, id: StreamId, code: ErrorCode) {
         if self.close(id).is_some() {
             self.write_reset(id, code);
         }
     }
 
-    fn write_reset(&mut self, id: StreamId, code: Code) {
+    fn write_reset(&mut self, id: StreamId, code: ErrorCode) {
         self.output.reset(id, code);
-        if self.were_reset.len() == RESETS_KEPT {
+        if self.were_reset.len() == RESET_HISTORY_MAX {
             self.were_reset.pop_first();
         }
         self.were_reset.insert(id);
     }
 
-    fn close(&mut self, id: StreamId) -> Option<Stream> {
+    fn close(&mut self, id: StreamId) -> Option<StreamState> {
         let stream = self.streams.remove(&id)?;
         self.head_bytes -= stream.head_bytes;
         self.unsent_bytes -= stream.unsent.len();
@@ -243,14 +243,14 @@ impl Connection {
             self.queue.retain(|id| self.streams.contains_key(id));
         }
         if self.streams.is_empty() {
-            self.streams.shrink_to(STREAMS_KEPT);
-            self.queue.shrink_to(STREAMS_KEPT);
+            self.streams.shrink_to(IDLE_CAPACITY);
+            self.queue.shrink_to(IDLE_CAPACITY);
         }
         Some(stream)
     }
 }
 
-fn greeting(settings: Settings, window_bytes: usize) -> Output {
+fn greeting(settings: Settings, window_bytes: usize) -> OutputBuffer {
     let mut payload = Vec::new();
     for (name, value) in [
         (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
@@ -260,7 +260,7 @@ fn greeting(settings: Settings, window_bytes: usize) -> Output {
     ] {
         payload.extend(name.to_be_bytes().into_iter().chain(value.to_be_bytes()));
     }
-    let mut output = Output::default();
+    let mut output = OutputBuffer::default();
     output.frame(frame::SETTINGS, 0, 0, &payload);
     output.window_update(0, Some(window_bytes - FIRST_WINDOW_BYTES).filter(|bytes| *bytes > 0));
     output

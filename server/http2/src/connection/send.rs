@@ -7,11 +7,11 @@
 //!           3. a stream whose own window is shut holds up no other.
 //! Never     follows the client's priorities. RFC 9113 has withdrawn them.
 
-use super::{Connection, Event, Events, Patience, Stream, Then};
+use super::{AfterData, Connection, Events, StallPolicy, StreamEvent, StreamState};
 use crate::{
-    error::Code,
+    error::ErrorCode,
     frame::{DATA, END_STREAM, StreamId},
-    hpack::Block,
+    hpack::HeaderBlock,
     limits::{OUTPUT_BYTES, OUTPUT_BYTES_MAX, PROGRESS_BYTES},
 };
 use bytes::{Buf as _, Bytes};
@@ -19,10 +19,10 @@ use std::{collections::VecDeque, time::Duration};
 
 impl Connection {
     /// Sends the headers of an answer. With `ends` they are the whole answer.
-    pub fn respond(&mut self, id: StreamId, head: &Block, ends: bool) {
+    pub fn respond(&mut self, id: StreamId, head: &HeaderBlock, ends: bool) {
         if self.streams.contains_key(&id) {
             self.output.headers(id, head, if ends { END_STREAM } else { 0 });
-            self.answer_bytes = self.output().len();
+            self.response_bytes = self.output().len();
             if ends {
                 self.finish(id);
             }
@@ -30,21 +30,22 @@ impl Connection {
     }
 
     /// Sends data of an answer, which may be empty, and what follows it. Returns true if the stream takes more data
-    /// at once. Otherwise the owner waits for [`Event::Drained`].
+    /// at once. Otherwise the owner waits for [`StreamEvent::Drained`].
     ///
     /// # Panics
     /// If the owner has not waited.
-    pub fn send(&mut self, id: StreamId, data: Bytes, then: Then, patience: Patience) -> bool {
+    pub fn send(&mut self, id: StreamId, data: Bytes, then: AfterData, stall_policy: StallPolicy) -> bool {
         let Some(stream) = self.streams.get_mut(&id) else { return false };
         assert!(stream.unsent.is_empty(), "a stream takes data only after it has sent the last");
         if data.is_empty() {
-            if let Then::End = then {
+            if let AfterData::End = then {
                 self.output.frame(DATA, END_STREAM, id, &[]);
             }
             return self.follow(id, then);
         }
         self.unsent_bytes += data.len();
-        (stream.unsent, stream.then, stream.patience, stream.waits_since) = (data, then, patience, self.now);
+        (stream.unsent, stream.then, stream.stall_policy, stream.waits_since) =
+            (data, then, stall_policy, self.now);
         stream.join(id, &mut self.queue);
         let mut takes_more = false;
         if self.queue == [id] {
@@ -64,13 +65,13 @@ impl Connection {
             && let Some(id) = self.queue.pop_front()
         {
             if self.send_frame(id).is_some_and(|then| self.follow(id, then)) {
-                events(id, Event::Drained);
+                events(id, StreamEvent::Drained);
             }
         }
     }
 
     /// Gives a stream its turn. Returns what follows if that was the last of its data.
-    fn send_frame(&mut self, id: StreamId) -> Option<Then> {
+    fn send_frame(&mut self, id: StreamId) -> Option<AfterData> {
         let stream = self.streams.get_mut(&id)?;
         stream.is_queued = false;
         // New settings may have shut the window while the stream waited.
@@ -78,7 +79,7 @@ impl Connection {
             usize::try_from(stream.send_window.min(self.send_window)).ok().filter(|&bytes| bytes > 0)?;
         let len = stream.unsent.len().min(window).min(self.send_frame_bytes);
         let then = (len == stream.unsent.len()).then(|| std::mem::take(&mut stream.then));
-        let flags = if let Some(Then::End) = then { END_STREAM } else { 0 };
+        let flags = if let Some(AfterData::End) = then { END_STREAM } else { 0 };
         self.output.frame(DATA, flags, id, &stream.unsent[..len]);
         match then {
             // Even an empty view would keep the memory.
@@ -93,7 +94,7 @@ impl Connection {
         stream.join(id, &mut self.queue);
         self.send_window -= len as i64;
         self.unsent_bytes -= len;
-        (self.answer_bytes, self.has_answered) = (self.output().len(), true);
+        (self.response_bytes, self.has_answered) = (self.output().len(), true);
         self.resets.forgive_one(self.now);
         if let Some(budget) = &mut self.budget {
             budget.pay(len);
@@ -102,11 +103,11 @@ impl Connection {
     }
 
     /// Returns true if the stream stays open.
-    fn follow(&mut self, id: StreamId, then: Then) -> bool {
+    fn follow(&mut self, id: StreamId, then: AfterData) -> bool {
         match then {
-            Then::More => return true,
-            Then::End => self.finish(id),
-            Then::Trailers(trailers) => self.respond(id, &trailers, true),
+            AfterData::More => return true,
+            AfterData::End => self.finish(id),
+            AfterData::Trailers(trailers) => self.respond(id, &trailers, true),
         }
         false
     }
@@ -114,15 +115,15 @@ impl Connection {
     /// Closes a stream whose answer is complete. A client that is still sending is asked to stop.
     fn finish(&mut self, id: StreamId) {
         if self.close(id).is_some_and(|stream| stream.receiving.is_some()) {
-            self.write_reset(id, Code::NoError);
+            self.write_reset(id, ErrorCode::NoError);
         }
     }
 
     /// Resets the streams of limited patience whose data has not moved for `limit`. It looks at every stream.
     pub fn abandon(&mut self, limit: Duration, events: Events<'_>) {
-        for id in self.stalled(limit, |stream| stream.patience == Patience::Limited) {
-            self.reset(id, Code::Cancel);
-            events(id, Event::Reset);
+        for id in self.stalled(limit, |stream| stream.stall_policy == StallPolicy::Limited) {
+            self.reset(id, ErrorCode::Cancel);
+            events(id, StreamEvent::Reset);
         }
     }
 
@@ -131,8 +132,8 @@ impl Connection {
     pub fn shed(&mut self, limit: Duration, bytes: usize, events: Events<'_>) {
         for id in self.stalled(limit, |stream| stream.send_window <= 0) {
             if self.unsent_bytes >= bytes {
-                self.reset(id, Code::EnhanceYourCalm);
-                events(id, Event::Reset);
+                self.reset(id, ErrorCode::EnhanceYourCalm);
+                events(id, StreamEvent::Reset);
             }
         }
     }
@@ -141,14 +142,15 @@ impl Connection {
     /// take the code for a failure of the server, and resume their watches. It looks at every stream.
     pub fn evict(&mut self, limit: Duration, bytes: usize, events: Events<'_>) {
         for id in self.stalled(limit, |stream| stream.unsent.len() > bytes) {
-            self.reset(id, Code::Internal);
-            events(id, Event::Reset);
+            self.reset(id, ErrorCode::Internal);
+            events(id, StreamEvent::Reset);
         }
     }
 
     /// Returns chosen streams whose data has not moved for `limit`, those with the most data first.
-    fn stalled(&self, limit: Duration, is_chosen: impl Fn(&Stream) -> bool) -> Vec<StreamId> {
-        let is_late = |stream: &Stream| !stream.unsent.is_empty() && self.now - stream.waits_since >= limit;
+    fn stalled(&self, limit: Duration, is_chosen: impl Fn(&StreamState) -> bool) -> Vec<StreamId> {
+        let is_late =
+            |stream: &StreamState| !stream.unsent.is_empty() && self.now - stream.waits_since >= limit;
         let late = self.streams.iter().filter(|(_, stream)| is_late(stream) && is_chosen(stream));
         let mut late: Vec<_> = late.map(|(&id, stream)| (stream.unsent.len(), id)).collect();
         late.sort_unstable();
@@ -164,12 +166,12 @@ impl Connection {
     pub fn wrote(&mut self, len: usize) {
         if self.output().len() >= OUTPUT_BYTES_MAX {
             // The connection is not read now, so this is the only sign of life.
-            self.life.heard(self.now);
+            self.lifecycle.record_activity(self.now);
         }
-        if self.answer_bytes > 0 {
+        if self.response_bytes > 0 {
             self.guard.forgive_pings();
         }
-        self.answer_bytes = self.answer_bytes.saturating_sub(len);
+        self.response_bytes = self.response_bytes.saturating_sub(len);
         self.output.advance(len);
         if !self.can_fill() {
             self.output.shrink();
@@ -187,7 +189,7 @@ impl Connection {
     }
 }
 
-impl Stream {
+impl StreamState {
     /// Joins the queue if the stream has data and its window is open.
     pub(super) fn join(&mut self, id: StreamId, queue: &mut VecDeque<StreamId>) {
         if !self.is_queued && !self.unsent.is_empty() && self.send_window > 0 {

@@ -7,7 +7,7 @@
 
 use super::{TABLE_BYTES, huffman};
 use crate::{
-    error::{Code, Error},
+    error::{ConnectionError, ErrorCode},
     limits::BLOCK_BYTES_MAX,
 };
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ const FIELD_BYTES: usize = 32;
 /// A list begins with room for the headers of a usual call.
 const USUAL_BYTES: usize = 384;
 const USUAL_FIELDS: usize = 12;
-const CUT_OFF: Error = Code::Compression.because("a header block ends inside a field");
+const CUT_OFF: ConnectionError = ErrorCode::Compression.because("a header block ends inside a field");
 
 /// RFC 7541, appendix A. The first entry has index 1.
 #[rustfmt::skip]
@@ -42,20 +42,20 @@ static STATIC: [(&str, &str); 61] = [
 
 /// The fields of one block, in their order.
 #[derive(Debug)]
-pub struct Fields {
+pub struct HeaderFields {
     text: Vec<u8>,
     /// Where in `text` each name begins, its value begins, and its value ends.
-    places: Vec<[usize; 3]>,
+    offsets: Vec<[usize; 3]>,
 }
 
-impl Fields {
+impl HeaderFields {
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.places.iter().map(|&[name, value, end]| (&self.text[name..value], &self.text[value..end]))
+        self.offsets.iter().map(|&[name, value, end]| (&self.text[name..value], &self.text[value..end]))
     }
 
     /// The size of the list as HTTP/2 counts it.
     pub fn size(&self) -> usize {
-        self.text.len() + FIELD_BYTES * self.places.len()
+        self.text.len() + FIELD_BYTES * self.offsets.len()
     }
 
     /// All names and values, joined.
@@ -64,28 +64,28 @@ impl Fields {
     }
 }
 
-pub struct Decoder {
+pub struct HpackDecoder {
     /// The newest entry comes first. Each has its name and its value joined, and the length of the name.
     table: VecDeque<(Box<[u8]>, usize)>,
     size: usize,
     size_max: usize,
 }
 
-impl Default for Decoder {
-    fn default() -> Decoder {
-        Decoder { table: VecDeque::new(), size: 0, size_max: TABLE_BYTES }
+impl Default for HpackDecoder {
+    fn default() -> HpackDecoder {
+        HpackDecoder { table: VecDeque::new(), size: 0, size_max: TABLE_BYTES }
     }
 }
 
-impl Decoder {
+impl HpackDecoder {
     /// # Errors
     /// If the block is not valid, or its list is too large.
-    pub fn decode(&mut self, mut block: &[u8]) -> Result<Fields, Error> {
+    pub fn decode(&mut self, mut block: &[u8]) -> Result<HeaderFields, ConnectionError> {
         while let [0x20..0x40, ..] = block {
             self.resize(integer(&mut block, 5)?)?;
         }
         let mut fields =
-            Fields { text: Vec::with_capacity(USUAL_BYTES), places: Vec::with_capacity(USUAL_FIELDS) };
+            HeaderFields { text: Vec::with_capacity(USUAL_BYTES), offsets: Vec::with_capacity(USUAL_FIELDS) };
         while let [first, ..] = *block {
             let (name, text) = (fields.text.len(), &mut fields.text);
             let value = match first {
@@ -95,19 +95,19 @@ impl Decoder {
                     self.insert(&text[name..], value - name);
                     value
                 }
-                0x20..0x40 => return Err(Code::Compression.because("a table size follows a field")),
+                0x20..0x40 => return Err(ErrorCode::Compression.because("a table size follows a field")),
                 0..0x20 => self.literal(&mut block, 4, text)?,
             };
-            fields.places.push([name, value, text.len()]);
+            fields.offsets.push([name, value, text.len()]);
             if fields.size() > BLOCK_BYTES_MAX {
-                return Err(Code::EnhanceYourCalm.because("header_list_too_large"));
+                return Err(ErrorCode::EnhanceYourCalm.because("header_list_too_large"));
             }
         }
         Ok(fields)
     }
 
     /// Appends a field of a table to `text`. Returns where its value begins.
-    fn indexed(&self, block: &mut &[u8], text: &mut Vec<u8>) -> Result<usize, Error> {
+    fn indexed(&self, block: &mut &[u8], text: &mut Vec<u8>) -> Result<usize, ConnectionError> {
         let (name, value) = self.entry(integer(block, 7)?)?;
         text.extend_from_slice(name);
         text.extend_from_slice(value);
@@ -115,7 +115,12 @@ impl Decoder {
     }
 
     /// Does the same for a field whose value is in the block.
-    fn literal(&self, block: &mut &[u8], index_bits: u32, text: &mut Vec<u8>) -> Result<usize, Error> {
+    fn literal(
+        &self,
+        block: &mut &[u8],
+        index_bits: u32,
+        text: &mut Vec<u8>,
+    ) -> Result<usize, ConnectionError> {
         match integer(block, index_bits)? {
             0 => string(block, text)?,
             index => text.extend_from_slice(self.entry(index)?.0),
@@ -124,12 +129,12 @@ impl Decoder {
         string(block, text).map(|()| value)
     }
 
-    fn entry(&self, index: usize) -> Result<(&[u8], &[u8]), Error> {
-        let entry = index.checked_sub(1).and_then(|place| match STATIC.get(place) {
+    fn entry(&self, index: usize) -> Result<(&[u8], &[u8]), ConnectionError> {
+        let entry = index.checked_sub(1).and_then(|index| match STATIC.get(index) {
             Some((name, value)) => Some((name.as_bytes(), value.as_bytes())),
-            None => self.table.get(place - STATIC.len()).map(|(text, name_len)| text.split_at(*name_len)),
+            None => self.table.get(index - STATIC.len()).map(|(text, name_len)| text.split_at(*name_len)),
         });
-        entry.ok_or(Code::Compression.because("a header names an entry that the table lacks"))
+        entry.ok_or(ErrorCode::Compression.because("a header names an entry that the table lacks"))
     }
 
     fn insert(&mut self, text: &[u8], name_len: usize) {
@@ -138,9 +143,9 @@ impl Decoder {
         self.evict();
     }
 
-    fn resize(&mut self, size_max: usize) -> Result<(), Error> {
+    fn resize(&mut self, size_max: usize) -> Result<(), ConnectionError> {
         if size_max > TABLE_BYTES {
-            return Err(Code::Compression.because("the header table is larger than the settings allow"));
+            return Err(ErrorCode::Compression.because("the header table is larger than the settings allow"));
         }
         self.size_max = size_max;
         self.evict();
@@ -157,7 +162,7 @@ impl Decoder {
 }
 
 /// Takes a number that begins in the lowest `bits` of the first byte.
-fn integer(block: &mut &[u8], bits: u32) -> Result<usize, Error> {
+fn integer(block: &mut &[u8], bits: u32) -> Result<usize, ConnectionError> {
     let mut next = || block.split_off_first().map(|&byte| usize::from(byte)).ok_or(CUT_OFF);
     let full = (1 << bits) - 1;
     let mut number = next()? & full;
@@ -171,17 +176,17 @@ fn integer(block: &mut &[u8], bits: u32) -> Result<usize, Error> {
             return Ok(number);
         }
     }
-    Err(Code::Compression.because("a number in a header block is too long"))
+    Err(ErrorCode::Compression.because("a number in a header block is too long"))
 }
 
-fn string(block: &mut &[u8], text: &mut Vec<u8>) -> Result<(), Error> {
+fn string(block: &mut &[u8], text: &mut Vec<u8>) -> Result<(), ConnectionError> {
     let is_coded = matches!(block, [0x80..=0xff, ..]);
     let len = integer(block, 7)?;
     let bytes = block.split_off(..len).ok_or(CUT_OFF)?;
     if !is_coded {
         text.extend_from_slice(bytes);
     } else if !huffman::decode(bytes, text) {
-        return Err(Code::Compression.because("a header has a wrong Huffman code"));
+        return Err(ErrorCode::Compression.because("a header has a wrong Huffman code"));
     }
     Ok(())
 }

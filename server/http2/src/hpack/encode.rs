@@ -9,7 +9,7 @@ use super::TABLE_BYTES;
 
 /// The headers or the trailers of an answer.
 #[derive(Debug)]
-pub enum Block {
+pub enum HeaderBlock {
     /// `:status: 200` and `content-type: application/grpc`.
     GrpcHead,
     /// `grpc-status: 0`.
@@ -36,7 +36,7 @@ pub fn literal(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
 
 /// What the client's copy of the table has.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Encoder {
+pub(crate) enum HpackEncoder {
     #[default]
     Empty,
     ContentType,
@@ -46,30 +46,34 @@ pub(crate) enum Encoder {
     Unused,
 }
 
-impl Encoder {
+impl HpackEncoder {
     /// Takes the client's limit for the table.
     pub fn limit(&mut self, bytes: usize) {
         if bytes < TABLE_BYTES {
-            *self = Encoder::Shrinking;
+            *self = HpackEncoder::Shrinking;
         }
     }
 
     /// Returns the bytes of a block in two parts. Blocks must be sent in the order of these calls.
-    pub fn encode<'b>(&mut self, block: &'b Block) -> [&'b [u8]; 2] {
+    pub fn encode<'b>(&mut self, block: &'b HeaderBlock) -> [&'b [u8]; 2] {
         let (resize, table): (&[u8], _) = match *self {
-            Encoder::Shrinking => (b"\x20", Encoder::Unused),
+            HpackEncoder::Shrinking => (b"\x20", HpackEncoder::Unused),
             table => (b"", table),
         };
         // 0x88 is `:status: 200`. 0x5f and 0x40 store a field. 0xbe names the newest entry, 0xbf the one before.
         let (bytes, table): (&[u8], _) = match (block, table) {
-            (Block::Literal(bytes), _) => (bytes, table),
-            (Block::GrpcHead, Encoder::Empty) => (b"\x88\x5f\x10application/grpc", Encoder::ContentType),
-            (Block::GrpcHead, Encoder::ContentType) => (b"\x88\xbe", table),
-            (Block::GrpcHead, Encoder::Both) => (b"\x88\xbf", table),
-            (Block::GrpcHead, _) => (b"\x88\x0f\x10\x10application/grpc", table),
-            (Block::GrpcOk, Encoder::ContentType) => (b"\x40\x0bgrpc-status\x010", Encoder::Both),
-            (Block::GrpcOk, Encoder::Both) => (b"\xbe", table),
-            (Block::GrpcOk, _) => (b"\x00\x0bgrpc-status\x010", table),
+            (HeaderBlock::Literal(bytes), _) => (bytes, table),
+            (HeaderBlock::GrpcHead, HpackEncoder::Empty) => {
+                (b"\x88\x5f\x10application/grpc", HpackEncoder::ContentType)
+            }
+            (HeaderBlock::GrpcHead, HpackEncoder::ContentType) => (b"\x88\xbe", table),
+            (HeaderBlock::GrpcHead, HpackEncoder::Both) => (b"\x88\xbf", table),
+            (HeaderBlock::GrpcHead, _) => (b"\x88\x0f\x10\x10application/grpc", table),
+            (HeaderBlock::GrpcOk, HpackEncoder::ContentType) => {
+                (b"\x40\x0bgrpc-status\x010", HpackEncoder::Both)
+            }
+            (HeaderBlock::GrpcOk, HpackEncoder::Both) => (b"\xbe", table),
+            (HeaderBlock::GrpcOk, _) => (b"\x00\x0bgrpc-status\x010", table),
         };
         *self = table;
         [resize, bytes]

@@ -21,26 +21,26 @@ const LENGTHS: [u8; 256] = [
 const SHORTEST: usize = 5;
 const LONGEST: usize = 30;
 
-struct Codes {
+struct HuffmanTable {
     /// The bytes in the order of their codes.
     bytes: [u8; 256],
     /// For each length, the first value after its codes, and the first place in `bytes` after theirs.
     ends: [(u64, usize); LONGEST + 1],
 }
 
-static CODES: Codes = {
-    let mut codes = Codes { bytes: [0; 256], ends: [(0, 0); LONGEST + 1] };
-    let (mut len, mut code, mut place) = (SHORTEST, 0, 0);
+static CODES: HuffmanTable = {
+    let mut codes = HuffmanTable { bytes: [0; 256], ends: [(0, 0); LONGEST + 1] };
+    let (mut len, mut code, mut index) = (SHORTEST, 0, 0);
     while len <= LONGEST {
         let mut byte = 0;
         while byte < LENGTHS.len() {
             if LENGTHS[byte] as usize == len {
-                codes.bytes[place] = byte as u8;
-                (code, place) = (code + 1, place + 1);
+                codes.bytes[index] = byte as u8;
+                (code, index) = (code + 1, index + 1);
             }
             byte += 1;
         }
-        codes.ends[len] = (code, place);
+        codes.ends[len] = (code, index);
         (len, code) = (len + 1, code << 1);
     }
     codes
@@ -62,8 +62,8 @@ pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
             // Only ones may fill the last byte.
             return count < 8 && bits.leading_ones() as usize == count;
         };
-        let (end, place) = CODES.ends[len];
-        out.push(CODES.bytes[place - (end - first(len)) as usize]);
+        let (end, index) = CODES.ends[len];
+        out.push(CODES.bytes[index - (end - first(len)) as usize]);
         (bits, count) = (bits << len, count - len);
     }
 }

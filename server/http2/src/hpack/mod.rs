@@ -9,9 +9,12 @@ mod decode;
 mod encode;
 mod huffman;
 
-pub use decode::{Decoder, Fields};
-pub(crate) use encode::Encoder;
-pub use encode::{Block, literal};
+pub use decode::{HeaderFields, HpackDecoder};
+pub(crate) use encode::HpackEncoder;
+pub use encode::{HeaderBlock, literal};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::hpack::*;
 
 /// The size of a dynamic table unless settings say otherwise.
 const TABLE_BYTES: usize = 4096;

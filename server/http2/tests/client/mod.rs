@@ -8,9 +8,10 @@
 
 use bytes::Bytes;
 use cairn_http2::{
-    Block, Connection, Error, Event, Next, PREFACE, Patience, Pings, Settings, StreamId, Then,
-    budget::Debts,
-    frame::{self, CONTINUATION, END_HEADERS, HEADERS, Header, SETTINGS, WINDOW_UPDATE},
+    AfterData, Connection, ConnectionError, HeaderBlock, InputAction, PREFACE, PingPolicy, Settings,
+    StallPolicy, StreamEvent, StreamId,
+    budget::ListenerDebt,
+    frame::{self, CONTINUATION, END_HEADERS, FrameHeader, HEADERS, SETTINGS, WINDOW_UPDATE},
     hpack::literal,
     limits::FRAME_BYTES_MAX,
 };
@@ -20,7 +21,7 @@ use std::{
 };
 
 pub const USUAL: Settings =
-    Settings { streams_max: 32_768, pings: Pings::Apart(Duration::from_secs(5)), keep_alive: None };
+    Settings { streams_max: 32_768, pings: PingPolicy::Apart(Duration::from_secs(5)), keep_alive: None };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Seen {
@@ -37,14 +38,14 @@ pub struct Client {
     pub seen: Vec<(StreamId, Seen)>,
 }
 
-pub fn note(seen: &mut Vec<(StreamId, Seen)>) -> impl FnMut(StreamId, Event<'_>) {
+pub fn note(seen: &mut Vec<(StreamId, Seen)>) -> impl FnMut(StreamId, StreamEvent<'_>) {
     |id, event| {
         let event = match event {
-            Event::Head(_) => Seen::Head,
-            Event::Data(bytes) => Seen::Data(bytes.len()),
-            Event::End => Seen::End,
-            Event::Drained => Seen::Drained,
-            Event::Reset => Seen::Reset,
+            StreamEvent::Head(_) => Seen::Head,
+            StreamEvent::Data(bytes) => Seen::Data(bytes.len()),
+            StreamEvent::End => Seen::End,
+            StreamEvent::Drained => Seen::Drained,
+            StreamEvent::Reset => Seen::Reset,
         };
         seen.push((id, event));
     }
@@ -86,7 +87,7 @@ impl Client {
     }
 
     /// Returns a client after both greetings.
-    pub fn with(settings: Settings, debts: Option<Arc<Debts>>, now: Instant) -> Client {
+    pub fn with(settings: Settings, debts: Option<Arc<ListenerDebt>>, now: Instant) -> Client {
         let mut client = Client { server: Connection::new(settings, debts, now), now, seen: Vec::new() };
         client.say(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());
         client.read();
@@ -94,14 +95,14 @@ impl Client {
     }
 
     /// Lets the server handle the bytes, in as many turns and as much time as it wants.
-    pub fn try_say(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+    pub fn try_say(&mut self, mut bytes: &[u8]) -> Result<(), ConnectionError> {
         loop {
             self.server.tick(self.now);
             let read = match self.server.next_input() {
-                Next::Read if !bytes.is_empty() => bytes.split_off(..bytes.len().min(64 << 10)),
-                Next::Read | Next::Write => return Ok(()),
-                Next::Yield => None,
-                Next::WaitUntil(time) => {
+                InputAction::Read if !bytes.is_empty() => bytes.split_off(..bytes.len().min(64 << 10)),
+                InputAction::Read | InputAction::Write => return Ok(()),
+                InputAction::Yield => None,
+                InputAction::WaitUntil(time) => {
                     self.now = time;
                     continue;
                 }
@@ -115,25 +116,30 @@ impl Client {
         self.try_say(bytes).expect("the connection stays");
     }
 
-    pub fn wait(&mut self, time: Duration) -> Result<(), Error> {
+    pub fn wait(&mut self, time: Duration) -> Result<(), ConnectionError> {
         self.now += time;
         self.server.tick(self.now);
         self.server.expire()
     }
 
     /// Lets the server answer a stream with `len` bytes.
-    pub fn answer(&mut self, id: StreamId, len: usize, patience: Patience) {
-        self.server.respond(id, &Block::GrpcHead, false);
-        self.server.send(id, Bytes::from(vec![7; len]), Then::Trailers(Block::GrpcOk), patience);
+    pub fn answer(&mut self, id: StreamId, len: usize, stall_policy: StallPolicy) {
+        self.server.respond(id, &HeaderBlock::GrpcHead, false);
+        self.server.send(
+            id,
+            Bytes::from(vec![7; len]),
+            AfterData::Trailers(HeaderBlock::GrpcOk),
+            stall_policy,
+        );
     }
 
     /// Reads all frames that the server can send.
-    pub fn read(&mut self) -> Vec<(Header, Vec<u8>)> {
+    pub fn read(&mut self) -> Vec<(FrameHeader, Vec<u8>)> {
         let mut frames = Vec::new();
         loop {
             self.server.fill(&mut note(&mut self.seen));
             let Some((header, rest)) = self.server.output().split_first_chunk() else { return frames };
-            let header = Header::decode(*header);
+            let header = FrameHeader::decode(*header);
             frames.push((header, rest[..header.len].to_vec()));
             self.server.wrote(frame::HEADER_BYTES + header.len);
         }

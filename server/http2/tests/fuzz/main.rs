@@ -10,16 +10,16 @@ mod model;
 use cairn_engine::fuzz::Target;
 use cairn_http2::{
     frame::*,
-    hpack::{Decoder, literal},
+    hpack::{HpackDecoder, literal},
 };
 use client::{Client, frame, request, setting, window};
 
 /// A list that was decoded survives another encoding.
 fn header_block(input: &[u8]) -> bool {
-    let Ok(fields) = Decoder::default().decode(input) else { return false };
+    let Ok(fields) = HpackDecoder::default().decode(input) else { return false };
     let mut again = Vec::new();
     fields.iter().for_each(|(name, value)| literal(&mut again, name, value));
-    assert!(Decoder::default().decode(&again).expect("valid").iter().eq(fields.iter()));
+    assert!(HpackDecoder::default().decode(&again).expect("valid").iter().eq(fields.iter()));
     true
 }
 

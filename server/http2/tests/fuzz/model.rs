@@ -9,7 +9,7 @@
 
 use crate::client::{Client, Seen, frame, number, request, setting, window};
 use cairn_engine::sim::SplitMix;
-use cairn_http2::{Block, Code, Patience, Then, frame::*, limits::*};
+use cairn_http2::{AfterData, ErrorCode, HeaderBlock, StallPolicy, frame::*, limits::*};
 use std::collections::BTreeMap;
 
 /// Fewer than any flood has.
@@ -68,7 +68,7 @@ impl Model {
         self.next_id += 2;
         self.client.say(&request(id, 0, &[]));
         assert_eq!(self.client.seen.pop(), Some((id, Seen::Head)));
-        self.client.server.respond(id, &Block::GrpcHead, false);
+        self.client.server.respond(id, &HeaderBlock::GrpcHead, false);
         self.streams
             .insert(id, Stream { down: self.first_window, up: STREAM_WINDOW_BYTES, ..Stream::default() });
     }
@@ -104,16 +104,16 @@ impl Model {
                 self.streams.remove(&id);
             }
             8 => {
-                client.server.reset(id, Code::NoError);
+                client.server.reset(id, ErrorCode::NoError);
                 self.streams.remove(&id);
             }
             _ if stream.is_blocked => {}
             _ => {
                 (stream.unsent, stream.ends) =
                     ([id as u8, kind, size as u8].repeat(size as usize / 3), kind == 9);
-                let then = if stream.ends { Then::End } else { Then::More };
+                let then = if stream.ends { AfterData::End } else { AfterData::More };
                 stream.is_blocked =
-                    !client.server.send(id, stream.unsent.clone().into(), then, Patience::Endless);
+                    !client.server.send(id, stream.unsent.clone().into(), then, StallPolicy::Endless);
             }
         }
     }

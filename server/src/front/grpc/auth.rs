@@ -6,8 +6,8 @@
 //! Holds     no password and no token is logged.
 //! Never     compares a password: the member does.
 
-use super::status::Status;
-use super::{Call, Metadata};
+use super::status::RpcStatus;
+use super::{CallMetadata, GrpcCall};
 use crate::member::Caller;
 use cairn_core::RETRY_ELSEWHERE;
 use cairn_proto::{errors, etcdserverpb as pb};
@@ -21,10 +21,10 @@ pub const FAILURES_BURST: u32 = 50;
 /// Returns the caller. The token is in `token`, or in `authorization` as gateways send it, and may follow `Bearer `.
 /// Without a token, the caller is the user that the connection's certificate names.
 pub fn caller(headers: &HeaderMap, by_certificate: Option<&Arc<str>>) -> Caller {
-    caller_in(&Metadata::of(headers), by_certificate)
+    caller_from_metadata(&CallMetadata::from_headers(headers), by_certificate)
 }
 
-pub(super) fn caller_in(metadata: &Metadata<'_>, by_certificate: Option<&Arc<str>>) -> Caller {
+pub(super) fn caller_from_metadata(metadata: &CallMetadata<'_>, by_certificate: Option<&Arc<str>>) -> Caller {
     let Some(value) = metadata.token.or(metadata.authorization) else {
         return by_certificate.map_or(Caller::Nobody, |user| Caller::Certificate(user.clone()));
     };
@@ -34,24 +34,24 @@ pub(super) fn caller_in(metadata: &Metadata<'_>, by_certificate: Option<&Arc<str
 }
 
 pub async fn authenticate(
-    call: &Call,
-    mut r: pb::AuthenticateRequest,
-) -> Result<pb::AuthenticateResponse, Status> {
-    let password = Zeroizing::new(std::mem::take(&mut r.password));
-    let login = call.front.logins.begin(&call.remote.address).ok_or(RETRY_ELSEWHERE)?;
-    login.turn().await;
-    let result = call.member.authenticate(r.name.clone(), password).await;
-    if let Err(refusal @ (errors::AUTH_FAILED | errors::NO_PASSWORD_USER)) = &result {
-        let name: String = r.name.chars().take(NAME_SHOWN).collect();
+    call: &GrpcCall,
+    mut request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, RpcStatus> {
+    let password = Zeroizing::new(std::mem::take(&mut request.password));
+    let login = call.api.logins.begin(&call.remote.address).ok_or(RETRY_ELSEWHERE)?;
+    login.wait_for_attempt().await;
+    let result = call.member.authenticate(request.name.clone(), password).await;
+    if let Err(error @ (errors::AUTH_FAILED | errors::NO_PASSWORD_USER)) = &result {
+        let name: String = request.name.chars().take(NAME_CHARS_MAX).collect();
         let fields = [
             ("user", name.into()),
             ("remote", (*call.remote.address).into()),
             ("method", call.route.method.path.into()),
-            ("error", refusal.text.into()),
+            ("error", error.text.into()),
         ];
-        call.front.log.warn("invalid authentication was requested", &fields);
+        call.api.log.warn("invalid authentication was requested", &fields);
     } else {
-        login.give_back();
+        login.refund();
     }
     match result {
         // The member forgets a simple token when it restarts. A watcher that brings that token back ends for good.
@@ -63,13 +63,13 @@ pub async fn authenticate(
 /// etcd's Go client strips the code from an error whose text it knows. A watcher that logs in again then ends for good.
 /// A second login does no harm, so the client may repeat one that failed because the member was unavailable or
 /// had too many. After a restart, all its clients log in at once.
-fn login_error(error: errors::WireError) -> Status {
+fn login_error(error: errors::WireError) -> RpcStatus {
     let is_transient = error.code == RETRY_ELSEWHERE.code || error == errors::REQUEST_TOO_MANY_REQUESTS;
     if is_transient { RETRY_ELSEWHERE.into() } else { error.into() }
 }
 
 /// An audit line shows this many characters of a name.
-const NAME_SHOWN: usize = 64;
+const NAME_CHARS_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -108,7 +108,7 @@ mod tests {
         for error in
             [errors::STOPPED, errors::LEADER_CHANGED, errors::TIMEOUT, errors::TIMEOUT_DUE_TO_LEADER_FAIL]
         {
-            assert_eq!(login_error(error), Status::new(14, "there is no connection available"));
+            assert_eq!(login_error(error), RpcStatus::new(14, "there is no connection available"));
         }
         assert_eq!(login_error(errors::AUTH_FAILED), errors::AUTH_FAILED.into());
     }

@@ -2,173 +2,194 @@
 //! Chooses the function that answers each method.
 //!
 //! Owns      the handler of each route.
-//! Holds     every unary handler begins with `Asked::decode`, which refuses a caller without the permission.
+//! Holds     every unary handler begins with `UnaryRequest::decode`, which refuses a caller without the permission.
 //! Never     does the work itself.
 
 use super::{
-    Call, auth, election, health, kv, lease, lock, maintenance,
-    previous::PreviousPairs,
+    GrpcCall, auth, election, health, kv, lease, lock, maintenance,
+    prev_kv::PreviousPairs,
     routes::{AuthRpc, Rpc},
-    sending,
-    status::Status,
-    unary::{Answer, Asked, Framed, whole},
+    status::RpcStatus,
+    stream_metrics,
+    unary::{FramedResponse, UnaryRequest, UnaryResponse, encode_response},
     watch,
 };
 use crate::{
     metrics::StreamApi,
     transport::{
-        body::{Body, WhenUnread},
-        upload::Upload,
+        body::{ResponseBody, WhenUnread},
+        upload::IncomingBody,
     },
 };
 use cairn_proto::{errors, etcdserverpb as pb, health::HealthListRequest};
 
-impl Call {
+impl GrpcCall {
     /// Answers a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
-    pub(super) async fn answer(&self, asked: &mut Asked) -> Result<Framed, Status> {
+    pub(super) async fn dispatch(&self, unary: &mut UnaryRequest) -> Result<FramedResponse, RpcStatus> {
         let (member, room) = (&self.member, &self.room);
         match self.route.rpc {
             Rpc::Range => {
-                let r: pb::RangeRequest = asked.decode()?;
-                if member.is_learner() && !r.serializable {
+                let request: pb::RangeRequest = unary.decode()?;
+                if member.is_learner() && !request.serializable {
                     return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
                 }
-                kv::range(member, room, self.encoding, r).await?.framed()
+                kv::range(member, room, self.encoding, request).await?.framed()
             }
             Rpc::Txn => {
-                let request = asked.decode_txn(self.front.config.max_txn_ops)?;
+                let request = unary.decode_txn(self.api.config.max_txn_ops)?;
                 kv::txn(member, room, self.encoding, request).await?.framed()
             }
             Rpc::Compact => {
-                let r: pb::CompactionRequest = asked.decode()?;
-                let _asked = member.note_asker(r.revision, &self.remote.address);
-                whole(member.compact(r).await?)
+                let request: pb::CompactionRequest = unary.decode()?;
+                let _requester = member.track_compaction(request.revision, &self.remote.address);
+                encode_response(member.compact(request).await?)
             }
             Rpc::Put => {
-                let request = asked.decode()?;
-                let share = PreviousPairs::default().of_put(&request).reserve(member, room).await;
-                Answer::with(member.put(request).await?, share).framed()
+                let request = unary.decode()?;
+                let share = PreviousPairs::default().with_put(&request).reserve(member, room).await;
+                UnaryResponse::with(member.put(request).await?, share).framed()
             }
             Rpc::DeleteRange => {
-                let request = asked.decode()?;
-                let share = PreviousPairs::default().of_delete(&request).reserve(member, room).await;
-                Answer::with(member.delete_range(request).await?, share).framed()
+                let request = unary.decode()?;
+                let share = PreviousPairs::default().with_delete(&request).reserve(member, room).await;
+                UnaryResponse::with(member.delete_range(request).await?, share).framed()
             }
-            Rpc::LeaseGrant => whole(member.lease_grant(asked.decode()?).await?),
-            Rpc::LeaseRevoke => whole(member.lease_revoke(asked.decode()?).await?),
-            Rpc::Auth(rpc) => Box::pin(self.answer_auth(rpc, asked)).await,
-            _ => Box::pin(self.answer_rare(asked)).await,
+            Rpc::LeaseGrant => encode_response(member.lease_grant(unary.decode()?).await?),
+            Rpc::LeaseRevoke => encode_response(member.lease_revoke(unary.decode()?).await?),
+            Rpc::Auth(rpc) => Box::pin(self.dispatch_auth(rpc, unary)).await,
+            _ => Box::pin(self.dispatch_rare(unary)).await,
         }
     }
 
-    async fn answer_rare(&self, asked: &mut Asked) -> Result<Framed, Status> {
-        let (member, front, metrics) = (&self.member, &self.front, &self.front.metrics);
+    async fn dispatch_rare(&self, unary: &mut UnaryRequest) -> Result<FramedResponse, RpcStatus> {
+        let (member, api, metrics) = (&self.member, &self.api, &self.api.metrics);
         match self.route.rpc {
-            Rpc::LeaseTimeToLive => whole(member.lease_time_to_live(asked.decode()?).await?),
+            Rpc::LeaseTimeToLive => encode_response(member.lease_time_to_live(unary.decode()?).await?),
             Rpc::LeaseLeases => {
-                asked.decode::<pb::LeaseLeasesRequest>()?;
-                whole(member.leases().await?)
+                unary.decode::<pb::LeaseLeasesRequest>()?;
+                encode_response(member.leases().await?)
             }
-            Rpc::MemberList => whole(member.member_list(asked.decode()?).await?),
-            Rpc::MemberAdd => whole(member.member_add(asked.decode()?).await?),
-            Rpc::MemberRemove => whole(member.member_remove(asked.decode()?).await?),
-            Rpc::MemberUpdate => whole(member.member_update(asked.decode()?).await?),
-            Rpc::MemberPromote => whole(member.member_promote(asked.decode()?).await?),
-            Rpc::Alarm => whole(member.alarm(asked.decode()?).await?),
-            Rpc::Downgrade => whole(member.downgrade(asked.decode()?).await?),
-            Rpc::Mirror => whole(member.mirror(asked.decode()?).await?),
-            Rpc::ChangeLimit => whole(member.change_limit(asked.decode()?).await?),
+            Rpc::MemberList => encode_response(member.member_list(unary.decode()?).await?),
+            Rpc::MemberAdd => encode_response(member.member_add(unary.decode()?).await?),
+            Rpc::MemberRemove => encode_response(member.member_remove(unary.decode()?).await?),
+            Rpc::MemberUpdate => encode_response(member.member_update(unary.decode()?).await?),
+            Rpc::MemberPromote => encode_response(member.member_promote(unary.decode()?).await?),
+            Rpc::Alarm => encode_response(member.alarm(unary.decode()?).await?),
+            Rpc::Downgrade => encode_response(member.downgrade(unary.decode()?).await?),
+            Rpc::Mirror => encode_response(member.mirror(unary.decode()?).await?),
+            Rpc::ChangeLimit => encode_response(member.change_limit(unary.decode()?).await?),
             Rpc::ListLimits => {
-                asked.decode::<cairn_core::limits::ListRequest>()?;
-                whole(member.list_limits().await?)
+                unary.decode::<cairn_core::limits::ListRequest>()?;
+                encode_response(member.list_limits().await?)
             }
-            Rpc::HashKv => whole(metrics.hash_rev_seconds.time(member.hash_kv(asked.decode()?)).await?),
+            Rpc::HashKv => {
+                encode_response(metrics.hash_rev_seconds.time(member.hash_kv(unary.decode()?)).await?)
+            }
             Rpc::Hash => {
-                asked.decode::<pb::HashRequest>()?;
-                whole(metrics.hash_seconds.time(member.hash()).await?)
+                unary.decode::<pb::HashRequest>()?;
+                encode_response(metrics.hash_seconds.time(member.hash()).await?)
             }
             Rpc::Status => {
-                asked.decode::<pb::StatusRequest>()?;
-                whole(maintenance::status(&front.config, &member.status(), member.header()))
+                unary.decode::<pb::StatusRequest>()?;
+                encode_response(maintenance::status(&api.config, &member.status(), member.header()))
             }
             Rpc::Defragment => {
-                asked.decode::<pb::DefragmentRequest>()?;
-                whole(maintenance::defragment(front, member).await?)
+                unary.decode::<pb::DefragmentRequest>()?;
+                encode_response(maintenance::defragment(api, member).await?)
             }
             Rpc::MoveLeader => {
-                member.move_leader(asked.decode::<pb::MoveLeaderRequest>()?.target_id).await?;
-                whole(pb::MoveLeaderResponse::default())
+                member.move_leader(unary.decode::<pb::MoveLeaderRequest>()?.target_id).await?;
+                encode_response(pb::MoveLeaderResponse::default())
             }
-            Rpc::Lock => whole(lock::lock(front, member, asked.decode()?).await?),
-            Rpc::Campaign => whole(election::campaign(front, member, asked.decode()?).await?),
-            Rpc::Unlock => whole(lock::unlock(member, asked.decode()?).await?),
-            Rpc::Proclaim => whole(election::proclaim(member, asked.decode()?).await?),
-            Rpc::Leader => whole(election::leader(member, asked.decode()?).await?),
-            Rpc::Resign => whole(election::resign(member, asked.decode()?).await?),
-            Rpc::HealthCheck => whole(health::check(front, asked.decode()?)?),
+            Rpc::Lock => encode_response(lock::lock(api, member, unary.decode()?).await?),
+            Rpc::Campaign => encode_response(election::campaign(api, member, unary.decode()?).await?),
+            Rpc::Unlock => encode_response(lock::unlock(member, unary.decode()?).await?),
+            Rpc::Proclaim => encode_response(election::proclaim(member, unary.decode()?).await?),
+            Rpc::Leader => encode_response(election::leader(member, unary.decode()?).await?),
+            Rpc::Resign => encode_response(election::resign(member, unary.decode()?).await?),
+            Rpc::HealthCheck => encode_response(health::check(api, unary.decode()?)?),
             Rpc::HealthList => {
-                asked.decode::<HealthListRequest>()?;
-                whole(health::list(front))
+                unary.decode::<HealthListRequest>()?;
+                encode_response(health::list(api))
             }
             other => unreachable!("{other:?} is a frequent call or a stream"),
         }
     }
 
-    async fn answer_auth(&self, rpc: AuthRpc, asked: &mut Asked) -> Result<Framed, Status> {
+    async fn dispatch_auth(
+        &self,
+        rpc: AuthRpc,
+        unary: &mut UnaryRequest,
+    ) -> Result<FramedResponse, RpcStatus> {
         let member = &self.member;
         match rpc {
-            AuthRpc::Authenticate => whole(auth::authenticate(self, asked.decode()?).await?),
-            AuthRpc::Enable => whole(member.auth_enable(asked.decode()?).await?),
-            AuthRpc::Disable => whole(member.auth_disable(asked.decode()?).await?),
-            AuthRpc::UserAdd => whole(member.user_add(asked.decode()?).await?),
-            AuthRpc::UserGet => whole(member.user_get(asked.decode()?).await?),
-            AuthRpc::UserDelete => whole(member.user_delete(asked.decode()?).await?),
-            AuthRpc::UserChangePassword => whole(member.user_change_password(asked.decode()?).await?),
-            AuthRpc::UserGrantRole => whole(member.user_grant_role(asked.decode()?).await?),
-            AuthRpc::UserRevokeRole => whole(member.user_revoke_role(asked.decode()?).await?),
-            AuthRpc::RoleAdd => whole(member.role_add(asked.decode()?).await?),
-            AuthRpc::RoleGet => whole(member.role_get(asked.decode()?).await?),
-            AuthRpc::RoleDelete => whole(member.role_delete(asked.decode()?).await?),
-            AuthRpc::RoleGrantPermission => whole(member.role_grant_permission(asked.decode()?).await?),
-            AuthRpc::RoleRevokePermission => whole(member.role_revoke_permission(asked.decode()?).await?),
+            AuthRpc::Authenticate => encode_response(auth::authenticate(self, unary.decode()?).await?),
+            AuthRpc::Enable => encode_response(member.auth_enable(unary.decode()?).await?),
+            AuthRpc::Disable => encode_response(member.auth_disable(unary.decode()?).await?),
+            AuthRpc::UserAdd => encode_response(member.user_add(unary.decode()?).await?),
+            AuthRpc::UserGet => encode_response(member.user_get(unary.decode()?).await?),
+            AuthRpc::UserDelete => encode_response(member.user_delete(unary.decode()?).await?),
+            AuthRpc::UserChangePassword => {
+                encode_response(member.user_change_password(unary.decode()?).await?)
+            }
+            AuthRpc::UserGrantRole => encode_response(member.user_grant_role(unary.decode()?).await?),
+            AuthRpc::UserRevokeRole => encode_response(member.user_revoke_role(unary.decode()?).await?),
+            AuthRpc::RoleAdd => encode_response(member.role_add(unary.decode()?).await?),
+            AuthRpc::RoleGet => encode_response(member.role_get(unary.decode()?).await?),
+            AuthRpc::RoleDelete => encode_response(member.role_delete(unary.decode()?).await?),
+            AuthRpc::RoleGrantPermission => {
+                encode_response(member.role_grant_permission(unary.decode()?).await?)
+            }
+            AuthRpc::RoleRevokePermission => {
+                encode_response(member.role_revoke_permission(unary.decode()?).await?)
+            }
             AuthRpc::Status => {
-                asked.decode::<pb::AuthStatusRequest>()?;
-                whole(member.auth_status().await?)
+                unary.decode::<pb::AuthStatusRequest>()?;
+                encode_response(member.auth_status().await?)
             }
             AuthRpc::UserList => {
-                asked.decode::<pb::AuthUserListRequest>()?;
-                whole(member.user_list().await?)
+                unary.decode::<pb::AuthUserListRequest>()?;
+                encode_response(member.user_list().await?)
             }
             AuthRpc::RoleList => {
-                asked.decode::<pb::AuthRoleListRequest>()?;
-                whole(member.role_list().await?)
+                unary.decode::<pb::AuthRoleListRequest>()?;
+                encode_response(member.role_list().await?)
             }
         }
     }
 
-    pub(super) async fn answer_stream(&self, upload: Upload) -> Result<Body, Status> {
-        let (member, front, metrics) = (&self.member, &self.front, self.front.metrics.clone());
+    pub(super) async fn dispatch_stream(&self, upload: IncomingBody) -> Result<ResponseBody, RpcStatus> {
+        let (member, api, metrics) = (&self.member, &self.api, self.api.metrics.clone());
         match self.route.rpc {
-            Rpc::Watch => self.stream(upload, WhenUnread::Pause, async move |m| {
-                let responses = watch::stream(member.watch_stream(), self.room.account(), m);
-                Ok(sending::measured(metrics, StreamApi::Watch, sending::of_watch, responses))
+            Rpc::Watch => self.stream(upload, WhenUnread::Pause, async move |requests| {
+                let responses = watch::stream(member.watch_stream(), self.room.account(), requests);
+                Ok(stream_metrics::measure_sends(
+                    metrics,
+                    StreamApi::Watch,
+                    stream_metrics::classify_watch_response,
+                    responses,
+                ))
             }),
-            Rpc::LeaseKeepAlive => self.stream(upload, WhenUnread::Wait, async move |m| {
-                Ok(sending::measured(
+            Rpc::LeaseKeepAlive => self.stream(upload, WhenUnread::Wait, async move |requests| {
+                Ok(stream_metrics::measure_sends(
                     metrics,
                     StreamApi::KeepAlive,
                     |_| None,
-                    lease::keep_alive(member.clone(), m),
+                    lease::keep_alive(member.clone(), requests),
                 ))
             }),
-            Rpc::Snapshot => self.stream(upload, WhenUnread::End, async move |m| {
-                Ok(sending::of_snapshot(metrics, maintenance::snapshot(member, m).await?))
+            Rpc::Snapshot => self.stream(upload, WhenUnread::End, async move |requests| {
+                Ok(stream_metrics::measure_snapshot(metrics, maintenance::snapshot(member, requests).await?))
             }),
-            Rpc::RangeStream => {
-                self.stream(upload, WhenUnread::End, move |m| kv::range_stream(member, self.room.clone(), m))
+            Rpc::RangeStream => self.stream(upload, WhenUnread::End, move |requests| {
+                kv::range_stream(member, self.room.clone(), requests)
+            }),
+            Rpc::Observe => {
+                self.stream(upload, WhenUnread::Pause, move |requests| election::observe(member, requests))
             }
-            Rpc::Observe => self.stream(upload, WhenUnread::Pause, move |m| election::observe(member, m)),
-            Rpc::HealthWatch => self.stream(upload, WhenUnread::Wait, move |m| health::watch(front, m)),
+            Rpc::HealthWatch => {
+                self.stream(upload, WhenUnread::Wait, move |requests| health::watch(api, requests))
+            }
             other => unreachable!("{other:?} is a unary call"),
         }
         .await

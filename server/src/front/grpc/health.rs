@@ -2,10 +2,10 @@
 //! The gRPC health service. It knows one service name, the empty one.
 //!
 //! Owns      its responses.
-//! Never     checks anything itself: [`Front`] knows whether the member serves.
+//! Never     checks anything itself: [`ApiState`] knows whether the member serves.
 
-use super::{message::Messages, status::Status};
-use crate::front::Front;
+use super::{message::RequestStream, status::RpcStatus};
+use crate::front::ApiState;
 use cairn_proto::{
     errors,
     health::{
@@ -19,28 +19,28 @@ fn response(healthy: bool) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
 }
 
-pub fn check(front: &Front, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
+pub fn check(api: &ApiState, request: HealthCheckRequest) -> Result<HealthCheckResponse, RpcStatus> {
     if request.service.is_empty() {
-        Ok(response(*front.healthy().borrow()))
+        Ok(response(*api.healthy().borrow()))
     } else {
         Err(errors::HEALTH_UNKNOWN_SERVICE.into())
     }
 }
 
-pub fn list(front: &Front) -> HealthListResponse {
-    HealthListResponse { statuses: [(String::new(), response(*front.healthy().borrow()))].into() }
+pub fn list(api: &ApiState) -> HealthListResponse {
+    HealthListResponse { statuses: [(String::new(), response(*api.healthy().borrow()))].into() }
 }
 
 /// Sends the current state, and then each change. For an unknown name it sends "unknown" once.
 pub async fn watch(
-    front: &Front,
-    mut messages: Messages<HealthCheckRequest>,
-) -> Result<impl Stream<Item = Result<HealthCheckResponse, Status>> + use<>, Status> {
+    api: &ApiState,
+    mut messages: RequestStream<HealthCheckRequest>,
+) -> Result<impl Stream<Item = Result<HealthCheckResponse, RpcStatus>> + use<>, RpcStatus> {
     if !messages.only().await?.service.is_empty() {
         let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };
         return Ok(stream::iter([Ok(unknown)]).chain(stream::pending()).left_stream());
     }
-    let mut healthy = front.healthy();
+    let mut healthy = api.healthy();
     healthy.mark_changed();
     let changes = stream::unfold(healthy, |mut healthy| async move {
         healthy.changed().await.ok()?;

@@ -10,15 +10,15 @@
 //! Never     reads the store.
 
 use super::{
-    Answer,
-    message::{Encoding, Messages},
-    outgoing::{AMPLE_READ_BYTES, Backwards},
-    previous::PreviousPairs,
-    status::Status,
+    UnaryResponse,
+    large_response::{AMPLE_READ_BYTES, ReverseEncoder},
+    message::{MessageEncoding, RequestStream},
+    prev_kv::PreviousPairs,
+    status::RpcStatus,
 };
 use crate::{
-    member::{Member, RangeChunks, TxnAnswer},
-    transport::room::{FREE_BYTES, Room, Share},
+    member::{Member, RangeChunks, TxnResult},
+    transport::response_memory::{FREE_BYTES, ResponseShare, Room},
 };
 use cairn_core::convert;
 use cairn_mvcc::{OpDone, RangeDone, RangeParts, TxnDone};
@@ -32,52 +32,60 @@ use prost::Message as _;
 /// This much of the ranges is read at once, if the room for responses allows it.
 const FIRST_BYTES: usize = 64 << 10;
 /// A larger response is not compressed.
-const PACKED_BYTES_MAX: u64 = 16 << 20;
+const COMPRESSED_BYTES_MAX: u64 = 16 << 20;
 
 /// Takes room for the first pairs, just before they are read. Returns how many bytes to read.
-fn first(room: &Room, wanted: usize, share: &mut Option<Share>) -> usize {
+fn reserve_first_read(room: &Room, wanted: usize, share: &mut Option<ResponseShare>) -> usize {
     *share = room.try_take(wanted);
     if share.is_some() { wanted } else { FREE_BYTES }
 }
 
 /// How a response with pairs is made.
-enum Form {
-    Whole(Option<Share>),
+enum ResponseForm {
+    Whole(Option<ResponseShare>),
     Pieces,
 }
 
-fn form(room: &Room, encoding: Encoding, bytes: u64) -> Form {
+fn choose_form(room: &Room, encoding: MessageEncoding, bytes: u64) -> ResponseForm {
     if bytes <= FREE_BYTES as u64 {
-        return Form::Whole(None);
+        return ResponseForm::Whole(None);
     }
-    let is_packed = encoding == Encoding::Gzip && bytes <= PACKED_BYTES_MAX;
-    is_packed
+    let is_compressed = encoding == MessageEncoding::Gzip && bytes <= COMPRESSED_BYTES_MAX;
+    is_compressed
         .then(|| room.try_take(bytes as usize))
         .flatten()
-        .map_or(Form::Pieces, |share| Form::Whole(Some(share)))
+        .map_or(ResponseForm::Pieces, |share| ResponseForm::Whole(Some(share)))
 }
 
 /// Returns the response to a Range.
 pub async fn range(
     member: &Member,
     room: &Room,
-    encoding: Encoding,
+    encoding: MessageEncoding,
     request: RangeRequest,
-) -> Result<Answer<RangeResponse>, Status> {
+) -> Result<UnaryResponse<RangeResponse>, RpcStatus> {
     let (is_list, mut share) = (!request.range_end.is_empty(), None);
-    let bytes_max =
-        || first(room, if is_list && room.is_ample() { AMPLE_READ_BYTES } else { FIRST_BYTES }, &mut share);
+    let bytes_max = || {
+        reserve_first_read(
+            room,
+            if is_list && room.is_ample() { AMPLE_READ_BYTES } else { FIRST_BYTES },
+            &mut share,
+        )
+    };
     let (header, parts) = member.range_in_parts_with(request, bytes_max).await?;
-    if let Form::Whole(share) = form(room, encoding, parts.field_bytes()) {
-        return Ok(Answer::with(convert::range_response(whole(member, parts).await?, header), share));
+    if let ResponseForm::Whole(share) = choose_form(room, encoding, parts.field_bytes()) {
+        return Ok(UnaryResponse::with(
+            convert::range_response(read_all_pairs(member, parts).await?, header),
+            share,
+        ));
     }
-    let mut message = Backwards::default();
+    let mut message = ReverseEncoder::default();
     range_fields(&mut message, header, parts);
-    Ok(Answer::Pieces(message.finish(member, room, share, None)?))
+    Ok(UnaryResponse::Pieces(message.finish(member, room, share, None)?))
 }
 
 /// Reads all pairs of a range.
-async fn whole(member: &Member, mut parts: RangeParts) -> Result<RangeDone, Status> {
+async fn read_all_pairs(member: &Member, mut parts: RangeParts) -> Result<RangeDone, RpcStatus> {
     let mut kvs = parts.take_first();
     while parts.left() > 0 {
         let next;
@@ -87,7 +95,7 @@ async fn whole(member: &Member, mut parts: RangeParts) -> Result<RangeDone, Stat
     Ok(RangeDone { revision: parts.revision(), kvs, count: parts.count(), more: parts.more() })
 }
 
-fn range_fields(message: &mut Backwards, header: ResponseHeader, parts: RangeParts) {
+fn range_fields(message: &mut ReverseEncoder, header: ResponseHeader, parts: RangeParts) {
     let (more, count) = (parts.more(), parts.count());
     message.fields(RangeResponse { more, count, ..RangeResponse::default() }.encode_to_vec());
     message.pairs(parts);
@@ -98,31 +106,38 @@ fn range_fields(message: &mut Backwards, header: ResponseHeader, parts: RangePar
 pub async fn txn(
     member: &Member,
     room: &Room,
-    encoding: Encoding,
+    encoding: MessageEncoding,
     request: TxnRequest,
-) -> Result<Answer<TxnResponse>, Status> {
-    let previous = PreviousPairs::default().of_txn(&request).reserve(member, room).await;
+) -> Result<UnaryResponse<TxnResponse>, RpcStatus> {
+    let previous = PreviousPairs::default().with_txn(&request).reserve(member, room).await;
     let mut share = None;
-    let bytes_max = || first(room, FIRST_BYTES, &mut share);
-    let TxnAnswer { header, done, mut ranges } = member.txn_in_parts_with(request, bytes_max).await?;
-    if let Form::Whole(share) = form(room, encoding, ranges.iter().map(RangeParts::field_bytes).sum()) {
+    let bytes_max = || reserve_first_read(room, FIRST_BYTES, &mut share);
+    let TxnResult { header, done, mut ranges } = member.txn_in_parts_with(request, bytes_max).await?;
+    if let ResponseForm::Whole(share) =
+        choose_form(room, encoding, ranges.iter().map(RangeParts::field_bytes).sum())
+    {
         let mut read = Vec::with_capacity(ranges.len());
         for parts in ranges {
-            read.push(whole(member, parts).await?);
+            read.push(read_all_pairs(member, parts).await?);
         }
         let mut read = read.into_iter();
-        let mut next = |_| Ok::<_, Status>(read.next().expect("each range of a transaction was read"));
+        let mut next = |_| Ok::<_, RpcStatus>(read.next().expect("each range of a transaction was read"));
         let response = convert::txn_response(done, header, &mut next)?;
-        return Ok(Answer::with(response, share.or(previous)));
+        return Ok(UnaryResponse::with(response, share.or(previous)));
     }
-    let mut message = Backwards::default();
+    let mut message = ReverseEncoder::default();
     txn_fields(&mut message, header, done, &mut ranges);
-    Ok(Answer::Pieces(message.finish(member, room, share, previous)?))
+    Ok(UnaryResponse::Pieces(message.finish(member, room, share, previous)?))
 }
 
 /// Writes the fields of a transaction's response. `ranges` has its ranges in order, and this function takes them from
 /// the end.
-fn txn_fields(message: &mut Backwards, header: ResponseHeader, done: TxnDone, ranges: &mut Vec<RangeParts>) {
+fn txn_fields(
+    message: &mut ReverseEncoder,
+    header: ResponseHeader,
+    done: TxnDone,
+    ranges: &mut Vec<RangeParts>,
+) {
     /// The number of the field `responses`, and those of its variants.
     const RESPONSES: u32 = 3;
     const RANGE: u32 = 1;
@@ -150,8 +165,8 @@ fn txn_fields(message: &mut Backwards, header: ResponseHeader, done: TxnDone, ra
 pub async fn range_stream(
     member: &Member,
     room: Room,
-    mut messages: Messages<RangeRequest>,
-) -> Result<impl Stream<Item = Result<RangeStreamResponse, Status>> + use<>, Status> {
+    mut messages: RequestStream<RangeRequest>,
+) -> Result<impl Stream<Item = Result<RangeStreamResponse, RpcStatus>> + use<>, RpcStatus> {
     let chunks = member.range_stream(messages.only().await?).await?;
     Ok(stream::unfold(Some(chunks), move |chunks: Option<RangeChunks>| {
         let room = room.clone();
@@ -161,7 +176,7 @@ pub async fn range_stream(
             let _share = room.take(chunks.next_bytes()).await;
             match chunks.next().await? {
                 Ok(chunk) => Some((Ok(chunk), Some(chunks))),
-                Err(refusal) => Some((Err(refusal.into()), None)),
+                Err(error) => Some((Err(error.into()), None)),
             }
         }
     }))

@@ -4,7 +4,7 @@
 //! Owns      the order: one renewal after the other (LEASE-11).
 //! Never     decides whether a lease is alive.
 
-use super::{message::Messages, status::Status};
+use super::{message::RequestStream, status::RpcStatus};
 use crate::member::Member;
 use cairn_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures_util::{Stream, stream};
@@ -12,8 +12,8 @@ use futures_util::{Stream, stream};
 /// Answers each renewal. The stream succeeds after the client's last one (LEASE-14).
 pub fn keep_alive(
     member: Member,
-    messages: Messages<LeaseKeepAliveRequest>,
-) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> {
+    messages: RequestStream<LeaseKeepAliveRequest>,
+) -> impl Stream<Item = Result<LeaseKeepAliveResponse, RpcStatus>> {
     stream::unfold(Some(messages), move |messages| {
         let member = member.clone();
         async move {
@@ -24,7 +24,7 @@ pub fn keep_alive(
             };
             match member.lease_keep_alive(request.id).await {
                 Ok(response) => Some((Ok(response), Some(messages))),
-                Err(refusal) => Some((Err(refusal.into()), None)),
+                Err(error) => Some((Err(error.into()), None)),
             }
         }
     })

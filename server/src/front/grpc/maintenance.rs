@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The responses of Maintenance that the daemon makes itself.
 //!
-//! Owns      the fields of `Status` (MT-2), and the health service's state during a defragmentation (MT-4).
+//! Owns      the fields of `RpcStatus` (MT-2), and the health service's state during a defragmentation (MT-4).
 //! Never     touches a file.
 
 use super::{
-    message::Messages,
-    status::{Status, UNKNOWN},
+    message::RequestStream,
+    status::{RpcStatus, UNKNOWN},
 };
 use crate::{
     ETCD_VERSION,
     config::Config,
-    front::{Front, Unhealthy},
+    front::{ApiState, UnhealthyReason},
     member::{Member, MemberStatus},
 };
 use cairn_proto::{errors, etcdserverpb as pb};
@@ -60,19 +60,19 @@ pub fn effective_quota(config: &Config) -> i64 {
 /// Streams the store to a client (SN-1 to SN-3). The member makes the messages.
 pub async fn snapshot(
     member: &Member,
-    mut messages: Messages<pb::SnapshotRequest>,
-) -> Result<impl Stream<Item = Result<pb::SnapshotResponse, Status>> + use<>, Status> {
+    mut messages: RequestStream<pb::SnapshotRequest>,
+) -> Result<impl Stream<Item = Result<pb::SnapshotResponse, RpcStatus>> + use<>, RpcStatus> {
     messages.only().await?;
     catch_up(member).await?;
     let chunks = member.snapshot().await?;
     Ok(stream::unfold(chunks, |mut chunks| async move {
         let chunk = chunks.recv().await?;
-        Some((chunk.map_err(Status::from), chunks))
+        Some((chunk.map_err(RpcStatus::from), chunks))
     }))
 }
 
 /// Waits until the member has every acknowledged write. A member without a quorum sends what it has (SN-6).
-async fn catch_up(member: &Member) -> Result<(), Status> {
+async fn catch_up(member: &Member) -> Result<(), RpcStatus> {
     for _ in 0..CATCH_UP_ATTEMPTS {
         match member.linearize().await {
             Err(errors::LEADER_CHANGED) => {}
@@ -83,24 +83,24 @@ async fn catch_up(member: &Member) -> Result<(), Status> {
     Err(errors::LEADER_CHANGED.into())
 }
 
-pub async fn defragment(front: &Front, member: &Member) -> Result<pb::DefragmentResponse, Status> {
-    let told = front.config.gates.stop_grpc_on_defrag;
-    if told {
-        front.set_unhealthy(Unhealthy::Defragmenting, true);
+pub async fn defragment(api: &ApiState, member: &Member) -> Result<pb::DefragmentResponse, RpcStatus> {
+    let affects_health = api.config.gates.stop_grpc_on_defrag;
+    if affects_health {
+        api.set_unhealthy(UnhealthyReason::Defragmenting, true);
     }
-    front.log.info("starting defragment", &[]);
-    front.metrics.defrag_inflight.set(1);
+    api.log.info("starting defragment", &[]);
+    api.metrics.defrag_inflight.set(1);
     let since = std::time::Instant::now();
     let result = member.defragment().await;
-    front.metrics.defrag_inflight.set(0);
-    front.metrics.defrag_seconds.observe(since.elapsed().as_secs_f64());
-    if told {
-        front.set_unhealthy(Unhealthy::Defragmenting, false);
+    api.metrics.defrag_inflight.set(0);
+    api.metrics.defrag_seconds.observe(since.elapsed().as_secs_f64());
+    if affects_health {
+        api.set_unhealthy(UnhealthyReason::Defragmenting, false);
     }
     match &result {
-        Ok(()) => front.log.info("finished defragment", &[]),
-        Err(why) => front.log.warn("failed to defragment", &[("error", why.as_str().into())]),
+        Ok(()) => api.log.info("finished defragment", &[]),
+        Err(error) => api.log.warn("failed to defragment", &[("error", error.as_str().into())]),
     }
     // The member's text is sent on without a code (MT-3).
-    result.map(|()| pb::DefragmentResponse { header: None }).map_err(|why| Status::new(UNKNOWN, why))
+    result.map(|()| pb::DefragmentResponse { header: None }).map_err(|error| RpcStatus::new(UNKNOWN, error))
 }

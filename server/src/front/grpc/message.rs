@@ -4,12 +4,12 @@
 //! Owns      the codec of all calls, and grpc-go's texts for messages that tonic refuses.
 //! Holds     1. the `Bytes` fields of a message are slices of the buffer that received it;
 //!           2. a message that is too large is refused by its header, before it is received or decompressed;
-//!           3. [`Messages::next`] may be dropped at any await and called again.
+//!           3. [`RequestStream::next`] may be dropped at any await and called again.
 //! Never     knows a service.
 
-use super::metadata::Metadata;
+use super::metadata::CallMetadata;
 use super::reader::MessageReader;
-use super::status::{INTERNAL, RESOURCE_EXHAUSTED, Status, UNIMPLEMENTED};
+use super::status::{INTERNAL, RESOURCE_EXHAUSTED, RpcStatus, UNIMPLEMENTED};
 use crate::{memory::Reservation, metrics::Metrics};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use cairn_proto::errors;
@@ -28,42 +28,45 @@ use tonic::{
     codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
+#[doc(hidden)]
+pub use crate::compat::aliases::front_grpc_message::*;
+
 /// The header of a message: whether it is compressed, and its length.
 pub(super) const HEAD_BYTES: usize = 5;
 /// The longest message that gRPC implementations accept (LIMIT-2).
 const MESSAGE_BYTES_MAX: u64 = i32::MAX as u64;
 /// How long a unary call waits for the end of its request after the message.
-pub(super) const END_PATIENCE: Duration = Duration::from_millis(250);
+pub(super) const END_TIMEOUT: Duration = Duration::from_millis(250);
 /// The first size of a call's buffers. It is enough for most requests and responses.
 const BUFFER_BYTES: usize = 1024;
 /// Responses that are ready together are sent together, up to about this size.
 pub(super) const BATCH_BYTES: usize = 32 * 1024;
 
-pub(super) const NO_MESSAGE: Status =
-    Status { code: INTERNAL, message: Cow::Borrowed("grpc: the call carried no message") };
+pub(super) const NO_MESSAGE: RpcStatus =
+    RpcStatus { code: INTERNAL, message: Cow::Borrowed("grpc: the call carried no message") };
 
 /// The compression of messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Encoding {
+pub enum MessageEncoding {
     Identity,
     Gzip,
 }
 
-impl Encoding {
+impl MessageEncoding {
     /// Reads the client's `grpc-encoding`. Responses use the same compression, as in grpc-go.
-    pub fn of_request(headers: &HeaderMap) -> Result<Encoding, Status> {
-        Encoding::named(Metadata::of(headers).encoding)
+    pub fn of_request(headers: &HeaderMap) -> Result<MessageEncoding, RpcStatus> {
+        MessageEncoding::from_header(CallMetadata::from_headers(headers).encoding)
     }
 
     pub(super) fn compression(self) -> Option<CompressionEncoding> {
-        (self == Encoding::Gzip).then_some(CompressionEncoding::Gzip)
+        (self == MessageEncoding::Gzip).then_some(CompressionEncoding::Gzip)
     }
 
-    pub(super) fn named(name: Option<&[u8]>) -> Result<Encoding, Status> {
+    pub(super) fn from_header(name: Option<&[u8]>) -> Result<MessageEncoding, RpcStatus> {
         match name {
-            None | Some(b"" | b"identity") => Ok(Encoding::Identity),
-            Some(b"gzip") => Ok(Encoding::Gzip),
-            Some(other) => Err(Status::new(
+            None | Some(b"" | b"identity") => Ok(MessageEncoding::Identity),
+            Some(b"gzip") => Ok(MessageEncoding::Gzip),
+            Some(other) => Err(RpcStatus::new(
                 UNIMPLEMENTED,
                 format!(
                     "grpc: Decompressor is not installed for grpc-encoding {:?}",
@@ -75,16 +78,16 @@ impl Encoding {
 }
 
 /// Decodes requests `Q`, encodes responses `M`, and counts both.
-pub struct Wire<Q, M> {
+pub struct MeteredCodec<Q, M> {
     metrics: Arc<Metrics>,
     /// The method, as an index into `cairn_proto::methods::ALL`.
     method: usize,
     messages: PhantomData<fn(Q) -> M>,
 }
 
-impl<Q, M> Wire<Q, M> {
-    pub fn new(metrics: Arc<Metrics>, method: usize) -> Wire<Q, M> {
-        Wire { metrics, method, messages: PhantomData }
+impl<Q, M> MeteredCodec<Q, M> {
+    pub fn new(metrics: Arc<Metrics>, method: usize) -> MeteredCodec<Q, M> {
+        MeteredCodec { metrics, method, messages: PhantomData }
     }
 
     fn count_received(&self, bytes: usize) {
@@ -96,34 +99,34 @@ impl<Q, M> Wire<Q, M> {
         &self,
         decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
         message: Bytes,
-    ) -> Result<Q, Status> {
+    ) -> Result<Q, RpcStatus> {
         self.count_received(message.len());
-        decode(message).map_err(|error| undecodable(&error))
+        decode(message).map_err(|error| decode_error(&error))
     }
 }
 
-impl<Q, M> Clone for Wire<Q, M> {
-    fn clone(&self) -> Wire<Q, M> {
-        Wire::new(self.metrics.clone(), self.method)
+impl<Q, M> Clone for MeteredCodec<Q, M> {
+    fn clone(&self) -> MeteredCodec<Q, M> {
+        MeteredCodec::new(self.metrics.clone(), self.method)
     }
 }
 
-impl<Q: Message + Default + 'static, M: Message + 'static> Codec for Wire<Q, M> {
+impl<Q: Message + Default + 'static, M: Message + 'static> Codec for MeteredCodec<Q, M> {
     type Encode = M;
     type Decode = Q;
-    type Encoder = Wire<Q, M>;
-    type Decoder = Wire<Q, M>;
+    type Encoder = MeteredCodec<Q, M>;
+    type Decoder = MeteredCodec<Q, M>;
 
-    fn encoder(&mut self) -> Wire<Q, M> {
+    fn encoder(&mut self) -> MeteredCodec<Q, M> {
         self.clone()
     }
 
-    fn decoder(&mut self) -> Wire<Q, M> {
+    fn decoder(&mut self) -> MeteredCodec<Q, M> {
         self.clone()
     }
 }
 
-impl<Q, M: Message> Encoder for Wire<Q, M> {
+impl<Q, M: Message> Encoder for MeteredCodec<Q, M> {
     type Item = M;
     type Error = tonic::Status;
 
@@ -141,13 +144,13 @@ impl<Q, M: Message> Encoder for Wire<Q, M> {
     }
 }
 
-impl<Q: Message + Default, M> Decoder for Wire<Q, M> {
+impl<Q: Message + Default, M> Decoder for MeteredCodec<Q, M> {
     type Item = Q;
     type Error = tonic::Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Q>, tonic::Status> {
         self.count_received(from.remaining());
-        Ok(Some(Q::decode(from).map_err(|error| undecodable(&error))?))
+        Ok(Some(Q::decode(from).map_err(|error| decode_error(&error))?))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
@@ -156,9 +159,9 @@ impl<Q: Message + Default, M> Decoder for Wire<Q, M> {
 }
 
 /// Passes messages through tonic as bytes.
-pub(super) struct Raw;
+pub(super) struct RawCodec;
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = tonic::Status;
 
@@ -172,7 +175,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = tonic::Status;
 
@@ -186,96 +189,96 @@ impl Decoder for Raw {
 }
 
 /// Returns the header of an uncompressed message, or the error of grpc-go if the message is too long.
-pub(super) fn head(len: u64) -> Result<[u8; HEAD_BYTES], Status> {
+pub(super) fn frame_header(len: u64) -> Result<[u8; HEAD_BYTES], RpcStatus> {
     if len > MESSAGE_BYTES_MAX {
         let text = format!("grpc: trying to send message larger than max ({len} vs. {MESSAGE_BYTES_MAX})");
-        return Err(Status::new(RESOURCE_EXHAUSTED, text));
+        return Err(RpcStatus::new(RESOURCE_EXHAUSTED, text));
     }
     let [.., a, b, c, d] = len.to_be_bytes();
     Ok([0, a, b, c, d])
 }
 
-pub(super) fn undecodable(error: &prost::DecodeError) -> Status {
-    Status::new(INTERNAL, format!("grpc: error unmarshalling request: {error}"))
+pub(super) fn decode_error(error: &prost::DecodeError) -> RpcStatus {
+    RpcStatus::new(INTERNAL, format!("grpc: error unmarshalling request: {error}"))
 }
 
 /// The messages in the body of a request.
-pub struct Messages<Q>(Source<Q>);
+pub struct RequestStream<Q>(MessageSource<Q>);
 
-enum Source<Q> {
+enum MessageSource<Q> {
     Reader {
         reader: Box<MessageReader>,
-        wire: Wire<Q, ()>,
+        codec: MeteredCodec<Q, ()>,
         decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
         /// Gets the reservation of the only message, because the response may keep parts of that message.
-        kept: Arc<OnceLock<Reservation>>,
+        request_memory: Arc<OnceLock<Reservation>>,
     },
     /// With the size of the largest message.
     Tonic(Box<Streaming<Q>>, usize),
 }
 
-impl<Q> Messages<Q> {
+impl<Q> RequestStream<Q> {
     /// Takes the messages from tonic. They are outside the memory budget.
-    pub fn new(stream: Streaming<Q>, message_bytes_max: usize) -> Messages<Q> {
-        Messages(Source::Tonic(Box::new(stream), message_bytes_max))
+    pub fn new(stream: Streaming<Q>, message_bytes_max: usize) -> RequestStream<Q> {
+        RequestStream(MessageSource::Tonic(Box::new(stream), message_bytes_max))
     }
 
     pub(super) fn from_reader(
         reader: MessageReader,
-        wire: Wire<Q, ()>,
-        kept: Arc<OnceLock<Reservation>>,
-    ) -> Messages<Q>
+        codec: MeteredCodec<Q, ()>,
+        request_memory: Arc<OnceLock<Reservation>>,
+    ) -> RequestStream<Q>
     where
         Q: Message + Default,
     {
-        Messages(Source::Reader {
+        RequestStream(MessageSource::Reader {
             reader: Box::new(reader),
-            wire,
+            codec,
             decode: |message| Q::decode(message),
-            kept,
+            request_memory,
         })
     }
 
     /// Returns the next message, or `None` after the client's last one.
-    pub async fn next(&mut self) -> Result<Option<Q>, Status> {
+    pub async fn next(&mut self) -> Result<Option<Q>, RpcStatus> {
         match &mut self.0 {
-            Source::Reader { reader, wire, decode, .. } => {
-                reader.next().await?.map(|message| wire.decode_with(*decode, message)).transpose()
+            MessageSource::Reader { reader, codec, decode, .. } => {
+                reader.next().await?.map(|message| codec.decode_with(*decode, message)).transpose()
             }
-            Source::Tonic(stream, bytes_max) => {
-                stream.message().await.map_err(|status| refusal(&status, *bytes_max))
+            MessageSource::Tonic(stream, bytes_max) => {
+                stream.message().await.map_err(|status| translate_tonic_error(&status, *bytes_max))
             }
         }
     }
 
     /// Returns the only message of a call, once the request has ended.
-    pub async fn only(&mut self) -> Result<Q, Status> {
-        if let Source::Reader { reader, wire, decode, kept } = &mut self.0 {
+    pub async fn only(&mut self) -> Result<Q, RpcStatus> {
+        if let MessageSource::Reader { reader, codec, decode, request_memory } = &mut self.0 {
             let (message, reservation) = reader.only().await?;
             if let Some(reservation) = reservation {
-                kept.get_or_init(|| reservation);
+                request_memory.get_or_init(|| reservation);
             }
-            return wire.decode_with(*decode, message);
+            return codec.decode_with(*decode, message);
         }
         let message = self.next().await?.ok_or(NO_MESSAGE)?;
         // The call is served even if its request does not end properly.
-        drop(timeout(END_PATIENCE, self.next()).await);
+        drop(timeout(END_TIMEOUT, self.next()).await);
         Ok(message)
     }
 }
 
 /// Turns tonic's refusal into grpc-go's code and words (LIMIT-2). tonic only gives the cause in its text.
-pub(super) fn refusal(status: &tonic::Status, bytes_max: usize) -> Status {
+pub(super) fn translate_tonic_error(status: &tonic::Status, bytes_max: usize) -> RpcStatus {
     let found = status.message().split_once("too large: found ").map(|(_, rest)| rest);
     match (status.code(), found.and_then(|rest| rest.split(' ').next()).and_then(|n| n.parse().ok())) {
         (Code::OutOfRange, Some(len)) => {
-            Status::new(errors::MESSAGE_TOO_LARGE.code, errors::message_too_large(len, bytes_max))
+            RpcStatus::new(errors::MESSAGE_TOO_LARGE.code, errors::message_too_large(len, bytes_max))
         }
-        (Code::ResourceExhausted, _) => Status::new(
+        (Code::ResourceExhausted, _) => RpcStatus::new(
             RESOURCE_EXHAUSTED,
             format!("grpc: received message after decompression larger than max {bytes_max}"),
         ),
-        (code, _) => Status::new(code as u32, status.message().to_owned()),
+        (code, _) => RpcStatus::new(code as u32, status.message().to_owned()),
     }
 }
 
@@ -286,8 +289,8 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     #[tokio::test(start_paused = true)]
-    async fn a_unary_call_begins_when_its_request_ends_or_the_patience_is_over() {
-        for end_after in [Duration::ZERO, END_PATIENCE / 2, END_PATIENCE * 100] {
+    async fn a_unary_call_begins_when_its_request_ends_or_times_out() {
+        for end_after in [Duration::ZERO, END_TIMEOUT / 2, END_TIMEOUT * 100] {
             let empty_message = http_body::Frame::data(bytes::Bytes::from_static(&[0; 5]));
             let frames = stream::iter([Ok::<_, tonic::Status>(empty_message)])
                 .chain(stream::pending().take_until(sleep(end_after)));
@@ -295,8 +298,8 @@ mod tests {
             let request =
                 Streaming::new_request(decoder, http_body_util::StreamBody::new(frames), None, None);
             let since = Instant::now();
-            assert_eq!(Messages::new(request, 100).only().await, Ok(()));
-            assert_eq!(since.elapsed(), end_after.min(END_PATIENCE));
+            assert_eq!(RequestStream::new(request, 100).only().await, Ok(()));
+            assert_eq!(since.elapsed(), end_after.min(END_TIMEOUT));
         }
     }
 }

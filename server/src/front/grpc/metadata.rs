@@ -5,12 +5,12 @@
 //! Holds     of two fields with one name, the first counts.
 //! Never     copies a value.
 
-use super::status::{INTERNAL, Status};
+use super::status::{INTERNAL, RpcStatus};
 use http::HeaderMap;
 use std::time::Duration;
 
 #[derive(Default)]
-pub struct Metadata<'h> {
+pub struct CallMetadata<'h> {
     pub token: Option<&'h [u8]>,
     pub authorization: Option<&'h [u8]>,
     pub client_version: Option<&'h [u8]>,
@@ -21,11 +21,11 @@ pub struct Metadata<'h> {
     timeout: Option<&'h [u8]>,
 }
 
-impl<'h> FromIterator<(&'h [u8], &'h [u8])> for Metadata<'h> {
-    fn from_iter<I: IntoIterator<Item = (&'h [u8], &'h [u8])>>(fields: I) -> Metadata<'h> {
-        let mut metadata = Metadata::default();
+impl<'h> FromIterator<(&'h [u8], &'h [u8])> for CallMetadata<'h> {
+    fn from_iter<I: IntoIterator<Item = (&'h [u8], &'h [u8])>>(fields: I) -> CallMetadata<'h> {
+        let mut metadata = CallMetadata::default();
         for (name, value) in fields {
-            let place = match name {
+            let slot = match name {
                 b"token" => &mut metadata.token,
                 b"authorization" => &mut metadata.authorization,
                 b"client-api-version" => &mut metadata.client_version,
@@ -36,14 +36,14 @@ impl<'h> FromIterator<(&'h [u8], &'h [u8])> for Metadata<'h> {
                 b"grpc-timeout" => &mut metadata.timeout,
                 _ => continue,
             };
-            place.get_or_insert(value);
+            slot.get_or_insert(value);
         }
         metadata
     }
 }
 
-impl Metadata<'_> {
-    pub fn of(headers: &HeaderMap) -> Metadata<'_> {
+impl CallMetadata<'_> {
+    pub fn from_headers(headers: &HeaderMap) -> CallMetadata<'_> {
         headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())).collect()
     }
 
@@ -53,11 +53,11 @@ impl Metadata<'_> {
     }
 
     /// Parses `grpc-timeout`: at most eight digits and a unit. An empty one is absent, as in etcd under TLS.
-    pub fn timeout(&self) -> Result<Option<Duration>, Status> {
+    pub fn timeout(&self) -> Result<Option<Duration>, RpcStatus> {
         let Some((unit, digits)) = self.timeout.and_then(<[u8]>::split_last) else {
             return Ok(None);
         };
-        let malformed = || Status::new(INTERNAL, "malformed grpc-timeout");
+        let malformed = || RpcStatus::new(INTERNAL, "malformed grpc-timeout");
         if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
             return Err(malformed());
         }
@@ -80,8 +80,9 @@ mod tests {
 
     #[test]
     fn timeouts_are_read_as_grpc_writes_them() {
-        let timeout = |text: &str| Metadata::from_iter([(&b"grpc-timeout"[..], text.as_bytes())]).timeout();
-        assert_eq!(Metadata::default().timeout(), Ok(None));
+        let timeout =
+            |text: &str| CallMetadata::from_iter([(&b"grpc-timeout"[..], text.as_bytes())]).timeout();
+        assert_eq!(CallMetadata::default().timeout(), Ok(None));
         assert_eq!(timeout("7S"), Ok(Some(Duration::from_secs(7))));
         assert_eq!(timeout("99999999m"), Ok(Some(Duration::from_millis(99_999_999))));
         assert_eq!(timeout(""), Ok(None));

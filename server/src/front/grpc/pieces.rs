@@ -7,9 +7,9 @@
 //!           2. if the message cannot be completed, the stream is reset, so the client never takes a part for the whole.
 //! Never     interprets the content.
 
-use super::ended::Ended;
+use super::recorder::CallRecorder;
 use crate::transport::reply;
-use crate::transport::room::{GivenOut, Share};
+use crate::transport::response_memory::{InFlightBytes, ResponseShare};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use http_body::Frame;
@@ -20,23 +20,26 @@ use std::{
 };
 
 /// A part of a large response, with its share of the room for responses.
-pub type Piece = (Bytes, Option<Arc<Share>>);
+pub type Piece = (Bytes, Option<Arc<ResponseShare>>);
 
 /// A large message with its header, made in pieces as the client reads it, and then the trailers of a success.
-pub struct Pieces {
+pub struct PieceBody {
     pieces: BoxStream<'static, Result<Piece, tonic::Status>>,
-    given_out: GivenOut,
+    in_flight: InFlightBytes,
     /// `None` after the trailers are sent.
-    ended: Option<Ended>,
+    recorder: Option<CallRecorder>,
 }
 
-impl Pieces {
-    pub fn new(pieces: BoxStream<'static, Result<Piece, tonic::Status>>, ended: Ended) -> Pieces {
-        Pieces { pieces, given_out: GivenOut::default(), ended: Some(ended) }
+impl PieceBody {
+    pub fn new(
+        pieces: BoxStream<'static, Result<Piece, tonic::Status>>,
+        recorder: CallRecorder,
+    ) -> PieceBody {
+        PieceBody { pieces, in_flight: InFlightBytes::default(), recorder: Some(recorder) }
     }
 }
 
-impl http_body::Body for Pieces {
+impl http_body::Body for PieceBody {
     type Data = Bytes;
     type Error = tonic::Status;
 
@@ -44,32 +47,32 @@ impl http_body::Body for Pieces {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
-        ready!(self.given_out.poll_taken(context));
+        ready!(self.in_flight.poll_taken(context));
         match ready!(self.pieces.as_mut().poll_next(context)) {
             Some(Ok((bytes, share))) => {
                 let bytes = match &share {
-                    Some(share) => self.given_out.hold(bytes, share),
+                    Some(share) => self.in_flight.hold(bytes, share),
                     None => bytes,
                 };
                 Poll::Ready(Some(Ok(Frame::data(bytes))))
             }
             Some(Err(status)) => {
-                if let Some(ended) = self.ended.take() {
-                    ended.with(status.code() as u32);
+                if let Some(recorder) = self.recorder.take() {
+                    recorder.finish(status.code() as u32);
                 }
                 Poll::Ready(Some(Err(status)))
             }
-            None => Poll::Ready(self.ended.take().map(success).map(Ok)),
+            None => Poll::Ready(self.recorder.take().map(success).map(Ok)),
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.ended.is_none()
+        self.recorder.is_none()
     }
 }
 
 /// Counts a call as a success, and returns its trailers.
-pub fn success(ended: Ended) -> Frame<Bytes> {
-    ended.with(0);
+pub fn success(recorder: CallRecorder) -> Frame<Bytes> {
+    recorder.finish(0);
     reply::success()
 }

@@ -9,18 +9,18 @@
 //! Never     decodes a message. tonic decompresses it, and judges one that is malformed or too large.
 
 use super::{
-    Call,
-    message::{END_PATIENCE, HEAD_BYTES, NO_MESSAGE, Raw, refusal},
+    GrpcCall,
+    message::{END_TIMEOUT, HEAD_BYTES, NO_MESSAGE, RawCodec, translate_tonic_error},
     routes::Rpc,
-    status::Status,
+    status::RpcStatus,
 };
 use crate::{
-    memory::{Account, Pool, Reservation},
-    transport::{stall::StallTimer, upload::Upload},
+    memory::{Account, MemoryPool, Reservation},
+    transport::{stall::StallTimer, upload::IncomingBody},
 };
 use bytes::Bytes;
-use cairn_core::door::TXN_TOTAL_FACTOR;
-use cairn_proto::{methods::Kind, txn};
+use cairn_core::validate::TXN_TOTAL_FACTOR;
+use cairn_proto::{methods::MethodKind, txn};
 use std::future::poll_fn;
 use tokio::time::timeout;
 use tonic::{Code, Streaming, codec::CompressionEncoding};
@@ -38,7 +38,7 @@ const FILTER_BYTES: usize = size_of::<i32>();
 
 /// As an extension of a request: its maker has reserved the [`MessageCost`] for each message.
 #[derive(Clone, Copy)]
-pub(crate) struct Prepaid;
+pub(crate) struct PrepaidMemory;
 
 /// The most memory that the messages of a call take, by their length.
 #[derive(Clone, Copy)]
@@ -57,21 +57,21 @@ impl MessageCost {
         }
     }
 
-    pub fn of(self, len: usize) -> usize {
+    pub fn for_len(self, len: usize) -> usize {
         self.copies * len + TXN_PART_BYTES * self.parts_max.min(len / TXN_PART_WIRE_BYTES)
     }
 
     /// Returns the cost of a message that has arrived. By its length alone, a transaction costs up to 66 times that.
-    pub(super) fn of_message(self, message: &[u8]) -> usize {
+    pub(super) fn for_message(self, message: &[u8]) -> usize {
         let has_few_parts =
             self.parts_max > TXN_FEW_PARTS && !txn::has_too_many_parts(message, TXN_FEW_PARTS);
         let parts_max = if has_few_parts { TXN_FEW_PARTS } else { self.parts_max };
-        MessageCost { parts_max, ..self }.of(message.len())
+        MessageCost { parts_max, ..self }.for_len(message.len())
     }
 }
 
 pub(super) struct MessageReader {
-    upload: Upload,
+    upload: IncomingBody,
     account: Account,
     /// `None` if the messages are prepaid.
     cost: Option<MessageCost>,
@@ -85,12 +85,12 @@ pub(super) struct MessageReader {
     has_ended: bool,
 }
 
-impl Call {
+impl GrpcCall {
     pub(super) fn message_cost(&self) -> Option<MessageCost> {
-        (!self.is_prepaid).then(|| MessageCost::new(self.route.rpc, self.front.config.max_txn_ops))
+        (!self.is_prepaid).then(|| MessageCost::new(self.route.rpc, self.api.config.max_txn_ops))
     }
 
-    pub(super) fn reader(&self, upload: Upload) -> MessageReader {
+    pub(super) fn reader(&self, upload: IncomingBody) -> MessageReader {
         MessageReader {
             upload,
             account: self.room.account().clone(),
@@ -99,25 +99,25 @@ impl Call {
             bytes_max: self.message_bytes_max(),
             frame: Vec::new(),
             reservation: None,
-            stall: (self.route.method.kind != Kind::BidiStream).then(StallTimer::start),
+            stall: (self.route.method.kind != MethodKind::BidiStream).then(StallTimer::start),
             has_ended: false,
         }
     }
 }
 
 pub(super) fn is_free(cost: Option<MessageCost>, len: usize) -> bool {
-    cost.is_none_or(|cost| cost.of(len) <= FREE_COST_BYTES)
+    cost.is_none_or(|cost| cost.for_len(len) <= FREE_COST_BYTES)
 }
 
 /// Waits for the reservation of a message, unless it is prepaid.
 pub(super) async fn reserve(account: &Account, cost: Option<MessageCost>, len: usize) -> Option<Reservation> {
-    let bytes = cost?.of(len);
-    Some(account.reserve(Pool::Requests, bytes).await)
+    let bytes = cost?.for_len(len);
+    Some(account.reserve(MemoryPool::Requests, bytes).await)
 }
 
 impl MessageReader {
     /// Returns the next message, or `None` after the client's last one.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, RpcStatus> {
         if self.frame.is_empty() {
             self.reservation = None;
         }
@@ -130,29 +130,33 @@ impl MessageReader {
         if is_plain {
             return Ok(Some(frame.slice(HEAD_BYTES..)));
         }
-        let mut decoder =
-            Streaming::new_request(Raw, Upload::from(frame), self.compression, Some(self.bytes_max));
+        let mut decoder = Streaming::new_request(
+            RawCodec,
+            IncomingBody::from(frame),
+            self.compression,
+            Some(self.bytes_max),
+        );
         let message = decoder.message().await;
         self.has_ended = !matches!(message, Ok(Some(_)));
         if let (Ok(Some(message)), Some(reservation), Some(cost)) =
             (&message, &mut self.reservation, self.cost)
         {
-            reservation.resize(cost.of(message.len()));
+            reservation.resize(cost.for_len(message.len()));
         }
-        message.map_err(|status| refusal(&status, self.bytes_max))
+        message.map_err(|status| translate_tonic_error(&status, self.bytes_max))
     }
 
     /// Returns the only message of a call with its reservation, once the request has ended. Some clients send the end
     /// in a frame of its own. An earlier answer would have to reset the stream, and some clients then lose it.
-    pub async fn only(&mut self) -> Result<(Bytes, Option<Reservation>), Status> {
+    pub async fn only(&mut self) -> Result<(Bytes, Option<Reservation>), RpcStatus> {
         let message = self.next().await?.ok_or(NO_MESSAGE)?;
         // The call is served even if its request does not end properly.
-        drop(timeout(END_PATIENCE, self.fill(HEAD_BYTES)).await);
+        drop(timeout(END_TIMEOUT, self.fill(HEAD_BYTES)).await);
         Ok((message, self.reservation.take()))
     }
 
     /// Receives a message, or as much as shows what is wrong with it. Returns true if it is whole and uncompressed.
-    async fn receive(&mut self) -> Result<bool, Status> {
+    async fn receive(&mut self) -> Result<bool, RpcStatus> {
         if !self.fill(HEAD_BYTES).await? {
             return Ok(false);
         }
@@ -173,7 +177,7 @@ impl MessageReader {
     }
 
     /// Returns false if the request ends before the frame has `len` bytes.
-    async fn fill(&mut self, len: usize) -> Result<bool, Status> {
+    async fn fill(&mut self, len: usize) -> Result<bool, RpcStatus> {
         let filled = poll_fn(|context| {
             let polled = self.upload.poll_fill(context, &mut self.frame, len);
             if polled.is_ready() || self.frame.is_empty() && self.stall.is_none() {
@@ -188,7 +192,7 @@ impl MessageReader {
                 self.frame.clear();
                 Ok(false)
             }
-            filled => filled.map_err(|status| refusal(&status, self.bytes_max)),
+            filled => filled.map_err(|status| translate_tonic_error(&status, self.bytes_max)),
         }
     }
 }
@@ -205,8 +209,8 @@ mod tests {
         let put = Request::RequestPut(PutRequest { value: vec![7; 4000].into(), ..Default::default() });
         let update = TxnRequest { success: vec![RequestOp { request: Some(put) }], ..Default::default() };
         let update = update.encode_to_vec();
-        assert_eq!(cost.of_message(&update), 2 * update.len() + TXN_FEW_PARTS * TXN_PART_BYTES);
+        assert_eq!(cost.for_message(&update), 2 * update.len() + TXN_FEW_PARTS * TXN_PART_BYTES);
         let many = [0x12, 2, 0x0a, 0].repeat(1000);
-        assert_eq!(cost.of_message(&many), 2 * many.len() + 1000 * TXN_PART_BYTES);
+        assert_eq!(cost.for_message(&many), 2 * many.len() + 1000 * TXN_PART_BYTES);
     }
 }

@@ -100,21 +100,22 @@ impl AuthRpc {
 }
 
 /// A method and its handler.
-pub struct Route {
+pub struct GrpcRoute {
     /// The method, as an index into `methods::served`.
     pub index: usize,
     pub method: &'static Method,
     pub rpc: Rpc,
 }
 
-static ROUTES: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
-    let route =
-        |(index, method): (usize, &'static Method)| (method.path, Route { index, method, rpc: rpc(method) });
+static ROUTES: LazyLock<HashMap<&'static str, GrpcRoute>> = LazyLock::new(|| {
+    let route = |(index, method): (usize, &'static Method)| {
+        (method.path, GrpcRoute { index, method, rpc: rpc(method) })
+    };
     methods::served().enumerate().map(route).collect()
 });
 
 /// Finds the route of a path.
-pub fn find(path: &str) -> Option<&'static Route> {
+pub fn find(path: &str) -> Option<&'static GrpcRoute> {
     ROUTES.get(path)
 }
 

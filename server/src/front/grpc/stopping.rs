@@ -10,26 +10,26 @@
 //! Never     decides whether a write was proposed: the member's refusal says that.
 
 use super::{
-    Call,
+    GrpcCall,
     routes::{AuthRpc, Rpc},
-    status::Status,
+    status::RpcStatus,
 };
-use crate::transport::{body::Body, reply::Unprocessed};
+use crate::transport::{body::ResponseBody, reply::RefuseStream};
 use cairn_core::RETRY_ELSEWHERE;
 use cairn_proto::{
     errors::{self, WireError},
-    methods::{Kind, Route},
+    methods::{ExecutionPath, MethodKind},
 };
 use http::Response;
 
-impl Status {
+impl RpcStatus {
     /// Returns whether the end of the member caused this status.
-    pub(super) fn is_of_stop(&self) -> bool {
+    pub(super) fn is_caused_by_stop(&self) -> bool {
         self.message == errors::STOPPED.text || self.message == RETRY_ELSEWHERE.text
     }
 }
 
-impl Call {
+impl GrpcCall {
     /// Returns whether the call must go to another member without beginning here.
     pub(super) fn is_too_late(&self) -> bool {
         match self.route.rpc {
@@ -48,23 +48,23 @@ impl Call {
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        *self.front.stopping.borrow() || self.member.has_ended()
+        *self.api.stopping.borrow() || self.member.has_ended()
     }
 
     /// Returns the status of a call that failed, in the words that let its client go on if the stop is the cause.
-    pub(super) fn repeatable_if_safe(&self, status: Status) -> Status {
-        if !status.is_of_stop() {
+    pub(super) fn repeatable_if_safe(&self, status: RpcStatus) -> RpcStatus {
+        if !status.is_caused_by_stop() {
             return status;
         }
         // A second Lock or Campaign finds the key of the first.
         let is_harmless = matches!(
             self.route.method.route,
-            Route::Local
-                | Route::LocalOrReadIndex
-                | Route::ReadIndex
-                | Route::ReadIndexOrLocal
-                | Route::Leader
-                | Route::Composed
+            ExecutionPath::Local
+                | ExecutionPath::LocalOrReadIndex
+                | ExecutionPath::ReadIndex
+                | ExecutionPath::ReadIndexOrLocal
+                | ExecutionPath::Leader
+                | ExecutionPath::Composed
         );
         if is_harmless { RETRY_ELSEWHERE.into() } else { status }
     }
@@ -83,12 +83,12 @@ impl Call {
 
 /// Returns the response to a call that failed before its first message. etcd's Go client repeats a server stream such
 /// as RangeStream after no status. gRPC itself repeats it once if HTTP/2 refuses the stream.
-pub(super) fn failure(call: Option<&Call>, status: Status) -> Response<Body> {
-    let is_refused =
-        status.is_of_stop() && call.is_some_and(|call| call.route.method.kind == Kind::ServerStream);
+pub(super) fn failure_response(call: Option<&GrpcCall>, status: RpcStatus) -> Response<ResponseBody> {
+    let is_refused = status.is_caused_by_stop()
+        && call.is_some_and(|call| call.route.method.kind == MethodKind::ServerStream);
     let mut response = status.response();
     if is_refused {
-        response.extensions_mut().insert(Unprocessed);
+        response.extensions_mut().insert(RefuseStream);
     }
     response
 }

@@ -7,19 +7,19 @@
 //! Never     knows a service.
 
 use super::{
-    Call,
-    ended::Ended,
-    message::{Messages, Wire},
+    GrpcCall,
+    message::{MeteredCodec, RequestStream},
+    recorder::CallRecorder,
     routes::Rpc,
-    status::Status,
+    status::RpcStatus,
     writer::{MessageWriter, WriterSettings},
 };
 use crate::{
-    front::until_true,
+    front::wait_until_true,
     member::paced,
     transport::{
-        body::{Body, WhenUnread},
-        upload::Upload,
+        body::{ResponseBody, WhenUnread},
+        upload::IncomingBody,
     },
 };
 use cairn_proto::errors;
@@ -35,46 +35,46 @@ use tokio::{
 };
 
 /// A stream that always has a message ready looks for its end after this many.
-const MESSAGES_PER_LOOK: u32 = 16;
+const MESSAGES_PER_END_CHECK: u32 = 16;
 
-impl Call {
+impl GrpcCall {
     /// Serves a stream. `open` gets the messages of the request and returns those of the response.
     pub(super) fn stream<'a, Q, M, S, F>(
         &'a self,
-        upload: Upload,
+        upload: IncomingBody,
         when_unread: WhenUnread,
-        open: impl FnOnce(Messages<Q>) -> F + Send + 'a,
-    ) -> BoxFuture<'a, Result<Body, Status>>
+        open: impl FnOnce(RequestStream<Q>) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<ResponseBody, RpcStatus>>
     where
         Q: Message + Default + 'static,
         M: Message + 'static,
-        S: Stream<Item = Result<M, Status>> + Send + 'static,
-        F: Future<Output = Result<S, Status>> + Send + 'a,
+        S: Stream<Item = Result<M, RpcStatus>> + Send + 'static,
+        F: Future<Output = Result<S, RpcStatus>> + Send + 'a,
     {
         Box::pin(async move {
-            let (ended, metrics, method) = (self.count(), &self.front.metrics, self.route.index);
+            let (recorder, metrics, method) = (self.start_recorder(), &self.api.metrics, self.route.index);
             let request_memory = Arc::new(OnceLock::new());
             let mut end = StreamEnd {
-                stopping: self.front.stopping(),
+                stopping: self.api.stopping(),
                 error_at_stop: self.stream_error_at_stop(),
-                leaderless: self.requires_leader.then(|| self.front.leaderless()),
+                leaderless: self.requires_leader.then(|| self.api.leaderless()),
                 deadline: self.deadline,
             };
             let opened = async {
                 let rate = self.member.wait_for_rate(self.route.method, 0, self.deadline).await?;
-                self.admit().await?;
-                let wire = Wire::new(metrics.clone(), method);
-                let messages = Messages::from_reader(self.reader(upload), wire, request_memory.clone());
+                self.check_permission().await?;
+                let codec = MeteredCodec::new(metrics.clone(), method);
+                let messages = RequestStream::from_reader(self.reader(upload), codec, request_memory.clone());
                 open(messages).await.map(|inner| paced(rate, inner))
             };
             // The request may never be complete.
             let opened = tokio::select! {
                 opened = opened => opened,
-                status = end.reached() => Err(status),
+                status = end.wait() => Err(status),
             };
             match opened {
                 Ok(inner) => {
-                    let messages = bounded(inner, end, ended).inspect(move |_| {
+                    let messages = bounded(inner, end, recorder).inspect(move |_| {
                         let _lives_with_the_stream = &request_memory;
                     });
                     let (room, encoding, metrics) = (self.room.clone(), self.encoding, metrics.clone());
@@ -87,10 +87,10 @@ impl Call {
                         method,
                     };
                     let body = tonic::body::Body::new(MessageWriter::new(messages.boxed(), settings));
-                    Ok(Body::from(body).when_unread(when_unread))
+                    Ok(ResponseBody::from(body).when_unread(when_unread))
                 }
                 Err(status) => {
-                    ended.with(status.code);
+                    recorder.finish(status.code);
                     Err(status)
                 }
             }
@@ -100,12 +100,12 @@ impl Call {
 
 /// Passes on the stream until it or `end` ends it, and then counts the call.
 pub fn bounded<M>(
-    inner: impl Stream<Item = Result<M, Status>>,
+    inner: impl Stream<Item = Result<M, RpcStatus>>,
     mut end: StreamEnd,
-    ended: Ended,
+    recorder: CallRecorder,
 ) -> impl Stream<Item = Result<M, tonic::Status>> {
     // One wait for the whole stream. A new one for each message would take locks that all streams share.
-    let mut open = Some((Box::pin(inner), Box::pin(async move { end.reached().await }), ended));
+    let mut open = Some((Box::pin(inner), Box::pin(async move { end.wait().await }), recorder));
     let mut in_a_row = 0;
     stream::poll_fn(move |context| {
         let Some((inner, end, _)) = &mut open else { return Poll::Ready(None) };
@@ -120,13 +120,13 @@ pub fn bounded<M>(
         };
         let failure = match item {
             Some(Ok(message)) => {
-                in_a_row = (before + 1) % MESSAGES_PER_LOOK;
+                in_a_row = (before + 1) % MESSAGES_PER_END_CHECK;
                 return Poll::Ready(Some(Ok(message)));
             }
             last => last.and_then(Result::err),
         };
-        if let Some((.., ended)) = open.take() {
-            ended.with(failure.as_ref().map_or(0, |status| status.code));
+        if let Some((.., recorder)) = open.take() {
+            recorder.finish(failure.as_ref().map_or(0, |status| status.code));
         }
         Poll::Ready(failure.map(|status| Err(status.into())))
     })
@@ -142,10 +142,10 @@ pub struct StreamEnd {
 }
 
 impl StreamEnd {
-    async fn reached(&mut self) -> Status {
+    async fn wait(&mut self) -> RpcStatus {
         let leaderless = async {
             match &mut self.leaderless {
-                Some(leaderless) => until_true(leaderless).await,
+                Some(leaderless) => wait_until_true(leaderless).await,
                 None => std::future::pending().await,
             }
         };
@@ -156,7 +156,7 @@ impl StreamEnd {
             }
         };
         tokio::select! {
-            Some(error) = until_true(&mut self.stopping).map(|()| self.error_at_stop) => error.into(),
+            Some(error) = wait_until_true(&mut self.stopping).map(|()| self.error_at_stop) => error.into(),
             () = leaderless => errors::NO_LEADER.into(),
             () = deadline => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
         }

@@ -8,29 +8,29 @@
 //! Never     knows a service.
 
 use super::{
-    Call,
-    ended::Ended,
-    message::{Encoding, HEAD_BYTES, undecodable},
-    outgoing::Outgoing,
-    pieces::Pieces,
+    GrpcCall,
+    large_response::LargeResponse,
+    message::{HEAD_BYTES, MessageEncoding, decode_error},
+    pieces::PieceBody,
     reader,
+    recorder::CallRecorder,
     routes::{AuthRpc, Rpc},
-    slow::{self, Describe, Subject},
-    status::{RESOURCE_EXHAUSTED, Status},
+    slow_log::{self, RequestSummary, Summarize},
+    status::{RESOURCE_EXHAUSTED, RpcStatus},
     writer::compress,
 };
 use crate::{
-    stages::{self, Stage, Stopwatch},
+    stages::{self, RequestStage, Stopwatch},
     transport::{
-        body::Body,
-        reply::{Reply, one_message},
-        room::{FREE_BYTES, Share},
-        upload::Upload,
+        body::ResponseBody,
+        reply::{ServiceResponse, one_message},
+        response_memory::{FREE_BYTES, ResponseShare},
+        upload::IncomingBody,
     },
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
-use cairn_core::door::TXN_TOTAL_FACTOR;
-use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::Route as AnswerRoute, txn};
+use cairn_core::validate::TXN_TOTAL_FACTOR;
+use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::ExecutionPath, txn};
 use futures_util::FutureExt as _;
 use prost::{
     Message,
@@ -40,58 +40,58 @@ use std::pin::{Pin, pin};
 use tokio::time::{Instant, timeout_at};
 
 /// A larger request of a caller without the permission is not decoded. It could take many times its size.
-const REFUSED_BYTES_MAX: usize = 16 << 10;
+const DENIED_BYTES_MAX: usize = 16 << 10;
 /// A request with more fields is not decoded, for the same reason. Transactions have a bound of their own.
 const FIELDS_MAX: usize = 4096;
 
 /// The message that answers a call.
-pub enum Answer<M> {
+pub enum UnaryResponse<M> {
     Whole(M),
     /// A whole message with its share of the room for responses.
-    Sharing(M, Share),
+    Sharing(M, ResponseShare),
     /// A large message, made in pieces as the client reads it.
-    Pieces(Outgoing),
+    Pieces(LargeResponse),
 }
 
 /// An answer whose message is encoded, with its header.
-pub(super) type Framed = Answer<Bytes>;
+pub(super) type FramedResponse = UnaryResponse<Bytes>;
 
-impl<M: Message> Answer<M> {
-    pub(super) fn with(message: M, share: Option<Share>) -> Answer<M> {
+impl<M: Message> UnaryResponse<M> {
+    pub(super) fn with(message: M, share: Option<ResponseShare>) -> UnaryResponse<M> {
         match share {
-            Some(share) => Answer::Sharing(message, share),
-            None => Answer::Whole(message),
+            Some(share) => UnaryResponse::Sharing(message, share),
+            None => UnaryResponse::Whole(message),
         }
     }
 
-    pub(super) fn framed(self) -> Result<Framed, Status> {
+    pub(super) fn framed(self) -> Result<FramedResponse, RpcStatus> {
         Ok(match self {
-            Answer::Whole(message) => Answer::Whole(frame(&message)?),
-            Answer::Sharing(message, share) => Answer::Sharing(frame(&message)?, share),
-            Answer::Pieces(outgoing) => Answer::Pieces(outgoing),
+            UnaryResponse::Whole(message) => UnaryResponse::Whole(frame(&message)?),
+            UnaryResponse::Sharing(message, share) => UnaryResponse::Sharing(frame(&message)?, share),
+            UnaryResponse::Pieces(large) => UnaryResponse::Pieces(large),
         })
     }
 }
 
-impl Framed {
+impl FramedResponse {
     /// Gives a whole message a share of its size.
-    fn covered_by(self, share: Share) -> Framed {
-        let Answer::Whole(framed) = self else { return self };
+    fn covered_by(self, share: ResponseShare) -> FramedResponse {
+        let UnaryResponse::Whole(framed) = self else { return self };
         let share = share.resized(framed.len());
-        Answer::Sharing(framed, share)
+        UnaryResponse::Sharing(framed, share)
     }
 
     fn message_bytes(&self) -> usize {
         match self {
-            Answer::Whole(framed) | Answer::Sharing(framed, _) => framed.len() - HEAD_BYTES,
-            Answer::Pieces(outgoing) => outgoing.len(),
+            UnaryResponse::Whole(framed) | UnaryResponse::Sharing(framed, _) => framed.len() - HEAD_BYTES,
+            UnaryResponse::Pieces(large) => large.len(),
         }
     }
 }
 
-fn frame(message: &impl Message) -> Result<Bytes, Status> {
+fn frame(message: &impl Message) -> Result<Bytes, RpcStatus> {
     let len = message.encoded_len();
-    let head = super::message::head(len as u64)?;
+    let head = super::message::frame_header(len as u64)?;
     let mut framed = Vec::with_capacity(HEAD_BYTES + len);
     framed.put_slice(&head);
     message.encode_raw(&mut framed);
@@ -99,24 +99,24 @@ fn frame(message: &impl Message) -> Result<Bytes, Status> {
 }
 
 /// Encodes a response that is one whole message.
-pub(super) fn whole(message: impl Message) -> Result<Framed, Status> {
-    frame(&message).map(Answer::Whole)
+pub(super) fn encode_response(message: impl Message) -> Result<FramedResponse, RpcStatus> {
+    frame(&message).map(UnaryResponse::Whole)
 }
 
 /// The request of a call. A handler gets it only if the caller may make the call.
-pub(super) struct Asked {
+pub(super) struct UnaryRequest {
     message: Bytes,
-    admitted: Result<(), Status>,
+    permission: Result<(), RpcStatus>,
     /// What the log may say about it, once it is decoded.
-    subject: Option<Subject>,
+    summary: Option<RequestSummary>,
 }
 
-impl Asked {
+impl UnaryRequest {
     /// As in etcd, a message that cannot be decoded is reported before a missing permission, unless it is large.
-    pub fn decode<Q: Describe + Default>(&mut self) -> Result<Q, Status> {
+    pub fn decode<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
         if has_too_many_fields(&self.message) {
-            self.admitted.clone()?;
-            return Err(Status::new(
+            self.permission.clone()?;
+            return Err(RpcStatus::new(
                 RESOURCE_EXHAUSTED,
                 format!("etcdserver: request has more than {FIELDS_MAX} fields"),
             ));
@@ -124,21 +124,21 @@ impl Asked {
         self.decode_counted()
     }
 
-    fn decode_counted<Q: Describe + Default>(&mut self) -> Result<Q, Status> {
+    fn decode_counted<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
         let request_bytes = self.message.len();
-        if request_bytes > REFUSED_BYTES_MAX {
-            self.admitted.clone()?;
+        if request_bytes > DENIED_BYTES_MAX {
+            self.permission.clone()?;
         }
         let request =
-            Q::decode(&mut std::mem::take(&mut self.message)).map_err(|error| undecodable(&error))?;
-        self.subject = Some(Subject { request_bytes, ..request.subject() });
-        self.admitted.clone().map(|()| request)
+            Q::decode(&mut std::mem::take(&mut self.message)).map_err(|error| decode_error(&error))?;
+        self.summary = Some(RequestSummary { request_bytes, ..request.summary() });
+        self.permission.clone().map(|()| request)
     }
 
     /// Decodes a transaction, unless it has more parts than `--max-txn-ops` allows on all levels together.
-    pub fn decode_txn(&mut self, ops_max: usize) -> Result<TxnRequest, Status> {
+    pub fn decode_txn(&mut self, ops_max: usize) -> Result<TxnRequest, RpcStatus> {
         if txn::has_too_many_parts(&self.message, ops_max.saturating_mul(TXN_TOTAL_FACTOR)) {
-            self.admitted.clone()?;
+            self.permission.clone()?;
             return Err(errors::TOO_MANY_OPS.into());
         }
         self.decode_counted()
@@ -156,22 +156,26 @@ fn has_too_many_fields(mut message: &[u8]) -> bool {
     message_len > 2 * FIELDS_MAX && (0..=FIELDS_MAX).try_for_each(skip_one).is_ok()
 }
 
-impl Call {
-    pub(super) async fn unary(&self, upload: Upload) -> Result<Reply, Status> {
-        let mut ended = self.count();
-        match self.timed(upload, &mut ended).await {
-            Ok(answer) => self.reply_with(answer, ended),
+impl GrpcCall {
+    pub(super) async fn unary(&self, upload: IncomingBody) -> Result<ServiceResponse, RpcStatus> {
+        let mut recorder = self.start_recorder();
+        match self.run_timed(upload, &mut recorder).await {
+            Ok(response) => self.reply_with(response, recorder),
             Err(status) => {
                 let status = self.repeatable_if_safe(status);
-                ended.with(status.code);
+                recorder.finish(status.code);
                 Err(status)
             }
         }
     }
 
     /// Returns the answer, or an error once the deadline has passed. Reports where the time went.
-    async fn timed(&self, mut upload: Upload, ended: &mut Ended) -> Result<Framed, Status> {
-        let since = Instant::from_std(ended.since);
+    async fn run_timed(
+        &self,
+        mut upload: IncomingBody,
+        recorder: &mut CallRecorder,
+    ) -> Result<FramedResponse, RpcStatus> {
+        let since = Instant::from_std(recorder.since);
         let (message, mut reservation, arrived) = match upload
             .whole()
             .and_then(|body| self.only_message(body))
@@ -180,28 +184,28 @@ impl Call {
             Some(message) => {
                 let reserved =
                     reader::reserve(self.room.account(), self.message_cost(), message.len()).map(Ok);
-                (message, self.in_time(since, pin!(reserved)).await?, since)
+                (message, self.with_deadline(since, pin!(reserved)).await?, since)
             }
             None => {
                 let mut reader = self.reader(upload);
-                let (message, reservation) = self.in_time(since, pin!(reader.only())).await?;
+                let (message, reservation) = self.with_deadline(since, pin!(reader.only())).await?;
                 // The time begins afterwards, because the server is not responsible for a client that sends slowly.
                 (message, reservation, Instant::now())
             }
         };
         if let (Some(reservation), Some(cost)) = (&mut reservation, self.message_cost()) {
-            reservation.resize(cost.of_message(&message));
+            reservation.resize(cost.for_message(&message));
         }
-        self.front.metrics.grpc.received(self.route.index);
-        self.front.metrics.client_received_bytes.add(message.len() as u64);
+        self.api.metrics.grpc.received(self.route.index);
+        self.api.metrics.client_received_bytes.add(message.len() as u64);
         let stopwatch = Stopwatch::start(arrived.into_std());
-        let mut asked = Asked { message, admitted: Ok(()), subject: None };
-        let result = self.in_time(since, pin!(self.work(&mut asked, &stopwatch))).await;
-        if let Some(subject) = &asked.subject {
+        let mut request = UnaryRequest { message, permission: Ok(()), summary: None };
+        let result = self.with_deadline(since, pin!(self.execute(&mut request, &stopwatch))).await;
+        if let Some(summary) = &request.summary {
             let spent = stopwatch.stop(Instant::now().into_std());
-            ended.spent(spent, self.route.rpc);
-            let bytes = || result.as_ref().map_or(0, Framed::message_bytes);
-            slow::record(self, spent, subject, result.as_ref().err(), bytes);
+            recorder.record_stages(spent, self.route.rpc);
+            let bytes = || result.as_ref().map_or(0, FramedResponse::message_bytes);
+            slow_log::record(self, spent, summary, result.as_ref().err(), bytes);
         }
         result
     }
@@ -216,34 +220,46 @@ impl Call {
         })
     }
 
-    async fn work(&self, asked: &mut Asked, stopwatch: &Stopwatch) -> Result<Framed, Status> {
-        let rate = self.member.wait_for_rate(self.route.method, asked.message.len(), self.deadline).await?;
-        asked.admitted = self.admit().await;
-        let answer = self.answer_within_share(asked, stopwatch).await?;
+    async fn execute(
+        &self,
+        request: &mut UnaryRequest,
+        stopwatch: &Stopwatch,
+    ) -> Result<FramedResponse, RpcStatus> {
+        let rate = self.member.wait_for_rate(self.route.method, request.message.len(), self.deadline).await?;
+        request.permission = self.check_permission().await;
+        let response = self.dispatch_within_budget(request, stopwatch).await?;
         if let Some(rate) = rate {
-            rate.charge(answer.message_bytes());
+            rate.charge(response.message_bytes());
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    async fn answer_within_share(&self, asked: &mut Asked, stopwatch: &Stopwatch) -> Result<Framed, Status> {
-        let repeatable = self.is_read_only().then(|| asked.message.clone());
-        let answer = stages::CURRENT.scope(stopwatch.clone(), pin!(self.answer(asked))).await?;
-        stopwatch.enter(Stage::Send, Instant::now().into_std());
-        let len = match answer {
-            Answer::Whole(framed) if framed.len() > FREE_BYTES => match self.room.try_take(framed.len()) {
-                Some(share) => return Ok(Answer::Sharing(framed, share)),
-                None if repeatable.is_some() => framed.len(),
-                None => return Ok(Answer::Whole(framed).covered_by(self.room.charge(0))),
-            },
-            Answer::Sharing(framed, share) => return Ok(Answer::Whole(framed).covered_by(share)),
-            answer => return Ok(answer),
+    async fn dispatch_within_budget(
+        &self,
+        request: &mut UnaryRequest,
+        stopwatch: &Stopwatch,
+    ) -> Result<FramedResponse, RpcStatus> {
+        let repeatable = self.is_read_only().then(|| request.message.clone());
+        let response = stages::CURRENT.scope(stopwatch.clone(), pin!(self.dispatch(request))).await?;
+        stopwatch.enter(RequestStage::Send, Instant::now().into_std());
+        let len = match response {
+            UnaryResponse::Whole(framed) if framed.len() > FREE_BYTES => {
+                match self.room.try_take(framed.len()) {
+                    Some(share) => return Ok(UnaryResponse::Sharing(framed, share)),
+                    None if repeatable.is_some() => framed.len(),
+                    None => return Ok(UnaryResponse::Whole(framed).covered_by(self.room.charge(0))),
+                }
+            }
+            UnaryResponse::Sharing(framed, share) => {
+                return Ok(UnaryResponse::Whole(framed).covered_by(share));
+            }
+            response => return Ok(response),
         };
         // A response that finds no memory is dropped, and made again once it has a reservation.
-        asked.message = repeatable.unwrap_or_default();
+        request.message = repeatable.unwrap_or_default();
         Box::pin(async {
             let share = self.room.take(len).await;
-            Ok(self.answer(asked).await?.covered_by(share))
+            Ok(self.dispatch(request).await?.covered_by(share))
         })
         .await
     }
@@ -255,57 +271,65 @@ impl Call {
             (Rpc::Auth(rpc), _) => matches!(rpc, UserGet | UserList | RoleGet | RoleList),
             (_, route) => matches!(
                 route,
-                AnswerRoute::Local
-                    | AnswerRoute::LocalOrReadIndex
-                    | AnswerRoute::ReadIndex
-                    | AnswerRoute::Leader
+                ExecutionPath::Local
+                    | ExecutionPath::LocalOrReadIndex
+                    | ExecutionPath::ReadIndex
+                    | ExecutionPath::Leader
             ),
         }
     }
 
-    async fn in_time<T>(
+    async fn with_deadline<T>(
         &self,
         since: Instant,
-        work: Pin<&mut impl Future<Output = Result<T, Status>>>,
-    ) -> Result<T, Status> {
+        execute: Pin<&mut impl Future<Output = Result<T, RpcStatus>>>,
+    ) -> Result<T, RpcStatus> {
         match self.deadline {
-            None => work.await,
-            Some(deadline) => timeout_at(deadline, work).await.unwrap_or_else(|_| Err(self.late(since))),
+            None => execute.await,
+            Some(deadline) => {
+                timeout_at(deadline, execute).await.unwrap_or_else(|_| Err(self.deadline_error(since)))
+            }
         }
     }
 
     /// Returns the error for a missed deadline. A proposal may still take effect later, so its error has other words
     /// (RT-9).
-    fn late(&self, since: Instant) -> Status {
+    fn deadline_error(&self, since: Instant) -> RpcStatus {
         match self.route.method.route {
-            AnswerRoute::Raft | AnswerRoute::ConfChange => self.member.why_late(since.into_std()).into(),
+            ExecutionPath::Raft | ExecutionPath::ConfChange => {
+                self.member.timeout_error(since.into_std()).into()
+            }
             _ => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
         }
     }
 
-    fn reply_with(&self, answer: Framed, ended: Ended) -> Result<Reply, Status> {
-        self.front.metrics.grpc.sent(self.route.index);
-        self.front.metrics.client_sent_bytes.add(answer.message_bytes() as u64);
-        let (framed, share) = match answer {
-            Answer::Whole(framed) => (framed, None),
-            Answer::Sharing(framed, share) => (framed, Some(share)),
-            Answer::Pieces(outgoing) => {
-                let pieces = tonic::body::Body::new(Pieces::new(outgoing.into_pieces(), ended));
-                return Ok(self.reply(Body::from(pieces).impatient()));
+    fn reply_with(
+        &self,
+        response: FramedResponse,
+        recorder: CallRecorder,
+    ) -> Result<ServiceResponse, RpcStatus> {
+        self.api.metrics.grpc.sent(self.route.index);
+        self.api.metrics.client_sent_bytes.add(response.message_bytes() as u64);
+        let (framed, share) = match response {
+            UnaryResponse::Whole(framed) => (framed, None),
+            UnaryResponse::Sharing(framed, share) => (framed, Some(share)),
+            UnaryResponse::Pieces(large) => {
+                let pieces = tonic::body::Body::new(PieceBody::new(large.into_pieces(), recorder));
+                return Ok(self.reply(ResponseBody::from(pieces).impatient()));
             }
         };
-        ended.with(0);
-        let body = match self.encoding {
-            Encoding::Identity if share.is_none() => return Ok(Reply::Message(framed)),
-            Encoding::Identity => one_message(framed),
-            Encoding::Gzip => {
-                let compressed = compress(framed.slice(HEAD_BYTES..), self.encoding);
-                one_message(
-                    compressed
-                        .map_err(|status| Status::new(status.code() as u32, status.message().to_owned()))?,
-                )
-            }
-        };
+        recorder.finish(0);
+        let body =
+            match self.encoding {
+                MessageEncoding::Identity if share.is_none() => return Ok(ServiceResponse::Message(framed)),
+                MessageEncoding::Identity => one_message(framed),
+                MessageEncoding::Gzip => {
+                    let compressed = compress(framed.slice(HEAD_BYTES..), self.encoding);
+                    one_message(compressed.map_err(|status| {
+                        RpcStatus::new(status.code() as u32, status.message().to_owned())
+                    })?)
+                }
+            };
         Ok(self.reply(body.sharing(share)))
     }
 }

@@ -6,9 +6,9 @@
 //! Never     orders, joins or drops a response.
 
 use super::{
-    message::Messages,
-    status::Status,
-    watchers::{NO_MEMORY, WatcherMemory},
+    message::RequestStream,
+    status::RpcStatus,
+    watcher_memory::{NO_MEMORY, WatcherMemory},
 };
 use crate::{failpoints::pass, member::WatchStream, memory::Account};
 use cairn_proto::{
@@ -22,7 +22,7 @@ const RESPONSES_PER_TURN: u32 = 32;
 /// After this many requests, the thread serves its other connections. Thousands of requests may have arrived at once.
 const REQUESTS_PER_TURN: u64 = 16;
 
-struct Watching {
+struct WatchSession {
     watchers: WatchStream,
     memory: WatcherMemory,
     /// Responses sent since the last request was read.
@@ -30,19 +30,19 @@ struct Watching {
     /// Requests that the watchers have accepted.
     taken: u64,
     /// `None` after the client has closed its direction.
-    messages: Option<Messages<WatchRequest>>,
+    messages: Option<RequestStream<WatchRequest>>,
     /// A request that the watchers have not accepted yet. They wait while the client does not read responses.
-    request: Option<Request>,
+    request: Option<PendingRequest>,
 }
 
-enum Request {
+enum PendingRequest {
     Admitted(WatchRequest),
     /// A request for a watcher that has no memory.
     Refused,
 }
 
-enum Turn {
-    Received(Result<Option<WatchRequest>, Status>),
+enum SessionEvent {
+    Received(Result<Option<WatchRequest>, RpcStatus>),
     Taken,
     Response(Option<WatchResponse>),
 }
@@ -50,21 +50,22 @@ enum Turn {
 pub fn stream(
     watchers: WatchStream,
     account: &Account,
-    messages: Messages<WatchRequest>,
-) -> impl Stream<Item = Result<WatchResponse, Status>> + use<> {
+    messages: RequestStream<WatchRequest>,
+) -> impl Stream<Item = Result<WatchResponse, RpcStatus>> + use<> {
     let memory = WatcherMemory::new(account);
-    let watching = Watching { watchers, memory, sent: 0, taken: 0, messages: Some(messages), request: None };
-    stream::unfold(Some(watching), |watching| async move {
-        let mut watching = watching?;
-        match watching.next().await {
-            Ok(response) => Some((Ok(response), Some(watching))),
+    let session =
+        WatchSession { watchers, memory, sent: 0, taken: 0, messages: Some(messages), request: None };
+    stream::unfold(Some(session), |session| async move {
+        let mut session = session?;
+        match session.next().await {
+            Ok(response) => Some((Ok(response), Some(session))),
             Err(status) => Some((Err(status), None)),
         }
     })
 }
 
-impl Watching {
-    async fn next(&mut self) -> Result<WatchResponse, Status> {
+impl WatchSession {
+    async fn next(&mut self) -> Result<WatchResponse, RpcStatus> {
         let ready = if self.sent < RESPONSES_PER_TURN { self.watchers.ready() } else { None };
         self.sent = if ready.is_some() { self.sent + 1 } else { 0 };
         let response = match ready {
@@ -77,52 +78,56 @@ impl Watching {
     }
 
     /// Serves requests until a response is ready to send.
-    async fn wait(&mut self) -> Result<WatchResponse, Status> {
+    async fn wait(&mut self) -> Result<WatchResponse, RpcStatus> {
         loop {
-            match self.turn().await {
-                Turn::Received(request) => match request? {
+            match self.next_event().await {
+                SessionEvent::Received(request) => match request? {
                     Some(request) => self.request = Some(self.admit(request)),
                     None => self.messages = None,
                 },
-                Turn::Taken => {
+                SessionEvent::Taken => {
                     self.request = None;
                     self.taken += 1;
                     if self.taken.is_multiple_of(REQUESTS_PER_TURN) {
                         tokio::task::yield_now().await;
                     }
                 }
-                Turn::Response(response) => return Ok(response.ok_or_else(|| self.watchers.end_reason())?),
+                SessionEvent::Response(response) => {
+                    return Ok(response.ok_or_else(|| self.watchers.end_reason())?);
+                }
             }
         }
     }
 
-    fn admit(&mut self, request: WatchRequest) -> Request {
+    fn admit(&mut self, request: WatchRequest) -> PendingRequest {
         match &request.request_union {
-            Some(RequestUnion::CreateRequest(create)) if !self.memory.reserve(create) => Request::Refused,
-            _ => Request::Admitted(request),
+            Some(RequestUnion::CreateRequest(create)) if !self.memory.reserve(create) => {
+                PendingRequest::Refused
+            }
+            _ => PendingRequest::Admitted(request),
         }
     }
 
-    async fn turn(&mut self) -> Turn {
+    async fn next_event(&mut self) -> SessionEvent {
         let request = async {
             match (&self.request, &mut self.messages) {
                 // This future may be dropped while it waits. Then the watchers have not seen the request, and it is
                 // sent again.
-                (Some(Request::Refused), _) => {
+                (Some(PendingRequest::Refused), _) => {
                     self.watchers.refuse(NO_MEMORY).await;
-                    Turn::Taken
+                    SessionEvent::Taken
                 }
-                (Some(Request::Admitted(request)), _) => {
+                (Some(PendingRequest::Admitted(request)), _) => {
                     self.watchers.request(request.clone()).await;
-                    Turn::Taken
+                    SessionEvent::Taken
                 }
-                (None, Some(messages)) => Turn::Received(messages.next().await),
+                (None, Some(messages)) => SessionEvent::Received(messages.next().await),
                 (None, None) => std::future::pending().await,
             }
         };
         tokio::select! {
-            response = self.watchers.next() => Turn::Response(response),
-            turn = request => turn,
+            response = self.watchers.next() => SessionEvent::Response(response),
+            event = request => event,
         }
     }
 }

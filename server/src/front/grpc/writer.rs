@@ -8,14 +8,14 @@
 //!           3. each batch has a buffer of its own, so an idle stream keeps nothing of a large one.
 //! Never     knows a service.
 
-use super::message::{BATCH_BYTES, Encoding, HEAD_BYTES, Raw, head};
+use super::message::{BATCH_BYTES, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
 use crate::{
-    memory::{Pool, Reservation},
+    memory::{MemoryPool, Reservation},
     metrics::Metrics,
     transport::{
         body::WhenUnread,
         reply,
-        room::{FREE_BYTES, Room},
+        response_memory::{FREE_BYTES, Room},
     },
 };
 use bytes::Bytes;
@@ -53,7 +53,7 @@ pub(super) struct WriterSettings {
     pub when_unread: WhenUnread,
     /// The stream reads or copies its messages, so it makes one only while the share allows a large one.
     pub owns_messages: bool,
-    pub encoding: Encoding,
+    pub encoding: MessageEncoding,
     pub metrics: Arc<Metrics>,
     /// The method, as an index into `methods::served`.
     pub method: usize,
@@ -84,14 +84,16 @@ impl<M: Message + 'static> MessageWriter<M> {
             let room = &self.settings.room;
             if let Some(message) = &self.large {
                 let (account, bytes) = (room.account().clone(), message.encoded_len());
-                self.reserving = Some(async move { account.reserve(Pool::Responses, bytes).await }.boxed());
+                self.reserving =
+                    Some(async move { account.reserve(MemoryPool::Responses, bytes).await }.boxed());
             } else if self.messages.is_some()
                 && self.may_pause()
                 && (room.is_congested()
-                    || self.settings.owns_messages && !room.account().allows_large(Pool::Responses))
+                    || self.settings.owns_messages && !room.account().allows_large(MemoryPool::Responses))
             {
                 let account = room.account().clone();
-                self.reserving = Some(async move { account.reserve_unknown(Pool::Responses).await }.boxed());
+                self.reserving =
+                    Some(async move { account.reserve_unknown(MemoryPool::Responses).await }.boxed());
             }
         }
         let Some(reserving) = &mut self.reserving else { return Poll::Ready(None) };
@@ -138,8 +140,8 @@ impl<M: Message + 'static> MessageWriter<M> {
 
     fn encode(&self, message: &M, len: usize, batch: &mut Vec<u8>) -> Result<(), Status> {
         let WriterSettings { encoding, metrics, method, .. } = &self.settings;
-        let head = head(len as u64)?;
-        if *encoding == Encoding::Identity {
+        let head = frame_header(len as u64)?;
+        if *encoding == MessageEncoding::Identity {
             batch.reserve(HEAD_BYTES + len);
             batch.extend_from_slice(&head);
             message.encode_raw(batch);
@@ -156,16 +158,16 @@ impl<M: Message + 'static> MessageWriter<M> {
             return batch.into();
         }
         let mut reservation =
-            reservation.unwrap_or_else(|| self.settings.room.account().charge(Pool::Responses, 0));
+            reservation.unwrap_or_else(|| self.settings.room.account().charge(MemoryPool::Responses, 0));
         reservation.resize(batch.len());
         reservation.attach(batch)
     }
 }
 
 /// Lets tonic compress a message. Returns it with its header.
-pub(super) fn compress(message: Bytes, encoding: Encoding) -> Result<Bytes, Status> {
+pub(super) fn compress(message: Bytes, encoding: MessageEncoding) -> Result<Bytes, Status> {
     let messages = stream::iter([Ok(message)]);
-    let body = EncodeBody::new_server(Raw, messages, encoding.compression(), Default::default(), None);
+    let body = EncodeBody::new_server(RawCodec, messages, encoding.compression(), Default::default(), None);
     let frame = pin!(body).frame().now_or_never().flatten().expect("the message is ready")?;
     frame.into_data().map_err(|_| Status::internal("grpc: cannot compress the response"))
 }

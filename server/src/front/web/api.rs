@@ -7,90 +7,100 @@
 
 use super::{
     add_cors, check_host, error, gateway, host_of,
-    inner::Caller,
-    level, plain, socket, text,
+    local_call::LocalClient,
+    log_level, plain, text,
     upload::{self, RequestBody},
+    websocket,
 };
-use crate::transport::upload::Upload;
+use crate::transport::upload::IncomingBody;
 use crate::{
-    front::{Front, Remote},
-    transport::{body::Body, connection::Connection, path::cleaned, taking::waits_for_client},
+    front::{ApiState, RemoteClient},
+    transport::{
+        body::ResponseBody, connection::ConnectionState, path::cleaned, slow_reader::waits_for_client,
+    },
 };
 use http::{Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
 
-const NAMED: &str =
+const COMMON_NAME_ERROR: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected";
-const FOREIGN: &str =
+const FOREIGN_ORIGIN_ERROR: &str =
     "the request comes from a page of another origin: to allow that origin, name it in --cors";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Api {
+pub enum HttpApi {
     Gateway,
     Plain,
     Level,
 }
 
-impl Api {
+impl HttpApi {
     /// Returns the API that a request on a client listener is for.
-    pub fn of<B>(front: &Front, request: &Request<B>) -> Option<Api> {
+    pub fn for_request<B>(api: &ApiState, request: &Request<B>) -> Option<HttpApi> {
         match request.uri().path() {
             _ if request.method() == Method::OPTIONS => None,
-            level::PATH => Some(Api::Level),
-            path if front.config.gateway && cairn_json::routes::below_version(path).is_some() => {
-                cleaned(path).is_none().then_some(Api::Gateway)
+            log_level::PATH => Some(HttpApi::Level),
+            path if api.config.gateway && cairn_json::routes::below_version(path).is_some() => {
+                cleaned(path).is_none().then_some(HttpApi::Gateway)
             }
-            path => plain::key_in(front, path).map(|_| Api::Plain),
+            path => plain::key_in(api, path).map(|_| HttpApi::Plain),
         }
     }
 
     pub async fn serve(
         self,
-        front: Arc<Front>,
-        remote: Remote,
-        connection: Arc<Connection>,
-        request: Request<Upload>,
-    ) -> Response<Body> {
+        api: Arc<ApiState>,
+        remote: RemoteClient,
+        connection: Arc<ConnectionState>,
+        request: Request<IncomingBody>,
+    ) -> Response<ResponseBody> {
         // On HTTP/1 an earlier answer may have been dropped half read, as after a HEAD. Its wait is over.
         waits_for_client(false);
-        if let Some(refused) = self.refusal(&front, &remote, &request) {
-            upload::pass_over(request.into_body()).await;
-            return refused;
+        if let Some(rejection) = self.check_request(&api, &remote, &request) {
+            upload::discard(request.into_body()).await;
+            return rejection;
         }
         let origin = request.headers().get(header::ORIGIN).cloned();
-        let caller = Caller::new(front.clone(), remote.clone(), connection.clone(), request.headers());
+        let caller = LocalClient::new(api.clone(), remote.clone(), connection.clone(), request.headers());
         let account = caller.account().clone();
         let request = request.map(|upload| RequestBody::new(upload, account.clone()));
         let mut response = match self {
-            Api::Gateway if socket::is_asked(&request) => socket::accept(caller, &connection, request),
-            Api::Gateway => gateway::serve(&caller, request).await,
-            Api::Plain => plain::serve(&caller, request).await,
-            Api::Level => level::serve(&front, &remote, request).await,
+            HttpApi::Gateway if websocket::is_upgrade(&request) => {
+                websocket::accept(caller, &connection, request)
+            }
+            HttpApi::Gateway => gateway::serve(&caller, request).await,
+            HttpApi::Plain => plain::serve(&caller, request).await,
+            HttpApi::Level => log_level::serve(&api, &remote, request).await,
         };
-        add_cors(&front, origin.as_ref(), &mut response);
+        add_cors(&api, origin.as_ref(), &mut response);
         text::counted(&account, response).await
     }
 
-    fn refusal<B>(self, front: &Front, remote: &Remote, request: &Request<B>) -> Option<Response<Body>> {
+    fn check_request<B>(
+        self,
+        api: &ApiState,
+        remote: &RemoteClient,
+        request: &Request<B>,
+    ) -> Option<Response<ResponseBody>> {
         if !remote.secure
-            && let Some(refused) = check_host(front, request)
+            && let Some(rejection) = check_host(api, request)
         {
-            return Some(refused);
+            return Some(rejection);
         }
-        if is_foreign(front, request) {
-            return Some(error(StatusCode::FORBIDDEN, FOREIGN));
+        if is_foreign(api, request) {
+            return Some(error(StatusCode::FORBIDDEN, FOREIGN_ORIGIN_ERROR));
         }
         let is_named = remote.user.as_ref().is_some_and(|user| !user.is_empty());
-        (self != Api::Level && is_named && front.member().is_some_and(|member| member.auth_enabled()))
-            .then(|| error(StatusCode::BAD_REQUEST, NAMED))
+        (self != HttpApi::Level && is_named && api.member().is_some_and(|member| member.auth_enabled()))
+            .then(|| error(StatusCode::BAD_REQUEST, COMMON_NAME_ERROR))
     }
 }
 
-/// Programs send no `Origin`, or the server's own address, as libraries for WebSocket do.
-fn is_foreign<B>(front: &Front, request: &Request<B>) -> bool {
+/// Programs send no `PageOrigin`, or the server's own address, as libraries for WebSocket do.
+fn is_foreign<B>(api: &ApiState, request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
     let origin = origin.to_str().unwrap_or_default();
     let is_own =
         origin.split_once("://").is_some_and(|(_, host)| host.eq_ignore_ascii_case(host_of(request)));
-    !(is_own || front.config.cors_given && front.config.cors.allows(origin))
+    !(is_own || api.config.cors_given && api.config.cors.allows(origin))
 }

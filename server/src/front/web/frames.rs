@@ -6,7 +6,7 @@
 //!           `tungstenite` allocates what a header announces, and keeps it.
 //! Never     parses or formats a header: `tungstenite` does.
 
-use super::{inner::internal, requests::TextSource};
+use super::{local_call::internal, requests::TextSource};
 use bytes::{Buf as _, Bytes};
 use std::io::Cursor;
 use tokio::{

@@ -9,41 +9,46 @@
 //! Never     knows a field of a message: `cairn-json` does.
 
 use super::{
-    JSON, answer,
-    inner::{Caller, Reply, internal},
+    JSON,
+    local_call::{LocalClient, LocalResponse, internal},
     requests::JsonParser,
     text::{CountedText, body_after},
+    text_response,
     upload::RequestBody,
 };
-use crate::transport::{body::Body, room::FREE_BYTES};
+use crate::transport::{body::ResponseBody, response_memory::FREE_BYTES};
 use cairn_json::{
-    Printer,
-    routes::{self, Route},
+    JsonPrinter,
+    routes::{self, GatewayRoute},
 };
-use cairn_proto::methods::Kind;
+use cairn_proto::methods::MethodKind;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use tonic::{Code, Status};
 
-pub async fn serve(caller: &Caller, request: Request<RequestBody>) -> Response<Body> {
+pub async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
-    let refusal = match routes::find(head.uri.path()) {
+    let status = match routes::find(head.uri.path()) {
         Some(route) if head.method == Method::POST => return call(caller, route, body).await,
         Some(_) => Status::unimplemented("Method Not Allowed"),
         None => Status::not_found("Not Found"),
     };
-    body.pass_over().await;
-    failure(&refusal)
+    body.discard().await;
+    failure(&status)
 }
 
-async fn call(caller: &Caller, route: &'static Route, body: RequestBody) -> Response<Body> {
+async fn call(
+    caller: &LocalClient,
+    route: &'static GatewayRoute,
+    body: RequestBody,
+) -> Response<ResponseBody> {
     let reply = match begin(caller, route, body).await {
         Ok(reply) => reply,
         Err(status) => return failure(&status),
     };
-    let answered = async { Printing::new(route, reply?).into_body().await };
-    match answered.await {
+    let body = async { JsonResponses::new(route, reply?).into_body().await };
+    match body.await {
         Ok(body) if body.is_end_stream() => Response::new(body),
         Ok(body) => {
             let mut response = Response::new(body);
@@ -53,19 +58,19 @@ async fn call(caller: &Caller, route: &'static Route, body: RequestBody) -> Resp
                 .insert("grpc-metadata-content-type", HeaderValue::from_static("application/grpc"));
             response
         }
-        Err(status) if route.method.kind == Kind::Unary => failure(&status),
-        Err(status) => failure(&status).map(|_| Body::plain(error_line(&status))),
+        Err(status) if route.method.kind == MethodKind::Unary => failure(&status),
+        Err(status) => failure(&status).map(|_| ResponseBody::plain(error_line(&status))),
     }
 }
 
 /// Makes the call, after its first request has arrived. The outer error is about that request.
 async fn begin(
-    caller: &Caller,
-    route: &'static Route,
+    caller: &LocalClient,
+    route: &'static GatewayRoute,
     body: RequestBody,
-) -> Result<Result<Reply, Status>, Status> {
+) -> Result<Result<LocalResponse, Status>, Status> {
     let (parser, path) = (JsonParser::new(caller, route), route.method.path);
-    if route.method.kind != Kind::BidiStream {
+    if route.method.kind != MethodKind::BidiStream {
         let request = parser.read_one(body).await;
         return Ok(caller.call(path, caller.check_timeout().and(request)?).await);
     }
@@ -81,9 +86,9 @@ async fn begin(
     Ok(caller.stream(path, stream::iter(first).chain(rest)).await)
 }
 
-pub fn failure(status: &Status) -> Response<Body> {
+pub fn failure(status: &Status) -> Response<ResponseBody> {
     let mut response =
-        answer(http_status(status), JSON, routes::error(status.code() as u32, status.message()));
+        text_response(http_status(status), JSON, routes::error(status.code() as u32, status.message()));
     if let (Code::Unauthenticated, Ok(text)) = (status.code(), status.message().parse()) {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, text);
     }
@@ -99,20 +104,20 @@ pub fn error_line(status: &Status) -> String {
 }
 
 /// An answer on its way from frames to JSON.
-pub struct Printing {
-    reply: Reply,
-    printer: Printer,
+pub struct JsonResponses {
+    reply: LocalResponse,
+    printer: JsonPrinter,
     is_stream: bool,
     /// The rest of the lines that were printed together.
     printed: CountedText,
 }
 
-impl Printing {
-    pub fn new(route: &Route, reply: Reply) -> Printing {
-        let is_stream = route.method.kind != Kind::Unary;
+impl JsonResponses {
+    pub fn new(route: &GatewayRoute, reply: LocalResponse) -> JsonResponses {
+        let is_stream = route.method.kind != MethodKind::Unary;
         let printer =
-            if is_stream { Printer::stream(route.response) } else { Printer::unary(route.response) };
-        Printing { reply, printer, is_stream, printed: CountedText::default() }
+            if is_stream { JsonPrinter::stream(route.response) } else { JsonPrinter::unary(route.response) };
+        JsonResponses { reply, printer, is_stream, printed: CountedText::default() }
     }
 
     /// Returns the next text. In a stream it does not go beyond the end of a line.
@@ -135,19 +140,19 @@ impl Printing {
         }
     }
 
-    async fn into_body(mut self) -> Result<Body, Status> {
-        let Some(first) = self.next().await? else { return Ok(Body::empty()) };
+    async fn into_body(mut self) -> Result<ResponseBody, Status> {
+        let Some(first) = self.next().await? else { return Ok(ResponseBody::empty()) };
         if !self.is_stream && self.printer.is_between_messages() && first.as_bytes().len() <= FREE_BYTES {
             self.next().await?;
-            return Ok(Body::plain(first.into_bytes()));
+            return Ok(ResponseBody::plain(first.into_bytes()));
         }
         let when_unread = self.reply.when_unread();
-        let rest = stream::unfold(Some(self), |printing| async {
-            let mut printing = printing?;
-            match printing.next().await.transpose()? {
-                Ok(text) => Some((Ok(text), Some(printing))),
-                Err(status) if printing.is_stream && printing.printer.is_between_messages() => {
-                    Some((Ok(printing.reply.text(error_line(&status))), None))
+        let rest = stream::unfold(Some(self), |responses| async {
+            let mut responses = responses?;
+            match responses.next().await.transpose()? {
+                Ok(text) => Some((Ok(text), Some(responses))),
+                Err(status) if responses.is_stream && responses.printer.is_between_messages() => {
+                    Some((Ok(responses.reply.text(error_line(&status))), None))
                 }
                 Err(status) => Some((Err(status), None)),
             }

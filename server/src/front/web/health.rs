@@ -5,13 +5,13 @@
 //! Holds     they also answer while the member starts, with a failure.
 //! Never     fails for lack of permission: the checks run with root's rights (HT-4).
 
-use super::{NOSNIFF, TEXT, answer, error};
-pub use crate::checks::Check;
+use super::{NOSNIFF, TEXT, error, text_response};
+pub use crate::checks::HealthCheck;
 use crate::{
-    checks::{self, Probe},
-    front::Front,
+    checks::{self, HealthProbe},
+    front::ApiState,
     member::{Caller, Member},
-    transport::body::Body,
+    transport::body::ResponseBody,
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{AlarmType, RangeRequest};
@@ -19,32 +19,35 @@ use http::{Response, StatusCode, header};
 use std::time::Duration;
 use tokio::time::timeout;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::front_web_health::*;
+
 /// The checks that etcd has too.
-pub const CHECKS: [Check; 5] = *checks::CHECKS.first_chunk().expect("they come first");
+pub const CHECKS: [HealthCheck; 5] = *checks::CHECKS.first_chunk().expect("they come first");
 
 pub const STARTING: &str = "the member is starting";
 
 /// Answers `/health` (HT-2).
-pub async fn health(front: &Front, query: Option<&str>) -> Response<Body> {
-    let reason = match front.member() {
+pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBody> {
+    let reason = match api.member() {
         None => Some("RAFT NO LEADER".to_owned()),
-        Some(member) => health_reason(front, member, query.unwrap_or("")).await,
+        Some(member) => health_reason(api, member, query.unwrap_or("")).await,
     };
     match reason {
         None => {
-            front.metrics.health_good.add(1);
-            answer(StatusCode::OK, TEXT, "{\"health\":\"true\",\"reason\":\"\"}")
+            api.metrics.health_good.add(1);
+            text_response(StatusCode::OK, TEXT, "{\"health\":\"true\",\"reason\":\"\"}")
         }
         Some(reason) => {
-            front.metrics.health_bad.add(1);
-            front.log.warn("serving /health false", &[("reason", reason.as_str().into())]);
+            api.metrics.health_bad.add(1);
+            api.log.warn("serving /health false", &[("reason", reason.as_str().into())]);
             let reason = serde_json::Value::from(reason);
             error(StatusCode::SERVICE_UNAVAILABLE, &format!("{{\"health\":\"false\",\"reason\":{reason}}}"))
         }
     }
 }
 
-async fn health_reason(front: &Front, member: &Member, query: &str) -> Option<String> {
+async fn health_reason(api: &ApiState, member: &Member, query: &str) -> Option<String> {
     let serializable = values(query, "serializable").next().as_deref() == Some("true");
     let excluded: Vec<String> = values(query, "exclude").collect();
     let status = member.status();
@@ -65,7 +68,7 @@ async fn health_reason(front: &Front, member: &Member, query: &str) -> Option<St
     if !serializable && status.leader == 0 {
         return Some("RAFT NO LEADER".into());
     }
-    let limit = Duration::from_millis(5_000 + 2 * front.config.election_ms);
+    let limit = Duration::from_millis(5_000 + 2 * api.config.election_ms);
     match timeout(limit, read(member, serializable)).await {
         Ok(Ok(())) => None,
         Ok(Err(text)) => Some(format!("RANGE ERROR:{text}")),
@@ -86,7 +89,7 @@ async fn read(member: &Member, serializable: bool) -> Result<(), String> {
     };
     // A health check needs no login (AU-22).
     let itself = member.called_by(Caller::Itself);
-    itself.range(request).await.map(drop).map_err(|refusal| refusal.text.to_owned())
+    itself.range(request).await.map(drop).map_err(|error| error.text.to_owned())
 }
 
 /// Returns true for `/livez`, `/readyz`, and each of their single checks.
@@ -94,12 +97,12 @@ pub fn is_check(path: &str) -> bool {
     path == "/livez" || path == "/readyz" || checks::CHECKS.iter().any(|check| path_of(check) == path)
 }
 
-fn path_of(check: &Check) -> String {
+fn path_of(check: &HealthCheck) -> String {
     format!("/{}/{}", check.kind, check.name)
 }
 
 /// Answers `/livez`, `/readyz` and their single checks (HT-3).
-pub async fn checks(front: &Front, path: &str, query: Option<&str>) -> Response<Body> {
+pub async fn checks(api: &ApiState, path: &str, query: Option<&str>) -> Response<ResponseBody> {
     let query = query.unwrap_or("");
     let verbose = values(query, "verbose").next().is_some();
     let kind = &path[1..];
@@ -107,16 +110,16 @@ pub async fn checks(front: &Front, path: &str, query: Option<&str>) -> Response<
     let excluded: Vec<String> = if root { values(query, "exclude").collect() } else { Vec::new() };
     let mut lines = String::new();
     let mut failed = false;
-    for (check, metrics) in checks::CHECKS.iter().zip(&front.metrics.checks) {
-        let asked = if root { check.kind == kind } else { path_of(check) == path };
-        if !asked || excluded.iter().any(|excluded| excluded == check.name) {
+    for (check, metrics) in checks::CHECKS.iter().zip(&api.metrics.checks) {
+        let is_requested = if root { check.kind == kind } else { path_of(check) == path };
+        if !is_requested || excluded.iter().any(|excluded| excluded == check.name) {
             continue;
         }
-        let result = match front.member() {
+        let result = match api.member() {
             Some(member) => probe(member, check.probe).await,
             None => Err(STARTING.into()),
         };
-        if root && check.probe == Probe::Room && result.is_ok() {
+        if root && check.probe == HealthProbe::DiskSpace && result.is_ok() {
             continue;
         }
         metrics.ran(result.is_ok());
@@ -132,29 +135,29 @@ pub async fn checks(front: &Front, path: &str, query: Option<&str>) -> Response<
         return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
     let body = if verbose { lines + "ok\n" } else { "ok\n".into() };
-    let mut response = answer(StatusCode::OK, TEXT, body);
+    let mut response = text_response(StatusCode::OK, TEXT, body);
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     response
 }
 
-async fn probe(member: &Member, probe: Probe) -> Result<(), String> {
+async fn probe(member: &Member, probe: HealthProbe) -> Result<(), String> {
     match probe {
-        Probe::SerializableRead => read(member, true).await,
-        Probe::LinearizableRead => {
+        HealthProbe::SerializableRead => read(member, true).await,
+        HealthProbe::LinearizableRead => {
             // A single member can serve this read without its disk, even if the disk hangs. So a hanging write fails
             // the check.
             let hung = member.hung_write().borrow().as_ref().map(ToString::to_string);
             if let Some(hung) = hung { Err(hung) } else { read(member, false).await }
         }
-        Probe::NonLearner if member.status().is_learner => Err("not supported for learner".into()),
-        Probe::Corruption if member.status().alarms.iter().any(|a| a.alarm() == AlarmType::Corrupt) => {
+        HealthProbe::NonLearner if member.status().is_learner => Err("not supported for learner".into()),
+        HealthProbe::Corruption if member.status().alarms.iter().any(|a| a.alarm() == AlarmType::Corrupt) => {
             Err("alarm activated: CORRUPT".into())
         }
-        Probe::Room => match &*member.shortage().borrow() {
+        HealthProbe::DiskSpace => match &*member.shortage().borrow() {
             Some(shortage) => Err(format!("{shortage}: writes are refused")),
             None => Ok(()),
         },
-        Probe::NonLearner | Probe::Corruption => Ok(()),
+        HealthProbe::NonLearner | HealthProbe::Corruption => Ok(()),
     }
 }
 

@@ -9,27 +9,27 @@
 //! Never     interprets the body of a request: the paths behind `api` do.
 
 pub(super) mod api;
+mod call_limiter;
 mod frames;
 mod gateway;
 pub mod health;
-mod inner;
-mod level;
-mod places;
+mod local_call;
+mod log_level;
 mod plain;
 mod requests;
-mod socket;
 mod text;
 mod upload;
+mod websocket;
 
-pub(super) use places::HttpCalls;
+pub(super) use call_limiter::HttpCallLimiter;
 
-use super::{Front, Role};
+use super::{ApiState, ListenerRole};
 use crate::metrics::{render_clients, render_limits};
 use crate::{
     ETCD_VERSION, log,
     member::peers::members::{CLUSTER_ID, MEMBERS, records},
     memory::Account,
-    transport::{body::Body, path},
+    transport::{body::ResponseBody, path},
 };
 use cairn_core::Version;
 use cairn_proto::etcdserverpb::MemberListRequest;
@@ -49,134 +49,147 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves one request of a connection, with or without TLS, after reading its body.
 pub async fn serve_connection<B: http_body::Body + Unpin>(
-    front: &Front,
-    role: Role,
+    api: &ApiState,
+    role: ListenerRole,
     secure: bool,
     request: Request<B>,
-) -> Response<Body> {
+) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
-    upload::pass_over(body).await;
-    answer_to(front, role, secure, Request::from_parts(head, ())).await
+    upload::discard(body).await;
+    serve_counted(api, role, secure, Request::from_parts(head, ())).await
 }
 
 /// Serves one request without TLS, and ignores its body.
-pub async fn serve<B>(front: &Front, role: Role, request: Request<B>) -> Response<Body> {
-    answer_to(front, role, false, request).await
+pub async fn serve<B>(api: &ApiState, role: ListenerRole, request: Request<B>) -> Response<ResponseBody> {
+    serve_counted(api, role, false, request).await
 }
 
 /// Decodes the path of a request, unless it names a plain value. Those decode their keys themselves.
-pub(super) fn decode_path<B>(front: &Front, request: &mut Request<B>) {
-    if let Some(uri) = path::decoded(request.uri()).filter(|uri| plain::key_in(front, uri.path()).is_none()) {
+pub(super) fn decode_path<B>(api: &ApiState, request: &mut Request<B>) {
+    if let Some(uri) = path::decoded(request.uri()).filter(|uri| plain::key_in(api, uri.path()).is_none()) {
         *request.uri_mut() = uri;
     }
 }
 
 /// Answers within the account in the request's extensions. The requests of members have none.
-async fn answer_to<B>(front: &Front, role: Role, secure: bool, mut request: Request<B>) -> Response<Body> {
+async fn serve_counted<B>(
+    api: &ApiState,
+    role: ListenerRole,
+    secure: bool,
+    mut request: Request<B>,
+) -> Response<ResponseBody> {
     let Some(account) = request.extensions_mut().remove::<Account>() else {
-        return page(front, role, secure, request).await;
+        return page(api, role, secure, request).await;
     };
     let path = request.uri().path();
     if path != "/health" && !health::is_check(path) {
         text::wait_for_page(&account).await;
     }
-    text::counted(&account, page(front, role, secure, request).await).await
+    text::counted(&account, page(api, role, secure, request).await).await
 }
 
-async fn page<B>(front: &Front, role: Role, secure: bool, request: Request<B>) -> Response<Body> {
+async fn page<B>(
+    api: &ApiState,
+    role: ListenerRole,
+    secure: bool,
+    request: Request<B>,
+) -> Response<ResponseBody> {
     if !role.serves_client_http() {
-        return route(front, role, &request).await;
+        return route(api, role, &request).await;
     }
-    if !secure && let Some(refused) = check_host(front, &request) {
-        return refused;
+    if !secure && let Some(rejection) = check_host(api, &request) {
+        return rejection;
     }
     let is_preflight = request.method() == Method::OPTIONS;
     let mut response =
-        if is_preflight { Response::new(Body::empty()) } else { route(front, role, &request).await };
+        if is_preflight { Response::new(ResponseBody::empty()) } else { route(api, role, &request).await };
     // A granted preflight lets a page send any request, also a gRPC call over HTTP/2.
-    if !is_preflight || front.config.cors_given {
-        add_cors(front, request.headers().get(header::ORIGIN), &mut response);
+    if !is_preflight || api.config.cors_given {
+        add_cors(api, request.headers().get(header::ORIGIN), &mut response);
     }
     response
 }
 
-async fn route<B>(front: &Front, role: Role, request: &Request<B>) -> Response<Body> {
+async fn route<B>(api: &ApiState, role: ListenerRole, request: &Request<B>) -> Response<ResponseBody> {
     let client = role.serves_client_http();
-    let (health, version, peer) =
-        (client || role == Role::Metrics, client || role == Role::Peer, role == Role::Peer);
+    let (health, version, peer) = (
+        client || role == ListenerRole::Metrics,
+        client || role == ListenerRole::Peer,
+        role == ListenerRole::Peer,
+    );
     let path = request.uri().path();
     // The clean path of a plain value could name another key.
-    if let Some(clean) = path::cleaned(path).filter(|clean| plain::key_in(front, clean).is_none()) {
+    if let Some(clean) = path::cleaned(path).filter(|clean| plain::key_in(api, clean).is_none()) {
         return path::redirect(request.uri(), &clean);
     }
     match path {
         "/health" if health => match only_get(request) {
-            Some(refused) => refused,
-            None => health::health(front, request.uri().query()).await,
+            Some(rejection) => rejection,
+            None => health::health(api, request.uri().query()).await,
         },
         _ if health && health::is_check(path) => match only_get(request) {
-            Some(refused) => refused,
-            None => health::checks(front, path, request.uri().query()).await,
+            Some(rejection) => rejection,
+            None => health::checks(api, path, request.uri().query()).await,
         },
         "/metrics" if health => {
-            let status = front.member().map(|member| member.status());
-            let clients =
-                render_clients(front.budget(), front.member().map(|member| member.admission_figures()));
+            let status = api.member().map(|member| member.status());
+            let clients = render_clients(api.budget(), api.member().map(|member| member.admission_metrics()));
             let limits =
-                render_limits(&front.member().map(|member| member.limit_statuses()).unwrap_or_default());
-            answer(
+                render_limits(&api.member().map(|member| member.limit_statuses()).unwrap_or_default());
+            text_response(
                 StatusCode::OK,
                 METRICS,
-                front.metrics.render(&front.config, status.as_ref()) + &clients + &limits,
+                api.metrics.render(&api.config, status.as_ref()) + &clients + &limits,
             )
         }
-        "/version" if version => only_get(request).unwrap_or_else(|| version_of(front)),
+        "/version" if version => only_get(request).unwrap_or_else(|| version_of(api)),
         "/debug/vars" if client => match only_get(request) {
-            Some(refused) => refused,
-            None => variables(front).await,
+            Some(rejection) => rejection,
+            None => variables(api).await,
         },
         MEMBERS if peer => match only_get(request) {
-            Some(refused) => refused,
-            None => members(front).await,
+            Some(rejection) => rejection,
+            None => members(api).await,
         },
         "/downgrade/enabled" if peer => match only_get(request) {
-            Some(refused) => refused,
-            None => downgrade_enabled(front).await,
+            Some(rejection) => rejection,
+            None => downgrade_enabled(api).await,
         },
         _ => not_found(),
     }
 }
 
 /// Returns the error for a wrong method, or `None` for a GET.
-fn only_get<B>(request: &Request<B>) -> Option<Response<Body>> {
+fn only_get<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
     (request.method() != Method::GET).then(|| wrong_method("GET"))
 }
 
-fn wrong_method(allowed: &'static str) -> Response<Body> {
+fn wrong_method(allowed: &'static str) -> Response<ResponseBody> {
     let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     response
 }
 
 /// Answers `/version` (VE-1, HT-7).
-fn version_of(front: &Front) -> Response<Body> {
-    let status = front.running().map(|member| member.status());
-    let told = |version: Option<Version>, none: &str| version.map_or(none.to_owned(), |v| v.to_string());
+fn version_of(api: &ApiState) -> Response<ResponseBody> {
+    let status = api.running().map(|member| member.status());
+    let format_version =
+        |version: Option<Version>, none: &str| version.map_or(none.to_owned(), |v| v.to_string());
     let body = format!(
         "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{}\",\"storage\":\"{}\"}}",
-        told(status.as_ref().and_then(|status| status.cluster_version), "not_decided"),
-        told(status.as_ref().and_then(|status| status.storage_version), "unknown"),
+        format_version(status.as_ref().and_then(|status| status.cluster_version), "not_decided"),
+        format_version(status.as_ref().and_then(|status| status.storage_version), "unknown"),
     );
-    answer(StatusCode::OK, JSON, body)
+    text_response(StatusCode::OK, JSON, body)
 }
 
 /// Returns those of etcd's variables that Cairn has too.
-async fn variables(front: &Front) -> Response<Body> {
+async fn variables(api: &ApiState) -> Response<ResponseBody> {
     let mut variables = json!({
         "cmdline": [std::env::args().next().unwrap_or_default()],
         "file_descriptor_limit": crate::metrics::descriptor_limit(),
     });
-    if let Some(member) = front.member() {
+    if let Some(member) = api.member() {
         // The replica answers in its next turn. If it stops or hangs, the page shows `null`.
         let matched = timeout(PROGRESS_TIMEOUT, member.progress()).await.ok().and_then(Result::ok);
         let entry = |(id, index): (u64, u64)| (format!("{id:x}"), json!({ "match": index }));
@@ -194,55 +207,55 @@ async fn variables(front: &Front) -> Response<Body> {
             "leadtransferee": "0",
         });
     }
-    answer(StatusCode::OK, JSON_UTF8, format!("{variables:#}\n"))
+    text_response(StatusCode::OK, JSON_UTF8, format!("{variables:#}\n"))
 }
 
 /// Answers peers while the member does not run yet.
-pub fn starting() -> Response<Body> {
+pub fn starting() -> Response<ResponseBody> {
     error(StatusCode::SERVICE_UNAVAILABLE, STARTING)
 }
 
 /// Answers with the members of the cluster, in the order of their ids (CL-15).
-async fn members(front: &Front) -> Response<Body> {
-    let Some(member) = front.running() else { return starting() };
+async fn members(api: &ApiState) -> Response<ResponseBody> {
+    let Some(member) = api.running() else { return starting() };
     let list = match member.member_list(MemberListRequest { linearizable: false }).await {
         Ok(list) => list.members,
-        Err(refusal) => return error(StatusCode::INTERNAL_SERVER_ERROR, refusal.text),
+        Err(failure) => return error(StatusCode::INTERNAL_SERVER_ERROR, failure.text),
     };
-    let mut response = answer(StatusCode::OK, JSON, format!("{}\n", records(list)));
+    let mut response = text_response(StatusCode::OK, JSON, format!("{}\n", records(list)));
     add_cluster_id(&mut response, member.cluster_id());
     response
 }
 
-async fn downgrade_enabled(front: &Front) -> Response<Body> {
-    let Some(member) = front.running() else { return starting() };
+async fn downgrade_enabled(api: &ApiState) -> Response<ResponseBody> {
+    let Some(member) = api.running() else { return starting() };
     let mut response = match member.linearize().await {
         Ok(()) => {
             let enabled = if member.is_downgraded() { "true" } else { "false" };
-            answer(StatusCode::OK, HeaderValue::from_static("text/plain"), enabled)
+            text_response(StatusCode::OK, HeaderValue::from_static("text/plain"), enabled)
         }
-        Err(refusal) => {
-            error(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed linearized read: {refusal}"))
+        Err(failure) => {
+            error(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed linearized read: {failure}"))
         }
     };
     add_cluster_id(&mut response, member.cluster_id());
     response
 }
 
-fn add_cluster_id(response: &mut Response<Body>, id: cairn_core::ClusterId) {
+fn add_cluster_id(response: &mut Response<ResponseBody>, id: cairn_core::ClusterId) {
     let value = HeaderValue::from_str(&id.to_string()).expect("hex digits");
     response.headers_mut().insert(CLUSTER_ID, value);
 }
 
 /// Refuses a request without TLS if its `Host`, without the port, is not in the list (HT-6).
-fn check_host<B>(front: &Front, request: &Request<B>) -> Option<Response<Body>> {
+fn check_host<B>(api: &ApiState, request: &Request<B>) -> Option<Response<ResponseBody>> {
     let host = host_of(request);
     let bare = match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next().unwrap_or(""),
         None => host.rsplit_once(':').map_or(host, |(bare, _)| bare),
     };
-    (!front.config.hosts.allows(bare)).then(|| {
-        front.log.warn("rejecting HTTP request from untrusted host", &[("host", log::sent(host).into())]);
+    (!api.config.hosts.allows(bare)).then(|| {
+        api.log.warn("rejecting HTTP request from untrusted host", &[("host", log::sent(host).into())]);
         let text = format!(
             "\netcd received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of \
              the following options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname \
@@ -259,8 +272,8 @@ fn host_of<B>(request: &Request<B>) -> &str {
     }
 }
 
-fn add_cors(front: &Front, origin: Option<&HeaderValue>, response: &mut Response<Body>) {
-    let origin = match &front.config.cors {
+fn add_cors(api: &ApiState, origin: Option<&HeaderValue>, response: &mut Response<ResponseBody>) {
+    let origin = match &api.config.cors {
         crate::config::AllowList::Any => HeaderValue::from_static("*"),
         list => match origin {
             Some(origin) if origin.to_str().is_ok_and(|origin| list.allows(origin)) => origin.clone(),
@@ -279,20 +292,24 @@ fn add_cors(front: &Front, origin: Option<&HeaderValue>, response: &mut Response
     );
 }
 
-fn answer(status: StatusCode, content_type: HeaderValue, body: impl Into<bytes::Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::plain(body));
+fn text_response(
+    status: StatusCode,
+    content_type: HeaderValue,
+    body: impl Into<bytes::Bytes>,
+) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::plain(body));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }
 
 /// Makes an error as Go's `http.Error` does: the text and a newline.
-fn error(status: StatusCode, text: &str) -> Response<Body> {
-    let mut response = answer(status, TEXT, format!("{text}\n"));
+fn error(status: StatusCode, text: &str) -> Response<ResponseBody> {
+    let mut response = text_response(status, TEXT, format!("{text}\n"));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     response
 }
 
-fn not_found() -> Response<Body> {
+fn not_found() -> Response<ResponseBody> {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }

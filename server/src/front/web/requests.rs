@@ -9,17 +9,17 @@
 //! Never     waits for memory while it holds some.
 
 use super::{
-    inner::Caller,
-    upload::{FREE_TEXT_BYTES, Received, RequestBody, reserve},
+    local_call::LocalClient,
+    upload::{FREE_TEXT_BYTES, RequestBody, ReservedBody, reserve},
 };
 use crate::{
     config::{Config, MESSAGE_OVERHEAD_BYTES},
     front::grpc::MessageCost,
-    memory::{Account, Pool, Reservation},
-    transport::{stall::StallTimer, upload::Upload},
+    memory::{Account, MemoryPool, Reservation},
+    transport::{stall::StallTimer, upload::IncomingBody},
 };
 use bytes::{Buf as _, Bytes};
-use cairn_json::{HEAD_BYTES, Values, routes::Route};
+use cairn_json::{HEAD_BYTES, JsonSplitter, routes::GatewayRoute};
 use prost::Message;
 use std::future::poll_fn;
 use tonic::Status;
@@ -37,7 +37,7 @@ impl PaidRequest {
     /// Encodes a message. `reservation` is that of the body from which the message was made.
     pub fn encode(message: impl Message, cost: MessageCost, mut reservation: Reservation) -> PaidRequest {
         let len = message.encoded_len();
-        reservation.resize(cost.of(len));
+        reservation.resize(cost.for_len(len));
         let mut frame = Vec::with_capacity(HEAD_BYTES + len);
         frame.push(0);
         frame.extend(u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
@@ -58,21 +58,22 @@ pub fn request_bytes_max(config: &Config) -> usize {
 /// Translates the requests of one call.
 #[derive(Clone)]
 pub struct JsonParser {
-    route: &'static Route,
+    route: &'static GatewayRoute,
     account: Account,
     cost: MessageCost,
     bytes_max: usize,
 }
 
 impl JsonParser {
-    pub fn new(caller: &Caller, route: &'static Route) -> JsonParser {
-        let (account, bytes_max) = (caller.account().clone(), request_bytes_max(&caller.front.config));
+    pub fn new(caller: &LocalClient, route: &'static GatewayRoute) -> JsonParser {
+        let (account, bytes_max) = (caller.account().clone(), request_bytes_max(&caller.api.config));
         JsonParser { route, account, cost: caller.message_cost(route.method.path), bytes_max }
     }
 
     /// Reads a body that is one request.
     pub async fn read_one(&self, body: RequestBody) -> Result<PaidRequest, Status> {
-        let Received { bytes, reservation } = body.read(self.bytes_max, |len| self.text_cost(len)).await?;
+        let ReservedBody { bytes, reservation } =
+            body.read(self.bytes_max, |len| self.text_cost(len)).await?;
         self.parse(&bytes, reservation)
     }
 
@@ -80,19 +81,19 @@ impl JsonParser {
     pub async fn read_many(self, mut body: RequestBody) -> Result<JsonRequests<RequestBody>, Status> {
         // A client that names the length has all its requests ready. Any other may wait for answers between them.
         if body.announced_len().is_some() {
-            let Received { mut bytes, .. } = body.read(self.bytes_max, |len| len).await?;
+            let ReservedBody { mut bytes, .. } = body.read(self.bytes_max, |len| len).await?;
             if bytes.len() > FREE_TEXT_BYTES {
                 // The text stays for as long as the client does not read the answers.
-                let kept = self.account.try_reserve(Pool::Streams, bytes.len());
-                bytes = kept.ok_or_else(|| self.refuse_stream())?.attach(bytes);
+                let reservation = self.account.try_reserve(MemoryPool::Streams, bytes.len());
+                bytes = reservation.ok_or_else(|| self.refuse_stream())?.attach(bytes);
             }
-            body = RequestBody::new(Upload::from(bytes), self.account.clone());
+            body = RequestBody::new(IncomingBody::from(bytes), self.account.clone());
         }
         Ok(JsonRequests::new(self, body))
     }
 
     fn refuse_stream(&self) -> Status {
-        self.account.count_refusal(Pool::Streams);
+        self.account.count_rejection(MemoryPool::Streams);
         Status::resource_exhausted(
             "this client has used up its share of the memory budget: close streams, or raise --memory-budget-bytes",
         )
@@ -101,14 +102,14 @@ impl JsonParser {
     /// The text and its frame exist together, and then the frame and its copies. Only the filters of a watcher are
     /// longer in a frame than in JSON, and the cost of a watch allows for that.
     fn text_cost(&self, len: usize) -> usize {
-        self.cost.of(len.min(self.bytes_max / 2)).max(2 * len)
+        self.cost.for_len(len.min(self.bytes_max / 2)).max(2 * len)
     }
 
     fn parse(&self, json: &[u8], mut reservation: Reservation) -> Result<PaidRequest, Status> {
         let frame = cairn_json::parse(self.route.request, json)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         // The call refuses a message above its limit without a copy.
-        reservation.resize(self.cost.of(frame.len().min(self.bytes_max / 2)).max(frame.len()));
+        reservation.resize(self.cost.for_len(frame.len().min(self.bytes_max / 2)).max(frame.len()));
         Ok(PaidRequest { frame: frame.into(), reservation })
     }
 }
@@ -165,14 +166,14 @@ impl<S: TextSource> JsonRequests<S> {
     }
 
     /// Drops the rest of the text as it arrives.
-    pub async fn pass_over(mut self) -> Result<(), Status> {
+    pub async fn discard(mut self) -> Result<(), Status> {
         while self.source.next_piece(FREE_TEXT_BYTES).await?.is_some() {}
         Ok(())
     }
 
     async fn next_text(&mut self) -> Result<Option<(Vec<u8>, Option<Reservation>)>, Status> {
         let JsonRequests { parser, source, unread } = self;
-        let (mut values, mut reservation, mut stall) = (Values::new(parser.bytes_max), None, None);
+        let (mut values, mut reservation, mut stall) = (JsonSplitter::new(parser.bytes_max), None, None);
         loop {
             // A body may hold a million tiny requests. Other connections of this thread get their turns between them.
             tokio::task::coop::consume_budget().await;

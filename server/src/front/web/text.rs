@@ -8,10 +8,10 @@
 //! Never     interprets the text.
 
 use crate::{
-    memory::{Account, Pool},
+    memory::{Account, MemoryPool},
     transport::{
-        body::{Body, WhenUnread},
-        room::FREE_BYTES,
+        body::{ResponseBody, WhenUnread},
+        response_memory::FREE_BYTES,
     },
 };
 use bytes::Bytes;
@@ -32,7 +32,7 @@ impl CountedText {
     pub fn new(account: &Account, text: impl Into<Bytes>) -> CountedText {
         match text.into() {
             text if text.len() <= FREE_BYTES => CountedText(text),
-            text => CountedText(account.charge(Pool::Responses, text.len()).attach(text)),
+            text => CountedText(account.charge(MemoryPool::Responses, text.len()).attach(text)),
         }
     }
 
@@ -54,24 +54,24 @@ pub fn body_after(
     first: CountedText,
     rest: impl Stream<Item = Result<CountedText, Status>> + Send + 'static,
     when_unread: WhenUnread,
-) -> Body {
+) -> ResponseBody {
     let frames = stream::iter([Ok(first)]).chain(rest).map_ok(|text| Frame::data(text.0));
-    Body::from(tonic::body::Body::new(StreamBody::new(frames))).when_unread(when_unread)
+    ResponseBody::from(tonic::body::Body::new(StreamBody::new(frames))).when_unread(when_unread)
 }
 
 /// Waits until a client may have another page.
 pub async fn wait_for_page(account: &Account) {
-    if account.used(Pool::Responses) > 0 {
-        drop(account.reserve(Pool::Responses, PAGE_BYTES).await);
+    if account.used(MemoryPool::Responses) > 0 {
+        drop(account.reserve(MemoryPool::Responses, PAGE_BYTES).await);
     }
 }
 
 /// Counts the body of a response if it is whole. Every response to a client passes through here.
-pub async fn counted(account: &Account, response: Response<Body>) -> Response<Body> {
+pub async fn counted(account: &Account, response: Response<ResponseBody>) -> Response<ResponseBody> {
     if response.body().size_hint().exact().is_none_or(|len| len <= FREE_BYTES as u64) {
         return response;
     }
     let (head, body) = response.into_parts();
     let whole = body.collect().await.expect("a body of a known length is in memory").to_bytes();
-    Response::from_parts(head, Body::plain(CountedText::new(account, whole).0))
+    Response::from_parts(head, ResponseBody::plain(CountedText::new(account, whole).0))
 }

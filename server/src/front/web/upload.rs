@@ -8,8 +8,8 @@
 //! Never     interprets a body.
 
 use crate::{
-    memory::{Account, Pool, Reservation},
-    transport::{stall::StallTimer, upload::Upload},
+    memory::{Account, MemoryPool, Reservation},
+    transport::{stall::StallTimer, upload::IncomingBody},
 };
 use bytes::{Buf, Bytes};
 use http_body::Body as _;
@@ -24,18 +24,18 @@ pub const FREE_TEXT_BYTES: usize = 1 << 10;
 const FREE_COST_BYTES: usize = 2 << 10;
 /// At most this much of an unused body is read, for at most this time.
 const UNUSED_BYTES_MAX: usize = 2 << 20;
-const UNUSED_LIMIT: Duration = Duration::from_secs(10);
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for the rest of a body that is too large.
 const EXCESS_BYTES_MAX: usize = 64 << 20;
 
 /// A body that was not read yet, with the account that pays for it.
 pub struct RequestBody {
-    upload: Upload,
+    upload: IncomingBody,
     account: Account,
 }
 
 /// Bytes of a request, with a reservation for them and for all that is made from them.
-pub struct Received {
+pub struct ReservedBody {
     pub bytes: Bytes,
     pub reservation: Reservation,
 }
@@ -43,13 +43,13 @@ pub struct Received {
 /// Waits for the memory of a request. The caller must hold no other.
 pub async fn reserve(account: &Account, bytes: usize) -> Reservation {
     if bytes <= FREE_COST_BYTES {
-        return account.charge(Pool::Requests, 0);
+        return account.charge(MemoryPool::Requests, 0);
     }
-    account.reserve(Pool::Requests, bytes).await
+    account.reserve(MemoryPool::Requests, bytes).await
 }
 
 impl RequestBody {
-    pub fn new(upload: Upload, account: Account) -> RequestBody {
+    pub fn new(upload: IncomingBody, account: Account) -> RequestBody {
         RequestBody { upload, account }
     }
 
@@ -59,7 +59,11 @@ impl RequestBody {
     }
 
     /// Reads the whole body. `cost` returns the memory that a body of some length leads to.
-    pub async fn read(mut self, bytes_max: usize, cost: impl Fn(usize) -> usize) -> Result<Received, Status> {
+    pub async fn read(
+        mut self,
+        bytes_max: usize,
+        cost: impl Fn(usize) -> usize,
+    ) -> Result<ReservedBody, Status> {
         let (mut bytes, mut len) = (Vec::new(), self.announced_len());
         if len.is_none() && !self.fill(&mut bytes, FREE_TEXT_BYTES, None).await? {
             len = Some(bytes.len());
@@ -71,7 +75,7 @@ impl RequestBody {
             bytes.reserve_exact(len.unwrap_or(0).saturating_sub(bytes.len()));
             if !self.fill(&mut bytes, expected + 1, Some(&reservation)).await? {
                 reservation.resize(cost(bytes.len()));
-                return Ok(Received { bytes: bytes.into(), reservation });
+                return Ok(ReservedBody { bytes: bytes.into(), reservation });
             }
         }
         drop(bytes);
@@ -106,13 +110,13 @@ impl RequestBody {
     }
 
     /// Reads a body that nothing needs.
-    pub async fn pass_over(self) {
-        pass_over(self.upload).await;
+    pub async fn discard(self) {
+        discard(self.upload).await;
     }
 }
 
 /// Reads a body that nothing needs.
-pub async fn pass_over<B: http_body::Body + Unpin>(body: B) {
+pub async fn discard<B: http_body::Body + Unpin>(body: B) {
     skip(body, UNUSED_BYTES_MAX).await;
 }
 
@@ -126,5 +130,5 @@ async fn skip<B: http_body::Body + Unpin>(mut body: B, mut left: usize) {
         }
     };
     // After the time limit the response is sent anyway.
-    drop(timeout(UNUSED_LIMIT, read).await);
+    drop(timeout(UNUSED_TIMEOUT, read).await);
 }

@@ -12,8 +12,8 @@
 
 pub(super) mod passwords;
 
-use super::{Member, Refusal};
-use crate::jwt::{Jwt, JwtConfig, KeyError};
+use super::{Member, RpcError};
+use crate::jwt::{JwtConfig, JwtProvider, KeyError};
 use bytes::Bytes;
 use cairn_core::{
     Command,
@@ -23,7 +23,7 @@ use cairn_core::{
         needs::{self, Grants},
         tokens,
     },
-    state::Applied,
+    state::ApplyResult,
 };
 use cairn_proto::{errors, etcdserverpb as pb, methods::Permission};
 use passwords::{fingerprint, letters};
@@ -98,12 +98,12 @@ impl Default for AuthConfig {
 }
 
 /// The identity of a caller, and the state of the users at that time.
-pub(super) struct Standing {
+pub(super) struct AuthContext {
     auth: Arc<Auth>,
     by: Option<Identity>,
 }
 
-impl Standing {
+impl AuthContext {
     pub fn grants(&self) -> Grants<'_> {
         self.auth.grants(self.by.as_ref())
     }
@@ -165,7 +165,7 @@ impl Member {
 
     /// Returns the identity of the caller. Returns `None` while authentication is off, and for a caller that does not
     /// identify itself.
-    pub(super) async fn identity(&self) -> Result<Option<Identity>, Refusal> {
+    pub(super) async fn identity(&self) -> Result<Option<Identity>, RpcError> {
         if !self.shared.auth.users.enabled() {
             return Ok(None);
         }
@@ -191,7 +191,7 @@ impl Member {
 
     /// Returns the user of a token that this member does not know. Other members may have applied the login already,
     /// so this member catches up first (AU-25).
-    async fn late_user_of(&self, token: &str) -> Result<Arc<str>, Refusal> {
+    async fn late_user_of(&self, token: &str) -> Result<Arc<str>, RpcError> {
         let index = tokens::index_of(token).ok_or(errors::INVALID_AUTH_TOKEN)?;
         if index > self.shared.raft.applied_index.load(Ordering::Acquire) {
             self.catch_up().await?;
@@ -207,49 +207,49 @@ impl Member {
     }
 
     /// Returns the caller with its rights, or `None` if there is nothing to check.
-    pub(super) async fn standing(&self) -> Result<Option<Standing>, Refusal> {
+    pub(super) async fn auth_context(&self) -> Result<Option<AuthContext>, RpcError> {
         if !self.shared.auth.users.enabled() || matches!(self.caller, Caller::Itself) {
             return Ok(None);
         }
         // The state comes first: then the identity is never older than the state.
         let auth = self.shared.auth.users.auth();
         let by = self.identity().await?;
-        Ok(Some(Standing { auth, by }))
+        Ok(Some(AuthContext { auth, by }))
     }
 
     /// Runs a check. If it fails, catches up with the cluster and runs it again before refusing.
-    async fn judged(
+    async fn check_rights(
         &self,
-        judge: impl Fn(&Auth, Option<&Identity>) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        let Some(standing) = self.standing().await? else { return Ok(()) };
-        if judge(&standing.auth, standing.by.as_ref()).is_ok() {
+        check: impl Fn(&Auth, Option<&Identity>) -> Result<(), RpcError>,
+    ) -> Result<(), RpcError> {
+        let Some(auth_context) = self.auth_context().await? else { return Ok(()) };
+        if check(&auth_context.auth, auth_context.by.as_ref()).is_ok() {
             return Ok(());
         }
         self.catch_up().await?;
-        let Some(standing) = self.standing().await? else { return Ok(()) };
-        judge(&standing.auth, standing.by.as_ref())
+        let Some(auth_context) = self.auth_context().await? else { return Ok(()) };
+        check(&auth_context.auth, auth_context.by.as_ref())
     }
 
     /// Checks that the caller has an identity.
-    pub(super) async fn check_known(&self) -> Result<(), Refusal> {
+    pub(super) async fn check_known(&self) -> Result<(), RpcError> {
         if !self.shared.auth.users.enabled() {
             return Ok(());
         }
-        Box::pin(self.judged(|auth, by| auth.check_known(by))).await
+        Box::pin(self.check_rights(|auth, by| auth.check_known(by))).await
     }
 
     /// Checks that the caller has the role root.
-    pub(super) async fn check_root(&self) -> Result<(), Refusal> {
+    pub(super) async fn check_root(&self) -> Result<(), RpcError> {
         if !self.shared.auth.users.enabled() {
             return Ok(());
         }
-        Box::pin(self.judged(|auth, by| auth.check_root(by))).await
+        Box::pin(self.check_rights(|auth, by| auth.check_root(by))).await
     }
 
     /// Checks that the caller has the role root, by rights that are as new as the request. This is for changes that
     /// apply does not check again, because members of earlier builds would not.
-    pub(super) async fn check_root_now(&self) -> Result<(), Refusal> {
+    pub(super) async fn check_root_now(&self) -> Result<(), RpcError> {
         if !self.shared.auth.users.enabled() {
             return Ok(());
         }
@@ -262,7 +262,7 @@ impl Member {
     ///
     /// # Errors
     /// If the caller does not have the permission.
-    pub async fn check_method(&self, permission: Permission) -> Result<(), Refusal> {
+    pub async fn check_method(&self, permission: Permission) -> Result<(), RpcError> {
         match permission {
             Permission::Root => self.check_root().await,
             Permission::AnyUser => self.check_known().await,
@@ -286,7 +286,7 @@ impl Member {
     /// Refuses a write that the caller may not make, before it goes into the log. Two checks are left to apply: those
     /// of the keys of a lease and, while an alarm is on, all checks of known users, because the refusal of the alarm
     /// comes first (AL-7). A caller without an identity puts nothing into the log.
-    pub(super) async fn check_write(&self, command: &Command, by: Option<&Identity>) -> Result<(), Refusal> {
+    pub(super) async fn check_write(&self, command: &Command, by: Option<&Identity>) -> Result<(), RpcError> {
         if by.is_none()
             && let Err(unknown) = self.check_known().await
         {
@@ -297,9 +297,17 @@ impl Member {
             return Ok(());
         }
         match command {
-            Command::Put(r) => self.judged(|auth, by| needs::put(&auth.grants(by), r, &mut later)).await,
-            Command::DeleteRange(r) => self.judged(|auth, by| needs::delete_range(&auth.grants(by), r)).await,
-            Command::Txn(r) => self.judged(|auth, by| needs::txn(&auth.grants(by), r, &mut later)).await,
+            Command::Put(request) => {
+                self.check_rights(|auth, by| needs::put(&auth.grants(by), request, &mut defer_lease_check))
+                    .await
+            }
+            Command::DeleteRange(request) => {
+                self.check_rights(|auth, by| needs::delete_range(&auth.grants(by), request)).await
+            }
+            Command::Txn(request) => {
+                self.check_rights(|auth, by| needs::txn(&auth.grants(by), request, &mut defer_lease_check))
+                    .await
+            }
             _ => Ok(()),
         }
     }
@@ -308,17 +316,17 @@ impl Member {
     pub(super) async fn guarded<R: Clone, T, F>(
         &self,
         request: R,
-        check: impl Fn(&Grants<'_>, &R) -> Result<(), Refusal>,
+        check: impl Fn(&Grants<'_>, &R) -> Result<(), RpcError>,
         read: impl Fn(R) -> F,
-    ) -> Result<T, Refusal>
+    ) -> Result<T, RpcError>
     where
-        F: Future<Output = Result<T, Refusal>>,
+        F: Future<Output = Result<T, RpcError>>,
     {
         for _ in 0..READ_ATTEMPTS {
-            let Some(standing) = self.standing().await? else { return read(request).await };
-            check(&standing.grants(), &request)?;
+            let Some(auth_context) = self.auth_context().await? else { return read(request).await };
+            check(&auth_context.grants(), &request)?;
             let done = read(request.clone()).await?;
-            if standing.is_of(&self.shared.auth.users.auth()) {
+            if auth_context.is_of(&self.shared.auth.users.auth()) {
                 return Ok(done);
             }
         }
@@ -327,7 +335,7 @@ impl Member {
 
     // ---- the Auth service ----
 
-    pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, Refusal> {
+    pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, RpcError> {
         self.identity().await?;
         self.catch_up().await?;
         let auth = self.shared.auth.users.auth();
@@ -344,7 +352,7 @@ impl Member {
         &self,
         name: String,
         password: Zeroizing<String>,
-    ) -> Result<pb::AuthenticateResponse, Refusal> {
+    ) -> Result<pb::AuthenticateResponse, RpcError> {
         self.catch_up().await?;
         for _ in 0..LOGIN_ATTEMPTS {
             let auth = self.shared.auth.users.auth();
@@ -361,7 +369,7 @@ impl Member {
                 simple_token: if signed.is_some() { String::new() } else { fingerprint(&letters) },
             };
             let command = Command::Auth(Box::new(AuthCommand::Authenticate(request)));
-            let Applied::Authenticate { revision, token } = self.propose_by(command, None).await? else {
+            let ApplyResult::Authenticate { revision, token } = self.propose_by(command, None).await? else {
                 unreachable!("a login comes to a token");
             };
             if self.shared.auth.users.auth().revision() == auth.revision() {
@@ -374,7 +382,7 @@ impl Member {
     }
 
     /// Makes a JSON web token if the member uses them (AU-27).
-    async fn signed_token(&self, name: &str, revision: u64) -> Result<Option<String>, Refusal> {
+    async fn signed_token(&self, name: &str, revision: u64) -> Result<Option<String>, RpcError> {
         if self.shared.auth.jwt.is_none() {
             return Ok(None);
         }
@@ -389,52 +397,61 @@ impl Member {
     ///
     /// # Errors
     /// If the changed keys cannot be used. The earlier keys then stay in use.
-    pub fn look_at_keys(&self) -> Result<bool, KeyError> {
-        self.shared.auth.jwt.as_ref().map_or(Ok(false), Jwt::look)
+    pub fn reload_keys(&self) -> Result<bool, KeyError> {
+        self.shared.auth.jwt.as_ref().map_or(Ok(false), JwtProvider::reload_if_changed)
     }
 
     /// Proposes a change of users or roles, and returns the header of the answer.
-    async fn change_auth(&self, command: AuthCommand) -> Result<Option<pb::ResponseHeader>, Refusal> {
+    async fn change_auth(&self, command: AuthCommand) -> Result<Option<pb::ResponseHeader>, RpcError> {
         match self.propose(Command::Auth(Box::new(command))).await? {
-            Applied::Auth { revision } => Ok(Some(self.header_at(revision))),
+            ApplyResult::Auth { revision } => Ok(Some(self.header_at(revision))),
             other => unreachable!("a change of users came to {other:?}"),
         }
     }
 
-    pub async fn auth_enable(&self, r: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::Enable(r)).await?;
+    pub async fn auth_enable(
+        &self,
+        request: pb::AuthEnableRequest,
+    ) -> Result<pb::AuthEnableResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::Enable(request)).await?;
         Ok(pb::AuthEnableResponse { header })
     }
 
-    pub async fn auth_disable(&self, r: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::Disable(r)).await?;
+    pub async fn auth_disable(
+        &self,
+        request: pb::AuthDisableRequest,
+    ) -> Result<pb::AuthDisableResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::Disable(request)).await?;
         Ok(pb::AuthDisableResponse { header })
     }
 
     /// Adds a user. Replaces the password by its hash before anything is proposed (AU-6).
-    pub async fn user_add(&self, mut r: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse, Refusal> {
-        let password = Zeroizing::new(std::mem::take(&mut r.password));
-        if !r.options.as_ref().is_some_and(|options| options.no_password) {
-            r.hashed_password = self.hashed(password).await?;
+    pub async fn user_add(
+        &self,
+        mut request: pb::AuthUserAddRequest,
+    ) -> Result<pb::AuthUserAddResponse, RpcError> {
+        let password = Zeroizing::new(std::mem::take(&mut request.password));
+        if !request.options.as_ref().is_some_and(|options| options.no_password) {
+            request.hashed_password = self.hashed(password).await?;
         }
-        let header = self.change_auth(AuthCommand::UserAdd(r)).await?;
+        let header = self.change_auth(AuthCommand::UserAdd(request)).await?;
         Ok(pb::AuthUserAddResponse { header })
     }
 
     /// Changes a password (AU-7). If the request has no clear password, its hash is used as it came.
     pub async fn user_change_password(
         &self,
-        mut r: pb::AuthUserChangePasswordRequest,
-    ) -> Result<pb::AuthUserChangePasswordResponse, Refusal> {
-        let password = Zeroizing::new(std::mem::take(&mut r.password));
+        mut request: pb::AuthUserChangePasswordRequest,
+    ) -> Result<pb::AuthUserChangePasswordResponse, RpcError> {
+        let password = Zeroizing::new(std::mem::take(&mut request.password));
         if !password.is_empty() {
-            r.hashed_password = self.hashed(password).await?;
+            request.hashed_password = self.hashed(password).await?;
         }
-        let header = self.change_auth(AuthCommand::UserChangePassword(r)).await?;
+        let header = self.change_auth(AuthCommand::UserChangePassword(request)).await?;
         Ok(pb::AuthUserChangePasswordResponse { header })
     }
 
-    async fn hashed(&self, password: Zeroizing<String>) -> Result<String, Refusal> {
+    async fn hashed(&self, password: Zeroizing<String>) -> Result<String, RpcError> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(errors::PASSWORD_TOO_LONG);
         }
@@ -444,85 +461,94 @@ impl Member {
 
     pub async fn user_delete(
         &self,
-        r: pb::AuthUserDeleteRequest,
-    ) -> Result<pb::AuthUserDeleteResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::UserDelete(r)).await?;
+        request: pb::AuthUserDeleteRequest,
+    ) -> Result<pb::AuthUserDeleteResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::UserDelete(request)).await?;
         Ok(pb::AuthUserDeleteResponse { header })
     }
 
     pub async fn user_grant_role(
         &self,
-        r: pb::AuthUserGrantRoleRequest,
-    ) -> Result<pb::AuthUserGrantRoleResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::UserGrantRole(r)).await?;
+        request: pb::AuthUserGrantRoleRequest,
+    ) -> Result<pb::AuthUserGrantRoleResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::UserGrantRole(request)).await?;
         Ok(pb::AuthUserGrantRoleResponse { header })
     }
 
     pub async fn user_revoke_role(
         &self,
-        r: pb::AuthUserRevokeRoleRequest,
-    ) -> Result<pb::AuthUserRevokeRoleResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::UserRevokeRole(r)).await?;
+        request: pb::AuthUserRevokeRoleRequest,
+    ) -> Result<pb::AuthUserRevokeRoleResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::UserRevokeRole(request)).await?;
         Ok(pb::AuthUserRevokeRoleResponse { header })
     }
 
-    pub async fn role_add(&self, r: pb::AuthRoleAddRequest) -> Result<pb::AuthRoleAddResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::RoleAdd(r)).await?;
+    pub async fn role_add(
+        &self,
+        request: pb::AuthRoleAddRequest,
+    ) -> Result<pb::AuthRoleAddResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::RoleAdd(request)).await?;
         Ok(pb::AuthRoleAddResponse { header })
     }
 
     pub async fn role_delete(
         &self,
-        r: pb::AuthRoleDeleteRequest,
-    ) -> Result<pb::AuthRoleDeleteResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::RoleDelete(r)).await?;
+        request: pb::AuthRoleDeleteRequest,
+    ) -> Result<pb::AuthRoleDeleteResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::RoleDelete(request)).await?;
         Ok(pb::AuthRoleDeleteResponse { header })
     }
 
     pub async fn role_grant_permission(
         &self,
-        r: pb::AuthRoleGrantPermissionRequest,
-    ) -> Result<pb::AuthRoleGrantPermissionResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::RoleGrantPermission(r)).await?;
+        request: pb::AuthRoleGrantPermissionRequest,
+    ) -> Result<pb::AuthRoleGrantPermissionResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::RoleGrantPermission(request)).await?;
         Ok(pb::AuthRoleGrantPermissionResponse { header })
     }
 
     pub async fn role_revoke_permission(
         &self,
-        r: pb::AuthRoleRevokePermissionRequest,
-    ) -> Result<pb::AuthRoleRevokePermissionResponse, Refusal> {
-        let header = self.change_auth(AuthCommand::RoleRevokePermission(r)).await?;
+        request: pb::AuthRoleRevokePermissionRequest,
+    ) -> Result<pb::AuthRoleRevokePermissionResponse, RpcError> {
+        let header = self.change_auth(AuthCommand::RoleRevokePermission(request)).await?;
         Ok(pb::AuthRoleRevokePermissionResponse { header })
     }
 
     /// Reads users or roles from the newest state.
-    async fn ask_auth<T>(
+    async fn read_auth<T>(
         &self,
-        ask: impl FnOnce(&Auth, Option<&Identity>) -> Result<T, Refusal>,
-    ) -> Result<(Option<pb::ResponseHeader>, T), Refusal> {
+        read: impl FnOnce(&Auth, Option<&Identity>) -> Result<T, RpcError>,
+    ) -> Result<(Option<pb::ResponseHeader>, T), RpcError> {
         let by = self.identity().await?;
         self.catch_up().await?;
-        let told = ask(&self.shared.auth.users.auth(), by.as_ref())?;
-        Ok((Some(self.header()), told))
+        let value = read(&self.shared.auth.users.auth(), by.as_ref())?;
+        Ok((Some(self.header()), value))
     }
 
-    pub async fn user_get(&self, r: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse, Refusal> {
-        let (header, roles) = self.ask_auth(|auth, by| auth.user_get(by, &r.name)).await?;
+    pub async fn user_get(
+        &self,
+        request: pb::AuthUserGetRequest,
+    ) -> Result<pb::AuthUserGetResponse, RpcError> {
+        let (header, roles) = self.read_auth(|auth, by| auth.user_get(by, &request.name)).await?;
         Ok(pb::AuthUserGetResponse { header, roles })
     }
 
-    pub async fn user_list(&self) -> Result<pb::AuthUserListResponse, Refusal> {
-        let (header, users) = self.ask_auth(Auth::user_list).await?;
+    pub async fn user_list(&self) -> Result<pb::AuthUserListResponse, RpcError> {
+        let (header, users) = self.read_auth(Auth::user_list).await?;
         Ok(pb::AuthUserListResponse { header, users })
     }
 
-    pub async fn role_get(&self, r: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Refusal> {
-        let (header, perm) = self.ask_auth(|auth, by| auth.role_get(by, &r.role)).await?;
+    pub async fn role_get(
+        &self,
+        request: pb::AuthRoleGetRequest,
+    ) -> Result<pb::AuthRoleGetResponse, RpcError> {
+        let (header, perm) = self.read_auth(|auth, by| auth.role_get(by, &request.role)).await?;
         Ok(pb::AuthRoleGetResponse { header, perm })
     }
 
-    pub async fn role_list(&self) -> Result<pb::AuthRoleListResponse, Refusal> {
-        let (header, roles) = self.ask_auth(Auth::role_list).await?;
+    pub async fn role_list(&self) -> Result<pb::AuthRoleListResponse, RpcError> {
+        let (header, roles) = self.read_auth(Auth::role_list).await?;
         Ok(pb::AuthRoleListResponse { header, roles })
     }
 }
@@ -533,13 +559,13 @@ pub(super) fn wall_s() -> u64 {
 }
 
 /// Leaves the check of a lease's keys until the write is applied.
-fn later(_: i64) -> Result<Vec<Bytes>, Refusal> {
+fn defer_lease_check(_: i64) -> Result<Vec<Bytes>, RpcError> {
     Ok(Vec::new())
 }
 
 /// Returns the reason that a refused watch gives to its client (WATCH-11).
-pub(super) fn cancel_reason(refusal: Refusal) -> &'static str {
-    match refusal {
+pub(super) fn cancel_reason(error: RpcError) -> &'static str {
+    match error {
         errors::PERMISSION_DENIED => errors::CANCEL_PERMISSION_DENIED.text,
         errors::USER_EMPTY => errors::CANCEL_USER_EMPTY.text,
         errors::AUTH_OLD_REVISION => errors::CANCEL_AUTH_OLD_REVISION.text,

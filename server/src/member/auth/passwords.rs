@@ -10,7 +10,7 @@
 //!              are not wiped.
 //! Never     writes a password or a hash to a log or a file.
 
-use crate::member::Refusal;
+use crate::member::RpcError;
 use bytes::Bytes;
 use cairn_core::auth::Auth;
 use cairn_proto::errors;
@@ -32,12 +32,12 @@ const WAITING_MAX: usize = 4096;
 const REMEMBERED_MAX: usize = 4096;
 
 /// The hashing and comparing of a member. See the module.
-pub(in crate::member) struct Passwords {
+pub(in crate::member) struct PasswordHasher {
     cost: u32,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     waiting: AtomicUsize,
     key: [u8; 32],
-    remembered: Mutex<Remembered>,
+    remembered: Mutex<CredentialCache>,
     /// The hash of a random password. Logins of unknown users are compared with it.
     nobody: OnceLock<String>,
     /// How many comparisons with a hash were made.
@@ -45,33 +45,33 @@ pub(in crate::member) struct Passwords {
 }
 
 #[derive(Default)]
-struct Remembered {
+struct CredentialCache {
     revision: u64,
     digests: HashSet<[u8; 32]>,
 }
 
 /// A place in the queue. Dropping this frees it.
-struct Waiting<'a>(&'a AtomicUsize);
+struct QueueSlot<'a>(&'a AtomicUsize);
 
-impl Drop for Waiting<'_> {
+impl Drop for QueueSlot<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Passwords {
+impl PasswordHasher {
     /// Draws the key for the digests.
     ///
     /// # Errors
     /// If the system has no random bytes.
-    pub fn new(cost: u32) -> Result<Passwords, getrandom::Error> {
+    pub fn new(cost: u32) -> Result<PasswordHasher, getrandom::Error> {
         let mut key = [0; 32];
         getrandom::fill(&mut key)?;
         // Half of the cores, so that requests continue during a flood of logins.
-        let places = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
-        Ok(Passwords {
+        let permits = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+        Ok(PasswordHasher {
             cost,
-            places: Arc::new(Semaphore::new(places)),
+            permits: Arc::new(Semaphore::new(permits)),
             waiting: AtomicUsize::new(0),
             key,
             remembered: Mutex::default(),
@@ -81,20 +81,22 @@ impl Passwords {
     }
 
     /// Hashes a new password in the form of Go's bcrypt.
-    pub async fn hash(&self, password: Zeroizing<String>) -> Result<String, Refusal> {
+    pub async fn hash(&self, password: Zeroizing<String>) -> Result<String, RpcError> {
         let cost = self.cost;
-        self.beside(move || hash(&password, cost)).await?.ok_or(errors::STOPPED)
+        self.run_bcrypt(move || hash(&password, cost)).await?.ok_or(errors::STOPPED)
     }
 
     /// Checks the password of a login. A wrong name or password is refused after one comparison.
     ///
     /// # Errors
     /// If authentication is off, if name or password is wrong, or if the user has no password.
-    pub async fn check(&self, auth: &Auth, name: &str, password: Zeroizing<String>) -> Result<(), Refusal> {
+    pub async fn check(&self, auth: &Auth, name: &str, password: Zeroizing<String>) -> Result<(), RpcError> {
         match auth.password_hash(name) {
             Err(errors::NO_PASSWORD_USER) => {
                 let wrong = self.compare(auth, name, None, password).await;
-                wrong.map_err(|why| if why == errors::AUTH_FAILED { errors::NO_PASSWORD_USER } else { why })
+                wrong.map_err(
+                    |error| if error == errors::AUTH_FAILED { errors::NO_PASSWORD_USER } else { error },
+                )
             }
             stored => self.compare(auth, name, stored?, password).await,
         }
@@ -108,7 +110,7 @@ impl Passwords {
         name: &str,
         stored: Option<Bytes>,
         password: Zeroizing<String>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RpcError> {
         let digest = stored.as_ref().map(|stored| self.digest(name, stored, &password));
         if digest.is_some_and(|digest| self.remembers(auth.revision(), &digest)) {
             return Ok(());
@@ -120,7 +122,7 @@ impl Passwords {
         };
         self.comparisons.fetch_add(1, Ordering::Relaxed);
         let same =
-            self.beside(move || bcrypt::verify(password.as_bytes(), &against).unwrap_or(false)).await?;
+            self.run_bcrypt(move || bcrypt::verify(password.as_bytes(), &against).unwrap_or(false)).await?;
         if !(known && same) {
             return Err(errors::AUTH_FAILED);
         }
@@ -130,7 +132,7 @@ impl Passwords {
         Ok(())
     }
 
-    async fn nobody(&self) -> Result<String, Refusal> {
+    async fn nobody(&self) -> Result<String, RpcError> {
         if let Some(hash) = self.nobody.get() {
             return Ok(hash.clone());
         }
@@ -139,20 +141,20 @@ impl Passwords {
     }
 
     /// Waits for a turn, and runs bcrypt on a thread that may block.
-    async fn beside<T: Send + 'static>(
+    async fn run_bcrypt<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, RpcError> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
-        let waiting = Waiting(&self.waiting);
+        let waiting = QueueSlot(&self.waiting);
         if before >= WAITING_MAX {
             return Err(errors::REQUEST_TOO_MANY_REQUESTS);
         }
-        let place = self.places.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
+        let permit = self.permits.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
         drop(waiting);
         let task = tokio::task::spawn_blocking(move || {
             let done = work();
-            drop(place);
+            drop(permit);
             done
         });
         match task.await {
@@ -179,7 +181,7 @@ impl Passwords {
     fn remember(&self, revision: u64, digest: [u8; 32]) {
         let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         if remembered.revision != revision || remembered.digests.len() >= REMEMBERED_MAX {
-            *remembered = Remembered { revision, digests: HashSet::new() };
+            *remembered = CredentialCache { revision, digests: HashSet::new() };
         }
         remembered.digests.insert(digest);
     }
@@ -199,7 +201,7 @@ pub(in crate::member) fn fingerprint(letters: &str) -> String {
 }
 
 /// Draws letters that cannot be guessed.
-pub(in crate::member) fn letters(count: usize) -> Result<String, Refusal> {
+pub(in crate::member) fn letters(count: usize) -> Result<String, RpcError> {
     const LETTERS: &[u8; 52] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     /// Bytes from here on are skipped, because they would make the first letters more likely.
     const EVEN: u8 = (256 / LETTERS.len() * LETTERS.len()) as u8;
@@ -230,7 +232,7 @@ mod tests {
     // rule: AU-6
     #[tokio::test]
     async fn hashes_are_gos_and_compare() {
-        let passwords = Passwords::new(COST).expect("random bytes");
+        let passwords = PasswordHasher::new(COST).expect("random bytes");
         let auth = Auth::default();
         for password in ["pass", "", "ünï", &"x".repeat(72)] {
             let hash = passwords.hash(clear(password)).await.expect("a hash");
@@ -247,7 +249,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_was_good_is_good_for_the_same_user_hash_password_and_revision() {
-        let passwords = Passwords::new(COST).expect("random bytes");
+        let passwords = PasswordHasher::new(COST).expect("random bytes");
         let auth = Auth::default();
         let hash = Bytes::from(passwords.hash(clear("p")).await.expect("a hash"));
         passwords.compare(&auth, "u", Some(hash.clone()), clear("p")).await.expect("it is the password");
@@ -298,10 +300,10 @@ mod tests {
 
     // rule: AU-24
     #[tokio::test]
-    async fn s08_a_login_costs_one_comparison_whether_the_user_is_there_and_has_a_password_or_not() {
-        let passwords = Passwords::new(COST).expect("random bytes");
+    async fn a_login_costs_one_comparison_whether_the_user_is_there_and_has_a_password_or_not() {
+        let passwords = PasswordHasher::new(COST).expect("random bytes");
         let auth = users(&passwords.hash(clear("p")).await.expect("a hash"));
-        for (name, password, answer) in [
+        for (name, password, expected) in [
             ("root", "wrong", Err(errors::AUTH_FAILED)),
             ("nobody", "p", Err(errors::AUTH_FAILED)),
             ("cert", "", Err(errors::NO_PASSWORD_USER)),
@@ -309,7 +311,7 @@ mod tests {
             ("root", "p", Ok(())),
         ] {
             let before = passwords.comparisons.load(Ordering::Relaxed);
-            assert_eq!(passwords.check(&auth, name, clear(password)).await, answer, "{name} {password:?}");
+            assert_eq!(passwords.check(&auth, name, clear(password)).await, expected, "{name} {password:?}");
             let compared = passwords.comparisons.load(Ordering::Relaxed) - before;
             assert_eq!(compared, 1, "{name} {password:?}");
         }
@@ -317,8 +319,8 @@ mod tests {
 
     /// A login with an unknown name takes as long as one with a wrong password.
     #[tokio::test]
-    async fn s08_an_unknown_user_costs_as_much_as_a_known_one() {
-        let passwords = Passwords::new(9).expect("random bytes");
+    async fn an_unknown_user_costs_as_much_as_a_known_one() {
+        let passwords = PasswordHasher::new(9).expect("random bytes");
         let auth = Auth::default();
         let hash = Bytes::from(passwords.hash(clear("p")).await.expect("a hash"));
         passwords.nobody().await.expect("made once");

@@ -10,17 +10,17 @@
 //! Never     judges the hashes, which `cairn_core::divergence` does, and never repairs data.
 
 use crate::member::{
-    Member, Opened,
+    Member, OpenMember,
     config::{Level, Observer, StartError},
     peers::{
-        hashes::{Asked, Question, Which, others},
-        reach::Reach,
+        dialer::PeerDialer,
+        hashes::{HashKind, HashQuery, PeerAddress, other_members},
     },
 };
 use cairn_core::{
-    ClusterId, Command, MemberId, Refusal,
+    ClusterId, Command, MemberId, RpcError,
     boot::request_timeout_ms,
-    divergence::{Verdict, judge_compaction, judge_start, judge_stores},
+    divergence::{HashComparison, compare_at_start, compare_compaction, compare_stores},
 };
 use cairn_mvcc::{HASHED_STORE_BYTES_MAX, HashDone, OpError, Reader};
 use cairn_proto::etcdserverpb as pb;
@@ -62,11 +62,11 @@ impl Default for CompareConfig {
 /// The pause after a compaction. Members purge it, and so have its hash, at about the same time.
 const SETTLE: Duration = Duration::from_secs(1);
 /// Time for an answer with a remembered hash, which a peer has at once.
-const REMEMBERED_PATIENCE: Duration = Duration::from_secs(5);
+const REMEMBERED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for an answer that needs the peer to read its whole store.
-const STORE_PATIENCE: Duration = Duration::from_secs(600);
+const STORE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a member that starts waits for its peers to hash stores below 256 MiB.
-const START_PATIENCE: Duration = Duration::from_secs(2);
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Member {
     /// Compares this member's data with its peers' whenever it leads, until the caller drops this future.
@@ -111,13 +111,18 @@ impl Member {
         let hashes = self.shared.reads.reader.compaction_hashes();
         let unchecked = hashes.into_iter().rev().filter(|own| own.hash_revision > checked);
         for own in unchecked.take_while(|_| !peers.is_empty()) {
-            let answers = self.ask(own.hash_revision, Which::Remembered, REMEMBERED_PATIENCE, &peers).await;
-            let verdict = judge_compaction((self.member_id().0, own), &answers);
-            if verdict == Verdict::Open {
+            let peer_hashes =
+                self.fetch_hashes(own.hash_revision, HashKind::Remembered, REMEMBERED_TIMEOUT, &peers).await;
+            let decision = compare_compaction((self.member_id().0, own), &peer_hashes);
+            if decision == HashComparison::Open {
                 continue;
             }
-            self.tell("finished compaction hash check", &own, &verdict);
-            return if self.blame(&verdict, &own, &answers).await { own.hash_revision } else { checked };
+            self.log_decision("finished compaction hash check", &own, &decision);
+            return if self.raise_alarms(&decision, &own, &peer_hashes).await {
+                own.hash_revision
+            } else {
+                checked
+            };
         }
         checked
     }
@@ -130,73 +135,85 @@ impl Member {
         }
         let compared = async {
             let first = self.hash_store(0, true).await?;
-            let answers = self.ask(first.hash_revision, Which::Anew, STORE_PATIENCE, &peers).await;
+            let peer_hashes =
+                self.fetch_hashes(first.hash_revision, HashKind::Anew, STORE_TIMEOUT, &peers).await;
             // After this, a peer that is ahead of this member is ahead of everything that was committed.
             self.linearize().await?;
             let second = self.hash_store(0, true).await?;
-            Ok::<_, Refusal>((first, second, answers))
+            Ok::<_, RpcError>((first, second, peer_hashes))
         };
         match compared.await {
-            Ok((first, second, answers)) => {
-                let verdict = judge_stores((self.member_id().0, first), second, &answers);
-                self.tell("finished peer corruption check", &first, &verdict);
-                self.blame(&verdict, &first, &answers).await;
+            Ok((first, second, peer_hashes)) => {
+                let decision = compare_stores((self.member_id().0, first), second, &peer_hashes);
+                self.log_decision("finished peer corruption check", &first, &decision);
+                self.raise_alarms(&decision, &first, &peer_hashes).await;
             }
-            Err(refusal) => {
-                let fields = [("error", refusal.text.to_owned())];
+            Err(error) => {
+                let fields = [("error", error.text.to_owned())];
                 self.shared.log(Level::Warn, "failed to check hash KV", &fields);
             }
         }
     }
 
-    fn peers_to_compare(&self) -> Vec<Asked> {
-        others(&self.shared.cluster(), self.member_id().0)
+    fn peers_to_compare(&self) -> Vec<PeerAddress> {
+        other_members(&self.shared.cluster(), self.member_id().0)
     }
 
-    async fn ask(
+    async fn fetch_hashes(
         &self,
         revision: i64,
-        which: Which,
-        patience: Duration,
-        peers: &[Asked],
+        which: HashKind,
+        timeout: Duration,
+        peers: &[PeerAddress],
     ) -> Vec<(u64, Option<HashDone>)> {
-        let reach = self.shared.config.reach.clone();
-        let question =
-            Question { reach, cluster: self.cluster_id(), own: self.member_id(), revision, which, patience };
-        let answers = question.ask(peers).await.into_iter().map(|(id, answer)| {
-            let answer = answer.inspect_err(|error| {
+        let dialer = self.shared.config.reach.clone();
+        let query = HashQuery {
+            reach: dialer,
+            cluster: self.cluster_id(),
+            own: self.member_id(),
+            revision,
+            which,
+            patience: timeout,
+        };
+        let peer_hashes = query.fetch(peers).await.into_iter().map(|(id, response)| {
+            let response = response.inspect_err(|error| {
                 let fields = [("remote-peer-id", format!("{id:x}")), ("error", error.clone())];
                 self.shared.log(Level::Debug, "a peer told no hash to compare with", &fields);
             });
-            (id, answer.ok())
+            (id, response.ok())
         });
-        answers.collect()
+        peer_hashes.collect()
     }
 
-    fn tell(&self, message: &str, own: &HashDone, verdict: &Verdict) {
+    fn log_decision(&self, message: &str, own: &HashDone, decision: &HashComparison) {
         let fields = [
             ("revision", own.hash_revision.to_string()),
             ("compact-revision", own.compact_revision.to_string()),
             ("hash", own.hash.to_string()),
-            ("equal", matches!(verdict, Verdict::Equal | Verdict::Open).to_string()),
+            ("equal", matches!(decision, HashComparison::Equal | HashComparison::Open).to_string()),
         ];
         self.shared.log(Level::Info, message, &fields);
-        self.shared.observer.compared(!verdict.blamed().is_empty());
+        self.shared.observer.compared(!decision.blamed().is_empty());
     }
 
     /// Raises the alarm for the members with wrong data. Returns false if the caller should try again.
-    async fn blame(&self, verdict: &Verdict, own: &HashDone, answers: &[(u64, Option<HashDone>)]) -> bool {
-        let blamed = verdict.blamed();
+    async fn raise_alarms(
+        &self,
+        decision: &HashComparison,
+        own: &HashDone,
+        peer_hashes: &[(u64, Option<HashDone>)],
+    ) -> bool {
+        let blamed = decision.blamed();
         if blamed.is_empty() {
             return true;
         }
         let hex = |id: &u64| format!("{id:x}");
-        let hashes = [(self.member_id().0, Some(*own))].into_iter().chain(answers.iter().copied());
-        let hashes = hashes.map(|(id, told)| {
-            let told = told.map_or("none".to_owned(), |told| {
-                format!("{} of {} above {}", told.hash, told.hash_revision, told.compact_revision)
+        let hashes = [(self.member_id().0, Some(*own))].into_iter().chain(peer_hashes.iter().copied());
+        let hashes = hashes.map(|(id, done)| {
+            let done = done.map_or("none".to_owned(), |done| {
+                format!("{} of {} above {}", done.hash, done.hash_revision, done.compact_revision)
             });
-            format!("{id:x}={told}")
+            format!("{id:x}={done}")
         });
         let fields = [
             ("corrupt-member-ids", blamed.iter().map(hex).collect::<Vec<_>>().join(",")),
@@ -212,8 +229,8 @@ impl Member {
                 member_id,
                 alarm: pb::AlarmType::Corrupt as i32,
             };
-            if let Err(refusal) = self.propose_by(Command::Alarm(alarm), None).await {
-                let fields = [("error", refusal.text.to_owned())];
+            if let Err(error) = self.propose_by(Command::Alarm(alarm), None).await {
+                let fields = [("error", error.text.to_owned())];
                 self.shared.log(Level::Warn, "failed to raise the alarm CORRUPT", &fields);
                 return false;
             }
@@ -229,40 +246,40 @@ fn every(period: Duration) -> Interval {
 }
 
 /// What a member compares before it starts.
-pub(in crate::member) struct AboutToStart {
+pub(in crate::member) struct StartupCheck {
     member_id: MemberId,
     cluster_id: ClusterId,
     at_start: AtStart,
-    patience: Duration,
+    timeout: Duration,
     reader: Reader,
-    reach: Reach,
-    peers: Vec<Asked>,
+    dialer: PeerDialer,
+    peers: Vec<PeerAddress>,
 }
 
-impl AboutToStart {
+impl StartupCheck {
     /// Returns `None` if there is nothing to compare: the member is alone, or has applied nothing yet.
-    pub(in crate::member) fn new(opened: &Opened) -> Option<AboutToStart> {
+    pub(in crate::member) fn new(opened: &OpenMember) -> Option<StartupCheck> {
         let (config, booted) = (&opened.config, &opened.booted);
         let at_start = config.compare.at_start;
-        let patience = match at_start {
+        let timeout = match at_start {
             AtStart::Never => return None,
-            AtStart::Majority => START_PATIENCE,
+            AtStart::Majority => START_TIMEOUT,
             AtStart::Anyone => {
                 Duration::from_millis(request_timeout_ms(config.heartbeat_ms, config.election_ms))
             }
         };
         let (member_id, cluster_id) = (booted.member_id, booted.cluster_id);
         let cluster = booted.state.cluster();
-        let peers = others(cluster, member_id.0);
+        let peers = other_members(cluster, member_id.0);
         let is_member = cluster.members.get(member_id.0).is_some();
         let reader = booted.state.reader();
-        (is_member && !peers.is_empty()).then_some(AboutToStart {
+        (is_member && !peers.is_empty()).then_some(StartupCheck {
             member_id,
             cluster_id,
             at_start,
-            patience,
+            timeout,
             reader,
-            reach: config.reach.clone(),
+            dialer: config.reach.clone(),
             peers,
         })
     }
@@ -294,33 +311,33 @@ impl AboutToStart {
             }
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         };
-        let question = Question {
-            reach: self.reach,
+        let query = HashQuery {
+            reach: self.dialer,
             cluster: self.cluster_id,
             own: self.member_id,
             revision: own.hash_revision,
-            which: Which::Anew,
-            patience: self.patience,
+            which: HashKind::Anew,
+            patience: self.timeout,
         };
-        let mut answers = Vec::new();
-        for (id, answer) in question.ask(&self.peers).await {
-            if let Err(error) = &answer {
+        let mut peer_hashes = Vec::new();
+        for (id, response) in query.fetch(&self.peers).await {
+            if let Err(error) = &response {
                 let fields = [("remote-peer-id", format!("{id:x}")), ("error", error.clone())];
                 log(Level::Warn, "a peer told no hash to compare with", &fields);
             }
-            answers.push((id, answer.ok()));
+            peer_hashes.push((id, response.ok()));
         }
-        let verdict = judge_start(&own, &answers, strict);
-        let differs_from: Vec<String> = verdict.differs_from.iter().map(|id| format!("{id:x}")).collect();
+        let decision = compare_at_start(&own, &peer_hashes, strict);
+        let differs_from: Vec<String> = decision.differs_from.iter().map(|id| format!("{id:x}")).collect();
         let differs_from = differs_from.join(", ");
-        if verdict.refuses {
+        if decision.refuses {
             return Err(StartError::Diverged {
                 member_id: self.member_id,
                 differs_from,
                 revision: own.hash_revision,
             });
         }
-        if verdict.differs_from.is_empty() {
+        if decision.differs_from.is_empty() {
             log(Level::Info, "initial corruption checking passed; no corruption", &[]);
         } else {
             let fields = [("peers", differs_from), ("revision", own.hash_revision.to_string())];

@@ -9,7 +9,7 @@ use cairn_core::replica::Input;
 use std::time::Duration;
 
 /// How long this member waits for another one.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
 
 impl Member {
@@ -24,12 +24,12 @@ impl Member {
             }
         };
         tokio::select! {
-            _ = tokio::time::timeout(PATIENCE, known) => {}
+            _ = tokio::time::timeout(PEER_TIMEOUT, known) => {}
             _ = shared.wait_ended() => return,
         }
         if !self.has_peers() {
             // A member that is alone starts an election at once.
-            return self.say_ticks(
+            return self.log_ticks(
                 "started as single-node; fast-forwarding election ticks",
                 election_ticks.saturating_sub(1),
             );
@@ -44,16 +44,16 @@ impl Member {
             }
         };
         tokio::select! {
-            connected = tokio::time::timeout(PATIENCE, connected) => if connected.is_err() { return },
+            connected = tokio::time::timeout(PEER_TIMEOUT, connected) => if connected.is_err() { return },
             _ = shared.wait_ended() => return,
         }
         let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });
-        self.say_ticks("initialized peer connections; fast-forwarding election ticks", ticks);
+        self.log_ticks("initialized peer connections; fast-forwarding election ticks", ticks);
         // A closed queue means that the member ends.
         shared.queues.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
     }
 
-    fn say_ticks(&self, message: &str, ticks: u64) {
+    fn log_ticks(&self, message: &str, ticks: u64) {
         let config = &self.shared.config;
         let fields = [
             ("local-member-id", self.shared.member_id.to_string()),

@@ -9,7 +9,7 @@
 
 use crate::{
     member::{
-        Caller, Member, Refusal,
+        Caller, Member, RpcError,
         auth::wall_s,
         config::Level,
         peers::members,
@@ -24,10 +24,10 @@ use cairn_core::{
     MemberId, RETRY_ELSEWHERE,
     replica::{
         Input, Proposal,
-        conf::{ConfChange, Kind},
+        conf::{ChangeKind, ConfChange},
         log::EntryKind,
     },
-    state::{Applied, Carried, reconfig::Seen},
+    state::{ApplyResult, ProposalContext, reconfig::ClusterHealth},
 };
 use cairn_proto::{
     errors, etcdserverpb as pb,
@@ -42,25 +42,25 @@ use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
 /// Time for the leader to apply what is committed before it judges a learner (CL-8).
-const APPLY_PATIENCE: Duration = Duration::from_secs(1);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const APPLY_POLL: Duration = Duration::from_millis(5);
 /// A learner with less than this share of the leader's log is not in sync (CL-8).
 const READY_PERCENT: u64 = 90;
 
 impl Member {
-    pub async fn member_add(&self, r: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, Refusal> {
-        let mut urls: Vec<String> = r.peer_urls.iter().map(|url| printed(url.trim())).collect();
+    pub async fn member_add(&self, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, RpcError> {
+        let mut urls: Vec<String> = request.peer_urls.iter().map(|url| printed(url.trim())).collect();
         if urls.is_empty() || urls.iter().any(|url| check_announced(url).is_err()) {
             return Err(errors::MEMBER_BAD_URLS);
         }
         // In the log 0 means no limit, so a member that allows no learners refuses them here.
-        if r.is_learner && self.shared.config.learners_max == 0 {
+        if request.is_learner && self.shared.config.learners_max == 0 {
             return Err(errors::TOO_MANY_LEARNERS);
         }
         urls.sort_unstable();
         let id = MemberId::when_added(&urls, wall_s()).0;
-        let kind = if r.is_learner { Kind::AddLearner } else { Kind::AddVoter };
-        self.check_can_answer().await?;
+        let kind = if request.is_learner { ChangeKind::AddLearner } else { ChangeKind::AddVoter };
+        self.check_can_respond().await?;
         self.check_quorum("add", kind, id)?;
         let members = self.change(kind, id, Some(urls)).await?;
         let member = members.iter().find(|member| member.id == id).cloned();
@@ -69,38 +69,38 @@ impl Member {
 
     pub async fn member_remove(
         &self,
-        r: pb::MemberRemoveRequest,
-    ) -> Result<pb::MemberRemoveResponse, Refusal> {
-        self.check_can_answer().await?;
-        self.check_quorum("remove", Kind::Remove, r.id)?;
-        let members = self.change(Kind::Remove, r.id, None).await?;
+        request: pb::MemberRemoveRequest,
+    ) -> Result<pb::MemberRemoveResponse, RpcError> {
+        self.check_can_respond().await?;
+        self.check_quorum("remove", ChangeKind::Remove, request.id)?;
+        let members = self.change(ChangeKind::Remove, request.id, None).await?;
         Ok(pb::MemberRemoveResponse { header: Some(self.cluster_header()), members })
     }
 
     /// Changes the URLs of a member. Text that is no URL is accepted too (CL-6).
     pub async fn member_update(
         &self,
-        r: pb::MemberUpdateRequest,
-    ) -> Result<pb::MemberUpdateResponse, Refusal> {
-        self.check_can_answer().await?;
-        let members = self.change(Kind::Update, r.id, Some(r.peer_urls)).await?;
+        request: pb::MemberUpdateRequest,
+    ) -> Result<pb::MemberUpdateResponse, RpcError> {
+        self.check_can_respond().await?;
+        let members = self.change(ChangeKind::Update, request.id, Some(request.peer_urls)).await?;
         Ok(pb::MemberUpdateResponse { header: Some(self.cluster_header()), members })
     }
 
     /// Promotes a learner. The leader judges whether the learner is in sync (CL-7).
     pub async fn member_promote(
         &self,
-        r: pb::MemberPromoteRequest,
-    ) -> Result<pb::MemberPromoteResponse, Refusal> {
-        self.check_can_answer().await?;
+        request: pb::MemberPromoteRequest,
+    ) -> Result<pb::MemberPromoteResponse, RpcError> {
+        self.check_can_respond().await?;
         let promoting = async {
             loop {
                 let alone = !self.has_peers();
                 let promoted = if self.leads() || alone {
-                    Some(self.promote_here(r.id).await)
+                    Some(self.promote_here(request.id).await)
                         .filter(|done| alone || *done != Err(errors::NOT_LEADER))
                 } else {
-                    self.promote_at_leader(r.id).await
+                    self.promote_at_leader(request.id).await
                 };
                 if let Some(done) = promoted {
                     return done;
@@ -108,23 +108,23 @@ impl Member {
                 tokio::time::sleep(RETRY).await;
             }
         };
-        let patience = Duration::from_millis(self.shared.config.request_timeout_ms());
+        let request_timeout = Duration::from_millis(self.shared.config.request_timeout_ms());
         let members = tokio::select! {
-            members = timeout(patience, promoting) => members.unwrap_or(Err(errors::TIMEOUT))?,
+            members = timeout(request_timeout, promoting) => members.unwrap_or(Err(errors::TIMEOUT))?,
             _ = self.shared.wait_ended() => return Err(errors::STOPPED),
         };
         Ok(pb::MemberPromoteResponse { header: Some(self.cluster_header()), members })
     }
 
     /// Promotes a learner on the leader (CL-8).
-    pub(in crate::member) async fn promote_here(&self, id: u64) -> Result<Vec<pb::Member>, Refusal> {
+    pub(in crate::member) async fn promote_here(&self, id: u64) -> Result<Vec<pb::Member>, RpcError> {
         let done = self.promote_if_ready(id).await;
         let raft = &self.shared.raft;
         match &done {
             Ok(_) => drop(raft.learners_promoted.fetch_add(1, Ordering::Relaxed)),
-            Err(refusal) => {
+            Err(error) => {
                 let mut refused = raft.promotions_refused.lock().expect("nothing fails under this lock");
-                *refused.entry(refusal.text).or_default() += 1;
+                *refused.entry(error.text).or_default() += 1;
             }
         }
         done
@@ -136,7 +136,7 @@ impl Member {
         refused.iter().map(|(text, count)| (*text, *count)).collect()
     }
 
-    async fn promote_if_ready(&self, id: u64) -> Result<Vec<pb::Member>, Refusal> {
+    async fn promote_if_ready(&self, id: u64) -> Result<Vec<pb::Member>, RpcError> {
         self.wait_applied().await?;
         let progress = self.progress().await?;
         let matched = |id: u64| progress.iter().find(|(peer, _)| *peer == id).map(|(_, matched)| *matched);
@@ -147,12 +147,12 @@ impl Member {
             self.shared.log(Level::Error, "rejecting promote learner: learner is not ready", &fields);
             return Err(errors::LEARNER_NOT_READY);
         }
-        self.check_quorum("promote", Kind::Promote, id)?;
-        self.change(Kind::Promote, id, None).await
+        self.check_quorum("promote", ChangeKind::Promote, id)?;
+        self.change(ChangeKind::Promote, id, None).await
     }
 
     /// Asks the leader to promote a learner. Returns `None` if another leader may answer soon.
-    async fn promote_at_leader(&self, id: u64) -> Option<Result<Vec<pb::Member>, Refusal>> {
+    async fn promote_at_leader(&self, id: u64) -> Option<Result<Vec<pb::Member>, RpcError>> {
         let leader = self.shared.raft.leader.load(Ordering::Acquire);
         let token = match &self.caller {
             // Only a leader with an older build needs the token. Newer ones trust this member to have checked its
@@ -160,16 +160,16 @@ impl Member {
             Caller::Token(token) if !self.shared.peers.names_itself(leader) => Some(token.as_str()),
             _ => None,
         };
-        let names = self.shared.names_to(leader);
+        let names = self.shared.identity_for(leader);
         for url in self.shared.peers.urls_of(leader) {
-            let reach = &self.shared.config.reach;
-            let Ok(answer) = members::ask_to_promote_as(reach, &url, Some(names), id, token).await else {
+            let dialer = &self.shared.config.reach;
+            let Ok(response) = members::request_promotion(dialer, &url, Some(names), id, token).await else {
                 continue;
             };
-            let text = String::from_utf8_lossy(&answer.body);
-            match answer.status {
+            let text = String::from_utf8_lossy(&response.body);
+            match response.status {
                 StatusCode::OK => {
-                    if let Some(members) = members::parse(&answer.body) {
+                    if let Some(members) = members::parse(&response.body) {
                         return Some(Ok(members));
                     }
                 }
@@ -184,7 +184,7 @@ impl Member {
         None
     }
 
-    async fn wait_applied(&self) -> Result<(), Refusal> {
+    async fn wait_applied(&self) -> Result<(), RpcError> {
         let raft = &self.shared.raft;
         let committed = raft.committed.load(Ordering::Acquire);
         let applied = async {
@@ -192,19 +192,19 @@ impl Member {
                 tokio::time::sleep(APPLY_POLL).await;
             }
         };
-        timeout(APPLY_PATIENCE, applied).await.map_err(|_| errors::TIMEOUT_WAIT_APPLIED_INDEX)
+        timeout(APPLY_TIMEOUT, applied).await.map_err(|_| errors::TIMEOUT_WAIT_APPLIED_INDEX)
     }
 
     /// Returns how much of the log each member is known to have. The list is empty if this member does not lead.
-    pub(crate) async fn progress(&self) -> Result<Vec<(u64, u64)>, Refusal> {
-        let (to, answer) = oneshot::channel();
-        if self.shared.queues.replica.push(ReplicaMessage::AskProgress(to)).is_err() {
+    pub(crate) async fn progress(&self) -> Result<Vec<(u64, u64)>, RpcError> {
+        let (to, response) = oneshot::channel();
+        if self.shared.queues.replica.push(ReplicaMessage::GetProgress(to)).is_err() {
             return Err(RETRY_ELSEWHERE);
         }
-        answer.await.map_err(|_| RETRY_ELSEWHERE)
+        response.await.map_err(|_| RETRY_ELSEWHERE)
     }
 
-    fn check_quorum(&self, what: &str, kind: Kind, id: u64) -> Result<(), Refusal> {
+    fn check_quorum(&self, what: &str, kind: ChangeKind, id: u64) -> Result<(), RpcError> {
         let shared = &self.shared;
         if !shared.config.strict_reconfig {
             return Ok(());
@@ -215,10 +215,11 @@ impl Member {
             Some(now.saturating_duration_since(since).as_millis() as u64)
         };
         let cluster = shared.cluster();
-        let seen = Seen { members: &cluster.members, own: shared.member_id.0, connected_ms: &connected_ms };
-        seen.check(kind, id).inspect_err(|refusal| {
+        let seen =
+            ClusterHealth { members: &cluster.members, own: shared.member_id.0, connected_ms: &connected_ms };
+        seen.check(kind, id).inspect_err(|error| {
             let text = format!("rejecting member {what} request; not enough healthy members");
-            let fields = [("member-id", format!("{id:x}")), ("error", refusal.text.to_owned())];
+            let fields = [("member-id", format!("{id:x}")), ("error", error.text.to_owned())];
             shared.log(Level::Warn, &text, &fields);
         })
     }
@@ -227,17 +228,17 @@ impl Member {
     /// wait (CL-12).
     async fn change(
         &self,
-        kind: Kind,
+        kind: ChangeKind,
         member_id: u64,
         urls: Option<Vec<String>>,
-    ) -> Result<Vec<pb::Member>, Refusal> {
+    ) -> Result<Vec<pb::Member>, RpcError> {
         self.check_root_now().await?;
         let shared = &self.shared;
         if shared.life.stopping.load(Ordering::Acquire) {
             return Err(RETRY_ELSEWHERE);
         }
         let member = urls.map(|peer_urls| {
-            let attributes = RaftAttributes { peer_urls, is_learner: kind == Kind::AddLearner };
+            let attributes = RaftAttributes { peer_urls, is_learner: kind == ChangeKind::AddLearner };
             Record { id: member_id, raft_attributes: Some(attributes), member_attributes: None }
         });
         let request_id = shared.writes.ids.draw();
@@ -248,10 +249,10 @@ impl Member {
             return Err(errors::REQUEST_TOO_LARGE);
         }
         let permit = shared.writes.admission.enter(self.client, data.len(), 0).await?;
-        let (to, answer) = oneshot::channel();
-        let answer_to =
+        let (to, response) = oneshot::channel();
+        let reply_to =
             ReplyTo::Client { to, permit, runtime: Handle::current(), stopwatch: Stopwatch::current() };
-        let carried = Carried { command: None, by: None, answer: answer_to };
+        let carried = ProposalContext { command: None, by: None, answer: reply_to };
         let kind = EntryKind::ConfChangeV2;
         let proposal = Proposal { id: request_id, kind, leader_only: false, data, carried };
         if shared.queues.replica.push(Input::Propose(vec![proposal]).into()).is_err() {
@@ -259,11 +260,11 @@ impl Member {
         }
         let started = Instant::now();
         // The sender was dropped without an answer: the member ended.
-        let answered = answer.await.unwrap_or(Err(errors::STOPPED));
-        let why =
-            |refusal: Refusal| if refusal == errors::TIMEOUT { self.why_late(started) } else { refusal };
-        match answered.map_err(why)? {
-            Applied::Members(members) => Ok(members.iter().map(record).collect()),
+        let result = response.await.unwrap_or(Err(errors::STOPPED));
+        let explain =
+            |error: RpcError| if error == errors::TIMEOUT { self.timeout_error(started) } else { error };
+        match result.map_err(explain)? {
+            ApplyResult::Members(members) => Ok(members.iter().map(record).collect()),
             other => unreachable!("a change of the membership came to {other:?}"),
         }
     }

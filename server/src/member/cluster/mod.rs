@@ -6,8 +6,8 @@
 //! Never     opens a connection: `peers` does.
 
 pub(super) mod compare;
+pub(super) mod events;
 pub(super) mod first_election;
 pub(super) mod membership;
-pub(super) mod news;
 pub(super) mod removed;
 pub(super) mod version;

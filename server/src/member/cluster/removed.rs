@@ -8,7 +8,7 @@
 //!           and which needs the vote of the member that ended.
 //! Never     decides who is a member.
 
-use crate::member::shared::Shared;
+use crate::member::shared::SharedState;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -19,14 +19,14 @@ use std::{
 
 /// The removals of this run. See the module.
 #[derive(Default)]
-pub(in crate::member) struct Removals {
+pub(in crate::member) struct RemovalLog {
     /// The index of each removal, by member. A removal that is not here was applied by an earlier run, and its commit
     /// is durable.
     at: Mutex<BTreeMap<u64, u64>>,
     durable_commit: AtomicU64,
 }
 
-impl Removals {
+impl RemovalLog {
     /// Notes that the entry at `index` removed a member.
     pub fn applied(&self, member_id: u64, index: u64) {
         self.at.lock().expect("nothing fails under this lock").insert(member_id, index);
@@ -52,7 +52,7 @@ impl Removals {
 
 /// What another node is to the cluster, as far as this member has applied changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::member) enum Standing {
+pub(in crate::member) enum NodeStatus {
     /// A member. Also a removed one that may not learn of its removal yet: this member treats it as before.
     Member,
     /// A removed member that has to learn of its removal.
@@ -61,17 +61,17 @@ pub(in crate::member) enum Standing {
     Unknown,
 }
 
-impl Shared {
-    pub fn standing_of(&self, member_id: u64) -> Standing {
+impl SharedState {
+    pub fn node_status(&self, member_id: u64) -> NodeStatus {
         let cluster = self.cluster();
         if cluster.members.get(member_id).is_some() {
-            Standing::Member
+            NodeStatus::Member
         } else if !cluster.members.is_removed(member_id) {
-            Standing::Unknown
+            NodeStatus::Unknown
         } else if self.cluster.removals.is_durable(member_id) {
-            Standing::Removed
+            NodeStatus::Removed
         } else {
-            Standing::Member
+            NodeStatus::Member
         }
     }
 }
@@ -82,8 +82,8 @@ mod tests {
 
     // rule: CL-5
     #[test]
-    fn a_removal_is_told_once_its_commit_is_durable_here() {
-        let removals = Removals::default();
+    fn a_removal_is_reported_once_its_commit_is_durable_here() {
+        let removals = RemovalLog::default();
         assert!(removals.is_durable(7), "of an earlier run");
         assert!(removals.durable(11).is_empty());
         removals.applied(7, 12);

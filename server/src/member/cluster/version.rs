@@ -8,13 +8,13 @@
 //! Never     decides about a version: `cairn_core::version` does, and apply checks that again.
 
 use crate::member::{
-    Member, Refusal,
+    Member, RpcError,
     config::Level,
     peers::{
-        hashes::others,
-        versions::{Told, ask_all},
+        hashes::other_members,
+        versions::{PeerVersions, fetch_all_versions},
     },
-    shared::{CheckpointMessage, Shared},
+    shared::{CheckpointMessage, SharedState},
 };
 use cairn_core::{Command, Version, state::ClusterView, version::decide};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
@@ -29,21 +29,21 @@ use tokio::{
 };
 
 /// How often a leader checks the members' versions (VE-2).
-const LOOK: Duration = Duration::from_secs(4);
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// Time for a member to report its version.
-const PATIENCE: Duration = Duration::from_secs(1);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Stores of earlier versions do not record their version (VE-4).
-const TOLD_SINCE: Version = Version::new(3, 6);
+const STORAGE_VERSION_SINCE: Version = Version::new(3, 6);
 
 /// What a member knows about versions in addition to what is applied.
 #[derive(Default)]
-pub(in crate::member) struct Versions {
+pub(in crate::member) struct StorageVersion {
     storage: Mutex<Option<Version>>,
     /// The cluster's version or its downgrade changed.
     changed: Notify,
 }
 
-impl Versions {
+impl StorageVersion {
     /// Returns the version that the store is ready for.
     pub fn storage(&self) -> Option<Version> {
         *self.storage.lock().expect("nothing fails under this lock")
@@ -54,9 +54,9 @@ impl Versions {
     }
 }
 
-impl Shared {
+impl SharedState {
     /// Follows the cluster's version as it is applied. For a higher version the store needs no change.
-    pub(in crate::member) fn note_version(&self, before: &ClusterView, now: &ClusterView) {
+    pub(in crate::member) fn update_version(&self, before: &ClusterView, now: &ClusterView) {
         #[cfg(feature = "next")]
         if before.next_number != now.next_number {
             let fields = [("number", now.next_number.to_string())];
@@ -77,7 +77,7 @@ impl Shared {
                 fields.push(("cluster-version", version.short()));
                 self.log(Level::Info, "set initial cluster version", &fields);
             }
-            if version >= TOLD_SINCE
+            if version >= STORAGE_VERSION_SINCE
                 && self.cluster.versions.storage().is_none_or(|storage| storage < version)
             {
                 self.cluster.versions.set_storage(version);
@@ -97,26 +97,26 @@ impl Member {
     ///
     /// # Errors
     /// If the version is invalid, if it is not the one below the cluster's, or if a downgrade is under way.
-    pub async fn downgrade(&self, r: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, Refusal> {
+    pub async fn downgrade(&self, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, RpcError> {
         self.check_root_now().await?;
-        let action = DowngradeAction::try_from(r.action).map_err(|_| errors::UNKNOWN_METHOD)?;
+        let action = DowngradeAction::try_from(request.action).map_err(|_| errors::UNKNOWN_METHOD)?;
         match action {
-            DowngradeAction::Validate => self.admit_downgrade(&r.version).await.map(drop)?,
+            DowngradeAction::Validate => self.admit_downgrade(&request.version).await.map(drop)?,
             DowngradeAction::Enable => {
-                let target = self.admit_downgrade(&r.version).await.inspect_err(|refusal| {
-                    let fields = [("error", refusal.text.to_owned())];
+                let target = self.admit_downgrade(&request.version).await.inspect_err(|error| {
+                    let fields = [("error", error.text.to_owned())];
                     self.shared.log(Level::Warn, "reject downgrade request", &fields);
                 })?;
                 self.set_downgrade(Some(target)).await?;
             }
             DowngradeAction::Cancel => {
                 // Apply decides in the order of the log whether a downgrade is under way.
-                if let Err(refusal) = self.set_downgrade(None).await {
-                    let fields = [("error", refusal.text.to_owned())];
+                if let Err(error) = self.set_downgrade(None).await {
+                    let fields = [("error", error.text.to_owned())];
                     self.shared.log(Level::Error, "failed to cancel downgrade", &fields);
                     // The caller must not take a downgrade for cancelled because this member stops.
-                    if matches!(refusal, errors::STOPPED | cairn_core::RETRY_ELSEWHERE) {
-                        return Err(refusal);
+                    if matches!(error, errors::STOPPED | cairn_core::RETRY_ELSEWHERE) {
+                        return Err(error);
                     }
                 }
             }
@@ -125,7 +125,7 @@ impl Member {
         Ok(pb::DowngradeResponse { header: Some(self.header()), version })
     }
 
-    async fn admit_downgrade(&self, text: &str) -> Result<Version, Refusal> {
+    async fn admit_downgrade(&self, text: &str) -> Result<Version, RpcError> {
         let target = Version::parse(text).ok_or(errors::WRONG_DOWNGRADE_VERSION_FORMAT)?;
         if self.shared.cluster().version.is_none() {
             return Err(errors::CLUSTER_VERSION_UNAVAILABLE);
@@ -135,7 +135,7 @@ impl Member {
         Ok(target)
     }
 
-    async fn set_downgrade(&self, target: Option<Version>) -> Result<(), Refusal> {
+    async fn set_downgrade(&self, target: Option<Version>) -> Result<(), RpcError> {
         let ver = target.map(|target| target.to_string()).unwrap_or_default();
         let set = membershippb::DowngradeInfoSetRequest { enabled: target.is_some(), ver };
         self.propose_by(Command::Downgrade(set), None).await.map(drop)
@@ -148,7 +148,7 @@ impl Member {
 
     async fn keep_version(&self) {
         let shared = &self.shared;
-        let mut due = every(LOOK);
+        let mut due = every(CHECK_INTERVAL);
         let mut led = shared.life.ready.subscribe();
         loop {
             tokio::select! {
@@ -192,7 +192,7 @@ impl Member {
             return;
         }
         let (to, done) = oneshot::channel();
-        if shared.queues.checkpointer.push(CheckpointMessage::CheckpointForGood(to)).is_ok()
+        if shared.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)).is_ok()
             && done.await.is_ok()
         {
             shared.cluster.versions.set_storage(version);
@@ -204,13 +204,13 @@ impl Member {
     /// Proposes a new version for the cluster, if it needs one.
     pub(in crate::member) async fn decide_version(&self) {
         let cluster = self.shared.cluster();
-        let told = self.versions_of_all().await;
-        let least = told.iter().copied().min().flatten();
+        let versions = self.versions_of_all().await;
+        let least = versions.iter().copied().min().flatten();
         let Some(version) = decide(cluster.version, cluster.downgrade, least) else { return };
         let set = membershippb::ClusterVersionSetRequest { ver: version.to_string() };
         // Another leader may have decided meanwhile.
-        if let Err(refusal) = self.propose_by(Command::ClusterVersion(set), None).await {
-            let fields = [("version", version.short()), ("error", refusal.text.to_owned())];
+        if let Err(error) = self.propose_by(Command::ClusterVersion(set), None).await {
+            let fields = [("version", version.short()), ("error", error.text.to_owned())];
             self.shared.log(Level::Warn, "failed to update cluster version", &fields);
         }
     }
@@ -219,16 +219,16 @@ impl Member {
     /// not report one.
     async fn versions_of_all(&self) -> Vec<Option<Version>> {
         let shared = &self.shared;
-        let peers = others(&shared.cluster(), shared.member_id.0);
-        let told = ask_all(&shared.config.reach, &peers, PATIENCE).await;
-        let of = |(id, told): (u64, Option<Told>)| {
-            if told.is_none() {
+        let peers = other_members(&shared.cluster(), shared.member_id.0);
+        let versions = fetch_all_versions(&shared.config.reach, &peers, VERSION_TIMEOUT).await;
+        let server_version = |(id, versions): (u64, Option<PeerVersions>)| {
+            if versions.is_none() {
                 let fields = [("remote-member-id", format!("{id:x}"))];
                 shared.log(Level::Debug, "failed to get version", &fields);
             }
-            told.map(|told| told.server)
+            versions.map(|versions| versions.server)
         };
-        std::iter::once(Some(Version::OWN)).chain(told.into_iter().map(of)).collect()
+        std::iter::once(Some(Version::OWN)).chain(versions.into_iter().map(server_version)).collect()
     }
 
     /// Ends a downgrade once all members run the lower version (VE-8).
@@ -246,8 +246,8 @@ impl Member {
             if self.versions_of_all().await.iter().all(|version| *version == Some(target)) {
                 let fields = [("cluster-version", target.short())];
                 self.shared.log(Level::Info, "the cluster has been downgraded", &fields);
-                if let Err(refusal) = self.set_downgrade(None).await {
-                    let fields = [("error", refusal.text.to_owned())];
+                if let Err(error) = self.set_downgrade(None).await {
+                    let fields = [("error", error.text.to_owned())];
                     self.shared.log(Level::Warn, "failed to cancel downgrade", &fields);
                 }
             }

@@ -14,8 +14,8 @@ use crate::member::{
 };
 use cairn_core::{
     boot::BootError,
+    data_dir_owner::{self, UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG},
     repair::store_file,
-    whose::{self, UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG},
 };
 use cairn_engine::io::{FileLock, OpenHow, Vfs};
 use std::{
@@ -81,9 +81,9 @@ impl Member {
     ///
     /// # Errors
     /// If another process uses the directory, or the disk fails.
-    pub fn give_up_data(config: &MemberConfig) -> Result<(), StartError> {
+    pub fn clear_data_dir(config: &MemberConfig) -> Result<(), StartError> {
         let dir = DataDir::take(config)?;
-        whose::give_up(&*config.options.vfs, &dir.member, &dir.wal)
+        data_dir_owner::abandon(&*config.options.vfs, &dir.member, &dir.wal)
             .map_err(|error| BootError::from(error).into())
     }
 }

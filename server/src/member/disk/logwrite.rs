@@ -52,7 +52,12 @@ impl LogWrite {
     }
 
     /// Returns a write that has waited longer than `limit`, but only the first time.
-    pub fn judge(&self, now: Instant, limit: Duration, file: impl FnOnce() -> PathBuf) -> Option<HungWrite> {
+    pub fn detect_hang(
+        &self,
+        now: Instant,
+        limit: Duration,
+        file: impl FnOnce() -> PathBuf,
+    ) -> Option<HungWrite> {
         let since = self.since();
         let late = since.filter(|since| now.duration_since(*since) > limit);
         let since = late.filter(|_| self.hung.borrow().is_none())?;
@@ -76,17 +81,17 @@ mod tests {
         const LIMIT: Duration = Duration::from_millis(1000);
         let begin = Instant::now();
         let write = LogWrite::default();
-        let judge = |ms| write.judge(begin + Duration::from_millis(ms), LIMIT, || "f".into());
-        assert_eq!(judge(5000), None, "nothing is written");
+        let detect_hang = |ms| write.detect_hang(begin + Duration::from_millis(ms), LIMIT, || "f".into());
+        assert_eq!(detect_hang(5000), None, "nothing is written");
         write.begin(begin);
-        assert_eq!(judge(1000), None, "not yet");
-        let hung = judge(1001).expect("late");
+        assert_eq!(detect_hang(1000), None, "not yet");
+        let hung = detect_hang(1001).expect("late");
         assert_eq!((&hung.file, hung.since), (&PathBuf::from("f"), begin));
-        assert_eq!(judge(1002), None, "told once");
+        assert_eq!(detect_hang(1002), None, "told once");
         assert_eq!(write.hung().borrow().as_ref(), Some(&hung));
         assert_eq!(write.end(), Some(hung));
         assert_eq!(*write.hung().borrow(), None);
-        assert_eq!(judge(9000), None);
+        assert_eq!(detect_hang(9000), None);
         write.begin(begin);
         assert_eq!(write.end(), None, "it never hung");
     }

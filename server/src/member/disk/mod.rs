@@ -5,8 +5,8 @@
 //! Holds     the promises at the top of each file.
 //! Never     writes the store or the log: the threads do.
 
-pub(super) mod aside;
 pub(super) mod datadir;
+pub(super) mod full;
 pub(super) mod logwrite;
 pub(super) mod quota;
 pub(super) mod reserve;

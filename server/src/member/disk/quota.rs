@@ -4,17 +4,17 @@
 //! Owns      the wait after a compaction until it is known what it freed, the end of alarms that end on their own,
 //!           and the warnings before the quota is reached.
 //! Holds     1. a refused write is not done;
-//!           2. a write that comes right after a compaction waits for the new room, for [`PATIENCE`] at most.
+//!           2. a write that comes right after a compaction waits for the new room, for [`RECLAIM_TIMEOUT`] at most.
 //! Never     counts room that can be used again: `Db::held_bytes` leaves it out.
 
 use crate::member::{
-    Member, Refusal,
+    Member, RpcError,
     config::Level,
-    shared::{CheckpointMessage, ReplyTo, Shared},
+    shared::{CheckpointMessage, ReplyTo, SharedState},
 };
 use cairn_core::{
     Command,
-    quota::{Usage, Warnings, alarms_over},
+    quota::{QuotaUsage, Warnings, alarms_over},
 };
 use cairn_mvcc::Share;
 use cairn_proto::{errors, etcdserverpb as pb};
@@ -28,7 +28,7 @@ use std::{
 use tokio::sync::watch;
 
 /// How long a write waits for the room that a compaction makes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many prefixes a warning names.
 const PREFIXES: usize = 3;
 /// Changes take more room in the overlays than in the file. If the overlays have more than this part of the quota,
@@ -40,7 +40,7 @@ const END_RETRY: Duration = Duration::from_secs(2);
 
 /// What a member knows about its quota. See the module.
 #[derive(Default)]
-pub(in crate::member) struct Quota {
+pub(in crate::member) struct QuotaState {
     /// Since when room is being made.
     reclaiming: Mutex<Option<Instant>>,
     /// The state's thread has purged everything that was compacted. False until it has looked for the first time.
@@ -48,10 +48,10 @@ pub(in crate::member) struct Quota {
     /// An alarm is on that ends on its own.
     alarmed: AtomicBool,
     /// Changes whenever the checkpointer has checked how much room there is.
-    looked: watch::Sender<()>,
+    checked: watch::Sender<()>,
 }
 
-impl Quota {
+impl QuotaState {
     fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
         self.reclaiming.lock().expect("nothing fails under this lock")
     }
@@ -74,19 +74,19 @@ impl Quota {
     /// Notes whether an alarm is on that ends on its own.
     pub fn note_alarms(&self, ends_by_itself: bool) {
         self.alarmed.store(ends_by_itself, Ordering::Release);
-        self.looked.send_replace(());
+        self.checked.send_replace(());
     }
 }
 
-impl Shared {
+impl SharedState {
     /// Returns how much of its quota the store holds, or `None` without a quota.
-    pub fn usage(&self) -> Option<Usage> {
+    pub fn usage(&self) -> Option<QuotaUsage> {
         let quota_bytes = self.config.quota()?;
-        Some(Usage { held_bytes: self.disk.db.held_bytes(), quota_bytes })
+        Some(QuotaUsage { held_bytes: self.disk.db.held_bytes(), quota_bytes })
     }
 
     /// Returns whether the overlays take a large part of the quota.
-    fn overlay_counts(&self, usage: Usage) -> bool {
+    fn overlay_counts(&self, usage: QuotaUsage) -> bool {
         self.disk.db.overlay_bytes() > (usage.quota_bytes / OVERLAY_PART).max(OVERLAY_BYTES)
     }
 }
@@ -94,7 +94,7 @@ impl Shared {
 impl Member {
     /// Refuses a write that would exceed the quota, and raises the alarm if the store is full (ALARM-1, ALARM-2).
     /// etcd checks again at apply, and may then do a write that it refuses (ALARM-3). This member does not.
-    pub(in crate::member) async fn check_quota(&self, cost: u64) -> Result<(), Refusal> {
+    pub(in crate::member) async fn check_quota(&self, cost: u64) -> Result<(), RpcError> {
         let shared = &self.shared;
         if cost == 0 {
             return Ok(());
@@ -104,16 +104,16 @@ impl Member {
         if usage.admits(cost) && !shared.disk.quota.alarmed.load(Ordering::Acquire) {
             return Ok(());
         }
-        Box::pin(self.make_room(cost, usage)).await
+        Box::pin(self.reclaim_space(cost, usage)).await
     }
 
-    async fn make_room(&self, cost: u64, usage: Usage) -> Result<(), Refusal> {
+    async fn reclaim_space(&self, cost: u64, usage: QuotaUsage) -> Result<(), RpcError> {
         let shared = &self.shared;
         if !usage.admits(cost) && shared.overlay_counts(usage) {
             shared.disk.quota.lock().get_or_insert_with(Instant::now);
             shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
         }
-        self.wait_for_room(cost).await;
+        self.wait_for_space(cost).await;
         let Some(usage) = shared.usage().filter(|usage| !usage.admits(cost)) else {
             // If an alarm is still on, apply refuses the write.
             return Ok(());
@@ -129,16 +129,16 @@ impl Member {
     }
 
     /// Returns when the write fits and no alarm forbids it, or when no more room will come.
-    async fn wait_for_room(&self, cost: u64) {
-        let Quota { looked, alarmed, .. } = &self.shared.disk.quota;
-        let mut looked = looked.subscribe();
+    async fn wait_for_space(&self, cost: u64) {
+        let QuotaState { checked, alarmed, .. } = &self.shared.disk.quota;
+        let mut checked = checked.subscribe();
         let decided = async {
             loop {
                 let fits = self.shared.usage().is_none_or(|usage| usage.admits(cost));
                 let free = fits && !alarmed.load(Ordering::Acquire);
                 if free
                     || self.shared.disk.quota.reclaiming_since().is_none()
-                    || looked.changed().await.is_err()
+                    || checked.changed().await.is_err()
                 {
                     return;
                 }
@@ -146,13 +146,13 @@ impl Member {
         };
         tokio::select! {
             // After too long a wait the caller decides by the current figures.
-            _ = tokio::time::timeout(PATIENCE, decided) => {}
+            _ = tokio::time::timeout(RECLAIM_TIMEOUT, decided) => {}
             _ = self.shared.wait_ended() => {}
         }
     }
 }
 
-impl Shared {
+impl SharedState {
     /// Returns the command that raises this member's own alarm.
     pub fn nospace_alarm(&self) -> Command {
         let member_id = self.member_id.0;
@@ -172,33 +172,33 @@ impl Shared {
 
 /// Looks after the quota from the checkpointer's thread, which is the first to know what is free.
 #[derive(Default)]
-pub(in crate::member) struct Keeper {
+pub(in crate::member) struct QuotaMonitor {
     warnings: Warnings,
     /// When the end of an alarm was last proposed.
     ended: Option<Instant>,
 }
 
-impl Keeper {
+impl QuotaMonitor {
     /// Warns, ends alarms that are over, and wakes the writes that wait for room. Returns whether a write waits for a
     /// checkpoint.
-    pub fn look(&mut self, shared: &Shared) -> bool {
+    pub fn check(&mut self, shared: &SharedState) -> bool {
         let usage = shared.usage();
         if let Some(usage) = usage
             && let Some(percent) = self.warnings.next(usage)
         {
-            warn(shared, usage, percent);
+            log_usage(shared, usage, percent);
         }
-        let has_room = usage.is_none_or(|usage| !usage.is_full()) && !shared.disk.space.is_short();
-        self.end_alarms(shared, has_room);
-        shared.disk.quota.reclaiming_since().is_some() && reclaim(shared, usage, has_room)
+        let has_space = usage.is_none_or(|usage| !usage.is_full()) && !shared.disk.space.is_short();
+        self.end_alarms(shared, has_space);
+        shared.disk.quota.reclaiming_since().is_some() && reclaim(shared, usage, has_space)
     }
 
-    fn end_alarms(&mut self, shared: &Shared, has_room: bool) {
+    fn end_alarms(&mut self, shared: &SharedState, has_space: bool) {
         if self.ended.is_some_and(|at| at.elapsed() < END_RETRY) {
             return;
         }
         let leads = shared.raft.leads.load(Ordering::Acquire);
-        for member in alarms_over(&shared.cluster(), shared.member_id, leads, has_room) {
+        for member in alarms_over(&shared.cluster(), shared.member_id, leads, has_space) {
             shared.end_nospace(member);
             self.ended = Some(Instant::now());
         }
@@ -207,33 +207,33 @@ impl Keeper {
 
 /// Ends the wait for room once no more will come. Returns whether a checkpoint would make room that a write waits
 /// for.
-fn reclaim(shared: &Shared, usage: Option<Usage>, has_room: bool) -> bool {
+fn reclaim(shared: &SharedState, usage: Option<QuotaUsage>, has_space: bool) -> bool {
     let quota = &shared.disk.quota;
     let alarmed = quota.alarmed.load(Ordering::Acquire);
     let own = shared.cluster().alarms.is_on(shared.member_id.0, pb::AlarmType::Nospace);
     // If this member has room, it ends its own alarm through the log. Every other member judges its own.
-    let alarm_ends = alarmed && (has_room || !own);
+    let alarm_ends = alarmed && (has_space || !own);
     let folds =
         shared.disk.db.purges_waiting() > 0 || usage.is_some_and(|usage| shared.overlay_counts(usage));
     let more = alarm_ends || folds || !quota.purged.load(Ordering::Acquire);
-    let late = quota.reclaiming_since().is_some_and(|since| since.elapsed() > PATIENCE);
+    let late = quota.reclaiming_since().is_some_and(|since| since.elapsed() > RECLAIM_TIMEOUT);
     if late || !more {
         *quota.lock() = None;
     }
-    let wanted = alarmed || quota.looked.receiver_count() > 0;
-    quota.looked.send_replace(());
+    let wanted = alarmed || quota.checked.receiver_count() > 0;
+    quota.checked.send_replace(());
     folds && wanted && !late
 }
 
-fn warn(shared: &Shared, usage: Usage, percent: u64) {
-    let named = |share: Share| format!("{} ({}%)", share.prefix.escape_ascii(), share.percent);
+fn log_usage(shared: &SharedState, usage: QuotaUsage, percent: u64) {
+    let describe = |share: Share| format!("{} ({}%)", share.prefix.escape_ascii(), share.percent);
     // Damage is reported by the read that serves the damaged data.
     let heaviest = shared.reads.reader.heaviest_prefixes(PREFIXES).unwrap_or_default();
     let fields = [
         ("quota-percent", percent.to_string()),
         ("in-use-bytes", usage.held_bytes.to_string()),
         ("quota-backend-bytes", usage.quota_bytes.to_string()),
-        ("largest-prefixes", heaviest.into_iter().map(named).collect::<Vec<_>>().join(", ")),
+        ("largest-prefixes", heaviest.into_iter().map(describe).collect::<Vec<_>>().join(", ")),
         ("advice", "delete keys and compact, or raise --quota-backend-bytes".to_owned()),
     ];
     shared.log(Level::Warn, "the store nears its quota", &fields);

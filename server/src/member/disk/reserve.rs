@@ -45,14 +45,14 @@ const STAT_BLOCK_BYTES: u64 = 512;
 
 /// The part of a member that needs room.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::member) enum Taker {
+pub(in crate::member) enum SpaceUser {
     Log,
     Store,
 }
 
 /// What happens to the room that the store's file has beyond its wanted size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::member) enum Surplus {
+pub(in crate::member) enum SurplusPolicy {
     /// It stays for [`SHRINK_AFTER`].
     Keep,
     Free,
@@ -60,7 +60,7 @@ pub(in crate::member) enum Surplus {
 
 /// The reserve files of a member. See the module.
 #[derive(Debug)]
-pub(in crate::member) struct Reserves {
+pub(in crate::member) struct ReserveFiles {
     log: ReserveFile,
     store: ReserveFile,
     /// The wanted size of the log's file.
@@ -69,11 +69,11 @@ pub(in crate::member) struct Reserves {
     /// How often the present write of the log has found no room.
     log_failures: AtomicU32,
     /// Locked while a file changes its size.
-    sizing: Mutex<Sizing>,
+    sizing: Mutex<SizingState>,
 }
 
 #[derive(Debug)]
-struct Sizing {
+struct SizingState {
     /// The part of the store's file that the log may not take.
     checkpoint_bytes: u64,
     /// When the store's file was last needed at its present size.
@@ -82,16 +82,20 @@ struct Sizing {
     failed: bool,
 }
 
-impl Reserves {
+impl ReserveFiles {
     /// Measures the files that an earlier process left. `reserve_bytes` is the size of the member's reserve.
-    pub fn open(vfs: Arc<dyn Vfs>, dir: &DataDir, reserve_bytes: u64) -> Reserves {
-        Reserves {
+    pub fn open(vfs: Arc<dyn Vfs>, dir: &DataDir, reserve_bytes: u64) -> ReserveFiles {
+        ReserveFiles {
             log: ReserveFile::open(vfs.clone(), &dir.wal),
             store: ReserveFile::open(vfs, &dir.member),
             log_bytes: whole_pages((reserve_bytes / 2).min(LOG_BYTES_MAX)),
             starting: AtomicBool::new(true),
             log_failures: AtomicU32::new(0),
-            sizing: Mutex::new(Sizing { checkpoint_bytes: u64::MAX, needed: Instant::now(), failed: false }),
+            sizing: Mutex::new(SizingState {
+                checkpoint_bytes: u64::MAX,
+                needed: Instant::now(),
+                failed: false,
+            }),
         }
     }
 
@@ -117,26 +121,26 @@ impl Reserves {
 
     /// Brings the files to their sizes as far as the disk has room, the log's first. Returns an error other than a
     /// full disk, but only the first of a series.
-    pub fn fit(&self, store: StoreReserve, surplus: Surplus) -> Option<Error> {
+    pub fn fit(&self, store: StoreReserve, surplus: SurplusPolicy) -> Option<Error> {
         let mut sizing = self.sizing();
         sizing.checkpoint_bytes = store.checkpoint_bytes;
         let (wanted, held) = (store.bytes.next_multiple_of(PAGE_BYTES), self.store.measure());
         if wanted >= held {
             sizing.needed = Instant::now();
         }
-        let stays = surplus == Surplus::Keep && sizing.needed.elapsed() < SHRINK_AFTER;
+        let stays = surplus == SurplusPolicy::Keep && sizing.needed.elapsed() < SHRINK_AFTER;
         let store = if stays { wanted.max(held) } else { wanted };
         // The log's file may need the room that the store's file frees.
         let fitted = (self.store.resize(store.min(held)))
             .and_then(|()| self.log.resize(self.log_bytes))
             .and_then(|()| self.store.resize(store))
-            .and_then(|()| self.restore_start_room(&sizing));
+            .and_then(|()| self.restore_start_space(&sizing));
         let failed_before = std::mem::replace(&mut sizing.failed, fitted.is_err());
         fitted.err().filter(|_| !failed_before)
     }
 
     /// Fills the lower half of the log's file from the store's, as far as the next checkpoint can do without it.
-    fn restore_start_room(&self, sizing: &Sizing) -> Result<(), Error> {
+    fn restore_start_space(&self, sizing: &SizingState) -> Result<(), Error> {
         let missing = (self.log_bytes / 2).saturating_sub(self.log.held_bytes());
         let moved = whole_pages(missing.min(self.store.held_bytes().saturating_sub(sizing.checkpoint_bytes)));
         if moved == 0 {
@@ -156,14 +160,19 @@ impl Reserves {
     }
 
     /// Runs a call that needs `bytes` of the disk. If the disk is full, gives up the missing room and runs it again.
-    pub fn with_room<T>(&self, taker: Taker, bytes: u64, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub fn with_reserve<T>(
+        &self,
+        user: SpaceUser,
+        bytes: u64,
+        call: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
         let mut result = call();
         if !is_full(&result) {
             return result;
         }
         let sizing = self.sizing();
-        let (mut from_log, mut from_store) = self.available_bytes(taker, &sizing);
-        let beside = if taker == Taker::Log { &self.log } else { &self.store };
+        let (mut from_log, mut from_store) = self.available_bytes(user, &sizing);
+        let beside = if user == SpaceUser::Log { &self.log } else { &self.store };
         for _ in 0..TRIES_MAX {
             let missing =
                 bytes.saturating_sub(beside.free_bytes()).max(STEP_BYTES).next_multiple_of(PAGE_BYTES);
@@ -179,10 +188,10 @@ impl Reserves {
         result
     }
 
-    /// Returns how much `taker` may take now: from the log's file, and from the store's.
-    fn available_bytes(&self, taker: Taker, sizing: &Sizing) -> (u64, u64) {
+    /// Returns how much `user` may take now: from the log's file, and from the store's.
+    fn available_bytes(&self, user: SpaceUser, sizing: &SizingState) -> (u64, u64) {
         let (log, store) = (self.log.measure(), self.store.measure());
-        if taker == Taker::Store {
+        if user == SpaceUser::Store {
             return (0, store);
         }
         let upper_half = log.saturating_sub(self.log_bytes / 2);
@@ -198,7 +207,7 @@ impl Reserves {
         (from_log, store.saturating_sub(sizing.checkpoint_bytes).min(offer - from_log))
     }
 
-    fn sizing(&self) -> MutexGuard<'_, Sizing> {
+    fn sizing(&self) -> MutexGuard<'_, SizingState> {
         self.sizing.lock().expect("nothing panics under this lock")
     }
 }
@@ -251,7 +260,7 @@ impl ReserveFile {
     }
 
     fn known_free_bytes(&self) -> Option<u64> {
-        self.vfs.room(&self.dir).ok().flatten().map(|room| room.free_bytes)
+        self.vfs.room(&self.dir).ok().flatten().map(|space| space.free_bytes)
     }
 
     /// Gives the file this size, or as much of it as the disk has room for.

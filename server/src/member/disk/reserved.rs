@@ -7,10 +7,10 @@
 
 use super::{
     datadir::DataDir,
-    reserve::{Reserves, Taker},
+    reserve::{ReserveFiles, SpaceUser},
 };
 use cairn_core::repair::store_file;
-use cairn_engine::io::{FileLock, MapView, OpenHow, Room, VFile, Vfs};
+use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
 use std::{
     io::{self, IoSlice},
     path::{Path, PathBuf},
@@ -21,7 +21,7 @@ use std::{
 #[derive(Debug)]
 pub(in crate::member) struct ReservedVfs {
     inner: Arc<dyn Vfs>,
-    reserves: Arc<Reserves>,
+    reserves: Arc<ReserveFiles>,
     store_file: PathBuf,
     log_dir: PathBuf,
 }
@@ -29,33 +29,33 @@ pub(in crate::member) struct ReservedVfs {
 #[derive(Debug)]
 struct ReservedFile {
     inner: Arc<dyn VFile>,
-    reserves: Arc<Reserves>,
-    taker: Taker,
+    reserves: Arc<ReserveFiles>,
+    user: SpaceUser,
 }
 
 impl ReservedVfs {
-    pub fn new(inner: Arc<dyn Vfs>, reserves: Arc<Reserves>, dir: &DataDir) -> ReservedVfs {
+    pub fn new(inner: Arc<dyn Vfs>, reserves: Arc<ReserveFiles>, dir: &DataDir) -> ReservedVfs {
         ReservedVfs { inner, reserves, store_file: store_file(&dir.member), log_dir: dir.wal.clone() }
     }
 
-    fn taker_of(&self, path: &Path) -> Option<Taker> {
+    fn user_of(&self, path: &Path) -> Option<SpaceUser> {
         if path == self.store_file {
-            return Some(Taker::Store);
+            return Some(SpaceUser::Store);
         }
-        (path.parent() == Some(self.log_dir.as_path())).then_some(Taker::Log)
+        (path.parent() == Some(self.log_dir.as_path())).then_some(SpaceUser::Log)
     }
 }
 
 impl Vfs for ReservedVfs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
-        let Some(taker) = self.taker_of(path) else { return self.inner.open(path, how) };
-        let inner = self.reserves.with_room(taker, 0, || self.inner.open(path, how))?;
-        Ok(Arc::new(ReservedFile { inner, reserves: self.reserves.clone(), taker }))
+        let Some(user) = self.user_of(path) else { return self.inner.open(path, how) };
+        let inner = self.reserves.with_reserve(user, 0, || self.inner.open(path, how))?;
+        Ok(Arc::new(ReservedFile { inner, reserves: self.reserves.clone(), user }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let Some(taker) = self.taker_of(to) else { return self.inner.rename(from, to) };
-        self.reserves.with_room(taker, 0, || self.inner.rename(from, to))
+        let Some(user) = self.user_of(to) else { return self.inner.rename(from, to) };
+        self.reserves.with_reserve(user, 0, || self.inner.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -82,7 +82,7 @@ impl Vfs for ReservedVfs {
         self.inner.lock(path)
     }
 
-    fn room(&self, path: &Path) -> io::Result<Option<Room>> {
+    fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
         self.inner.room(path)
     }
 }
@@ -111,7 +111,7 @@ impl VFile for ReservedFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.inner.set_len(len)?;
         // A start cuts the unused end of the segment before its own.
-        if self.taker == Taker::Log {
+        if self.user == SpaceUser::Log {
             self.reserves.refill_log();
         }
         Ok(())
@@ -122,7 +122,7 @@ impl VFile for ReservedFile {
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        self.reserves.with_room(self.taker, bytes, || self.inner.allocate(offset, bytes))
+        self.reserves.with_reserve(self.user, bytes, || self.inner.allocate(offset, bytes))
     }
 
     fn punch(&self, offset: u64, bytes: u64) -> io::Result<()> {

@@ -9,7 +9,7 @@ use crate::{
     member::config::{Level, Observer},
     value::format_duration,
 };
-use cairn_engine::io::{FileLock, MapView, OpenHow, Room, VFile, Vfs};
+use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
 use std::{
     fmt,
     io::{self, IoSlice},
@@ -23,37 +23,37 @@ use std::{
 const SLOW: Duration = Duration::from_secs(1);
 
 /// A file system whose slow calls are logged.
-pub(in crate::member) struct Watched {
+pub(in crate::member) struct TimedVfs {
     inner: Arc<dyn Vfs>,
-    clock: Clock,
+    timer: CallTimer,
 }
 
-struct WatchedFile {
+struct TimedFile {
     inner: Arc<dyn VFile>,
     path: PathBuf,
-    clock: Clock,
+    timer: CallTimer,
 }
 
 /// Times calls and reports the slow ones.
 #[derive(Clone)]
-struct Clock {
+struct CallTimer {
     observer: Arc<dyn Observer>,
     slow: Duration,
 }
 
-impl Watched {
-    pub fn new(inner: Arc<dyn Vfs>, observer: Arc<dyn Observer>) -> Watched {
-        Watched { inner, clock: Clock { observer, slow: SLOW } }
+impl TimedVfs {
+    pub fn new(inner: Arc<dyn Vfs>, observer: Arc<dyn Observer>) -> TimedVfs {
+        TimedVfs { inner, timer: CallTimer { observer, slow: SLOW } }
     }
 }
 
-impl fmt::Debug for Watched {
+impl fmt::Debug for TimedVfs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.fmt(f)
     }
 }
 
-impl fmt::Debug for WatchedFile {
+impl fmt::Debug for TimedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.fmt(f)
     }
@@ -64,11 +64,11 @@ fn part_of(path: &Path) -> &'static str {
     if path.extension().is_some_and(|extension| extension == "wal") { "log" } else { "store" }
 }
 
-impl Clock {
+impl CallTimer {
     /// Runs the call, and reports it if it was slow.
     #[track_caller]
     fn time<T>(&self, what: &str, path: &Path, call: impl FnOnce() -> T) -> T {
-        let place = Location::caller();
+        let location = Location::caller();
         let since = Instant::now();
         let done = call();
         let took = since.elapsed();
@@ -80,35 +80,35 @@ impl Clock {
                 ("stage", format!("{what} of the {}", part_of(path))),
                 ("file", path.display().to_string()),
             ];
-            self.observer.log(place, Level::Warn, text, &fields);
+            self.observer.log(location, Level::Warn, text, &fields);
         }
         done
     }
 }
 
-impl WatchedFile {
+impl TimedFile {
     #[track_caller]
     fn time<T>(&self, what: &str, call: impl FnOnce() -> T) -> T {
-        self.clock.time(what, &self.path, call)
+        self.timer.time(what, &self.path, call)
     }
 }
 
-impl Vfs for Watched {
+impl Vfs for TimedVfs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
-        let inner = self.clock.time("opening", path, || self.inner.open(path, how))?;
-        Ok(Arc::new(WatchedFile { inner, path: path.to_path_buf(), clock: self.clock.clone() }))
+        let inner = self.timer.time("opening", path, || self.inner.open(path, how))?;
+        Ok(Arc::new(TimedFile { inner, path: path.to_path_buf(), timer: self.timer.clone() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.clock.time("renaming", to, || self.inner.rename(from, to))
+        self.timer.time("renaming", to, || self.inner.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.clock.time("removal", path, || self.inner.remove(path))
+        self.timer.time("removal", path, || self.inner.remove(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.clock.time("directory sync", path, || self.inner.sync_dir(path))
+        self.timer.time("directory sync", path, || self.inner.sync_dir(path))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
@@ -127,12 +127,12 @@ impl Vfs for Watched {
         self.inner.lock(path)
     }
 
-    fn room(&self, path: &Path) -> io::Result<Option<Room>> {
+    fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
         self.inner.room(path)
     }
 }
 
-impl VFile for WatchedFile {
+impl VFile for TimedFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         self.time("read", || self.inner.read_at(bytes, offset))
     }
@@ -201,20 +201,20 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         for (slow, lines) in [(SLOW, 0), (Duration::ZERO, 5)] {
             let observer = Arc::new(Lines::default());
-            let clock = Clock { observer: observer.clone(), slow };
-            let disk = Watched { inner: Arc::new(StdVfs), clock };
+            let timer = CallTimer { observer: observer.clone(), slow };
+            let disk = TimedVfs { inner: Arc::new(StdVfs), timer };
             let log = disk.open(&dir.path().join("1-1.wal"), OpenHow::Create).expect("open");
             log.write_all_at(b"x", 0).expect("written");
             log.sync_data().expect("synced");
             let store = disk.open(&dir.path().join("engine.db"), OpenHow::Create).expect("open");
             store.sync_data().expect("synced");
-            let said = observer.0.lock().expect("no panic");
-            assert_eq!(said.len(), lines, "{said:?}");
+            let logged = observer.0.lock().expect("no panic");
+            assert_eq!(logged.len(), lines, "{logged:?}");
             for (message, stage) in
                 [("slow disk", "write of the log"), ("slow fdatasync", "sync of the store")]
             {
                 let line = (message.to_owned(), stage.to_owned());
-                assert_eq!(said.contains(&line), lines > 0, "{stage}: {said:?}");
+                assert_eq!(logged.contains(&line), lines > 0, "{stage}: {logged:?}");
             }
         }
     }

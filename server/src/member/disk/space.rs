@@ -9,8 +9,8 @@
 //!           3. writes continue without an operator once there is room.
 //! Never     frees anything: the checkpointer does, by the figures from here.
 
-use super::{datadir::DataDir, reserve::Reserves};
-use crate::member::{Refusal, config::Level, shared::Shared};
+use super::{datadir::DataDir, reserve::ReserveFiles};
+use crate::member::{RpcError, config::Level, shared::SharedState};
 use cairn_engine::{Options, io::Vfs, wal::WalOptions};
 use cairn_proto::errors;
 use std::{
@@ -45,7 +45,7 @@ const HELD_STEP_BYTES: u64 = 256 << 10;
 const CALM_PART: u64 = 4;
 /// How often a lasting shortage is logged. Its end is logged when there has been room for `OVER_AFTER`, because on a
 /// nearly full disk the two may alternate.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const OVER_AFTER: Duration = Duration::from_secs(5);
 /// A write takes its bytes twice: in the log and in the tree file. In the log it also takes whole blocks.
 const COPIES: u64 = 2;
@@ -53,7 +53,7 @@ const BLOCKS_BYTES: u64 = 8 << 10;
 
 /// A file system without room for writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Shortage {
+pub struct DiskShortage {
     /// Where the file system is mounted.
     pub file_system: PathBuf,
     pub free_bytes: u64,
@@ -61,9 +61,9 @@ pub struct Shortage {
     pub wanted_bytes: u64,
 }
 
-impl fmt::Display for Shortage {
+impl fmt::Display for DiskShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shortage { file_system, free_bytes, wanted_bytes } = self;
+        let DiskShortage { file_system, free_bytes, wanted_bytes } = self;
         let file_system = file_system.display();
         write!(f, "no space: {file_system} has {free_bytes} bytes free, and {wanted_bytes} are wanted")
     }
@@ -71,7 +71,7 @@ impl fmt::Display for Shortage {
 
 /// Returns the reserve of a member in `dir`.
 pub(in crate::member) fn reserve_bytes(vfs: &dyn Vfs, dir: &Path) -> u64 {
-    let total = vfs.room(dir).ok().flatten().map_or(u64::MAX, |room| room.total_bytes);
+    let total = vfs.room(dir).ok().flatten().map_or(u64::MAX, |found| found.total_bytes);
     (total / RESERVE_PART).clamp(RESERVE_BYTES.0, RESERVE_BYTES.1)
 }
 
@@ -89,9 +89,9 @@ pub(in crate::member) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mu
 
 /// The room of a member. See the module.
 #[derive(Debug)]
-pub(in crate::member) struct Space {
+pub(in crate::member) struct DiskSpace {
     /// The files that hold a part of the reserve.
-    pub reserves: Arc<Reserves>,
+    pub reserves: Arc<ReserveFiles>,
     reserve_bytes: u64,
     /// The log and the store are on the same file system.
     one_disk: bool,
@@ -109,22 +109,22 @@ pub(in crate::member) struct Space {
     /// Bytes that the deletion of all keys would write.
     deletion_bytes: AtomicU64,
     refused: AtomicU64,
-    short: watch::Sender<Option<Shortage>>,
-    told: Mutex<Option<Told>>,
+    short: watch::Sender<Option<DiskShortage>>,
+    logged: Mutex<Option<ShortageLog>>,
 }
 
 /// A shortage that was logged.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct ShortageLog {
     at: Instant,
     /// Since when there has been room again.
     over: Option<Instant>,
 }
 
-impl Space {
-    pub fn new(reserve_bytes: u64, reserves: Arc<Reserves>, dir: &DataDir) -> Space {
+impl DiskSpace {
+    pub fn new(reserve_bytes: u64, reserves: Arc<ReserveFiles>, dir: &DataDir) -> DiskSpace {
         let device = |dir: &Path| metadata(dir).ok().map(|found| found.dev());
-        Space {
+        DiskSpace {
             reserves,
             reserve_bytes,
             one_disk: device(&dir.member) == device(&dir.wal),
@@ -136,12 +136,12 @@ impl Space {
             deletion_bytes: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             short: watch::Sender::new(None),
-            told: Mutex::new(None),
+            logged: Mutex::new(None),
         }
     }
 
     /// Returns a receiver of the shortage. It gets the current value and each change.
-    pub fn shortage(&self) -> watch::Receiver<Option<Shortage>> {
+    pub fn shortage(&self) -> watch::Receiver<Option<DiskShortage>> {
         self.short.subscribe()
     }
 
@@ -193,30 +193,34 @@ impl Space {
 
 /// What the member's files need in addition to what they have, and how much is free for that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::member) struct Needs {
-    pub log: Disk,
-    pub tree: Disk,
+pub(in crate::member) struct SpaceNeeds {
+    pub log: FileSpace,
+    pub tree: FileSpace,
     /// Both files are on the same disk.
     pub one_disk: bool,
     /// The file systems report their free space.
-    pub told: bool,
+    pub reports_free: bool,
     /// Bytes that are left in the segment that the log writes.
     pub segment_has: u64,
     pub reserve_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::member) struct Disk {
+pub(in crate::member) struct FileSpace {
     pub free_bytes: u64,
     /// What the file lacks for the next writes and the reserve. `spare_bytes` is what it has beyond that.
     pub lacks_bytes: u64,
     pub spare_bytes: u64,
 }
 
-impl Disk {
+impl FileSpace {
     /// Returns the figures for a file that needs `wants` bytes and can already write to `has` bytes.
-    fn new(free_bytes: u64, wants: u64, has: u64) -> Disk {
-        Disk { free_bytes, lacks_bytes: wants.saturating_sub(has), spare_bytes: has.saturating_sub(wants) }
+    fn new(free_bytes: u64, wants: u64, has: u64) -> FileSpace {
+        FileSpace {
+            free_bytes,
+            lacks_bytes: wants.saturating_sub(has),
+            spare_bytes: has.saturating_sub(wants),
+        }
     }
 
     fn left_bytes(self) -> i64 {
@@ -236,11 +240,11 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-impl Needs {
+impl SpaceNeeds {
     /// Returns the disk with the least room. The second value is true if only the log is on it.
-    fn worst(&self) -> (Disk, bool) {
+    fn worst(&self) -> (FileSpace, bool) {
         if self.one_disk {
-            let both = Disk {
+            let both = FileSpace {
                 free_bytes: self.log.free_bytes.min(self.tree.free_bytes),
                 lacks_bytes: self.log.lacks_bytes + self.tree.lacks_bytes,
                 // A write goes to both files.
@@ -267,17 +271,17 @@ impl Needs {
     /// Returns how many bytes the log may take before the room is measured again. That happens before the log needs
     /// its next segment, which may find no room. A request that is too large for the rest of a segment begins a new one.
     fn sure_bytes(&self, request_bytes_max: u64) -> u64 {
-        let margin = if self.told && !self.is_tight() { 0 } else { request_bytes_max };
+        let margin = if self.reports_free && !self.is_tight() { 0 } else { request_bytes_max };
         self.segment_has.saturating_sub(margin)
     }
 
     /// Returns whether the log may make another spare segment. On a disk that is nearly full it makes no more than it
     /// needs, and only with room that the next checkpoint does not need.
     pub fn admits_spare(&self) -> bool {
-        let kept = if self.one_disk { self.tree.lacks_bytes } else { 0 };
-        let fits = self.log.free_bytes >= kept.saturating_add(self.reserve_bytes);
+        let for_checkpoint = if self.one_disk { self.tree.lacks_bytes } else { 0 };
+        let fits = self.log.free_bytes >= for_checkpoint.saturating_add(self.reserve_bytes);
         // If the free space is not known, the log tries.
-        !self.told || !self.is_tight() || self.log.lacks_bytes > 0 && fits
+        !self.reports_free || !self.is_tight() || self.log.lacks_bytes > 0 && fits
     }
 
     /// Returns how many bytes a reserve file may take without making the disk nearly full.
@@ -292,15 +296,15 @@ impl Needs {
     }
 }
 
-impl Shared {
+impl SharedState {
     /// Refuses a write at once if there is no room for it.
-    pub fn admit_growth(&self, cost: u64) -> Result<(), Refusal> {
+    pub fn admit_growth(&self, cost: u64) -> Result<(), RpcError> {
         let cost = signed(cost * COPIES + BLOCKS_BYTES);
         let space = &self.disk.space;
         if space.left.fetch_sub(cost, Ordering::AcqRel) >= cost {
             return Ok(());
         }
-        if !space.is_short() && self.look_at_room(cost).left_bytes() >= cost && !space.is_short() {
+        if !space.is_short() && self.measure_space(cost).left_bytes() >= cost && !space.is_short() {
             space.left.fetch_sub(cost, Ordering::AcqRel);
             return Ok(());
         }
@@ -310,45 +314,46 @@ impl Shared {
 
     /// Measures the room, for a caller that wants to write `wanted` bytes. Logs a shortage that begins, lasts or
     /// ends.
-    pub fn look_at_room(&self, wanted: i64) -> Needs {
+    pub fn measure_space(&self, wanted: i64) -> SpaceNeeds {
         let (space, needs) = (&self.disk.space, self.needs());
         let left = if space.waits() { -1 } else { needs.left_bytes() };
         let calm = signed(space.reserve_bytes / CALM_PART);
         // One very large write does not stop the others.
         let short = left < if space.is_short() { calm } else { wanted.min(calm) };
         let sure = needs.sure_bytes(self.config.max_request_bytes as u64);
-        let until_look = left.min(signed(sure * COPIES));
-        space.left.store(if short { -1 } else { until_look }, Ordering::Release);
+        let until_measure = left.min(signed(sure * COPIES));
+        space.left.store(if short { -1 } else { until_measure }, Ordering::Release);
         let shortage = short.then(|| self.shortage_of(&needs));
         space.short.send_if_modified(|now| {
             let changed = now.is_some() != short;
             now.clone_from(&shortage);
             changed
         });
-        self.tell_of_room(shortage);
+        self.log_shortage(shortage);
         needs
     }
 
-    fn needs(&self) -> Needs {
+    fn needs(&self) -> SpaceNeeds {
         let space = &self.disk.space;
         let (log, store) = (self.disk.wal.stats(), self.disk.db.stats());
         let on_its_way = self.writes.admission.bytes() * COPIES;
         let tree_has = store.free_bytes.saturating_sub(store.hole_bytes) + space.reserves.store_bytes();
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
-        let free = |dir: &Path| self.config.options.vfs.room(dir).ok().flatten().map(|room| room.free_bytes);
+        let free =
+            |dir: &Path| self.config.options.vfs.room(dir).ok().flatten().map(|found| found.free_bytes);
         let (log_free, tree_free) = (free(&self.disk.dir.wal), free(&self.disk.dir.member));
         // If the file system does not report its free space, a refused spare segment shows that it is full.
         let of_log = if space.spare_refused.load(Ordering::Acquire) { 0 } else { u64::MAX };
         let mut log_disk =
-            Disk::new(log_free.unwrap_or(of_log), space.reserve_bytes + on_its_way, log.room_bytes);
+            FileSpace::new(log_free.unwrap_or(of_log), space.reserve_bytes + on_its_way, log.room_bytes);
         // A start begins a new segment, so the room in the present ones cannot replace the log's reserve file.
         log_disk.lacks_bytes += space.reserves.log_missing_bytes();
         let tree_wants = space.reserve_bytes + fold + space.deletion_bytes.load(Ordering::Relaxed);
-        Needs {
+        SpaceNeeds {
             log: log_disk,
-            tree: Disk::new(tree_free.unwrap_or(u64::MAX), tree_wants, tree_has),
+            tree: FileSpace::new(tree_free.unwrap_or(u64::MAX), tree_wants, tree_has),
             one_disk: space.one_disk,
-            told: log_free.is_some() && tree_free.is_some(),
+            reports_free: log_free.is_some() && tree_free.is_some(),
             segment_has: log.segment_room_bytes,
             reserve_bytes: space.reserve_bytes,
         }
@@ -375,35 +380,35 @@ impl Shared {
     }
 
     /// Returns the free space of the disk with the least room, and how much must be free there for writes.
-    pub fn present_shortage(&self) -> Shortage {
+    pub fn present_shortage(&self) -> DiskShortage {
         self.shortage_of(&self.needs())
     }
 
-    fn shortage_of(&self, needs: &Needs) -> Shortage {
+    fn shortage_of(&self, needs: &SpaceNeeds) -> DiskShortage {
         let (disk, is_log) = needs.worst();
-        Shortage {
+        DiskShortage {
             file_system: mount_of(if is_log { &self.disk.dir.wal } else { &self.disk.dir.member }),
             free_bytes: disk.free_bytes,
             wanted_bytes: disk.lacks_bytes + self.disk.space.reserve_bytes / CALM_PART,
         }
     }
 
-    fn tell_of_room(&self, shortage: Option<Shortage>) {
-        let mut told = self.disk.space.told.lock().expect("nothing fails under this lock");
+    fn log_shortage(&self, shortage: Option<DiskShortage>) {
+        let mut logged = self.disk.space.logged.lock().expect("nothing fails under this lock");
         let now = Instant::now();
-        let Some(Shortage { file_system, free_bytes, wanted_bytes }) = shortage else {
-            let Some(Told { over, .. }) = &mut *told else { return };
+        let Some(DiskShortage { file_system, free_bytes, wanted_bytes }) = shortage else {
+            let Some(ShortageLog { over, .. }) = &mut *logged else { return };
             if now.duration_since(*over.get_or_insert(now)) >= OVER_AFTER {
-                *told = None;
+                *logged = None;
                 self.log(Level::Info, "there is room on the disk again: writes go on", &[]);
             }
             return;
         };
-        if let Some(told) = told.as_mut().filter(|told| now.duration_since(told.at) < TOLD_EVERY) {
-            told.over = None;
+        if let Some(logged) = logged.as_mut().filter(|logged| now.duration_since(logged.at) < LOG_INTERVAL) {
+            logged.over = None;
             return;
         }
-        *told = Some(Told { at: now, over: None });
+        *logged = Some(ShortageLog { at: now, over: None });
         let fields = [
             ("file-system", file_system.display().to_string()),
             ("free-bytes", free_bytes.to_string()),
@@ -429,10 +434,16 @@ mod tests {
 
     #[test]
     fn only_a_disk_that_may_be_nearly_full_is_measured_for_each_write_to_a_small_segment() {
-        for (free_bytes, told, sure) in [(1000, true, 10), (20, true, 0), (1000, false, 0)] {
-            let disk = Disk::new(free_bytes, 0, 0);
-            let needs =
-                Needs { log: disk, tree: disk, one_disk: true, told, segment_has: 10, reserve_bytes: 10 };
+        for (free_bytes, reports_free, sure) in [(1000, true, 10), (20, true, 0), (1000, false, 0)] {
+            let disk = FileSpace::new(free_bytes, 0, 0);
+            let needs = SpaceNeeds {
+                log: disk,
+                tree: disk,
+                one_disk: true,
+                reports_free,
+                segment_has: 10,
+                reserve_bytes: 10,
+            };
             assert_eq!(needs.sure_bytes(15), sure, "{needs:?}");
         }
     }

@@ -10,7 +10,7 @@ mod rates;
 
 pub(crate) use rates::paced;
 
-use super::{Level, Member, Refusal};
+use super::{Level, Member, RpcError};
 use cairn_core::{
     auth::Identity,
     limits::{ChangeRequest, LimitList, LimitStatus, Subject, entry::LimitEntry, unsupported_by},
@@ -19,9 +19,9 @@ use cairn_proto::errors;
 
 impl Member {
     /// Sets or removes a limit. Returns once a new limit of a prefix has counted its keys.
-    pub(crate) async fn change_limit(&self, request: ChangeRequest) -> Result<LimitList, Refusal> {
-        self.check_can_answer().await?;
-        self.catch_up().await.map_err(|refusal| self.read_refusal(refusal))?;
+    pub(crate) async fn change_limit(&self, request: ChangeRequest) -> Result<LimitList, RpcError> {
+        self.check_can_respond().await?;
+        self.catch_up().await.map_err(|error| self.read_error(error))?;
         let (subject, before) = (request.subject.clone(), self.limit_of(&request.subject));
         request.applied_to(before.as_ref().map(|status| &status.limit))?;
         if self.shared.limits.is_empty() {
@@ -37,7 +37,7 @@ impl Member {
     }
 
     /// Lists the limits. The usage of prefixes includes every write that was answered before.
-    pub(crate) async fn list_limits(&self) -> Result<LimitList, Refusal> {
+    pub(crate) async fn list_limits(&self) -> Result<LimitList, RpcError> {
         self.catch_up().await?;
         Ok(LimitList::new(self.limit_statuses(), self.auth_enabled()))
     }
@@ -50,8 +50,8 @@ impl Member {
     /// Ends the counts whose requests were given up. A leader calls this from time to time.
     pub(in crate::member) async fn finish_counts(&self) {
         while self.shared.limits.is_counting() {
-            if let Err(refusal) = self.propose_limit_entry(LimitEntry::Count(()), None).await {
-                let fields = [("error", refusal.text.to_owned())];
+            if let Err(error) = self.propose_limit_entry(LimitEntry::Count(()), None).await {
+                let fields = [("error", error.text.to_owned())];
                 return self.shared.log(Level::Warn, "failed to count the keys of a limit", &fields);
             }
         }
@@ -62,7 +62,7 @@ impl Member {
     }
 
     /// Checks that every member can apply a first limit, and that apply will not refuse it.
-    fn check_first_limit(&self, subject: &Subject) -> Result<(), Refusal> {
+    fn check_first_limit(&self, subject: &Subject) -> Result<(), RpcError> {
         let shared = &self.shared;
         if !subject.is_prefix() && !shared.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name))
         {
@@ -76,7 +76,7 @@ impl Member {
         unready.map_or(Ok(()), |id| Err(unsupported_by(id)))
     }
 
-    async fn propose_limit_entry(&self, entry: LimitEntry, by: Option<&Identity>) -> Result<(), Refusal> {
+    async fn propose_limit_entry(&self, entry: LimitEntry, by: Option<&Identity>) -> Result<(), RpcError> {
         let id = self.shared.writes.ids.draw();
         self.propose_bytes(id, entry.encode_by(id, by)).await.map(drop)
     }

@@ -8,9 +8,9 @@
 //!           3. a stream waits before it makes its next message, so it holds none meanwhile.
 //! Never     refuses a caller without a valid identity: the check of its permissions does.
 
-use crate::member::{Member, shared::Shared};
+use crate::member::{Member, shared::SharedState};
 use cairn_core::limits::rate::{Delay, RateExceeded, Throttle};
-use cairn_proto::methods::{Kind, Method};
+use cairn_proto::methods::{Method, MethodKind};
 use futures_util::{Stream, StreamExt as _, stream};
 use prost::Message;
 use std::{
@@ -23,7 +23,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// The user who pays for the responses of a call.
 pub(crate) struct RateAccount {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     user: Arc<str>,
 }
 
@@ -54,7 +54,7 @@ impl RateAccount {
     }
 }
 
-impl Shared {
+impl SharedState {
     pub(super) fn now_ns(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }
@@ -72,7 +72,7 @@ impl Member {
         bytes: usize,
         deadline: Option<Instant>,
     ) -> Result<Option<RateAccount>, RateExceeded> {
-        if method.kind == Kind::Unary && !self.shared.limits.has_users() {
+        if method.kind == MethodKind::Unary && !self.shared.limits.has_users() {
             return Ok(None);
         }
         Box::pin(self.wait_as_user(method, bytes, deadline)).await

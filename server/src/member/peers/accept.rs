@@ -11,19 +11,21 @@
 
 use super::{
     callers::{KNOWS_LIMITS, NAMES_ITSELF},
-    figures::Figures,
-    repair, snapshot, vouch,
-    wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame},
+    pending, repair, snapshot,
+    stats::PeerCounters,
+    wire::{
+        FrameError, FrameReader, Hello, MessageBatch, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame,
+    },
 };
-use crate::transport::upload::Upload;
+use crate::transport::upload::IncomingBody;
 use crate::{
     member::{
         Member,
-        cluster::removed::Standing,
+        cluster::removed::NodeStatus,
         config::MemberConfig,
-        shared::{ReplicaMessage, Shared},
+        shared::{ReplicaMessage, SharedState},
     },
-    transport::body::Body,
+    transport::body::ResponseBody,
 };
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
@@ -43,17 +45,17 @@ pub(super) const HELLO_BYTES_MAX: usize = 64 << 10;
 pub(super) const REMOVED: &str = "cannot process message from removed member";
 
 /// Why this member refuses a peer.
-pub(super) struct Refusal(pub StatusCode, pub String);
+pub(super) struct PeerRejection(pub StatusCode, pub String);
 
-impl From<FrameError> for Refusal {
-    fn from(error: FrameError) -> Refusal {
-        Refusal(StatusCode::BAD_REQUEST, error.to_string())
+impl From<FrameError> for PeerRejection {
+    fn from(error: FrameError) -> PeerRejection {
+        PeerRejection(StatusCode::BAD_REQUEST, error.to_string())
     }
 }
 
-impl From<Refusal> for Response<Body> {
-    fn from(Refusal(status, text): Refusal) -> Response<Body> {
-        let mut response = Response::new(Body::plain(format!("{text}\n")));
+impl From<PeerRejection> for Response<ResponseBody> {
+    fn from(PeerRejection(status, text): PeerRejection) -> Response<ResponseBody> {
+        let mut response = Response::new(ResponseBody::plain(format!("{text}\n")));
         *response.status_mut() = status;
         response
     }
@@ -65,35 +67,35 @@ pub fn is_ours(path: &str) -> bool {
 }
 
 /// Serves a request of a peer.
-pub async fn serve(member: &Member, address: &str, request: Request<Upload>) -> Response<Body> {
+pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody>) -> Response<ResponseBody> {
     if request.method() != Method::POST {
-        return Refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed".to_owned()).into();
+        return PeerRejection(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed".to_owned()).into();
     }
     let shared = &member.shared;
     let path = request.uri().path().to_owned();
     let names_itself = request.headers().contains_key(NAMES_ITSELF);
     let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
-    let mut frames = Frames::new(request.into_body(), HELLO_BYTES_MAX);
+    let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
     let mut from = None;
     let greeted = async {
-        let hello = hear(&mut frames).await?;
+        let hello = read_hello(&mut frames).await?;
         from = Some(hello.from);
         admit(shared, address, &hello).await?;
-        Ok::<_, Refusal>(hello)
+        Ok::<_, PeerRejection>(hello)
     };
     let hello = match greeted.await {
         Ok(hello) => hello,
-        Err(refusal) => {
-            shared.peers.refuse_caller(shared, from, &refusal.1);
-            return refusal.into();
+        Err(rejection) => {
+            shared.peers.refuse_caller(shared, from, &rejection.1);
+            return rejection.into();
         }
     };
-    shared.peers.callers.heard(hello.from, names_itself);
-    shared.peers.callers.set_knows_limits(hello.from, knows_limits);
+    shared.peers.features.set_names_itself(hello.from, names_itself);
+    shared.peers.features.set_knows_limits(hello.from, knows_limits);
     frames.allow(frame_bytes_max(&shared.config));
     match &path[..] {
-        TALK => talk(shared, hello, frames).await,
-        RESEND => repair::asked(shared, &hello).await,
+        TALK => serve_stream(shared, hello, frames).await,
+        RESEND => repair::serve_request(shared, &hello).await,
         _ => snapshot::receive(shared, &hello, frames).await,
     }
 }
@@ -104,62 +106,67 @@ pub(super) fn frame_bytes_max(config: &MemberConfig) -> usize {
 }
 
 /// Waits for the handshake.
-pub(super) async fn hear(frames: &mut Frames<Upload>) -> Result<Hello, Refusal> {
+pub(super) async fn read_hello(frames: &mut FrameReader<IncomingBody>) -> Result<Hello, PeerRejection> {
     let hello = timeout(HANDSHAKE, frames.expect::<Hello>()).await;
-    Ok(hello.map_err(|_| Refusal(StatusCode::REQUEST_TIMEOUT, "no handshake".to_owned()))??)
+    Ok(hello.map_err(|_| PeerRejection(StatusCode::REQUEST_TIMEOUT, "no handshake".to_owned()))??)
 }
 
 /// Admits members of this cluster. Refuses removed members (CL-5), members of other clusters, and strangers.
-async fn admit(shared: &Arc<Shared>, address: &str, hello: &Hello) -> Result<(), Refusal> {
+async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> Result<(), PeerRejection> {
     check_addressed(hello, shared.cluster_id, shared.member_id)?;
-    match shared.standing_of(hello.from) {
-        Standing::Member => Ok(()),
-        Standing::Removed => Err(Refusal(StatusCode::FORBIDDEN, REMOVED.to_owned())),
-        Standing::Unknown => vouch::admit(shared, address, hello).await,
+    match shared.node_status(hello.from) {
+        NodeStatus::Member => Ok(()),
+        NodeStatus::Removed => Err(PeerRejection(StatusCode::FORBIDDEN, REMOVED.to_owned())),
+        NodeStatus::Unknown => pending::admit(shared, address, hello).await,
     }
 }
 
 /// Checks that a caller means this member of this cluster, and speaks a version of the protocol that this member
 /// speaks.
-pub(super) fn check_addressed(hello: &Hello, cluster: ClusterId, own: MemberId) -> Result<(), Refusal> {
+pub(super) fn check_addressed(hello: &Hello, cluster: ClusterId, own: MemberId) -> Result<(), PeerRejection> {
     if hello.cluster_id != cluster.0 {
         let text = format!("cluster ID mismatch: this is {cluster}, not {:x}", hello.cluster_id);
-        return Err(Refusal(StatusCode::PRECONDITION_FAILED, text));
+        return Err(PeerRejection(StatusCode::PRECONDITION_FAILED, text));
     }
     if hello.to != own.0 || hello.from == hello.to {
         let text = format!("cannot process message to mismatch member: this is {own}");
-        return Err(Refusal(StatusCode::FORBIDDEN, text));
+        return Err(PeerRejection(StatusCode::FORBIDDEN, text));
     }
     if hello.protocol_min > *PROTOCOLS.end() || hello.protocol_max < *PROTOCOLS.start() {
         let text = format!(
             "incompatible peer: it speaks versions {} to {} of the peer protocol, this member {PROTOCOLS:?}",
             hello.protocol_min, hello.protocol_max
         );
-        return Err(Refusal(StatusCode::PRECONDITION_FAILED, text));
+        return Err(PeerRejection(StatusCode::PRECONDITION_FAILED, text));
     }
     Ok(())
 }
 
-pub(super) fn greeting(shared: &Shared, hello: &Hello) -> Welcome {
+pub(super) fn make_welcome(shared: &SharedState, hello: &Hello) -> Welcome {
     let (cluster_id, member_id) = (shared.cluster_id.0, shared.member_id.0);
     Welcome { cluster_id, member_id, protocol: hello.protocol(), position: None }
 }
 
 /// Makes an answer from the frames that arrive on `frames`.
-pub(super) fn answer(frames: mpsc::Receiver<Bytes>) -> Response<Body> {
-    let mut response = Response::new(Body::from(tonic::body::Body::new(body::<tonic::Status>(frames))));
+pub(super) fn frame_response(frames: mpsc::Receiver<Bytes>) -> Response<ResponseBody> {
+    let mut response =
+        Response::new(ResponseBody::from(tonic::body::Body::new(body::<tonic::Status>(frames))));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
-async fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Upload>) -> Response<Body> {
-    let (answers, out) = mpsc::channel(1);
+async fn serve_stream(
+    shared: &Arc<SharedState>,
+    hello: Hello,
+    mut frames: FrameReader<IncomingBody>,
+) -> Response<ResponseBody> {
+    let (responses, out) = mpsc::channel(1);
     let (listing, mut listed) = mpsc::channel::<()>(1);
     let shared = shared.clone();
     tokio::spawn(async move {
-        let line = shared.peers.lines.open(hello.from);
+        let line = shared.peers.inbound.open(hello.from);
         drop(listing);
-        if answers.send(frame(&greeting(&shared, &hello))).await.is_err() {
+        if responses.send(frame(&make_welcome(&shared, &hello))).await.is_err() {
             return;
         }
         tokio::select! {
@@ -168,18 +175,18 @@ async fn talk(shared: &Arc<Shared>, hello: Hello, mut frames: Frames<Upload>) ->
             _ = shared.wait_ended() => {}
         }
         // Dropping the sender ends the answer.
-        drop(answers);
+        drop(responses);
     });
     // The caller's next connection must count as newer than this one.
     listed.recv().await;
-    answer(out)
+    frame_response(out)
 }
 
 /// Reads until the connection ends, or until the peer sends something that no member sends.
-async fn read(shared: &Shared, hello: &Hello, frames: &mut Frames<Upload>) {
-    let figures = shared.peers.figures_of(hello.from);
-    if let Err(error) = take_in(shared, hello, frames, &figures).await {
-        figures.received_failures.fetch_add(1, Relaxed);
+async fn read(shared: &SharedState, hello: &Hello, frames: &mut FrameReader<IncomingBody>) {
+    let counters = shared.peers.counters_of(hello.from);
+    if let Err(error) = receive_batches(shared, hello, frames, &counters).await {
+        counters.received_failures.fetch_add(1, Relaxed);
         // A connection may break at any time. That is not the peer's fault.
         if !matches!(error, FrameError::Body(_)) {
             shared.peers.accuse(shared, hello.from, &error.to_string());
@@ -187,20 +194,20 @@ async fn read(shared: &Shared, hello: &Hello, frames: &mut Frames<Upload>) {
     }
 }
 
-async fn take_in(
-    shared: &Shared,
+async fn receive_batches(
+    shared: &SharedState,
     hello: &Hello,
-    frames: &mut Frames<Upload>,
-    figures: &Figures,
+    frames: &mut FrameReader<IncomingBody>,
+    counters: &PeerCounters,
 ) -> Result<(), FrameError> {
     while let Some(bytes) = frames.next().await? {
-        figures.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
+        counters.received_bytes.fetch_add(bytes.len() as u64, Relaxed);
         // Only a frame with one huge request can be larger than the whole room. It then takes all the room.
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX).min(super::RECEIVED_BYTES_MAX as u32);
-        let Ok(room) = shared.peers.received.clone().acquire_many_owned(size).await else {
+        let Ok(permit) = shared.peers.received.clone().acquire_many_owned(size).await else {
             return Ok(());
         };
-        let Batch { messages } = Batch::read(bytes)?;
+        let MessageBatch { messages } = MessageBatch::read(bytes)?;
         #[cfg(feature = "failpoints")]
         let messages = crate::failpoints::without_heartbeats(messages);
         if let Some(m) = messages.iter().find(|m| m.from != hello.from || m.to != hello.to) {
@@ -208,15 +215,15 @@ async fn take_in(
         }
         // The peer may have been removed meanwhile. Then the connection ends, and the answer to the next handshake
         // says why (CL-5).
-        let goes_on = match shared.standing_of(hello.from) {
-            Standing::Member => true,
-            Standing::Removed => false,
-            Standing::Unknown => shared.peers.get(hello.from).is_some(),
+        let goes_on = match shared.node_status(hello.from) {
+            NodeStatus::Member => true,
+            NodeStatus::Removed => false,
+            NodeStatus::Unknown => shared.peers.get(hello.from).is_some(),
         };
         if !goes_on {
             return Ok(());
         }
-        if shared.queues.replica.push(ReplicaMessage::FromPeer { messages, room }).is_err() {
+        if shared.queues.replica.push(ReplicaMessage::FromPeer { messages, permit }).is_err() {
             return Ok(());
         }
     }

@@ -8,10 +8,10 @@
 //! Never     reads a body, or guards the records of `/members`: a new member asks for them before it has an id.
 
 use super::{
-    accept::{REMOVED, Refusal, check_addressed},
+    accept::{PeerRejection, REMOVED, check_addressed},
     wire::{Hello, PROTOCOLS},
 };
-use crate::member::{cluster::removed::Standing, shared::Shared};
+use crate::member::{cluster::removed::NodeStatus, shared::SharedState};
 use ::http::{HeaderMap, StatusCode};
 use cairn_core::{ClusterId, MemberId, state::members::Members};
 use std::{
@@ -30,13 +30,13 @@ pub(super) const KNOWS_LIMITS: &str = "x-cairn-knows-limits";
 
 /// The cluster, the sender and the receiver of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Names {
+pub struct PeerIdentity {
     pub cluster: ClusterId,
     pub from: MemberId,
     pub to: MemberId,
 }
 
-impl Names {
+impl PeerIdentity {
     /// Returns the headers that hold these names.
     pub fn headers(self) -> [(&'static str, String); 3] {
         [(CLUSTER, self.cluster.to_string()), (FROM, self.from.to_string()), (TO, self.to.to_string())]
@@ -45,7 +45,7 @@ impl Names {
 
 /// A caller that was admitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Asker {
+pub(super) enum CallerKind {
     /// The caller has named itself, and is a member.
     Member,
     /// The caller may be a member with an older build.
@@ -54,15 +54,15 @@ pub(super) enum Asker {
 
 /// What the last handshake of each member said about its build.
 #[derive(Default)]
-pub(super) struct Callers {
+pub(super) struct PeerFeatures {
     /// The members that name themselves in every request.
     named: Mutex<BTreeSet<u64>>,
     knows_limits: Mutex<BTreeMap<u64, bool>>,
 }
 
-impl Callers {
+impl PeerFeatures {
     /// Remembers whether a member's handshake said that it names itself.
-    pub fn heard(&self, from: u64, names_itself: bool) {
+    pub fn set_names_itself(&self, from: u64, names_itself: bool) {
         let mut named = self.named.lock().expect("nothing fails under this lock");
         if names_itself {
             named.insert(from)
@@ -92,7 +92,11 @@ impl Callers {
 }
 
 /// Checks the caller of a plain request. `is_certified` says that the caller has shown a member's certificate.
-pub(super) fn admit(shared: &Shared, is_certified: bool, headers: &HeaderMap) -> Result<Asker, Refusal> {
+pub(super) fn admit(
+    shared: &SharedState,
+    is_certified: bool,
+    headers: &HeaderMap,
+) -> Result<CallerKind, PeerRejection> {
     let id = |name| {
         let text = headers.get(name).map(|id| id.to_str().unwrap_or_default());
         text.map(|text| u64::from_str_radix(text, 16).unwrap_or_default())
@@ -100,31 +104,35 @@ pub(super) fn admit(shared: &Shared, is_certified: bool, headers: &HeaderMap) ->
     let cluster = shared.cluster();
     let (Some(from), Some(to)) = (id(FROM), id(TO)) else {
         let own = shared.member_id.0;
-        let is_open = is_certified || !shared.peers.callers.all_name_themselves(&cluster.members, own);
-        return if is_open { Ok(Asker::Unnamed) } else { Err(refusal("it does not say which member it is")) };
+        let is_open = is_certified || !shared.peers.features.all_name_themselves(&cluster.members, own);
+        return if is_open {
+            Ok(CallerKind::Unnamed)
+        } else {
+            Err(forbidden("it does not say which member it is"))
+        };
     };
     let (protocol_min, protocol_max) = (*PROTOCOLS.start(), *PROTOCOLS.end());
     // A request may leave the cluster out, as etcd's members do. Then only the members are checked.
     let cluster_id = id(CLUSTER).unwrap_or(shared.cluster_id.0);
     let hello = Hello { cluster_id, from, to, protocol_min, protocol_max, ..Hello::default() };
     check_addressed(&hello, shared.cluster_id, shared.member_id)?;
-    match shared.standing_of(from) {
-        Standing::Member => Ok(Asker::Member),
-        Standing::Removed => Err(refusal(REMOVED)),
+    match shared.node_status(from) {
+        NodeStatus::Member => Ok(CallerKind::Member),
+        NodeStatus::Removed => Err(forbidden(REMOVED)),
         // Another member has vouched for the caller.
-        Standing::Unknown if shared.peers.get(from).is_some() => Ok(Asker::Member),
-        Standing::Unknown => Err(refusal(&format!("{from:x} is no member of this cluster"))),
+        NodeStatus::Unknown if shared.peers.get(from).is_some() => Ok(CallerKind::Member),
+        NodeStatus::Unknown => Err(forbidden(&format!("{from:x} is no member of this cluster"))),
     }
 }
 
-fn refusal(why: &str) -> Refusal {
-    Refusal(StatusCode::FORBIDDEN, why.to_owned())
+fn forbidden(reason: &str) -> PeerRejection {
+    PeerRejection(StatusCode::FORBIDDEN, reason.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_core::replica::conf::{ConfChange, Kind};
+    use cairn_core::replica::conf::{ChangeKind, ConfChange};
     use cairn_proto::membershippb::Member;
 
     #[test]
@@ -135,18 +143,18 @@ mod tests {
             let member = Some(Member { id: member_id, ..Member::default() });
             members.apply(&ConfChange { request_id, kind, member_id, cluster_id, member, learners_max });
         };
-        let callers = Callers::default();
+        let callers = PeerFeatures::default();
         for id in [1, 2, 3] {
-            change(Kind::AddVoter, id, &mut members);
+            change(ChangeKind::AddVoter, id, &mut members);
         }
         assert!(!callers.all_name_themselves(&members, 1), "nobody has called yet");
-        callers.heard(2, true);
+        callers.set_names_itself(2, true);
         assert!(!callers.all_name_themselves(&members, 1), "one has not");
-        callers.heard(3, true);
+        callers.set_names_itself(3, true);
         assert!(callers.all_name_themselves(&members, 1));
-        callers.heard(3, false);
+        callers.set_names_itself(3, false);
         assert!(!callers.all_name_themselves(&members, 1), "one went back to an older build");
-        change(Kind::Remove, 3, &mut members);
+        change(ChangeKind::Remove, 3, &mut members);
         assert!(callers.all_name_themselves(&members, 1), "it is gone");
     }
 }

@@ -6,19 +6,19 @@
 //! Never     keeps a message of a broken connection.
 
 use super::{
-    Peer, Way,
+    Lane, Peer,
     accept::REMOVED,
-    callers::{KNOWS_LIMITS, NAMES_ITSELF, Names},
-    http::Answer,
-    older::LimitFilter,
-    reach::{Connection, Reach, ReachError, Said},
+    callers::{KNOWS_LIMITS, NAMES_ITSELF, PeerIdentity},
+    dialer::{ConnectError, PeerDialer, PeerSocket, TlsFailure},
+    http::PeerResponse,
+    limit_filter::LimitFilter,
     removal,
-    wire::{Batch, FrameError, Frames, Hello, PROTOCOLS, TALK, Welcome, body, frame},
+    wire::{FrameError, FrameReader, Hello, MessageBatch, PROTOCOLS, TALK, Welcome, body, frame},
 };
 use crate::member::{
     Level,
-    config::{Ended, PeerTime},
-    shared::Shared,
+    config::{EndReason, PeerTime},
+    shared::SharedState,
 };
 use ::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
@@ -43,16 +43,16 @@ const RETRY: Duration = Duration::from_millis(100);
 const RETRY_LASTING: Duration = Duration::from_secs(1);
 /// Time for making a connection and for its handshake.
 const HANDSHAKE: Duration = Duration::from_secs(2);
-/// A peer is pinged this often. It is gone if it does not answer within `PING_PATIENCE`.
+/// A peer is pinged this often. It is gone if it does not answer within `PING_TIMEOUT`.
 const PING_EVERY: Duration = Duration::from_secs(2);
-const PING_PATIENCE: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// A round trip to each peer is measured this often.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const WINDOW_BYTES: u32 = 8 << 20;
 /// Frames between the queue and the connection.
 const FRAMES_AHEAD: usize = 2;
 /// Most bytes of a refusal's text, and of a frame in an answer.
-const ANSWER_BYTES_MAX: usize = 4 << 10;
+const RESPONSE_BYTES_MAX: usize = 4 << 10;
 
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
 
@@ -60,7 +60,7 @@ pub(super) type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
     #[error(transparent)]
-    Reach(#[from] ReachError),
+    Connect(#[from] ConnectError),
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("no answer in time")]
@@ -85,8 +85,8 @@ impl DialError {
     /// costs both ends.
     fn is_lasting(&self) -> bool {
         match self {
-            DialError::Reach(ReachError::Tls(refused)) => refused.has_advice(),
-            DialError::Reach(ReachError::Untrusted(_) | ReachError::Url(_)) => true,
+            DialError::Connect(ConnectError::Tls(refused)) => refused.has_advice(),
+            DialError::Connect(ConnectError::Untrusted(_) | ConnectError::Url(_)) => true,
             DialError::Refused { status, .. } => {
                 matches!(*status, StatusCode::PRECONDITION_FAILED | StatusCode::NOT_FOUND)
             }
@@ -96,35 +96,35 @@ impl DialError {
 }
 
 /// An open connection for requests. Dropping it closes the connection.
-pub(super) struct Line {
+pub(super) struct PeerConnection {
     send: SendRequest<RequestBody>,
     authority: String,
-    said: Said,
+    tls_failure: TlsFailure,
     driver: JoinHandle<()>,
 }
 
-impl Drop for Line {
+impl Drop for PeerConnection {
     fn drop(&mut self) {
         self.driver.abort();
     }
 }
 
-impl Line {
-    pub async fn open(reach: &Reach, url: &str) -> Result<Line, ReachError> {
-        let Connection { stream, authority, said } = reach.connect(url, "h2").await?;
-        let (send, connection) = Builder::new(TokioExecutor::new())
+impl PeerConnection {
+    pub async fn open(dialer: &PeerDialer, url: &str) -> Result<PeerConnection, ConnectError> {
+        let PeerSocket { stream, authority, said: tls_failure } = dialer.connect(url, "h2").await?;
+        let (send, driven) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_EVERY)
-            .keep_alive_timeout(PING_PATIENCE)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .handshake(TokioIo::new(stream))
             .await
-            .map_err(|error| said.explain(ReachError::Http(error)))?;
+            .map_err(|error| tls_failure.explain(ConnectError::Http(error)))?;
         // Each request on the connection gets the connection's error as its own.
-        let driver = tokio::spawn(async move { drop(connection.await) });
-        Ok(Line { send, authority, said, driver })
+        let driver = tokio::spawn(async move { drop(driven.await) });
+        Ok(PeerConnection { send, authority, tls_failure, driver })
     }
 
     /// Returns whether the connection is open, as far as this end knows.
@@ -133,21 +133,26 @@ impl Line {
     }
 
     /// Sends a message and returns the answer. Any number of calls can share the connection.
-    pub async fn ask(&self, path: &str, names: Names, body: Bytes) -> Result<Answer, ReachError> {
+    pub async fn call(
+        &self,
+        path: &str,
+        identity: PeerIdentity,
+        body: Bytes,
+    ) -> Result<PeerResponse, ConnectError> {
         let request = Request::post(format!("http://{}{path}", self.authority))
             .header(header::CONTENT_TYPE, "application/protobuf");
-        let request = names
+        let request = identity
             .headers()
             .into_iter()
             .fold(request, |request, (name, value)| request.header(name, value))
             .body(Full::new(body).boxed_unsync())
             .map_err(io::Error::other)?;
-        let answered = async {
+        let exchange = async {
             let mut send = self.send.clone();
             send.ready().await?;
-            Answer::read(send.send_request(request).await?).await
+            PeerResponse::read(send.send_request(request).await?).await
         };
-        answered.await.map_err(|error| self.said.explain(error))
+        exchange.await.map_err(|error| self.tls_failure.explain(error))
     }
 
     /// Sends a request whose frames arrive on `frames`, and returns the answer.
@@ -162,32 +167,32 @@ impl Line {
             .header(NAMES_ITSELF, "true")
             .header(KNOWS_LIMITS, "true")
             .body(body(frames).boxed_unsync())
-            .map_err(|error| ReachError::Io(io::Error::other(error)))?;
+            .map_err(|error| ConnectError::Io(io::Error::other(error)))?;
         let response = self.send.send_request(request).await;
-        let response = response.map_err(|error| self.said.explain(ReachError::Http(error)))?;
+        let response = response.map_err(|error| self.tls_failure.explain(ConnectError::Http(error)))?;
         if response.status() == StatusCode::OK {
             return Ok(response);
         }
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).trim().to_owned());
         Err(DialError::Refused { status, text: text.unwrap_or_default() })
     }
 }
 
-pub(super) fn hello(shared: &Shared, to: u64, transfer: u64) -> Hello {
+pub(super) fn hello(shared: &SharedState, to: u64, transfer: u64) -> Hello {
     let peer_urls = shared.own_peer_urls();
     Hello { transfer, peer_urls, ..Hello::new(shared.cluster_id.0, shared.member_id.0, to) }
 }
 
 /// Reads the first frame of an answer, and checks that it is from member `to` of this cluster.
-pub(super) async fn welcome(
+pub(super) async fn read_welcome(
     cluster: ClusterId,
     to: u64,
     response: Response<Incoming>,
-) -> Result<(Welcome, Frames<Incoming>), DialError> {
-    let mut answers = Frames::new(response.into_body(), ANSWER_BYTES_MAX);
-    let welcome: Welcome = answers.expect().await?;
+) -> Result<(Welcome, FrameReader<Incoming>), DialError> {
+    let mut responses = FrameReader::new(response.into_body(), RESPONSE_BYTES_MAX);
+    let welcome: Welcome = responses.expect().await?;
     let Welcome { cluster_id, member_id, protocol, .. } = welcome;
     if (cluster_id, member_id) != (cluster.0, to) {
         return Err(DialError::Other { cluster_id, member_id });
@@ -195,44 +200,44 @@ pub(super) async fn welcome(
     if !PROTOCOLS.contains(&protocol) {
         return Err(DialError::Protocol(protocol));
     }
-    Ok((welcome, answers))
+    Ok((welcome, responses))
 }
 
 /// Keeps one connection to a peer open until this member ends.
-pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, way: Way) {
-    let mut turn = 0;
-    let mut told = None;
+pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
+    let mut attempt = 0;
+    let mut logged = None;
     let mut filter = LimitFilter::default();
     while !shared.is_ended() {
         let urls = peer.urls();
-        let Some(url) = urls.get(turn % urls.len().max(1)) else {
+        let Some(url) = urls.get(attempt % urls.len().max(1)) else {
             // The member has no URL. A later update may give it one (CL-6).
             tokio::time::sleep(RETRY).await;
             continue;
         };
-        turn += 1;
-        let error = match talk(&shared, &peer, way, url, &mut filter).await {
+        attempt += 1;
+        let error = match stream_messages(&shared, &peer, lane, url, &mut filter).await {
             Ok(never) => match never {},
             Err(error) => error,
         };
-        let open = peer.outbox(way).queue().open;
+        let open = peer.outbox(lane).queue().open;
         if open.is_some() {
-            peer.outbox(way).set_open(false);
-            peer.figures.disconnects.fetch_add(1, Relaxed);
+            peer.outbox(lane).set_open(false);
+            peer.counters.disconnects.fetch_add(1, Relaxed);
             // A closed queue means that the member ends.
             shared.queues.replica.push(Input::Unreachable { peer: peer.id }.into()).ok();
-            told = None;
+            logged = None;
         }
-        if error.is_removal() && removal::is_so(&shared, peer.id, url).await {
-            shared.end(Ended::Removed);
+        if error.is_removal() && removal::is_confirmed(&shared, peer.id, url).await {
+            shared.end(EndReason::Removed);
             return;
         }
         let text = error.to_string();
-        if way == Way::Urgent && told.as_ref() != Some(&text) {
+        if lane == Lane::Urgent && logged.as_ref() != Some(&text) {
             let fields =
                 [("remote-peer-id", format!("{:x}", peer.id)), ("url", url.clone()), ("error", text.clone())];
             shared.log(Level::Warn, "no connection to a peer", &fields);
-            told = Some(text);
+            logged = Some(text);
         }
         // There is no pause after a connection that lasted: the peer may have ended it because this member was
         // removed, and reports that in its next answer.
@@ -242,26 +247,27 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, way: Way) {
     }
 }
 
-async fn talk(
-    shared: &Arc<Shared>,
+async fn stream_messages(
+    shared: &Arc<SharedState>,
     peer: &Peer,
-    way: Way,
+    lane: Lane,
     url: &str,
     filter: &mut LimitFilter,
 ) -> Result<Infallible, DialError> {
     let (frames, out) = mpsc::channel(FRAMES_AHEAD);
     let opening = async {
-        let mut line = Line::open(&shared.config.reach, url).await?;
+        let mut connection = PeerConnection::open(&shared.config.reach, url).await?;
         // The channel has room for the first frame.
         frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
-        let response = line.request(TALK, out).await?;
-        let (welcome, answers) = welcome(shared.cluster_id, peer.id, response).await?;
-        Ok::<_, DialError>((line, answers, welcome.protocol))
+        let response = connection.request(TALK, out).await?;
+        let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
+        Ok::<_, DialError>((connection, responses, welcome.protocol))
     };
-    let (line, mut answers, protocol) = timeout(HANDSHAKE, opening).await.unwrap_or(Err(DialError::Late))?;
-    let outbox = peer.outbox(way);
+    let (connection, mut responses, protocol) =
+        timeout(HANDSHAKE, opening).await.unwrap_or(Err(DialError::Late))?;
+    let outbox = peer.outbox(lane);
     outbox.set_open(true);
-    if way == Way::Urgent {
+    if lane == Lane::Urgent {
         let fields = [
             ("remote-peer-id", format!("{:x}", peer.id)),
             ("url", url.to_owned()),
@@ -269,20 +275,20 @@ async fn talk(
         ];
         shared.log(Level::Info, "established connection to a peer", &fields);
     }
-    let mut probes = std::pin::pin!(probe(shared, peer.id, &line));
+    let mut probes = std::pin::pin!(probe(shared, peer.id, &connection));
     loop {
         tokio::select! {
-            never = &mut probes, if way == Way::Urgent => match never {},
+            never = &mut probes, if lane == Lane::Urgent => match never {},
             mut messages = outbox.next() => {
-                if way == Way::Data {
+                if lane == Lane::Data {
                     filter.apply(shared, peer.id, &mut messages);
                 }
-                let batch = frame(&Batch { messages });
-                peer.figures.sent_bytes.fetch_add(batch.len() as u64, Relaxed);
+                let batch = frame(&MessageBatch { messages });
+                peer.counters.sent_bytes.fetch_add(batch.len() as u64, Relaxed);
                 frames.send(batch).await.map_err(|_| DialError::Ended)?;
             }
-            answer = answers.next() => {
-                answer?;
+            response = responses.next() => {
+                response?;
                 return Err(DialError::Ended);
             }
         }
@@ -290,11 +296,12 @@ async fn talk(
 }
 
 /// Measures round trips. Any answer counts, so it asks for a path that costs the peer nothing, whatever its version.
-async fn probe(shared: &Shared, peer: u64, line: &Line) -> Infallible {
+async fn probe(shared: &SharedState, peer: u64, connection: &PeerConnection) -> Infallible {
     loop {
-        let names = Names { cluster: shared.cluster_id, from: shared.member_id, to: MemberId(peer) };
+        let identity =
+            PeerIdentity { cluster: shared.cluster_id, from: shared.member_id, to: MemberId(peer) };
         let since = std::time::Instant::now();
-        if line.ask("/raft/probing", names, Bytes::new()).await.is_ok() {
+        if connection.call("/raft/probing", identity, Bytes::new()).await.is_ok() {
             shared.observer.peer_timed(peer, PeerTime::RoundTrip, since.elapsed().as_secs_f64());
         }
         tokio::time::sleep(PROBE_EVERY).await;

@@ -7,10 +7,10 @@
 //! Never     compares hashes: `cairn_core::divergence` does.
 
 use super::{
-    callers::Names,
-    http::{self, Answer},
+    callers::PeerIdentity,
+    dialer::PeerDialer,
+    http::{self, PeerResponse},
     members::{CLUSTER_ID, HASH_KV},
-    reach::Reach,
 };
 use ::http::{Method, StatusCode};
 use bytes::Bytes;
@@ -20,26 +20,29 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::aliases::member_peers_hashes::*;
+
 /// A peer and its URLs.
-pub struct Asked {
+pub struct PeerAddress {
     pub id: u64,
     pub urls: Vec<String>,
 }
 
 /// Returns all members except this one.
-pub fn others(cluster: &ClusterView, own: u64) -> Vec<Asked> {
-    let others = cluster.members.iter().filter(|member| member.id != own);
-    let asked = others.map(|member| {
+pub fn other_members(cluster: &ClusterView, own: u64) -> Vec<PeerAddress> {
+    let other_members = cluster.members.iter().filter(|member| member.id != own);
+    let request = other_members.map(|member| {
         let urls = member.raft_attributes.as_ref().map(|attributes| attributes.peer_urls.clone());
-        Asked { id: member.id, urls: urls.unwrap_or_default() }
+        PeerAddress { id: member.id, urls: urls.unwrap_or_default() }
     });
-    asked.collect()
+    request.collect()
 }
 
 /// Which hash is asked for. Without this choice a peer may answer with the hash that a compaction left. That hash can
 /// differ from the hash that the store gives now (HASH-9, HASH-10).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Which {
+pub enum HashKind {
     /// The hash that a compaction left, or none.
     Remembered,
     /// The hash that the store gives now.
@@ -47,50 +50,51 @@ pub enum Which {
 }
 
 /// A question to peers.
-pub struct Question {
-    pub reach: Reach,
+pub struct HashQuery {
+    pub reach: PeerDialer,
     pub cluster: ClusterId,
     /// The member that asks.
     pub own: MemberId,
     pub revision: i64,
-    pub which: Which,
+    pub which: HashKind,
     pub patience: Duration,
 }
 
-impl Question {
+impl HashQuery {
     /// Asks all peers at once. Returns the hash of each, or a short reason why there is none.
-    pub async fn ask(&self, peers: &[Asked]) -> Vec<(u64, Result<HashDone, String>)> {
-        join_all(peers.iter().map(|peer| async move { (peer.id, self.ask_one(peer).await) })).await
+    pub async fn fetch(&self, peers: &[PeerAddress]) -> Vec<(u64, Result<HashDone, String>)> {
+        join_all(peers.iter().map(|peer| async move { (peer.id, self.fetch_one(peer).await) })).await
     }
 
-    async fn ask_one(&self, peer: &Asked) -> Result<HashDone, String> {
-        let names = Names { cluster: self.cluster, from: self.own, to: MemberId(peer.id) };
+    async fn fetch_one(&self, peer: &PeerAddress) -> Result<HashDone, String> {
+        let identity = PeerIdentity { cluster: self.cluster, from: self.own, to: MemberId(peer.id) };
         let mut headers = vec![("content-type", "application/json".to_owned())];
-        headers.extend(names.headers());
-        let body = json!({ "revision": self.revision, "remembered": self.which == Which::Remembered });
+        headers.extend(identity.headers());
+        let body = json!({ "revision": self.revision, "remembered": self.which == HashKind::Remembered });
         let body = Bytes::from(body.to_string());
-        let mut why = "it has no address".to_owned();
+        let mut reason = "it has no address".to_owned();
         for url in &peer.urls {
-            let (reach, body) = (&self.reach, body.clone());
-            let asked = http::ask(reach, url, Method::GET, HASH_KV, &headers, body, self.patience);
-            match asked.await.map_err(|error| error.to_string()).and_then(|answer| self.read(&answer)) {
+            let (dialer, body) = (&self.reach, body.clone());
+            let request =
+                http::request_peer(dialer, url, Method::GET, HASH_KV, &headers, body, self.patience);
+            match request.await.map_err(|error| error.to_string()).and_then(|response| self.read(&response)) {
                 Ok(done) => return Ok(done),
-                Err(error) => why = format!("{url}: {error}"),
+                Err(error) => reason = format!("{url}: {error}"),
             }
         }
-        Err(why)
+        Err(reason)
     }
 
-    fn read(&self, answer: &Answer) -> Result<HashDone, String> {
-        if answer.status != StatusCode::OK {
-            let text = String::from_utf8_lossy(&answer.body[..answer.body.len().min(TOLD_BYTES)]);
-            return Err(format!("{} {}", answer.status.as_u16(), text.trim_end()));
+    fn read(&self, response: &PeerResponse) -> Result<HashDone, String> {
+        if response.status != StatusCode::OK {
+            let text = String::from_utf8_lossy(&response.body[..response.body.len().min(QUOTED_BYTES_MAX)]);
+            return Err(format!("{} {}", response.status.as_u16(), text.trim_end()));
         }
-        let of = answer.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
+        let of = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
         if of != Some(&self.cluster.to_string()) {
             return Err(format!("it is of cluster {}", of.unwrap_or("unknown")));
         }
-        let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let done = || {
             Some(HashDone {
                 revision: body["header"]["revision"].as_i64()?,
@@ -108,7 +112,7 @@ impl Question {
 }
 
 /// Most bytes that an error quotes of a refusal.
-const TOLD_BYTES: usize = 200;
+const QUOTED_BYTES_MAX: usize = 200;
 
 #[cfg(test)]
 mod tests {
@@ -118,24 +122,30 @@ mod tests {
     // rule: CO-2, HASH-20
     // R31: an answer from another cluster never counts.
     #[test]
-    fn only_a_hash_of_this_cluster_at_this_revision_is_an_answer() {
+    fn only_a_hash_of_this_cluster_at_this_revision_counts() {
         let cluster = ClusterId(0xab);
-        let (reach, patience) = (Reach::default(), Duration::from_secs(1));
-        let question =
-            Question { reach, cluster, own: MemberId(1), revision: 7, which: Which::Anew, patience };
+        let (dialer, timeout) = (PeerDialer::default(), Duration::from_secs(1));
+        let query = HashQuery {
+            reach: dialer,
+            cluster,
+            own: MemberId(1),
+            revision: 7,
+            which: HashKind::Anew,
+            patience: timeout,
+        };
         let read = |status: u16, id: Option<&'static str>, body: &str| {
             let mut headers = HeaderMap::new();
             if let Some(id) = id {
                 headers.insert(CLUSTER_ID, HeaderValue::from_static(id));
             }
             let status = StatusCode::from_u16(status).expect("a status");
-            question.read(&Answer { status, headers, body: Bytes::from(body.to_owned()) })
+            query.read(&PeerResponse { status, headers, body: Bytes::from(body.to_owned()) })
         };
         let sound =
             "{\"header\":{\"revision\":9},\"hash\":4294967295,\"compact_revision\":-1,\"hash_revision\":7}";
         let done = HashDone { revision: 9, hash: u32::MAX, compact_revision: -1, hash_revision: 7 };
         assert_eq!(read(200, Some("ab"), sound), Ok(done));
-        for (status, id, body, why) in [
+        for (status, id, body, reason) in [
             (412, Some("cd"), "cluster ID mismatch\n", "412 cluster ID mismatch"),
             (200, Some("cd"), sound, "it is of cluster cd"),
             (200, None, sound, "it is of cluster unknown"),
@@ -155,7 +165,7 @@ mod tests {
                 "it answers for revision 8",
             ),
         ] {
-            assert_eq!(read(status, id, body), Err(why.to_owned()), "{status} {id:?} {body}");
+            assert_eq!(read(status, id, body), Err(reason.to_owned()), "{status} {id:?} {body}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //! The connections that other members have opened to this one.
 //!
 //! Owns      the number of connections of each caller, and their end.
-//! Holds     a caller never has more than [`LINES_MAX`] connections. The newest ones stay, because a connection that
+//! Holds     a caller never has more than [`CONNECTIONS_MAX`] connections. The newest ones stay, because a connection that
 //!           the caller has given up may look alive here for long.
 //! Never     reads from a connection.
 
@@ -14,38 +14,38 @@ use tokio::sync::Notify;
 
 /// The two connections in use, and two that they may be replacing. The limit also bounds the memory for frames that
 /// have arrived in part.
-pub const LINES_MAX: usize = 4;
+pub const CONNECTIONS_MAX: usize = 4;
 
 /// The open connections, by caller. See the module.
 #[derive(Default)]
-pub struct InboundLines {
+pub struct InboundConnections {
     open: Mutex<BTreeMap<u64, VecDeque<Arc<Notify>>>>,
 }
 
 /// One open connection. Dropping this takes it off the list.
-pub struct OpenLine<'a> {
-    lines: &'a InboundLines,
+pub struct InboundConnection<'a> {
+    connections: &'a InboundConnections,
     from: u64,
     end: Arc<Notify>,
 }
 
-impl InboundLines {
+impl InboundConnections {
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, VecDeque<Arc<Notify>>>> {
         self.open.lock().expect("nothing fails under this lock")
     }
 
     /// Adds a connection of a caller. Ends the caller's oldest connection if there are too many.
-    pub fn open(&self, from: u64) -> OpenLine<'_> {
+    pub fn open(&self, from: u64) -> InboundConnection<'_> {
         let end = Arc::new(Notify::new());
         let mut all = self.all();
         let of_caller = all.entry(from).or_default();
         of_caller.push_back(end.clone());
-        if of_caller.len() > LINES_MAX
+        if of_caller.len() > CONNECTIONS_MAX
             && let Some(oldest) = of_caller.pop_front()
         {
             oldest.notify_one();
         }
-        OpenLine { lines: self, from, end }
+        InboundConnection { connections: self, from, end }
     }
 
     /// Ends all connections of a caller.
@@ -56,16 +56,16 @@ impl InboundLines {
     }
 }
 
-impl OpenLine<'_> {
+impl InboundConnection<'_> {
     /// Waits until this connection has to end.
     pub async fn is_cut(&self) {
         self.end.notified().await;
     }
 }
 
-impl Drop for OpenLine<'_> {
+impl Drop for InboundConnection<'_> {
     fn drop(&mut self) {
-        let mut all = self.lines.all();
+        let mut all = self.connections.all();
         if let Some(of_caller) = all.get_mut(&self.from) {
             of_caller.retain(|end| !Arc::ptr_eq(end, &self.end));
             if of_caller.is_empty() {
@@ -82,16 +82,16 @@ mod tests {
 
     #[test]
     fn the_newest_lines_of_a_caller_stay_and_all_end_when_it_is_cut() {
-        let lines = InboundLines::default();
-        let other = lines.open(7);
-        let of_one: Vec<_> = (0..LINES_MAX + 2).map(|_| lines.open(1)).collect();
-        let ended = |line: &OpenLine<'_>| line.is_cut().now_or_never().is_some();
+        let connections = InboundConnections::default();
+        let other = connections.open(7);
+        let of_one: Vec<_> = (0..CONNECTIONS_MAX + 2).map(|_| connections.open(1)).collect();
+        let ended = |connection: &InboundConnection<'_>| connection.is_cut().now_or_never().is_some();
         let ends: Vec<bool> = of_one.iter().map(ended).collect();
         assert_eq!(ends, [true, true, false, false, false, false]);
-        lines.cut(1);
+        connections.cut(1);
         assert!(of_one[2..].iter().all(ended), "also of those that nobody waited for yet");
         assert!(!ended(&other));
         drop((of_one, other));
-        assert!(lines.all().is_empty(), "what has ended is forgotten");
+        assert!(connections.all().is_empty(), "what has ended is forgotten");
     }
 }

@@ -6,11 +6,11 @@
 //! Never     measures the time of a lease.
 
 use super::http::reply;
-use crate::transport::upload::Upload;
+use crate::transport::upload::IncomingBody;
 use crate::{
     failpoints::pass,
-    member::{Caller, Member, Refusal},
-    transport::body::Body,
+    member::{Caller, Member, RpcError},
+    transport::body::ResponseBody,
 };
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use cairn_proto::{errors, etcdserverpb as pb, leasepb};
@@ -23,7 +23,7 @@ const TIME_LEFT: &str = "/leases/internal";
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 const PROTOBUF: HeaderValue = HeaderValue::from_static("application/protobuf");
 /// Time for one try. After it another member may lead.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Returns whether `path` is one of the two paths.
@@ -32,8 +32,8 @@ pub fn is_ours(path: &str) -> bool {
 }
 
 /// Serves a request of a peer.
-pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Response<Body> {
-    let request: Request<Upload> = request.map(Into::into);
+pub async fn serve(member: &Member, request: Request<impl Into<IncomingBody>>) -> Response<ResponseBody> {
+    let request: Request<IncomingBody> = request.map(Into::into);
     if request.method() != Method::POST {
         return reply(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     }
@@ -45,8 +45,8 @@ pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Resp
         }
         Err(_) => return reply(StatusCode::BAD_REQUEST, "error reading body\n"),
     };
-    let answered = if renews { renew(member, &body).await } else { time_left(member, &body).await };
-    match answered {
+    let result = if renews { renew(member, &body).await } else { time_left(member, &body).await };
+    match result {
         Ok(bytes) => {
             let mut response = reply(StatusCode::OK, bytes);
             response.headers_mut().insert(header::CONTENT_TYPE, PROTOBUF);
@@ -57,15 +57,15 @@ pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Resp
 }
 
 /// The encoded answer about a lease, or the status and text of a refusal.
-type Told = Result<Vec<u8>, (StatusCode, &'static str)>;
+type LeaseReply = Result<Vec<u8>, (StatusCode, &'static str)>;
 
 const NO_REQUEST: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "error unmarshalling request");
 const NO_LEASE: (StatusCode, &str) = (StatusCode::NOT_FOUND, "lease not found");
 
 /// Returns the status and text for a refusal. `status` is for all refusals except a timeout: `/leases` blames the
 /// caller, and the other path blames the server.
-fn refused(refusal: Refusal, status: StatusCode) -> (StatusCode, &'static str) {
-    match refusal {
+fn http_error(error: RpcError, status: StatusCode) -> (StatusCode, &'static str) {
+    match error {
         errors::TIMEOUT => {
             (StatusCode::REQUEST_TIMEOUT, "waiting for node to catch up its applied index has timed out")
         }
@@ -73,19 +73,19 @@ fn refused(refusal: Refusal, status: StatusCode) -> (StatusCode, &'static str) {
     }
 }
 
-async fn renew(member: &Member, body: &[u8]) -> Told {
+async fn renew(member: &Member, body: &[u8]) -> LeaseReply {
     let pb::LeaseKeepAliveRequest { id } = Message::decode(body).map_err(|_| NO_REQUEST)?;
-    let ttl = member.renew_here(id).await.map_err(|refusal| refused(refusal, StatusCode::BAD_REQUEST))?;
+    let ttl = member.renew_here(id).await.map_err(|error| http_error(error, StatusCode::BAD_REQUEST))?;
     if ttl == 0 {
         return Err(NO_LEASE);
     }
     Ok(pb::LeaseKeepAliveResponse { id, ttl, ..Default::default() }.encode_to_vec())
 }
 
-async fn time_left(member: &Member, body: &[u8]) -> Told {
+async fn time_left(member: &Member, body: &[u8]) -> LeaseReply {
     let request: leasepb::LeaseInternalRequest = Message::decode(body).map_err(|_| NO_REQUEST)?;
-    let asked = request.lease_time_to_live_request.ok_or(NO_REQUEST)?;
-    let failed = |refusal| refused(refusal, StatusCode::INTERNAL_SERVER_ERROR);
+    let ttl_request = request.lease_time_to_live_request.ok_or(NO_REQUEST)?;
+    let failed = |error| http_error(error, StatusCode::INTERNAL_SERVER_ERROR);
     if !member.leads() {
         return Err(failed(errors::NOT_PRIMARY));
     }
@@ -94,7 +94,7 @@ async fn time_left(member: &Member, body: &[u8]) -> Told {
     pass!("beforeLookupWhenForwardLeaseTimeToLive");
     // The member that passed the question on knows the client. It checks the client's rights when it gets this answer
     // (AUTH-8).
-    let response = member.called_by(Caller::Itself).time_to_live_here(asked).await.map_err(failed)?;
+    let response = member.called_by(Caller::Itself).time_to_live_here(ttl_request).await.map_err(failed)?;
     if response.ttl < 0 {
         return Err(NO_LEASE);
     }
@@ -115,9 +115,9 @@ impl Member {
     /// `None` without an answer. Another leader may answer soon.
     pub(in crate::member) async fn renew_at_leader(&self, id: i64) -> Option<i64> {
         let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
-        match self.ask_leader(RENEW, body).await? {
+        match self.call_leader(RENEW, body).await? {
             None => Some(0),
-            Some(answer) => Some(pb::LeaseKeepAliveResponse::decode(&answer[..]).ok()?.ttl),
+            Some(response) => Some(pb::LeaseKeepAliveResponse::decode(&response[..]).ok()?.ttl),
         }
     }
 
@@ -125,27 +125,27 @@ impl Member {
     /// `None` without an answer.
     pub(in crate::member) async fn time_left_at_leader(
         &self,
-        asked: pb::LeaseTimeToLiveRequest,
+        ttl_request: pb::LeaseTimeToLiveRequest,
     ) -> Option<Option<pb::LeaseTimeToLiveResponse>> {
-        let request = leasepb::LeaseInternalRequest { lease_time_to_live_request: Some(asked) };
-        match self.ask_leader(TIME_LEFT, request.encode_to_vec()).await? {
+        let request = leasepb::LeaseInternalRequest { lease_time_to_live_request: Some(ttl_request) };
+        match self.call_leader(TIME_LEFT, request.encode_to_vec()).await? {
             None => Some(None),
-            Some(answer) => {
-                let answer = leasepb::LeaseInternalResponse::decode(&answer[..]).ok()?;
-                Some(Some(answer.lease_time_to_live_response?))
+            Some(response) => {
+                let response = leasepb::LeaseInternalResponse::decode(&response[..]).ok()?;
+                Some(Some(response.lease_time_to_live_response?))
             }
         }
     }
 
-    async fn ask_leader(&self, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
+    async fn call_leader(&self, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
         let leader = self.shared.raft.leader.load(Ordering::Acquire);
         let body = bytes::Bytes::from(body);
         for url in self.shared.peers.urls_of(leader) {
-            let (reach, kept) = (&self.shared.config.reach, &self.shared.peers.to_leader);
-            let names = self.shared.names_to(leader);
-            match kept.ask(reach, &url, path, names, body.clone(), PATIENCE).await {
-                Ok(answer) if answer.status == StatusCode::OK => return Some(Some(answer.body)),
-                Ok(answer) if answer.status == StatusCode::NOT_FOUND => return Some(None),
+            let (dialer, connection) = (&self.shared.config.reach, &self.shared.peers.to_leader);
+            let identity = self.shared.identity_for(leader);
+            match connection.call(dialer, &url, path, identity, body.clone(), ATTEMPT_TIMEOUT).await {
+                Ok(response) if response.status == StatusCode::OK => return Some(Some(response.body)),
+                Ok(response) if response.status == StatusCode::NOT_FOUND => return Some(None),
                 Ok(_) | Err(_) => {}
             }
         }

@@ -6,15 +6,15 @@
 //! Never     decides about a membership.
 
 use super::{
-    callers::{Asker, Names},
-    hashes::Which,
-    http::{self, Answer, reply},
-    reach::{Reach, ReachError},
+    callers::{CallerKind, PeerIdentity},
+    dialer::{ConnectError, PeerDialer},
+    hashes::HashKind,
+    http::{self, PeerResponse, reply},
 };
-use crate::transport::upload::Upload;
+use crate::transport::upload::IncomingBody;
 use crate::{
     member::{Caller, Member},
-    transport::body::Body,
+    transport::body::ResponseBody,
 };
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
@@ -24,6 +24,9 @@ use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
 use std::{io, time::Duration};
 
+#[doc(hidden)]
+pub use crate::compat::aliases::member_peers_members::*;
+
 /// The path of the records.
 pub const MEMBERS: &str = "/members";
 const PROMOTE: &str = "/members/promote";
@@ -32,7 +35,7 @@ pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Time for a promotion, which goes through the leader's log.
-const PROMOTE_PATIENCE: Duration = Duration::from_secs(5);
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether this module serves `path`. The path of the records itself is served elsewhere.
 pub fn is_ours(path: &str) -> bool {
@@ -41,13 +44,17 @@ pub fn is_ours(path: &str) -> bool {
 
 /// Serves a request without a check that a member has sent it.
 #[deprecated(note = "use `peers::serve_from`")]
-pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Response<Body> {
-    let request: Request<Upload> = request.map(Into::into);
-    serve_to(member, Asker::Unnamed, request).await
+pub async fn serve(member: &Member, request: Request<impl Into<IncomingBody>>) -> Response<ResponseBody> {
+    let request: Request<IncomingBody> = request.map(Into::into);
+    serve_to(member, CallerKind::Unnamed, request).await
 }
 
 /// Serves a request of a peer.
-pub(super) async fn serve_to(member: &Member, asker: Asker, request: Request<Upload>) -> Response<Body> {
+pub(super) async fn serve_to(
+    member: &Member,
+    caller_kind: CallerKind,
+    request: Request<IncomingBody>,
+) -> Response<ResponseBody> {
     let path = request.uri().path();
     let mut response = match path.strip_prefix(PROMOTE) {
         Some("") => {
@@ -56,7 +63,7 @@ pub(super) async fn serve_to(member: &Member, asker: Asker, request: Request<Upl
             response
         }
         Some(id) if request.method() == Method::POST => {
-            promote(member, asker, &id[1..], request.headers()).await
+            promote(member, caller_kind, &id[1..], request.headers()).await
         }
         None if request.method() == Method::GET => hash_kv(member, request).await,
         promote => {
@@ -71,16 +78,21 @@ pub(super) async fn serve_to(member: &Member, asker: Asker, request: Request<Upl
     response
 }
 
-async fn promote(member: &Member, asker: Asker, id: &str, headers: &HeaderMap) -> Response<Body> {
+async fn promote(
+    member: &Member,
+    caller_kind: CallerKind,
+    id: &str,
+    headers: &HeaderMap,
+) -> Response<ResponseBody> {
     let Ok(id) = id.parse() else {
         return reply(StatusCode::NOT_FOUND, format!("member {id} not found in cluster\n"));
     };
     let token = headers.get(header::AUTHORIZATION).and_then(|token| token.to_str().ok());
-    let caller = match (token, asker) {
+    let caller = match (token, caller_kind) {
         (Some(token), _) => Caller::with_token(token),
         // The member that asks has already checked its client.
-        (None, Asker::Member) => Caller::Itself,
-        (None, Asker::Unnamed) => Caller::Nobody,
+        (None, CallerKind::Member) => Caller::Itself,
+        (None, CallerKind::Unnamed) => Caller::Nobody,
     };
     let member = member.called_by(caller);
     let promoted = async {
@@ -107,9 +119,9 @@ async fn promote(member: &Member, asker: Asker, id: &str, headers: &HeaderMap) -
 }
 
 /// Answers with the hash of this member's store (CO-2).
-async fn hash_kv(member: &Member, request: Request<Upload>) -> Response<Body> {
-    let given = request.headers().get(CLUSTER_ID).map(|id| id.as_bytes().to_vec());
-    if given.is_some_and(|id| !id.is_empty() && id != member.cluster_id().to_string().as_bytes()) {
+async fn hash_kv(member: &Member, request: Request<IncomingBody>) -> Response<ResponseBody> {
+    let stated = request.headers().get(CLUSTER_ID).map(|id| id.as_bytes().to_vec());
+    if stated.is_some_and(|id| !id.is_empty() && id != member.cluster_id().to_string().as_bytes()) {
         return reply(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
     }
     let Ok(body) = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await else {
@@ -122,14 +134,14 @@ async fn hash_kv(member: &Member, request: Request<Upload>) -> Response<Body> {
     let revision = body["revision"].as_i64().unwrap_or_default();
     // etcd's members do not send this field (HASH-10).
     let which = match body["remembered"].as_bool() {
-        Some(true) => Some(Which::Remembered),
-        Some(false) => Some(Which::Anew),
+        Some(true) => Some(HashKind::Remembered),
+        Some(false) => Some(HashKind::Anew),
         None => None,
     };
     match member.hash_for_peer(revision, which).await {
         Ok(done) => json_reply(hash_json(&done).to_string()),
-        Err(refusal) => {
-            let text = refusal.text.strip_prefix("etcdserver: ").unwrap_or(refusal.text);
+        Err(error) => {
+            let text = error.text.strip_prefix("etcdserver: ").unwrap_or(error.text);
             reply(StatusCode::BAD_REQUEST, format!("{text}\n"))
         }
     }
@@ -144,7 +156,7 @@ fn hash_json(done: &HashDone) -> Value {
     })
 }
 
-fn json_reply(body: impl Into<Bytes>) -> Response<Body> {
+fn json_reply(body: impl Into<Bytes>) -> Response<ResponseBody> {
     let mut response = reply(StatusCode::OK, body);
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response
@@ -192,19 +204,19 @@ pub fn parse(text: &[u8]) -> Option<Vec<pb::Member>> {
 ///
 /// # Errors
 /// If the member does not answer, or answers something else.
-pub async fn ask_for_members(
-    reach: &Reach,
+pub async fn fetch_members(
+    dialer: &PeerDialer,
     url: &str,
-    patience: Duration,
-) -> Result<(Vec<pb::Member>, u64), ReachError> {
-    let answer = http::ask(reach, url, Method::GET, MEMBERS, &[], Bytes::new(), patience).await?;
-    let cluster = answer.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
+    timeout: Duration,
+) -> Result<(Vec<pb::Member>, u64), ConnectError> {
+    let response = http::request_peer(dialer, url, Method::GET, MEMBERS, &[], Bytes::new(), timeout).await?;
+    let cluster = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let cluster = cluster.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let members = parse(&answer.body).filter(|_| answer.status == StatusCode::OK);
+    let members = parse(&response.body).filter(|_| response.status == StatusCode::OK);
     members.zip(cluster).ok_or_else(|| {
-        ReachError::Io(io::Error::other(format!(
+        ConnectError::Io(io::Error::other(format!(
             "{} to {MEMBERS}: it is not a running member",
-            answer.status
+            response.status
         )))
     })
 }
@@ -213,28 +225,28 @@ pub async fn ask_for_members(
 ///
 /// # Errors
 /// If the leader does not answer.
-pub async fn ask_to_promote_as(
-    reach: &Reach,
+pub async fn request_promotion(
+    dialer: &PeerDialer,
     url: &str,
-    names: Option<Names>,
+    identity: Option<PeerIdentity>,
     id: u64,
     token: Option<&str>,
-) -> Result<Answer, ReachError> {
+) -> Result<PeerResponse, ConnectError> {
     let token = token.map(|token| ("authorization", token.to_owned()));
-    let headers: Vec<_> = names.into_iter().flat_map(|names| names.headers()).chain(token).collect();
+    let headers: Vec<_> = identity.into_iter().flat_map(|identity| identity.headers()).chain(token).collect();
     let path = format!("{PROMOTE}/{id}");
-    http::ask(reach, url, Method::POST, &path, &headers, Bytes::new(), PROMOTE_PATIENCE).await
+    http::request_peer(dialer, url, Method::POST, &path, &headers, Bytes::new(), PROMOTE_TIMEOUT).await
 }
 
 /// Asks for a promotion without naming the member that asks.
 #[deprecated(note = "use `ask_to_promote_as`")]
 pub async fn ask_to_promote(
-    reach: &Reach,
+    dialer: &PeerDialer,
     url: &str,
     id: u64,
     token: Option<&str>,
-) -> Result<Answer, ReachError> {
-    ask_to_promote_as(reach, url, None, id, token).await
+) -> Result<PeerResponse, ConnectError> {
+    request_promotion(dialer, url, None, id, token).await
 }
 
 #[cfg(test)]

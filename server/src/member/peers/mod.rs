@@ -10,65 +10,68 @@
 //! Never     reads more of a message than its kind and its receiver.
 
 mod accept;
+mod address_limiter;
 mod callers;
 mod dial;
-mod figures;
+pub mod dialer;
+pub mod disk_space;
 pub mod hashes;
 pub mod http;
 mod inbound;
 pub mod leases;
+mod limit_filter;
 pub mod members;
-mod older;
-pub mod reach;
+mod pending;
 mod removal;
 pub mod repair;
-pub mod room;
 mod snapshot;
+mod stats;
 mod to_leader;
-mod turns;
 pub mod versions;
-mod vouch;
 pub mod wire;
 
 use super::{
     Member,
-    shared::{ReplicaMessage, Shared},
+    shared::{ReplicaMessage, SharedState},
 };
-use crate::transport::body::Body;
-use crate::transport::upload::Upload;
+use crate::transport::body::ResponseBody;
+use crate::transport::upload::IncomingBody;
 use ::http::{Request, Response};
 use cairn_core::replica::{
     Input,
     message::{MessageKind, PeerMessage},
 };
-use callers::Callers;
-pub use callers::Names;
-pub use figures::PeerFigures;
-use figures::{Figures, Refusals};
-use inbound::InboundLines;
+use callers::PeerFeatures;
+pub use callers::PeerIdentity;
+use inbound::InboundConnections;
+use pending::{PeerUrls, PendingPeers};
 use prost::Message as _;
+pub use stats::PeerStats;
+use stats::{PeerCounters, RejectionCounter};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, RwLock, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
-use to_leader::LeaderLine;
+use to_leader::LeaderConnection;
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore},
     task::JoinHandle,
 };
-use vouch::{Places, Told};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::member_peers::*;
 
 /// Returns whether this module serves `path` of the peer port.
 pub fn is_ours(path: &str) -> bool {
-    accept::is_ours(path) || leases::is_ours(path) || members::is_ours(path) || path == room::ROOM
+    accept::is_ours(path) || leases::is_ours(path) || members::is_ours(path) || path == disk_space::DISK_SPACE
 }
 
 /// Serves a request of a caller whose address and certificate are not known.
 #[deprecated(note = "use `serve_from`")]
-pub async fn serve(member: &Member, request: Request<impl Into<Upload>>) -> Response<Body> {
-    let request: Request<Upload> = request.map(Into::into);
+pub async fn serve(member: &Member, request: Request<impl Into<IncomingBody>>) -> Response<ResponseBody> {
+    let request: Request<IncomingBody> = request.map(Into::into);
     serve_from(member, "", false, request).await
 }
 
@@ -77,19 +80,19 @@ pub async fn serve_from(
     member: &Member,
     address: &str,
     is_certified: bool,
-    request: Request<Upload>,
-) -> Response<Body> {
+    request: Request<IncomingBody>,
+) -> Response<ResponseBody> {
     let (shared, path) = (&member.shared, request.uri().path());
     if accept::is_ours(path) {
         return accept::serve(member, address, request).await;
     }
     match callers::admit(shared, is_certified, request.headers()) {
         Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,
-        Ok(_) if path == room::ROOM => room::serve(member),
-        Ok(asker) => members::serve_to(member, asker, request).await,
-        Err(refusal) => {
-            shared.peers.refuse_caller(shared, None, &refusal.1);
-            refusal.into()
+        Ok(_) if path == disk_space::DISK_SPACE => disk_space::serve(member),
+        Ok(caller_kind) => members::serve_to(member, caller_kind, request).await,
+        Err(rejection) => {
+            shared.peers.refuse_caller(shared, None, &rejection.1);
+            rejection.into()
         }
     }
 }
@@ -105,28 +108,28 @@ const FAREWELL: Duration = Duration::from_secs(1);
 
 /// The two connections to a peer. `Urgent` carries heartbeats and votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum Lane {
     Data,
     Urgent,
 }
 
 /// Messages that wait for one connection.
 #[derive(Default)]
-struct Outbox {
-    queue: Mutex<Queue>,
+struct PeerOutbox {
+    queue: Mutex<OutboxQueue>,
     filled: Notify,
 }
 
 #[derive(Default)]
-struct Queue {
+struct OutboxQueue {
     messages: VecDeque<PeerMessage>,
     bytes: usize,
     /// When the connection was made; `None` without a connection.
     open: Option<Instant>,
 }
 
-impl Outbox {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+impl PeerOutbox {
+    fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
         self.queue.lock().expect("nothing fails under this lock")
     }
 
@@ -146,7 +149,7 @@ impl Outbox {
 
     /// Opens or closes the queue. The messages in it are lost with the connection.
     fn set_open(&self, open: bool) {
-        *self.queue() = Queue { open: open.then(Instant::now), ..Queue::default() };
+        *self.queue() = OutboxQueue { open: open.then(Instant::now), ..OutboxQueue::default() };
     }
 
     /// Waits for messages, and returns the next batch to send. The caller may drop this future while it waits: no
@@ -183,17 +186,17 @@ impl Outbox {
 struct Peer {
     id: u64,
     urls: Mutex<Vec<String>>,
-    data: Outbox,
-    urgent: Outbox,
-    figures: Arc<Figures>,
+    data: PeerOutbox,
+    urgent: PeerOutbox,
+    counters: Arc<PeerCounters>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Peer {
-    fn outbox(&self, way: Way) -> &Outbox {
-        match way {
-            Way::Data => &self.data,
-            Way::Urgent => &self.urgent,
+    fn outbox(&self, lane: Lane) -> &PeerOutbox {
+        match lane {
+            Lane::Data => &self.data,
+            Lane::Urgent => &self.urgent,
         }
     }
 
@@ -210,52 +213,52 @@ impl Peer {
 /// The peers of this member. See the module.
 pub struct Peers {
     runtime: Handle,
-    told: Told,
+    pending: PendingPeers,
     table: RwLock<BTreeMap<u64, Arc<Peer>>>,
     /// The counts of every peer that was ever in the table.
-    figures: Mutex<BTreeMap<u64, Arc<Figures>>>,
+    counters: Mutex<BTreeMap<u64, Arc<PeerCounters>>>,
     /// The connection for questions to the leader.
-    to_leader: LeaderLine,
-    refused_handshakes: Refusals,
-    refused_messages: Refusals,
-    lines: InboundLines,
-    callers: Callers,
-    doubt: Mutex<Option<removal::Doubt>>,
+    to_leader: LeaderConnection,
+    refused_handshakes: RejectionCounter,
+    refused_messages: RejectionCounter,
+    inbound: InboundConnections,
+    features: PeerFeatures,
+    removal_claim: Mutex<Option<removal::RemovalClaim>>,
     received: Arc<Semaphore>,
     /// Locked while a snapshot comes in, so that there is one at a time.
-    incoming: Arc<tokio::sync::Mutex<Option<snapshot::Incoming>>>,
+    incoming: Arc<tokio::sync::Mutex<Option<snapshot::IncomingSnapshot>>>,
     /// By peer that is sent a snapshot: the log keeps the entries after this index until this time. `None` means
     /// until the transfer ends.
     holds: Mutex<BTreeMap<u64, (u64, Option<Instant>)>>,
     /// Peers that asked for a store and are being sent one.
-    asked: Mutex<BTreeSet<u64>>,
+    repairing: Mutex<BTreeSet<u64>>,
 }
 
 impl Peers {
     /// Makes an empty table. `known` are the peers that are known from the start. The members at the URLs `named` may
     /// vouch for others.
-    pub fn new(runtime: Handle, known: Places, named: Vec<String>) -> Peers {
+    pub fn new(runtime: Handle, known: PeerUrls, named: Vec<String>) -> Peers {
         Peers {
             runtime,
-            told: Told::new(known, named),
+            pending: PendingPeers::new(known, named),
             table: RwLock::default(),
-            figures: Mutex::default(),
-            to_leader: LeaderLine::default(),
-            refused_handshakes: Refusals::default(),
-            refused_messages: Refusals::default(),
-            lines: InboundLines::default(),
-            callers: Callers::default(),
-            doubt: Mutex::default(),
+            counters: Mutex::default(),
+            to_leader: LeaderConnection::default(),
+            refused_handshakes: RejectionCounter::default(),
+            refused_messages: RejectionCounter::default(),
+            inbound: InboundConnections::default(),
+            features: PeerFeatures::default(),
+            removal_claim: Mutex::default(),
             received: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
             incoming: Arc::default(),
             holds: Mutex::default(),
-            asked: Mutex::default(),
+            repairing: Mutex::default(),
         }
     }
 
-    /// Brings the table up to date with the members of the cluster, and with the peers that `Told` adds. Calls new
+    /// Brings the table up to date with the members of the cluster, and with the peers that `PendingPeers` adds. Calls new
     /// peers, and stops calling peers that left.
-    pub(super) fn follow(&self, shared: &Arc<Shared>) {
+    pub(super) fn follow(&self, shared: &Arc<SharedState>) {
         // Lock before reading the members: then the last caller has the newest ones.
         let mut table = self.table.write().expect("nothing fails under this lock");
         let cluster = shared.cluster();
@@ -263,8 +266,8 @@ impl Peers {
         let urls = |m: &cairn_proto::membershippb::Member| {
             m.raft_attributes.as_ref().map(|attributes| attributes.peer_urls.clone()).unwrap_or_default()
         };
-        let mut wanted: Places = members.iter().map(|m| (m.id, urls(m))).collect();
-        wanted.append(&mut self.told.others(members, shared.member_id.0));
+        let mut wanted: PeerUrls = members.iter().map(|m| (m.id, urls(m))).collect();
+        wanted.append(&mut self.pending.others(members, shared.member_id.0));
         wanted.remove(&shared.member_id.0);
         for (id, peer) in table.extract_if(.., |id, _| !wanted.contains_key(id)) {
             shared.log(super::Level::Info, "removed remote peer", &[("remote-peer-id", format!("{id:x}"))]);
@@ -281,19 +284,19 @@ impl Peers {
         }
     }
 
-    fn start(&self, shared: &Arc<Shared>, id: u64, urls: Vec<String>) -> Arc<Peer> {
-        let figures =
-            self.figures.lock().expect("nothing fails under this lock").entry(id).or_default().clone();
+    fn start(&self, shared: &Arc<SharedState>, id: u64, urls: Vec<String>) -> Arc<Peer> {
+        let counters =
+            self.counters.lock().expect("nothing fails under this lock").entry(id).or_default().clone();
         let peer = Arc::new(Peer {
             id,
             urls: Mutex::new(urls),
-            data: Outbox::default(),
-            urgent: Outbox::default(),
-            figures,
+            data: PeerOutbox::default(),
+            urgent: PeerOutbox::default(),
+            counters,
             tasks: Mutex::default(),
         });
-        let tasks = [Way::Data, Way::Urgent]
-            .map(|way| self.runtime.spawn(dial::run(shared.clone(), peer.clone(), way)));
+        let tasks = [Lane::Data, Lane::Urgent]
+            .map(|lane| self.runtime.spawn(dial::run(shared.clone(), peer.clone(), lane)));
         peer.tasks.lock().expect("nothing fails under this lock").extend(tasks);
         peer
     }
@@ -306,39 +309,39 @@ impl Peers {
     /// that did not get their entries.
     pub(super) fn send(&self, messages: impl Iterator<Item = PeerMessage>) -> Vec<ReplicaMessage> {
         let table = self.table.read().expect("nothing fails under this lock");
-        let (mut unreachable, mut told) = (Vec::new(), Vec::new());
+        let (mut unreachable, mut feedback) = (Vec::new(), Vec::new());
         for message in messages {
-            let way = if message.is_urgent() { Way::Urgent } else { Way::Data };
+            let lane = if message.is_urgent() { Lane::Urgent } else { Lane::Data };
             let peer = table.get(&message.to);
             let back = match peer {
-                Some(peer) => peer.outbox(way).push(message),
+                Some(peer) => peer.outbox(lane).push(message),
                 None => Some(message),
             };
             let Some(message) = back else { continue };
             if let Some(peer) = peer {
-                peer.figures.sent_failures.fetch_add(1, Relaxed);
+                peer.counters.sent_failures.fetch_add(1, Relaxed);
             }
             match message.kind() {
-                Some(MessageKind::Propose) => told.push(Input::NotSent(Box::new(message)).into()),
+                Some(MessageKind::Propose) => feedback.push(Input::NotSent(Box::new(message)).into()),
                 Some(MessageKind::Append) if !unreachable.contains(&message.to) => {
                     unreachable.push(message.to)
                 }
                 _ => {}
             }
         }
-        told.extend(unreachable.into_iter().map(|peer| Input::Unreachable { peer }.into()));
-        told
+        feedback.extend(unreachable.into_iter().map(|peer| Input::Unreachable { peer }.into()));
+        feedback
     }
 
     /// Returns whether a peer names itself in plain requests. Such a peer also trusts other members to have checked
     /// their clients.
     pub fn names_itself(&self, id: u64) -> bool {
-        self.callers.names_itself(id)
+        self.features.names_itself(id)
     }
 
     /// Returns whether a peer's last handshake said that it can apply the entries about limits.
     pub(super) fn knows_limits(&self, id: u64) -> bool {
-        self.callers.knows_limits(id) == Some(true)
+        self.features.knows_limits(id) == Some(true)
     }
 
     /// Returns the URLs at which a peer answers plain HTTP.
@@ -358,30 +361,36 @@ impl Peers {
     }
 
     /// Returns the counts of each peer, and of former peers.
-    pub fn figures(&self) -> Vec<PeerFigures> {
-        let all = self.figures.lock().expect("nothing fails under this lock").clone();
-        let now = |(id, figures): (u64, Arc<Figures>)| {
+    pub fn stats(&self) -> Vec<PeerStats> {
+        let all = self.counters.lock().expect("nothing fails under this lock").clone();
+        let now = |(id, counters): (u64, Arc<PeerCounters>)| {
             let peer = self.get(id);
             let active = peer.as_ref().is_some_and(|peer| peer.urgent.queue().open.is_some());
-            figures.now(id, peer.is_some(), active)
+            counters.snapshot(id, peer.is_some(), active)
         };
         all.into_iter().map(now).collect()
     }
 
     /// Counts a refused caller, and logs some of the refusals.
-    fn refuse_caller(&self, shared: &Shared, from: Option<u64>, why: &str) {
-        tell(shared, &self.refused_handshakes, "refused a caller at the port for peers", from, why);
+    fn refuse_caller(&self, shared: &SharedState, from: Option<u64>, reason: &str) {
+        log_rejection(
+            shared,
+            &self.refused_handshakes,
+            "refused a caller at the port for peers",
+            from,
+            reason,
+        );
     }
 
     /// Ends the connections from a removed member. It learns of its removal when it connects again (CL-5).
-    pub(super) fn tell_removed(&self, id: u64) {
-        self.lines.cut(id);
+    pub(super) fn notify_removed(&self, id: u64) {
+        self.inbound.cut(id);
     }
 
     /// Ends the connections from a peer that sent something no member sends.
-    pub(super) fn accuse(&self, shared: &Shared, from: u64, why: &str) {
-        self.lines.cut(from);
-        tell(shared, &self.refused_messages, "refused a message of a peer", Some(from), why);
+    pub(super) fn accuse(&self, shared: &SharedState, from: u64, reason: &str) {
+        self.inbound.cut(from);
+        log_rejection(shared, &self.refused_messages, "refused a message of a peer", Some(from), reason);
     }
 
     /// Returns the number of refused callers, and of refused messages.
@@ -389,8 +398,8 @@ impl Peers {
         (self.refused_handshakes.count(), self.refused_messages.count())
     }
 
-    fn figures_of(&self, id: u64) -> Arc<Figures> {
-        let known = self.figures.lock().expect("nothing fails under this lock").get(&id).cloned();
+    fn counters_of(&self, id: u64) -> Arc<PeerCounters> {
+        let known = self.counters.lock().expect("nothing fails under this lock").get(&id).cloned();
         known.unwrap_or_default()
     }
 
@@ -413,15 +422,21 @@ impl Peers {
     }
 
     /// Begins to send a peer the newest checkpoint.
-    pub(super) fn send_snapshot(&self, shared: &Arc<Shared>, peer: u64) {
+    pub(super) fn send_snapshot(&self, shared: &Arc<SharedState>, peer: u64) {
         self.runtime.spawn(snapshot::send(shared.clone(), peer));
     }
 }
 
-fn tell(shared: &Shared, refusals: &Refusals, message: &str, from: Option<u64>, why: &str) {
-    if let Some(count) = refusals.add(Instant::now()) {
+fn log_rejection(
+    shared: &SharedState,
+    rejections: &RejectionCounter,
+    message: &str,
+    from: Option<u64>,
+    reason: &str,
+) {
+    if let Some(count) = rejections.add(Instant::now()) {
         let from = from.map_or_else(|| "unknown".to_owned(), |from| format!("{from:x}"));
-        let fields = [("remote-peer-id", from), ("error", why.to_owned()), ("refused", count.to_string())];
+        let fields = [("remote-peer-id", from), ("error", reason.to_owned()), ("refused", count.to_string())];
         shared.log(super::Level::Warn, message, &fields);
     }
 }
@@ -436,7 +451,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_waits_leaves_in_frames_of_bounded_size_and_in_order() {
-        let outbox = Outbox::default();
+        let outbox = PeerOutbox::default();
         assert!(outbox.push(message(1)).is_some(), "nobody is connected");
         outbox.set_open(true);
         for bytes in [BATCH_BYTES / 2, BATCH_BYTES / 4, BATCH_BYTES / 2, 2 * BATCH_BYTES, 1] {
@@ -456,7 +471,7 @@ mod tests {
 
     #[test]
     fn a_connection_that_does_not_take_its_messages_gets_no_more() {
-        let outbox = Outbox::default();
+        let outbox = PeerOutbox::default();
         outbox.set_open(true);
         let pushed = (0..100).take_while(|_| outbox.push(message(1 << 20)).is_none()).count();
         assert!((30..=32).contains(&pushed), "{pushed}");

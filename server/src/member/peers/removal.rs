@@ -8,16 +8,16 @@
 //!           3. a removed member ends even if only the peer that makes the claim is left to ask.
 //! Never     decides who is a member: it asks members that have applied the changes.
 
-use super::{members::ask_for_members, reach::Reach};
+use super::{dialer::PeerDialer, members::fetch_members};
 use crate::{
-    member::{Level, shared::Shared},
-    tls::settings::Trust,
+    member::{Level, shared::SharedState},
+    tls::settings::ServerTrust,
 };
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 
 /// A member must answer within this time.
-const ANSWER: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the others are silent for this long, the claim is believed.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The others may not have applied the removal yet. For this long they are asked again at once, and later after a
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// What a member says about this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Word {
+enum RemovalLookup {
     Removed,
     Member,
     Silence,
@@ -35,24 +35,25 @@ enum Word {
 
 /// A claim that this member was removed, which is not confirmed yet.
 #[derive(Clone, Copy)]
-pub(super) struct Doubt {
+pub(super) struct RemovalClaim {
     begun: Instant,
     last: Instant,
     /// When another member last knew this one.
     known: Instant,
 }
 
-impl Doubt {
+impl RemovalClaim {
     /// Adds the newest claim to the doubt. Begins a new doubt if the last claim is older than `SILENCE_MAX`.
-    fn next(before: Option<Doubt>, is_known: bool, now: Instant) -> Doubt {
-        let before = before.filter(|doubt| now.duration_since(doubt.last) < SILENCE_MAX);
-        let Doubt { begun, known, .. } = before.unwrap_or(Doubt { begun: now, last: now, known: now });
-        Doubt { begun, last: now, known: if is_known { now } else { known } }
+    fn next(before: Option<RemovalClaim>, is_known: bool, now: Instant) -> RemovalClaim {
+        let before = before.filter(|claim| now.duration_since(claim.last) < SILENCE_MAX);
+        let RemovalClaim { begun, known, .. } =
+            before.unwrap_or(RemovalClaim { begun: now, last: now, known: now });
+        RemovalClaim { begun, last: now, known: if is_known { now } else { known } }
     }
 }
 
 /// Returns whether this member was removed, as the peer at `url` claims.
-pub(super) async fn is_so(shared: &Shared, peer: u64, url: &str) -> bool {
+pub(super) async fn is_confirmed(shared: &SharedState, peer: u64, url: &str) -> bool {
     if has_certificate(&shared.config.reach, url) {
         return true;
     }
@@ -60,27 +61,27 @@ pub(super) async fn is_so(shared: &Shared, peer: u64, url: &str) -> bool {
     let others = cluster.members.iter().filter(|other| other.id != peer && other.id != shared.member_id.0);
     let others: Vec<&String> =
         others.filter_map(|other| other.raft_attributes.as_ref()).flat_map(|raft| &raft.peer_urls).collect();
-    let asked = join_all(others.iter().map(|url| ask(shared, url)));
-    let (words, own) = tokio::join!(asked, ask(shared, url));
-    let is_known = words.contains(&Word::Member);
+    let requests = join_all(others.iter().map(|url| lookup(shared, url)));
+    let (lookups, own) = tokio::join!(requests, lookup(shared, url));
+    let is_known = lookups.contains(&RemovalLookup::Member);
     let now = Instant::now();
-    let doubt = {
-        let mut doubt = shared.peers.doubt.lock().expect("nothing fails under this lock");
-        let next = Doubt::next(*doubt, is_known, now);
-        *doubt = Some(next);
+    let claim = {
+        let mut claim = shared.peers.removal_claim.lock().expect("nothing fails under this lock");
+        let next = RemovalClaim::next(*claim, is_known, now);
+        *claim = Some(next);
         next
     };
-    if judge(&words, own, others.is_empty() || now.duration_since(doubt.known) >= SILENCE_MAX) {
+    if decide(&lookups, own, others.is_empty() || now.duration_since(claim.known) >= SILENCE_MAX) {
         return true;
     }
-    if doubt.begun == now {
+    if claim.begun == now {
         let fields = [("remote-peer-id", format!("{peer:x}")), ("url", url.to_owned())];
         shared.log(
             Level::Warn,
             "a peer says that this member was removed, and no other has said so yet",
             &fields,
         );
-    } else if now.duration_since(doubt.begun) >= HASTE {
+    } else if now.duration_since(claim.begun) >= HASTE {
         tokio::time::sleep(PAUSE).await;
     }
     false
@@ -88,26 +89,26 @@ pub(super) async fn is_so(shared: &Shared, peer: u64, url: &str) -> bool {
 
 /// Judges the answers. `own` is the answer of the peer that makes the claim. `is_late` says that the others had
 /// enough time.
-fn judge(others: &[Word], own: Word, is_late: bool) -> bool {
-    if others.contains(&Word::Removed) {
+fn decide(others: &[RemovalLookup], own: RemovalLookup, is_late: bool) -> bool {
+    if others.contains(&RemovalLookup::Removed) {
         return true;
     }
-    !others.contains(&Word::Member) && own == Word::Removed && is_late
+    !others.contains(&RemovalLookup::Member) && own == RemovalLookup::Removed && is_late
 }
 
 /// Returns whether the end that answers at this URL must have shown a member's certificate.
-fn has_certificate(reach: &Reach, url: &str) -> bool {
-    let verifies = reach.tls.as_ref().is_some_and(|tls| tls.settings().trust != Trust::Anyone);
+fn has_certificate(dialer: &PeerDialer, url: &str) -> bool {
+    let verifies = dialer.tls.as_ref().is_some_and(|tls| tls.settings().trust != ServerTrust::Anyone);
     verifies && (url.starts_with("https://") || url.starts_with("unixs://"))
 }
 
-async fn ask(shared: &Shared, url: &str) -> Word {
-    match ask_for_members(&shared.config.reach, url, ANSWER).await {
+async fn lookup(shared: &SharedState, url: &str) -> RemovalLookup {
+    match fetch_members(&shared.config.reach, url, RESPONSE_TIMEOUT).await {
         Ok((members, cluster)) if cluster == shared.cluster_id.0 => {
             let knows = members.iter().any(|member| member.id == shared.member_id.0);
-            if knows { Word::Member } else { Word::Removed }
+            if knows { RemovalLookup::Member } else { RemovalLookup::Removed }
         }
-        _ => Word::Silence,
+        _ => RemovalLookup::Silence,
     }
 }
 
@@ -119,19 +120,19 @@ mod tests {
     fn silence_counts_from_when_another_last_knew_this_member() {
         let begin = Instant::now();
         let after = |s| begin + Duration::from_secs(s);
-        let first = Doubt::next(None, true, begin);
-        let second = Doubt::next(Some(first), true, after(8));
-        let third = Doubt::next(Some(second), false, after(16));
+        let first = RemovalClaim::next(None, true, begin);
+        let second = RemovalClaim::next(Some(first), true, after(8));
+        let third = RemovalClaim::next(Some(second), false, after(16));
         assert!((third.begun, third.known) == (begin, after(8)));
-        let much_later = Doubt::next(Some(third), false, after(60));
+        let much_later = RemovalClaim::next(Some(third), false, after(60));
         assert!((much_later.begun, much_later.known) == (after(60), after(60)), "it begins anew");
     }
 
     // rule: CL-5
     #[test]
     fn one_address_alone_does_not_end_a_member_that_others_know() {
-        use Word::*;
-        for (others, own, is_late, is_so) in [
+        use RemovalLookup::*;
+        for (others, own, is_late, is_confirmed) in [
             (&[Removed, Member][..], Removed, false, true),
             (&[Removed, Silence], Silence, false, true),
             (&[Member, Silence], Removed, true, false),
@@ -142,7 +143,7 @@ mod tests {
             (&[], Member, true, false),
             (&[], Silence, true, false),
         ] {
-            assert_eq!(judge(others, own, is_late), is_so, "{others:?} {own:?} {is_late}");
+            assert_eq!(decide(others, own, is_late), is_confirmed, "{others:?} {own:?} {is_late}");
         }
     }
 }

@@ -10,29 +10,32 @@
 //! Never     gives up while a peer may still answer, or decides which store fits: the core does.
 
 use super::{
-    accept::{HELLO_BYTES_MAX, Refusal, answer, check_addressed, frame_bytes_max, greeting, hear},
-    dial::{DialError, Line, welcome},
-    members::ask_for_members,
-    snapshot::{self, Incoming},
-    wire::{Frames, Hello, RESEND, SNAPSHOT, Welcome, frame},
+    accept::{
+        HELLO_BYTES_MAX, PeerRejection, check_addressed, frame_bytes_max, frame_response, make_welcome,
+        read_hello,
+    },
+    dial::{DialError, PeerConnection, read_welcome},
+    members::fetch_members,
+    snapshot::{self, IncomingSnapshot},
+    wire::{FrameReader, Hello, RESEND, SNAPSHOT, Welcome, frame},
 };
-use crate::transport::upload::Upload;
+use crate::transport::upload::IncomingBody;
 use crate::{
     member::{
         Level, Member,
         config::{MemberConfig, Observer, StartError},
         disk::datadir::DataDir,
-        shared::{CheckpointMessage, Shared},
+        shared::{CheckpointMessage, SharedState},
     },
-    transport::body::Body,
+    transport::body::ResponseBody,
 };
 use ::http::{Request, Response, StatusCode};
 use cairn_core::{
     ClusterId, LogIndex, MemberId, Term,
     boot::{BootError, draw},
-    repair::{self, Fit, KnownLog},
+    repair::{self, KnownLog, StoreFit},
 };
-use cairn_engine::{InstallId, Options, snapshot::Receiver};
+use cairn_engine::{InstallId, Options, snapshot::SnapshotReceiver};
 use cairn_proto::etcdserverpb as pb;
 use std::{
     collections::BTreeSet,
@@ -46,9 +49,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Time for a peer to answer the question. After that it must begin to send within `BEGIN`.
-const ASK: Duration = Duration::from_secs(5);
-const BEGIN: Duration = Duration::from_secs(15);
+#[doc(hidden)]
+pub use crate::compat::aliases::member_peers_repair::*;
+
+/// Time for a peer to answer the question. After that it must begin to send within `BEGIN_TIMEOUT`.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two rounds over all peers.
 const ROUND: Duration = Duration::from_secs(1);
 /// Once in this many rounds the log says what the member waits for.
@@ -60,51 +66,51 @@ const CHECKPOINTS_AWAITED: u32 = 50;
 // ---- the peer that is asked ----
 
 /// Answers a member of the cluster that has no store and asks for one.
-pub(super) async fn asked(shared: &Arc<Shared>, hello: &Hello) -> Response<Body> {
+pub(super) async fn serve_request(shared: &Arc<SharedState>, hello: &Hello) -> Response<ResponseBody> {
     let (peer, wanted) = (hello.from, hello.wanted);
     if shared.cluster().members.get(peer).is_none() {
         let text = format!("{} is no member of this cluster", MemberId(peer));
-        return Refusal(StatusCode::FORBIDDEN, text).into();
+        return PeerRejection(StatusCode::FORBIDDEN, text).into();
     }
     // A running member has a store. No other program may ask for one in its name.
     if shared.peers.connected_since(peer).is_some() {
         let text = format!("member {} runs", MemberId(peer));
-        return Refusal(StatusCode::CONFLICT, text).into();
+        return PeerRejection(StatusCode::CONFLICT, text).into();
     }
-    if let Some(sending) = Sending::begin(shared, peer) {
+    if let Some(transfer) = TransferGuard::begin(shared, peer) {
         tokio::spawn(async move {
-            await_checkpoint(&sending.shared, wanted).await;
-            snapshot::send(sending.shared.clone(), peer).await;
+            await_checkpoint(&transfer.shared, wanted).await;
+            snapshot::send(transfer.shared.clone(), peer).await;
         });
     }
-    let (answers, body) = mpsc::channel(1);
+    let (responses, body) = mpsc::channel(1);
     // The channel has room for the first frame.
-    answers.send(frame(&greeting(shared, hello))).await.ok();
-    answer(body)
+    responses.send(frame(&make_welcome(shared, hello))).await.ok();
+    frame_response(body)
 }
 
 /// Marks a peer as being sent a store until this is dropped, however the transfer ends.
-struct Sending {
-    shared: Arc<Shared>,
+struct TransferGuard {
+    shared: Arc<SharedState>,
     peer: u64,
 }
 
-impl Sending {
+impl TransferGuard {
     /// Returns `None` if the peer is already being sent a store.
-    fn begin(shared: &Arc<Shared>, peer: u64) -> Option<Sending> {
-        let begins = shared.peers.asked.lock().expect("nothing fails under this lock").insert(peer);
-        begins.then(|| Sending { shared: shared.clone(), peer })
+    fn begin(shared: &Arc<SharedState>, peer: u64) -> Option<TransferGuard> {
+        let begins = shared.peers.repairing.lock().expect("nothing fails under this lock").insert(peer);
+        begins.then(|| TransferGuard { shared: shared.clone(), peer })
     }
 }
 
-impl Drop for Sending {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
-        self.shared.peers.asked.lock().expect("nothing fails under this lock").remove(&self.peer);
+        self.shared.peers.repairing.lock().expect("nothing fails under this lock").remove(&self.peer);
     }
 }
 
 /// Waits a limited time until the newest checkpoint holds the entry `wanted`.
-async fn await_checkpoint(shared: &Arc<Shared>, wanted: u64) {
+async fn await_checkpoint(shared: &Arc<SharedState>, wanted: u64) {
     for _ in 0..CHECKPOINTS_AWAITED {
         let db = shared.disk.db.clone();
         let newest = move || db.snapshot().map(|snapshot| snapshot.header().meta.applied_index);
@@ -123,20 +129,20 @@ async fn await_checkpoint(shared: &Arc<Shared>, wanted: u64) {
 
 /// Answers peers while the member has no store. It takes in the store that the member asked for, and refuses all
 /// other requests.
-pub struct Taker {
+pub struct StoreReceiver {
     cluster_id: ClusterId,
     member_id: MemberId,
     file: PathBuf,
     options: Options,
     frame_bytes_max: usize,
     /// Locked while a store comes in, so that there is one at a time.
-    slot: Arc<Mutex<Option<Incoming>>>,
-    taken: mpsc::Sender<Receiver>,
+    slot: Arc<Mutex<Option<IncomingSnapshot>>>,
+    taken: mpsc::Sender<SnapshotReceiver>,
     /// The peers that were asked. A store from any other peer is refused.
-    asked: std::sync::Mutex<BTreeSet<u64>>,
+    requested: std::sync::Mutex<BTreeSet<u64>>,
 }
 
-impl Taker {
+impl StoreReceiver {
     fn welcome(&self, protocol: u32) -> Welcome {
         let (cluster_id, member_id) = (self.cluster_id.0, self.member_id.0);
         Welcome { cluster_id, member_id, protocol, position: None }
@@ -147,69 +153,75 @@ impl Taker {
     }
 
     /// Serves a request of a peer.
-    pub async fn serve(self: &Arc<Taker>, request: Request<impl Into<Upload>>) -> Response<Body> {
-        let request: Request<Upload> = request.map(Into::into);
+    pub async fn serve(
+        self: &Arc<StoreReceiver>,
+        request: Request<impl Into<IncomingBody>>,
+    ) -> Response<ResponseBody> {
+        let request: Request<IncomingBody> = request.map(Into::into);
         if request.uri().path() != SNAPSHOT {
             let text = "this member has no store yet".to_owned();
-            return Refusal(StatusCode::SERVICE_UNAVAILABLE, text).into();
+            return PeerRejection(StatusCode::SERVICE_UNAVAILABLE, text).into();
         }
-        let mut frames = Frames::new(request.into_body(), HELLO_BYTES_MAX);
+        let mut frames = FrameReader::new(request.into_body(), HELLO_BYTES_MAX);
         match self.take(&mut frames).await {
             Ok((slot, incoming, protocol)) => self.receive(slot, incoming, frames, protocol).await,
-            Err(refusal) => refusal.into(),
+            Err(rejection) => rejection.into(),
         }
     }
 
     async fn take(
         &self,
-        frames: &mut Frames<Upload>,
-    ) -> Result<(tokio::sync::OwnedMutexGuard<Option<Incoming>>, Incoming, u32), Refusal> {
-        let hello = hear(frames).await?;
+        frames: &mut FrameReader<IncomingBody>,
+    ) -> Result<(tokio::sync::OwnedMutexGuard<Option<IncomingSnapshot>>, IncomingSnapshot, u32), PeerRejection>
+    {
+        let hello = read_hello(frames).await?;
         check_addressed(&hello, self.cluster_id, self.member_id)?;
-        if !self.asked.lock().expect("nothing fails under this lock").contains(&hello.from) {
+        if !self.requested.lock().expect("nothing fails under this lock").contains(&hello.from) {
             let text = format!("{} was not asked for a store", MemberId(hello.from));
-            return Err(Refusal(StatusCode::FORBIDDEN, text));
+            return Err(PeerRejection(StatusCode::FORBIDDEN, text));
         }
         frames.allow(self.frame_bytes_max);
-        let busy = |_| Refusal(StatusCode::CONFLICT, "another snapshot is coming in".to_owned());
+        let busy = |_| PeerRejection(StatusCode::CONFLICT, "another snapshot is coming in".to_owned());
         let mut slot = self.slot.clone().try_lock_owned().map_err(busy)?;
-        let incoming = Incoming::of(slot.take(), hello.transfer, &self.file, || self.options.clone());
-        let failed = |e: cairn_engine::Error| Refusal(StatusCode::INTERNAL_SERVER_ERROR, e.to_string());
+        let incoming = IncomingSnapshot::resume_or_begin(slot.take(), hello.transfer, &self.file, || {
+            self.options.clone()
+        });
+        let failed = |e: cairn_engine::Error| PeerRejection(StatusCode::INTERNAL_SERVER_ERROR, e.to_string());
         Ok((slot, incoming.map_err(failed)?, hello.protocol()))
     }
 
     async fn receive(
-        self: &Arc<Taker>,
-        mut slot: tokio::sync::OwnedMutexGuard<Option<Incoming>>,
-        incoming: Incoming,
-        mut frames: Frames<Upload>,
+        self: &Arc<StoreReceiver>,
+        mut slot: tokio::sync::OwnedMutexGuard<Option<IncomingSnapshot>>,
+        incoming: IncomingSnapshot,
+        mut frames: FrameReader<IncomingBody>,
         protocol: u32,
-    ) -> Response<Body> {
-        let (answers, body) = mpsc::channel(2);
+    ) -> Response<ResponseBody> {
+        let (responses, body) = mpsc::channel(2);
         let welcome = Welcome { position: Some(incoming.position()), ..self.welcome(protocol) };
         // The channel has room for the first frame.
-        answers.send(frame(&welcome)).await.ok();
-        let taker = self.clone();
+        responses.send(frame(&welcome)).await.ok();
+        let endpoint = self.clone();
         tokio::spawn(async move {
             // A transfer that broke off stays in the slot, and its sender knows that it has to continue.
             if let Ok(receiver) = incoming.fill(&mut slot, &mut frames).await {
-                answers.send(frame(&taker.welcome(protocol))).await.ok();
+                responses.send(frame(&endpoint.welcome(protocol))).await.ok();
                 // This fails only if the process ends, and then nothing needs the store.
-                taker.taken.send(receiver).await.ok();
+                endpoint.taken.send(receiver).await.ok();
             }
         });
-        answer(body)
+        frame_response(body)
     }
 }
 
 /// One repair under way.
-struct Repair<'a> {
+struct StoreRepair<'a> {
     config: &'a MemberConfig,
     observer: &'a dyn Observer,
     dir: &'a DataDir,
     log: KnownLog,
-    taker: Arc<Taker>,
-    stores: mpsc::Receiver<Receiver>,
+    endpoint: Arc<StoreReceiver>,
+    stores: mpsc::Receiver<SnapshotReceiver>,
     wanted: u64,
 }
 
@@ -219,22 +231,22 @@ impl Member {
     ///
     /// # Errors
     /// If the data directory is in use, or the file cannot be renamed.
-    pub fn set_aside(config: &(impl Clone + Into<MemberConfig>)) -> Result<PathBuf, StartError> {
+    pub fn quarantine_store(config: &(impl Clone + Into<MemberConfig>)) -> Result<PathBuf, StartError> {
         let config: &MemberConfig = &config.clone().into();
         let dir = DataDir::take(config)?;
-        let set_aside = || {
-            if repair::is_aside(&*config.options.vfs, &dir.member)? {
-                return Ok(repair::aside_file(&dir.member));
+        let rename = || {
+            if repair::is_quarantined(&*config.options.vfs, &dir.member)? {
+                return Ok(repair::quarantine_file(&dir.member));
             }
-            repair::set_aside(&*config.options.vfs, &dir.member)
+            repair::quarantine(&*config.options.vfs, &dir.member)
         };
-        set_aside().map_err(|error| StartError::Boot(error.into()))
+        rename().map_err(|error| StartError::Boot(error.into()))
     }
 
     /// Returns the peer URLs of the other members, as far as the damaged store can still tell.
-    pub fn others_named(config: &(impl Clone + Into<MemberConfig>)) -> Vec<String> {
+    pub fn peer_urls_in_store(config: &(impl Clone + Into<MemberConfig>)) -> Vec<String> {
         let config: &MemberConfig = &config.clone().into();
-        let members = repair::members_named(&config.options.vfs, &config.data_dir.join("member"));
+        let members = repair::recorded_members(&config.options.vfs, &config.data_dir.join("member"));
         let urls = |member: cairn_proto::membershippb::Member| {
             member.raft_attributes.map(|raft| raft.peer_urls).unwrap_or_default()
         };
@@ -243,7 +255,7 @@ impl Member {
     }
 
     /// Asks the members at `urls`, and the members that these know, for a store. Installs it in place of the store
-    /// that was set aside. Gives `open_door` the [`Taker`] that answers peers meanwhile.
+    /// that was set aside. Gives `on_ready` the [`StoreReceiver`] that answers peers meanwhile.
     ///
     /// # Errors
     /// If this member's log or disk fails. If no peer answers, this waits and does not fail.
@@ -251,7 +263,7 @@ impl Member {
         config: &(impl Clone + Into<MemberConfig>),
         urls: &[String],
         observer: &dyn Observer,
-        open_door: impl FnOnce(Arc<Taker>),
+        on_ready: impl FnOnce(Arc<StoreReceiver>),
     ) -> Result<(), StartError> {
         let config: &MemberConfig = &config.clone().into();
         let dir = DataDir::take(config)?;
@@ -264,17 +276,17 @@ impl Member {
             damaged if damaged.is_corrupt() => BootError::LogDamaged(damaged),
             other => other.into(),
         })?;
-        let say = |level, text: &str, fields: &[(&'static str, String)]| {
+        let log_line = |level, text: &str, fields: &[(&'static str, String)]| {
             observer.log(Location::caller(), level, text, fields);
         };
         let (member_id, mut rounds) = (MemberId(log.member_id), 0);
         let cluster_id = loop {
-            if let Some((cluster_id, _)) = ask_all(config, urls, member_id).await {
+            if let Some((cluster_id, _)) = find_cluster(config, urls, member_id).await {
                 break cluster_id;
             }
             if rounds % ROUNDS_SILENT == 0 {
                 let fields = [("urls", urls.join(","))];
-                say(
+                log_line(
                     Level::Warn,
                     "waiting for a peer that knows this member and can send it a store",
                     &fields,
@@ -287,7 +299,7 @@ impl Member {
         options.vfs = config.options.vfs.clone();
         let (taken, stores) = mpsc::channel(1);
         let file = dir.member.join("incoming.tmp");
-        let taker = Arc::new(Taker {
+        let endpoint = Arc::new(StoreReceiver {
             cluster_id,
             member_id,
             file,
@@ -295,22 +307,24 @@ impl Member {
             frame_bytes_max: frame_bytes_max(config),
             slot: Arc::default(),
             taken,
-            asked: Default::default(),
+            requested: Default::default(),
         });
-        open_door(taker.clone());
+        on_ready(endpoint.clone());
         let wanted = log.wanted();
-        Repair { config, observer, dir: &dir, log, taker, stores, wanted }.run(urls).await
+        StoreRepair { config, observer, dir: &dir, log, endpoint, stores, wanted }.run(urls).await
     }
 }
 
 /// Returns the cluster of the first member that answers and knows this one, with the other members of that cluster.
-async fn ask_all(
+async fn find_cluster(
     config: &MemberConfig,
     urls: &[String],
     own: MemberId,
 ) -> Option<(ClusterId, Vec<pb::Member>)> {
     for url in urls {
-        let Ok((members, cluster)) = ask_for_members(&config.reach, url, ASK).await else { continue };
+        let Ok((members, cluster)) = fetch_members(&config.reach, url, REQUEST_TIMEOUT).await else {
+            continue;
+        };
         if members.iter().any(|member| member.id == own.0) {
             let others = members.into_iter().filter(|member| member.id != own.0).collect();
             return Some((ClusterId(cluster), others));
@@ -319,21 +333,22 @@ async fn ask_all(
     None
 }
 
-impl Repair<'_> {
+impl StoreRepair<'_> {
     #[track_caller]
-    fn say(&self, level: Level, text: &str, fields: &[(&'static str, String)]) {
+    fn log_line(&self, level: Level, text: &str, fields: &[(&'static str, String)]) {
         self.observer.log(Location::caller(), level, text, fields);
     }
 
     async fn run(mut self, urls: &[String]) -> Result<(), StartError> {
         let mut urls = urls.to_vec();
         loop {
-            let found = ask_all(self.config, &urls, self.taker.member_id).await;
-            for member in found.filter(|(id, _)| *id == self.taker.cluster_id).map_or(Vec::new(), |f| f.1) {
+            let found = find_cluster(self.config, &urls, self.endpoint.member_id).await;
+            for member in found.filter(|(id, _)| *id == self.endpoint.cluster_id).map_or(Vec::new(), |f| f.1)
+            {
                 urls.extend(
                     member.peer_urls.iter().filter(|url| !urls.contains(url)).cloned().collect::<Vec<_>>(),
                 );
-                if self.ask(&member).await && self.take(member.id).await? {
+                if self.request_store(&member).await && self.take(member.id).await? {
                     return Ok(());
                 }
             }
@@ -342,42 +357,46 @@ impl Repair<'_> {
     }
 
     /// Asks a peer for its store. Returns whether the peer will send it.
-    async fn ask(&self, peer: &pb::Member) -> bool {
+    async fn request_store(&self, peer: &pb::Member) -> bool {
         let fields = |error: String| [("remote-peer-id", format!("{:x}", peer.id)), ("error", error)];
         for url in &peer.peer_urls {
-            match timeout(ASK, self.ask_at(peer.id, url)).await.unwrap_or(Err(DialError::Late)) {
+            match timeout(REQUEST_TIMEOUT, self.request_store_at(peer.id, url))
+                .await
+                .unwrap_or(Err(DialError::Late))
+            {
                 Ok(()) => {
                     let wanted =
                         [("remote-peer-id", format!("{:x}", peer.id)), ("wanted", self.wanted.to_string())];
-                    self.say(Level::Info, "asked a peer for a store", &wanted);
+                    self.log_line(Level::Info, "asked a peer for a store", &wanted);
                     return true;
                 }
                 Err(error) => {
-                    self.say(Level::Warn, "a peer does not send its store", &fields(error.to_string()));
+                    self.log_line(Level::Warn, "a peer does not send its store", &fields(error.to_string()));
                 }
             }
         }
         false
     }
 
-    async fn ask_at(&self, peer: u64, url: &str) -> Result<(), DialError> {
-        let taker = &self.taker;
-        let hello = Hello { wanted: self.wanted, ..Hello::new(taker.cluster_id.0, taker.member_id.0, peer) };
-        self.taker.asked.lock().expect("nothing fails under this lock").insert(peer);
+    async fn request_store_at(&self, peer: u64, url: &str) -> Result<(), DialError> {
+        let endpoint = &self.endpoint;
+        let hello =
+            Hello { wanted: self.wanted, ..Hello::new(endpoint.cluster_id.0, endpoint.member_id.0, peer) };
+        self.endpoint.requested.lock().expect("nothing fails under this lock").insert(peer);
         let (frames, body) = mpsc::channel(1);
-        let mut line = Line::open(&self.config.reach, url).await?;
+        let mut connection = PeerConnection::open(&self.config.reach, url).await?;
         // The channel has room for the first frame.
         frames.send(frame(&hello)).await.ok();
-        let response = line.request(RESEND, body).await?;
-        welcome(self.taker.cluster_id, peer, response).await.map(drop)
+        let response = connection.request(RESEND, body).await?;
+        read_welcome(self.endpoint.cluster_id, peer, response).await.map(drop)
     }
 
     /// Waits for the store of a peer that was asked, and installs it if it fits. Returns whether it did.
     async fn take(&mut self, peer: u64) -> Result<bool, StartError> {
         let receiver = loop {
-            match timeout(BEGIN, self.stores.recv()).await {
+            match timeout(BEGIN_TIMEOUT, self.stores.recv()).await {
                 Ok(receiver) => break receiver.expect("the sender lives as long as the taker"),
-                Err(_) if self.taker.is_busy() => {}
+                Err(_) if self.endpoint.is_busy() => {}
                 Err(_) => return Ok(false),
             }
         };
@@ -389,7 +408,7 @@ impl Repair<'_> {
             let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
             let (index, term) = (received.meta().applied_index, received.meta().applied_term);
             let fit = log.fit_store(LogIndex(index), Term(term), other);
-            if let Fit::Install(install) = fit {
+            if let StoreFit::Install(install) = fit {
                 received.install(&path, install)?;
             }
             Ok::<_, cairn_engine::Error>((index, fit))
@@ -397,25 +416,25 @@ impl Repair<'_> {
         let fields = |error: String| [("remote-peer-id", format!("{peer:x}")), ("error", error)];
         match tokio::task::spawn_blocking(installing).await.expect("a store that is installed does not panic")
         {
-            Ok((index, Fit::Install(_))) => {
+            Ok((index, StoreFit::Install(_))) => {
                 let fields = [("remote-peer-id", format!("{peer:x}")), ("applied-index", index.to_string())];
-                self.say(Level::Info, "a peer's store takes the place of the damaged one", &fields);
+                self.log_line(Level::Info, "a peer's store takes the place of the damaged one", &fields);
                 Ok(true)
             }
-            Ok((index, Fit::TooOld { wanted })) => {
+            Ok((index, StoreFit::TooOld { wanted })) => {
                 self.wanted = wanted;
-                let why = format!("it ends at {index}, and the log begins behind {wanted}");
-                self.say(Level::Info, "the store of a peer is too old", &fields(why));
+                let reason = format!("it ends at {index}, and the log begins behind {wanted}");
+                self.log_line(Level::Info, "the store of a peer is too old", &fields(reason));
                 Ok(false)
             }
-            Ok((index, Fit::Foreign)) => {
-                let why = format!("entry {index} differs from this member's committed entry");
-                self.say(Level::Error, "the store of a peer is of another history", &fields(why));
+            Ok((index, StoreFit::Foreign)) => {
+                let reason = format!("entry {index} differs from this member's committed entry");
+                self.log_line(Level::Error, "the store of a peer is of another history", &fields(reason));
                 Ok(false)
             }
             // The sender's own store is damaged. Another peer may have a good one.
             Err(error) if error.is_corrupt() => {
-                self.say(Level::Error, "the store of a peer is damaged", &fields(error.to_string()));
+                self.log_line(Level::Error, "the store of a peer is damaged", &fields(error.to_string()));
                 Ok(false)
             }
             Err(error) => Err(StartError::Boot(error.into())),

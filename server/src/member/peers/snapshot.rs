@@ -10,27 +10,27 @@
 //! Never     changes a file that is in use.
 
 use super::{
-    accept::{Refusal, answer, greeting},
-    dial::{DialError, Line, hello, welcome},
-    figures::UnderWay,
-    reach::ReachError,
-    wire::{At, FrameError, Frames, Hello, SNAPSHOT, Welcome, frame, raw_frame},
+    accept::{PeerRejection, frame_response, make_welcome},
+    dial::{DialError, PeerConnection, hello, read_welcome},
+    dialer::ConnectError,
+    stats::InFlightGuard,
+    wire::{FrameError, FrameReader, Hello, SNAPSHOT, SnapshotPosition, Welcome, frame, raw_frame},
 };
-use crate::transport::upload::Upload;
+use crate::transport::upload::IncomingBody;
 use crate::{
     member::{
         Level,
         config::PeerTime,
-        shared::{ReplicaMessage, Shared},
+        shared::{ReplicaMessage, SharedState},
     },
-    transport::body::Body,
+    transport::body::ResponseBody,
 };
 use ::http::{Response, StatusCode};
 use cairn_core::{boot::draw, replica::Input};
 use cairn_engine::{
     Error as EngineError, Options,
     failpoints::failpoint,
-    snapshot::{Receiver, Snapshot},
+    snapshot::{Snapshot, SnapshotReceiver},
 };
 use std::{
     path::Path,
@@ -59,28 +59,30 @@ const CATCH_UP: Duration = Duration::from_secs(60);
 const FAREWELL: Duration = Duration::from_millis(100);
 
 /// A store that is coming in. It is kept between two connections.
-pub(super) struct Incoming {
+pub(super) struct IncomingSnapshot {
     transfer: u64,
-    receiver: Receiver,
+    receiver: SnapshotReceiver,
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Continues the transfer `before` if it has the same number. Otherwise begins a new one in its place.
-    pub fn of(
-        before: Option<Incoming>,
+    pub fn resume_or_begin(
+        before: Option<IncomingSnapshot>,
         transfer: u64,
         file: &Path,
         options: impl FnOnce() -> Options,
-    ) -> Result<Incoming, EngineError> {
+    ) -> Result<IncomingSnapshot, EngineError> {
         match before {
             Some(incoming) if incoming.transfer == transfer => Ok(incoming),
             // The new transfer replaces the file of the old one.
-            _ => Receiver::new(file, options()).map(|receiver| Incoming { transfer, receiver }),
+            _ => {
+                SnapshotReceiver::new(file, options()).map(|receiver| IncomingSnapshot { transfer, receiver })
+            }
         }
     }
 
     /// Returns the position from which the sender continues.
-    pub fn position(&self) -> At {
+    pub fn position(&self) -> SnapshotPosition {
         self.receiver.position().into()
     }
 
@@ -88,9 +90,9 @@ impl Incoming {
     /// next connection.
     pub async fn fill(
         mut self,
-        slot: &mut Option<Incoming>,
-        frames: &mut Frames<Upload>,
-    ) -> Result<Receiver, String> {
+        slot: &mut Option<IncomingSnapshot>,
+        frames: &mut FrameReader<IncomingBody>,
+    ) -> Result<SnapshotReceiver, String> {
         self.receiver.broken_off();
         while !self.receiver.is_complete() {
             let next = timeout(STALL, frames.next()).await.unwrap_or(Err(FrameError::Broken));
@@ -120,20 +122,20 @@ impl Incoming {
 }
 
 /// Sends a peer the newest checkpoint, and reports to the replica whether the peer has it.
-pub(super) async fn send(shared: Arc<Shared>, peer: u64) {
-    let figures = shared.peers.figures_of(peer);
-    let under_way = UnderWay::begin(&figures.snapshots_sending);
+pub(super) async fn send(shared: Arc<SharedState>, peer: u64) {
+    let counters = shared.peers.counters_of(peer);
+    let under_way = InFlightGuard::begin(&counters.snapshots_sending);
     let since = Instant::now();
     let sent = transfer(&shared, peer).await;
     drop(under_way);
     let installed = match sent {
         Ok(()) => {
-            figures.snapshots_sent.fetch_add(1, Relaxed);
+            counters.snapshots_sent.fetch_add(1, Relaxed);
             shared.observer.peer_timed(peer, PeerTime::SnapshotSent, since.elapsed().as_secs_f64());
             true
         }
         Err(error) => {
-            figures.snapshot_send_failures.fetch_add(1, Relaxed);
+            counters.snapshot_send_failures.fetch_add(1, Relaxed);
             let fields = [("to", format!("{peer:x}")), ("error", error)];
             shared.log(Level::Warn, "failed to send database snapshot", &fields);
             false
@@ -143,7 +145,7 @@ pub(super) async fn send(shared: Arc<Shared>, peer: u64) {
     shared.queues.replica.push(Input::SnapshotEnded { peer, installed }.into()).ok();
 }
 
-async fn transfer(shared: &Arc<Shared>, peer: u64) -> Result<(), String> {
+async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), String> {
     let pinning = {
         let db = shared.disk.db.clone();
         move || db.snapshot()
@@ -159,7 +161,7 @@ async fn transfer(shared: &Arc<Shared>, peer: u64) -> Result<(), String> {
     for attempt in 0..TRIES {
         let urls = shared.peers.urls_of(peer);
         let Some(url) = urls.get(attempt as usize % urls.len().max(1)) else { break };
-        result = pour(shared, peer, url, &snapshot, number).await.map_err(|e| e.to_string());
+        result = stream_snapshot(shared, peer, url, &snapshot, number).await.map_err(|e| e.to_string());
         if result.is_ok() || shared.is_ended() {
             break;
         }
@@ -173,8 +175,8 @@ async fn transfer(shared: &Arc<Shared>, peer: u64) -> Result<(), String> {
 }
 
 /// Sends over one connection everything that the receiver does not have yet.
-async fn pour(
-    shared: &Shared,
+async fn stream_snapshot(
+    shared: &SharedState,
     peer: u64,
     url: &str,
     snapshot: &Arc<Snapshot>,
@@ -182,14 +184,15 @@ async fn pour(
 ) -> Result<(), DialError> {
     let (frames, body) = mpsc::channel(FRAMES_AHEAD);
     let opening = async {
-        let mut line = Line::open(&shared.config.reach, url).await?;
+        let mut connection = PeerConnection::open(&shared.config.reach, url).await?;
         // The channel has room for the first frame.
         frames.send(frame(&hello(shared, peer, number))).await.ok();
-        let response = line.request(SNAPSHOT, body).await?;
-        let (Welcome { position, .. }, answers) = welcome(shared.cluster_id, peer, response).await?;
-        Ok::<_, DialError>((line, position.unwrap_or_default(), answers))
+        let response = connection.request(SNAPSHOT, body).await?;
+        let (Welcome { position, .. }, responses) = read_welcome(shared.cluster_id, peer, response).await?;
+        Ok::<_, DialError>((connection, position.unwrap_or_default(), responses))
     };
-    let (line, position, mut answers) = timeout(HANDSHAKE, opening).await.unwrap_or(Err(DialError::Late))?;
+    let (connection, position, mut responses) =
+        timeout(HANDSHAKE, opening).await.unwrap_or(Err(DialError::Late))?;
     let reading = {
         let snapshot = snapshot.clone();
         move || -> Result<(), EngineError> {
@@ -208,11 +211,11 @@ async fn pour(
     };
     let read = tokio::task::spawn_blocking(reading);
     // The peer answers a second time when it has decided about the snapshot.
-    let ended = timeout(INSTALL, answers.next()).await;
+    let ended = timeout(INSTALL, responses.next()).await;
     // Closing the connection ends the task that still reads for it.
-    drop(line);
+    drop(connection);
     match read.await {
-        Ok(Err(error)) => return Err(ReachError::Io(std::io::Error::other(error.to_string())).into()),
+        Ok(Err(error)) => return Err(ConnectError::Io(std::io::Error::other(error.to_string())).into()),
         Ok(Ok(())) => {}
         Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
     }
@@ -225,60 +228,64 @@ async fn pour(
 }
 
 /// Receives a snapshot.
-pub(super) async fn receive(shared: &Arc<Shared>, hello: &Hello, frames: Frames<Upload>) -> Response<Body> {
+pub(super) async fn receive(
+    shared: &Arc<SharedState>,
+    hello: &Hello,
+    frames: FrameReader<IncomingBody>,
+) -> Response<ResponseBody> {
     // One snapshot at a time.
     let Ok(mut slot) = shared.peers.incoming.clone().try_lock_owned() else {
-        return Refusal(StatusCode::CONFLICT, "another snapshot is coming in".to_owned()).into();
+        return PeerRejection(StatusCode::CONFLICT, "another snapshot is coming in".to_owned()).into();
     };
     let (file, options) = (shared.snapshot_file(), || shared.engine_options());
-    let incoming = match Incoming::of(slot.take(), hello.transfer, &file, options) {
+    let incoming = match IncomingSnapshot::resume_or_begin(slot.take(), hello.transfer, &file, options) {
         Ok(incoming) => incoming,
-        Err(error) => return Refusal(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into(),
+        Err(error) => return PeerRejection(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into(),
     };
-    let (answers, body) = mpsc::channel(2);
+    let (responses, body) = mpsc::channel(2);
     let position = Some(incoming.position());
     // The channel has room for the first frame.
-    answers.send(frame(&Welcome { position, ..greeting(shared, hello) })).await.ok();
-    let made_up = frame(&greeting(shared, hello));
+    responses.send(frame(&Welcome { position, ..make_welcome(shared, hello) })).await.ok();
+    let last_frame = frame(&make_welcome(shared, hello));
     let (shared, from) = (shared.clone(), hello.from);
     tokio::spawn(async move {
         let fields = [("from", format!("{from:x}"))];
         shared.life.snapshots_arriving.fetch_add(1, Relaxed);
         shared.log(Level::Info, "receiving database snapshot", &fields);
-        let figures = shared.peers.figures_of(from);
-        let under_way = UnderWay::begin(&figures.snapshots_receiving);
+        let counters = shared.peers.counters_of(from);
+        let under_way = InFlightGuard::begin(&counters.snapshots_receiving);
         let since = Instant::now();
         let taken = take(&shared, &mut slot, incoming, frames).await;
         shared.observer.installing(matches!(taken, Ok(Some(_))));
         drop(under_way);
         match taken {
             Ok(taken) => {
-                figures.snapshots_received.fetch_add(1, Relaxed);
+                counters.snapshots_received.fetch_add(1, Relaxed);
                 shared.observer.peer_timed(from, PeerTime::SnapshotReceived, since.elapsed().as_secs_f64());
                 // The sender may be gone. If not, it gets the answer before this member ends.
-                answers.send(made_up).await.ok();
+                responses.send(last_frame).await.ok();
                 tokio::time::sleep(FAREWELL).await;
                 if let Some(receiver) = taken {
                     shared.replace_store(receiver);
                 }
             }
             Err(error) => {
-                figures.snapshot_receive_failures.fetch_add(1, Relaxed);
+                counters.snapshot_receive_failures.fetch_add(1, Relaxed);
                 let fields = [("from", format!("{from:x}")), ("error", error)];
                 shared.log(Level::Warn, "failed to receive database snapshot", &fields);
             }
         }
         shared.life.snapshots_arriving.fetch_sub(1, Relaxed);
     });
-    answer(body)
+    frame_response(body)
 }
 
 async fn take(
-    shared: &Arc<Shared>,
-    slot: &mut Option<Incoming>,
-    incoming: Incoming,
-    mut frames: Frames<Upload>,
-) -> Result<Option<Receiver>, String> {
+    shared: &Arc<SharedState>,
+    slot: &mut Option<IncomingSnapshot>,
+    incoming: IncomingSnapshot,
+    mut frames: FrameReader<IncomingBody>,
+) -> Result<Option<SnapshotReceiver>, String> {
     let mut receiver = incoming.fill(slot, &mut frames).await?;
     shared.observer.installing(true);
     let verifying = move || {
@@ -292,11 +299,11 @@ async fn take(
     };
     let (receiver, meta) = tokio::task::spawn_blocking(verifying).await.map_err(|e| e.to_string())?;
     let (index, term) = meta.map_err(|e| e.to_string())?;
-    let (to, answer) = oneshot::channel();
-    if shared.queues.replica.push(ReplicaMessage::AskInstall { last: (index, term).into(), to }).is_err() {
+    let (to, decision) = oneshot::channel();
+    if shared.queues.replica.push(ReplicaMessage::CheckSnapshot { last: (index, term).into(), to }).is_err() {
         return Err("the member ends".to_owned());
     }
-    match answer.await {
+    match decision.await {
         Ok(true) => {
             let fields = [("applied-index", index.to_string())];
             shared.log(Level::Info, "a snapshot takes the place of the store", &fields);

@@ -7,10 +7,10 @@
 //! Never     tries again: the caller does, and may then ask another leader.
 
 use super::{
-    callers::Names,
-    dial::Line,
-    http::Answer,
-    reach::{Reach, ReachError},
+    callers::PeerIdentity,
+    dial::PeerConnection,
+    dialer::{ConnectError, PeerDialer},
+    http::PeerResponse,
 };
 use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
@@ -21,53 +21,55 @@ use tokio::{
 
 /// The shared connection. See the module.
 #[derive(Default)]
-pub(super) struct LeaderLine {
+pub(super) struct LeaderConnection {
     /// Locked while a connection is opened. Callers that come meanwhile wait, and then use it too.
-    open: Mutex<Option<(String, Arc<Line>)>>,
+    open: Mutex<Option<(String, Arc<PeerConnection>)>>,
 }
 
-impl LeaderLine {
+impl LeaderConnection {
     /// Sends a protobuf message to `path` at the member `url`, and returns the answer.
     ///
     /// # Errors
-    /// If the member cannot be reached, or does not answer within `patience`.
-    pub async fn ask(
+    /// If the member cannot be reached, or does not answer within `timeout`.
+    pub async fn call(
         &self,
-        reach: &Reach,
+        dialer: &PeerDialer,
         url: &str,
         path: &str,
-        names: Names,
+        identity: PeerIdentity,
         body: Bytes,
-        patience: Duration,
-    ) -> Result<Answer, ReachError> {
-        let due = Instant::now() + patience;
-        let line = timeout_at(due, self.line(reach, url)).await.unwrap_or(Err(ReachError::Late))?;
-        let answer = timeout_at(due, line.ask(path, names, body)).await.unwrap_or(Err(ReachError::Late));
-        if answer.is_err() {
+        timeout: Duration,
+    ) -> Result<PeerResponse, ConnectError> {
+        let due = Instant::now() + timeout;
+        let connection =
+            timeout_at(due, self.connection(dialer, url)).await.unwrap_or(Err(ConnectError::Late))?;
+        let response =
+            timeout_at(due, connection.call(path, identity, body)).await.unwrap_or(Err(ConnectError::Late));
+        if response.is_err() {
             // The connection itself may be dead, so later requests use another one. Earlier requests still wait for
             // their answers on this one.
-            self.forget(&line).await;
+            self.forget(&connection).await;
         }
-        answer
+        response
     }
 
-    async fn line(&self, reach: &Reach, url: &str) -> Result<Arc<Line>, ReachError> {
+    async fn connection(&self, dialer: &PeerDialer, url: &str) -> Result<Arc<PeerConnection>, ConnectError> {
         let mut open = self.open.lock().await;
-        if let Some((kept, line)) = &*open
-            && kept == url
-            && line.is_open()
+        if let Some((shared, connection)) = &*open
+            && shared == url
+            && connection.is_open()
         {
-            return Ok(line.clone());
+            return Ok(connection.clone());
         }
         *open = None;
-        let line = Arc::new(Line::open(reach, url).await?);
-        *open = Some((url.to_owned(), line.clone()));
-        Ok(line)
+        let connection = Arc::new(PeerConnection::open(dialer, url).await?);
+        *open = Some((url.to_owned(), connection.clone()));
+        Ok(connection)
     }
 
-    async fn forget(&self, line: &Arc<Line>) {
+    async fn forget(&self, connection: &Arc<PeerConnection>) {
         let mut open = self.open.lock().await;
-        if open.as_ref().is_some_and(|(_, kept)| Arc::ptr_eq(kept, line)) {
+        if open.as_ref().is_some_and(|(_, shared)| Arc::ptr_eq(shared, connection)) {
             *open = None;
         }
     }
@@ -88,14 +90,14 @@ mod tests {
     };
     use tokio::{net::TcpListener, task::JoinSet};
 
-    const PATIENCE: Duration = Duration::from_secs(60);
-    const NAMES: Names = Names { cluster: ClusterId(1), from: MemberId(2), to: MemberId(3) };
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    const NAMES: PeerIdentity = PeerIdentity { cluster: ClusterId(1), from: MemberId(2), to: MemberId(3) };
 
     /// A member that echoes each request and counts its connections.
     struct Leader {
         url: String,
         taken: Arc<AtomicUsize>,
-        lines: Arc<std::sync::Mutex<JoinSet<()>>>,
+        connections: Arc<std::sync::Mutex<JoinSet<()>>>,
     }
 
     const UNANSWERED: &str = "unanswered";
@@ -112,70 +114,73 @@ mod tests {
         async fn start() -> Leader {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let url = format!("http://{}", listener.local_addr().expect("it is bound"));
-            let (taken, lines) = (Arc::new(AtomicUsize::new(0)), Arc::new(std::sync::Mutex::default()));
-            let leader = Leader { url, taken: taken.clone(), lines: Arc::clone(&lines) };
+            let (taken, connections) = (Arc::new(AtomicUsize::new(0)), Arc::new(std::sync::Mutex::default()));
+            let leader = Leader { url, taken: taken.clone(), connections: Arc::clone(&connections) };
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     taken.fetch_add(1, Relaxed);
                     let serve = http2::Builder::new(TokioExecutor::new())
                         .serve_connection(TokioIo::new(stream), service_fn(echo));
-                    let mut lines: std::sync::MutexGuard<'_, JoinSet<()>> = lines.lock().expect("no panic");
-                    lines.spawn(async move { drop(serve.await) });
+                    let mut connections: std::sync::MutexGuard<'_, JoinSet<()>> =
+                        connections.lock().expect("no panic");
+                    connections.spawn(async move { drop(serve.await) });
                 }
             });
             leader
         }
 
         async fn hang_up(&self) {
-            let mut lines = std::mem::take(&mut *self.lines.lock().expect("no panic"));
-            lines.shutdown().await;
+            let mut connections = std::mem::take(&mut *self.connections.lock().expect("no panic"));
+            connections.shutdown().await;
         }
     }
 
-    async fn ask(kept: &LeaderLine, leader: &Leader, said: usize) -> Option<Bytes> {
-        let body = Bytes::from(said.to_string());
-        let answer = kept.ask(&Reach::default(), &leader.url, "/leases", NAMES, body, PATIENCE).await;
-        answer.ok().map(|answer| answer.body)
+    async fn call(shared: &LeaderConnection, leader: &Leader, number: usize) -> Option<Bytes> {
+        let body = Bytes::from(number.to_string());
+        let response =
+            shared.call(&PeerDialer::default(), &leader.url, "/leases", NAMES, body, TIMEOUT).await;
+        response.ok().map(|response| response.body)
     }
 
     #[tokio::test]
-    async fn all_that_ask_share_one_connection_until_it_ends() {
+    async fn all_callers_share_one_connection_until_it_ends() {
         let (leader, next) = (Leader::start().await, Leader::start().await);
-        let kept = LeaderLine::default();
-        let many = futures_util::future::join_all((0..200).map(|said| ask(&kept, &leader, said))).await;
-        for (said, answer) in many.into_iter().enumerate() {
-            assert_eq!(answer, Some(Bytes::from(said.to_string())), "to whom it belongs");
+        let shared = LeaderConnection::default();
+        let many =
+            futures_util::future::join_all((0..200).map(|number| call(&shared, &leader, number))).await;
+        for (number, response) in many.into_iter().enumerate() {
+            assert_eq!(response, Some(Bytes::from(number.to_string())), "to whom it belongs");
         }
         assert_eq!(leader.taken.load(Relaxed), 1);
 
         leader.hang_up().await;
         // The first request may find the connection closed.
-        let mut answers = Vec::new();
-        for said in 0..3 {
-            answers.push(ask(&kept, &leader, said).await.is_some());
+        let mut responses = Vec::new();
+        for number in 0..3 {
+            responses.push(call(&shared, &leader, number).await.is_some());
         }
-        assert_eq!(answers[1..], [true, true], "another takes its place");
+        assert_eq!(responses[1..], [true, true], "another takes its place");
         assert_eq!(leader.taken.load(Relaxed), 2);
 
-        assert!(ask(&kept, &next, 7).await.is_some(), "another leads");
+        assert!(call(&shared, &next, 7).await.is_some(), "another leads");
         assert_eq!((leader.taken.load(Relaxed), next.taken.load(Relaxed)), (2, 1));
     }
 
     #[tokio::test]
-    async fn a_connection_on_which_no_answer_comes_is_left_to_who_still_waits_on_it() {
+    async fn a_silent_connection_is_left_to_the_callers_that_still_wait_on_it() {
         let leader = Leader::start().await;
-        let kept = LeaderLine::default();
-        assert!(ask(&kept, &leader, 1).await.is_some());
+        let shared = LeaderConnection::default();
+        assert!(call(&shared, &leader, 1).await.is_some());
         let (body, brief) = (Bytes::from(UNANSWERED), Duration::from_millis(50));
-        let late = kept.ask(&Reach::default(), &leader.url, "/leases", NAMES, body, brief).await;
-        assert!(matches!(late, Err(ReachError::Late)), "{late:?}");
-        assert!(ask(&kept, &leader, 2).await.is_some());
+        let late = shared.call(&PeerDialer::default(), &leader.url, "/leases", NAMES, body, brief).await;
+        assert!(matches!(late, Err(ConnectError::Late)), "{late:?}");
+        assert!(call(&shared, &leader, 2).await.is_some());
         assert_eq!(leader.taken.load(Relaxed), 2);
     }
 
     #[tokio::test]
     async fn nobody_waits_for_a_member_that_is_not_there() {
         let nobody = Leader { url: "http://127.0.0.1:1".into(), ..Leader::start().await };
-        assert!(ask(&LeaderLine::default(), &nobody, 1).await.is_none());
+        assert!(call(&LeaderConnection::default(), &nobody, 1).await.is_none());
     }
 }

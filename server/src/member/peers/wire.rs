@@ -11,12 +11,15 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_core::replica::message::PeerMessage;
-use cairn_engine::snapshot::Position;
+use cairn_engine::snapshot::StreamPosition;
 use futures_util::stream;
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
 use prost::Message;
 use tokio::sync::mpsc;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::member_peers_wire::*;
 
 /// The path for streams of messages.
 pub const TALK: &str = "/cairn.peer.v1.Peers/Talk";
@@ -87,12 +90,12 @@ pub struct Welcome {
     pub protocol: u32,
     /// For a snapshot: the position of the receiver.
     #[prost(message, optional, tag = "4")]
-    pub position: Option<At>,
+    pub position: Option<SnapshotPosition>,
 }
 
 /// A position in a snapshot.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct At {
+pub struct SnapshotPosition {
     #[prost(uint64, tag = "1")]
     pub frames: u64,
     #[prost(uint64, tag = "2")]
@@ -103,21 +106,21 @@ pub struct At {
     pub digest: u32,
 }
 
-impl From<Position> for At {
-    fn from(Position { frames, pages, page, digest }: Position) -> At {
-        At { frames, pages, page, digest }
+impl From<StreamPosition> for SnapshotPosition {
+    fn from(StreamPosition { frames, pages, page, digest }: StreamPosition) -> SnapshotPosition {
+        SnapshotPosition { frames, pages, page, digest }
     }
 }
 
-impl From<At> for Position {
-    fn from(At { frames, pages, page, digest }: At) -> Position {
-        Position { frames, pages, page, digest }
+impl From<SnapshotPosition> for StreamPosition {
+    fn from(SnapshotPosition { frames, pages, page, digest }: SnapshotPosition) -> StreamPosition {
+        StreamPosition { frames, pages, page, digest }
     }
 }
 
 /// Messages that are sent together.
 #[derive(Clone, PartialEq, Message)]
-pub struct Batch {
+pub struct MessageBatch {
     #[prost(message, repeated, tag = "1")]
     pub messages: Vec<PeerMessage>,
 }
@@ -131,16 +134,16 @@ const ENTRIES_MAX: usize = 256 << 10;
 const MESSAGES_TAG: u64 = 1;
 const ENTRIES_TAG: u64 = 7;
 
-impl Batch {
+impl MessageBatch {
     /// Reads the messages of a frame.
     ///
     /// # Errors
     /// If the frame holds something else, or more than any member sends at once.
-    pub fn read(bytes: Bytes) -> Result<Batch, FrameError> {
+    pub fn read(bytes: Bytes) -> Result<MessageBatch, FrameError> {
         let (mut messages, mut entries) = (0, 0);
-        each(&bytes, MESSAGES_TAG, |message| {
+        for_each_field(&bytes, MESSAGES_TAG, |message| {
             messages += 1;
-            each(message, ENTRIES_TAG, |_| {
+            for_each_field(message, ENTRIES_TAG, |_| {
                 entries += 1;
                 Ok(())
             })?;
@@ -149,13 +152,13 @@ impl Batch {
             }
             Ok(())
         })?;
-        Ok(Batch::decode(bytes)?)
+        Ok(MessageBatch::decode(bytes)?)
     }
 }
 
 /// Calls `take` for each part of a message that has the tag `wanted`. Skips fields only if their kind occurs in these
 /// messages, and refuses all other kinds.
-fn each<'a>(
+fn for_each_field<'a>(
     mut bytes: &'a [u8],
     wanted: u64,
     mut take: impl FnMut(&'a [u8]) -> Result<(), FrameError>,
@@ -241,13 +244,13 @@ pub enum FrameError {
 }
 
 /// The frames of a body.
-pub struct Frames<B> {
+pub struct FrameReader<B> {
     body: B,
     buffer: BytesMut,
     bytes_max: usize,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Frames<B>
+impl<B: Body<Data = Bytes> + Unpin> FrameReader<B>
 where
     B::Error: std::fmt::Display,
 {
@@ -256,8 +259,8 @@ where
         self.bytes_max = bytes_max;
     }
 
-    pub fn new(body: B, bytes_max: usize) -> Frames<B> {
-        Frames { body, buffer: BytesMut::new(), bytes_max }
+    pub fn new(body: B, bytes_max: usize) -> FrameReader<B> {
+        FrameReader { body, buffer: BytesMut::new(), bytes_max }
     }
 
     /// Waits for the next frame and returns its content, or `None` at the end. The caller may drop this future while
@@ -286,7 +289,7 @@ where
     /// Reads and decodes the next frame. The end of the stream is an error.
     ///
     /// # Errors
-    /// As [`Frames::next`], and if the frame holds something else.
+    /// As [`FrameReader::next`], and if the frame holds something else.
     pub async fn expect<M: Message + Default>(&mut self) -> Result<M, FrameError> {
         let frame = self.next().await?.ok_or(FrameError::Broken)?;
         Ok(M::decode(frame)?)
@@ -325,12 +328,12 @@ mod tests {
     #[tokio::test]
     async fn frames_come_out_as_they_went_in_however_they_are_cut() {
         let hello = Hello { cluster_id: 7, from: 1, to: 2, ..Default::default() };
-        let whole = [frame(&hello), frame(&Batch::default())].concat();
+        let whole = [frame(&hello), frame(&MessageBatch::default())].concat();
         let pieces =
             whole.iter().map(|b| Ok::<_, String>(http_body::Frame::data(Bytes::copy_from_slice(&[*b]))));
-        let mut frames = Frames::new(StreamBody::new(futures_util::stream::iter(pieces)), 100);
+        let mut frames = FrameReader::new(StreamBody::new(futures_util::stream::iter(pieces)), 100);
         assert_eq!(frames.expect::<Hello>().await.expect("whole"), hello);
-        assert_eq!(frames.expect::<Batch>().await.expect("whole"), Batch::default());
+        assert_eq!(frames.expect::<MessageBatch>().await.expect("whole"), MessageBatch::default());
         assert!(frames.next().await.expect("the end").is_none());
     }
 
@@ -338,20 +341,20 @@ mod tests {
     fn what_is_in_a_frame_is_counted_before_it_is_decoded() {
         let of = |messages: usize, entries: usize| {
             let message = PeerMessage { entries: vec![PeerEntry::default(); entries], ..Default::default() };
-            Bytes::from(Batch { messages: vec![message; messages] }.encode_to_vec())
+            Bytes::from(MessageBatch { messages: vec![message; messages] }.encode_to_vec())
         };
         assert_eq!(
-            Batch::read(of(MESSAGES_MAX, 3)).expect("so many there may be").messages.len(),
+            MessageBatch::read(of(MESSAGES_MAX, 3)).expect("so many there may be").messages.len(),
             MESSAGES_MAX
         );
-        assert_eq!(Batch::read(of(1, ENTRIES_MAX)).expect("so many, too").messages.len(), 1);
+        assert_eq!(MessageBatch::read(of(1, ENTRIES_MAX)).expect("so many, too").messages.len(), 1);
         for (messages, entries) in [(MESSAGES_MAX + 1, 0), (1, ENTRIES_MAX + 1), (2, ENTRIES_MAX / 2 + 1)] {
-            let read = Batch::read(of(messages, entries));
+            let read = MessageBatch::read(of(messages, entries));
             assert!(matches!(read, Err(FrameError::TooMany)), "{messages} messages of {entries} entries");
         }
         // A group could hide entries from the count.
         for bytes in [&b"\x0b\x0c"[..], b"\x0a\x05", b"\x0a", b"\x0a\x02\x3a\x01", b"\x80"] {
-            assert!(Batch::read(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
+            assert!(MessageBatch::read(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }
     }
 
@@ -362,7 +365,7 @@ mod tests {
             for bit in 0..8 * whole.len() {
                 let mut changed = whole.to_vec();
                 changed[bit / 8] ^= 1 << (bit % 8);
-                let mut frames = Frames::new(Full::new(Bytes::from(changed)), 100);
+                let mut frames = FrameReader::new(Full::new(Bytes::from(changed)), 100);
                 assert!(frames.next().await.is_err(), "bit {bit}");
             }
         }
@@ -377,7 +380,7 @@ mod tests {
             b"\x01\0\0\0\0\0\0\0\0",
             b"\0\0",
         ] {
-            let mut frames = Frames::new(Full::new(Bytes::copy_from_slice(bytes)), 100);
+            let mut frames = FrameReader::new(Full::new(Bytes::copy_from_slice(bytes)), 100);
             assert!(frames.next().await.is_err(), "{bytes:?}");
         }
     }

@@ -9,8 +9,8 @@
 //! Never     counts the member's own few proposals.
 
 use cairn_core::{
-    RETRY_ELSEWHERE, Refusal,
-    admission::{AdmissionStats, ClientId, Permit, Scheduler, Ticket},
+    RETRY_ELSEWHERE, RpcError,
+    admission::{AdmissionStats, ClientId, Permit, Ticket, WriteScheduler},
 };
 use cairn_proto::errors;
 use std::{
@@ -22,21 +22,21 @@ use tokio::sync::oneshot;
 /// Most entries that may be committed and not applied (LIMIT-4).
 const GAP_MAX: u64 = 5000;
 
-pub(in crate::member) struct Admission {
+pub(in crate::member) struct AdmissionQueue {
     started: Instant,
-    state: Mutex<State>,
+    state: Mutex<AdmissionState>,
 }
 
 #[derive(Default)]
-struct State {
-    scheduler: Scheduler<oneshot::Sender<Permit>>,
+struct AdmissionState {
+    scheduler: WriteScheduler<oneshot::Sender<Permit>>,
     is_closed: bool,
     waits: u64,
     waited_seconds: f64,
 }
 
 /// The figures of admission, for metrics.
-pub(crate) struct AdmissionFigures {
+pub(crate) struct AdmissionMetrics {
     pub stats: AdmissionStats,
     /// Writes that have waited for their turn, and their time together.
     pub waits: u64,
@@ -44,22 +44,22 @@ pub(crate) struct AdmissionFigures {
 }
 
 /// A write in the queue. Dropping it takes the write out.
-struct Waiter<'a> {
-    admission: &'a Admission,
+struct QueuedWrite<'a> {
+    admission: &'a AdmissionQueue,
     ticket: Option<Ticket>,
-    turn: oneshot::Receiver<Permit>,
+    receiver: oneshot::Receiver<Permit>,
     since: Instant,
 }
 
-impl Default for Admission {
-    fn default() -> Admission {
-        Admission { started: Instant::now(), state: Mutex::default() }
+impl Default for AdmissionQueue {
+    fn default() -> AdmissionQueue {
+        AdmissionQueue { started: Instant::now(), state: Mutex::default() }
     }
 }
 
-impl Admission {
+impl AdmissionQueue {
     /// Waits for the turn of a write of `bytes`. `gap` is how many entries the state is behind.
-    pub async fn enter(&self, client: ClientId, bytes: usize, gap: u64) -> Result<Permit, Refusal> {
+    pub async fn enter(&self, client: ClientId, bytes: usize, gap: u64) -> Result<Permit, RpcError> {
         if gap > GAP_MAX {
             return Err(errors::REQUEST_TOO_MANY_REQUESTS);
         }
@@ -71,12 +71,12 @@ impl Admission {
             if let Some(permit) = state.scheduler.try_admit(now_us, client, bytes as u64) {
                 return Ok(permit);
             }
-            let (caller, turn) = oneshot::channel();
-            let ticket = Some(state.scheduler.enqueue(client, bytes as u64, caller));
+            let (sender, receiver) = oneshot::channel();
+            let ticket = Some(state.scheduler.enqueue(client, bytes as u64, sender));
             state.admit_waiting(now_us);
-            Waiter { admission: self, ticket, turn, since: Instant::now() }
+            QueuedWrite { admission: self, ticket, receiver, since: Instant::now() }
         };
-        let permit = (&mut waiter.turn).await.map_err(|_| RETRY_ELSEWHERE);
+        let permit = (&mut waiter.receiver).await.map_err(|_| RETRY_ELSEWHERE);
         waiter.ticket = None;
         permit
     }
@@ -104,9 +104,9 @@ impl Admission {
         stats.admitted_bytes + stats.queued_bytes
     }
 
-    pub fn figures(&self) -> AdmissionFigures {
+    pub fn metrics(&self) -> AdmissionMetrics {
         let state = self.lock();
-        AdmissionFigures {
+        AdmissionMetrics {
             stats: state.scheduler.stats(),
             waits: state.waits,
             waited_seconds: state.waited_seconds,
@@ -120,7 +120,7 @@ impl Admission {
         state.scheduler.cancel_all();
     }
 
-    fn change(&self, change: impl FnOnce(&mut Scheduler<oneshot::Sender<Permit>>, u64)) {
+    fn change(&self, change: impl FnOnce(&mut WriteScheduler<oneshot::Sender<Permit>>, u64)) {
         let (now_us, mut state) = (self.now_us(), self.lock());
         change(&mut state.scheduler, now_us);
         state.admit_waiting(now_us);
@@ -130,22 +130,22 @@ impl Admission {
         self.started.elapsed().as_micros() as u64
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, AdmissionState> {
         self.state.lock().expect("nothing fails under this lock")
     }
 }
 
-impl State {
+impl AdmissionState {
     fn admit_waiting(&mut self, now_us: u64) {
-        while let Some((permit, caller)) = self.scheduler.admit_next(now_us) {
-            if let Err(permit) = caller.send(permit) {
+        while let Some((permit, sender)) = self.scheduler.admit_next(now_us) {
+            if let Err(permit) = sender.send(permit) {
                 self.scheduler.release(permit);
             }
         }
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for QueuedWrite<'_> {
     fn drop(&mut self) {
         let (now_us, mut state) = (self.admission.now_us(), self.admission.lock());
         state.waits += 1;
@@ -153,7 +153,7 @@ impl Drop for Waiter<'_> {
         if let Some(ticket) = self.ticket {
             state.scheduler.cancel(ticket);
             // Permits are sent under the lock, so none can come after this.
-            if let Ok(permit) = self.turn.try_recv() {
+            if let Ok(permit) = self.receiver.try_recv() {
                 state.scheduler.release(permit);
             }
             state.admit_waiting(now_us);
@@ -171,7 +171,7 @@ mod tests {
     // rule: LIMIT-4, RT-6, SR-7
     #[tokio::test]
     async fn a_state_that_is_more_than_five_thousand_entries_behind_refuses() {
-        let admission = Admission::default();
+        let admission = AdmissionQueue::default();
         assert!(admission.enter(ClientId::default(), 1, GAP_MAX).await.is_ok());
         let refused =
             admission.enter(ClientId::default(), 1, GAP_MAX + 1).await.expect_err("the gap is too wide");
@@ -180,7 +180,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_that_leaves_before_or_after_its_turn_keeps_nothing() {
-        let admission = Admission::default();
+        let admission = AdmissionQueue::default();
         let enter = || Box::pin(admission.enter(ClientId::default(), LARGE, 0));
         let first = enter().await.expect("nothing is on its way");
         let [mut early, mut late, mut last] = [enter(), enter(), enter()];
@@ -192,12 +192,12 @@ mod tests {
         assert!(last.as_mut().now_or_never().is_none(), "it is the turn of `late`");
         drop(late);
         admission.release(last.await.expect("its turn"));
-        assert_eq!((admission.bytes(), admission.figures().waits), (0, 3));
+        assert_eq!((admission.bytes(), admission.metrics().waits), (0, 3));
     }
 
     #[tokio::test]
     async fn a_member_that_ends_sends_the_callers_that_wait_elsewhere() {
-        let admission = Admission::default();
+        let admission = AdmissionQueue::default();
         let enter = || Box::pin(admission.enter(ClientId::default(), LARGE, 0));
         let (_first, mut waiting) = (enter().await, enter());
         assert!(waiting.as_mut().now_or_never().is_none());

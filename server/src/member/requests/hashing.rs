@@ -8,7 +8,7 @@
 //!              asked.
 //! Never     remembers an answer.
 
-use crate::member::Refusal;
+use crate::member::RpcError;
 use cairn_mvcc::HashDone;
 use futures_util::{
     FutureExt as _,
@@ -22,71 +22,71 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The hash that a caller asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(in crate::member) struct Wanted {
+pub(in crate::member) struct HashRequest {
     /// The revision, where 0 is the current one.
     pub revision: i64,
     /// Whether a hash that a compaction left is not good enough.
     pub anew: bool,
 }
 
-type Answer = Result<HashDone, Refusal>;
-type Making = BoxFuture<'static, Answer>;
+type HashResult = Result<HashDone, RpcError>;
+type HashFuture = BoxFuture<'static, HashResult>;
 
 /// The turn and the questions. See the module.
-pub(in crate::member) struct Hashing {
-    turn: Arc<Semaphore>,
+pub(in crate::member) struct HashScheduler {
+    permit: Arc<Semaphore>,
     /// Questions that have not begun. There are never more than callers, because a question ends with its last
     /// caller.
-    waiting: Mutex<HashMap<Wanted, WeakShared<Making>>>,
+    waiting: Mutex<HashMap<HashRequest, WeakShared<HashFuture>>>,
 }
 
 /// The turn. The code that makes a hash drops it once the store is read, and not before.
-pub(in crate::member) type Turn = OwnedSemaphorePermit;
+pub(in crate::member) type HashPermit = OwnedSemaphorePermit;
 
-impl Default for Hashing {
-    fn default() -> Hashing {
-        Hashing { turn: Arc::new(Semaphore::new(1)), waiting: Mutex::default() }
+impl Default for HashScheduler {
+    fn default() -> HashScheduler {
+        HashScheduler { permit: Arc::new(Semaphore::new(1)), waiting: Mutex::default() }
     }
 }
 
-impl Hashing {
+impl HashScheduler {
     /// Returns the answer to a question. `make` finds it, once it has the turn.
-    pub async fn ask<F>(
+    pub async fn request<F>(
         self: &Arc<Self>,
-        wanted: Wanted,
-        make: impl FnOnce(Turn) -> F + Send + 'static,
-    ) -> Answer
+        request: HashRequest,
+        make: impl FnOnce(HashPermit) -> F + Send + 'static,
+    ) -> HashResult
     where
-        F: Future<Output = Answer> + Send + 'static,
+        F: Future<Output = HashResult> + Send + 'static,
     {
-        self.join(wanted, make).await
+        self.join(request, make).await
     }
 
     fn join<F>(
         self: &Arc<Self>,
-        wanted: Wanted,
-        make: impl FnOnce(Turn) -> F + Send + 'static,
-    ) -> Shared<Making>
+        request: HashRequest,
+        make: impl FnOnce(HashPermit) -> F + Send + 'static,
+    ) -> Shared<HashFuture>
     where
-        F: Future<Output = Answer> + Send + 'static,
+        F: Future<Output = HashResult> + Send + 'static,
     {
         let mut waiting = self.waiting();
-        if let Some(known) = waiting.get(&wanted).and_then(WeakShared::upgrade) {
+        if let Some(known) = waiting.get(&request).and_then(WeakShared::upgrade) {
             return known;
         }
-        waiting.retain(|_, question| question.upgrade().is_some());
+        waiting.retain(|_, pending| pending.upgrade().is_some());
         let hashing = self.clone();
-        let making = async move {
-            let turn = hashing.turn.clone().acquire_owned().await.expect("it is never closed");
-            hashing.waiting().remove(&wanted);
-            make(turn).await
+        let future = async move {
+            let permit = hashing.permit.clone().acquire_owned().await.expect("it is never closed");
+            hashing.waiting().remove(&request);
+            make(permit).await
         };
-        let question = making.boxed().shared();
-        waiting.extend(question.downgrade().map(|weak| (wanted, weak)));
-        question
+        let pending = future.boxed().shared();
+        waiting.extend(pending.downgrade().map(|weak| (request, weak)));
+        pending
     }
 
-    fn waiting(&self) -> MutexGuard<'_, HashMap<Wanted, WeakShared<Making>>> {
+    fn waiting(&self) -> MutexGuard<'_, HashMap<HashRequest, WeakShared<HashFuture>>> {
         self.waiting.lock().expect("nothing fails under this lock")
     }
 }
@@ -103,35 +103,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn s20_of_many_who_ask_at_once_the_store_is_read_for_two_and_once_at_a_time() {
-        let hashing = Arc::new(Hashing::default());
+    async fn concurrent_hash_requests_share_one_read_and_run_one_at_a_time() {
+        let hashing = Arc::new(HashScheduler::default());
         let (begun, at_once, goes_on) =
             (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
-        let ask = |revision| {
+        let request = |revision| {
             let (hashing, begun, at_once, goes_on) =
                 (hashing.clone(), begun.clone(), at_once.clone(), goes_on.clone());
             tokio::spawn(async move {
-                let wanted = Wanted { revision, anew: true };
+                let request = HashRequest { revision, anew: true };
                 hashing
-                    .ask(wanted, move |turn| async move {
+                    .request(request, move |permit| async move {
                         assert_eq!(at_once.fetch_add(1, SeqCst), 0, "one at a time");
                         let number = begun.fetch_add(1, SeqCst);
                         if number == 0 {
                             goes_on.notified().await;
                         }
                         at_once.fetch_sub(1, SeqCst);
-                        drop(turn);
+                        drop(permit);
                         Ok(done(number as u32))
                     })
                     .await
             })
         };
-        let first = ask(0);
+        let first = request(0);
         while begun.load(SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
-        let later: Vec<_> = (0..200).map(|_| ask(0)).collect();
-        let other = ask(7);
+        let later: Vec<_> = (0..200).map(|_| request(0)).collect();
+        let other = request(7);
         for _ in 0..1000 {
             tokio::task::yield_now().await;
         }
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(first.await.expect("no panic"), Ok(done(0)), "the first has its own");
         let later = join_all(later).await;
         assert!(
-            later.into_iter().all(|answer| answer.expect("no panic") == Ok(done(1))),
+            later.into_iter().all(|response| response.expect("no panic") == Ok(done(1))),
             "the others share one"
         );
         assert_eq!(other.await.expect("no panic"), Ok(done(2)), "another question has another answer");
@@ -148,16 +148,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_whose_callers_have_gone_is_not_begun() {
-        let hashing = Arc::new(Hashing::default());
-        let wanted = Wanted { revision: 0, anew: false };
-        let held = hashing.turn.clone().acquire_owned().await.expect("open");
-        let gone = hashing.join(wanted, |_| async { panic!("nobody waits for it") });
+    async fn a_request_whose_callers_have_gone_is_not_begun() {
+        let hashing = Arc::new(HashScheduler::default());
+        let request = HashRequest { revision: 0, anew: false };
+        let held = hashing.permit.clone().acquire_owned().await.expect("open");
+        let gone = hashing.join(request, |_| async { panic!("nobody waits for it") });
         assert!(gone.clone().now_or_never().is_none());
         drop(gone);
         drop(held);
-        let answer = hashing.ask(wanted, |_| async { Ok(done(5)) }).await;
-        assert_eq!(answer, Ok(done(5)));
+        let response = hashing.request(request, |_| async { Ok(done(5)) }).await;
+        assert_eq!(response, Ok(done(5)));
         assert!(hashing.waiting().is_empty());
     }
 }

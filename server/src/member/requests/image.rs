@@ -8,11 +8,11 @@
 //!           3. a mirror that has only a part of its source's data gives no image.
 //! Never     stops a writer: the image is read from a view.
 
-use crate::member::{Member, Refusal, config::Level, shared::Shared};
+use crate::member::{Member, RpcError, config::Level, shared::SharedState};
 use bytes::Bytes;
 use cairn_core::{
     Version,
-    etcd::{Image, Moment, SaveError},
+    etcd::{DatabaseImage, SaveError, StateCapture},
     mirror::HALF_COPIED,
     state::ClusterView,
 };
@@ -40,22 +40,22 @@ const SLOW_BYTES_PER_S: u64 = 100 << 20;
 const WORK: Duration = Duration::from_micros(400);
 const REST: Duration = Duration::from_millis(2);
 
-static TURNS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(IMAGES_MAX)));
+static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(IMAGES_MAX)));
 
 /// The messages of an image.
-pub type Chunks = mpsc::Receiver<Result<SnapshotResponse, Refusal>>;
+pub type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;
 
 impl Member {
     /// Begins an image of the store as it is now.
     ///
     /// # Errors
     /// If the member stops.
-    pub async fn snapshot(&self) -> Result<Chunks, Refusal> {
-        let turn = TURNS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
+    pub async fn snapshot(&self) -> Result<SnapshotChunks, RpcError> {
+        let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
         let (sender, chunks) = mpsc::channel(CHUNKS_WAITING_MAX);
         let shared = self.shared.clone();
         tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             if let Err(error) = send(&shared, &sender)
                 && !sender.is_closed()
             {
@@ -70,8 +70,8 @@ impl Member {
 }
 
 fn send(
-    shared: &Arc<Shared>,
-    sender: &mpsc::Sender<Result<SnapshotResponse, Refusal>>,
+    shared: &Arc<SharedState>,
+    sender: &mpsc::Sender<Result<SnapshotResponse, RpcError>>,
 ) -> Result<(), SaveError> {
     let Some(moment) = moment(shared)? else {
         // This fails only if the caller has gone.
@@ -79,17 +79,17 @@ fn send(
         return Ok(());
     };
     let storage = shared.cluster.versions.storage();
-    let (caller, pace) = (sender.clone(), Pace::new(shared.reads.reader.clone()));
+    let (caller, pace) = (sender.clone(), ImagePacer::new(shared.reads.reader.clone()));
     let wanted = move || {
         pace.rest();
         !caller.is_closed()
     };
-    let image = Image::at(moment, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
+    let image = DatabaseImage::at(moment, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
     let version = storage.map(|version| version.to_string()).unwrap_or_default();
     let fields = [("total-bytes", image.bytes().to_string()), ("storage-version", version.clone())];
     shared.log(Level::Info, "sending database snapshot to client", &fields);
     let slow_after = SLOW.max(Duration::from_secs(image.bytes() / SLOW_BYTES_PER_S));
-    let mut out = Out {
+    let mut out = ChunkWriter {
         sender,
         version,
         chunk: Vec::with_capacity(CHUNK_BYTES),
@@ -106,7 +106,7 @@ fn send(
 
 /// Captures the state between two batches: the thread `state` holds the lessor while it applies one.
 /// Returns `None` for a half-copied mirror.
-fn moment(shared: &Shared) -> Result<Option<Moment>, SaveError> {
+fn moment(shared: &SharedState) -> Result<Option<StateCapture>, SaveError> {
     let may_be_mirror = shared.cluster().mirror.is_active();
     let lessor = shared.lessor();
     let (stored, leases) = (shared.reads.reader.stored()?, lessor.stored());
@@ -117,19 +117,19 @@ fn moment(shared: &Shared) -> Result<Option<Moment>, SaveError> {
             return Ok(None);
         }
     }
-    Ok(Some(Moment { stored, leases, auth: shared.auth.users.auth() }))
+    Ok(Some(StateCapture { stored, leases, auth: shared.auth.users.auth() }))
 }
 
 /// Leaves processor time to clients that write. The image of an idle member is made at full speed.
-struct Pace {
+struct ImagePacer {
     reader: Reader,
     /// When the last slice of work began, and the revision before its rest.
     slice: Cell<(Instant, Option<i64>)>,
 }
 
-impl Pace {
-    fn new(reader: Reader) -> Pace {
-        Pace { slice: Cell::new((Instant::now(), reader.revision().ok())), reader }
+impl ImagePacer {
+    fn new(reader: Reader) -> ImagePacer {
+        ImagePacer { slice: Cell::new((Instant::now(), reader.revision().ok())), reader }
     }
 
     /// Rests after a slice of work, if clients wrote during that slice or the rest before it.
@@ -147,18 +147,18 @@ impl Pace {
 }
 
 /// Cuts an image into messages.
-struct Out<'a> {
-    sender: &'a mpsc::Sender<Result<SnapshotResponse, Refusal>>,
+struct ChunkWriter<'a> {
+    sender: &'a mpsc::Sender<Result<SnapshotResponse, RpcError>>,
     version: String,
     chunk: Vec<u8>,
     remaining: u64,
     hash: Sha256,
     /// When the log reports that the transfer is slow. `None` after that.
     slow_at: Option<Instant>,
-    shared: &'a Shared,
+    shared: &'a SharedState,
 }
 
-impl Out<'_> {
+impl ChunkWriter<'_> {
     fn send_chunk(&mut self) -> io::Result<()> {
         let blob = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES));
         self.hash.update(&blob);
@@ -192,7 +192,7 @@ impl Out<'_> {
     }
 }
 
-impl io::Write for Out<'_> {
+impl io::Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let len = bytes.len().min(CHUNK_BYTES - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..len]);

@@ -8,35 +8,35 @@
 
 use crate::{
     failpoints::pass,
-    member::{Member, Refusal},
+    member::{Member, RpcError},
 };
 use bytes::Bytes;
 use cairn_core::{
     Command, RETRY_ELSEWHERE,
-    auth::{needs, needs::Judge},
-    door,
+    auth::{needs, needs::AccessChecker},
     lessor::{KeepAlive, TimeLeft},
-    state::Applied,
+    state::ApplyResult,
+    validate,
 };
 use cairn_mvcc::{OpError, Reader};
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::time::Duration;
 
 /// Why the keys of a lease could not be checked: the caller may not read one of them, or the read failed.
-enum Unjudged {
-    Refused(Refusal),
+enum KeyCheckError {
+    Refused(RpcError),
     Failed(OpError),
 }
 
-impl From<Refusal> for Unjudged {
-    fn from(refusal: Refusal) -> Unjudged {
-        Unjudged::Refused(refusal)
+impl From<RpcError> for KeyCheckError {
+    fn from(error: RpcError) -> KeyCheckError {
+        KeyCheckError::Refused(error)
     }
 }
 
-impl From<OpError> for Unjudged {
-    fn from(error: OpError) -> Unjudged {
-        Unjudged::Failed(error)
+impl From<OpError> for KeyCheckError {
+    fn from(error: OpError) -> KeyCheckError {
+        KeyCheckError::Failed(error)
     }
 }
 
@@ -44,16 +44,19 @@ impl From<OpError> for Unjudged {
 const RETRY: Duration = Duration::from_millis(50);
 
 impl Member {
-    pub async fn lease_grant(&self, mut r: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse, Refusal> {
-        self.check_quota(door::lease_grant_cost()).await?;
+    pub async fn lease_grant(
+        &self,
+        mut request: pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, RpcError> {
+        self.check_quota(validate::lease_grant_cost()).await?;
         self.check_known().await?;
-        if r.id == 0 {
-            r.id = self.shared.writes.ids.draw_lease();
+        if request.id == 0 {
+            request.id = self.shared.writes.ids.draw_lease();
         }
         // A TTL that is too large is proposed unchanged. Apply refuses it, after it has checked the alarms.
-        r.ttl = self.shared.lessor().effective_ttl_s(r.ttl).unwrap_or(r.ttl);
-        match self.propose(Command::LeaseGrant(r)).await? {
-            Applied::LeaseGrant { revision, id, ttl_s } => Ok(pb::LeaseGrantResponse {
+        request.ttl = self.shared.lessor().effective_ttl_s(request.ttl).unwrap_or(request.ttl);
+        match self.propose(Command::LeaseGrant(request)).await? {
+            ApplyResult::LeaseGrant { revision, id, ttl_s } => Ok(pb::LeaseGrantResponse {
                 header: Some(self.header_at(revision)),
                 id,
                 ttl: ttl_s,
@@ -63,10 +66,13 @@ impl Member {
         }
     }
 
-    pub async fn lease_revoke(&self, r: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse, Refusal> {
+    pub async fn lease_revoke(
+        &self,
+        request: pb::LeaseRevokeRequest,
+    ) -> Result<pb::LeaseRevokeResponse, RpcError> {
         self.check_known().await?;
-        match self.propose(Command::LeaseRevoke(r)).await? {
-            Applied::LeaseRevoke { revision } => {
+        match self.propose(Command::LeaseRevoke(request)).await? {
+            ApplyResult::LeaseRevoke { revision } => {
                 Ok(pb::LeaseRevokeResponse { header: Some(self.header_at(revision)) })
             }
             other => unreachable!("a revoke came to {other:?}"),
@@ -74,29 +80,29 @@ impl Member {
     }
 
     /// Renews one lease. The header is from before the renewal (HDR-6). The TTL of an unknown lease is 0.
-    pub async fn lease_keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Refusal> {
+    pub async fn lease_keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
         let header = self.header();
         self.check_attached(id).await?;
-        let patience = Duration::from_millis(self.shared.config.request_timeout_ms());
+        let timeout = Duration::from_millis(self.shared.config.request_timeout_ms());
         let ttl = tokio::select! {
-            ttl = tokio::time::timeout(patience, self.renew(id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
+            ttl = tokio::time::timeout(timeout, self.renew(id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
             _ = self.shared.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })
     }
 
     /// Checks that the caller may write the keys of a lease, because renewing the lease keeps them (AUTH-7).
-    async fn check_attached(&self, id: i64) -> Result<(), Refusal> {
-        let Some(standing) = self.standing().await? else { return Ok(()) };
+    async fn check_attached(&self, id: i64) -> Result<(), RpcError> {
+        let Some(auth_context) = self.auth_context().await? else { return Ok(()) };
         self.check_known().await?;
         let mut next = |lease, from: &[u8]| {
             let key = self.shared.reads.reader.next_key_of_lease(lease, from);
-            key.map_err(|error| self.refusal(error))
+            key.map_err(|error| self.error(error))
         };
-        Judge::new(&standing.grants(), &mut next).write_attached(id)
+        AccessChecker::new(&auth_context.grants(), &mut next).write_attached(id)
     }
 
-    async fn renew(&self, id: i64) -> Result<i64, Refusal> {
+    async fn renew(&self, id: i64) -> Result<i64, RpcError> {
         loop {
             if self.leads() || !self.has_peers() {
                 match self.renew_here(id).await {
@@ -113,7 +119,7 @@ impl Member {
     }
 
     /// Renews a lease on the leader. Returns the TTL, or 0 if there is no such lease.
-    pub(in crate::member) async fn renew_here(&self, id: i64) -> Result<i64, Refusal> {
+    pub(in crate::member) async fn renew_here(&self, id: i64) -> Result<i64, RpcError> {
         loop {
             if self.leads() {
                 // This member may have lost leadership without knowing it. Then it must not promise anything (R18).
@@ -124,8 +130,8 @@ impl Member {
             tokio::pin!(revoked);
             revoked.as_mut().enable();
             let now_ms = self.shared.now_ms();
-            let kept = self.shared.lessor().keep_alive(now_ms, id);
-            match kept {
+            let outcome = self.shared.lessor().keep_alive(now_ms, id);
+            match outcome {
                 KeepAlive::Renewed { ttl_s } => {
                     self.shared.observer.lease_renewed();
                     return Ok(ttl_s);
@@ -144,50 +150,50 @@ impl Member {
 
     pub async fn lease_time_to_live(
         &self,
-        r: pb::LeaseTimeToLiveRequest,
-    ) -> Result<pb::LeaseTimeToLiveResponse, Refusal> {
+        request: pb::LeaseTimeToLiveRequest,
+    ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
         self.check_known().await?;
         self.catch_up().await?;
         if self.leads() || !self.has_peers() {
             pass!("beforeLookupWhenLeaseTimeToLive");
-            return self.time_to_live_here(r).await;
+            return self.time_to_live_here(request).await;
         }
-        let patience = Duration::from_millis(self.shared.config.request_timeout_ms());
-        let asking = async {
+        let timeout = Duration::from_millis(self.shared.config.request_timeout_ms());
+        let forwarding = async {
             loop {
-                if let Some(answer) = self.time_left_at_leader(r).await {
-                    return answer;
+                if let Some(response) = self.time_left_at_leader(request).await {
+                    return response;
                 }
             }
         };
-        let answer = tokio::select! {
-            answer = tokio::time::timeout(patience, asking) => answer.map_err(|_| errors::TIMEOUT)?,
+        let response = tokio::select! {
+            response = tokio::time::timeout(timeout, forwarding) => response.map_err(|_| errors::TIMEOUT)?,
             _ = self.shared.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
-        let none = || pb::LeaseTimeToLiveResponse { id: r.id, ttl: -1, ..Default::default() };
-        let answer = answer.unwrap_or_else(none);
+        let none = || pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
+        let response = response.unwrap_or_else(none);
         // The leader does not know the client, so its rights are checked here.
-        if let Some(standing) = self.standing().await? {
-            needs::read_all(&standing.grants(), &answer.keys)?;
+        if let Some(auth_context) = self.auth_context().await? {
+            needs::read_all(&auth_context.grants(), &response.keys)?;
         }
-        Ok(pb::LeaseTimeToLiveResponse { header: Some(self.header()), ..answer })
+        Ok(pb::LeaseTimeToLiveResponse { header: Some(self.header()), ..response })
     }
 
     /// Returns how long a lease has left. Only the leader knows that.
     pub(in crate::member) async fn time_to_live_here(
         &self,
-        r: pb::LeaseTimeToLiveRequest,
-    ) -> Result<pb::LeaseTimeToLiveResponse, Refusal> {
-        let left = self.shared.lessor().time_left(self.shared.now_ms(), r.id);
+        request: pb::LeaseTimeToLiveRequest,
+    ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
+        let left = self.shared.lessor().time_left(self.shared.now_ms(), request.id);
         let mut response =
-            pb::LeaseTimeToLiveResponse { header: Some(self.header()), id: r.id, ..Default::default() };
+            pb::LeaseTimeToLiveResponse { header: Some(self.header()), id: request.id, ..Default::default() };
         match left {
             None => response.ttl = -1,
             Some(TimeLeft { ttl_s, granted_ttl_s }) => {
                 response.ttl = ttl_s;
                 response.granted_ttl = granted_ttl_s;
-                if r.keys {
-                    response.keys = self.attached_keys(r.id).await?;
+                if request.keys {
+                    response.keys = self.attached_keys(request.id).await?;
                 }
             }
         }
@@ -195,36 +201,35 @@ impl Member {
     }
 
     /// Returns the keys of a lease, if the caller may read each of them (AUTH-8).
-    async fn attached_keys(&self, id: i64) -> Result<Vec<Bytes>, Refusal> {
-        let standing = self.standing().await?;
+    async fn attached_keys(&self, id: i64) -> Result<Vec<Bytes>, RpcError> {
+        let auth_context = self.auth_context().await?;
         let keys = self.read(true, move |reader| reader.keys_of_lease(id)).await?;
-        if let Some(standing) = standing {
-            needs::read_all(&standing.grants(), &keys)?;
+        if let Some(auth_context) = auth_context {
+            needs::read_all(&auth_context.grants(), &keys)?;
             // The caller may have lost a right while the keys were read.
             let auth = self.shared.auth.users.auth();
-            needs::read_all(&standing.grants_in(&auth), &keys)?;
+            needs::read_all(&auth_context.grants_in(&auth), &keys)?;
         }
         Ok(keys)
     }
 
     /// Returns all leases, if the caller may read each key of each lease (AUTH-8).
-    pub async fn leases(&self) -> Result<pb::LeaseLeasesResponse, Refusal> {
+    pub async fn leases(&self) -> Result<pb::LeaseLeasesResponse, RpcError> {
         self.check_known().await?;
         let read = |()| async {
             let ids = self.shared.lessor().ids();
-            let Some(standing) = self.standing().await? else { return Ok(ids) };
-            let judge = move |reader: &Reader| {
+            let Some(auth_context) = self.auth_context().await? else { return Ok(ids) };
+            let check = move |reader: &Reader| {
                 let mut next = |lease, from: &[u8]| Ok(reader.next_key_of_lease(lease, from)?);
-                match ids
-                    .iter()
-                    .try_for_each(|id| Judge::new(&standing.grants(), &mut next).read_attached(*id))
-                {
+                match ids.iter().try_for_each(|id| {
+                    AccessChecker::new(&auth_context.grants(), &mut next).read_attached(*id)
+                }) {
                     Ok(()) => Ok(Ok(ids)),
-                    Err(Unjudged::Refused(refusal)) => Ok(Err(refusal)),
-                    Err(Unjudged::Failed(error)) => Err(error),
+                    Err(KeyCheckError::Refused(error)) => Ok(Err(error)),
+                    Err(KeyCheckError::Failed(error)) => Err(error),
                 }
             };
-            self.read(true, judge).await?
+            self.read(true, check).await?
         };
         let ids = self.guarded((), |_, ()| Ok(()), read).await?;
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();

@@ -6,14 +6,14 @@
 //!           figures at the same moment.
 //! Never     changes a membership.
 
-use super::hashing::Wanted;
+use super::hashing::HashRequest;
 use crate::member::{
-    Caller, Member, Refusal,
+    Caller, Member, RpcError,
     config::{Level, MemberStatus},
-    peers::hashes::Which,
+    peers::hashes::HashKind,
     shared::CheckpointMessage,
 };
-use cairn_core::{ClusterId, Command, MemberId, replica::Input, state::Applied};
+use cairn_core::{ClusterId, Command, MemberId, replica::Input, state::ApplyResult};
 use cairn_mvcc::{HashDone, Reader};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use std::{sync::atomic::Ordering, time::Duration};
@@ -26,25 +26,28 @@ const TRANSFER_POLL: Duration = Duration::from_millis(10);
 const STORE_BYTES_MIN: u64 = 4096;
 
 impl Member {
-    pub async fn member_list(&self, r: pb::MemberListRequest) -> Result<pb::MemberListResponse, Refusal> {
-        if r.linearizable {
+    pub async fn member_list(
+        &self,
+        request: pb::MemberListRequest,
+    ) -> Result<pb::MemberListResponse, RpcError> {
+        if request.linearizable {
             self.catch_up().await?;
         }
         let members = self.shared.cluster().members.iter().map(record).collect();
         Ok(pb::MemberListResponse { header: Some(self.cluster_header()), members })
     }
 
-    pub async fn alarm(&self, r: pb::AlarmRequest) -> Result<pb::AlarmResponse, Refusal> {
-        if r.action == pb::alarm_request::AlarmAction::Get as i32 {
+    pub async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, RpcError> {
+        if request.action == pb::alarm_request::AlarmAction::Get as i32 {
             self.check_known().await?;
         } else {
             self.check_root_now().await?;
         }
-        if r.action == pb::alarm_request::AlarmAction::Activate as i32 {
-            self.check_alarm(&r)?;
+        if request.action == pb::alarm_request::AlarmAction::Activate as i32 {
+            self.check_alarm(&request)?;
         }
-        match self.propose(Command::Alarm(r)).await? {
-            Applied::Alarm { revision, alarms } => {
+        match self.propose(Command::Alarm(request)).await? {
+            ApplyResult::Alarm { revision, alarms } => {
                 Ok(pb::AlarmResponse { header: Some(self.header_at(revision)), alarms })
             }
             other => unreachable!("an alarm came to {other:?}"),
@@ -53,23 +56,24 @@ impl Member {
 
     /// Refuses to raise an alarm that no member could raise. An alarm that an earlier build accepted can still be
     /// ended.
-    fn check_alarm(&self, r: &pb::AlarmRequest) -> Result<(), Refusal> {
-        if pb::AlarmType::try_from(r.alarm).is_err() {
+    fn check_alarm(&self, request: &pb::AlarmRequest) -> Result<(), RpcError> {
+        if pb::AlarmType::try_from(request.alarm).is_err() {
             return Err(errors::UNKNOWN_METHOD);
         }
         // Member 0 stands for a member that cannot be named (AL-1).
-        let is_member = r.member_id == 0 || self.shared.cluster().members.get(r.member_id).is_some();
+        let is_member =
+            request.member_id == 0 || self.shared.cluster().members.get(request.member_id).is_some();
         if is_member { Ok(()) } else { Err(errors::MEMBER_NOT_FOUND) }
     }
 
     /// Returns the hash of the current revision. etcd hashes its whole file here, for its own tests.
-    pub async fn hash(&self) -> Result<pb::HashResponse, Refusal> {
+    pub async fn hash(&self) -> Result<pb::HashResponse, RpcError> {
         let done = self.hash_store(0, false).await?;
         Ok(pb::HashResponse { header: Some(self.header_at(done.revision)), hash: done.hash })
     }
 
-    pub async fn hash_kv(&self, r: pb::HashKvRequest) -> Result<pb::HashKvResponse, Refusal> {
-        let done = self.hash_store(r.revision, false).await?;
+    pub async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, RpcError> {
+        let done = self.hash_store(request.revision, false).await?;
         Ok(pb::HashKvResponse {
             header: Some(self.header_at(done.revision)),
             hash: done.hash,
@@ -82,12 +86,12 @@ impl Member {
     pub(in crate::member) async fn hash_for_peer(
         &self,
         revision: i64,
-        which: Option<Which>,
-    ) -> Result<HashDone, Refusal> {
+        which: Option<HashKind>,
+    ) -> Result<HashDone, RpcError> {
         match which {
             None => self.hash_store(revision, false).await,
-            Some(Which::Anew) => self.hash_store(revision, true).await,
-            Some(Which::Remembered) => {
+            Some(HashKind::Anew) => self.hash_store(revision, true).await,
+            Some(HashKind::Remembered) => {
                 let hashes = self.shared.reads.reader.compaction_hashes();
                 let done = hashes.into_iter().find(|done| done.hash_revision == revision);
                 done.ok_or(errors::COMPACTED)
@@ -97,21 +101,25 @@ impl Member {
 
     /// Returns the hash at a revision, where 0 is the current one. One hash is made at a time, and callers with the
     /// same question share it. A hash that a compaction left is returned at once, unless `anew` is set.
-    pub(in crate::member) async fn hash_store(&self, revision: i64, anew: bool) -> Result<HashDone, Refusal> {
+    pub(in crate::member) async fn hash_store(
+        &self,
+        revision: i64,
+        anew: bool,
+    ) -> Result<HashDone, RpcError> {
         let is_of_revision = |done: &HashDone| done.hash_revision == revision && revision != 0;
         if !anew && self.shared.reads.reader.compaction_hashes().iter().any(is_of_revision) {
             return self.read(true, move |reader| reader.hash_kv(revision)).await;
         }
         let member = self.called_by(Caller::Itself);
-        let make = move |turn| async move {
+        let make = move |permit| async move {
             let walk = move |reader: &Reader| {
                 let done = if anew { reader.hash_kv_anew(revision) } else { reader.hash_kv(revision) };
-                drop(turn);
+                drop(permit);
                 done
             };
             member.read(true, walk).await
         };
-        self.shared.reads.hashing.ask(Wanted { revision, anew }, make).await
+        self.shared.reads.hashing.request(HashRequest { revision, anew }, make).await
     }
 
     /// Folds the changes in memory into the tree file, and gives the free space at its end back. Readers and writers
@@ -131,7 +139,7 @@ impl Member {
     ///
     /// # Errors
     /// If this member does not lead, if the other member cannot, or if it takes too long.
-    pub async fn move_leader(&self, to: u64) -> Result<(), Refusal> {
+    pub async fn move_leader(&self, to: u64) -> Result<(), RpcError> {
         let shared = &self.shared;
         if !self.leads() {
             return Err(errors::NOT_LEADER);
@@ -149,9 +157,9 @@ impl Member {
                 tokio::time::sleep(TRANSFER_POLL).await;
             }
         };
-        let patience = Duration::from_millis(shared.config.request_timeout_ms());
+        let timeout = Duration::from_millis(shared.config.request_timeout_ms());
         tokio::select! {
-            moved = tokio::time::timeout(patience, moved) => moved.map_err(|_| errors::TIMEOUT_LEADER_TRANSFER)?,
+            moved = tokio::time::timeout(timeout, moved) => moved.map_err(|_| errors::TIMEOUT_LEADER_TRANSFER)?,
             _ = shared.wait_ended() => return Err(errors::STOPPED),
         }
         shared.log(Level::Info, "leadership transfer finished", &fields);
@@ -180,7 +188,9 @@ impl Member {
             member_id,
             leader: raft.leader.load(Ordering::Relaxed),
             is_leader: raft.leads.load(Ordering::Relaxed),
-            is_learner: record.and_then(|m| m.raft_attributes.as_ref()).is_some_and(|r| r.is_learner),
+            is_learner: record
+                .and_then(|m| m.raft_attributes.as_ref())
+                .is_some_and(|request| request.is_learner),
             revision: shared.reads.reader.revision().unwrap_or_default(),
             compact_revision: shared.reads.reader.compact_revision().unwrap_or_default(),
             raft_term: raft.term.load(Ordering::Relaxed),
@@ -207,7 +217,7 @@ impl Member {
             auth_revision: shared.auth.users.auth().revision(),
             slow_read_indexes: raft.slow_read_indexes.load(Ordering::Relaxed),
             leader_changes: raft.leader_changes.load(Ordering::Relaxed),
-            peers: shared.peers.figures(),
+            peers: shared.peers.stats(),
             peer_callers_refused,
             peer_messages_refused,
             learners_promoted: raft.learners_promoted.load(Ordering::Relaxed),
@@ -238,7 +248,7 @@ impl Member {
 
     /// Publishes the member's name and client URLs through the log (CL-13). A leader also decides the version of a
     /// new cluster before it serves clients.
-    pub(in crate::member) async fn publish(&self) -> Result<(), Refusal> {
+    pub(in crate::member) async fn publish(&self) -> Result<(), RpcError> {
         let config = &self.shared.config;
         let attributes = membershippb::Attributes {
             name: config.name.clone(),

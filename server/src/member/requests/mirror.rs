@@ -5,17 +5,17 @@
 //! Holds     steps that bring keys count against the quota like any write.
 //! Never     judges a step: the state does, when it applies it.
 
-use crate::member::{Member, Refusal};
+use crate::member::{Member, RpcError};
 use cairn_core::{
     Command,
-    mirror::{Standing, Step, StepRequest},
+    mirror::{MirrorStatus, MirrorStep, StepRequest},
 };
 use prost::Message as _;
 
 impl Member {
     /// Applies a step if the request has one. Returns where the cluster stands.
-    pub async fn mirror(&self, request: StepRequest) -> Result<Standing, Refusal> {
-        if matches!(request.step, Some(Step::Leap(_) | Step::Repeat(_) | Step::Part(_))) {
+    pub async fn mirror(&self, request: StepRequest) -> Result<MirrorStatus, RpcError> {
+        if matches!(request.step, Some(MirrorStep::Leap(_) | MirrorStep::Repeat(_) | MirrorStep::Part(_))) {
             self.check_quota(request.encoded_len() as u64).await?;
         }
         if request.step.is_some() {
@@ -23,9 +23,9 @@ impl Member {
         } else {
             self.catch_up().await?;
         }
-        let stored = self.shared.reads.reader.stored().map_err(|error| self.refusal(error.into()))?;
+        let stored = self.shared.reads.reader.stored().map_err(|error| self.error(error.into()))?;
         let auth = self.shared.auth.users.auth();
-        Ok(Standing {
+        Ok(MirrorStatus {
             mirror: self.shared.cluster().mirror,
             revision: stored.revision(),
             compact_revision: stored.compact_revision(),

@@ -6,15 +6,15 @@
 //! Never     knows gRPC or HTTP: `front` does.
 
 pub(super) mod admission;
+mod fair_semaphore;
 pub(super) mod hashing;
 pub(super) mod image;
 pub(super) mod kv;
 pub(super) mod lease;
+mod linearizer;
 pub(super) mod maintenance;
 mod mirror;
-mod places;
 pub(super) mod reads;
-mod restarts;
+pub(super) mod scans;
 pub(super) mod timeouts;
-pub(super) mod walks;
 pub(super) mod watch;

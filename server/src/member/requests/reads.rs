@@ -9,8 +9,8 @@
 //! Never     writes, or decides who may read.
 
 use crate::{
-    member::{Member, Refusal, auth::Standing},
-    stages::{self, Stage},
+    member::{Member, RpcError, auth::AuthContext},
+    stages::{self, RequestStage},
 };
 use bytes::Bytes;
 use cairn_core::auth::needs;
@@ -26,7 +26,7 @@ const PAIRS_ON_THE_SPOT: i64 = 64;
 
 /// How much a read may look at, however little it returns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(in crate::member) enum Length {
+pub(in crate::member) enum ReadCost {
     /// So little that the read is done on the spot.
     Short,
     /// Each key of an interval.
@@ -35,40 +35,40 @@ pub(in crate::member) enum Length {
     Sorting,
 }
 
-impl Length {
-    fn of_range(op: &RangeOp) -> Length {
+impl ReadCost {
+    fn for_range(op: &RangeOp) -> ReadCost {
         let filters = [op.min_mod, op.max_mod, op.min_create, op.max_create] != [0; 4];
         let page = op.count_only || op.limit > 0 && op.limit <= PAIRS_ON_THE_SPOT;
         if op.keys.end == RangeEnd::Single {
-            Length::Short
+            ReadCost::Short
         } else if op.sort_target != SortTarget::Key && !op.count_only {
-            Length::Sorting
+            ReadCost::Sorting
         } else if page && !filters && op.revision <= 0 {
-            Length::Short
+            ReadCost::Short
         } else {
             // Counting at an old revision looks at everything that changed since.
-            Length::Long
+            ReadCost::Long
         }
     }
 
     /// Returns how much the compares of a transaction look at. They decide which branches run.
-    pub(in crate::member) fn of_compares(op: &TxnOp) -> Length {
+    pub(in crate::member) fn for_compares(op: &TxnOp) -> ReadCost {
         let ranged = op.compares.iter().any(|compare| compare.keys.end != RangeEnd::Single);
         let nested = op.success.iter().chain(&op.failure).filter_map(|op| match op {
-            Op::Txn(txn) => Some(Length::of_compares(txn)),
+            Op::Txn(txn) => Some(ReadCost::for_compares(txn)),
             Op::Range(_) | Op::Put(_) | Op::Delete(_) => None,
         });
-        nested.fold(if ranged { Length::Long } else { Length::Short }, Ord::max)
+        nested.fold(if ranged { ReadCost::Long } else { ReadCost::Short }, Ord::max)
     }
 
     /// Returns how much the ranges of a transaction look at.
-    pub(in crate::member) fn of_answers(done: &TxnDone) -> Length {
-        let lengths = done.responses.iter().map(|response| match response {
-            OpDone::Range(deferred) => Length::of_range(&deferred.op),
-            OpDone::Txn(done) => Length::of_answers(done),
-            OpDone::Put(_) | OpDone::Delete(_) => Length::Short,
+    pub(in crate::member) fn for_responses(done: &TxnDone) -> ReadCost {
+        let cost_list = done.responses.iter().map(|response| match response {
+            OpDone::Range(deferred) => ReadCost::for_range(&deferred.op),
+            OpDone::Txn(done) => ReadCost::for_responses(done),
+            OpDone::Put(_) | OpDone::Delete(_) => ReadCost::Short,
         });
-        lengths.fold(Length::Short, Ord::max)
+        cost_list.fold(ReadCost::Short, Ord::max)
     }
 }
 
@@ -78,7 +78,7 @@ impl Member {
         &self,
         parts: RangeParts,
         bytes_max: usize,
-    ) -> Result<(Vec<Bytes>, RangeParts), Refusal> {
+    ) -> Result<(Vec<Bytes>, RangeParts), RpcError> {
         let (pairs, parts) = self.next_part(parts, bytes_max).await?;
         Ok((pairs.into_messages(), parts))
     }
@@ -88,7 +88,7 @@ impl Member {
         &self,
         mut parts: RangeParts,
         bytes_max: usize,
-    ) -> Result<(Pairs, RangeParts), Refusal> {
+    ) -> Result<(Pairs, RangeParts), RpcError> {
         let long = parts.left() > PAIRS_ON_THE_SPOT as usize;
         self.read(long, move |reader| Ok((reader.next_part(&mut parts, bytes_max)?, parts))).await
     }
@@ -97,9 +97,9 @@ impl Member {
         &self,
         op: RangeOp,
         first_bytes_max: usize,
-    ) -> Result<RangeParts, Refusal> {
-        let (length, since) = (Length::of_range(&op), Instant::now());
-        let done = self.read_of(length, move |reader| reader.range_in_parts(&op, first_bytes_max)).await;
+    ) -> Result<RangeParts, RpcError> {
+        let (cost, since) = (ReadCost::for_range(&op), Instant::now());
+        let done = self.read_with_cost(cost, move |reader| reader.range_in_parts(&op, first_bytes_max)).await;
         self.shared.observer.ranged(done.is_ok(), since.elapsed().as_secs_f64());
         done
     }
@@ -107,29 +107,31 @@ impl Member {
     /// Runs a transaction, and reads no more than `first_bytes_max` bytes of its ranges now.
     pub async fn txn_in_parts(
         &self,
-        r: pb::TxnRequest,
+        request: pb::TxnRequest,
         first_bytes_max: usize,
-    ) -> Result<TxnAnswer, Refusal> {
-        self.txn_in_parts_with(r, || first_bytes_max).await
+    ) -> Result<TxnResult, RpcError> {
+        self.txn_in_parts_with(request, || first_bytes_max).await
     }
 
     /// As [`Member::txn_in_parts`], but asks for the size once the transaction is done.
     pub(crate) async fn txn_in_parts_with(
         &self,
-        r: pb::TxnRequest,
+        request: pb::TxnRequest,
         first_bytes_max: impl FnOnce() -> usize,
-    ) -> Result<TxnAnswer, Refusal> {
-        let writes = cairn_core::door::txn_path(&r) == cairn_core::door::TxnPath::Propose;
-        let done = self.txn_done(r).await?;
-        let (header, length) = (self.header_at(done.revision), Length::of_answers(&done));
+    ) -> Result<TxnResult, RpcError> {
+        let writes = cairn_core::validate::txn_path(&request) == cairn_core::validate::TxnPath::Propose;
+        let done = self.txn_done(request).await?;
+        let (header, cost) = (self.header_at(done.revision), ReadCost::for_responses(&done));
         let first_bytes_max = first_bytes_max();
         let read = move |reader: &Reader| {
-            let mut reading = Reading { reader, first_bytes_max, looked: 0, ranges: Vec::new() };
-            let complete = reading.read(&done)?;
-            Ok(complete.then_some(TxnAnswer { header, ranges: reading.ranges, done }))
+            let mut range_reader = TxnRangeReader { reader, first_bytes_max, scanned: 0, ranges: Vec::new() };
+            let complete = range_reader.read(&done)?;
+            Ok(complete.then_some(TxnResult { header, ranges: range_reader.ranges, done }))
         };
-        let answer = self.read_of(length, read).await;
-        answer.map_err(|why| if writes { why } else { self.read_refusal(why) })?.ok_or(TXN_LOOKS_TOO_MUCH)
+        let response = self.read_with_cost(cost, read).await;
+        response
+            .map_err(|error| if writes { error } else { self.read_error(error) })?
+            .ok_or(TXN_SCANS_TOO_MUCH)
     }
 
     /// Reads from a view. A long read runs outside the runtime's own threads.
@@ -137,46 +139,46 @@ impl Member {
         &self,
         long: bool,
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
-    ) -> Result<T, Refusal> {
-        self.read_of(if long { Length::Long } else { Length::Short }, read).await
+    ) -> Result<T, RpcError> {
+        self.read_with_cost(if long { ReadCost::Long } else { ReadCost::Short }, read).await
     }
 
-    /// Reads from a view, where `length` decides how. A long read ends soon after its caller has gone.
-    pub(in crate::member) async fn read_of<T: Send + 'static>(
+    /// Reads from a view, where `cost` decides how. A long read ends soon after its caller has gone.
+    pub(in crate::member) async fn read_with_cost<T: Send + 'static>(
         &self,
-        length: Length,
+        cost: ReadCost,
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
-    ) -> Result<T, Refusal> {
-        stages::enter(Stage::Apply);
-        if length == Length::Short {
-            return read(&self.shared.reads.reader).map_err(|error| self.refusal(error));
+    ) -> Result<T, RpcError> {
+        stages::enter(RequestStage::Apply);
+        if cost == ReadCost::Short {
+            return read(&self.shared.reads.reader).map_err(|error| self.error(error));
         }
-        let place = self.shared.reads.walks.place(self.client, length == Length::Sorting).await;
+        let permit = self.shared.reads.walks.acquire(self.client, cost == ReadCost::Sorting).await;
         let (walk, _waiting) = self.shared.reads.walks.begin(self.client);
-        let reader = self.shared.reads.reader.in_turns(walk.clone());
+        let reader = self.shared.reads.reader.with_scheduler(walk.clone());
         let task = tokio::task::spawn_blocking(move || {
-            let _place = place;
+            let _permit = permit;
             walk.run(|| read(&reader))
         });
         match task.await {
-            Ok(done) => done.map_err(|error| self.refusal(error)),
+            Ok(done) => done.map_err(|error| self.error(error)),
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }
     }
 }
 
 /// Once the ranges of a transaction have looked at this many keys and records, no more of them are read.
-const TXN_LOOKS_MAX: u64 = 10_000_000;
+const TXN_SCANNED_MAX: u64 = 10_000_000;
 
 /// The answer to the client in that case. The writes of the transaction are done.
-const TXN_LOOKS_TOO_MUCH: Refusal = Refusal {
+const TXN_SCANS_TOO_MUCH: RpcError = RpcError {
     symbol: "",
     code: 8,
     text: "etcdserver: txn request was done, but its ranges look at too many keys to be answered",
 };
 
 /// The result of a transaction. Parts of its ranges may still have to be read.
-pub struct TxnAnswer {
+pub struct TxnResult {
     pub header: pb::ResponseHeader,
     pub done: TxnDone,
     /// In the same order as in `done`.
@@ -184,25 +186,25 @@ pub struct TxnAnswer {
 }
 
 /// Reads the first part of each range of a transaction.
-struct Reading<'r> {
+struct TxnRangeReader<'r> {
     reader: &'r Reader,
     first_bytes_max: usize,
-    looked: u64,
+    scanned: u64,
     ranges: Vec<RangeParts>,
 }
 
-impl Reading<'_> {
+impl TxnRangeReader<'_> {
     /// Returns false if the ranges look at too much.
     fn read(&mut self, done: &TxnDone) -> Result<bool, OpError> {
         for response in &done.responses {
             match response {
                 OpDone::Range(deferred) => {
-                    if self.looked > TXN_LOOKS_MAX {
+                    if self.scanned > TXN_SCANNED_MAX {
                         return Ok(false);
                     }
                     let parts = self.reader.deferred_in_parts(deferred.clone(), self.first_bytes_max)?;
                     self.first_bytes_max -= parts.first_bytes().min(self.first_bytes_max);
-                    self.looked += parts.looked();
+                    self.scanned += parts.looked();
                     self.ranges.push(parts);
                 }
                 OpDone::Txn(done) => {
@@ -226,8 +228,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub struct RangeChunks {
     member: Member,
     /// The caller and its request, if authentication is on.
-    guard: Option<(Standing, pb::RangeRequest)>,
-    source: Option<Source>,
+    guard: Option<(AuthContext, pb::RangeRequest)>,
+    source: Option<ChunkSource>,
     keys: usize,
     /// The size of the last chunk.
     bytes: usize,
@@ -238,17 +240,17 @@ pub struct RangeChunks {
 }
 
 /// Where the pairs of the next chunk come from.
-enum Source {
+enum ChunkSource {
     InKeyOrder(RangeStream),
     /// A sort target without an order means ascending, as in `Range`. All pairs are ranked before the first chunk.
     Ranked(RangeParts),
 }
 
-impl Source {
+impl ChunkSource {
     fn chunk(&mut self, reader: &Reader, keys_max: usize) -> Result<Option<RangeChunk>, OpError> {
         match self {
-            Source::InKeyOrder(stream) => reader.range_chunk_within(stream, keys_max, CHUNK_BYTES),
-            Source::Ranked(parts) => {
+            ChunkSource::InKeyOrder(stream) => reader.range_chunk_within(stream, keys_max, CHUNK_BYTES),
+            ChunkSource::Ranked(parts) => {
                 let kvs = reader.next_pairs(parts, CHUNK_BYTES)?;
                 let totals =
                     RangeTotals { revision: parts.revision(), count: parts.count(), more: parts.more() };
@@ -261,14 +263,14 @@ impl Source {
 impl RangeChunks {
     pub(in crate::member) async fn begin(
         member: Member,
-        guard: Option<(Standing, pb::RangeRequest)>,
+        guard: Option<(AuthContext, pb::RangeRequest)>,
         op: RangeOp,
-    ) -> Result<RangeChunks, Refusal> {
+    ) -> Result<RangeChunks, RpcError> {
         let (count_only, counts_long) = (op.count_only, op.revision > 0);
         let source = if op.sort_target == SortTarget::Key {
-            Source::InKeyOrder(member.read(false, move |reader| reader.range_stream(&op)).await?)
+            ChunkSource::InKeyOrder(member.read(false, move |reader| reader.range_stream(&op)).await?)
         } else {
-            Source::Ranked(member.read_range(op, 0).await?)
+            ChunkSource::Ranked(member.read_range(op, 0).await?)
         };
         Ok(RangeChunks {
             member,
@@ -287,7 +289,7 @@ impl RangeChunks {
     }
 
     /// Returns the next message, or `None` after the last one. Only the last one has header, count and `more`.
-    pub async fn next(&mut self) -> Option<Result<serve::RangeStreamResponse, Refusal>> {
+    pub async fn next(&mut self) -> Option<Result<serve::RangeStreamResponse, RpcError>> {
         let mut source = self.source.take()?;
         let keys = self.keys;
         let long = self.counts_long || keys > PAIRS_ON_THE_SPOT as usize;
@@ -301,15 +303,15 @@ impl RangeChunks {
         let (chunk, source) = match chunk {
             Ok((Some(chunk), source)) => (chunk, source),
             Ok((None, _)) => return None,
-            Err(refusal) => return Some(Err(refusal)),
+            Err(error) => return Some(Err(error)),
         };
-        if let Some((standing, r)) = &self.guard {
+        if let Some((auth_context, request)) = &self.guard {
             // If the caller loses its right meanwhile, the answer ends.
             let auth = self.member.shared.auth.users.auth();
-            if !standing.is_of(&auth)
-                && let Err(refusal) = needs::range(&standing.grants_in(&auth), r)
+            if !auth_context.is_of(&auth)
+                && let Err(error) = needs::range(&auth_context.grants_in(&auth), request)
             {
-                return Some(Err(refusal));
+                return Some(Err(error));
             }
         }
         self.bytes = chunk.kvs.iter().map(|kv| kv.len()).sum();
@@ -391,16 +393,16 @@ mod tests {
         for size in [300, 3000] {
             fill(&member, keys, size).await;
             keys = size;
-            let looked = ranges().into_iter().map(|op| {
+            let scanned = ranges().into_iter().map(|op| {
                 let parts = member.shared.reads.reader.range_in_parts(&op, usize::MAX).expect("reads");
                 parts.looked()
             });
-            costs.push(looked.collect::<Vec<_>>());
+            costs.push(scanned.collect::<Vec<_>>());
         }
         let mut short = 0;
         for (n, op) in ranges().iter().enumerate() {
             let (few, many) = (costs[0][n], costs[1][n]);
-            if Length::of_range(op) == Length::Short {
+            if ReadCost::for_range(op) == ReadCost::Short {
                 assert!(many <= few + 2, "{few} of 300 keys, {many} of 3000: {op:?}");
                 short += 1;
             }
@@ -414,9 +416,9 @@ mod tests {
         };
         let txn = |end| TxnOp { compares: vec![compare(end)], ..TxnOp::default() };
         let nested = |end| TxnOp { failure: vec![Op::Txn(txn(end))], ..TxnOp::default() };
-        for (end, length) in [(RangeEnd::Single, Length::Short), (RangeEnd::FromKey, Length::Long)] {
-            let of_both = [txn(end.clone()), nested(end)].map(|op| Length::of_compares(&op));
-            assert_eq!(of_both, [length; 2]);
+        for (end, cost) in [(RangeEnd::Single, ReadCost::Short), (RangeEnd::FromKey, ReadCost::Long)] {
+            let of_both = [txn(end.clone()), nested(end)].map(|op| ReadCost::for_compares(&op));
+            assert_eq!(of_both, [cost; 2]);
         }
         member.stop().await;
     }

@@ -5,7 +5,7 @@
 //!           LIMIT-6).
 //! Never     says that the proposal was not done: it may still be applied (LIMIT-8).
 
-use crate::member::{Member, Refusal};
+use crate::member::{Member, RpcError};
 use cairn_proto::errors;
 use std::{
     sync::atomic::Ordering,
@@ -13,7 +13,7 @@ use std::{
 };
 
 /// What this member saw while the proposal waited.
-struct Seen {
+struct TimeoutEvidence {
     /// When the proposal was made.
     started: Instant,
     /// When the current leader, or the last one, took over.
@@ -25,8 +25,8 @@ struct Seen {
     connected: bool,
 }
 
-impl Seen {
-    fn judge(&self) -> Refusal {
+impl TimeoutEvidence {
+    fn classify(&self) -> RpcError {
         let lost = |elected: Instant| self.started < elected && self.started + self.leaderless > elected;
         match self.elected {
             Some(elected) if lost(elected) => errors::TIMEOUT_DUE_TO_LEADER_FAIL,
@@ -38,7 +38,7 @@ impl Seen {
 
 impl Member {
     /// Returns why a proposal from the time `started` is late.
-    pub fn why_late(&self, started: Instant) -> Refusal {
+    pub fn timeout_error(&self, started: Instant) -> RpcError {
         let shared = &self.shared;
         let (own, leader) = (shared.member_id.0, shared.raft.leader.load(Ordering::Acquire));
         let connected =
@@ -47,7 +47,7 @@ impl Member {
             let voters = shared.cluster().members.voters_and_learners().0;
             voters.iter().filter(|id| connected(**id)).count() > voters.len() / 2
         };
-        let seen = Seen {
+        let evidence = TimeoutEvidence {
             started,
             elected: *shared.raft.elected.lock().expect("nothing fails under this lock"),
             leaderless: Duration::from_millis(
@@ -56,7 +56,7 @@ impl Member {
             has_leader: leader != 0,
             connected: if leader == own { quorum() } else { connected(leader) },
         };
-        seen.judge()
+        evidence.classify()
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
 
     // rule: RT-9, LIMIT-6
     #[test]
-    fn what_is_late_is_told_of_the_leader_that_was_lost_or_of_the_connection() {
+    fn a_timeout_names_the_lost_leader_or_the_lost_connection() {
         let begin = Instant::now();
         let at = |ms: u64| begin + Duration::from_millis(ms);
         let (elected_late, elected_early) = (Some(at(11_000)), Some(at(9_000)));
@@ -86,9 +86,10 @@ mod tests {
             (None, false, false, late),
         ] {
             let leaderless = Duration::from_millis(2_000);
-            let seen = Seen { started: at(10_000), elected, leaderless, has_leader, connected };
-            let told = seen.judge();
-            assert_eq!((told.code, told.text), (14, text), "{elected:?} {has_leader} {connected}");
+            let evidence =
+                TimeoutEvidence { started: at(10_000), elected, leaderless, has_leader, connected };
+            let error = evidence.classify();
+            assert_eq!((error.code, error.text), (14, text), "{elected:?} {has_leader} {connected}");
         }
     }
 }

@@ -8,13 +8,13 @@
 //! Never     holds the hub's lock while it waits.
 
 use crate::member::{
-    Member, Refusal,
+    Member, RpcError,
     auth::cancel_reason,
-    shared::{Shared, StateMessage, wake_all},
+    shared::{SharedState, StateMessage, wake_all},
 };
 use cairn_core::{
     auth::needs,
-    watch::{Hub, Out, Outbox, StreamId},
+    watch::{Hub, Outbox, OutboxItem, StreamId},
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
 use pb::watch_request::RequestUnion;
@@ -33,7 +33,7 @@ pub struct WatchStream {
     outbox: Arc<Outbox>,
     unsent: Mutex<VecDeque<serve::WatchResponse>>,
     /// Why the stream ended, unless the member stopped.
-    failure: OnceLock<Refusal>,
+    failure: OnceLock<RpcError>,
 }
 
 impl Member {
@@ -50,8 +50,8 @@ impl Member {
     /// Opens a stream without watchers.
     pub fn watch_stream(&self) -> WatchStream {
         let catchup = self.shared.queues.catchup.clone();
-        let room = Arc::new(move || catchup.extend([()]));
-        let (id, outbox) = self.shared.hub().open_stream(self.shared.now_ms(), room);
+        let on_capacity = Arc::new(move || catchup.extend([()]));
+        let (id, outbox) = self.shared.hub().open_stream(self.shared.now_ms(), on_capacity);
         // The state's thread may be asleep until after the stream's first progress notification is due.
         self.shared.queues.state.extend([StateMessage::Wake]);
         if self.shared.is_ended() {
@@ -63,10 +63,10 @@ impl Member {
 
 impl WatchStream {
     /// Handles one request of the client. The answer comes out of [`WatchStream::next`].
-    pub async fn request(&self, r: pb::WatchRequest) {
+    pub async fn request(&self, request: pb::WatchRequest) {
         poll_fn(|cx| self.outbox.poll_answerable(cx)).await;
         // A request without a kind, or of an unknown kind, is ignored (WATCH-1).
-        match r.request_union {
+        match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(&create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
                 self.with_hub(|hub, now| hub.cancel(self.id, cancel.watch_id, now));
@@ -89,22 +89,22 @@ impl WatchStream {
         let by = if create.start_revision < 0 { Ok(None) } else { self.member.identity().await };
         // The token may be good, but the member could not catch up to find it. Clients give up a watcher that is
         // refused, and resume those of a stream that ends as unavailable.
-        if let Err(refusal) = by
-            && refusal.code == errors::STOPPED.code
+        if let Err(error) = by
+            && error.code == errors::STOPPED.code
         {
-            self.failure.get_or_init(|| refusal);
+            self.failure.get_or_init(|| error);
             return self.outbox.close();
         }
         self.with_hub(|hub, now| {
-            let judged = by.and_then(|by| {
+            let checked = by.and_then(|by| {
                 if auth.enabled() && create.start_revision >= 0 {
                     needs::watch(&auth.auth().grants(by.as_ref()), create)?;
                 }
                 Ok(by.map(|by| by.user))
             });
-            match judged {
+            match checked {
                 Ok(owner) => hub.create_for(owner, self.id, create, now),
-                Err(refusal) => hub.refuse(self.id, cancel_reason(refusal), now),
+                Err(error) => hub.refuse(self.id, cancel_reason(error), now),
             }
         });
     }
@@ -124,7 +124,7 @@ impl WatchStream {
     }
 
     /// Returns why [`WatchStream::next`] has returned `None`.
-    pub(crate) fn end_reason(&self) -> Refusal {
+    pub(crate) fn end_reason(&self) -> RpcError {
         self.failure.get().copied().unwrap_or(errors::STOPPED)
     }
 
@@ -137,9 +137,9 @@ impl WatchStream {
     }
 
     /// Returns the first message of a response, and keeps the others for later.
-    fn respond(&self, out: Out) -> Option<serve::WatchResponse> {
+    fn respond(&self, out: OutboxItem) -> Option<serve::WatchResponse> {
         let (shared, header, mut unsent) = (self.shared(), self.member.header_at(0), self.unsent());
-        let send = |out: Out| out.respond(header, shared.config.fragment_bytes(), &mut unsent);
+        let send = |out: OutboxItem| out.respond(header, shared.config.fragment_bytes(), &mut unsent);
         self.outbox.split(out, || shared.now_ms(), send);
         unsent.pop_front()
     }
@@ -148,7 +148,7 @@ impl WatchStream {
         self.unsent.lock().expect("nothing fails under this lock")
     }
 
-    fn shared(&self) -> &Shared {
+    fn shared(&self) -> &SharedState {
         &self.member.shared
     }
 

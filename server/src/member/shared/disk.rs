@@ -5,17 +5,17 @@
 //! Holds     the data directory stays locked while any part of the member is in use.
 //! Never     decides when to write.
 
-use super::Shared;
+use super::SharedState;
 use crate::member::{
-    config::{Ended, Failure, FailureKind, Level},
+    config::{EndReason, FailureKind, Level, MemberFailure},
     disk::{
         datadir::DataDir,
         logwrite::{HungWrite, LogWrite},
-        quota::Quota,
-        space::Space,
+        quota::QuotaState,
+        space::DiskSpace,
     },
 };
-use cairn_engine::{Db, Options, snapshot::Receiver, wal::Wal};
+use cairn_engine::{Db, Options, snapshot::SnapshotReceiver, wal::Wal};
 use std::{
     path::PathBuf,
     sync::{Arc, Mutex, atomic::AtomicBool},
@@ -26,7 +26,7 @@ use std::{
 pub(in crate::member) const SNAPSHOT_FILE: &str = "incoming.tmp";
 
 /// The member's files, and what is known of the disks under them.
-pub(in crate::member) struct Disk {
+pub(in crate::member) struct MemberDisk {
     pub db: Db,
     pub wal: Arc<Wal>,
     pub log_write: LogWrite,
@@ -34,31 +34,31 @@ pub(in crate::member) struct Disk {
     pub overlay_bytes: u64,
     /// The last checkpoint failed.
     pub checkpoint_failed: AtomicBool,
-    pub space: Space,
-    pub quota: Quota,
+    pub space: DiskSpace,
+    pub quota: QuotaState,
     /// The received store that replaces the current one once every part of the member has ended.
-    pub received_store: Mutex<Option<Receiver>>,
+    pub received_store: Mutex<Option<SnapshotReceiver>>,
     /// Keeps the directory locked while any part of the member is in use.
     pub dir: DataDir,
 }
 
-impl Disk {
-    pub fn new(dir: DataDir, db: Db, wal: Arc<Wal>, overlay_bytes: u64, space: Space) -> Disk {
-        Disk {
+impl MemberDisk {
+    pub fn new(dir: DataDir, db: Db, wal: Arc<Wal>, overlay_bytes: u64, space: DiskSpace) -> MemberDisk {
+        MemberDisk {
             db,
             wal,
             log_write: LogWrite::default(),
             overlay_bytes,
             checkpoint_failed: AtomicBool::new(false),
             space,
-            quota: Quota::default(),
+            quota: QuotaState::default(),
             received_store: Mutex::default(),
             dir,
         }
     }
 }
 
-impl Shared {
+impl SharedState {
     /// Returns the size that clients see: a high-water mark (QU-6). Space below it that became free still counts,
     /// even after a restart. Only a defragmentation lowers it.
     pub fn db_size(&self) -> u64 {
@@ -66,9 +66,10 @@ impl Shared {
     }
 
     /// Logs a write of the log that hangs. Returns whether one has begun to hang since the last call.
-    pub fn judge_log_write(&self) -> bool {
+    pub fn detect_hung_write(&self) -> bool {
         let limit = Duration::from_millis(self.config.election_ms);
-        if let Some(hung) = self.disk.log_write.judge(Instant::now(), limit, || self.disk.wal.segment_path())
+        if let Some(hung) =
+            self.disk.log_write.detect_hang(Instant::now(), limit, || self.disk.wal.segment_path())
         {
             self.log(Level::Warn, "a write of the log hangs", &[("file", hung.file.display().to_string())]);
             return true;
@@ -89,13 +90,13 @@ impl Shared {
     }
 
     /// Ends the member, so that a received snapshot can replace its store.
-    pub fn replace_store(&self, received: Receiver) {
+    pub fn replace_store(&self, received: SnapshotReceiver) {
         *self.disk.received_store.lock().expect("nothing fails under this lock") = Some(received);
-        self.end(Ended::Replaced);
+        self.end(EndReason::Replaced);
     }
 
     /// Runs a call of the log that waits for the disk, and measures its time.
-    pub fn writing_log<T>(&self, write: impl FnOnce(&Wal) -> T) -> T {
+    pub fn time_log_write<T>(&self, write: impl FnOnce(&Wal) -> T) -> T {
         self.disk.log_write.begin(Instant::now());
         let done = write(&self.disk.wal);
         if let Some(HungWrite { file, since }) = self.disk.log_write.end() {
@@ -107,13 +108,13 @@ impl Shared {
     }
 
     /// Returns a failure if the files of the running member were removed.
-    pub fn files_gone(&self) -> Option<Failure> {
+    pub fn check_files_exist(&self) -> Option<MemberFailure> {
         let file = self.disk.dir.missing(&*self.config.options.vfs, &self.disk.wal.segment_path())?;
         let text = format!(
             "{} was removed while the member ran: its writes since the last backup are lost; restore the backup, or \
              remove the member from its cluster and add it again",
             file.display()
         );
-        Some(Failure { kind: FailureKind::FilesGone, text })
+        Some(MemberFailure { kind: FailureKind::FilesGone, text })
     }
 }

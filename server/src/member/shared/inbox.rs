@@ -15,11 +15,11 @@ use std::{
 
 /// One queue. See the module.
 pub struct Inbox<T> {
-    inner: Mutex<Inner<T>>,
+    inner: Mutex<InboxState<T>>,
     filled: Condvar,
 }
 
-struct Inner<T> {
+struct InboxState<T> {
     items: Vec<T>,
     waiting: bool,
     closed: bool,
@@ -28,14 +28,14 @@ struct Inner<T> {
 impl<T> Default for Inbox<T> {
     fn default() -> Inbox<T> {
         Inbox {
-            inner: Mutex::new(Inner { items: Vec::new(), waiting: false, closed: false }),
+            inner: Mutex::new(InboxState { items: Vec::new(), waiting: false, closed: false }),
             filled: Condvar::new(),
         }
     }
 }
 
 impl<T> Inbox<T> {
-    fn lock(&self) -> MutexGuard<'_, Inner<T>> {
+    fn lock(&self) -> MutexGuard<'_, InboxState<T>> {
         self.inner.lock().expect("no one panics while holding a queue")
     }
 
@@ -52,13 +52,13 @@ impl<T> Inbox<T> {
 
     /// Adds an item. The consumer is woken only when the returned value is dropped, so one wake-up can serve many
     /// items. Returns the item if the queue is closed.
-    pub fn put(&self, item: T) -> Result<LateWake<'_, T>, T> {
+    pub fn push_deferred(&self, item: T) -> Result<WakeGuard<'_, T>, T> {
         let mut inner = self.lock();
         if inner.closed {
             return Err(item);
         }
         inner.items.push(item);
-        Ok(LateWake(self))
+        Ok(WakeGuard(self))
     }
 
     /// Adds several items with at most one wake-up. A closed queue drops them: its consumer has ended, and with it
@@ -73,7 +73,7 @@ impl<T> Inbox<T> {
 
     /// Wakes the consumer if it waits and there is an item for it. A consumer that is woken without an item would
     /// sleep on, and no sender would know that it waits.
-    fn wake(&self, mut inner: MutexGuard<'_, Inner<T>>) {
+    fn wake(&self, mut inner: MutexGuard<'_, InboxState<T>>) {
         let waiting = !inner.items.is_empty() && std::mem::take(&mut inner.waiting);
         drop(inner);
         if waiting {
@@ -81,27 +81,27 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Waits up to `patience` for an item, and takes everything out. Returns false once the queue is closed and
+    /// Waits up to `timeout` for an item, and takes everything out. Returns false once the queue is closed and
     /// empty.
-    pub fn drain(&self, into: &mut Vec<T>, patience: Duration) -> bool {
-        let mut inner = self.filled(patience);
+    pub fn drain(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
+        let mut inner = self.filled(timeout);
         into.append(&mut inner.items);
         !(inner.closed && into.is_empty())
     }
 
-    /// Waits up to `patience` for an item, and takes nothing out.
-    pub fn wait(&self, patience: Duration) {
-        drop(self.filled(patience));
+    /// Waits up to `timeout` for an item, and takes nothing out.
+    pub fn wait(&self, timeout: Duration) {
+        drop(self.filled(timeout));
     }
 
-    fn filled(&self, patience: Duration) -> MutexGuard<'_, Inner<T>> {
+    fn filled(&self, timeout: Duration) -> MutexGuard<'_, InboxState<T>> {
         let mut inner = self.lock();
-        if inner.items.is_empty() && !inner.closed && !patience.is_zero() {
+        if inner.items.is_empty() && !inner.closed && !timeout.is_zero() {
             inner.waiting = true;
-            let idle = |inner: &mut Inner<T>| inner.items.is_empty() && !inner.closed;
+            let idle = |inner: &mut InboxState<T>| inner.items.is_empty() && !inner.closed;
             inner = self
                 .filled
-                .wait_timeout_while(inner, patience, idle)
+                .wait_timeout_while(inner, timeout, idle)
                 .expect("no one panics while holding a queue")
                 .0;
             inner.waiting = false;
@@ -123,9 +123,9 @@ impl<T> Inbox<T> {
 }
 
 /// Wakes the consumer when it is dropped, unless another wake-up came first.
-pub struct LateWake<'a, T>(&'a Inbox<T>);
+pub struct WakeGuard<'a, T>(&'a Inbox<T>);
 
-impl<T> Drop for LateWake<'_, T> {
+impl<T> Drop for WakeGuard<'_, T> {
     fn drop(&mut self) {
         self.0.wake(self.0.lock());
     }
@@ -170,10 +170,10 @@ mod tests {
     #[test]
     fn who_waits_for_an_answer_of_a_consumer_that_ended_is_told() {
         let inbox = Inbox::default();
-        let (to, answer) = std::sync::mpsc::channel::<()>();
+        let (to, response) = std::sync::mpsc::channel::<()>();
         inbox.push(to).expect("it is open");
         inbox.abandon();
-        assert!(answer.recv().is_err(), "nobody answers");
+        assert!(response.recv().is_err(), "nobody answers");
         assert!(inbox.push(std::sync::mpsc::channel().0).is_err(), "and nobody else can ask");
     }
 
@@ -191,14 +191,14 @@ mod tests {
         while !inbox.lock().waiting {
             thread::yield_now();
         }
-        let first = inbox.put(1).expect("it is open");
-        let second = inbox.put(2).expect("it is open");
+        let first = inbox.push_deferred(1).expect("it is open");
+        let second = inbox.push_deferred(2).expect("it is open");
         assert!(inbox.lock().waiting, "woken before anything was dropped");
         drop(second);
         assert_eq!(consumer.join().expect("no panic"), (true, vec![1, 2]));
         drop(first);
         inbox.close();
-        assert_eq!(inbox.put(3).err(), Some(3));
+        assert_eq!(inbox.push_deferred(3).err(), Some(3));
     }
 
     #[test]

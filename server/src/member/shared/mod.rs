@@ -9,25 +9,26 @@
 
 mod disk;
 pub(super) mod inbox;
-mod life;
+mod lifecycle;
 mod queues;
 mod raft;
 
-pub(super) use disk::{Disk, SNAPSHOT_FILE};
-pub(super) use life::{Life, spawn};
+pub(super) use disk::{MemberDisk, SNAPSHOT_FILE};
+pub(super) use lifecycle::{Lifecycle, spawn};
 pub(super) use queues::{
-    CheckpointMessage, Kept, Queues, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage,
+    CheckpointMessage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage,
+    ThreadQueues,
 };
-pub(super) use raft::RaftFigures;
+pub(super) use raft::RaftStatus;
 
 use super::{
-    auth::passwords::Passwords,
-    cluster::{news::Askers, removed::Removals, version::Versions},
+    auth::passwords::PasswordHasher,
+    cluster::{events::CompactionClients, removed::RemovalLog, version::StorageVersion},
     config::{Level, MemberConfig, Observer},
-    peers::{Names, Peers},
-    requests::{admission::Admission, hashing::Hashing, walks::Walks},
+    peers::{PeerIdentity, Peers},
+    requests::{admission::AdmissionQueue, hashing::HashScheduler, scans::ScanScheduler},
 };
-use crate::jwt::Jwt;
+use crate::jwt::JwtProvider;
 use cairn_core::{
     ClusterId, Command, MemberId,
     auth::cell::AuthCell,
@@ -35,7 +36,7 @@ use cairn_core::{
     lessor::Lessor,
     limits::cell::LimitsCell,
     replica::{Input, Proposal, log::EntryKind},
-    state::{Carried, ClusterView, members::is_learner},
+    state::{ClusterView, ProposalContext, members::is_learner},
     watch::Hub,
 };
 use cairn_mvcc::Reader;
@@ -48,41 +49,41 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-pub(super) struct Shared {
+pub(super) struct SharedState {
     pub config: MemberConfig,
     pub observer: Arc<dyn Observer>,
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     pub started: Instant,
     pub hub: Mutex<Hub>,
-    pub raft: RaftFigures,
+    pub raft: RaftStatus,
     pub peers: Peers,
-    pub queues: Queues,
+    pub queues: ThreadQueues,
     pub reads: Reads,
     pub writes: Writes,
     pub leases: Leases,
     pub auth: Access,
     pub limits: Arc<LimitsCell>,
     pub cluster: Membership,
-    pub life: Life,
+    pub life: Lifecycle,
     /// The last field, so that the directory stays locked until all others are dropped.
-    pub disk: Disk,
+    pub disk: MemberDisk,
 }
 
 /// What reads of the store need.
 pub(super) struct Reads {
     pub reader: Reader,
-    pub walks: Walks,
-    pub hashing: Arc<Hashing>,
+    pub walks: ScanScheduler,
+    pub hashing: Arc<HashScheduler>,
     /// Everything up to this compact revision is purged.
     pub purged: watch::Sender<i64>,
 }
 
 /// What a request needs on its way to the log.
 pub(super) struct Writes {
-    pub admission: Admission,
+    pub admission: AdmissionQueue,
     pub ids: RequestIds,
-    pub askers: Askers,
+    pub compaction_clients: CompactionClients,
 }
 
 /// The leases, and the news of their end.
@@ -96,20 +97,20 @@ pub(super) struct Leases {
 pub(super) struct Access {
     /// Users and roles as they are applied here, and the tokens.
     pub users: Arc<AuthCell>,
-    pub passwords: Passwords,
+    pub passwords: PasswordHasher,
     /// Set if tokens are JSON web tokens.
-    pub jwt: Option<Jwt>,
+    pub jwt: Option<JwtProvider>,
 }
 
 /// The cluster as this member has applied it.
 #[derive(Default)]
 pub(super) struct Membership {
     pub view: Mutex<Arc<ClusterView>>,
-    pub versions: Versions,
-    pub removals: Removals,
+    pub versions: StorageVersion,
+    pub removals: RemovalLog,
 }
 
-impl Shared {
+impl SharedState {
     /// Returns the milliseconds since the member started. This is the only clock of the core.
     pub fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
@@ -140,39 +141,39 @@ impl Shared {
     }
 
     /// Returns the names that a plain request to another member carries.
-    pub fn names_to(&self, to: u64) -> Names {
-        Names { cluster: self.cluster_id, from: self.member_id, to: MemberId(to) }
+    pub fn identity_for(&self, to: u64) -> PeerIdentity {
+        PeerIdentity { cluster: self.cluster_id, from: self.member_id, to: MemberId(to) }
     }
 
     /// Takes over the cluster as it was just applied.
-    pub fn note_cluster(self: &Arc<Self>, cluster: &ClusterView) {
+    pub fn update_cluster(self: &Arc<Self>, cluster: &ClusterView) {
         let own = cluster.members.get(self.member_id.0);
         self.raft.learns.store(own.is_some_and(is_learner), Ordering::Release);
         let ends_by_itself = cluster.alarms.until_room().next().is_some();
         let known = Arc::new(cluster.clone());
         let before =
             mem::replace(&mut *self.cluster.view.lock().expect("nothing fails under this lock"), known);
-        self.note_version(&before, cluster);
+        self.update_version(&before, cluster);
         self.disk.quota.note_alarms(ends_by_itself);
         self.peers.follow(self);
     }
 
     /// Returns whether a committed entry is not applied yet.
-    pub fn applying(&self) -> bool {
+    pub fn is_applying(&self) -> bool {
         self.raft.committed.load(Ordering::Acquire) > self.raft.applied_index.load(Ordering::Acquire)
     }
 
     /// Sends a request of the member itself through the log.
-    pub fn propose_own(&self, command: Command, answer: ReplyTo) {
-        self.propose_together([(command, answer)]);
+    pub fn propose_own(&self, command: Command, reply_to: ReplyTo) {
+        self.propose_together([(command, reply_to)]);
     }
 
     /// Proposes commands of this member as one group: they share a write of the log and a message to each peer.
     pub fn propose_together(&self, commands: impl IntoIterator<Item = (Command, ReplyTo)>) {
-        let proposals = commands.into_iter().map(|(command, answer)| {
+        let proposals = commands.into_iter().map(|(command, reply_to)| {
             let id = self.writes.ids.draw();
             let (data, leader_only) = (command.encode(id), command.is_leaders());
-            let carried = Carried { command: Some(command), by: None, answer };
+            let carried = ProposalContext { command: Some(command), by: None, answer: reply_to };
             Proposal { id, kind: EntryKind::Normal, leader_only, data, carried }
         });
         // A closed queue means that the member ends.
@@ -181,7 +182,7 @@ impl Shared {
 
     /// Returns whether the other voters that are connected are a majority without this member. Then it may leave them
     /// for a while. So no more than a minority is ever without a store.
-    pub fn others_go_on(&self) -> bool {
+    pub fn has_quorum_without_self(&self) -> bool {
         let voters = self.cluster().members.voters_and_learners().0;
         let others = voters.iter().filter(|id| **id != self.member_id.0);
         others.filter(|id| self.peers.connected_since(**id).is_some()).count() > voters.len() / 2

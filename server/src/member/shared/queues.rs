@@ -8,10 +8,10 @@
 use super::inbox::Inbox;
 use crate::stages::Stopwatch;
 use cairn_core::{
-    EntryId, Refusal,
+    EntryId, RpcError,
     admission::Permit,
-    replica::{Committed, Input, Leadership, message::PeerMessage},
-    state::{Applied, Carried},
+    replica::{CommittedEntry, Input, Leadership, message::PeerMessage},
+    state::{ApplyResult, ProposalContext},
 };
 use std::sync::Arc;
 use tokio::{
@@ -21,20 +21,20 @@ use tokio::{
 
 /// The queue of each thread.
 #[derive(Default)]
-pub(in crate::member) struct Queues {
+pub(in crate::member) struct ThreadQueues {
     pub replica: Inbox<ReplicaMessage>,
     pub state: Inbox<StateMessage>,
     pub log: Signal,
     pub checkpointer: Inbox<CheckpointMessage>,
     pub catchup: Arc<Signal>,
     /// Signalled after each checkpoint.
-    pub overlay_room: Signal,
+    pub overlay_freed: Signal,
 }
 
 /// Where the outcome of a request goes.
 pub(in crate::member) enum ReplyTo {
     Client {
-        to: oneshot::Sender<Result<Applied, Refusal>>,
+        to: oneshot::Sender<Result<ApplyResult, RpcError>>,
         permit: Permit,
         /// The runtime of the client's task.
         runtime: Handle,
@@ -55,11 +55,11 @@ impl ReplyTo {
     }
 }
 
-pub(in crate::member) type Kept = Carried<ReplyTo>;
+pub(in crate::member) type LocalProposal = ProposalContext<ReplyTo>;
 
-pub(in crate::member) type ReplicaInput = Input<Kept, ReadWaiter>;
+pub(in crate::member) type ReplicaInput = Input<LocalProposal, ReadWaiter>;
 
-pub(in crate::member) type ReadWaiter = oneshot::Sender<Result<(), Refusal>>;
+pub(in crate::member) type ReadWaiter = oneshot::Sender<Result<(), RpcError>>;
 
 /// Messages to the replica's thread.
 pub(in crate::member) enum ReplicaMessage {
@@ -67,15 +67,15 @@ pub(in crate::member) enum ReplicaMessage {
     /// Messages from a peer, with their room in the queue. The room is free once the replica has taken them in.
     FromPeer {
         messages: Vec<PeerMessage>,
-        room: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     },
     /// Asks whether a snapshot that ends at this entry has to be installed.
-    AskInstall {
+    CheckSnapshot {
         last: EntryId,
         to: oneshot::Sender<bool>,
     },
     /// Asks how much of the log each member is known to have, if this one leads.
-    AskProgress(oneshot::Sender<Vec<(u64, u64)>>),
+    GetProgress(oneshot::Sender<Vec<(u64, u64)>>),
 }
 
 impl From<ReplicaInput> for ReplicaMessage {
@@ -86,7 +86,7 @@ impl From<ReplicaInput> for ReplicaMessage {
 
 /// Messages to the state's thread.
 pub(in crate::member) enum StateMessage {
-    Committed(Vec<Committed<Kept>>),
+    Committed(Vec<CommittedEntry<LocalProposal>>),
     /// Reads that are answered once this index is applied.
     Reads(u64, Vec<ReadWaiter>),
     Leadership(Leadership),
@@ -99,7 +99,7 @@ pub(in crate::member) enum CheckpointMessage {
     /// A caller waits for a checkpoint.
     Checkpoint,
     /// A caller waits for a checkpoint that no crash can undo.
-    CheckpointForGood(oneshot::Sender<()>),
+    DurableCheckpoint(oneshot::Sender<()>),
     /// Fold everything, and give free space back.
     Defragment(oneshot::Sender<Result<(), String>>),
 }

@@ -6,7 +6,7 @@
 //!           reads at least that view.
 //! Never     decides anything.
 
-use crate::stages::Syncs;
+use crate::stages::RecentSyncs;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -18,7 +18,7 @@ use std::{
 
 /// Raft's figures for other threads. The replica's and the state's threads write them.
 #[derive(Default)]
-pub(in crate::member) struct RaftFigures {
+pub(in crate::member) struct RaftStatus {
     pub term: AtomicU64,
     pub leader: AtomicU64,
     /// When this member learned of the current leader, or of the last one.
@@ -34,7 +34,7 @@ pub(in crate::member) struct RaftFigures {
     /// This member leads alone and has applied the first entry of its term. Nothing newer exists than what it has
     /// applied, so a linearizable read needs no round.
     pub reads_alone: AtomicBool,
-    pub syncs: Mutex<Syncs>,
+    pub syncs: Mutex<RecentSyncs>,
     pub leader_changes: AtomicU64,
     pub proposals: AtomicU64,
     pub failed_proposals: AtomicU64,

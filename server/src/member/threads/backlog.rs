@@ -7,29 +7,29 @@
 //!           2. a checkpoint of a few seconds delays many batches a little, and none for long.
 //! Never     waits on a full disk. The only writes there are a few deletions, which make room.
 
-use crate::member::shared::{CheckpointMessage, Shared};
+use crate::member::shared::{CheckpointMessage, SharedState};
 use std::time::Duration;
 
 /// The overlay's bound is this many times the size at which a checkpoint is due.
 const OVERLAY_TIMES_MAX: u64 = 2;
 /// The checkpointer does not rest, and admission paces writes, once less than this part of the bound is free.
 const HURRY_PART: u64 = 4;
-/// Apply slows down once less than this part is free. Its pace is the one that would fill the room in `ROOM_LASTS`.
+/// Apply slows down once less than this part is free. Its pace is the one that would fill the room in `FILL_TIME`.
 const SLOW_PART: u64 = 16;
-const ROOM_LASTS: Duration = Duration::from_secs(1);
+const FILL_TIME: Duration = Duration::from_secs(1);
 /// The longest single wait for the checkpointer.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// What checkpoints have not written yet, at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct Backlog {
+pub(super) struct OverlayBacklog {
     bytes: u64,
     bytes_max: u64,
 }
 
-impl Backlog {
-    pub fn of(shared: &Shared) -> Backlog {
-        Backlog {
+impl OverlayBacklog {
+    pub fn measure(shared: &SharedState) -> OverlayBacklog {
+        OverlayBacklog {
             bytes: shared.disk.db.overlay_bytes(),
             bytes_max: shared.disk.overlay_bytes * OVERLAY_TIMES_MAX,
         }
@@ -49,31 +49,31 @@ impl Backlog {
     }
 
     /// Returns the pause after a batch that found the backlog as `before`.
-    fn pause(self, before: Backlog) -> Option<Duration> {
+    fn pause(self, before: OverlayBacklog) -> Option<Duration> {
         let (added, free) = (self.bytes.saturating_sub(before.bytes), self.free_bytes());
         if free == 0 {
             return Some(PAUSE_MAX);
         }
         (added > 0 && free < self.bytes_max / SLOW_PART)
-            .then(|| ROOM_LASTS.mul_f64(added as f64 / free as f64).min(PAUSE_MAX))
+            .then(|| FILL_TIME.mul_f64(added as f64 / free as f64).min(PAUSE_MAX))
     }
 }
 
 /// Returns the headroom for admission. On a full disk nothing is paced, because the few deletions must not wait.
-pub(super) fn headroom(shared: &Shared) -> Option<u64> {
-    Backlog::of(shared).headroom().filter(|_| !shared.disk.space.is_short())
+pub(super) fn headroom(shared: &SharedState) -> Option<u64> {
+    OverlayBacklog::measure(shared).headroom().filter(|_| !shared.disk.space.is_short())
 }
 
 /// Waits until the next batch may be applied. The end of a checkpoint ends a pause.
-pub(super) fn wait_for_room(shared: &Shared, mut before: Backlog) {
+pub(super) fn wait_for_overlay(shared: &SharedState, mut before: OverlayBacklog) {
     loop {
-        let now = Backlog::of(shared);
+        let now = OverlayBacklog::measure(shared);
         let Some(pause) = now.pause(before) else { return };
-        if shared.failed() || shared.disk.space.is_short() {
+        if shared.has_failed() || shared.disk.space.is_short() {
             return;
         }
         shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-        shared.queues.overlay_room.drain(&mut Vec::new(), pause);
+        shared.queues.overlay_freed.drain(&mut Vec::new(), pause);
         before = now;
     }
 }
@@ -82,8 +82,8 @@ pub(super) fn wait_for_room(shared: &Shared, mut before: Backlog) {
 mod tests {
     use super::*;
 
-    fn at(mib: u64) -> Backlog {
-        Backlog { bytes: mib << 20, bytes_max: 128 << 20 }
+    fn at(mib: u64) -> OverlayBacklog {
+        OverlayBacklog { bytes: mib << 20, bytes_max: 128 << 20 }
     }
 
     #[test]

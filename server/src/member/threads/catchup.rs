@@ -5,11 +5,11 @@
 //! Holds     the hub's lock is free while the history is read.
 //! Never     decides which events a watcher gets: the hub does.
 
-use crate::member::shared::{IDLE, Shared, wake_all};
-use cairn_core::watch::{HistoryError, ReaderHistory, Step};
+use crate::member::shared::{IDLE, SharedState, wake_all};
+use cairn_core::watch::{CatchUpStep, HistoryError, ReaderHistory};
 use std::sync::Arc;
 
-pub(in crate::member) fn run(shared: &Arc<Shared>) {
+pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     let history = ReaderHistory::new(shared.reads.reader.clone());
     let mut wakes = Vec::new();
     while shared.queues.catchup.drain(&mut wakes, IDLE) && !shared.is_ended() {
@@ -20,7 +20,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
     }
 }
 
-fn catch_up(shared: &Shared, history: &ReaderHistory) -> Result<(), HistoryError> {
+fn catch_up(shared: &SharedState, history: &ReaderHistory) -> Result<(), HistoryError> {
     while !shared.is_ended() {
         let (step, wakers) = {
             let mut hub = shared.hub();
@@ -28,13 +28,13 @@ fn catch_up(shared: &Shared, history: &ReaderHistory) -> Result<(), HistoryError
         };
         wake_all(wakers);
         let plan = match step {
-            Step::Read(plan) => plan,
-            Step::Again => {
+            CatchUpStep::Read(plan) => plan,
+            CatchUpStep::Again => {
                 // Threads that wait for the hub's lock get it between two steps.
                 std::thread::yield_now();
                 continue;
             }
-            Step::Idle => break,
+            CatchUpStep::Idle => break,
         };
         let caught = plan.read(history)?;
         let wakers = {

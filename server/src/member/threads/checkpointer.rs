@@ -10,14 +10,14 @@
 //! Never     holds up a writer: it works in short steps, and rests between them while no thread waits for a
 //!           checkpoint.
 
-use super::{backlog::Backlog, defragment::Defragmentation, scrubber::Scrubber};
+use super::{backlog::OverlayBacklog, defragment::Defragmentation, scrubber::Scrubber};
 use crate::member::{
-    config::{Ended, Level},
-    disk::{quota::Keeper, reserve::Surplus, space::Needs},
-    shared::{CheckpointMessage, Shared, StateMessage},
+    config::{EndReason, Level},
+    disk::{quota::QuotaMonitor, reserve::SurplusPolicy, space::SpaceNeeds},
+    shared::{CheckpointMessage, SharedState, StateMessage},
 };
 use cairn_engine::{
-    Aim, Error, LogSize, Shrinking,
+    Error, LogSize, ShrinkStep, ShrinkUrgency,
     failpoints::failpoint,
     io::{Budget, Progress},
     snapshot::SnapshotLimits,
@@ -29,7 +29,7 @@ use std::{
 use tokio::sync::oneshot;
 
 /// How often the thread looks for work.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The work of one step. It takes about a millisecond, and then the disk is free for a sync of the log.
 const STEP: Budget = Budget::bytes(512 << 10);
 /// A rest is this many times as long as the step before it.
@@ -45,7 +45,7 @@ const TIGHT_PART: u64 = 4;
 /// The pause after a checkpoint that found no room.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 /// How often the thread checks that the data directory still exists.
-const THERE_EVERY: Duration = Duration::from_secs(5);
+const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// This much of a stop's time is kept free, because the last step of the last checkpoint may take so long.
 const LAST_STEP: Duration = Duration::from_millis(500);
 /// A snapshot ends when its reader has stalled for a minute. The oldest one also ends while snapshots pin more than 4
@@ -55,54 +55,54 @@ const SNAPSHOTS: SnapshotLimits = SnapshotLimits { stall_ms: 60_000, pinned_byte
 /// what the checkpoints before them replaced.
 const REPEATS_MAX: u32 = 4;
 /// Most bytes of the tree file's free space that are given back at a time.
-const GIVEN_BYTES_MAX: u64 = 256 << 20;
+const RELEASED_BYTES_MAX: u64 = 256 << 20;
 /// Up to this size, the log of a cluster's only member keeps entries for members that may be added.
 const LONE_LOG_BYTES: u64 = 64 << 20;
 
-pub(in crate::member) fn run(shared: &Arc<Shared>) {
+pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     let mut messages = Vec::new();
     let mut scrubber = Scrubber::new(shared.config.scrub_bytes_s, shared.now_ms());
-    let mut upkeep = Upkeep::new();
+    let mut scheduler = CheckpointScheduler::new();
     let mut defragmentation = Defragmentation::default();
     // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.
-    judge(shared, shared.disk.db.read_space_map().map(drop));
+    fail_on_error(shared, shared.disk.db.read_space_map().map(drop));
     shared.disk.db.raise_size();
-    let mut patience = Duration::ZERO;
+    let mut timeout = Duration::ZERO;
     loop {
-        let open = shared.queues.checkpointer.drain(&mut messages, patience);
-        if !open || shared.failed() {
+        let open = shared.queues.checkpointer.drain(&mut messages, timeout);
+        if !open || shared.has_failed() {
             break;
         }
-        let mut for_good = Vec::new();
+        let mut waiters = Vec::new();
         for message in messages.drain(..) {
             match message {
-                CheckpointMessage::Defragment(to) => defragmentation.ask(to),
-                CheckpointMessage::Checkpoint => upkeep.wanted = true,
-                CheckpointMessage::CheckpointForGood(to) => for_good.push(to),
+                CheckpointMessage::Defragment(to) => defragmentation.request(to),
+                CheckpointMessage::Checkpoint => scheduler.wanted = true,
+                CheckpointMessage::DurableCheckpoint(to) => waiters.push(to),
             }
         }
-        let rest = upkeep.work(shared, defragmentation.is_asked());
-        patience = rest.as_ref().map_or(LOOK, |rest| rest.unwrap_or(LOOK));
-        judge(shared, rest.map(drop));
-        judge(shared, checkpoint_for_good(shared, for_good));
+        let rest = scheduler.work(shared, defragmentation.is_requested());
+        timeout = rest.as_ref().map_or(POLL_INTERVAL, |rest| rest.unwrap_or(POLL_INTERVAL));
+        fail_on_error(shared, rest.map(drop));
+        fail_on_error(shared, durable_checkpoint(shared, waiters));
         if let Some(scrubber) = &mut scrubber {
             scrubber.work(shared);
         }
         let progress = defragmentation.step(shared);
         if let Ok(Progress::More) = progress {
-            patience = Duration::ZERO;
+            timeout = Duration::ZERO;
         }
-        judge(shared, progress.map(drop));
+        fail_on_error(shared, progress.map(drop));
     }
-    if matches!(shared.life.ended.get(), Some(Ended::Stopped)) {
-        judge(shared, last_checkpoint(shared));
-        judge(shared, keep_reserves(shared, Surplus::Free));
+    if matches!(shared.life.ended.get(), Some(EndReason::Stopped)) {
+        fail_on_error(shared, last_checkpoint(shared));
+        fail_on_error(shared, keep_reserves(shared, SurplusPolicy::Free));
     }
     shared.queues.checkpointer.abandon();
 }
 
 /// Ends the member if a write or a sync failed.
-fn judge(shared: &Shared, result: Result<(), Error>) {
+fn fail_on_error(shared: &SharedState, result: Result<(), Error>) {
     match result {
         // Without room nothing was written. A later try may find enough.
         Ok(()) | Err(Error::NoSpace { .. }) => {}
@@ -111,8 +111,8 @@ fn judge(shared: &Shared, result: Result<(), Error>) {
 }
 
 /// Work that comes again and again, and when it was done last.
-struct Upkeep {
-    quota: Keeper,
+struct CheckpointScheduler {
+    quota: QuotaMonitor,
     log_size: LogSize,
     /// A caller waits for a checkpoint.
     wanted: bool,
@@ -123,11 +123,11 @@ struct Upkeep {
     seen: Instant,
 }
 
-impl Upkeep {
-    fn new() -> Upkeep {
+impl CheckpointScheduler {
+    fn new() -> CheckpointScheduler {
         let now = Instant::now();
-        Upkeep {
-            quota: Keeper::default(),
+        CheckpointScheduler {
+            quota: QuotaMonitor::default(),
             log_size: LogSize::default(),
             wanted: false,
             checkpointed: now,
@@ -137,18 +137,18 @@ impl Upkeep {
     }
 
     /// Does the work that is due. If some is left, returns how long to rest before the next call.
-    fn work(&mut self, shared: &Shared, defragments: bool) -> Result<Option<Duration>, Error> {
-        self.look_for_directory(shared);
+    fn work(&mut self, shared: &SharedState, defragments: bool) -> Result<Option<Duration>, Error> {
+        self.check_directory(shared);
         let db = &shared.disk.db;
-        keep_reserves(shared, Surplus::Keep)?;
-        let needs = shared.look_at_room(0);
+        keep_reserves(shared, SurplusPolicy::Keep)?;
+        let needs = shared.measure_space(0);
         let tight = needs.is_tight() || shared.disk.space.is_short();
         db.set_tight(tight);
         if shared.disk.space.is_short() {
             // Moving pages takes room first, and holes give the same space back.
             db.stop_shrinking();
         }
-        let mut step = Step::begin();
+        let mut step = StepTimer::begin();
         let spare = prepare_spare(shared, &needs);
         let mut rest = step.rest();
         // Checked even if there was no room for a spare segment: a checkpoint lets the log release segments.
@@ -160,16 +160,16 @@ impl Upkeep {
                 self.retry = Instant::now() + FULL_RETRY;
             }
             made?;
-            keep_reserves(shared, Surplus::Keep)?;
+            keep_reserves(shared, SurplusPolicy::Keep)?;
         }
-        self.wanted |= self.quota.look(shared);
+        self.wanted |= self.quota.check(shared);
         db.note_readers(shared.now_ms());
         let ended = db.limit_snapshots(shared.now_ms(), SNAPSHOTS);
         if ended > 0 {
             let fields = [("snapshots", ended.to_string())];
             shared.log(Level::Warn, "a snapshot held space for too long and was ended", &fields);
         }
-        step = Step::begin();
+        step = StepTimer::begin();
         let holes = db.punch(shared.now_ms(), STEP)?;
         rest += step.rest();
         Ok((spare? == Progress::More || holes == Progress::More).then_some(rest))
@@ -177,9 +177,15 @@ impl Upkeep {
 
     /// Returns whether a checkpoint is due, and at which pace. During a defragmentation this does not ask the store
     /// whether the file can shrink: the defragmentation asks, and the store gives each answer only once.
-    fn due(&mut self, shared: &Shared, tight: bool, defragments: bool) -> Result<Option<Pace>, Error> {
+    fn due(
+        &mut self,
+        shared: &SharedState,
+        tight: bool,
+        defragments: bool,
+    ) -> Result<Option<CheckpointPace>, Error> {
         let (db, since) = (&shared.disk.db, self.checkpointed.elapsed());
-        let shrinks = !defragments && db.shrink(shared.now_ms(), Aim::Background)? == Shrinking::Checkpoint;
+        let shrinks =
+            !defragments && db.shrink(shared.now_ms(), ShrinkUrgency::Background)? == ShrinkStep::Checkpoint;
         if Instant::now() < self.retry {
             return Ok(None);
         }
@@ -188,29 +194,30 @@ impl Upkeep {
         let soon = since >= TIGHT_EVERY
             || shared.disk.space.is_short()
             || overlay > shared.disk.overlay_bytes / TIGHT_PART;
-        let makes_room = tight && overlay > 0 && soon;
-        let for_log = self.log_size.look(db, &shared.disk.wal, shared.now_ms())?;
-        if self.wanted || makes_room {
-            Ok(Some(Pace::Hurried))
+        let frees_space = tight && overlay > 0 && soon;
+        let for_log = self.log_size.adjust(db, &shared.disk.wal, shared.now_ms())?;
+        if self.wanted || frees_space {
+            Ok(Some(CheckpointPace::Hurried))
         } else {
-            Ok((tidies || for_log || db.checkpoint_due(shared.now_ms()).is_some()).then_some(Pace::Rested))
+            Ok((tidies || for_log || db.checkpoint_due(shared.now_ms()).is_some())
+                .then_some(CheckpointPace::Rested))
         }
     }
 
     /// Ends a member whose files were removed. It would acknowledge writes that no restart can find.
-    fn look_for_directory(&mut self, shared: &Shared) {
-        if self.seen.elapsed() < THERE_EVERY {
+    fn check_directory(&mut self, shared: &SharedState) {
+        if self.seen.elapsed() < DIRECTORY_CHECK_INTERVAL {
             return;
         }
         self.seen = Instant::now();
-        if let Some(gone) = shared.files_gone() {
+        if let Some(gone) = shared.check_files_exist() {
             shared.fail(gone);
         }
     }
 }
 
 /// Prepares the log's next segment, unless the disk has other needs.
-fn prepare_spare(shared: &Shared, needs: &Needs) -> Result<Progress, Error> {
+fn prepare_spare(shared: &SharedState, needs: &SpaceNeeds) -> Result<Progress, Error> {
     if !needs.admits_spare() {
         return Ok(Progress::Done);
     }
@@ -221,19 +228,19 @@ fn prepare_spare(shared: &Shared, needs: &Needs) -> Result<Progress, Error> {
 
 /// Brings the reserve files to their sizes. On a nearly full disk, the log and the tree file first give back what they
 /// do not use, so that the room serves whichever needs it next.
-pub(super) fn keep_reserves(shared: &Shared, surplus: Surplus) -> Result<(), Error> {
+pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Result<(), Error> {
     let space = &shared.disk.space;
     space.set_deletion_bytes(shared.reads.reader.deletion_bytes()?);
-    let needs = shared.look_at_room(0);
+    let needs = shared.measure_space(0);
     let tight = needs.is_tight() || space.is_short();
     if tight {
         release(shared, tight)?;
         if needs.wants_spares() || space.reserves.log_missing_bytes() > 0 {
             shared.disk.wal.give_back_spares()?;
         }
-        shared.disk.db.give_back(shared.now_ms(), GIVEN_BYTES_MAX)?;
+        shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
     }
-    let surplus = if tight { Surplus::Free } else { surplus };
+    let surplus = if tight { SurplusPolicy::Free } else { surplus };
     if let Some(error) = space.reserves.fit(shared.store_reserve(tight), surplus) {
         let advice = "the member may not start on a full disk: mend the cause, and start it again";
         let fields = [("error", error.to_string()), ("advice", advice.to_owned())];
@@ -244,18 +251,18 @@ pub(super) fn keep_reserves(shared: &Shared, surplus: Surplus) -> Result<(), Err
 
 /// How fast a checkpoint is made. `Hurried` is for callers that wait.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum CheckpointPace {
     Hurried,
     /// The thread rests after each step. A new message ends the rests, and so does a large backlog.
     Rested,
 }
 
 /// When a step began.
-struct Step(Instant);
+struct StepTimer(Instant);
 
-impl Step {
-    fn begin() -> Step {
-        Step(Instant::now())
+impl StepTimer {
+    fn begin() -> StepTimer {
+        StepTimer(Instant::now())
     }
 
     fn rest(&self) -> Duration {
@@ -265,20 +272,20 @@ impl Step {
 
 /// Makes one whole checkpoint, and releases the log segments that are no longer needed. If there is no room for it,
 /// frees what can be freed and tries once more.
-pub(super) fn checkpoint(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
+pub(super) fn checkpoint(shared: &SharedState, pace: CheckpointPace, tight: bool) -> Result<(), Error> {
     let mut folded = fold(shared, pace, tight);
     if matches!(folded, Err(Error::NoSpace { .. })) {
         free_for_fold(shared)?;
-        folded = fold(shared, Pace::Hurried, true);
+        folded = fold(shared, CheckpointPace::Hurried, true);
     }
     shared.disk.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
-    say_failed(shared, folded.as_ref().err());
+    log_checkpoint_result(shared, folded.as_ref().err());
     folded?;
     confirm(shared, tight)
 }
 
 /// Frees all the space that the log and the tree file can do without, after a checkpoint found no room.
-fn free_for_fold(shared: &Shared) -> Result<(), Error> {
+fn free_for_fold(shared: &SharedState) -> Result<(), Error> {
     let db = &shared.disk.db;
     shared.disk.space.set_fold_waits(true);
     db.set_tight(true);
@@ -293,24 +300,24 @@ fn free_for_fold(shared: &Shared) -> Result<(), Error> {
         }
     }
     shared.disk.wal.give_back_spares()?;
-    keep_reserves(shared, Surplus::Free)
+    keep_reserves(shared, SurplusPolicy::Free)
 }
 
 /// Makes the newest checkpoint durable, releases the log behind it, and wakes the thread that waits for it.
-pub(super) fn confirm(shared: &Shared, tight: bool) -> Result<(), Error> {
+pub(super) fn confirm(shared: &SharedState, tight: bool) -> Result<(), Error> {
     // The log may release what the previous checkpoint has only when this one is durable.
     shared.disk.db.confirm()?;
     release(shared, tight)?;
     failpoint("raftAfterWALRelease");
     shared.disk.db.raise_size();
     // The state's thread may wait for a smaller overlay, or its purge for this checkpoint.
-    shared.queues.overlay_room.extend([()]);
+    shared.queues.overlay_freed.extend([()]);
     shared.queues.state.extend([StateMessage::Wake]);
     Ok(())
 }
 
 /// Logs the first checkpoint that fails, and the next one that succeeds.
-fn say_failed(shared: &Shared, error: Option<&Error>) {
+fn log_checkpoint_result(shared: &SharedState, error: Option<&Error>) {
     let failed = shared.disk.checkpoint_failed.swap(error.is_some(), Ordering::Relaxed);
     match error {
         Some(error) if !failed => {
@@ -322,24 +329,24 @@ fn say_failed(shared: &Shared, error: Option<&Error>) {
 }
 
 /// Folds the frozen overlay in steps.
-fn fold(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
+fn fold(shared: &SharedState, pace: CheckpointPace, tight: bool) -> Result<(), Error> {
     let (begin, written) = (Instant::now(), shared.disk.db.stats().bytes_written);
     let mut rested = Duration::ZERO;
     shared.disk.db.log_durable(shared.disk.wal.durable().last_index);
     // If a full disk cut the last checkpoint short, its overlay is still frozen, and this continues with it.
     shared.disk.db.freeze()?;
     loop {
-        let step = Step::begin();
+        let step = StepTimer::begin();
         if shared.disk.db.checkpoint_step(STEP)? == Progress::Done {
             break;
         }
-        if pace == Pace::Rested {
+        if pace == CheckpointPace::Rested {
             // The log grows meanwhile, and needs its next segment.
             match (!tight).then(|| shared.disk.wal.prepare_spare(STEP)) {
                 None | Some(Ok(_) | Err(Error::NoSpace { .. })) => {}
                 Some(Err(error)) => return Err(error),
             }
-            if Backlog::of(shared).allows_rest() {
+            if OverlayBacklog::measure(shared).allows_rest() {
                 let rest = Instant::now();
                 shared.queues.checkpointer.wait(step.rest());
                 rested += rest.elapsed();
@@ -354,7 +361,7 @@ fn fold(shared: &Shared, pace: Pace, tight: bool) -> Result<(), Error> {
 
 /// Makes the last checkpoint of a clean stop. With it the next start has nothing to replay, and the tree file has
 /// everything that was acknowledged. Gives up when the time of the stop is over, because the log has everything too.
-fn last_checkpoint(shared: &Shared) -> Result<(), Error> {
+fn last_checkpoint(shared: &SharedState) -> Result<(), Error> {
     let until = shared.life.stop_by.get().map_or_else(Instant::now, |until| *until - LAST_STEP);
     shared.disk.db.log_durable(shared.disk.wal.durable().last_index);
     shared.disk.db.freeze()?;
@@ -370,11 +377,11 @@ fn last_checkpoint(shared: &Shared) -> Result<(), Error> {
 
 /// Makes a durable checkpoint and answers the callers that wait for it. Without room they get no answer, and ask
 /// again.
-fn checkpoint_for_good(shared: &Shared, waiters: Vec<oneshot::Sender<()>>) -> Result<(), Error> {
+fn durable_checkpoint(shared: &SharedState, waiters: Vec<oneshot::Sender<()>>) -> Result<(), Error> {
     if waiters.is_empty() {
         return Ok(());
     }
-    checkpoint(shared, Pace::Hurried, false)?;
+    checkpoint(shared, CheckpointPace::Hurried, false)?;
     for to in waiters {
         // The receiver is gone if the member ends.
         to.send(()).ok();
@@ -384,7 +391,7 @@ fn checkpoint_for_good(shared: &Shared, waiters: Vec<oneshot::Sender<()>>) -> Re
 
 /// Releases log segments. On a disk that is nearly full it keeps few for followers that are a little behind. A member
 /// without followers keeps none then, nor if its log is large.
-fn release(shared: &Shared, tight: bool) -> Result<(), Error> {
+fn release(shared: &SharedState, tight: bool) -> Result<(), Error> {
     let applied = shared.raft.applied_index.load(Ordering::Acquire);
     let wal = &shared.disk.wal;
     let for_followers = applied.saturating_sub(shared.config.catch_up_entries);

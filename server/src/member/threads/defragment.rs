@@ -8,10 +8,10 @@
 //!              in memory do not fit.
 //! Never     has a thread: the checkpointer calls it.
 
-use super::checkpointer::{Pace, checkpoint, confirm, keep_reserves};
-use crate::member::{config::Level, disk::reserve::Surplus, shared::Shared};
+use super::checkpointer::{CheckpointPace, checkpoint, confirm, keep_reserves};
+use crate::member::{config::Level, disk::reserve::SurplusPolicy, shared::SharedState};
 use cairn_engine::{
-    Aim, Error, Shrinking,
+    Error, ShrinkStep, ShrinkUrgency,
     failpoints::{failpoint, returned},
     io::Progress,
 };
@@ -35,33 +35,33 @@ pub(super) struct Defragmentation {
 }
 
 impl Defragmentation {
-    pub fn ask(&mut self, to: oneshot::Sender<Result<(), String>>) {
+    pub fn request(&mut self, to: oneshot::Sender<Result<(), String>>) {
         self.waiters.push(to);
         (self.folds_left, self.moves, self.moves_max) = (FOLDS, 0, 0);
     }
 
-    pub fn is_asked(&self) -> bool {
+    pub fn is_requested(&self) -> bool {
         !self.waiters.is_empty()
     }
 
     /// Makes one checkpoint towards the goal, if a caller has asked for a defragmentation.
-    pub fn step(&mut self, shared: &Shared) -> Result<Progress, Error> {
+    pub fn step(&mut self, shared: &SharedState) -> Result<Progress, Error> {
         if self.waiters.is_empty() {
             return Ok(Progress::Done);
         }
-        if let Some(why) = self.planted() {
-            self.answer(&Err(why));
+        if let Some(reason) = self.planted() {
+            self.respond(&Err(reason));
             return Ok(Progress::Done);
         }
         let result = self.checkpoint(shared);
         match &result {
             Ok(Progress::More) => {}
-            Ok(Progress::Done) => self.answer(&Ok(())),
-            Err(Error::NoSpace { .. }) => self.answer(&Err(format!(
+            Ok(Progress::Done) => self.respond(&Ok(())),
+            Err(Error::NoSpace { .. }) => self.respond(&Err(format!(
                 "cannot defragment: {}; nothing is lost: free some space there, and the member continues by itself",
                 shared.present_shortage()
             ))),
-            Err(error) => self.answer(&Err(error.to_string())),
+            Err(error) => self.respond(&Err(error.to_string())),
         }
         result
     }
@@ -75,14 +75,14 @@ impl Defragmentation {
         returned("defragdbFail")
     }
 
-    fn answer(&mut self, result: &Result<(), String>) {
+    fn respond(&mut self, result: &Result<(), String>) {
         for to in self.waiters.drain(..) {
             // The caller may be gone.
             to.send(result.clone()).ok();
         }
     }
 
-    fn checkpoint(&mut self, shared: &Shared) -> Result<Progress, Error> {
+    fn checkpoint(&mut self, shared: &SharedState) -> Result<Progress, Error> {
         if self.folds_left > 0 {
             self.folds_left -= 1;
             fold(shared)?;
@@ -94,18 +94,18 @@ impl Defragmentation {
         // No more space can be given back. One more checkpoint records that, so that a restart knows it.
         failpoint("defragBeforeRename");
         shared.disk.db.lower_size();
-        checkpoint(shared, Pace::Hurried, false)?;
-        keep_reserves(shared, Surplus::Free)?;
+        checkpoint(shared, CheckpointPace::Hurried, false)?;
+        keep_reserves(shared, SurplusPolicy::Free)?;
         Ok(Progress::Done)
     }
 
     /// Makes one checkpoint that empties the tail of the file, unless that is done or cannot be done.
-    fn move_pages(&mut self, shared: &Shared) -> Result<Progress, Error> {
+    fn move_pages(&mut self, shared: &SharedState) -> Result<Progress, Error> {
         let db = &shared.disk.db;
         if self.moves == 0 {
             self.moves_max = MOVES_MIN + db.stats().file_bytes / BYTES_A_MOVE;
         }
-        if db.shrink(shared.now_ms(), Aim::Goal)? != Shrinking::Checkpoint {
+        if db.shrink(shared.now_ms(), ShrinkUrgency::Goal)? != ShrinkStep::Checkpoint {
             return Ok(Progress::Done);
         }
         let is_full = shared.disk.space.is_short();
@@ -121,17 +121,17 @@ impl Defragmentation {
             return Ok(Progress::Done);
         }
         self.moves += 1;
-        checkpoint(shared, Pace::Hurried, false)?;
+        checkpoint(shared, CheckpointPace::Hurried, false)?;
         Ok(Progress::More)
     }
 }
 
 /// Makes one checkpoint, also in a store without new commits. Only further checkpoints free the pages and the log
 /// that the newest one replaced.
-fn fold(shared: &Shared) -> Result<(), Error> {
+fn fold(shared: &SharedState) -> Result<(), Error> {
     let db = &shared.disk.db;
     let before = db.stats().checkpoints;
-    checkpoint(shared, Pace::Hurried, false)?;
+    checkpoint(shared, CheckpointPace::Hurried, false)?;
     if db.stats().checkpoints == before && db.repeat_checkpoint()? {
         confirm(shared, false)?;
     }

@@ -5,7 +5,7 @@
 //! Holds     an entry is reported as durable only after a sync that covers it.
 //! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
 
-use crate::member::shared::{CheckpointMessage, IDLE, Shared};
+use crate::member::shared::{CheckpointMessage, IDLE, SharedState};
 use cairn_core::replica::Input;
 use cairn_engine::{Error, wal::Wal};
 use std::{
@@ -18,13 +18,13 @@ const QUIET: Duration = Duration::from_millis(100);
 /// The pause before the next try on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
-pub(in crate::member) fn run(shared: &Arc<Shared>) {
+pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     let mut wakes = Vec::new();
     let mut sealed = true;
     loop {
         wakes.clear();
-        let patience = if sealed { IDLE } else { QUIET };
-        let open = shared.queues.log.drain(&mut wakes, patience);
+        let timeout = if sealed { IDLE } else { QUIET };
+        let open = shared.queues.log.drain(&mut wakes, timeout);
         if !wakes.is_empty() {
             sealed = false;
             sync(shared);
@@ -32,21 +32,21 @@ pub(in crate::member) fn run(shared: &Arc<Shared>) {
             sealed = true;
             seal(shared);
         }
-        if !open || shared.failed() {
+        if !open || shared.has_failed() {
             break;
         }
     }
-    if !shared.failed() {
+    if !shared.has_failed() {
         sync(shared);
         seal(shared);
     }
 }
 
-fn sync(shared: &Shared) {
+fn sync(shared: &SharedState) {
     let started = Instant::now();
     let mut failures: u32 = 0;
     loop {
-        match shared.writing_log(Wal::sync) {
+        match shared.time_log_write(Wal::sync) {
             Ok(point) => {
                 shared.disk.space.set_log_waits(false);
                 shared.disk.space.reserves.log_failed(0);
@@ -70,7 +70,7 @@ fn sync(shared: &Shared) {
             // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
             Err(error @ Error::NoSpace { .. }) => {
                 shared.disk.space.set_log_waits(true);
-                shared.look_at_room(0);
+                shared.measure_space(0);
                 // The checkpointer knows what can be given back.
                 shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
                 if shared.is_ended() {
@@ -85,8 +85,8 @@ fn sync(shared: &Shared) {
     }
 }
 
-fn seal(shared: &Shared) {
-    match shared.writing_log(Wal::seal) {
+fn seal(shared: &SharedState) {
+    match shared.time_log_write(Wal::seal) {
         Ok(()) => {}
         Err(Error::NoSpace { .. }) => {}
         Err(error) => shared.fail_on_files(error),

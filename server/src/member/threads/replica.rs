@@ -9,10 +9,12 @@
 
 use crate::{
     member::{
-        config::Ended,
-        shared::{Kept, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, Shared, StateMessage},
+        config::EndReason,
+        shared::{
+            LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, SharedState, StateMessage,
+        },
     },
-    stages::Stage,
+    stages::RequestStage,
 };
 use cairn_core::{
     EntryId, LogIndex, RETRY_ELSEWHERE, Term,
@@ -25,24 +27,24 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-type Machine = Replica<Kept, ReadWaiter>;
+type MemberReplica = Replica<LocalProposal, ReadWaiter>;
 
 /// The messages of one turn, by kind.
 #[derive(Default)]
-struct Sorted {
-    proposals: Vec<Proposal<Kept>>,
+struct InputBatch {
+    proposals: Vec<Proposal<LocalProposal>>,
     reads: Vec<ReadWaiter>,
     durable: Option<u64>,
     conf: Vec<ReplicaInput>,
     /// Messages from peers, and news about them.
     inputs: Vec<ReplicaInput>,
     /// The room that messages from peers have in the queue. It is free once the replica has taken them in.
-    rooms: Vec<OwnedSemaphorePermit>,
+    permits: Vec<OwnedSemaphorePermit>,
     snapshots: Vec<(EntryId, oneshot::Sender<bool>)>,
     progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
 }
 
-pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
+pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberReplica) {
     let tick = Duration::from_millis(shared.config.heartbeat_ms);
     let mut next_tick = Instant::now() + tick;
     let mut messages = Vec::new();
@@ -51,10 +53,10 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
     loop {
         let due = replica.due_ms().map(|ms| shared.started + Duration::from_millis(ms));
         let wakes = due.map_or(next_tick, |due| due.min(next_tick));
-        let patience = wakes.saturating_duration_since(Instant::now());
-        let open = shared.queues.replica.drain(&mut messages, patience);
+        let timeout = wakes.saturating_duration_since(Instant::now());
+        let open = shared.queues.replica.drain(&mut messages, timeout);
         let mut sorted = sort(&mut messages);
-        time_turn(shared, &replica, &sorted, next_tick + tick);
+        time_batch(shared, &replica, &sorted, next_tick + tick);
         let now_ms = shared.now_ms();
         let mut step = |input| replica.take_in(now_ms, input, &mut effects);
         if let Some(batch) = sorted.durable {
@@ -69,7 +71,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
         for input in sorted.conf.drain(..).chain(sorted.inputs.drain(..)) {
             step(input);
         }
-        sorted.rooms.clear();
+        sorted.permits.clear();
         if !sorted.reads.is_empty() {
             step(Input::Read(std::mem::take(&mut sorted.reads)));
         }
@@ -78,7 +80,7 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
         }
         if Instant::now() >= next_tick {
             step(Input::Tick);
-            if shared.judge_log_write() {
+            if shared.detect_hung_write() {
                 step(Input::LogHangs);
             }
             next_tick = (next_tick + tick).max(Instant::now());
@@ -96,11 +98,11 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
             to.send(replica.progress().collect()).ok();
         }
         if std::mem::take(&mut effects.removed) {
-            shared.end(Ended::Removed);
+            shared.end(EndReason::Removed);
         }
         shared.raft.committed.store(replica.committed(), Ordering::Release);
         for removed in shared.cluster.removals.durable(replica.durable_commit()) {
-            shared.peers.tell_removed(removed);
+            shared.peers.notify_removed(removed);
         }
         shared.raft.proposals.store(replica.proposals() as u64, Ordering::Relaxed);
         perform(shared, &mut effects);
@@ -119,8 +121,8 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, mut replica: Machine) {
     shared.queues.log.close();
 }
 
-fn sort(messages: &mut Vec<ReplicaMessage>) -> Sorted {
-    let mut sorted = Sorted::default();
+fn sort(messages: &mut Vec<ReplicaMessage>) -> InputBatch {
+    let mut sorted = InputBatch::default();
     for message in messages.drain(..) {
         match message {
             ReplicaMessage::Input(Input::Propose(proposals)) => sorted.proposals.extend(proposals),
@@ -130,32 +132,32 @@ fn sort(messages: &mut Vec<ReplicaMessage>) -> Sorted {
             }
             ReplicaMessage::Input(applied @ Input::ConfApplied { .. }) => sorted.conf.push(applied),
             ReplicaMessage::Input(other) => sorted.inputs.push(other),
-            ReplicaMessage::FromPeer { messages, room } => {
+            ReplicaMessage::FromPeer { messages, permit } => {
                 sorted.inputs.extend(messages.into_iter().map(|m| Input::Received(Box::new(m))));
-                sorted.rooms.push(room);
+                sorted.permits.push(permit);
             }
-            ReplicaMessage::AskInstall { last, to } => sorted.snapshots.push((last, to)),
-            ReplicaMessage::AskProgress(to) => sorted.progress.push(to),
+            ReplicaMessage::CheckSnapshot { last, to } => sorted.snapshots.push((last, to)),
+            ReplicaMessage::GetProgress(to) => sorted.progress.push(to),
         }
     }
     sorted
 }
 
 /// Ends the wait of proposals in the queue. Reports a leader's heartbeats as late if the turn begins after `late`.
-fn time_turn(shared: &Shared, replica: &Machine, sorted: &Sorted, late: Instant) {
+fn time_batch(shared: &SharedState, replica: &MemberReplica, sorted: &InputBatch, late: Instant) {
     let now = Instant::now();
     for stopwatch in sorted.proposals.iter().filter_map(|proposal| proposal.carried.answer.stopwatch()) {
-        stopwatch.enter(Stage::Raft, now);
+        stopwatch.enter(RequestStage::Raft, now);
     }
     if now > late {
         shared.observer.heartbeats_late(replica.progress().skip(1).count());
     }
 }
 
-fn time_commits(shared: &Shared, effects: &Effects<Kept, ReadWaiter>) {
+fn time_commits(shared: &SharedState, effects: &Effects<LocalProposal, ReadWaiter>) {
     let (syncs, now) = (shared.raft.syncs.lock().expect("nothing fails under this lock"), Instant::now());
     for committed in &effects.committed {
-        if let Some(stopwatch) = committed.carried.as_ref().and_then(|kept| kept.answer.stopwatch()) {
+        if let Some(stopwatch) = committed.carried.as_ref().and_then(|context| context.answer.stopwatch()) {
             stopwatch.committed(committed.entry.index, &syncs, now);
         }
     }
@@ -163,7 +165,7 @@ fn time_commits(shared: &Shared, effects: &Effects<Kept, ReadWaiter>) {
 
 /// Notes when an election should be over, if it began while this member still had a leader. A hand-over makes such
 /// an election. A member that is cut off loses its leader within the same term.
-fn time_election(shared: &Shared, now: Leadership) {
+fn time_election(shared: &SharedState, now: Leadership) {
     let raft = &shared.raft;
     if now.leader == 0 && raft.leader.load(Ordering::Relaxed) != 0 {
         let is_election = now.term > raft.term.load(Ordering::Relaxed);
@@ -172,9 +174,9 @@ fn time_election(shared: &Shared, now: Leadership) {
     }
 }
 
-fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
-    if let Some(why) = effects.failed.take() {
-        shared.fail(why);
+fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadWaiter>) {
+    if let Some(reason) = effects.failed.take() {
+        shared.fail(reason);
     }
     if std::mem::take(&mut effects.sync) {
         failpoint("raftBeforeSave");
@@ -191,8 +193,8 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     for peer in effects.snapshots.drain(..) {
         shared.peers.send_snapshot(shared, peer);
     }
-    for (from, why) in effects.misbehaved.drain(..) {
-        shared.peers.accuse(shared, from, why);
+    for (from, reason) in effects.misbehaved.drain(..) {
+        shared.peers.accuse(shared, from, reason);
     }
     let mut messages = Vec::new();
     if let Some(leadership) = effects.leadership.take() {
@@ -224,14 +226,14 @@ fn perform(shared: &Arc<Shared>, effects: &mut Effects<Kept, ReadWaiter>) {
     let (failed, slow) = (effects.refused.len() as u64, std::mem::take(&mut effects.slow_reads));
     shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
     shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
-    for (kept, refusal) in effects.refused.drain(..) {
-        if let ReplyTo::Client { to, permit, .. } = kept.answer {
+    for (context, error) in effects.refused.drain(..) {
+        if let ReplyTo::Client { to, permit, .. } = context.answer {
             shared.writes.admission.release(permit);
             // The caller may be gone.
-            to.send(Err(refusal)).ok();
+            to.send(Err(error)).ok();
         }
     }
-    for (waiter, refusal) in effects.refused_reads.drain(..) {
-        waiter.send(Err(refusal)).ok();
+    for (waiter, error) in effects.refused_reads.drain(..) {
+        waiter.send(Err(error)).ok();
     }
 }

@@ -9,8 +9,8 @@
 //! Never     ends a member that is alone: its clients may never read the damaged part.
 
 use crate::member::{
-    config::{Ended, Level},
-    shared::{ReplyTo, Shared},
+    config::{EndReason, Level},
+    shared::{ReplyTo, SharedState},
 };
 use cairn_core::{Command, repair};
 use cairn_engine::{
@@ -27,7 +27,7 @@ const STEP_BYTES_MAX: u64 = 16 << 20;
 /// How long the scrub waits for the alarm before it asks for it again.
 const ALARM_EVERY_MS: u64 = 5_000;
 /// Most bytes of a key in a line of the log.
-const KEY_BYTES_TOLD: usize = 128;
+const LOGGED_KEY_BYTES_MAX: usize = 128;
 
 pub(super) struct Scrubber {
     pacer: Pacer,
@@ -37,7 +37,7 @@ pub(super) struct Scrubber {
     due_ms: u64,
     began_ms: u64,
     alarm_wanted: bool,
-    alarm_asked_ms: Option<u64>,
+    alarm_proposed_ms: Option<u64>,
 }
 
 impl Scrubber {
@@ -52,13 +52,13 @@ impl Scrubber {
                 due_ms: now_ms,
                 began_ms: now_ms,
                 alarm_wanted: false,
-                alarm_asked_ms: None,
+                alarm_proposed_ms: None,
             }
         })
     }
 
     /// Does one step if it is due.
-    pub(super) fn work(&mut self, shared: &Shared) {
+    pub(super) fn work(&mut self, shared: &SharedState) {
         let now_ms = shared.now_ms();
         if now_ms >= self.due_ms {
             self.step(shared, now_ms);
@@ -66,7 +66,7 @@ impl Scrubber {
         self.raise(shared, now_ms);
     }
 
-    fn step(&mut self, shared: &Shared, now_ms: u64) {
+    fn step(&mut self, shared: &SharedState, now_ms: u64) {
         let step = shared.disk.db.scrub(&mut self.scrub, self.step);
         self.due_ms = now_ms + self.pacer.take(step.bytes, now_ms);
         if step.pass_ended {
@@ -74,9 +74,9 @@ impl Scrubber {
             self.due_ms = self.began_ms;
         }
         for damage in &step.damage {
-            tell(shared, damage);
-            if repair::is_of_store(&damage.error) && shared.others_go_on() {
-                shared.end(Ended::Damaged(damage.error.clone().into()));
+            log_damage(shared, damage);
+            if repair::is_of_store(&damage.error) && shared.has_quorum_without_self() {
+                shared.end(EndReason::Damaged(damage.error.clone().into()));
             } else {
                 self.alarm_wanted = true;
             }
@@ -85,14 +85,14 @@ impl Scrubber {
     }
 
     /// Asks for the alarm until it is on, because a proposal may get lost.
-    fn raise(&mut self, shared: &Shared, now_ms: u64) {
+    fn raise(&mut self, shared: &SharedState, now_ms: u64) {
         if !self.alarm_wanted {
             return;
         }
         if shared.cluster().alarms.is_on(shared.member_id.0, pb::AlarmType::Corrupt) {
-            (self.alarm_wanted, self.alarm_asked_ms) = (false, None);
-        } else if self.alarm_asked_ms.is_none_or(|asked_ms| now_ms >= asked_ms + ALARM_EVERY_MS) {
-            self.alarm_asked_ms = Some(now_ms);
+            (self.alarm_wanted, self.alarm_proposed_ms) = (false, None);
+        } else if self.alarm_proposed_ms.is_none_or(|proposed_ms| now_ms >= proposed_ms + ALARM_EVERY_MS) {
+            self.alarm_proposed_ms = Some(now_ms);
             let alarm = pb::AlarmRequest {
                 action: pb::alarm_request::AlarmAction::Activate as i32,
                 member_id: shared.member_id.0,
@@ -103,13 +103,13 @@ impl Scrubber {
     }
 }
 
-fn tell(shared: &Shared, damage: &Damage) {
+fn log_damage(shared: &SharedState, damage: &Damage) {
     let mut fields = vec![("error", damage.error.to_string())];
     if let Some((tree, keys)) = &damage.keys {
-        let told = |key: &[u8]| key[..key.len().min(KEY_BYTES_TOLD)].escape_ascii().to_string();
+        let printed = |key: &[u8]| key[..key.len().min(LOGGED_KEY_BYTES_MAX)].escape_ascii().to_string();
         fields.push(("tree", (*tree).to_owned()));
-        fields.push(("from-key", told(&keys.low)));
-        fields.push(("to-key", keys.high.as_deref().map_or_else(String::new, told)));
+        fields.push(("from-key", printed(&keys.low)));
+        fields.push(("to-key", keys.high.as_deref().map_or_else(String::new, printed)));
     }
     shared.log(Level::Error, "the scrub found damage", &fields);
 }

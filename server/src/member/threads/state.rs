@@ -7,23 +7,25 @@
 //!           answers. So a client that has its answer finds its write wherever it looks.
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
-use super::backlog::{Backlog, headroom, wait_for_room};
+use super::backlog::{OverlayBacklog, headroom, wait_for_overlay};
 use crate::{
     member::{
         auth::cancel_reason,
         config::Level,
-        shared::{CheckpointMessage, IDLE, Kept, ReadWaiter, ReplyTo, Shared, StateMessage, wake_all},
+        shared::{
+            CheckpointMessage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage, wake_all,
+        },
     },
-    stages::Stage,
+    stages::RequestStage,
 };
 use cairn_core::{
-    Command, EntryId, LogIndex, Refusal, Term,
+    Command, EntryId, LogIndex, RpcError, Term,
     admission::{PACE_INTERVAL_MS, Permit},
     compactor::Compactor,
-    leaders::Leaders,
+    leaders::LeaderTracker,
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
-    replica::{Committed, Input, Leadership, conf::Kind},
-    state::{Applied, Fatal, Outcome, State},
+    replica::{CommittedEntry, Input, Leadership, conf::ChangeKind},
+    state::{ApplyResult, BatchOutcome, FatalError, State},
     watch::{HistoryError, Hub, ReaderHistory, publish},
 };
 use cairn_mvcc::{PurgeBudget, PurgeProgress, RevisionEvents};
@@ -44,10 +46,10 @@ const ENTRIES_PER_PURGE: (usize, usize) = (50, 2000);
 /// Watchers that are checked under one hold of the hub's lock.
 const WATCHERS_PER_RECHECK: usize = 1000;
 /// A purge that waits for a reader ignores the reader's hold after this time.
-const HOLD_PATIENCE_MS: u64 = 30_000;
+const HOLD_TIMEOUT_MS: u64 = 30_000;
 
-struct Running<'a> {
-    shared: &'a Arc<Shared>,
+struct StateThread<'a> {
+    shared: &'a Arc<SharedState>,
     state: State,
     history: ReaderHistory,
     compactor: Compactor,
@@ -57,14 +59,14 @@ struct Running<'a> {
     /// Reads that wait until an index is applied, by index.
     reads: BTreeMap<u64, Vec<ReadWaiter>>,
     next_scan_ms: u64,
-    purge: Purge,
+    purge: PurgeState,
     /// How many entries the next slice of the purge looks at.
     purge_entries: usize,
     /// Compactions that are not purged yet.
-    compactions: VecDeque<Compaction>,
+    compactions: VecDeque<PendingCompaction>,
     /// The number of purged revisions when the last compaction was done.
     purged: u64,
-    leaders: Leaders,
+    leaders: LeaderTracker,
     /// Since when the purge waits for a reader.
     held_since_ms: Option<u64>,
     /// Checkpoints are behind, so admission paces writes.
@@ -72,15 +74,15 @@ struct Running<'a> {
 }
 
 /// A compaction that is not purged yet.
-struct Compaction {
+struct PendingCompaction {
     revision: i64,
     since: Instant,
-    asked_by: String,
+    source: String,
 }
 
 /// The state of the purge.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Purge {
+enum PurgeState {
     Idle,
     /// The next slice can be done now.
     Ready,
@@ -88,10 +90,10 @@ enum Purge {
     Waiting,
 }
 
-pub(in crate::member) fn run(shared: &Arc<Shared>, state: State) {
+pub(in crate::member) fn run(shared: &Arc<SharedState>, state: State) {
     let compactor = Compactor::new(shared.config.auto_compaction, shared.now_ms(), revision(shared));
     let history = ReaderHistory::new(shared.reads.reader.clone());
-    let mut running = Running {
+    let mut thread = StateThread {
         shared,
         state,
         history,
@@ -101,21 +103,21 @@ pub(in crate::member) fn run(shared: &Arc<Shared>, state: State) {
         reads: BTreeMap::new(),
         next_scan_ms: 0,
         // An earlier run may have left a purge unfinished.
-        purge: Purge::Ready,
+        purge: PurgeState::Ready,
         purge_entries: ENTRIES_PER_PURGE.0,
         compactions: VecDeque::new(),
         purged: 0,
-        leaders: Leaders::new(shared.now_ms(), shared.leaderless_patience_ms()),
+        leaders: LeaderTracker::new(shared.now_ms(), shared.leaderless_timeout_ms()),
         held_since_ms: None,
         is_paced: false,
     };
     let mut messages = Vec::new();
     loop {
-        let open = shared.queues.state.drain(&mut messages, running.patience());
-        if let Err(fatal) = running.turn(&mut messages) {
+        let open = shared.queues.state.drain(&mut messages, thread.idle_timeout());
+        if let Err(fatal) = thread.handle_messages(&mut messages) {
             shared.fail(fatal);
         }
-        if !open || shared.failed() {
+        if !open || shared.has_failed() {
             break;
         }
     }
@@ -137,14 +139,14 @@ fn next_slice(entries: usize, took: Duration) -> usize {
     next.clamp(min, max)
 }
 
-fn revision(shared: &Shared) -> i64 {
+fn revision(shared: &SharedState) -> i64 {
     shared.reads.reader.revision().unwrap_or_default()
 }
 
-impl Running<'_> {
+impl StateThread<'_> {
     /// Returns how long the thread has nothing to do unless a message comes.
-    fn patience(&self) -> Duration {
-        if self.purge == Purge::Ready {
+    fn idle_timeout(&self) -> Duration {
+        if self.purge == PurgeState::Ready {
             return Duration::ZERO;
         }
         let now_ms = self.shared.now_ms();
@@ -159,8 +161,8 @@ impl Running<'_> {
         Duration::from_millis(due_ms.saturating_sub(now_ms)).min(IDLE)
     }
 
-    fn turn(&mut self, messages: &mut Vec<StateMessage>) -> Result<(), Fatal> {
-        let mut entries: Vec<Committed<Kept>> = Vec::new();
+    fn handle_messages(&mut self, messages: &mut Vec<StateMessage>) -> Result<(), FatalError> {
+        let mut entries: Vec<CommittedEntry<LocalProposal>> = Vec::new();
         for message in messages.drain(..) {
             match message {
                 StateMessage::Committed(mut more) if entries.is_empty() => entries.append(&mut more),
@@ -169,8 +171,8 @@ impl Running<'_> {
                 StateMessage::Leadership(leadership) => self.follow(leadership),
                 StateMessage::Wake => {}
             }
-            if self.purge == Purge::Waiting {
-                self.purge = Purge::Ready;
+            if self.purge == PurgeState::Waiting {
+                self.purge = PurgeState::Ready;
             }
         }
         let mut rest = entries.into_iter();
@@ -179,22 +181,22 @@ impl Running<'_> {
             if batch.is_empty() {
                 break;
             }
-            let before = Backlog::of(self.shared);
+            let before = OverlayBacklog::measure(self.shared);
             self.apply(batch)?;
-            wait_for_room(self.shared, before);
+            wait_for_overlay(self.shared, before);
         }
         if self.is_paced {
             self.shared.writes.admission.set_headroom(self.headroom());
         }
-        self.answer_reads();
+        self.complete_reads();
         self.timers();
         self.purge()
     }
 
-    fn apply(&mut self, batch: Vec<Committed<Kept>>) -> Result<(), Fatal> {
+    fn apply(&mut self, batch: Vec<CommittedEntry<LocalProposal>>) -> Result<(), FatalError> {
         let started = Instant::now();
         let (entries, bytes) = (batch.len(), batch.iter().map(|one| one.entry.data.len() as u64).sum());
-        let mut outcome = Outcome::default();
+        let mut outcome = BatchOutcome::default();
         let mut since = started;
         self.state.apply(self.shared.now_ms(), batch, &mut outcome, |kind, succeeded| {
             let now = Instant::now();
@@ -206,18 +208,18 @@ impl Running<'_> {
         let removed = || {
             let changes = outcome.conf.iter().filter_map(|(index, change)| Some((*index, change.as_ref()?)));
             changes
-                .filter(|(_, change)| change.kind == Kind::Remove)
+                .filter(|(_, change)| change.kind == ChangeKind::Remove)
                 .map(|(at, change)| (at, change.member_id))
         };
         // Before any other thread can see that the members are gone.
         removed().for_each(|(index, id)| self.shared.cluster.removals.applied(id, index));
         if outcome.cluster_changed {
-            self.shared.note_cluster(self.state.cluster());
+            self.shared.update_cluster(self.state.cluster());
             // The alarm that ended may have kept leases from ending.
             self.next_scan_ms = 0;
         }
         for (_, id) in removed().filter(|(_, id)| self.shared.cluster.removals.is_durable(*id)) {
-            self.shared.peers.tell_removed(id);
+            self.shared.peers.notify_removed(id);
         }
         if outcome.auth_changed {
             self.end_watchers_without_rights();
@@ -236,19 +238,19 @@ impl Running<'_> {
         self.shared.observer.leases_changed(&outcome.leases);
         for compacted in &outcome.compactions {
             self.shared.disk.quota.compacted();
-            self.purge = Purge::Ready;
-            self.compactions.push_back(Compaction {
+            self.purge = PurgeState::Ready;
+            self.compactions.push_back(PendingCompaction {
                 revision: compacted.revision,
                 since: started,
-                asked_by: self.shared.asker_of(compacted, self.auto_compacts),
+                source: self.shared.compaction_source(compacted, self.auto_compacts),
             });
         }
-        let permits = self.answer(outcome.answers);
+        let permits = self.respond(outcome.answers);
         self.shared.writes.admission.applied(entries, bytes, permits, self.headroom());
         for change in outcome.conf.iter().filter_map(|(_, change)| change.as_ref()) {
-            self.shared.say_change(change, &before);
+            self.shared.log_member_change(change, &before);
         }
-        outcome.alarms.iter().for_each(|change| self.shared.say_alarm(change));
+        outcome.alarms.iter().for_each(|change| self.shared.log_alarm(change));
         let conf = outcome.conf.into_iter();
         self.shared
             .queues
@@ -269,10 +271,10 @@ impl Running<'_> {
             auth.grants_now(owner).read(key, end).map_err(cancel_reason)
         };
         let mut from = Some(0);
-        while let Some(place) = from {
+        while let Some(position) = from {
             let wakers = {
                 let mut hub = self.shared.hub();
-                from = hub.recheck(place, WATCHERS_PER_RECHECK, &may);
+                from = hub.recheck(position, WATCHERS_PER_RECHECK, &may);
                 hub.take_wakers()
             };
             wake_all(wakers);
@@ -280,17 +282,17 @@ impl Running<'_> {
     }
 
     /// Gives new revisions to the hub. If `skipped` is set, the revisions up to it have no events.
-    fn publish(&mut self, events: &[Arc<RevisionEvents>], skipped: Option<i64>) -> Result<(), Fatal> {
+    fn publish(&mut self, events: &[Arc<RevisionEvents>], skipped: Option<i64>) -> Result<(), FatalError> {
         if events.is_empty() && skipped.is_none() {
             return Ok(());
         }
         for part in publish::parts(events) {
-            let mut news = self.shared.hub().prepare(part);
-            news.read(&self.history).map_err(|error| match error {
+            let mut batch = self.shared.hub().prepare(part);
+            batch.read(&self.history).map_err(|error| match error {
                 HistoryError::Failed(error) => error.into(),
-                other => Fatal::Stored { what: "pair before an event", why: other.to_string() },
+                other => FatalError::Stored { what: "pair before an event", why: other.to_string() },
             })?;
-            self.with_hub(|hub| hub.announce(&news));
+            self.with_hub(|hub| hub.announce(&batch));
         }
         if let Some(revision) = skipped {
             self.with_hub(|hub| hub.reset(revision));
@@ -319,15 +321,15 @@ impl Running<'_> {
     }
 
     /// Sends the results to their callers. Returns the permits of these writes.
-    fn answer(&mut self, answers: Vec<(ReplyTo, Result<Applied, Refusal>)>) -> Vec<Permit> {
-        let mut permits = Vec::with_capacity(answers.len());
+    fn respond(&mut self, responses: Vec<(ReplyTo, Result<ApplyResult, RpcError>)>) -> Vec<Permit> {
+        let mut permits = Vec::with_capacity(responses.len());
         let now = Instant::now();
         let mut clients: Vec<(Handle, Vec<_>)> = Vec::new();
-        for (answer, result) in answers {
-            match answer {
+        for (reply_to, result) in responses {
+            match reply_to {
                 ReplyTo::Client { to, permit, runtime, stopwatch } => {
                     if let Some(stopwatch) = stopwatch {
-                        stopwatch.enter(Stage::Send, now);
+                        stopwatch.enter(RequestStage::Send, now);
                     }
                     permits.push(permit);
                     match clients.iter_mut().find(|(known, _)| known.id() == runtime.id()) {
@@ -357,7 +359,7 @@ impl Running<'_> {
         permits
     }
 
-    fn answer_reads(&mut self) {
+    fn complete_reads(&mut self) {
         let index = self.state.last_applied().index.0;
         while let Some(first) = self.reads.first_entry() {
             if *first.key() > index {
@@ -370,8 +372,8 @@ impl Running<'_> {
     }
 
     fn follow(&mut self, leadership: Leadership) {
-        for news in self.leaders.follow(self.shared.now_ms(), leadership) {
-            self.shared.say_leaders(news);
+        for event in self.leaders.follow(self.shared.now_ms(), leadership) {
+            self.shared.log_leader_event(event);
         }
         let led = std::mem::replace(&mut self.leadership, leadership).leads;
         if led && !leadership.leads {
@@ -395,7 +397,7 @@ impl Running<'_> {
     fn timers(&mut self) {
         let now_ms = self.shared.now_ms();
         if let Some(waited_ms) = self.leaders.overdue(now_ms) {
-            self.shared.say_leaderless(waited_ms);
+            self.shared.log_leaderless(waited_ms);
         }
         if now_ms >= self.next_scan_ms {
             self.next_scan_ms = now_ms + SCAN_INTERVAL_MS;
@@ -446,12 +448,12 @@ impl Running<'_> {
     }
 
     /// Purges one slice of what compactions left behind.
-    fn purge(&mut self) -> Result<(), Fatal> {
-        if self.purge == Purge::Idle {
+    fn purge(&mut self) -> Result<(), FatalError> {
+        if self.purge == PurgeState::Idle {
             return Ok(());
         }
         let now_ms = self.shared.now_ms();
-        let break_holds = self.held_since_ms.is_some_and(|since_ms| now_ms >= since_ms + HOLD_PATIENCE_MS);
+        let break_holds = self.held_since_ms.is_some_and(|since_ms| now_ms >= since_ms + HOLD_TIMEOUT_MS);
         let budget = PurgeBudget { entries: self.purge_entries, break_holds };
         let started = Instant::now();
         let progress = self.state.store_mut().purge_step(budget)?;
@@ -461,40 +463,40 @@ impl Running<'_> {
         self.purge = match progress {
             PurgeProgress::Idle => {
                 self.shared.disk.quota.purged();
-                Purge::Idle
+                PurgeState::Idle
             }
             PurgeProgress::More => {
                 let took = started.elapsed();
                 self.purge_entries = next_slice(self.purge_entries, took);
                 self.shared.observer.purge_slice(took.as_secs_f64());
-                Purge::Ready
+                PurgeState::Ready
             }
             PurgeProgress::Done(revision) => {
                 self.shared.observer.purge_slice(started.elapsed().as_secs_f64());
                 self.shared.reads.purged.send_replace(revision);
-                self.say_purged(revision);
-                Purge::Ready
+                self.log_purged(revision);
+                PurgeState::Ready
             }
             PurgeProgress::Held(_) => {
                 self.held_since_ms.get_or_insert(now_ms);
-                Purge::Waiting
+                PurgeState::Waiting
             }
             PurgeProgress::AwaitsCheckpoint => {
                 self.shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-                Purge::Waiting
+                PurgeState::Waiting
             }
         };
         Ok(())
     }
 
     /// Reports the compactions up to this revision, whose purge is done.
-    fn say_purged(&mut self, revision: i64) {
+    fn log_purged(&mut self, revision: i64) {
         while let Some(done) = self.compactions.pop_front_if(|done| done.revision <= revision) {
             let purged = self.shared.reads.reader.counts().purged;
             let entries = purged - std::mem::replace(&mut self.purged, purged);
             let took = done.since.elapsed();
             self.shared.observer.compacted(took.as_secs_f64());
-            self.shared.say_compacted(done.revision, entries, took, done.asked_by);
+            self.shared.log_compaction(done.revision, entries, took, done.source);
         }
     }
 }

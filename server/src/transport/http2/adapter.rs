@@ -7,8 +7,8 @@
 //!           2. `grpc-message` leaves with the bytes that grpc-go would send, also from the member's gRPC calls.
 //! Never     serves the member's gRPC calls: they need neither a `Request` nor a `Response`.
 
-use crate::transport::{body::Body, reply::Reply, upload::Upload};
-use cairn_http2::{Block, Head, hpack::literal};
+use crate::transport::{body::ResponseBody, reply::ServiceResponse, upload::IncomingBody};
+use cairn_http2::{HeaderBlock, RequestHead, hpack::literal};
 use futures_util::future::BoxFuture;
 use http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode, Version,
@@ -22,9 +22,11 @@ use tower::{Service, ServiceExt as _};
 /// The bytes of ASCII that gRPC's protocol escapes in `grpc-message`.
 const ESCAPED_IN_MESSAGE: &AsciiSet = &CONTROLS.add(b'%');
 
-pub fn adapt<S>(service: S, head: &Head, upload: Upload) -> BoxFuture<'static, Reply>
+pub fn adapt<S>(service: S, head: &RequestHead, upload: IncomingBody) -> BoxFuture<'static, ServiceResponse>
 where
-    S: Service<Request<Upload>, Response = Response<Body>, Error = Infallible, Future: Send> + Send + 'static,
+    S: Service<Request<IncomingBody>, Response = Response<ResponseBody>, Error = Infallible, Future: Send>
+        + Send
+        + 'static,
 {
     let (request, omits_body) = (request_of(head, upload), head.method() == b"HEAD");
     Box::pin(async move {
@@ -33,11 +35,11 @@ where
             Err(error) => Ok(bad_request(&error)),
         };
         complete(&mut response);
-        response.map(|body| if omits_body { Body::empty() } else { body }).into()
+        response.map(|body| if omits_body { ResponseBody::empty() } else { body }).into()
     })
 }
 
-fn request_of(head: &Head, upload: Upload) -> http::Result<Request<Upload>> {
+fn request_of(head: &RequestHead, upload: IncomingBody) -> http::Result<Request<IncomingBody>> {
     let request = Request::builder().version(Version::HTTP_2).method(head.method()).uri(head.path());
     // grpc-go takes these two for absent if they are empty. tonic does not.
     let fields = head.fields().filter(|field| !matches!(field, (b"grpc-encoding" | b"grpc-timeout", [])));
@@ -53,14 +55,14 @@ fn request_of(head: &Head, upload: Upload) -> http::Result<Request<Upload>> {
     Ok(request)
 }
 
-fn bad_request(error: &http::Error) -> Response<Body> {
-    let mut response = Response::new(Body::plain(format!("{error}\n")));
+fn bad_request(error: &http::Error) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::plain(format!("{error}\n")));
     *response.status_mut() = StatusCode::BAD_REQUEST;
     response
 }
 
 /// Adds the headers that hyper adds on HTTP/1.
-fn complete(response: &mut Response<Body>) {
+fn complete(response: &mut Response<ResponseBody>) {
     if let Some(len @ 1..) = response.body().size_hint().exact() {
         response.headers_mut().entry(CONTENT_LENGTH).or_insert(len.into());
     }
@@ -68,17 +70,17 @@ fn complete(response: &mut Response<Body>) {
     response.headers_mut().entry(DATE).or_insert(date.try_into().expect("a date is plain text"));
 }
 
-pub(super) fn head_block(response: &Response<Body>) -> Block {
+pub(super) fn head_block(response: &Response<ResponseBody>) -> HeaderBlock {
     let mut block = Vec::new();
     literal(&mut block, b":status", response.status().as_str().as_bytes());
     with_fields(block, response.headers())
 }
 
-pub(super) fn trailer_block(trailers: &HeaderMap) -> Block {
+pub(super) fn trailer_block(trailers: &HeaderMap) -> HeaderBlock {
     with_fields(Vec::new(), trailers)
 }
 
-fn with_fields(mut block: Vec<u8>, fields: &HeaderMap) -> Block {
+fn with_fields(mut block: Vec<u8>, fields: &HeaderMap) -> HeaderBlock {
     for (name, value) in
         fields.iter().filter(|(name, _)| ![CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(name))
     {
@@ -88,7 +90,7 @@ fn with_fields(mut block: Vec<u8>, fields: &HeaderMap) -> Block {
             literal(&mut block, name.as_ref(), value.as_bytes());
         }
     }
-    Block::Literal(block)
+    HeaderBlock::Literal(block)
 }
 
 /// Undoes the needless escapes that tonic has put into `grpc-message`. Erlang's client compares the raw header.

@@ -16,25 +16,25 @@ use std::{
 };
 
 #[derive(Clone, Default)]
-pub struct Ready(Arc<Mutex<Woken>>);
+pub struct ReadyQueue(Arc<Mutex<ReadyState>>);
 
 #[derive(Default)]
-struct Woken {
+struct ReadyState {
     streams: Vec<StreamId>,
     /// Set while the task sleeps.
     task: Option<Waker>,
 }
 
 /// The waker of one stream.
-pub struct Bell {
+pub struct StreamWaker {
     stream: StreamId,
-    has_rung: AtomicBool,
-    ready: Ready,
+    is_woken: AtomicBool,
+    ready: ReadyQueue,
 }
 
-impl Ready {
-    pub fn bell(&self, stream: StreamId) -> Arc<Bell> {
-        Arc::new(Bell { stream, has_rung: AtomicBool::new(false), ready: self.clone() })
+impl ReadyQueue {
+    pub fn waker_for(&self, stream: StreamId) -> Arc<StreamWaker> {
+        Arc::new(StreamWaker { stream, is_woken: AtomicBool::new(false), ready: self.clone() })
     }
 
     /// Moves the woken streams to `due`. From now on the task counts as awake.
@@ -51,27 +51,27 @@ impl Ready {
         woken.task.is_some()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Woken> {
+    fn lock(&self) -> MutexGuard<'_, ReadyState> {
         self.0.lock().expect("nothing fails under this lock")
     }
 }
 
-impl Bell {
+impl StreamWaker {
     /// Returns the waker for a poll of the stream, which may now be woken again.
-    pub fn listen(self: &Arc<Bell>) -> Waker {
+    pub fn arm(self: &Arc<StreamWaker>) -> Waker {
         // A swap, so that the poll sees what happened before a wake-up that found the flag set.
-        self.has_rung.swap(false, AcqRel);
+        self.is_woken.swap(false, AcqRel);
         self.clone().into()
     }
 }
 
-impl Wake for Bell {
-    fn wake(self: Arc<Bell>) {
+impl Wake for StreamWaker {
+    fn wake(self: Arc<StreamWaker>) {
         self.wake_by_ref();
     }
 
-    fn wake_by_ref(self: &Arc<Bell>) {
-        if self.has_rung.swap(true, AcqRel) {
+    fn wake_by_ref(self: &Arc<StreamWaker>) {
+        if self.is_woken.swap(true, AcqRel) {
             return;
         }
         let mut woken = self.ready.lock();

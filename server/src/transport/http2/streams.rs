@@ -11,19 +11,20 @@
 
 use super::{
     adapter::{head_block, trailer_block},
-    ready::{Bell, Ready},
+    ready::{ReadyQueue, StreamWaker},
 };
-use crate::memory::Pool;
+use crate::memory::MemoryPool;
 use crate::transport::{
-    body::Body,
-    reply::{Reply, Unprocessed},
-    room::{FREE_BYTES, Room},
-    taking::{IDLE_HOLD_TIMEOUT, patience, with_report},
-    upload::{Feed, Upload},
+    body::ResponseBody,
+    reply::{RefuseStream, ServiceResponse},
+    response_memory::{FREE_BYTES, Room},
+    slow_reader::{IDLE_HOLD_TIMEOUT, unread_timeout, with_report},
+    upload::{IncomingBody, PipeWriter},
 };
 use bytes::Bytes;
 use cairn_http2::{
-    Block, Code, Connection, Event, Head, Patience, StreamId, StreamMap, Then, limits::THROTTLED_WINDOW_BYTES,
+    AfterData, Connection, ErrorCode, HeaderBlock, RequestHead, StallPolicy, StreamEvent, StreamId,
+    StreamMap, limits::THROTTLED_WINDOW_BYTES,
 };
 use http_body::{Body as _, Frame};
 use std::{
@@ -39,57 +40,60 @@ use tokio::{task::coop::has_budget_remaining, time::Instant};
 /// While a connection has this much unsent data, its pausable bodies make no more.
 pub const UNSENT_BYTES_MAX: usize = 64 << 20;
 /// A stream that its client does not read may keep others paused for this long.
-pub const PAUSE_PATIENCE: Duration = Duration::from_secs(10);
+pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection keeps this many places for futures, so that a request need not allocate one.
-const PLACES_KEPT: usize = 8;
+const FREE_SLOTS_MAX: usize = 8;
 /// A connection without streams keeps room for this many.
-const STREAMS_KEPT: usize = 64;
+const IDLE_CAPACITY: usize = 64;
 
-type Place<F> = Pin<Box<Option<F>>>;
+type FutureSlot<F> = Pin<Box<Option<F>>>;
 
-pub struct Streams<H, F> {
+pub struct StreamSet<H, F> {
     handler: H,
-    streams: StreamMap<Stream<F>>,
-    ready: Ready,
+    streams: StreamMap<StreamTask<F>>,
+    ready: ReadyQueue,
     /// The streams to work on next, and those that wait until less data is unsent. Both may name closed streams.
     due: VecDeque<StreamId>,
     paused: VecDeque<StreamId>,
-    places: Vec<Place<F>>,
+    free_slots: Vec<FutureSlot<F>>,
     /// A larger body keeps its part of the connection's window until its reader has memory for it.
     whole_bytes_max: usize,
 }
 
-struct Stream<F> {
+struct StreamTask<F> {
     id: StreamId,
-    stage: Stage<F>,
-    bell: Arc<Bell>,
-    feed: Option<Feed>,
-    patience: Patience,
+    stage: StreamStage<F>,
+    waker: Arc<StreamWaker>,
+    feed: Option<PipeWriter>,
+    stall_policy: StallPolicy,
 }
 
-enum Stage<F> {
-    Arriving { head: Head, body: Vec<u8>, is_whole: bool },
-    Answering(Place<F>),
-    Sending { body: Body, is_blocked: bool },
+enum StreamStage<F> {
+    Arriving { head: RequestHead, body: Vec<u8>, is_whole: bool },
+    Responding(FutureSlot<F>),
+    Sending { body: ResponseBody, is_blocked: bool },
     Done,
 }
 
-impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
-    pub fn new(handler: H, has_budget: bool) -> Streams<H, F> {
+impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceResponse>> StreamSet<H, F> {
+    pub fn new(handler: H, has_budget: bool) -> StreamSet<H, F> {
         let whole_bytes_max = if has_budget { THROTTLED_WINDOW_BYTES } else { usize::MAX };
-        let (streams, ready, due, paused, places) = Default::default();
-        Streams { handler, streams, ready, due, paused, places, whole_bytes_max }
+        let (streams, ready, due, paused, free_slots) = Default::default();
+        StreamSet { handler, streams, ready, due, paused, free_slots, whole_bytes_max }
     }
 
-    pub fn on(&mut self, id: StreamId, event: Event<'_>) {
+    pub fn on(&mut self, id: StreamId, event: StreamEvent<'_>) {
         match event {
-            Event::Head(head) => {
-                let stage = Stage::Arriving { head, body: Vec::new(), is_whole: false };
-                let bell = self.ready.bell(id);
-                self.streams.insert(id, Stream { id, stage, bell, feed: None, patience: Patience::Endless });
+            StreamEvent::Head(head) => {
+                let stage = StreamStage::Arriving { head, body: Vec::new(), is_whole: false };
+                let waker = self.ready.waker_for(id);
+                self.streams.insert(
+                    id,
+                    StreamTask { id, stage, waker, feed: None, stall_policy: StallPolicy::Endless },
+                );
                 self.due.push_back(id);
             }
-            Event::Reset => self.remove(id),
+            StreamEvent::Reset => self.remove(id),
             // The machine still has a stream whose last data waits. This map does not.
             event => {
                 if let Some(stream) = self.streams.get_mut(&id) {
@@ -117,7 +121,7 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
                 Ok(Poll::Ready(())) => self.remove(id),
                 // The panic hook has logged it.
                 Err(_) => {
-                    machine.reset(id, Code::Internal);
+                    machine.reset(id, ErrorCode::Internal);
                     self.remove(id);
                 }
             }
@@ -133,25 +137,26 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
     /// none.
     pub fn refuse_newest(&mut self, machine: &mut Connection) -> bool {
         let has_not_begun =
-            |id| matches!(self.streams.get(id), Some(Stream { stage: Stage::Arriving { .. }, .. }));
+            |id| matches!(self.streams.get(id), Some(StreamTask { stage: StreamStage::Arriving { .. }, .. }));
         let Some(id) = self.due.iter().rposition(has_not_begun).and_then(|at| self.due.remove(at)) else {
             return false;
         };
-        machine.reset(id, Code::RefusedStream);
+        machine.reset(id, ErrorCode::RefusedStream);
         self.remove(id);
         true
     }
 
     /// Ends the streams whose client has not read them for too long.
     pub fn end_unread(&mut self, machine: &mut Connection, room: &Room) {
-        machine.abandon(patience(room), &mut |id, event| self.on(id, event));
+        machine.abandon(unread_timeout(room), &mut |id, event| self.on(id, event));
         if !self.paused.is_empty() || room.is_congested() {
             let bytes = machine.unsent_bytes().min(UNSENT_BYTES_MAX) / 2;
-            machine.shed(PAUSE_PATIENCE, bytes, &mut |id, event| self.on(id, event));
+            machine.shed(PAUSE_TIMEOUT, bytes, &mut |id, event| self.on(id, event));
         }
         if room.is_wanted() {
             // In a proxy, large responses may wait behind a small one that is not read.
-            let has_backlog = room.account().used(Pool::Responses) > 2 * machine.unsent_bytes() + FREE_BYTES;
+            let has_backlog =
+                room.account().used(MemoryPool::Responses) > 2 * machine.unsent_bytes() + FREE_BYTES;
             machine.evict(IDLE_HOLD_TIMEOUT, if has_backlog { 0 } else { FREE_BYTES }, &mut |id, event| {
                 self.on(id, event)
             });
@@ -171,7 +176,7 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
     /// Ready once the machine has the whole answer.
     fn work(&mut self, id: StreamId, machine: &mut Connection) -> Poll<()> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Pending };
-        if let Stage::Sending { body, is_blocked: false } = &stream.stage
+        if let StreamStage::Sending { body, is_blocked: false } = &stream.stage
             && body.is_pausable
             && machine.unsent_bytes() >= UNSENT_BYTES_MAX
         {
@@ -179,27 +184,27 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
             self.paused.push_back(id);
             return Poll::Pending;
         }
-        let waker = stream.bell.listen();
+        let waker = stream.waker.arm();
         let context = &mut Context::from_waker(&waker);
         stream.update_window(machine);
-        if let Stage::Arriving { head, body, is_whole } = &mut stream.stage {
+        if let StreamStage::Arriving { head, body, is_whole } = &mut stream.stage {
             let body = std::mem::take(body);
             let upload = if *is_whole && body.len() <= self.whole_bytes_max {
                 machine.release(id, body.len());
                 Bytes::from(body).into()
             } else {
-                let (upload, feed) = Upload::arriving(body, head.content_length, waker.clone());
+                let (upload, feed) = IncomingBody::arriving(body, head.content_length, waker.clone());
                 if *is_whole {
                     feed.complete();
                 }
                 stream.feed = Some(feed);
                 upload
             };
-            let mut place = self.places.pop().unwrap_or_else(|| Box::pin(None));
-            place.set(Some((self.handler)(head, upload)));
-            stream.stage = Stage::Answering(place);
+            let mut slot = self.free_slots.pop().unwrap_or_else(|| Box::pin(None));
+            slot.set(Some((self.handler)(head, upload)));
+            stream.stage = StreamStage::Responding(slot);
         }
-        if stream.poll_answer(machine, context, &mut self.places).is_ready()
+        if stream.poll_response(machine, context, &mut self.free_slots).is_ready()
             && stream.poll_send(machine, context).is_ready()
         {
             return Poll::Ready(());
@@ -215,21 +220,23 @@ impl<H: FnMut(&Head, Upload) -> F, F: Future<Output = Reply>> Streams<H, F> {
             self.paused.retain(|id| self.streams.contains_key(id));
         }
         if self.streams.is_empty() {
-            self.streams.shrink_to(STREAMS_KEPT);
+            self.streams.shrink_to(IDLE_CAPACITY);
         }
     }
 }
 
-impl<F: Future<Output = Reply>> Stream<F> {
-    fn on(&mut self, event: Event<'_>) {
+impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
+    fn on(&mut self, event: StreamEvent<'_>) {
         match (event, &mut self.stage, &self.feed) {
-            (Event::Data(bytes), Stage::Arriving { body, .. }, _) => body.extend_from_slice(bytes),
-            (Event::End, Stage::Arriving { is_whole, .. }, _) => *is_whole = true,
-            (Event::Data(bytes), _, Some(feed)) => feed.push(bytes),
-            (Event::End, _, Some(feed)) => feed.complete(),
-            (Event::Drained, Stage::Sending { is_blocked, .. }, _) => {
+            (StreamEvent::Data(bytes), StreamStage::Arriving { body, .. }, _) => {
+                body.extend_from_slice(bytes)
+            }
+            (StreamEvent::End, StreamStage::Arriving { is_whole, .. }, _) => *is_whole = true,
+            (StreamEvent::Data(bytes), _, Some(feed)) => feed.push(bytes),
+            (StreamEvent::End, _, Some(feed)) => feed.complete(),
+            (StreamEvent::Drained, StreamStage::Sending { is_blocked, .. }, _) => {
                 *is_blocked = false;
-                self.bell.wake_by_ref();
+                self.waker.wake_by_ref();
             }
             _ => unreachable!("the machine reports the events of a stream in their order"),
         }
@@ -237,56 +244,59 @@ impl<F: Future<Output = Reply>> Stream<F> {
 
     /// Tells the machine how much the reader of the request has taken, and how much it has memory for.
     fn update_window(&self, machine: &mut Connection) {
-        if let Some((taken, wanted)) = self.feed.as_ref().and_then(Feed::progress) {
+        if let Some((taken, wanted)) = self.feed.as_ref().and_then(PipeWriter::progress) {
             machine.release(self.id, taken);
             machine.allow(self.id, wanted);
         }
     }
 
     /// Ready once the headers of the answer are sent.
-    fn poll_answer(
+    fn poll_response(
         &mut self,
         machine: &mut Connection,
         context: &mut Context<'_>,
-        places: &mut Vec<Place<F>>,
+        free_slots: &mut Vec<FutureSlot<F>>,
     ) -> Poll<()> {
-        let Stage::Answering(place) = &mut self.stage else { return Poll::Ready(()) };
-        let future = place.as_mut().as_pin_mut().expect("a place in use has a future");
-        let reply = ready!(noting(&mut self.patience, || future.poll(context)));
-        place.set(None);
+        let StreamStage::Responding(slot) = &mut self.stage else { return Poll::Ready(()) };
+        let future = slot.as_mut().as_pin_mut().expect("a place in use has a future");
+        let reply = ready!(poll_tracking_policy(&mut self.stall_policy, || future.poll(context)));
+        slot.set(None);
         let body = respond(machine, self.id, reply);
-        let next = body.map_or(Stage::Done, |body| Stage::Sending { body, is_blocked: false });
-        if let Stage::Answering(place) = std::mem::replace(&mut self.stage, next)
-            && places.len() < PLACES_KEPT
+        let next = body.map_or(StreamStage::Done, |body| StreamStage::Sending { body, is_blocked: false });
+        if let StreamStage::Responding(slot) = std::mem::replace(&mut self.stage, next)
+            && free_slots.len() < FREE_SLOTS_MAX
         {
-            places.push(place);
+            free_slots.push(slot);
         }
         Poll::Ready(())
     }
 
     /// Ready once the body has ended.
     fn poll_send(&mut self, machine: &mut Connection, context: &mut Context<'_>) -> Poll<()> {
-        let Stage::Sending { body, is_blocked } = &mut self.stage else { return Poll::Ready(()) };
+        let StreamStage::Sending { body, is_blocked } = &mut self.stage else { return Poll::Ready(()) };
         while !*is_blocked {
             if body.is_pausable && machine.unsent_bytes() >= UNSENT_BYTES_MAX {
                 // The next turn pauses it.
-                self.bell.wake_by_ref();
+                self.waker.wake_by_ref();
                 break;
             }
-            let frame = ready!(noting(&mut self.patience, || Pin::new(&mut *body).poll_frame(context)));
+            let frame = ready!(
+                poll_tracking_policy(&mut self.stall_policy, || Pin::new(&mut *body).poll_frame(context))
+            );
             let Ok(frame) = frame.transpose() else {
-                machine.reset(self.id, Code::Internal);
+                machine.reset(self.id, ErrorCode::Internal);
                 return Poll::Ready(());
             };
             let (data, then) = match frame.map(Frame::into_data) {
-                Some(Ok(data)) => (data, if body.is_end_stream() { Then::End } else { Then::More }),
-                Some(Err(frame)) => {
-                    (Bytes::new(), frame.trailers_ref().map(trailer_block).map_or(Then::End, Then::Trailers))
-                }
-                None => (Bytes::new(), Then::End),
+                Some(Ok(data)) => (data, if body.is_end_stream() { AfterData::End } else { AfterData::More }),
+                Some(Err(frame)) => (
+                    Bytes::new(),
+                    frame.trailers_ref().map(trailer_block).map_or(AfterData::End, AfterData::Trailers),
+                ),
+                None => (Bytes::new(), AfterData::End),
             };
-            let is_last = !matches!(then, Then::More);
-            *is_blocked = !machine.send(self.id, data, then, self.patience);
+            let is_last = !matches!(then, AfterData::More);
+            *is_blocked = !machine.send(self.id, data, then, self.stall_policy);
             if is_last {
                 return Poll::Ready(());
             }
@@ -296,22 +306,22 @@ impl<F: Future<Output = Reply>> Stream<F> {
 }
 
 /// Sends the beginning of an answer. Returns the rest.
-fn respond(machine: &mut Connection, id: StreamId, reply: Reply) -> Option<Body> {
+fn respond(machine: &mut Connection, id: StreamId, reply: ServiceResponse) -> Option<ResponseBody> {
     match reply {
-        Reply::Message(message) => {
-            machine.respond(id, &Block::GrpcHead, false);
-            machine.send(id, message, Then::Trailers(Block::GrpcOk), Patience::Endless);
+        ServiceResponse::Message(message) => {
+            machine.respond(id, &HeaderBlock::GrpcHead, false);
+            machine.send(id, message, AfterData::Trailers(HeaderBlock::GrpcOk), StallPolicy::Endless);
             None
         }
-        Reply::Messages(body) => {
-            machine.respond(id, &Block::GrpcHead, false);
+        ServiceResponse::Messages(body) => {
+            machine.respond(id, &HeaderBlock::GrpcHead, false);
             Some(body)
         }
-        Reply::Http(response) if response.extensions().get::<Unprocessed>().is_some() => {
-            machine.reset(id, Code::RefusedStream);
+        ServiceResponse::Http(response) if response.extensions().get::<RefuseStream>().is_some() => {
+            machine.reset(id, ErrorCode::RefusedStream);
             None
         }
-        Reply::Http(response) => {
+        ServiceResponse::Http(response) => {
             let ends = response.body().is_end_stream();
             machine.respond(id, &head_block(&response), ends);
             (!ends).then(|| response.into_body())
@@ -320,10 +330,10 @@ fn respond(machine: &mut Connection, id: StreamId, reply: Reply) -> Option<Body>
 }
 
 /// Polls, and notes whether an impatient body was part of it.
-fn noting<T>(patience: &mut Patience, poll: impl FnOnce() -> T) -> T {
+fn poll_tracking_policy<T>(stall_policy: &mut StallPolicy, poll: impl FnOnce() -> T) -> T {
     let (polled, report) = with_report(poll);
     if report == Some(true) {
-        *patience = Patience::Limited;
+        *stall_policy = StallPolicy::Limited;
     }
     polled
 }

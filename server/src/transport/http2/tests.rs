@@ -2,15 +2,15 @@
 //! Tests the task of a connection, with a socket in memory and a clock that moves only when all tasks wait.
 
 use super::{
-    streams::{PAUSE_PATIENCE, UNSENT_BYTES_MAX},
+    streams::{PAUSE_TIMEOUT, UNSENT_BYTES_MAX},
     *,
 };
-use crate::memory::{Account, Budget, Pool};
-use crate::transport::{body::Body, reply::one_message, taking::PATIENCE};
+use crate::memory::{Account, MemoryBudget, MemoryPool};
+use crate::transport::{body::ResponseBody, reply::one_message, slow_reader::UNREAD_TIMEOUT};
 use bytes::Bytes;
 use cairn_http2::{
-    PREFACE, Pings, StreamId,
-    frame::{self, DATA, END_HEADERS, END_STREAM, HEADERS, Header, RST_STREAM, SETTINGS},
+    PREFACE, PingPolicy, StreamId,
+    frame::{self, DATA, END_HEADERS, END_STREAM, FrameHeader, HEADERS, RST_STREAM, SETTINGS},
 };
 use futures_util::{FutureExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -44,19 +44,22 @@ struct Client {
 }
 
 impl Client {
-    async fn of(handler: fn(&Head, Upload) -> BoxFuture<'static, Reply>) -> Client {
+    async fn of(handler: fn(&RequestHead, IncomingBody) -> BoxFuture<'static, ServiceResponse>) -> Client {
         Client::in_room(Room::default(), handler).await
     }
 
-    async fn in_room(room: Room, handler: fn(&Head, Upload) -> BoxFuture<'static, Reply>) -> Client {
+    async fn in_room(
+        room: Room,
+        handler: fn(&RequestHead, IncomingBody) -> BoxFuture<'static, ServiceResponse>,
+    ) -> Client {
         let ((socket, reader), (writer, writes)) = (tokio::io::duplex(1 << 20), mpsc::unbounded_channel());
         tokio::spawn(async move {
-            let settings = Settings { streams_max: 1_000, pings: Pings::Counted(1), keep_alive: None };
+            let settings = Settings { streams_max: 1_000, pings: PingPolicy::Counted(1), keep_alive: None };
             let (server, socket) = (
-                Server { settings, debts: None, room: Arc::new(room) },
+                Http2Server { settings, debts: None, room: Arc::new(room) },
                 tokio::io::join(reader, Writes(writer)),
             );
-            server.serve(socket, PREFACE, &Traffic::default(), handler, Box::pin(pending())).await
+            server.serve(socket, PREFACE, &ConnectionState::default(), handler, Box::pin(pending())).await
         });
         let mut client = Client { socket, writes, unsent: Vec::new() };
         client.frame(SETTINGS, 0, 0, &[]);
@@ -79,7 +82,7 @@ impl Client {
         while let Ok(Some(write)) = timeout(Duration::from_millis(1), self.writes.recv()).await {
             let (mut rest, mut count) = (&write[..], 0);
             while let Some((header, after)) = rest.split_first_chunk() {
-                let header = Header::decode(*header);
+                let header = FrameHeader::decode(*header);
                 (rest, count) = (&after[header.len..], count + usize::from(header.kind == kind));
             }
             counts.push(count);
@@ -93,7 +96,7 @@ async fn requests_that_arrive_together_are_answered_with_one_write_and_those_tha
     static BEGUN: AtomicUsize = AtomicUsize::new(0);
     let mut client = Client::of(|_, mut upload| {
         BEGUN.fetch_add(1, Relaxed);
-        ready(Reply::Message(upload.whole().expect("it has arrived").clone())).boxed()
+        ready(ServiceResponse::Message(upload.whole().expect("it has arrived").clone())).boxed()
     })
     .await;
     client.requests(200, 0);
@@ -107,7 +110,9 @@ async fn requests_that_arrive_together_are_answered_with_one_write_and_those_tha
 #[tokio::test(start_paused = true)]
 async fn a_request_that_panics_loses_only_its_stream() {
     let mut client = Client::of(|_, upload| {
-        Box::pin(async { Reply::Message(upload.collect().await.expect("whole").to_bytes().slice(..5)) })
+        Box::pin(async {
+            ServiceResponse::Message(upload.collect().await.expect("whole").to_bytes().slice(..5))
+        })
     })
     .await;
     client.requests(2, 0);
@@ -121,20 +126,20 @@ async fn a_request_that_panics_loses_only_its_stream() {
 async fn a_hundred_thousand_tiny_unread_frames_are_joined_into_full_pieces() {
     let mut client = Client::of(|_, mut upload| {
         Box::pin(async move {
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
             for expected in vec![b'x'; 100_000].chunks(4 << 10) {
                 let piece =
                     upload.frame().await.expect("a frame").expect("no error").into_data().expect("data");
                 assert_eq!(piece, expected);
             }
-            Reply::Message("ok".into())
+            ServiceResponse::Message("ok".into())
         })
     })
     .await;
     client.requests(1, 0);
     (0..100_000).for_each(|_| client.frame(DATA, 0, 1, b"x"));
     assert_eq!(client.exchange(DATA).await, [0; 0]);
-    sleep(LOOK).await;
+    sleep(CHECK_INTERVAL).await;
     assert_eq!(client.exchange(DATA).await, [1]);
 }
 
@@ -146,8 +151,10 @@ async fn watches_of_a_connection_pause_while_it_has_much_unsent_data() {
             MADE_MIB.fetch_add(1, Relaxed);
             Ok::<_, tonic::Status>(http_body::Frame::data(Bytes::from(vec![0; 1 << 20])))
         });
-        ready(Reply::Messages(Body::from(tonic::body::Body::new(StreamBody::new(responses))).pausable()))
-            .boxed()
+        ready(ServiceResponse::Messages(
+            ResponseBody::from(tonic::body::Body::new(StreamBody::new(responses))).pausable(),
+        ))
+        .boxed()
     })
     .await;
     client.requests(500, END_STREAM);
@@ -156,59 +163,64 @@ async fn watches_of_a_connection_pause_while_it_has_much_unsent_data() {
     (3..23).step_by(2).for_each(|id| client.frame(RST_STREAM, 0, id, &[0; 4]));
     client.exchange(DATA).await;
     assert_eq!(MADE_MIB.load(Relaxed), 10, "others take the room that has become free");
-    sleep(PAUSE_PATIENCE + LOOK).await;
+    sleep(PAUSE_TIMEOUT + CHECK_INTERVAL).await;
     assert_eq!(client.exchange(RST_STREAM).await, [1], "only the first has used up its own window");
-    sleep(2 * PATIENCE).await;
+    sleep(2 * UNREAD_TIMEOUT).await;
     assert_eq!(client.exchange(RST_STREAM).await, [0; 0], "the others only wait for a slow connection");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_large_answer_that_nobody_reads_is_reset_after_a_minute() {
     let mut client =
-        Client::of(|_, _| ready(Reply::Messages(one_message(vec![0; 1 << 20].into()))).boxed()).await;
+        Client::of(|_, _| ready(ServiceResponse::Messages(one_message(vec![0; 1 << 20].into()))).boxed())
+            .await;
     client.requests(1, END_STREAM);
     assert_eq!(client.exchange(DATA).await, [4]);
-    sleep(PATIENCE - LOOK).await;
+    sleep(UNREAD_TIMEOUT - CHECK_INTERVAL).await;
     assert_eq!(client.exchange(RST_STREAM).await, [0; 0]);
-    sleep(2 * LOOK).await;
+    sleep(2 * CHECK_INTERVAL).await;
     assert_eq!(client.exchange(RST_STREAM).await, [1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn streams_beyond_the_share_are_refused_before_they_begin_and_the_client_hears_of_the_limit() {
     static BEGUN: AtomicUsize = AtomicUsize::new(0);
-    let budget = Budget::with_pool_size(Pool::Streams, 1200 * STREAM_BYTES);
-    let handler = |_: &Head, _| {
+    let budget = MemoryBudget::with_pool_size(MemoryPool::Streams, 1200 * STREAM_BYTES);
+    let handler = |_: &RequestHead, _| {
         BEGUN.fetch_add(1, Relaxed);
         pending().boxed()
     };
     let mut client = Client::in_room(Room::new(Account::new(&budget, "a")), handler).await;
     client.requests(500, END_STREAM);
     assert_eq!(client.exchange(SETTINGS).await.iter().sum::<usize>(), 1);
-    assert_eq!((BEGUN.load(Relaxed), budget.stats(Pool::Streams).refusals), (464, 36));
+    assert_eq!((BEGUN.load(Relaxed), budget.stats(MemoryPool::Streams).rejections), (464, 36));
     (1..1000).step_by(2).for_each(|id| client.frame(RST_STREAM, 0, id, &[0; 4]));
     client.exchange(SETTINGS).await;
-    sleep(LOOK).await;
+    sleep(CHECK_INTERVAL).await;
     assert_eq!(client.exchange(SETTINGS).await, [1], "the limit ends");
-    assert_eq!(budget.used(Pool::Streams), 0);
+    assert_eq!(budget.used(MemoryPool::Streams), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unread_watch_ends_only_when_another_client_waits_for_its_memory() {
-    let budget = Budget::new(64 << 20);
+    let budget = MemoryBudget::new(64 << 20);
     let mut client = Client::in_room(Room::new(Account::new(&budget, "a")), |_, _| {
         let responses = stream::repeat_with(|| {
             Ok::<_, tonic::Status>(http_body::Frame::data(Bytes::from(vec![0; 1 << 20])))
         });
-        ready(Reply::Messages(Body::from(tonic::body::Body::new(StreamBody::new(responses))).pausable()))
-            .boxed()
+        ready(ServiceResponse::Messages(
+            ResponseBody::from(tonic::body::Body::new(StreamBody::new(responses))).pausable(),
+        ))
+        .boxed()
     })
     .await;
     client.requests(1, END_STREAM);
     client.exchange(DATA).await;
-    sleep(2 * PATIENCE).await;
+    sleep(2 * UNREAD_TIMEOUT).await;
     assert_eq!(client.exchange(RST_STREAM).await, [0; 0]);
-    let _all = Account::new(&budget, "b").charge(Pool::Responses, 64 << 20);
-    drop(timeout(2 * LOOK, Account::new(&budget, "c").reserve(Pool::Responses, 1 << 20)).await);
+    let _all = Account::new(&budget, "b").charge(MemoryPool::Responses, 64 << 20);
+    drop(
+        timeout(2 * CHECK_INTERVAL, Account::new(&budget, "c").reserve(MemoryPool::Responses, 1 << 20)).await,
+    );
     assert_eq!(client.exchange(RST_STREAM).await, [1]);
 }

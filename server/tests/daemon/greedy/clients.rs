@@ -9,7 +9,7 @@ use super::requests::request_for;
 use crate::web::UPGRADE;
 use bytes::Bytes;
 use cairn_json::routes;
-use cairn_proto::methods::{Kind, Method};
+use cairn_proto::methods::{Method, MethodKind};
 use futures_util::future::try_join_all;
 use std::{future::pending, sync::LazyLock};
 use tokio::{
@@ -56,7 +56,7 @@ impl Protocol {
     pub fn call(self, method: &Method, greed: Greed) -> Option<Call> {
         let path = match self {
             Protocol::Grpc => method.path.to_owned(),
-            Protocol::WebSocket if method.kind == Kind::Unary => return None,
+            Protocol::WebSocket if method.kind == MethodKind::Unary => return None,
             _ => format!("/v3/{}", routes::ALL.iter().find(|route| route.method.path == method.path)?.path),
         };
         let content = match greed {
@@ -138,9 +138,9 @@ async fn over_http1(mut socket: TcpStream, is_websocket: bool, call: &Call) -> s
         let lines: Vec<_> = UPGRADE.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         let head = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n{}\r\n", lines.concat());
         socket.write_all(head.as_bytes()).await?;
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
-            answer.push(socket.read_u8().await?);
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n") {
+            response.push(socket.read_u8().await?);
         }
     } else {
         let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {len}\r\n\r\n");

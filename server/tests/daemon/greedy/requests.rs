@@ -9,7 +9,7 @@ use crate::support::Daemon;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_proto::{
     etcdserverpb as pb,
-    methods::{Method, Route},
+    methods::{ExecutionPath, Method},
 };
 use prost::{Message as _, encoding};
 use prost_types::{
@@ -47,7 +47,7 @@ pub struct Request {
 
 /// A method without a descriptor gets an empty request.
 pub fn request_for(method: &Method) -> Request {
-    let is_write = method.route == Route::Raft;
+    let is_write = method.route == ExecutionPath::Raft;
     message_of(method, method.request).map_or_else(Request::default, |message| build(message, is_write, 0))
 }
 

@@ -5,7 +5,7 @@
 //! Holds     a crash keeps everything that was synced, and possibly the first of the later appends.
 //! Never     fails.
 
-use cairn_core::replica::log::{Log, LogEntry, LogError, Promise};
+use cairn_core::replica::log::{LogEntry, LogError, Promise, RaftLog};
 use cairn_engine::sim::SplitMix;
 use std::{
     collections::VecDeque,
@@ -13,7 +13,7 @@ use std::{
 };
 
 #[derive(Clone, Default)]
-struct Content {
+struct LogContent {
     /// Index and term of the entry before the first.
     base: (u64, u64),
     entries: VecDeque<LogEntry>,
@@ -21,18 +21,18 @@ struct Content {
 }
 
 #[derive(Default)]
-struct Inner {
-    seen: Content,
-    durable: Content,
+struct MemLogState {
+    seen: LogContent,
+    durable: LogContent,
     pending: VecDeque<(Vec<LogEntry>, Option<Promise>)>,
     batches: u64,
 }
 
 /// See the module.
 #[derive(Default)]
-pub(super) struct MemLog(Mutex<Inner>);
+pub(super) struct MemLog(Mutex<MemLogState>);
 
-impl Content {
+impl LogContent {
     fn append(&mut self, entries: &[LogEntry], promise: Option<Promise>) {
         for entry in entries {
             self.entries.truncate((entry.index - self.base.0) as usize - 1);
@@ -57,21 +57,21 @@ impl Content {
 impl MemLog {
     /// Makes a log whose first entries are durable.
     pub fn new(entries: &[LogEntry], promise: Promise) -> MemLog {
-        let mut content = Content::default();
+        let mut content = LogContent::default();
         content.append(entries, Some(promise));
-        MemLog::of(content)
+        MemLog::with_content(content)
     }
 
     /// Makes an empty log after `base`, with an earlier promise.
     pub fn after(base: (u64, u64), promise: Promise) -> MemLog {
-        MemLog::of(Content { base, promise, ..Content::default() })
+        MemLog::with_content(LogContent { base, promise, ..LogContent::default() })
     }
 
-    fn of(content: Content) -> MemLog {
-        MemLog(Mutex::new(Inner { seen: content.clone(), durable: content, ..Inner::default() }))
+    fn with_content(content: LogContent) -> MemLog {
+        MemLog(Mutex::new(MemLogState { seen: content.clone(), durable: content, ..MemLogState::default() }))
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, MemLogState> {
         self.0.lock().expect("one thread")
     }
 
@@ -87,12 +87,12 @@ impl MemLog {
     /// Returns the log as it is after a crash.
     pub fn crashed(&self, rng: &mut SplitMix) -> MemLog {
         let inner = self.inner();
-        let mut kept = inner.durable.clone();
+        let mut surviving = inner.durable.clone();
         let count = rng.below(inner.pending.len() as u64 + 1) as usize;
         for (entries, promise) in inner.pending.iter().take(count) {
-            kept.append(entries, *promise);
+            surviving.append(entries, *promise);
         }
-        MemLog::of(kept)
+        MemLog::with_content(surviving)
     }
 
     /// Returns whether some appends are not synced.
@@ -117,7 +117,7 @@ impl MemLog {
     /// Drops all entries up to `index`, which must be durable.
     pub fn forget(&self, index: u64) {
         let mut inner = self.inner();
-        let Inner { seen, durable, .. } = &mut *inner;
+        let MemLogState { seen, durable, .. } = &mut *inner;
         for content in [seen, durable] {
             while content.base.0 < index {
                 let Some(entry) = content.entries.pop_front() else { break };
@@ -127,7 +127,7 @@ impl MemLog {
     }
 }
 
-impl Log for MemLog {
+impl RaftLog for MemLog {
     fn append(&self, entries: &[LogEntry], promise: Option<Promise>) -> Result<u64, LogError> {
         let mut inner = self.inner();
         inner.seen.append(entries, promise);

@@ -12,16 +12,16 @@ mod log;
 mod promises;
 
 use crate::{
-    net::{Flight, Network},
+    net::{InFlight, Network},
     swarm::NetworkOptions,
     world::not_sent,
 };
 use cairn_core::{
     Command,
     replica::{
-        Committed, Effects, Input, Proposal, Replica, ReplicaConfig, bootstrap_entries,
-        conf::{ConfChange, Kind},
-        log::{EntryKind, Log},
+        CommittedEntry, Effects, Input, Proposal, Replica, ReplicaConfig, bootstrap_entries,
+        conf::{ChangeKind, ConfChange},
+        log::{EntryKind, RaftLog},
     },
     state::members::Members,
 };
@@ -39,7 +39,7 @@ use std::{
 const STEPS: u64 = 2_500;
 const TICK_MS: u64 = 100;
 const ELECTION_TICKS: usize = 10;
-const PATIENCE_MS: u64 = 7_000;
+const TIMEOUT_MS: u64 = 7_000;
 /// How long a disk hangs: long enough for elections without its member.
 const HANG_MS: u64 = 4_000;
 /// The number of rounds without faults at the end.
@@ -88,7 +88,7 @@ impl BareStats {
 
 /// The state of a replica: its last applied entry, and the members.
 #[derive(Clone, Default)]
-struct Applied {
+struct AppliedState {
     index: u64,
     term: u64,
     members: Members,
@@ -97,15 +97,15 @@ struct Applied {
 /// A replica. Each read carries the index that it must see at least.
 type Bare = Replica<u64, u64>;
 
-struct Peer {
+struct BarePeer {
     id: u64,
     log: Arc<MemLog>,
     replica: Option<Box<Bare>>,
     effects: Effects<u64, u64>,
-    committed: VecDeque<Committed<u64>>,
-    applied: Applied,
+    committed: VecDeque<CommittedEntry<u64>>,
+    applied: AppliedState,
     /// The state that a crash restores.
-    saved: Applied,
+    saved: AppliedState,
     /// The newest durable batch of this boot that the replica has not heard of yet.
     durable: Option<u64>,
     /// Until this time, the disk does nothing.
@@ -114,10 +114,10 @@ struct Peer {
 }
 
 /// See the module.
-pub struct Cluster {
+pub struct BareCluster {
     rng: SplitMix,
     now_ms: u64,
-    peers: Vec<Peer>,
+    peers: Vec<BarePeer>,
     network: Network,
     /// Term and digest of every entry that any replica applied, from index 1.
     log: Vec<(u64, u64)>,
@@ -133,7 +133,7 @@ pub struct Cluster {
     crash_in: u64,
     /// The entry that removed each member.
     removed: BTreeMap<u64, u64>,
-    kept: u64,
+    entries_retained: u64,
     /// Whether inputs may wait, so that one turn processes several.
     gathers: bool,
     /// Whether voters campaign one after the other when they lose a leader. Without this, more of them campaign at
@@ -147,10 +147,10 @@ pub struct Cluster {
     stats: BareStats,
 }
 
-fn change_of(kind: Kind, id: u64, request_id: u64) -> ConfChange {
+fn change_of(kind: ChangeKind, id: u64, request_id: u64) -> ConfChange {
     let attributes = RaftAttributes { peer_urls: vec![format!("http://{id}")], is_learner: false };
     let member = Member { id, raft_attributes: Some(attributes), member_attributes: None };
-    let brings = matches!(kind, Kind::AddVoter | Kind::AddLearner);
+    let brings = matches!(kind, ChangeKind::AddVoter | ChangeKind::AddLearner);
     ConfChange {
         request_id,
         kind,
@@ -166,11 +166,11 @@ fn change_of(kind: Kind, id: u64, request_id: u64) -> ConfChange {
 /// # Errors
 /// The first broken rule.
 pub fn run(seed: u64) -> Result<(BareStats, u64), String> {
-    let mut cluster = Cluster::new(seed);
-    let told = |what: String| {
+    let mut cluster = BareCluster::new(seed);
+    let announced = |what: String| {
         format!("seed {seed}: {what}\nrepeat with: cargo run -p cairn-sim -- --raft --seed {seed}")
     };
-    cluster.run().map_err(told)?;
+    cluster.run().map_err(announced)?;
     Ok((cluster.stats, cluster.digest))
 }
 
@@ -190,16 +190,16 @@ pub fn run_seeds(first: u64, count: u64) -> Result<BareStats, String> {
     Ok(all)
 }
 
-impl Peer {
-    fn new(id: u64, log: MemLog) -> Peer {
-        Peer {
+impl BarePeer {
+    fn new(id: u64, log: MemLog) -> BarePeer {
+        BarePeer {
             id,
             log: Arc::new(log),
             replica: None,
             effects: Effects::default(),
             committed: VecDeque::new(),
-            applied: Applied::default(),
-            saved: Applied::default(),
+            applied: AppliedState::default(),
+            saved: AppliedState::default(),
             durable: None,
             hung_until_ms: 0,
             gone: false,
@@ -207,13 +207,13 @@ impl Peer {
     }
 }
 
-impl Cluster {
-    fn new(seed: u64) -> Cluster {
+impl BareCluster {
+    fn new(seed: u64) -> BareCluster {
         let mut rng = SplitMix::new(seed);
         let founders = [3, 3, 3, 5, 1, 1, 2, 4][rng.index(8)];
-        let changes: Vec<_> = (1..=founders).map(|id| change_of(Kind::AddVoter, id, 0)).collect();
+        let changes: Vec<_> = (1..=founders).map(|id| change_of(ChangeKind::AddVoter, id, 0)).collect();
         let (entries, promise) = bootstrap_entries(&changes);
-        let peers = (1..=founders).map(|id| Peer::new(id, MemLog::new(&entries, promise))).collect();
+        let peers = (1..=founders).map(|id| BarePeer::new(id, MemLog::new(&entries, promise))).collect();
         let options = NetworkOptions {
             lost: [0, 0, 100, 10][rng.index(4)],
             doubled: [0, 50, 5][rng.index(3)],
@@ -223,7 +223,7 @@ impl Cluster {
         let mut or_never = |weight: u64| if rng.one_in(4) { 0 } else { weight };
         let rare = [or_never(2), or_never(3), or_never(2), or_never(6), or_never(10)];
         let [partition, crash, transfer, change, trim] = rare;
-        Cluster {
+        BareCluster {
             now_ms: 0,
             peers,
             network: Network::new(options),
@@ -237,7 +237,7 @@ impl Cluster {
             sent: None,
             crash_in: [30, 300, u64::MAX][rng.index(3)],
             removed: BTreeMap::new(),
-            kept: [0, 3, 50][rng.index(3)],
+            entries_retained: [0, 3, 50][rng.index(3)],
             gathers: rng.one_in(2),
             staggers: rng.one_in(2),
             lone: founders == 1,
@@ -318,7 +318,7 @@ impl Cluster {
                 if self.peers[at].durable.is_none() || self.rng.one_in(2) {
                     self.sync(at);
                 }
-                self.tell_durable(at)
+                self.notify_durable(at)
             }
             3 => {
                 self.sync(at);
@@ -367,7 +367,7 @@ impl Cluster {
             staggered: self.staggers,
             seed,
             boot_nonce,
-            patience_ms: PATIENCE_MS,
+            patience_ms: TIMEOUT_MS,
             applied: peer.saved.index,
             voters,
             learners,
@@ -420,11 +420,11 @@ impl Cluster {
         let peer = &mut self.peers[at];
         let id = peer.id;
         let effects = &mut peer.effects;
-        if let Some((from, why)) = effects.misbehaved.pop() {
-            return Err(format!("{id} refused a message of {from}: {why}"));
+        if let Some((from, reason)) = effects.misbehaved.pop() {
+            return Err(format!("{id} refused a message of {from}: {reason}"));
         }
-        if let Some(why) = effects.failed.take() {
-            return Err(format!("{id} stops: {why}"));
+        if let Some(reason) = effects.failed.take() {
+            return Err(format!("{id} stops: {reason}"));
         }
         effects.sync = false;
         effects.refused.clear();
@@ -447,9 +447,9 @@ impl Cluster {
             self.sent = Some(at);
         }
         for message in messages {
-            let Some(to) = self.place_of(message.to) else { continue };
+            let Some(to) = self.index_of(message.to) else { continue };
             self.mark(message.to << 32 ^ message.term << 8 ^ message.kind as u64);
-            let back = self.network.send(&mut self.rng, Flight { from: at, to, message });
+            let back = self.network.send(&mut self.rng, InFlight { from: at, to, message });
             if let Some(message) = back
                 && self.peers[at].replica.is_some()
             {
@@ -469,25 +469,25 @@ impl Cluster {
     fn end_removed(&mut self, at: usize) -> bool {
         let id = self.peers[at].id;
         let removal = self.removed.get(&id).copied().unwrap_or(u64::MAX);
-        let told = |(other, peer): (usize, &Peer)| {
+        let announced = |(other, peer): (usize, &BarePeer)| {
             let hears = other != at && !self.network.is_cut(at, other);
             let votes = peer.applied.members.voters_and_learners().0.contains(&peer.id);
             let knows = peer.replica.as_ref().is_some_and(|replica| replica.durable_commit() >= removal);
             hears && votes && knows && peer.applied.members.is_removed(id)
         };
-        let ends = self.peers.iter().enumerate().any(told);
+        let ends = self.peers.iter().enumerate().any(announced);
         if ends {
             self.leave(at);
         }
         ends
     }
 
-    fn place_of(&self, id: u64) -> Option<usize> {
+    fn index_of(&self, id: u64) -> Option<usize> {
         self.peers.iter().position(|peer| peer.id == id && peer.replica.is_some())
     }
 
     fn deliver(&mut self) -> Result<(), String> {
-        let Some(Flight { to, message, .. }) = self.network.next(&mut self.rng) else { return Ok(()) };
+        let Some(InFlight { to, message, .. }) = self.network.next(&mut self.rng) else { return Ok(()) };
         let peer = &self.peers[to];
         if peer.replica.is_none() || peer.applied.members.is_removed(message.from) {
             return Ok(());
@@ -503,7 +503,7 @@ impl Cluster {
         self.peers[at].durable = Some(batch);
     }
 
-    fn tell_durable(&mut self, at: usize) -> Result<(), String> {
+    fn notify_durable(&mut self, at: usize) -> Result<(), String> {
         match self.peers[at].durable.take() {
             Some(batch) => self.take_in(at, Input::Durable { batch }),
             None => Ok(()),
@@ -513,7 +513,7 @@ impl Cluster {
     fn apply(&mut self, at: usize) -> Result<(), String> {
         let max = [1, 5, 1000][self.rng.index(3)];
         for _ in 0..max {
-            let Some(Committed { entry, carried }) = self.peers[at].committed.pop_front() else { break };
+            let Some(CommittedEntry { entry, carried }) = self.peers[at].committed.pop_front() else { break };
             let (index, term) = (entry.index, entry.term);
             let applied = &mut self.peers[at].applied;
             if index != applied.index + 1 {
@@ -561,18 +561,20 @@ impl Cluster {
 
     fn change(&mut self, at: usize) -> Result<(), String> {
         let (voters, learners) = self.peers[at].applied.members.voters_and_learners();
-        let runs = |id: &&u64| self.place_of(**id).is_some();
+        let runs = |id: &&u64| self.index_of(**id).is_some();
         // Like the check of a real member: enough voters must remain.
         let enough = self.lone || voters.iter().filter(runs).count() > voters.len().div_ceil(2);
         let room = self.peers.len() < MEMBERS_MAX && enough;
         let fresh = self.peers.len() as u64 + 1;
         let (kind, member) = match self.rng.below(6) {
-            0 if room && !self.lone => (Kind::AddVoter, fresh),
-            0..=2 if room => (Kind::AddLearner, fresh),
+            0 if room && !self.lone => (ChangeKind::AddVoter, fresh),
+            0..=2 if room => (ChangeKind::AddLearner, fresh),
             3 if self.lone => return Ok(()),
-            3 if !learners.is_empty() && enough => (Kind::Promote, learners[self.rng.index(learners.len())]),
-            4 if voters.len() > 1 && enough => (Kind::Remove, voters[self.rng.index(voters.len())]),
-            5 if !learners.is_empty() => (Kind::Remove, learners[self.rng.index(learners.len())]),
+            3 if !learners.is_empty() && enough => {
+                (ChangeKind::Promote, learners[self.rng.index(learners.len())])
+            }
+            4 if voters.len() > 1 && enough => (ChangeKind::Remove, voters[self.rng.index(voters.len())]),
+            5 if !learners.is_empty() => (ChangeKind::Remove, learners[self.rng.index(learners.len())]),
             _ => return Ok(()),
         };
         let id = self.next_id();
@@ -589,13 +591,13 @@ impl Cluster {
             return;
         }
         peer.saved = peer.applied.clone();
-        let told = peer.replica.as_ref().expect("it runs").applied();
-        peer.log.forget(peer.saved.index.min(told).saturating_sub(self.kept));
+        let announced = peer.replica.as_ref().expect("it runs").applied();
+        peer.log.forget(peer.saved.index.min(announced).saturating_sub(self.entries_retained));
     }
 
     fn send_snapshot(&mut self, from: usize, peer: u64) -> Result<(), String> {
-        let Applied { index, term, members } = self.peers[from].saved.clone();
-        let reached = self.place_of(peer).filter(|to| !self.network.is_cut(from, *to) && !self.rng.one_in(4));
+        let AppliedState { index, term, members } = self.peers[from].saved.clone();
+        let reached = self.index_of(peer).filter(|to| !self.network.is_cut(from, *to) && !self.rng.one_in(4));
         let Some(to) = reached.filter(|_| index > 0) else {
             return self.step(from, Input::SnapshotEnded { peer, installed: false });
         };
@@ -604,7 +606,7 @@ impl Cluster {
             self.stats.installs += 1;
             let receiver = &mut self.peers[to];
             receiver.replica = None;
-            receiver.saved = Applied { index, term, members };
+            receiver.saved = AppliedState { index, term, members };
             // The receiver crashes first. It keeps its promise as far as that was durable.
             let promise = receiver.log.crashed(&mut self.rng).promise();
             receiver.log = Arc::new(MemLog::after((index, term), promise));

@@ -5,15 +5,15 @@
 //! Never     changes the replicas, with two exceptions: the end removes all faults, and members get their places when
 //!           they join or leave.
 
-use super::{Cluster, Peer, ROUNDS, TICK_MS, log::MemLog};
+use super::{BareCluster, BarePeer, ROUNDS, TICK_MS, log::MemLog};
 use crate::world::digest_of;
 use cairn_core::replica::{
     Input,
-    conf::{ConfChange, Kind},
-    log::{EntryKind, Log, LogEntry},
+    conf::{ChangeKind, ConfChange},
+    log::{EntryKind, LogEntry, RaftLog},
 };
 
-impl Cluster {
+impl BareCluster {
     pub(super) fn see_leader(&mut self, at: usize, term: u64) -> Result<(), String> {
         let id = self.peers[at].id;
         match self.leaders.insert(term, id) {
@@ -53,12 +53,12 @@ impl Cluster {
                     self.voters_before = self.members.voters_and_learners().0;
                     self.members.apply(&change);
                     self.stats.changes += u64::from(change.request_id != 0);
-                    if change.kind == Kind::Remove {
+                    if change.kind == ChangeKind::Remove {
                         self.removed.insert(change.member_id, entry.index);
                     }
-                    let adds = matches!(change.kind, Kind::AddVoter | Kind::AddLearner);
+                    let adds = matches!(change.kind, ChangeKind::AddVoter | ChangeKind::AddLearner);
                     if adds && !self.peers.iter().any(|peer| peer.id == change.member_id) {
-                        self.peers.push(Peer::new(change.member_id, MemLog::default()));
+                        self.peers.push(BarePeer::new(change.member_id, MemLog::default()));
                     }
                 }
                 change.request_id
@@ -113,7 +113,7 @@ impl Cluster {
                 for at in 0..self.peers.len() {
                     if self.peers[at].replica.is_some() {
                         self.sync(at);
-                        self.tell_durable(at)?;
+                        self.notify_durable(at)?;
                         self.apply(at)?;
                     }
                 }
@@ -122,7 +122,7 @@ impl Cluster {
                 return Ok(());
             }
         }
-        let of = |peer: &Peer| {
+        let of = |peer: &BarePeer| {
             let replica = peer.replica.as_ref().map(|r| (r.committed(), r.proposals(), r.leadership()));
             format!(
                 "{}: applied {}, log to {}, {replica:?}",
@@ -141,9 +141,9 @@ impl Cluster {
     }
 
     pub(super) fn is_at_rest(&self) -> bool {
-        let running: Vec<&Peer> = self.peers.iter().filter(|peer| peer.replica.is_some()).collect();
-        let leads = |peer: &&&Peer| peer.replica.as_ref().is_some_and(|r| r.leadership().leads);
-        let quiet = |peer: &&Peer| {
+        let running: Vec<&BarePeer> = self.peers.iter().filter(|peer| peer.replica.is_some()).collect();
+        let leads = |peer: &&&BarePeer| peer.replica.as_ref().is_some_and(|r| r.leadership().leads);
+        let quiet = |peer: &&BarePeer| {
             peer.applied.index == self.log.len() as u64
                 && peer.applied.members == self.members
                 && peer.replica.as_ref().is_some_and(|r| r.proposals() == 0)

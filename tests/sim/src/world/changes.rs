@@ -9,11 +9,11 @@
 //!           3. a removed member stops as soon as it or its peers know of the removal.
 //! Never     decides the effect of a change: the model and the members do.
 
-use super::{Ended, World, clients::Want, logs::has_rotten_log, members::Host, members::urls};
-use crate::model::Outcome;
+use super::{StepError, World, clients::ExpectedReply, logs::has_rotten_log, members::Host, members::urls};
+use crate::model::ModelOutcome;
 use cairn_core::{
     MemberId,
-    replica::conf::{ConfChange, Kind},
+    replica::conf::{ChangeKind, ConfChange},
 };
 use cairn_proto::membershippb::{Member, RaftAttributes};
 
@@ -22,21 +22,21 @@ const JOINS_MAX: usize = 5;
 
 impl World {
     /// A client asks this member for a random change.
-    pub(super) fn change(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn change(&mut self, at: usize) -> Result<(), StepError> {
         match self.draw_change() {
-            Some((kind, id, peer_urls)) => self.ask_for(at, kind, id, peer_urls),
+            Some((kind, id, peer_urls)) => self.request_change(at, kind, id, peer_urls),
             None => Ok(()),
         }
     }
 
     /// Asks this member for a change, unless another change is on its way or the member would refuse it.
-    pub(super) fn ask_for(
+    pub(super) fn request_change(
         &mut self,
         at: usize,
-        kind: Kind,
+        kind: ChangeKind,
         id: u64,
         peer_urls: Vec<String>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), StepError> {
         let changing = self.changing.is_some_and(|op| self.ops.contains_key(&op));
         if changing || self.is_busy() || !self.node(at).is_voter() || !self.may_change(at, kind, id) {
             return Ok(());
@@ -46,11 +46,11 @@ impl World {
     }
 
     /// Makes this member propose a change, without its own checks.
-    pub(super) fn propose_change(&mut self, at: usize, kind: Kind, id: u64, peer_urls: Vec<String>) {
-        let op = self.begin(at, Want::Write);
-        let raft_attributes = Some(RaftAttributes { peer_urls, is_learner: kind == Kind::AddLearner });
+    pub(super) fn propose_change(&mut self, at: usize, kind: ChangeKind, id: u64, peer_urls: Vec<String>) {
+        let op = self.begin(at, ExpectedReply::Write);
+        let raft_attributes = Some(RaftAttributes { peer_urls, is_learner: kind == ChangeKind::AddLearner });
         let member = Member { id, raft_attributes, member_attributes: None };
-        let brings = !matches!(kind, Kind::Remove | Kind::Promote);
+        let brings = !matches!(kind, ChangeKind::Remove | ChangeKind::Promote);
         let change = ConfChange {
             request_id: op,
             kind,
@@ -60,7 +60,7 @@ impl World {
             learners_max: self.swarm.learners_max,
         };
         self.changing = Some(op);
-        if kind == Kind::Remove {
+        if kind == ChangeKind::Remove {
             self.removals.insert(op);
         }
         self.note(format_args!("op {op} at member {at}: {kind:?} {id:x}"));
@@ -69,52 +69,53 @@ impl World {
         self.hosts.iter_mut().for_each(|host| host.is_forced = false);
     }
 
-    pub(super) fn draw_change(&mut self) -> Option<(Kind, u64, Vec<String>)> {
+    pub(super) fn draw_change(&mut self) -> Option<(ChangeKind, u64, Vec<String>)> {
         let (voters, learners) = (self.model.voters(), self.model.learners());
         let any = |rng: &mut cairn_engine::sim::SplitMix, ids: &[u64]| {
             if ids.is_empty() { None } else { Some(ids[rng.index(ids.len())]) }
         };
         let known: Vec<u64> = self.hosts.iter().map(|host| host.id).collect();
         let lost = self.hosts.iter().find(|host| host.lost || has_rotten_log(host)).map(|host| host.id);
-        let place = self.hosts.len();
+        let host_index = self.hosts.len();
         // Sometimes its URLs belong to another member.
-        let at = if self.rng.one_in(6) { self.rng.index(place) } else { place };
+        let at = if self.rng.one_in(6) { self.rng.index(host_index) } else { host_index };
         let fresh = |kind| (kind, MemberId::at_bootstrap(&urls(at), &self.now_ms.to_string()).0, urls(at));
-        let room = place < self.swarm.founders + JOINS_MAX && voters.len() + learners.len() < 8;
+        let may_add = host_index < self.swarm.founders + JOINS_MAX && voters.len() + learners.len() < 8;
         match self.rng.below(12) {
-            0..3 if room => Some(fresh(Kind::AddLearner)),
-            3 if room && lost.is_none() => Some(fresh(Kind::AddVoter)),
-            4..7 => Some((Kind::Promote, any(&mut self.rng, &learners)?, Vec::new())),
+            0..3 if may_add => Some(fresh(ChangeKind::AddLearner)),
+            3 if may_add && lost.is_none() => Some(fresh(ChangeKind::AddVoter)),
+            4..7 => Some((ChangeKind::Promote, any(&mut self.rng, &learners)?, Vec::new())),
             // If a machine is lost, its member is the one to remove.
-            7..9 => Some((Kind::Remove, lost.or_else(|| any(&mut self.rng, &voters))?, Vec::new())),
-            9 if lost.is_none() => Some((Kind::Remove, any(&mut self.rng, &learners)?, Vec::new())),
+            7..9 => Some((ChangeKind::Remove, lost.or_else(|| any(&mut self.rng, &voters))?, Vec::new())),
+            9 if lost.is_none() => Some((ChangeKind::Remove, any(&mut self.rng, &learners)?, Vec::new())),
             10 => {
-                let (id, to) = (any(&mut self.rng, &voters)?, self.rng.index(place + 1));
-                Some((Kind::Update, id, urls(100 + to)))
+                let (id, to) = (any(&mut self.rng, &voters)?, self.rng.index(host_index + 1));
+                Some((ChangeKind::Update, id, urls(100 + to)))
             }
             // Invalid changes: an id that exists or was removed, URLs of another member, the promotion of a voter.
             11 => {
                 let id = any(&mut self.rng, &known)?;
                 let (kind, at) = match self.rng.below(3) {
-                    0 => (Kind::AddVoter, place + 50),
-                    1 => (Kind::AddLearner, self.rng.index(place)),
-                    _ => (Kind::Promote, 0),
+                    0 => (ChangeKind::AddVoter, host_index + 50),
+                    1 => (ChangeKind::AddLearner, self.rng.index(host_index)),
+                    _ => (ChangeKind::Promote, 0),
                 };
                 let exists = voters.contains(&id) || learners.contains(&id) || self.model.is_removed(id);
-                (exists && !(kind == Kind::Promote && learners.contains(&id))).then(|| (kind, id, urls(at)))
+                (exists && !(kind == ChangeKind::Promote && learners.contains(&id)))
+                    .then(|| (kind, id, urls(at)))
             }
             _ => None,
         }
     }
 
     /// Returns whether the asked member's own checks allow the change.
-    fn may_change(&self, at: usize, kind: Kind, id: u64) -> bool {
+    fn may_change(&self, at: usize, kind: ChangeKind, id: u64) -> bool {
         let node = self.hosts[at].node.as_ref().expect("the caller saw that it runs");
         let (voters, learners) = node.state.cluster().members.voters_and_learners();
-        let place = |id: u64| self.hosts.iter().position(|host| host.id == id);
-        let started = |id: &&u64| place(**id).is_some_and(|at| self.hosts[at].boots > 0);
+        let host_index = |id: u64| self.hosts.iter().position(|host| host.id == id);
+        let started = |id: &&u64| host_index(**id).is_some_and(|at| self.hosts[at].boots > 0);
         let connected = |id: &&u64| {
-            place(**id).is_some_and(|other| {
+            host_index(**id).is_some_and(|other| {
                 let runs = self.hosts[other].node.is_some() && !self.is_paused(other);
                 other == at || runs && !self.network.is_cut(at, other) && !self.network.is_cut(other, at)
             })
@@ -122,50 +123,50 @@ impl World {
         let n = voters.len();
         let connected_voters = voters.iter().filter(connected).count();
         match kind {
-            Kind::AddVoter | Kind::AddLearner => {
+            ChangeKind::AddVoter | ChangeKind::AddLearner => {
                 let s = voters.iter().filter(started).count();
-                let enough = kind == Kind::AddLearner || (s == 1 && n == 1) || s > n.div_ceil(2);
+                let enough = kind == ChangeKind::AddLearner || (s == 1 && n == 1) || s > n.div_ceil(2);
                 enough && (n == 1 || connected_voters > n.div_ceil(2))
             }
-            Kind::Remove if learners.contains(&id) => true,
-            Kind::Remove => {
+            ChangeKind::Remove if learners.contains(&id) => true,
+            ChangeKind::Remove => {
                 let others = voters.iter().filter(|voter| **voter != id);
                 let s = others.clone().filter(started).count();
                 let down = id != node.id && !connected(&&id);
                 s > others.count() / 2 && (down || connected_voters > 1 + n.saturating_sub(1) / 2)
             }
-            Kind::Promote if voters.contains(&id) => true,
-            Kind::Promote => {
+            ChangeKind::Promote if voters.contains(&id) => true,
+            ChangeKind::Promote => {
                 let progress = node.progress();
                 let known = |id: u64| progress.get(&id).copied().unwrap_or_default();
                 node.leads && known(id) * 10 >= known(node.id) * 9
             }
-            Kind::Update => true,
+            ChangeKind::Update => true,
         }
     }
 
     /// Follows a change that is applied for the first time.
-    pub(super) fn follow_change(&mut self, index: u64, change: &ConfChange, outcome: &Outcome) {
+    pub(super) fn follow_change(&mut self, index: u64, change: &ConfChange, outcome: &ModelOutcome) {
         self.removals.remove(&change.request_id);
-        if !matches!(outcome, Outcome::Members(_)) {
+        if !matches!(outcome, ModelOutcome::Members(_)) {
             self.stats.changes_refused += 1;
             return;
         }
         self.changed = index;
         let id = change.member_id;
-        let place = self.hosts.iter().position(|host| host.id == id);
-        match (change.kind, place) {
-            (Kind::AddVoter | Kind::AddLearner, None) => {
+        let host_index = self.hosts.iter().position(|host| host.id == id);
+        match (change.kind, host_index) {
+            (ChangeKind::AddVoter | ChangeKind::AddLearner, None) => {
                 let raft = change.member.as_ref().and_then(|member| member.raft_attributes.clone());
                 let peer_urls = raft.unwrap_or_default().peer_urls;
                 let mut host = Host::joining(id, peer_urls, self.cluster_id);
                 host.rate = self.swarm.rates[self.rng.index(self.swarm.rates.len())];
                 self.hosts.push(host);
                 self.stats.joined += 1;
-                self.take_place(id);
+                self.replace_member(id);
             }
-            (Kind::Promote, _) => self.stats.promoted += 1,
-            (Kind::Remove, Some(at)) => {
+            (ChangeKind::Promote, _) => self.stats.promoted += 1,
+            (ChangeKind::Remove, Some(at)) => {
                 self.stats.removed += 1;
                 self.removed.insert(id, index);
                 self.hosts[at].lost = false;
@@ -176,7 +177,7 @@ impl World {
 
     /// Returns whether a voter tells this member of its removal. Voters refuse the messages of removed members, and
     /// answer with that news (CL-5). A voter does so once it would remember the removal even after a crash.
-    pub(super) fn is_told_of_its_removal(&mut self, at: usize) -> bool {
+    pub(super) fn learns_of_its_removal(&mut self, at: usize) -> bool {
         let id = self.hosts[at].id;
         let other = self.rng.index(self.hosts.len());
         let reached = !self.is_paused(other) && !self.network.is_cut(at, other);

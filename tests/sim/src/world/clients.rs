@@ -6,19 +6,19 @@
 //!           2. after one client has seen something, all later requests must see it too.
 //! Never     repeats a request: without an answer, it may have been applied.
 
-use super::{Ended, Unread, World, alarm_command, broken};
+use super::{StepError, UnreadResponse, World, alarm_command, broken};
 use crate::{
     digest,
-    model::Outcome,
+    model::ModelOutcome,
     node::{self, OpId},
 };
 use cairn_core::{
-    Command, MemberId, Refusal,
+    Command, MemberId, RpcError,
     auth::Identity,
-    door,
     lessor::KeepAlive,
-    quota::{Usage, alarms_over},
-    state::Applied,
+    quota::{QuotaUsage, alarms_over},
+    state::ApplyResult,
+    validate,
 };
 use cairn_proto::etcdserverpb as pb;
 
@@ -28,17 +28,17 @@ const ENDING_MS: u64 = 2_000;
 const ANEW_TTL_S: i64 = 30;
 
 /// What a client waits for.
-pub(super) enum Want {
+pub(super) enum ExpectedReply {
     Write,
     Range(pb::RangeRequest),
     KeepAlive(i64),
 }
 
 /// A client's running operation.
-pub(super) struct Op {
+pub(super) struct ClientOp {
     /// The member that got the request.
     pub at: usize,
-    pub want: Want,
+    pub want: ExpectedReply,
     /// The newest index that any answer had shown when the operation began.
     pub after_index: u64,
     /// The newest revision that any client had seen at that time.
@@ -47,9 +47,9 @@ pub(super) struct Op {
 }
 
 impl World {
-    pub(super) fn begin(&mut self, at: usize, want: Want) -> OpId {
+    pub(super) fn begin(&mut self, at: usize, want: ExpectedReply) -> OpId {
         self.next_op += 1;
-        let op = Op {
+        let op = ClientOp {
             at,
             want,
             after_index: self.acked_index,
@@ -64,7 +64,7 @@ impl World {
         self.ops.len() as u64 >= self.swarm.clients
     }
 
-    pub(super) fn write(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn write(&mut self, at: usize) -> Result<(), StepError> {
         if self.is_busy() || !self.node(at).is_voter() {
             return Ok(());
         }
@@ -73,7 +73,7 @@ impl World {
         {
             return self.grant_anew(at, id);
         }
-        let op = self.begin(at, Want::Write);
+        let op = self.begin(at, ExpectedReply::Write);
         let alarms = self.model.alarms(pb::AlarmType::None as i32);
         let command = if !alarms.is_empty() && self.rng.one_in(8) {
             let (member_id, alarm) = alarms[self.rng.index(alarms.len())];
@@ -107,12 +107,12 @@ impl World {
     }
 
     /// Revokes a lease, and grants its id again at once. The expiry of the old lease must not end the new one.
-    fn grant_anew(&mut self, at: usize, id: i64) -> Result<(), Ended> {
+    fn grant_anew(&mut self, at: usize, id: i64) -> Result<(), StepError> {
         let grant = Command::LeaseGrant(pb::LeaseGrantRequest { ttl: ANEW_TTL_S, id });
         let Some(grant) = self.within_quota(at, grant) else { return Ok(()) };
         let by = if self.swarm.users { self.model.users.sender(&mut self.rng) } else { None };
         for command in [Command::LeaseRevoke(pb::LeaseRevokeRequest { id }), grant] {
-            let op = self.begin(at, Want::Write);
+            let op = self.begin(at, ExpectedReply::Write);
             self.note_command(op, at, by.as_ref(), &command);
             self.node(at).propose(op, by.clone(), command);
         }
@@ -124,14 +124,14 @@ impl World {
     /// again, returns the end of that alarm.
     fn within_quota(&mut self, at: usize, command: Command) -> Option<Command> {
         let cost = match &command {
-            Command::Put(r) => door::put_cost(r),
-            Command::Txn(r) => door::txn_cost(r),
-            Command::LeaseGrant(_) => door::lease_grant_cost(),
+            Command::Put(r) => validate::put_cost(r),
+            Command::Txn(r) => validate::txn_cost(r),
+            Command::LeaseGrant(_) => validate::lease_grant_cost(),
             _ => 0,
         };
         let quota_bytes = self.swarm.quota_bytes;
         let node = self.node(at);
-        let usage = Usage { held_bytes: node.db.held_bytes(), quota_bytes };
+        let usage = QuotaUsage { held_bytes: node.db.held_bytes(), quota_bytes };
         // Alarms name members from 1 on.
         let member = MemberId(at as u64 + 1);
         let cluster = node.state.cluster();
@@ -147,7 +147,7 @@ impl World {
         (!raised).then_some(Command::NoRoom { member_id: member.0 })
     }
 
-    pub(super) fn read(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn read(&mut self, at: usize) -> Result<(), StepError> {
         if self.is_busy() {
             return Ok(());
         }
@@ -160,18 +160,23 @@ impl World {
             let after = self.seen_revision;
             return self.read_now(at, &range, after);
         }
-        let op = self.begin(at, Want::Range(range));
+        let op = self.begin(at, ExpectedReply::Range(range));
         self.node(at).read_index(op);
         Ok(())
     }
 
-    pub(super) fn read_now(&mut self, at: usize, range: &pb::RangeRequest, after: i64) -> Result<(), Ended> {
+    pub(super) fn read_now(
+        &mut self,
+        at: usize,
+        range: &pb::RangeRequest,
+        after: i64,
+    ) -> Result<(), StepError> {
         let node = self.node(at);
         let now = node.reader.revision().map_err(|e| e.to_string())?;
         let compacted = node.reader.compact_revision().map_err(|e| e.to_string())?;
         let got = match node.reader.range(&cairn_core::convert::range_op(range.clone())) {
             Ok(done) => node::range(done),
-            Err(error) => Outcome::Refused(cairn_core::convert::refusal(error)?.text),
+            Err(error) => ModelOutcome::Refused(cairn_core::convert::rpc_error(error)?.text),
         };
         self.stats.reads += 1;
         let bounds = range.min_mod_revision
@@ -183,7 +188,7 @@ impl World {
             return broken(format!("a linearizable read at {now} after {after} was seen"));
         }
         let expected = self.model.range(range, now, compacted);
-        let number = digest::of(|digest| got.digest(digest));
+        let number = digest::compute(|digest| got.digest(digest));
         self.note_long(number, format_args!("member {at} reads {range:?} -> {got:?}"));
         if got != expected {
             return broken(format!("read {range:?}\n     got {got:?}\nexpected {expected:?}"));
@@ -193,12 +198,12 @@ impl World {
     }
 
     fn note_command(&mut self, op: OpId, at: usize, by: Option<&Identity>, command: &Command) {
-        let number = digest::of(|digest| digest.bytes(&command.encode_by(op, by)));
+        let number = digest::compute(|digest| digest.bytes(&command.encode_by(op, by)));
         self.note_long(number, format_args!("op {op} at member {at} of {by:?}: {command:?}"));
     }
 
     /// Renews a lease through a member that first confirms that it leads.
-    pub(super) fn keep_alive(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn keep_alive(&mut self, at: usize) -> Result<(), StepError> {
         let ids = self.model.leases();
         if ids.is_empty() || self.is_busy() || !self.node(at).is_voter() {
             return Ok(());
@@ -207,39 +212,39 @@ impl World {
         if self.node(at).reads_alone() {
             return self.renew(at, id, self.now_ms);
         }
-        let op = self.begin(at, Want::KeepAlive(id));
+        let op = self.begin(at, ExpectedReply::KeepAlive(id));
         self.node(at).read_index(op);
         Ok(())
     }
 
-    /// Renews a lease for a client that asked at `asked_ms`. From that time on, the client relies on the full TTL.
-    pub(super) fn renew(&mut self, at: usize, id: i64, asked_ms: u64) -> Result<(), Ended> {
+    /// Renews a lease for a client that asked at `requested_ms`. From that time on, the client relies on the full TTL.
+    pub(super) fn renew(&mut self, at: usize, id: i64, requested_ms: u64) -> Result<(), StepError> {
         let now_ms = self.clock(at);
-        let kept = self.node(at).lessor.lock().expect("one thread").keep_alive(now_ms, id);
-        self.note(format_args!("member {at} keeps alive {id} -> {kept:?}"));
+        let renewed = self.node(at).lessor.lock().expect("one thread").keep_alive(now_ms, id);
+        self.note(format_args!("member {at} keeps alive {id} -> {renewed:?}"));
         let applied = self.node(at).state.last_applied().index.0;
         let ended = self.ended_leases.get(&id).is_some_and(|end| *end <= applied);
-        if matches!(kept, KeepAlive::Renewed { .. }) && ended {
+        if matches!(renewed, KeepAlive::Renewed { .. }) && ended {
             return broken(format!("lease {id} is renewed, and ended before"));
         }
-        if let (KeepAlive::Renewed { ttl_s }, Some(life)) = (kept, self.leases.get_mut(&id)) {
+        if let (KeepAlive::Renewed { ttl_s }, Some(life)) = (renewed, self.leases.get_mut(&id)) {
             if ttl_s != life.ttl_s {
                 return broken(format!("lease {id} is renewed for {ttl_s} s in place of {} s", life.ttl_s));
             }
-            life.renewed_ms = life.renewed_ms.max(asked_ms);
+            life.renewed_ms = life.renewed_ms.max(requested_ms);
             life.counted_ms = self.now_ms;
         }
         Ok(())
     }
 
-    pub(super) fn take_answer(
+    pub(super) fn take_response(
         &mut self,
         at: usize,
         op: OpId,
         index: u64,
-        got: Result<Applied, Refusal>,
-    ) -> Result<(), Ended> {
-        let Some(Op { after_index, .. }) = self.ops.remove(&op) else {
+        got: Result<ApplyResult, RpcError>,
+    ) -> Result<(), StepError> {
+        let Some(ClientOp { after_index, .. }) = self.ops.remove(&op) else {
             return broken(format!("op {op} is answered, and nobody waits for it"));
         };
         if index <= after_index {
@@ -249,27 +254,27 @@ impl World {
         self.acked_index = self.acked_index.max(index);
         self.stats.acked += 1;
         self.stats.answered_by_followers += u64::from(!self.node(at).leadership.leads);
-        if let Outcome::Put { revision, .. }
-        | Outcome::Delete { revision, .. }
-        | Outcome::Txn { revision, .. }
-        | Outcome::Grant { revision, .. }
-        | Outcome::Revision(revision) = &expected
+        if let ModelOutcome::Put { revision, .. }
+        | ModelOutcome::Delete { revision, .. }
+        | ModelOutcome::Txn { revision, .. }
+        | ModelOutcome::Grant { revision, .. }
+        | ModelOutcome::Revision(revision) = &expected
         {
             self.seen_revision = self.seen_revision.max(*revision);
         }
-        self.unread.push(Unread { at, got, expected });
-        if self.rng.one_in(2) { self.answer() } else { Ok(()) }
+        self.unread.push(UnreadResponse { at, got, expected });
+        if self.rng.one_in(2) { self.finish_deferred_read() } else { Ok(()) }
     }
 
     /// Reads the ranges of an answer, and compares it with the model's.
-    pub(super) fn answer(&mut self) -> Result<(), Ended> {
+    pub(super) fn finish_deferred_read(&mut self) -> Result<(), StepError> {
         if self.unread.is_empty() {
             return Ok(());
         }
         let next = self.rng.index(self.unread.len());
-        let Unread { at, got, expected } = self.unread.swap_remove(next);
+        let UnreadResponse { at, got, expected } = self.unread.swap_remove(next);
         let reader = self.node(at).reader.clone();
-        let got = node::outcome(got, &reader).map_err(|e| Ended::Failed(e.to_string()))?;
+        let got = node::outcome(got, &reader).map_err(|e| StepError::Failed(e.to_string()))?;
         if got != expected {
             return broken(format!("     got {got:?}\nexpected {expected:?}"));
         }

@@ -7,7 +7,8 @@
 //! Never     waits forever: the number of rounds is bounded.
 
 use super::{
-    Ended, Violation, World, alarm_command, broken, clients::Want, members::Host, watch::WatchClient,
+    StepError, Violation, World, alarm_command, broken, clients::ExpectedReply, members::Host,
+    watch::WatchClient,
 };
 use crate::node::Node;
 use cairn_proto::etcdserverpb as pb;
@@ -50,8 +51,8 @@ impl World {
             if let Some(at) =
                 self.hosts.iter().position(|host| host.node.as_ref().is_some_and(|node| node.leads))
             {
-                let asked = self.replace(at);
-                self.settle(at, asked)?;
+                let requested = self.replace(at);
+                self.settle(at, requested)?;
             }
             for _ in 0..EXCHANGES {
                 self.now_ms += EXCHANGE_MS;
@@ -95,7 +96,7 @@ impl World {
         let Some(&(member_id, alarm)) = alarms.first().filter(|_| self.ops.is_empty()) else { return };
         let voter = |host: &Host| host.node.as_ref().is_some_and(Node::is_voter);
         let Some(at) = self.hosts.iter().position(voter) else { return };
-        let op = self.begin(at, Want::Write);
+        let op = self.begin(at, ExpectedReply::Write);
         let off = alarm_command(pb::alarm_request::AlarmAction::Deactivate, member_id, alarm);
         self.node(at).propose(op, None, off);
     }
@@ -112,7 +113,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn exchange(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn exchange(&mut self, at: usize) -> Result<(), StepError> {
         if self.hosts[at].node.is_none() || self.is_paused(at) {
             return Ok(());
         }
@@ -130,10 +131,10 @@ impl World {
         if self.hosts[at].node.is_none() {
             return Ok(());
         }
-        self.state_turn(at)
+        self.step_state(at)
     }
 
-    fn round(&mut self, at: usize) -> Result<(), Ended> {
+    fn round(&mut self, at: usize) -> Result<(), StepError> {
         if self.hosts[at].node.is_none() {
             return Ok(());
         }
@@ -141,7 +142,7 @@ impl World {
         self.watch(at)?;
         self.drain(at)?;
         while !self.unread.is_empty() {
-            self.answer()?;
+            self.finish_deferred_read()?;
         }
         if self.hosts[at].rotten {
             self.scrub(at)?;
@@ -162,8 +163,9 @@ impl World {
         };
         let leaders = self.hosts.iter().filter(|host| host.node.as_ref().is_some_and(|node| node.leads));
         let to = self.model.revision();
-        let told = |client: &WatchClient| {
-            client.stream.is_some() && client.watchers.iter().all(|watcher| watcher.is_told(&self.model, to))
+        let caught_up = |client: &WatchClient| {
+            client.stream.is_some()
+                && client.watchers.iter().all(|watcher| watcher.is_caught_up(&self.model, to))
         };
         self.ops.is_empty()
             && self.unread.is_empty()
@@ -173,10 +175,10 @@ impl World {
             && self.hosts.iter().all(|host| rests(host) && !host.rotten)
             && leaders.count() == 1
             && self.hosts.iter().all(|host| !host.gave_up || self.is_replaced(host))
-            && self.watch_clients.iter().all(told)
+            && self.watch_clients.iter().all(caught_up)
     }
 
-    fn check_rest(&mut self, at: usize) -> Result<(), Ended> {
+    fn check_rest(&mut self, at: usize) -> Result<(), StepError> {
         let Some(node) = &self.hosts[at].node else { return broken("it does not run".to_owned()) };
         if !node.is_quiet() || !self.ops.is_empty() {
             return broken(format!("{} operations are never answered", self.ops.len()));
@@ -199,11 +201,11 @@ impl World {
         self.check_users(at)?;
         self.inspect(at, u64::MAX)?;
         let node = self.node(at);
-        node.db.verify().map_err(|e| Ended::Broken(format!("the store is not whole: {e}")))?;
+        node.db.verify().map_err(|e| StepError::Broken(format!("the store is not whole: {e}")))?;
         Ok(())
     }
 
-    fn check_together(&self) -> Result<(), Ended> {
+    fn check_together(&self) -> Result<(), StepError> {
         let nodes: Vec<_> = self.hosts.iter().filter_map(|host| host.node.as_ref()).collect();
         let leaders = nodes.iter().filter(|node| node.leads).count();
         if leaders != 1 {
@@ -221,7 +223,7 @@ impl World {
         }
         let to = self.model.revision();
         for client in &self.watch_clients {
-            if let Some(watcher) = client.watchers.iter().find(|w| !w.is_told(&self.model, to)) {
+            if let Some(watcher) = client.watchers.iter().find(|w| !w.is_caught_up(&self.model, to)) {
                 return broken(format!("never told everything: {watcher:?} at {to}"));
             }
         }

@@ -10,16 +10,16 @@
 //!           3. an operator then adds another member, as in [`super::logs`].
 //! Never     chooses a member that knows of its own removal, because such a member refuses the force.
 
-use super::{Ended, Violation, World, broken, members::Host, members::WAL_DIR, raft, record::LeaseLife};
-use crate::{model::Model, node::Node, watcher::Watcher};
+use super::{StepError, Violation, World, broken, members::Host, members::WAL_DIR, raft, record::LeaseLife};
+use crate::{model::Model, node::Node, watcher::WatcherModel};
 use cairn_core::{
     Command,
     replica::{
         conf::ConfChange,
-        log::{EntryKind, Log, LogEntry},
+        log::{EntryKind, LogEntry, RaftLog},
     },
 };
-use cairn_engine::wal::LogLook;
+use cairn_engine::wal::LogInspector;
 use std::path::Path;
 
 /// The most changes before the loss, and the most changes after it.
@@ -136,12 +136,12 @@ impl World {
     }
 
     /// Compares the survivor's data with what it had before, at its first start after the loss.
-    pub(super) fn check_forced(&mut self, at: usize, node: &Node, known: Known) -> Result<(), Ended> {
+    pub(super) fn check_forced(&mut self, at: usize, node: &Node, known: LogBounds) -> Result<(), StepError> {
         if !std::mem::take(&mut self.hosts[at].is_left) {
             return Ok(());
         }
         let (first, last) = (node.wal.first_index(), node.wal.last_index());
-        let entries = Log::entries(&*node.wal, first, last + 1, usize::MAX);
+        let entries = RaftLog::entries(&*node.wal, first, last + 1, usize::MAX);
         let entries = if first > last { Vec::new() } else { entries.map_err(|e| e.to_string())? };
         let differs =
             |entry: &&LogEntry| self.log.get(entry.index as usize - 1).is_none_or(|known| !known.is(entry));
@@ -163,14 +163,16 @@ impl World {
     }
 
     /// Reads the facts that a stopped member's log contains about itself.
-    pub(super) fn look_at_log(&self, at: usize) -> Known {
-        let look = LogLook::open(&self.hosts[at].vfs, Path::new(WAL_DIR), || Ok(None));
-        look.map(|look| Known { commit: look.hard_state.commit, last: look.last_index }).unwrap_or_default()
+    pub(super) fn log_bounds(&self, at: usize) -> LogBounds {
+        let inspector = LogInspector::open(&self.hosts[at].vfs, Path::new(WAL_DIR), || Ok(None));
+        inspector
+            .map(|inspector| LogBounds { commit: inspector.hard_state.commit, last: inspector.last_index })
+            .unwrap_or_default()
     }
 
     /// Rebuilds the record up to this entry, because no remaining member has the later ones.
     fn go_back_to(&mut self, index: u64) {
-        self.raft = raft::Record::default();
+        self.raft = raft::RaftHistory::default();
         self.transfers.clear();
         (self.late, self.lead, self.changing) = (None, None, None);
         self.removals.clear();
@@ -190,7 +192,7 @@ impl World {
             self.removed.retain(|_, at| *at <= index);
             self.ended_leases.retain(|_, at| *at <= index);
             self.hashes.retain(|(of, _), _| *of <= revision);
-            let knows_more = |watcher: &Watcher| watcher.next.is_some_and(|next| next > revision + 1);
+            let knows_more = |watcher: &WatcherModel| watcher.next.is_some_and(|next| next > revision + 1);
             for client in &mut self.watch_clients {
                 client.watchers.retain(|watcher| !knows_more(watcher));
             }
@@ -207,7 +209,7 @@ impl World {
 
 /// The facts in a log: the index up to which it is known to be committed, and its last index.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Known {
+pub(super) struct LogBounds {
     commit: u64,
     last: u64,
 }

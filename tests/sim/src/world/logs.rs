@@ -12,12 +12,12 @@
 //!              member, which catches up and votes.
 //! Never     repairs a log.
 
-use super::{Ended, World, broken, members::Host, members::WAL_DIR, members::urls};
+use super::{StepError, World, broken, members::Host, members::WAL_DIR, members::urls};
 use crate::node::Node;
-use cairn_core::{MemberId, replica::conf::Kind};
+use cairn_core::{MemberId, replica::conf::ChangeKind};
 use cairn_engine::{
     Error,
-    wal::{HardState, LogLook, SegmentLook},
+    wal::{HardState, LogInspector, SegmentInfo},
 };
 use std::{
     ops::Range,
@@ -29,13 +29,13 @@ const BLOCK_BYTES: u64 = 4096;
 const HEAD_BLOCKS: u64 = 2;
 
 /// The facts of a log before its damage.
-pub(super) struct Held {
+pub(super) struct IntactLog {
     last: u64,
     hard_state: HardState,
 }
 
 /// The place of the damage.
-struct Place {
+struct DamageSite {
     path: PathBuf,
     blocks: Range<u64>,
 }
@@ -64,8 +64,10 @@ impl World {
         vfs.stop_recording();
         self.hosts[at].vfs = vfs;
         self.forget_size(at);
-        let Ok(look) = LogLook::open(&self.hosts[at].vfs, Path::new(WAL_DIR), || Ok(None)) else { return };
-        let Some(Place { path, blocks }) = self.place_of_rot(&look) else { return };
+        let Ok(inspector) = LogInspector::open(&self.hosts[at].vfs, Path::new(WAL_DIR), || Ok(None)) else {
+            return;
+        };
+        let Some(DamageSite { path, blocks }) = self.damage_site(&inspector) else { return };
         let block = blocks.start + self.rng.below(blocks.end - blocks.start);
         for _ in 0..[1, 4, 16][self.rng.index(3)] {
             let (offset, bit) = (block * BLOCK_BYTES + self.rng.below(BLOCK_BYTES), self.rng.below(8));
@@ -73,22 +75,23 @@ impl World {
         }
         self.note(format_args!("block {block} of {} of member {at} rots", path.display()));
         self.hosts[at].log_rot.push(path);
-        self.hosts[at].log_held = Some(Held { last: look.last_index, hard_state: look.hard_state });
+        self.hosts[at].log_held =
+            Some(IntactLog { last: inspector.last_index, hard_state: inspector.hard_state });
         self.stats.logs_rotted += 1;
     }
 
     /// Chooses the place: the oldest segment, any sealed segment, any allowed part of the newest segment, or the
     /// newest allowed batch in it.
-    fn place_of_rot(&mut self, look: &LogLook) -> Option<Place> {
-        let (newest, sealed) = look.segments.split_last().expect("a log has a segment");
+    fn damage_site(&mut self, inspector: &LogInspector) -> Option<DamageSite> {
+        let (newest, sealed) = inspector.segments.split_last().expect("a log has a segment");
         let what = self.rng.below(4);
         if what < 2 && !sealed.is_empty() {
             let segment = if what == 0 { &sealed[0] } else { &sealed[self.rng.index(sealed.len())] };
             self.stats.logs_rotted_sealed += 1;
-            return Some(self.place_in(segment, segment.end));
+            return Some(self.site_in(segment, segment.end));
         }
         let mut batches = Vec::new();
-        let walk = look.batches::<Error>(|segment, batch| {
+        let walk = inspector.batches::<Error>(|segment, batch| {
             if segment.seq == newest.seq {
                 batches.push((batch.batch_no, batch.durable_no, batch.offset, batch.bytes));
             }
@@ -102,24 +105,24 @@ impl World {
         let last = proven.map(|(_, _, offset, bytes)| blocks_of(*offset, *bytes));
         if let Some(last) = last.clone().filter(|_| what == 3) {
             self.stats.logs_rotted_last += 1;
-            return Some(Place { path: newest.path.clone(), blocks: last });
+            return Some(DamageSite { path: newest.path.clone(), blocks: last });
         }
         let until = last.map_or(HEAD_BLOCKS, |last| last.end.max(HEAD_BLOCKS));
         self.stats.logs_rotted_newest += 1;
-        Some(self.place_in(newest, until * BLOCK_BYTES))
+        Some(self.site_in(newest, until * BLOCK_BYTES))
     }
 
     /// Chooses a segment's blocks up to `end`. Sometimes chooses the blocks after its last batch.
-    fn place_in(&mut self, segment: &SegmentLook, end: u64) -> Place {
+    fn site_in(&mut self, segment: &SegmentInfo, end: u64) -> DamageSite {
         let behind = segment.end.div_ceil(BLOCK_BYTES)..segment.file_bytes / BLOCK_BYTES;
         let blocks =
             if behind.is_empty() || !self.rng.one_in(8) { 0..end.div_ceil(BLOCK_BYTES) } else { behind };
-        Place { path: segment.path.clone(), blocks }
+        DamageSite { path: segment.path.clone(), blocks }
     }
 
     /// Checks a member that started with a damaged log: it must still have everything that it had.
-    pub(super) fn check_held(&mut self, at: usize, node: &Node) -> Result<(), Ended> {
-        let Some(Held { last, hard_state }) = self.hosts[at].log_held.take() else { return Ok(()) };
+    pub(super) fn check_held(&mut self, at: usize, node: &Node) -> Result<(), StepError> {
+        let Some(IntactLog { last, hard_state }) = self.hosts[at].log_held.take() else { return Ok(()) };
         let (_, now) = node.wal.state();
         let forgot = node.wal.last_index() < last
             || (now.term, now.vote) != (hard_state.term, hard_state.vote)
@@ -145,7 +148,7 @@ impl World {
     }
 
     /// An operator asks this member for the next step to replace a member that was given up.
-    pub(super) fn replace(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn replace(&mut self, at: usize) -> Result<(), StepError> {
         let Some(host) = self.hosts.iter().find(|host| host.gave_up && !self.is_replaced(host)) else {
             return Ok(());
         };
@@ -154,16 +157,16 @@ impl World {
         // A lost member must be removed before another one is added (SR-2).
         let lost = self.hosts.iter().find(|host| host.lost);
         let (kind, id, peer_urls) = match self.replacement(host) {
-            _ if lost.is_some() => (Kind::Remove, lost.map_or(0, |host| host.id), Vec::new()),
-            Some(id) => (Kind::Promote, id, Vec::new()),
-            None if crowded => (Kind::Promote, learners[0], Vec::new()),
+            _ if lost.is_some() => (ChangeKind::Remove, lost.map_or(0, |host| host.id), Vec::new()),
+            Some(id) => (ChangeKind::Promote, id, Vec::new()),
+            None if crowded => (ChangeKind::Promote, learners[0], Vec::new()),
             None => {
                 let urls = urls(self.hosts.len());
                 let id = MemberId::at_bootstrap(&urls, &self.now_ms.to_string()).0;
-                (Kind::AddLearner, id, urls)
+                (ChangeKind::AddLearner, id, urls)
             }
         };
-        self.ask_for(at, kind, id, peer_urls)
+        self.request_change(at, kind, id, peer_urls)
     }
 
     /// Returns the member that was added in place of this one, unless it was removed since.
@@ -178,7 +181,7 @@ impl World {
     }
 
     /// Assigns a new member to the place of a member that was given up, if there is one.
-    pub(super) fn take_place(&mut self, id: u64) {
+    pub(super) fn replace_member(&mut self, id: u64) {
         let at = self.hosts.iter().position(|host| host.gave_up && self.replacement(host).is_none());
         if let Some(at) = at {
             self.hosts[at].replaced_by = Some(id);
@@ -186,13 +189,13 @@ impl World {
     }
 
     /// Counts the replaced members at the end. All that were given up must be replaced.
-    pub(super) fn count_replaced(&mut self) -> Result<(), Ended> {
-        let given_up: Vec<bool> =
+    pub(super) fn count_replaced(&mut self) -> Result<(), StepError> {
+        let abandoned: Vec<bool> =
             self.hosts.iter().filter(|host| host.gave_up).map(|host| self.is_replaced(host)).collect();
-        if given_up.contains(&false) {
+        if abandoned.contains(&false) {
             return broken("a member whose log was damaged is not replaced".to_owned());
         }
-        self.stats.logs_replaced += given_up.len() as u64;
+        self.stats.logs_replaced += abandoned.len() as u64;
         Ok(())
     }
 }

@@ -5,13 +5,13 @@
 //! Holds     a crash loses no more than a power failure may lose. The lost operations count as unknown.
 //! Never     looks at a member's answers: the record checks those.
 
-use super::{Ended, World, broken, clients::Want, forced::Known, logs, rot};
+use super::{StepError, World, broken, clients::ExpectedReply, forced::LogBounds, logs, rot};
 use crate::{
-    net::Flight,
-    node::{Node, Turn},
-    swarm::{Action, Founders, Moment},
+    net::InFlight,
+    node::{ApplyRound, Node},
+    swarm::{Action, CrashMoment, InitialSize},
 };
-use cairn_core::boot::{BootConfig, BootError, Start};
+use cairn_core::boot::{BootConfig, BootError, StartMode};
 use cairn_core::replica::Input;
 use cairn_core::replica::message::{MessageKind, PeerMessage};
 use cairn_core::{ClusterId, EntryId, LogIndex, MemberId, Term};
@@ -43,7 +43,7 @@ pub(super) struct Host {
     pub rotten: bool,
     /// The damaged segments of its log, and the facts of the log before the damage, until the next start.
     pub log_rot: Vec<PathBuf>,
-    pub log_held: Option<logs::Held>,
+    pub log_held: Option<logs::IntactLog>,
     /// The log lost the member's promise, so a new member replaces this one. `replaced_by` is set once the new member
     /// is added.
     pub gave_up: bool,
@@ -64,7 +64,7 @@ pub(super) struct Host {
     size_saved: u64,
     next_tick_ms: u64,
     peer_urls: Vec<String>,
-    start: Start,
+    start: StartMode,
 }
 
 /// Returns the input with which a host reports an unsent message to its replica.
@@ -81,7 +81,7 @@ pub(super) fn urls(at: usize) -> Vec<String> {
 }
 
 impl Host {
-    fn new(id: MemberId, peer_urls: Vec<String>, start: Start) -> Host {
+    fn new(id: MemberId, peer_urls: Vec<String>, start: StartMode) -> Host {
         Host {
             vfs: SimVfs::new(),
             id: id.0,
@@ -112,32 +112,32 @@ impl Host {
     /// Makes a host for one of the first members.
     pub fn founder(at: usize, founders: usize) -> Host {
         let others = (0..founders).filter(|other| *other != at).map(urls).collect();
-        Host::new(MemberId::at_bootstrap(&urls(at), TOKEN), urls(at), Start::New { others })
+        Host::new(MemberId::at_bootstrap(&urls(at), TOKEN), urls(at), StartMode::New { others })
     }
 
     /// Returns whether neither store nor log are damaged, and the machine is not lost.
     pub fn is_whole(&self) -> bool {
-        !self.rotten && !self.lost && !rot::is_aside(self) && !logs::has_rotten_log(self)
+        !self.rotten && !self.lost && !rot::is_quarantined(self) && !logs::has_rotten_log(self)
     }
 
     /// Makes the member start like a newly added one without data.
-    pub fn join_again(&mut self, cluster_id: ClusterId) {
-        self.start = Start::Join { member_id: MemberId(self.id), cluster_id };
+    pub fn rejoin(&mut self, cluster_id: ClusterId) {
+        self.start = StartMode::Join { member_id: MemberId(self.id), cluster_id };
     }
 
     /// Makes a host for a member that was added to a running cluster.
     pub fn joining(id: u64, peer_urls: Vec<String>, cluster_id: ClusterId) -> Host {
         let member_id = MemberId(id);
-        Host::new(member_id, peer_urls, Start::Join { member_id, cluster_id })
+        Host::new(member_id, peer_urls, StartMode::Join { member_id, cluster_id })
     }
 }
 
 impl World {
-    pub(super) fn boot(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn boot(&mut self, at: usize) -> Result<(), StepError> {
         if !self.has_store(at)? {
             return Ok(());
         }
-        let known = if self.hosts[at].is_left { self.look_at_log(at) } else { Known::default() };
+        let known = if self.hosts[at].is_left { self.log_bounds(at) } else { LogBounds::default() };
         let host = &mut self.hosts[at];
         host.boots += 1;
         let vfs: Arc<dyn Vfs> = Arc::new(host.vfs.clone());
@@ -162,15 +162,15 @@ impl World {
         let node = booted.map_err(|e| {
             let why = format!("start: {e}");
             match e {
-                BootError::LogDamaged(_) => Ended::LogDamaged(why),
-                e if e.is_of_store() => Ended::Damaged(why),
-                _ => Ended::Failed(why),
+                BootError::LogDamaged(_) => StepError::LogDamaged(why),
+                e if e.is_of_store() => StepError::Damaged(why),
+                _ => StepError::Failed(why),
             }
         })?;
         self.check_held(at, &node)?;
         self.check_forced(at, &node, known)?;
         let (last, known) = (node.wal.last_index(), self.log.len() as u64);
-        if self.founders == Founders::Of(1) && last < known {
+        if self.founders == InitialSize::Of(1) && last < known {
             return broken(format!("the log ends at {last}, but {known} entries were applied"));
         }
         let (size, saved) = (node.db.size(), self.hosts[at].size_saved);
@@ -239,7 +239,7 @@ impl World {
     }
 
     /// Crashes the member if it is in the chosen state.
-    fn crash_at(&mut self, at: usize, moment: Moment) -> bool {
+    fn crash_at(&mut self, at: usize, moment: CrashMoment) -> bool {
         let now = self.moment == Some(moment);
         if now {
             self.moment = None;
@@ -251,7 +251,7 @@ impl World {
     }
 
     /// Checks that the size has not fallen. Only a defragmentation (QU-5) or a new store lowers it.
-    fn check_size(&mut self, at: usize) -> Result<(), Ended> {
+    fn check_size(&mut self, at: usize) -> Result<(), StepError> {
         let size = self.node(at).db.size();
         let before = std::mem::replace(&mut self.hosts[at].size, size);
         if size < before { broken(format!("the size fell from {before} to {size}")) } else { Ok(()) }
@@ -280,25 +280,25 @@ impl World {
             _ => return,
         };
         self.note(format_args!("member {at} is told: {action:?}"));
-        self.node(at).tell(input);
+        self.node(at).push_input(input);
     }
 
     // ---- the threads ----
 
-    pub(super) fn replica(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn replica(&mut self, at: usize) -> Result<(), StepError> {
         let now_ms = self.clock(at);
         let host = &mut self.hosts[at];
         let tick = now_ms >= host.next_tick_ms;
         if tick {
             host.next_tick_ms = now_ms + TICK_MS;
-            if self.is_told_of_its_removal(at) {
+            if self.learns_of_its_removal(at) {
                 self.end_removed(at);
                 return Ok(());
             }
         }
         let end = |node: &Node| (node.wal.last_index(), node.wal.term(node.wal.last_index()));
         let (last, term) = end(self.node(at));
-        let turned = self.node(at).replica_turn(now_ms, tick);
+        let turned = self.node(at).step_replica(now_ms, tick);
         self.send(at);
         turned?;
         self.stats.truncations += u64::from(self.node(at).wal.term(last) != term);
@@ -307,8 +307,8 @@ impl World {
             return Ok(());
         }
         self.see_leader(at)?;
-        for (op, refusal) in std::mem::take(&mut self.node(at).refused) {
-            self.note(format_args!("op {op} refused: {refusal}"));
+        for (op, error) in std::mem::take(&mut self.node(at).refused) {
+            self.note(format_args!("op {op} refused: {error}"));
             self.ops.remove(&op);
             self.stats.refused += 1;
         }
@@ -323,49 +323,49 @@ impl World {
 
     fn send(&mut self, from: usize) {
         for message in std::mem::take(&mut self.node(from).outbox) {
-            let Some(to) = self.place_of(message.to) else { continue };
-            if let Some(message) = self.network.send(&mut self.rng, Flight { from, to, message }) {
-                self.node(from).tell(not_sent(message));
+            let Some(to) = self.index_of(message.to) else { continue };
+            if let Some(message) = self.network.send(&mut self.rng, InFlight { from, to, message }) {
+                self.node(from).push_input(not_sent(message));
             }
         }
     }
 
     /// Returns the place of the running member with this id.
-    pub(super) fn place_of(&self, id: u64) -> Option<usize> {
+    pub(super) fn index_of(&self, id: u64) -> Option<usize> {
         self.hosts.iter().position(|host| host.node.as_ref().is_some_and(|node| node.id == id))
     }
 
     /// Delivers some messages. Members refuse messages from a removed member (CL-5).
     pub(super) fn deliver(&mut self) {
         for _ in 0..[1, 1, 4, 16][self.rng.index(4)] {
-            let Some(Flight { to, message, .. }) = self.network.next(&mut self.rng) else { return };
+            let Some(InFlight { to, message, .. }) = self.network.next(&mut self.rng) else { return };
             let takes = |node: &&mut Node| !node.state.cluster().members.is_removed(message.from);
             if let Some(node) = self.hosts[to].node.as_mut().filter(takes) {
-                node.tell(Input::Received(Box::new(message)));
+                node.push_input(Input::Received(Box::new(message)));
                 self.stats.delivered += 1;
             }
         }
     }
 
-    pub(super) fn sync(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn sync(&mut self, at: usize) -> Result<(), StepError> {
         let room = self.node(at).sync()?;
         if !room {
             self.note(format_args!("member {at}: no room for the log"));
         }
         let node = self.node(at);
         if node.wal.durable().last_index > node.state.last_applied().index.0 {
-            self.crash_at(at, Moment::DurableNotApplied);
+            self.crash_at(at, CrashMoment::DurableNotApplied);
         }
         Ok(())
     }
 
-    pub(super) fn state_turn(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn step_state(&mut self, at: usize) -> Result<(), StepError> {
         let max = [1, 3, 1000][self.rng.index(3)];
         let now_ms = self.clock(at);
         let (led, applied) = (self.node(at).leads, self.node(at).state.last_applied().index.0);
         let was_removed = self.node(at).has_applied_its_removal();
-        let turn = self.node(at).state_turn(now_ms, max)?;
-        let Turn { entries, outcome, reads, ops } = turn;
+        let turn = self.node(at).step_state(now_ms, max)?;
+        let ApplyRound { entries, outcome, reads, ops } = turn;
         let index_of: BTreeMap<_, _> = ops.into_iter().map(|(index, op)| (op, index)).collect();
         let mut revisions = Vec::new();
         for committed in entries {
@@ -376,20 +376,20 @@ impl World {
         self.check_events(&outcome.events, &revisions)?;
         self.node(at).db.raise_size();
         self.check_size(at)?;
-        if !outcome.answers.is_empty() && self.crash_at(at, Moment::AppliedNotAnswered) {
+        if !outcome.answers.is_empty() && self.crash_at(at, CrashMoment::AppliedNotAnswered) {
             return Ok(());
         }
         for (op, result) in outcome.answers {
             if op != 0 {
-                self.take_answer(at, op, index_of[&op], result)?;
+                self.take_response(at, op, index_of[&op], result)?;
             }
         }
         for op in reads {
             let Some(op) = self.ops.remove(&op) else { continue };
             match op.want {
-                Want::Write => {}
-                Want::Range(range) => self.read_now(at, &range, op.after_revision)?,
-                Want::KeepAlive(id) => self.renew(at, id, op.began_ms)?,
+                ExpectedReply::Write => {}
+                ExpectedReply::Range(range) => self.read_now(at, &range, op.after_revision)?,
+                ExpectedReply::KeepAlive(id) => self.renew(at, id, op.began_ms)?,
             }
         }
         if self.crashes_at_removal && self.faults && !was_removed && self.node(at).has_applied_its_removal() {
@@ -400,7 +400,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn checkpoint(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn checkpoint(&mut self, at: usize) -> Result<(), StepError> {
         let bytes = [1, 4 << 10, u64::MAX][self.rng.index(3)];
         let confirm = self.rng.one_in(3);
         let (kept, hold) = (self.swarm.log_kept, self.held_by_transfers(at));
@@ -411,23 +411,23 @@ impl World {
         if done {
             self.hosts[at].size_saved = self.hosts[at].size;
         } else if self.node(at).is_in_checkpoint() {
-            self.crash_at(at, Moment::InCheckpoint);
+            self.crash_at(at, CrashMoment::InCheckpoint);
         }
         Ok(())
     }
 
-    pub(super) fn purge(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn purge(&mut self, at: usize) -> Result<(), StepError> {
         let entries = [1, 10, 1000][self.rng.index(3)];
         let progress = self.node(at).purge(entries, false)?;
         self.stats.purges += u64::from(matches!(progress, PurgeProgress::Done(_)));
         self.note(format_args!("member {at}: purge: {progress:?}"));
         if matches!(progress, PurgeProgress::More | PurgeProgress::AwaitsCheckpoint) {
-            self.crash_at(at, Moment::InCompaction);
+            self.crash_at(at, CrashMoment::InCompaction);
         }
         Ok(())
     }
 
-    pub(super) fn defragment(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn defragment(&mut self, at: usize) -> Result<(), StepError> {
         let (kept, hold) = (self.swarm.log_kept, self.held_by_transfers(at));
         self.node(at).defragment(kept, hold)?;
         let size = self.node(at).db.size();

@@ -33,24 +33,26 @@ mod watch;
 
 use crate::{
     digest::Digest,
-    model::{Model, Outcome},
+    model::{Model, ModelOutcome},
     net::Network,
-    node::{Node, OpId, Sabotage},
+    node::{HostMutant, Node, OpId},
     shrink,
     stats::Stats,
-    swarm::{Action, Founders, Moment, Swarm},
+    swarm::{Action, CrashMoment, InitialSize, Swarm},
     traffic::Traffic,
 };
-use cairn_core::{ClusterId, Command, MemberId, Refusal, boot::draw, replica::log::LogEntry, state::Applied};
+use cairn_core::{
+    ClusterId, Command, MemberId, RpcError, boot::draw, replica::log::LogEntry, state::ApplyResult,
+};
 use cairn_engine::sim::{Fault, SplitMix};
 use cairn_proto::etcdserverpb as pb;
-use clients::Op;
+use clients::ClientOp;
 use members::Host;
 pub(crate) use members::not_sent;
 pub(crate) use raft::digest as digest_of;
-use raft::{INSPECTED_MAX, Record};
-use record::{Entry, Lead, LeaseLife};
-use snapshots::{Late, Transfer};
+use raft::{INSPECTED_MAX, RaftHistory};
+use record::{AppliedEntry, LeaderTenure, LeaseLife};
+use snapshots::{LateSnapshot, SnapshotTransfer};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Write as _},
@@ -61,7 +63,7 @@ use watch::WatchClient;
 #[derive(Clone, Debug)]
 pub struct Violation {
     pub seed: u64,
-    pub founders: Founders,
+    pub founders: InitialSize,
     pub step: u64,
     /// The steps of the run, if it left out some.
     pub taken: Option<Vec<u64>>,
@@ -74,9 +76,9 @@ impl fmt::Display for Violation {
         writeln!(f, "seed {seed} step {step}: {what}")?;
         write!(f, "repeat with: cargo run -p cairn-sim -- ")?;
         match founders {
-            Founders::Of(members) => write!(f, "--members {members} ")?,
-            Founders::LostButOne => write!(f, "--forced ")?,
-            Founders::Drawn => {}
+            InitialSize::Of(members) => write!(f, "--members {members} ")?,
+            InitialSize::LostButOne => write!(f, "--forced ")?,
+            InitialSize::Drawn => {}
         }
         write!(f, "--seed {seed} ")?;
         if let Some(taken) = taken {
@@ -89,7 +91,7 @@ impl fmt::Display for Violation {
 impl std::error::Error for Violation {}
 
 /// Why a step ended early.
-enum Ended {
+enum StepError {
     /// A member failed, for example at a failed write. It must be restarted.
     Failed(String),
     /// A member did not start because its store is damaged.
@@ -99,33 +101,33 @@ enum Ended {
     Broken(String),
 }
 
-impl From<String> for Ended {
-    fn from(why: String) -> Ended {
-        Ended::Failed(why)
+impl From<String> for StepError {
+    fn from(reason: String) -> StepError {
+        StepError::Failed(reason)
     }
 }
 
-impl From<cairn_engine::Error> for Ended {
-    fn from(error: cairn_engine::Error) -> Ended {
-        Ended::Failed(error.to_string())
+impl From<cairn_engine::Error> for StepError {
+    fn from(error: cairn_engine::Error) -> StepError {
+        StepError::Failed(error.to_string())
     }
 }
 
-fn broken<T>(what: String) -> Result<T, Ended> {
-    Err(Ended::Broken(what))
+fn broken<T>(what: String) -> Result<T, StepError> {
+    Err(StepError::Broken(what))
 }
 
 /// An answer with ranges that are not read yet: its member, the answer, and the expected result.
-struct Unread {
+struct UnreadResponse {
     at: usize,
-    got: Result<Applied, Refusal>,
-    expected: Outcome,
+    got: Result<ApplyResult, RpcError>,
+    expected: ModelOutcome,
 }
 
 /// See the module.
 pub struct World {
     seed: u64,
-    founders: Founders,
+    founders: InitialSize,
     /// The random numbers of this step alone. A run can leave out steps, and the others stay the same.
     rng: SplitMix,
     step: u64,
@@ -138,11 +140,11 @@ pub struct World {
     now_ms: u64,
     hosts: Vec<Host>,
     network: Network,
-    transfers: Vec<Transfer>,
-    late: Option<Late>,
+    transfers: Vec<SnapshotTransfer>,
+    late: Option<LateSnapshot>,
     model: Model,
     /// Every applied entry, from index 1.
-    log: Vec<Entry>,
+    log: Vec<AppliedEntry>,
     /// The same entries with their data. They are kept only in runs that lose members together with entries that only
     /// those members had.
     entries: Vec<LogEntry>,
@@ -151,14 +153,14 @@ pub struct World {
     promised: u64,
     /// The ids of the requests in the log.
     ids: BTreeSet<u64>,
-    ops: BTreeMap<OpId, Op>,
+    ops: BTreeMap<OpId, ClientOp>,
     next_op: OpId,
-    unread: Vec<Unread>,
+    unread: Vec<UnreadResponse>,
     acked_index: u64,
     seen_revision: i64,
     leases: BTreeMap<i64, LeaseLife>,
     /// The member that became the leader most recently.
-    lead: Option<Lead>,
+    lead: Option<LeaderTenure>,
     /// Since this time, only a leader can delay the end of a lease.
     quiet_since_ms: u64,
     /// The entry that ended the newest lease of each id.
@@ -166,7 +168,7 @@ pub struct World {
     watch_clients: Vec<WatchClient>,
     hashes: BTreeMap<(i64, i64), u32>,
     cluster_id: ClusterId,
-    raft: Record,
+    raft: RaftHistory,
     /// The newest requested change of the membership, and removals that may still be applied.
     changing: Option<OpId>,
     removals: BTreeSet<OpId>,
@@ -178,8 +180,8 @@ pub struct World {
     /// Whether faults may happen.
     faults: bool,
     /// The next crash happens when a member is in this state.
-    moment: Option<Moment>,
-    sabotage: Option<Sabotage>,
+    moment: Option<CrashMoment>,
+    sabotage: Option<HostMutant>,
     pub stats: Stats,
 }
 
@@ -188,7 +190,7 @@ fn alarm_command(action: pb::alarm_request::AlarmAction, member_id: u64, alarm: 
 }
 
 impl World {
-    pub fn new(seed: u64, founders: Founders, trace: bool) -> World {
+    pub fn new(seed: u64, founders: InitialSize, trace: bool) -> World {
         let mut rng = SplitMix::new(seed);
         let swarm = Swarm::draw(&mut rng, founders);
         let traffic = Traffic { keys: swarm.keys, value_bytes: swarm.value_bytes };
@@ -229,7 +231,7 @@ impl World {
             watch_clients: (0..ids.len()).map(|_| WatchClient::default()).collect(),
             hashes: BTreeMap::new(),
             cluster_id: ClusterId::of_initial(&ids),
-            raft: Record::default(),
+            raft: RaftHistory::default(),
             changing: None,
             removals: BTreeSet::new(),
             changed: 0,
@@ -243,7 +245,7 @@ impl World {
     }
 
     /// Makes a run with a planted mistake, which the checks must find.
-    pub fn sabotaged(seed: u64, founders: Founders, sabotage: Sabotage) -> World {
+    pub fn sabotaged(seed: u64, founders: InitialSize, sabotage: HostMutant) -> World {
         World { sabotage: Some(sabotage), ..World::new(seed, founders, false) }
     }
 
@@ -363,34 +365,34 @@ impl World {
     }
 
     /// Handles the end of a step. Restarts a failed member, as a supervisor would.
-    fn settle(&mut self, at: usize, done: Result<(), Ended>) -> Result<(), Violation> {
+    fn settle(&mut self, at: usize, done: Result<(), StepError>) -> Result<(), Violation> {
         if let Some(node) = &mut self.hosts[at].node
             && let Some(what) = node.accused.pop()
         {
             return Err(self.violation(format!("member {at}: {what}")));
         }
-        let damaged = matches!(done, Err(Ended::Damaged(_)));
+        let damaged = matches!(done, Err(StepError::Damaged(_)));
         match done {
             Ok(()) => Ok(()),
-            Err(Ended::Broken(what)) => Err(self.violation(format!("member {at}: {what}"))),
-            Err(Ended::LogDamaged(why)) if logs::has_rotten_log(&self.hosts[at]) => {
+            Err(StepError::Broken(what)) => Err(self.violation(format!("member {at}: {what}"))),
+            Err(StepError::LogDamaged(reason)) if logs::has_rotten_log(&self.hosts[at]) => {
                 self.stats.failures += 1;
-                self.note(format_args!("member {at} failed: {why}"));
+                self.note(format_args!("member {at} failed: {reason}"));
                 self.crash(at);
                 self.give_up(at);
                 Ok(())
             }
-            Err(Ended::Failed(why) | Ended::Damaged(why) | Ended::LogDamaged(why)) => {
-                let found = self.finds_rot(at, damaged, &why);
+            Err(StepError::Failed(reason) | StepError::Damaged(reason) | StepError::LogDamaged(reason)) => {
+                let found = self.finds_rot(at, damaged, &reason);
                 let host = &self.hosts[at];
                 if !host.faulty && !host.vfs.fault_fired() && !found {
-                    return Err(self.violation(format!("member {at} failed without a fault: {why}")));
+                    return Err(self.violation(format!("member {at} failed without a fault: {reason}")));
                 }
                 self.stats.failures += 1;
-                self.note(format_args!("member {at} failed: {why}"));
+                self.note(format_args!("member {at} failed: {reason}"));
                 self.crash(at);
                 if found {
-                    self.set_aside(at);
+                    self.quarantine(at);
                 }
                 Ok(())
             }
@@ -398,7 +400,7 @@ impl World {
     }
 
     /// Runs an action for the member `at`, or for the network or the clients as a whole.
-    fn act(&mut self, at: usize, action: Action) -> Result<(), Ended> {
+    fn act(&mut self, at: usize, action: Action) -> Result<(), StepError> {
         match action {
             Action::Time => {
                 let times = &self.swarm.times_ms;
@@ -421,13 +423,13 @@ impl World {
             Action::Read => self.read(at),
             Action::Replica => self.replica(at),
             Action::Sync => self.sync(at),
-            Action::State => self.state_turn(at),
+            Action::State => self.step_state(at),
             Action::Checkpoint => self.checkpoint(at),
             Action::Purge => self.purge(at),
             Action::Watch => self.watch(at),
             Action::Drain => self.drain(at),
             Action::CatchUp => Ok(self.node(at).catch_up().map(drop)?),
-            Action::Answer => self.answer(),
+            Action::Answer => self.finish_deferred_read(),
             Action::KeepAlive => self.keep_alive(at),
             Action::Hash => self.hash(at),
             Action::Deliver => {
@@ -448,7 +450,7 @@ impl World {
                 Ok(())
             }
             Action::CrashAt => {
-                self.moment = Some(Moment::ALL[self.rng.index(Moment::ALL.len())]);
+                self.moment = Some(CrashMoment::ALL[self.rng.index(CrashMoment::ALL.len())]);
                 Ok(())
             }
             Action::Defragment => self.defragment(at),

@@ -8,8 +8,8 @@
 //!           4. applied entries are durable at a majority of the voters.
 //! Never     asks a replica: it reads the logs.
 
-use super::{Ended, World, broken};
-use cairn_core::replica::log::Log;
+use super::{StepError, World, broken};
+use cairn_core::replica::log::RaftLog;
 use std::collections::BTreeMap;
 
 /// The most entries of a log in one inspection.
@@ -17,7 +17,7 @@ pub(super) const INSPECTED_MAX: u64 = 40;
 
 /// What the checks have seen so far.
 #[derive(Default)]
-pub(super) struct Record {
+pub(super) struct RaftHistory {
     /// The leader of each term.
     leaders: BTreeMap<u64, usize>,
     /// By index and term: the term of the previous entry, and the digest of this one.
@@ -31,7 +31,7 @@ pub(crate) fn digest(term: u64, data: &[u8]) -> u64 {
 }
 
 impl World {
-    pub(super) fn see_leader(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn see_leader(&mut self, at: usize) -> Result<(), StepError> {
         let leadership = self.node(at).leadership;
         if !leadership.leads {
             return Ok(());
@@ -56,7 +56,7 @@ impl World {
 
     /// Checks that an entry is durable at a majority when it is applied for the first time. The majority may be of
     /// the current voters, or of the previous ones.
-    pub(super) fn check_majority(&self, index: u64, term: u64) -> Result<(), Ended> {
+    pub(super) fn check_majority(&self, index: u64, term: u64) -> Result<(), StepError> {
         let has = |id: &&u64| {
             let Some(host) = self.hosts.iter().find(|host| host.id == **id) else { return false };
             match &host.node {
@@ -77,14 +77,14 @@ impl World {
     }
 
     /// Compares the newest entries of a log with all earlier inspections.
-    pub(super) fn inspect(&mut self, at: usize, entries_max: u64) -> Result<(), Ended> {
+    pub(super) fn inspect(&mut self, at: usize, entries_max: u64) -> Result<(), StepError> {
         let wal = self.node(at).wal.clone();
         let (first, last) = (wal.first_index(), wal.last_index());
         let from = first.max((last + 1).saturating_sub(entries_max));
         let mut before = wal.term(from - 1);
         let mut next = from;
         while next <= last {
-            let read = Log::entries(&*wal, next, last + 1, usize::MAX).map_err(|e| e.to_string())?;
+            let read = RaftLog::entries(&*wal, next, last + 1, usize::MAX).map_err(|e| e.to_string())?;
             for entry in read {
                 let found = (before.unwrap_or_default(), digest(entry.term, &entry.data));
                 // The log may no longer know the term of the entry before its first one.

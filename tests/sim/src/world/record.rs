@@ -5,8 +5,8 @@
 //! Holds     see [`super::World`].
 //! Never     drives a member.
 
-use super::{Ended, World, broken, raft};
-use crate::{digest, model::Outcome, node, users};
+use super::{StepError, World, broken, raft};
+use crate::{digest, model::ModelOutcome, node, users};
 use cairn_core::{
     Command,
     replica::{
@@ -19,11 +19,11 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use std::sync::Arc;
 
 /// An entry of the log, from its first application.
-pub(super) struct Entry {
+pub(super) struct AppliedEntry {
     pub term: u64,
     digest: u64,
     /// The result that its proposer must get.
-    pub outcome: Option<Outcome>,
+    pub outcome: Option<ModelOutcome>,
     /// The revision that the entry made.
     made: Option<i64>,
 }
@@ -40,12 +40,12 @@ pub(super) struct LeaseLife {
 
 /// The leader, according to its applied entries, and the time since when it leads.
 #[derive(Clone, Copy)]
-pub(super) struct Lead {
+pub(super) struct LeaderTenure {
     at: usize,
     since_ms: u64,
 }
 
-impl Entry {
+impl AppliedEntry {
     /// Returns whether this is the same entry.
     pub fn is(&self, entry: &LogEntry) -> bool {
         (self.term, self.digest) == (entry.term, raft::digest(entry.term, &entry.data))
@@ -54,7 +54,7 @@ impl Entry {
 
 impl World {
     /// Follows an applied entry, for the first time or again after a crash. Returns the revision that it made.
-    pub(super) fn take_entry(&mut self, entry: LogEntry) -> Result<Option<i64>, Ended> {
+    pub(super) fn take_entry(&mut self, entry: LogEntry) -> Result<Option<i64>, StepError> {
         let before = self.log.len() as u64;
         if let Some(known) = self.log.get(entry.index as usize - 1) {
             if !known.is(&entry) {
@@ -70,7 +70,7 @@ impl World {
         let revision = self.model.revision();
         let mut outcome = None;
         if entry.kind == EntryKind::ConfChangeV2 {
-            let change = ConfChange::decode(&entry.data).map_err(|e| Ended::Broken(e.to_string()))?;
+            let change = ConfChange::decode(&entry.data).map_err(|e| StepError::Broken(e.to_string()))?;
             if change.request_id != 0 && !self.ids.insert(change.request_id) {
                 return broken(format!("change {} is in the log twice", change.request_id));
             }
@@ -88,20 +88,22 @@ impl World {
                 return broken(format!("request {id} is in the log twice"));
             }
             let decoded = Command::decode_by(entry.data.clone());
-            let (command, by) = decoded.map_err(|e| Ended::Broken(e.to_string()))?;
+            let (command, by) = decoded.map_err(|e| StepError::Broken(e.to_string()))?;
             let expected = self.model.apply(entry.index, by.as_ref(), &command);
-            let number = digest::of(|digest| expected.digest(digest));
+            let number = digest::compute(|digest| expected.digest(digest));
             self.note_long(number, format_args!("entry {} of request {id} -> {expected:?}", entry.index));
             self.follow_lease(entry.index, &command, &expected)?;
             match (&command, &expected) {
-                (Command::Compact(_), Outcome::Revision(_)) => self.stats.compactions += 1,
+                (Command::Compact(_), ModelOutcome::Revision(_)) => self.stats.compactions += 1,
                 (Command::Alarm(r), _) if r.action == pb::alarm_request::AlarmAction::Activate as i32 => {
                     self.stats.alarms += 1;
                 }
                 (Command::NoRoom { .. }, _) => self.stats.alarms += 1,
-                (Command::Auth(_), Outcome::Revision(_)) => self.stats.users_changed += 1,
-                (_, Outcome::Refused(text)) if users::is_of_rights(text) => self.stats.without_rights += 1,
-                (_, Outcome::Refused(text))
+                (Command::Auth(_), ModelOutcome::Revision(_)) => self.stats.users_changed += 1,
+                (_, ModelOutcome::Refused(text)) if users::is_of_rights(text) => {
+                    self.stats.without_rights += 1
+                }
+                (_, ModelOutcome::Refused(text))
                     if [errors::NO_SPACE.text, errors::CORRUPT.text].contains(text) =>
                 {
                     self.stats.forbidden += 1;
@@ -112,7 +114,7 @@ impl World {
         }
         let made = (self.model.revision() > revision).then(|| self.model.revision());
         let digest = raft::digest(entry.term, &entry.data);
-        self.log.push(Entry { term: entry.term, digest, outcome, made });
+        self.log.push(AppliedEntry { term: entry.term, digest, outcome, made });
         if self.swarm.lost_at.is_some() {
             self.entries.push(entry);
         }
@@ -120,18 +122,23 @@ impl World {
     }
 
     /// Checks that a lease had its full time before a member ended it (LEASE-6, R21 of cases.tsv).
-    fn follow_lease(&mut self, index: u64, command: &Command, outcome: &Outcome) -> Result<(), Ended> {
+    fn follow_lease(
+        &mut self,
+        index: u64,
+        command: &Command,
+        outcome: &ModelOutcome,
+    ) -> Result<(), StepError> {
         match (command, outcome) {
-            (Command::LeaseGrant(r), Outcome::Grant { .. }) => {
+            (Command::LeaseGrant(r), ModelOutcome::Grant { .. }) => {
                 self.ended_leases.remove(&r.id);
                 let (renewed_ms, counted_ms) = (self.now_ms, self.now_ms);
                 self.leases.insert(r.id, LeaseLife { ttl_s: r.ttl, renewed_ms, index, counted_ms });
             }
-            (Command::LeaseRevoke(r), Outcome::Revision(_)) => {
+            (Command::LeaseRevoke(r), ModelOutcome::Revision(_)) => {
                 self.leases.remove(&r.id);
                 self.ended_leases.insert(r.id, index);
             }
-            (Command::LeaseEnd { id, .. }, Outcome::Revision(_)) => {
+            (Command::LeaseEnd { id, .. }, ModelOutcome::Revision(_)) => {
                 let life = self.leases.remove(id).expect("the model knew it");
                 self.ended_leases.insert(*id, index);
                 // The leaders' clocks measure its time.
@@ -165,7 +172,7 @@ impl World {
     /// Returns when a lease is due if its leader gives it exactly its TTL, the start of that time, and the speed of
     /// the leader's clock. Returns `None` without a leader.
     pub(super) fn due(&self, life: &LeaseLife) -> Option<(u64, u64, u64)> {
-        let Lead { at, since_ms } = self.lead?;
+        let LeaderTenure { at, since_ms } = self.lead?;
         let host = &self.hosts[at];
         host.node.as_ref().filter(|node| node.leads)?;
         let begun_ms = life.counted_ms.max(since_ms);
@@ -178,7 +185,7 @@ impl World {
             return;
         }
         if !led {
-            self.lead = Some(Lead { at, since_ms: self.now_ms });
+            self.lead = Some(LeaderTenure { at, since_ms: self.now_ms });
         }
         let applied = self.node(at).state.last_applied().index.0;
         for life in self.leases.values_mut() {
@@ -192,7 +199,7 @@ impl World {
         &self,
         events: &[Arc<RevisionEvents>],
         revisions: &[i64],
-    ) -> Result<(), Ended> {
+    ) -> Result<(), StepError> {
         let mains: Vec<i64> = events.iter().map(|e| e.main).collect();
         if mains != revisions {
             return broken(format!("revisions {mains:?} in place of {revisions:?}"));
@@ -212,7 +219,7 @@ impl World {
     }
 
     /// Checks that users, roles, permissions and the auth revision follow from the log alone (R03 of cases.tsv).
-    pub(super) fn check_users(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn check_users(&mut self, at: usize) -> Result<(), StepError> {
         let node = self.node(at);
         let applied = node.state.last_applied().index.0;
         let held = users::held(node)?;
@@ -223,11 +230,11 @@ impl World {
 
     /// Checks that the hash of a revision depends only on the stored data. It must be the same at every member, after
     /// every crash, checkpoint and purge.
-    pub(super) fn hash(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn hash(&mut self, at: usize) -> Result<(), StepError> {
         let reader = self.node(at).reader.clone();
         let done = match reader.hash_kv(0) {
             Ok(done) => done,
-            Err(error) => return Err(Ended::Failed(error.to_string())),
+            Err(error) => return Err(StepError::Failed(error.to_string())),
         };
         self.check_users(at)?;
         self.stats.hashes += 1;

@@ -9,14 +9,14 @@
 //!           3. found damage and unread damage are both counted, so the counts show how much a run has tested.
 //! Never     decides whether a peer's store fits: the core does.
 
-use super::{Ended, World, broken, members::DIR, members::Host, members::WAL_DIR};
-use crate::node::Sabotage;
-use cairn_core::repair::{Fit, KnownLog};
+use super::{StepError, World, broken, members::DIR, members::Host, members::WAL_DIR};
+use crate::node::HostMutant;
+use cairn_core::repair::{KnownLog, StoreFit};
 use cairn_core::{LogIndex, Term, repair};
 use cairn_engine::{
     Error, InstallId,
     io::{Budget, Vfs as _},
-    snapshot::Receiver,
+    snapshot::SnapshotReceiver,
 };
 use std::{
     path::{Path, PathBuf},
@@ -55,7 +55,7 @@ impl World {
     }
 
     /// A member checks its whole store for damage.
-    pub(super) fn scrub(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn scrub(&mut self, at: usize) -> Result<(), StepError> {
         self.node(at).scrub()?;
         if std::mem::take(&mut self.hosts[at].rotten) {
             self.stats.rot_unmet += 1;
@@ -65,23 +65,23 @@ impl World {
     }
 
     /// Returns whether a member failed because it read damaged data.
-    pub(super) fn finds_rot(&self, at: usize, at_start: bool, why: &str) -> bool {
+    pub(super) fn finds_rot(&self, at: usize, at_start: bool, reason: &str) -> bool {
         let named = format!("{} is damaged", repair::store_file(Path::new(DIR)).display());
-        self.hosts[at].rotten && (at_start || why.contains(&named))
+        self.hosts[at].rotten && (at_start || reason.contains(&named))
     }
 
-    pub(super) fn set_aside(&mut self, at: usize) {
+    pub(super) fn quarantine(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         host.rotten = false;
-        repair::set_aside(&host.vfs, Path::new(DIR)).expect("no fault is armed after a crash");
+        repair::quarantine(&host.vfs, Path::new(DIR)).expect("no fault is armed after a crash");
         self.forget_size(at);
         self.stats.rot_found += 1;
         self.note(format_args!("member {at} sets its store aside"));
     }
 
     /// Returns whether the member can start. If its store was set aside, it first asks a peer for another one.
-    pub(super) fn has_store(&mut self, at: usize) -> Result<bool, Ended> {
-        if !is_aside(&self.hosts[at]) {
+    pub(super) fn has_store(&mut self, at: usize) -> Result<bool, StepError> {
+        if !is_quarantined(&self.hosts[at]) {
             return Ok(true);
         }
         let runs = |from: &usize| *from != at && self.hosts[*from].node.is_some() && !self.is_paused(*from);
@@ -97,7 +97,7 @@ impl World {
         let received = receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?;
         let (index, term) = (received.meta().applied_index, received.meta().applied_term);
         match known.fit_store(LogIndex(index), Term(term), InstallId(self.rng.next_u64())) {
-            Fit::Install(install) => {
+            StoreFit::Install(install) => {
                 let cut = self.faults && self.rng.one_in(4);
                 if cut {
                     self.arm(at);
@@ -105,31 +105,31 @@ impl World {
                 received.install(&repair::store_file(Path::new(DIR)), install)?;
                 self.stats.repaired += 1;
                 self.note(format_args!("member {at} has the store of {from} as of {index}"));
-                if self.sabotage == Some(Sabotage::RepairedWithoutItsLog) {
+                if self.sabotage == Some(HostMutant::RepairedWithoutItsLog) {
                     self.forget_log(at);
                 }
                 Ok(true)
             }
-            Fit::TooOld { wanted } => {
+            StoreFit::TooOld { wanted } => {
                 self.note(format_args!("the store of {from} ends at {index}, before {wanted}"));
-                let (kept, hold) = (self.swarm.log_kept, self.held_by_transfers(from));
+                let (retained, hold) = (self.swarm.log_kept, self.held_by_transfers(from));
                 // If the disk of the peer failed, that member notices this at its next own step.
-                drop(self.node(from).checkpoint(Budget::UNBOUNDED, false, kept, hold));
+                drop(self.node(from).checkpoint(Budget::UNBOUNDED, false, retained, hold));
                 Ok(false)
             }
-            Fit::Foreign => broken(format!("the store of {from} is of another history")),
+            StoreFit::Foreign => broken(format!("the store of {from} is of another history")),
         }
     }
 
     /// Copies the newest checkpoint of `from` next to the place of the store of `at`. Returns an error if `from`
     /// cannot provide one.
-    fn copy(&mut self, from: usize, at: usize) -> Result<Result<Receiver, Error>, Ended> {
+    fn copy(&mut self, from: usize, at: usize) -> Result<Result<SnapshotReceiver, Error>, StepError> {
         let options = self.swarm.options(Arc::new(self.hosts[at].vfs.clone()));
         let snapshot = match self.node(from).db.snapshot() {
             Ok(snapshot) => snapshot,
             Err(error) => return Ok(Err(error)),
         };
-        let mut receiver = Receiver::new(&PathBuf::from(DIR).join("incoming.tmp"), options)?;
+        let mut receiver = SnapshotReceiver::new(&PathBuf::from(DIR).join("incoming.tmp"), options)?;
         let mut stream = snapshot.resume(receiver.position());
         loop {
             match stream.next() {
@@ -148,11 +148,11 @@ impl World {
         names.iter().chain([&repair::store_file(Path::new(DIR))]).for_each(|name| {
             vfs.remove(name).expect("no fault is armed");
         });
-        self.hosts[at].join_again(self.cluster_id);
+        self.hosts[at].rejoin(self.cluster_id);
     }
 }
 
 /// Returns whether the store was set aside and not replaced yet.
-pub(super) fn is_aside(host: &Host) -> bool {
-    repair::is_aside(&host.vfs, Path::new(DIR)).expect("names are in memory")
+pub(super) fn is_quarantined(host: &Host) -> bool {
+    repair::is_quarantined(&host.vfs, Path::new(DIR)).expect("names are in memory")
 }

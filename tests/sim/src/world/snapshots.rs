@@ -7,29 +7,29 @@
 //!           3. a snapshot may arrive again later, when its receiver already has more.
 //! Never     decides whether a snapshot is needed or installed: the replicas do.
 
-use super::{Ended, World, members::DIR};
+use super::{StepError, World, members::DIR};
 use cairn_core::replica::Input;
 use cairn_engine::{
     Error, InstallId,
     sim::Fault,
-    snapshot::{Receiver, Snapshot},
+    snapshot::{Snapshot, SnapshotReceiver},
 };
 use std::{path::PathBuf, sync::Arc};
 
 /// The size of a snapshot's frames. They are small, so a transfer takes many steps.
 const FRAME_BYTES: u64 = 16 << 10;
 
-pub(super) struct Transfer {
+pub(super) struct SnapshotTransfer {
     from: usize,
     to: usize,
     /// The id of the receiver.
     peer: u64,
     snapshot: Snapshot,
-    receiver: Receiver,
+    receiver: SnapshotReceiver,
 }
 
 /// A whole snapshot that arrives again later.
-pub(super) struct Late {
+pub(super) struct LateSnapshot {
     to: usize,
     /// The index of its last entry.
     index: u64,
@@ -37,44 +37,44 @@ pub(super) struct Late {
 }
 
 /// The result of receiving some pieces.
-enum Piece {
+enum ReceiveProgress {
     More,
     Whole,
     Failed(Error),
 }
 
-impl Transfer {
-    fn piece(&mut self, pieces: u64) -> Piece {
+impl SnapshotTransfer {
+    fn piece(&mut self, pieces: u64) -> ReceiveProgress {
         self.receiver.broken_off();
         let mut stream = self.snapshot.resume(self.receiver.position());
         // The first piece identifies the transfer that the others belong to.
         for _ in 0..=pieces {
             match stream.next() {
-                Ok(None) => return Piece::Whole,
+                Ok(None) => return ReceiveProgress::Whole,
                 Ok(Some(bytes)) => {
                     if let Err(error) = self.receiver.push(bytes) {
-                        return Piece::Failed(error);
+                        return ReceiveProgress::Failed(error);
                     }
                 }
-                Err(error) => return Piece::Failed(error),
+                Err(error) => return ReceiveProgress::Failed(error),
             }
         }
-        if self.receiver.is_complete() { Piece::Whole } else { Piece::More }
+        if self.receiver.is_complete() { ReceiveProgress::Whole } else { ReceiveProgress::More }
     }
 }
 
 impl World {
-    pub(super) fn begin_transfer(&mut self, from: usize, peer: u64) -> Result<(), Ended> {
-        let Some(to) = self.place_of(peer).filter(|to| !self.transfers.iter().any(|t| t.to == *to)) else {
-            self.node(from).tell(Input::SnapshotEnded { peer, installed: false });
+    pub(super) fn begin_transfer(&mut self, from: usize, peer: u64) -> Result<(), StepError> {
+        let Some(to) = self.index_of(peer).filter(|to| !self.transfers.iter().any(|t| t.to == *to)) else {
+            self.node(from).push_input(Input::SnapshotEnded { peer, installed: false });
             return Ok(());
         };
         let snapshot = self.node(from).db.snapshot()?.in_frames_of(FRAME_BYTES);
         let options = self.swarm.options(Arc::new(self.hosts[to].vfs.clone()));
-        let receiver = match Receiver::new(&PathBuf::from(DIR).join("incoming.tmp"), options) {
+        let receiver = match SnapshotReceiver::new(&PathBuf::from(DIR).join("incoming.tmp"), options) {
             Ok(receiver) => receiver,
             Err(error) => {
-                self.node(from).tell(Input::SnapshotEnded { peer, installed: false });
+                self.node(from).push_input(Input::SnapshotEnded { peer, installed: false });
                 self.note(format_args!("member {to} cannot receive: {error}"));
                 return Ok(());
             }
@@ -82,7 +82,7 @@ impl World {
         self.stats.snapshots += 1;
         let meta = &snapshot.header().meta;
         self.note(format_args!("member {from} sends {to} its state of {}", meta.applied_index));
-        self.transfers.push(Transfer { from, to, peer, snapshot, receiver });
+        self.transfers.push(SnapshotTransfer { from, to, peer, snapshot, receiver });
         Ok(())
     }
 
@@ -97,17 +97,17 @@ impl World {
     pub(super) fn drop_transfers(&mut self, at: usize) {
         for transfer in self.transfers.extract_if(.., |t| t.from == at || t.to == at) {
             if let Some(node) = &mut self.hosts[transfer.from].node {
-                node.tell(Input::SnapshotEnded { peer: transfer.peer, installed: false });
+                node.push_input(Input::SnapshotEnded { peer: transfer.peer, installed: false });
             }
         }
     }
 
     /// Continues the transfer to this member by some frames.
-    pub(super) fn transfer(&mut self, to: usize) -> Result<(), Ended> {
+    pub(super) fn transfer(&mut self, to: usize) -> Result<(), StepError> {
         let Some(at) = self.transfers.iter().position(|transfer| transfer.to == to) else {
             return self.bring_late(to);
         };
-        let Transfer { from, .. } = self.transfers[at];
+        let SnapshotTransfer { from, .. } = self.transfers[at];
         if self.network.is_cut(from, to) || self.is_paused(from) {
             return Ok(());
         }
@@ -116,14 +116,14 @@ impl World {
         let frames = self.transfers[at].receiver.position().frames;
         self.note(format_args!("member {to} has {frames} frames of the snapshot"));
         match piece {
-            Piece::More => Ok(()),
-            Piece::Failed(error) => {
+            ReceiveProgress::More => Ok(()),
+            ReceiveProgress::Failed(error) => {
                 let transfer = self.transfers.remove(at);
                 self.end_transfer(&transfer, false);
                 self.note(format_args!("the snapshot for member {to} broke off: {error}"));
                 Ok(())
             }
-            Piece::Whole => {
+            ReceiveProgress::Whole => {
                 let mut transfer = self.transfers.remove(at);
                 self.keep_for_later(&transfer);
                 let installed = self.install(to, &mut transfer.receiver);
@@ -133,14 +133,14 @@ impl World {
         }
     }
 
-    fn end_transfer(&mut self, transfer: &Transfer, installed: bool) {
+    fn end_transfer(&mut self, transfer: &SnapshotTransfer, installed: bool) {
         if let Some(node) = &mut self.hosts[transfer.from].node {
-            node.tell(Input::SnapshotEnded { peer: transfer.peer, installed });
+            node.push_input(Input::SnapshotEnded { peer: transfer.peer, installed });
         }
     }
 
     /// Sometimes keeps a finished snapshot, because a sender that was disconnected may send all of it again.
-    fn keep_for_later(&mut self, transfer: &Transfer) {
+    fn keep_for_later(&mut self, transfer: &SnapshotTransfer) {
         if !self.faults || self.late.is_some() || self.rng.one_in(2) {
             return;
         }
@@ -152,20 +152,19 @@ impl World {
             }
         };
         let index = transfer.snapshot.header().meta.applied_index;
-        self.late = whole.then_some(Late { to: transfer.to, index, pieces });
+        self.late = whole.then_some(LateSnapshot { to: transfer.to, index, pieces });
     }
 
     /// Delivers a late snapshot that ends before the start of the receiver's log.
-    fn bring_late(&mut self, to: usize) -> Result<(), Ended> {
+    fn bring_late(&mut self, to: usize) -> Result<(), StepError> {
         let begins = self.node(to).wal.first_index();
         let Some(late) = self.late.take_if(|late| late.to == to && late.index + 1 < begins) else {
             return Ok(());
         };
         let options = self.swarm.options(Arc::new(self.hosts[to].vfs.clone()));
-        let received =
-            Receiver::new(&PathBuf::from(DIR).join("incoming.tmp"), options).and_then(|mut receiver| {
-                late.pieces.iter().try_for_each(|piece| receiver.push(piece)).map(|()| receiver)
-            });
+        let received = SnapshotReceiver::new(&PathBuf::from(DIR).join("incoming.tmp"), options).and_then(
+            |mut receiver| late.pieces.iter().try_for_each(|piece| receiver.push(piece)).map(|()| receiver),
+        );
         self.note(format_args!("member {to} is sent the state of {} again", late.index));
         match received {
             Ok(mut receiver) => {
@@ -181,7 +180,7 @@ impl World {
 
     /// Installs a snapshot: verify, sync, rename, sync the directory. The member then starts over the new store, as
     /// after a crash.
-    fn install(&mut self, to: usize, receiver: &mut Receiver) -> Result<bool, Ended> {
+    fn install(&mut self, to: usize, receiver: &mut SnapshotReceiver) -> Result<bool, StepError> {
         // Sometimes a disk operation of the install fails, and the member fails with it.
         if self.faults && self.rng.one_in(4) {
             let fault =

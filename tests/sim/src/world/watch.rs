@@ -3,22 +3,22 @@
 //!
 //! Owns      the streams and the watchers on them.
 //! Holds     a watcher that loses its stream continues from the same revision, at any member.
-//! Never     decides which events a watcher must get: [`crate::watcher::Watcher`] does.
+//! Never     decides which events a watcher must get: [`crate::watcher::WatcherModel`] does.
 
-use super::{Ended, World, broken};
+use super::{StepError, World, broken};
 use crate::digest;
-use crate::watcher::{Watcher, fragments_of};
-use cairn_core::watch::{Out, Outbox, StreamId};
+use crate::watcher::{WatcherModel, fragments_of};
+use cairn_core::watch::{Outbox, OutboxItem, StreamId};
 use cairn_proto::etcdserverpb as pb;
 use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct WatchClient {
-    pub stream: Option<Stream>,
-    pub watchers: Vec<Watcher>,
+    pub stream: Option<ClientStream>,
+    pub watchers: Vec<WatcherModel>,
 }
 
-pub(super) struct Stream {
+pub(super) struct ClientStream {
     /// The member at the other end.
     at: usize,
     id: StreamId,
@@ -35,7 +35,7 @@ impl World {
 
     /// Lets a client use this member. The client opens a stream if it has none, and then resumes, adds or cancels a
     /// watcher, or asks for progress.
-    pub(super) fn watch(&mut self, at: usize) -> Result<(), Ended> {
+    pub(super) fn watch(&mut self, at: usize) -> Result<(), StepError> {
         if !self.node(at).is_voter() {
             return Ok(());
         }
@@ -44,7 +44,7 @@ impl World {
         let Some(stream) = &self.watch_clients[client].stream else {
             let (id, outbox) = self.node(at).hub.open_stream(now_ms, Arc::new(|| ()));
             let opened = &mut self.watch_clients[client];
-            opened.stream = Some(Stream { at, id, outbox });
+            opened.stream = Some(ClientStream { at, id, outbox });
             opened.watchers.retain(|watcher| !watcher.ended);
             for number in 0..opened.watchers.len() {
                 // From here on the client chooses the ids, so that it knows them before the answer.
@@ -67,7 +67,7 @@ impl World {
             _ if watchers.iter().filter(|w| !w.ended).count() < self.swarm.watchers => {
                 let number = watchers.len();
                 let request = self.traffic.watch(&mut self.rng, self.model.revision());
-                self.watch_clients[client].watchers.push(Watcher::new(request, number as i64 + 1));
+                self.watch_clients[client].watchers.push(WatcherModel::new(request, number as i64 + 1));
                 self.create(client, number)?;
             }
             _ => {}
@@ -75,9 +75,9 @@ impl World {
         Ok(())
     }
 
-    fn create(&mut self, client: usize, number: usize) -> Result<(), Ended> {
+    fn create(&mut self, client: usize, number: usize) -> Result<(), StepError> {
         let WatchClient { stream, watchers } = &self.watch_clients[client];
-        let Stream { at, id, .. } = *stream.as_ref().expect("it is open");
+        let ClientStream { at, id, .. } = *stream.as_ref().expect("it is open");
         let watcher = &watchers[number];
         let request = pb::WatchCreateRequest { watch_id: watcher.watch_id, ..watcher.request.clone() };
         let now = self.node(at).reader.revision().map_err(|e| e.to_string())?;
@@ -87,8 +87,8 @@ impl World {
     }
 
     /// Lets a client of this member read some responses from its stream.
-    pub(super) fn drain(&mut self, at: usize) -> Result<(), Ended> {
-        let of = |stream: &Option<Stream>| stream.as_ref().is_some_and(|stream| stream.at == at);
+    pub(super) fn drain(&mut self, at: usize) -> Result<(), StepError> {
+        let of = |stream: &Option<ClientStream>| stream.as_ref().is_some_and(|stream| stream.at == at);
         let clients: Vec<usize> =
             (0..self.watch_clients.len()).filter(|c| of(&self.watch_clients[*c].stream)).collect();
         if clients.is_empty() {
@@ -102,15 +102,15 @@ impl World {
         }
         for _ in 0..responses {
             let Some(out) = outbox.pop() else { break };
-            self.take_response(client, &out)?;
+            self.take_watch_response(client, &out)?;
         }
         Ok(())
     }
 
-    fn take_response(&mut self, client: usize, out: &Out) -> Result<(), Ended> {
+    fn take_watch_response(&mut self, client: usize, out: &OutboxItem) -> Result<(), StepError> {
         match out {
-            Out::Events { watch_id, events, .. } => {
-                let number = digest::of(|digest| {
+            OutboxItem::Events { watch_id, events, .. } => {
+                let number = digest::compute(|digest| {
                     digest.number(*watch_id as u64);
                     events.iter().for_each(|event| digest.bytes(event));
                 });
@@ -119,35 +119,37 @@ impl World {
             _ => self.note(format_args!("client {client} is told {out:?}")),
         }
         let watch_id = match out {
-            Out::Created { watch_id, .. }
-            | Out::Canceled { watch_id, .. }
-            | Out::Compacted { watch_id, .. }
-            | Out::Revoked { watch_id, .. }
-            | Out::Events { watch_id, .. }
-            | Out::Progress { watch_id, .. } => *watch_id,
-            Out::Refused { reason, .. } => return broken(format!("a create was refused: {reason}")),
+            OutboxItem::Created { watch_id, .. }
+            | OutboxItem::Canceled { watch_id, .. }
+            | OutboxItem::Compacted { watch_id, .. }
+            | OutboxItem::Revoked { watch_id, .. }
+            | OutboxItem::Events { watch_id, .. }
+            | OutboxItem::Progress { watch_id, .. } => *watch_id,
+            OutboxItem::Refused { reason, .. } => return broken(format!("a create was refused: {reason}")),
         };
-        if let Out::Events { .. } = out {
+        if let OutboxItem::Events { .. } = out {
             let pieces = fragments_of(out, self.swarm.fragment_bytes);
-            self.stats.fragmented += u64::from(pieces.map_err(Ended::Broken)? > 1);
+            self.stats.fragmented += u64::from(pieces.map_err(StepError::Broken)? > 1);
         }
         let compacted = self.model.compacted;
         let all = watch_id == -1;
-        let mut told = 0;
+        let mut received = 0;
         // A progress notification of the stream applies to the watchers that existed at the time of the request.
-        let meant = |w: &&mut Watcher| w.watch_id == watch_id || (all && w.created && !w.ended);
+        let meant = |w: &&mut WatcherModel| w.watch_id == watch_id || (all && w.created && !w.ended);
         for watcher in self.watch_clients[client].watchers.iter_mut().filter(meant) {
             // The answer to a cancel may follow the end by a compaction (WATCH-22).
-            if watcher.ended && matches!(out, Out::Canceled { .. }) {
+            if watcher.ended && matches!(out, OutboxItem::Canceled { .. }) {
                 continue;
             }
             let before = watcher.events;
             let taken = watcher.take(out, &self.model, compacted);
-            taken.map_err(|what| Ended::Broken(format!("watcher {watch_id} of client {client}: {what}")))?;
-            told += watcher.events - before;
+            taken.map_err(|what| {
+                StepError::Broken(format!("watcher {watch_id} of client {client}: {what}"))
+            })?;
+            received += watcher.events - before;
         }
-        self.stats.events += told;
-        self.stats.cut_off += u64::from(matches!(out, Out::Compacted { .. }));
+        self.stats.events += received;
+        self.stats.cut_off += u64::from(matches!(out, OutboxItem::Compacted { .. }));
         Ok(())
     }
 }

@@ -77,8 +77,8 @@ impl Admin {
                 *self.token.lock().expect("no panic under it") = Some(response.token);
                 true
             }
-            Err(refusal) if refusal.message().contains("not enabled") => false,
-            Err(refusal) => panic!("{user} cannot log in: {refusal}"),
+            Err(rejection) if rejection.message().contains("not enabled") => false,
+            Err(rejection) => panic!("{user} cannot log in: {rejection}"),
         }
     }
 
@@ -159,5 +159,5 @@ impl Admin {
 }
 
 fn found<T>(response: Result<T, tonic::Status>) -> Option<T> {
-    response.inspect_err(|refusal| assert!(refusal.message().contains("not found"), "{refusal}")).ok()
+    response.inspect_err(|rejection| assert!(rejection.message().contains("not found"), "{rejection}")).ok()
 }

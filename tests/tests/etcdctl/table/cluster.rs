@@ -246,8 +246,8 @@ pub async fn idle_member(net: Option<&Net>, number: usize) -> Server {
 /// Waits until a member has a leader that answers.
 pub async fn await_leader(admin: &Admin) {
     let deadline = Instant::now() + HUNG;
-    while let Err(refusal) = ask!(admin, kv.range, RangeRequest { key: "any".into() }) {
-        assert!(Instant::now() < deadline, "the member has no leader: {refusal}");
+    while let Err(rejection) = ask!(admin, kv.range, RangeRequest { key: "any".into() }) {
+        assert!(Instant::now() < deadline, "the member has no leader: {rejection}");
         tokio::time::sleep(POLL).await;
     }
 }
@@ -266,9 +266,9 @@ async fn prepare(admin: &Admin, fault: Fault) {
         let probe = Admin::new(admin.client.clone());
         probe.log_in("probe").await;
         set_password_again(admin, "probe").await;
-        let refusal =
+        let rejection =
             ask!(probe, kv.range, RangeRequest { key: "old".into() }).expect_err("the token has ended");
-        assert!(refusal.message().contains("invalid auth token"), "{refusal}");
+        assert!(rejection.message().contains("invalid auth token"), "{rejection}");
     }
 }
 

@@ -222,8 +222,8 @@ async fn end_downgrade(admin: &Admin) -> bool {
 /// Waits until the cluster has the version of its members. The leader can raise it only while all of them answer.
 pub async fn await_version(admin: &Admin) {
     let deadline = Instant::now() + HUNG;
-    while let Err(refusal) = downgrade(admin, DowngradeAction::Validate).await {
-        assert!(Instant::now() < deadline, "the cluster does not reach its version: {refusal}");
+    while let Err(rejection) = downgrade(admin, DowngradeAction::Validate).await {
+        assert!(Instant::now() < deadline, "the cluster does not reach its version: {rejection}");
         tokio::time::sleep(POLL).await;
     }
 }

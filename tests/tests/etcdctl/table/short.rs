@@ -41,7 +41,7 @@ pub async fn compaction(attempt: &Attempt) -> Outcome {
     assert!(revision <= OLD_REVISIONS, "each try has an old revision");
     attempt.expect(&format!("compaction {revision}"), &format!("compacted revision {revision}\n")).await?;
     let read = ask!(attempt.admin, kv.range, RangeRequest { key: "old".into(), revision: revision - 1 });
-    ensure(read.is_err_and(|refusal| refusal.message().contains("compacted")), "the history stays")
+    ensure(read.is_err_and(|rejection| rejection.message().contains("compacted")), "the history stays")
 }
 
 pub async fn lease_grant(attempt: &Attempt) -> Outcome {

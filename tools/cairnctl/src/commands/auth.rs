@@ -4,13 +4,13 @@
 //! Owns      what is printed of users, roles and their permissions.
 //! Holds     a password is typed unseen, or comes from standard input; it is never printed.
 
-use super::{Call, Command, Run, end_of_prefix};
+use super::{CommandAction, CommandSpec, Invocation, end_of_prefix};
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
-    flags::{Flag, switch, text},
+    flags::{FlagSpec, switch, text},
     json::{Object, bytes, string},
-    print::{self, Fields, Format, with_header},
+    print::{self, FieldLines, OutputFormat, with_header},
     prompt, raw,
     text::quoted,
 };
@@ -20,9 +20,9 @@ use cairn_proto::{
 };
 use std::io::BufRead as _;
 
-const INTERACTIVE: Flag = Flag::new(
+const INTERACTIVE: FlagSpec = FlagSpec::new(
     "interactive",
-    crate::flags::Kind::Switch,
+    crate::flags::FlagKind::Switch,
     "true",
     "Read password from stdin instead of interactive terminal",
 );
@@ -33,23 +33,23 @@ macro_rules! command {
         command!($name, $arguments, $about, &[], $run)
     };
     ($name:literal, $arguments:literal, $about:literal, $flags:expr, $run:expr) => {
-        Command {
+        CommandSpec {
             name: $name,
             arguments: $arguments,
             about: $about,
             flags: $flags,
-            run: Run::Leaf(|call| Box::pin($run(call))),
+            run: CommandAction::Leaf(|call| Box::pin($run(call))),
         }
     };
 }
 
-pub const AUTH: &[Command] = &[
+pub const AUTH: &[CommandSpec] = &[
     command!("enable", "", "Enables authentication", enable),
     command!("disable", "", "Disables authentication", disable),
     command!("status", "", "Returns authentication status", status),
 ];
 
-pub const USER: &[Command] = &[
+pub const USER: &[CommandSpec] = &[
     command!(
         "add",
         "<user name or user:password> [options]",
@@ -75,7 +75,7 @@ pub const USER: &[Command] = &[
     command!("revoke-role", "<user name> <role name>", "Revokes a role from a user", user_revoke),
 ];
 
-pub const ROLE: &[Command] = &[
+pub const ROLE: &[CommandSpec] = &[
     command!("add", "<role name>", "Adds a new role", role_add),
     command!("delete", "<role name>", "Deletes a role", role_delete),
     command!("get", "<role name>", "Gets detailed information of a role", role_get),
@@ -97,53 +97,53 @@ pub const ROLE: &[Command] = &[
 ];
 
 /// Prints the sentence of a change, or its header.
-fn done(
-    call: &Call,
+fn print_done(
+    call: &Invocation,
     sentence: String,
     header: Option<&pb::ResponseHeader>,
     message: &impl prost::Message,
 ) -> Outcome {
     match call.printer.format {
-        Format::Simple => print::line(sentence),
-        Format::Json => print::line(with_header(header).end()),
-        Format::Fields => {
-            let mut fields = Fields::default();
+        OutputFormat::Simple => print::line(sentence),
+        OutputFormat::Json => print::line(with_header(header).end()),
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
             fields.header(&call.printer, header);
             fields.print()
         }
-        Format::Protobuf => print::protobuf(message),
-        Format::Table => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(message),
+        OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
 
-fn none(call: &Call, needs: &str) -> Outcome {
+fn no_arguments(call: &Invocation, needs: &str) -> Outcome {
     if call.arguments.is_empty() { Ok(()) } else { Err(Failure::arguments(needs)) }
 }
 
-fn one<'a>(call: &'a Call, needs: &str) -> Outcome<&'a str> {
+fn one_argument<'a>(call: &'a Invocation, needs: &str) -> Outcome<&'a str> {
     match call.arguments.as_slice() {
         [name] => Ok(name),
         _ => Err(Failure::arguments(needs)),
     }
 }
 
-fn two<'a>(call: &'a Call, needs: &str) -> Outcome<(&'a str, &'a str)> {
+fn two_arguments<'a>(call: &'a Invocation, needs: &str) -> Outcome<(&'a str, &'a str)> {
     match call.arguments.as_slice() {
         [first, second] => Ok((first, second)),
         _ => Err(Failure::arguments(needs)),
     }
 }
 
-async fn enable(call: Call) -> Outcome {
-    none(&call, "auth enable command does not accept any arguments")?;
+async fn enable(call: Invocation) -> Outcome {
+    no_arguments(&call, "auth enable command does not accept any arguments")?;
     let client = call.client().await?;
     let enabled = client.soon(client.auth().auth_enable(pb::AuthEnableRequest {})).await;
     match enabled {
         // The user root may lack the role: it is made and granted, as etcdctl does it.
-        Err(why) if why.text == "etcdserver: root user does not have root role" => {
+        Err(error) if error.text == "etcdserver: root user does not have root role" => {
             let role = pb::AuthRoleAddRequest { name: "root".into() };
             match client.soon(client.auth().role_add(role)).await {
-                Err(why) if why.text != "etcdserver: role name already exists" => return Err(why),
+                Err(error) if error.text != "etcdserver: role name already exists" => return Err(error),
                 _ => {}
             }
             let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
@@ -155,35 +155,35 @@ async fn enable(call: Call) -> Outcome {
     print::line("Authentication Enabled")
 }
 
-async fn disable(call: Call) -> Outcome {
-    none(&call, "auth disable command does not accept any arguments")?;
+async fn disable(call: Invocation) -> Outcome {
+    no_arguments(&call, "auth disable command does not accept any arguments")?;
     let client = call.client().await?;
     client.soon(client.auth().auth_disable(pb::AuthDisableRequest {})).await?;
     print::line("Authentication Disabled")
 }
 
-async fn status(call: Call) -> Outcome {
-    none(&call, "auth status command does not accept any arguments")?;
+async fn status(call: Invocation) -> Outcome {
+    no_arguments(&call, "auth status command does not accept any arguments")?;
     let client = call.client().await?;
-    let answer = client.soon(client.auth().auth_status(pb::AuthStatusRequest {})).await?;
+    let response = client.soon(client.auth().auth_status(pb::AuthStatusRequest {})).await?;
     match call.printer.format {
-        Format::Simple => print::line(format!(
+        OutputFormat::Simple => print::line(format!(
             "Authentication Status: {}\nAuthRevision: {}",
-            answer.enabled, answer.auth_revision
+            response.enabled, response.auth_revision
         )),
-        Format::Json => print::line(
-            with_header(answer.header.as_ref())
-                .switch("enabled", answer.enabled)
-                .number("authRevision", answer.auth_revision)
+        OutputFormat::Json => print::line(
+            with_header(response.header.as_ref())
+                .switch("enabled", response.enabled)
+                .number("authRevision", response.auth_revision)
                 .end(),
         ),
-        Format::Protobuf => print::protobuf(&answer),
+        OutputFormat::Protobuf => print::protobuf(&response),
         _ => Err(call.printer.unsupported()),
     }
 }
 
 /// A new password: typed twice, or the first word of standard input.
-fn new_password(call: &Call, user: &str) -> Outcome<String> {
+fn new_password(call: &Invocation, user: &str) -> Outcome<String> {
     if !call.values.switch("interactive") {
         let mut line = String::new();
         std::io::stdin().lock().read_line(&mut line)?;
@@ -199,17 +199,17 @@ fn new_password(call: &Call, user: &str) -> Outcome<String> {
     Ok(password)
 }
 
-async fn user_add(call: Call) -> Outcome {
-    let given = one(&call, "user add command requires user name as its argument")?;
+async fn user_add(call: Invocation) -> Outcome {
+    let argument = one_argument(&call, "user add command requires user name as its argument")?;
     let no_password = call.values.switch("no-password");
     let (name, password) = if no_password {
-        (given, String::new())
+        (argument, String::new())
     } else if call.values.is_set("new-user-password") {
-        (given, call.values.text("new-user-password").to_owned())
-    } else if let Some((name, password)) = given.split_once(':') {
+        (argument, call.values.text("new-user-password").to_owned())
+    } else if let Some((name, password)) = argument.split_once(':') {
         (name, password.to_owned())
     } else {
-        (given, new_password(&call, given)?)
+        (argument, new_password(&call, argument)?)
     };
     if name.is_empty() {
         return Err(Failure::arguments("empty user name is not allowed"));
@@ -221,137 +221,141 @@ async fn user_add(call: Call) -> Outcome {
         options: Some(UserAddOptions { no_password }),
         ..pb::AuthUserAddRequest::default()
     };
-    let answer = client.patient().soon(client.auth().user_add(request)).await?;
-    done(&call, format!("User {name} created"), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().user_add(request)).await?;
+    print_done(&call, format!("User {name} created"), response.header.as_ref(), &response)
 }
 
-async fn user_delete(call: Call) -> Outcome {
-    let name = one(&call, "user delete command requires user name as its argument")?.to_owned();
+async fn user_delete(call: Invocation) -> Outcome {
+    let name = one_argument(&call, "user delete command requires user name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthUserDeleteRequest { name: name.clone() };
-    let answer = client.patient().soon(client.auth().user_delete(request)).await?;
-    done(&call, format!("User {name} deleted"), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().user_delete(request)).await?;
+    print_done(&call, format!("User {name} deleted"), response.header.as_ref(), &response)
 }
 
-async fn user_get(call: Call) -> Outcome {
-    let name = one(&call, "user get command requires user name as its argument")?.to_owned();
+async fn user_get(call: Invocation) -> Outcome {
+    let name = one_argument(&call, "user get command requires user name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthUserGetRequest { name: name.clone() };
-    let answer = client.patient().soon(client.auth().user_get(request)).await?;
+    let response = client.with_long_timeout().soon(client.auth().user_get(request)).await?;
     if call.values.switch("detail") {
         print::line(format!("User: {name}"))?;
-        for role in &answer.roles {
+        for role in &response.roles {
             print::line("")?;
             print_role(&call, &client, role).await?;
         }
         return Ok(());
     }
     match call.printer.format {
-        Format::Simple => {
-            let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
+        OutputFormat::Simple => {
+            let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
             print::line(format!("User: {name}\nRoles:{roles}"))
         }
-        Format::Json => print::line(
-            with_header(answer.header.as_ref())
-                .list("roles", answer.roles.iter().map(|role| string(role)))
+        OutputFormat::Json => print::line(
+            with_header(response.header.as_ref())
+                .list("roles", response.roles.iter().map(|role| string(role)))
                 .end(),
         ),
-        Format::Protobuf => print::protobuf(&answer),
+        OutputFormat::Protobuf => print::protobuf(&response),
         _ => Err(call.printer.unsupported()),
     }
 }
 
-async fn user_list(call: Call) -> Outcome {
-    none(&call, "user list command requires no arguments")?;
+async fn user_list(call: Invocation) -> Outcome {
+    no_arguments(&call, "user list command requires no arguments")?;
     let client = call.client().await?;
-    let answer = client.patient().soon(client.auth().user_list(pb::AuthUserListRequest {})).await?;
-    names(&call, "users", answer.header.as_ref(), &answer.users, &answer)
+    let response =
+        client.with_long_timeout().soon(client.auth().user_list(pb::AuthUserListRequest {})).await?;
+    names(&call, "users", response.header.as_ref(), &response.users, &response)
 }
 
 fn names(
-    call: &Call,
+    call: &Invocation,
     what: &str,
     header: Option<&pb::ResponseHeader>,
     names: &[String],
     message: &impl prost::Message,
 ) -> Outcome {
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             print::write(names.iter().map(|name| format!("{name}\n")).collect::<String>().as_bytes())
         }
-        Format::Json => {
+        OutputFormat::Json => {
             print::line(with_header(header).list(what, names.iter().map(|name| string(name))).end())
         }
-        Format::Fields if what == "roles" => {
-            let mut fields = Fields::default();
+        OutputFormat::FieldLines if what == "roles" => {
+            let mut fields = FieldLines::default();
             fields.header(&call.printer, header);
             let roles: String = names.iter().map(|name| format!(" {}", quoted(name.as_bytes()))).collect();
             print::line(format!("{}\"Roles\" :{roles}", fields.0))
         }
-        Format::Protobuf => print::protobuf(message),
+        OutputFormat::Protobuf => print::protobuf(message),
         _ => Err(call.printer.unsupported()),
     }
 }
 
-async fn user_password(call: Call) -> Outcome {
-    let name = one(&call, "user passwd command requires user name as its argument")?.to_owned();
+async fn user_password(call: Invocation) -> Outcome {
+    let name = one_argument(&call, "user passwd command requires user name as its argument")?.to_owned();
     let password = new_password(&call, &name)?;
     let client = call.client().await?;
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-    let answer = client.patient().soon(client.auth().user_change_password(request)).await?;
-    done(&call, "Password updated".into(), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().user_change_password(request)).await?;
+    print_done(&call, "Password updated".into(), response.header.as_ref(), &response)
 }
 
-async fn user_grant(call: Call) -> Outcome {
-    let (user, role) = two(&call, "user grant command requires user name and role name as its argument")?;
+async fn user_grant(call: Invocation) -> Outcome {
+    let (user, role) =
+        two_arguments(&call, "user grant command requires user name and role name as its argument")?;
     let client = call.client().await?;
     let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
-    let answer = client.patient().soon(client.auth().user_grant_role(request)).await?;
-    done(&call, format!("Role {role} is granted to user {user}"), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().user_grant_role(request)).await?;
+    print_done(&call, format!("Role {role} is granted to user {user}"), response.header.as_ref(), &response)
 }
 
-async fn user_revoke(call: Call) -> Outcome {
-    let (user, role) = two(&call, "user revoke-role requires user name and role name as its argument")?;
+async fn user_revoke(call: Invocation) -> Outcome {
+    let (user, role) =
+        two_arguments(&call, "user revoke-role requires user name and role name as its argument")?;
     let client = call.client().await?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
-    let answer = client.patient().soon(client.auth().user_revoke_role(request)).await?;
-    done(&call, format!("Role {role} is revoked from user {user}"), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().user_revoke_role(request)).await?;
+    print_done(&call, format!("Role {role} is revoked from user {user}"), response.header.as_ref(), &response)
 }
 
-async fn role_add(call: Call) -> Outcome {
-    let name = one(&call, "role add command requires role name as its argument")?.to_owned();
+async fn role_add(call: Invocation) -> Outcome {
+    let name = one_argument(&call, "role add command requires role name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthRoleAddRequest { name: name.clone() };
-    let answer = client.patient().soon(client.auth().role_add(request)).await?;
-    done(&call, format!("Role {name} created"), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().role_add(request)).await?;
+    print_done(&call, format!("Role {name} created"), response.header.as_ref(), &response)
 }
 
-async fn role_delete(call: Call) -> Outcome {
-    let role = one(&call, "role delete command requires role name as its argument")?.to_owned();
+async fn role_delete(call: Invocation) -> Outcome {
+    let role = one_argument(&call, "role delete command requires role name as its argument")?.to_owned();
     let client = call.client().await?;
     let request = pb::AuthRoleDeleteRequest { role: role.clone() };
-    let answer = client.patient().soon(client.auth().role_delete(request)).await?;
-    done(&call, format!("Role {role} deleted"), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().role_delete(request)).await?;
+    print_done(&call, format!("Role {role} deleted"), response.header.as_ref(), &response)
 }
 
-async fn role_list(call: Call) -> Outcome {
-    none(&call, "role list command requires no arguments")?;
+async fn role_list(call: Invocation) -> Outcome {
+    no_arguments(&call, "role list command requires no arguments")?;
     let client = call.client().await?;
-    let answer = client.patient().soon(client.auth().role_list(pb::AuthRoleListRequest {})).await?;
-    names(&call, "roles", answer.header.as_ref(), &answer.roles, &answer)
+    let response =
+        client.with_long_timeout().soon(client.auth().role_list(pb::AuthRoleListRequest {})).await?;
+    names(&call, "roles", response.header.as_ref(), &response.roles, &response)
 }
 
-async fn role_get(call: Call) -> Outcome {
-    let name = one(&call, "role get command requires role name as its argument")?;
+async fn role_get(call: Invocation) -> Outcome {
+    let name = one_argument(&call, "role get command requires role name as its argument")?;
     print_role(&call, &call.client().await?, name).await
 }
 
-async fn print_role(call: &Call, client: &Client, name: &str) -> Outcome {
+async fn print_role(call: &Invocation, client: &Client, name: &str) -> Outcome {
     let request = pb::AuthRoleGetRequest { role: name.to_owned() };
-    let answer = client.patient().soon(client.auth().role_get(request)).await?;
+    let response = client.with_long_timeout().soon(client.auth().role_get(request)).await?;
     match call.printer.format {
-        Format::Simple => print::write(shown_role(name, &answer.perm).as_bytes()),
-        Format::Json => {
+        OutputFormat::Simple => print::write(format_role(name, &response.perm).as_bytes()),
+        OutputFormat::Json => {
             let permission = |permission: &Permission| {
                 Object::new()
                     .number("permType", permission.perm_type)
@@ -360,33 +364,35 @@ async fn print_role(call: &Call, client: &Client, name: &str) -> Outcome {
                     .end()
             };
             print::line(
-                with_header(answer.header.as_ref()).list("perm", answer.perm.iter().map(permission)).end(),
+                with_header(response.header.as_ref())
+                    .list("perm", response.perm.iter().map(permission))
+                    .end(),
             )
         }
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(&call.printer, answer.header.as_ref());
-            for permission in &answer.perm {
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(&call.printer, response.header.as_ref());
+            for permission in &response.perm {
                 fields.add("PermType", format_args!(" {}", permission.perm_type().as_str_name()));
                 fields.add("Key", quoted(&permission.key));
                 fields.add("RangeEnd", quoted(&permission.range_end));
             }
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&answer),
-        Format::Table => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(&response),
+        OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
 
 /// A role with what may be read and what written. The role root may do everything, and has no permissions.
-fn shown_role(name: &str, permissions: &[Permission]) -> String {
+fn format_role(name: &str, permissions: &[Permission]) -> String {
     let section = |title: &str, allowed: [Type; 2]| {
         let mut out = format!("{title}:\n");
         if name == "root" && permissions.is_empty() {
             out.push_str("\t[, <open ended>\n");
         }
         for permission in permissions.iter().filter(|permission| allowed.contains(&permission.perm_type())) {
-            out.push_str(&format!("\t{}\n", shown_range(&permission.key, &permission.range_end)));
+            out.push_str(&format!("\t{}\n", format_range(&permission.key, &permission.range_end)));
         }
         out
     };
@@ -394,7 +400,7 @@ fn shown_role(name: &str, permissions: &[Permission]) -> String {
     format!("Role {name}\n{read}{}", section("KV Write", [Type::Write, Type::Readwrite]))
 }
 
-fn shown_range(key: &[u8], end: &[u8]) -> String {
+fn format_range(key: &[u8], end: &[u8]) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match end {
         b"" => text(key),
@@ -405,7 +411,7 @@ fn shown_range(key: &[u8], end: &[u8]) -> String {
 }
 
 /// Key and end of a permission.
-fn permitted(call: &Call, key: &str, end: Option<&str>) -> Outcome<(Vec<u8>, Vec<u8>)> {
+fn permitted(call: &Invocation, key: &str, end: Option<&str>) -> Outcome<(Vec<u8>, Vec<u8>)> {
     let (prefix, from) = (call.values.switch("prefix"), call.values.switch("from-key"));
     if prefix && from {
         return Err(Failure::arguments("--from-key and --prefix flags are mutually exclusive"));
@@ -423,7 +429,7 @@ fn permitted(call: &Call, key: &str, end: Option<&str>) -> Outcome<(Vec<u8>, Vec
     })
 }
 
-async fn role_grant(call: Call) -> Outcome {
+async fn role_grant(call: Invocation) -> Outcome {
     let (role, kind, key, end) = match call.arguments.as_slice() {
         [role, kind, key] => (role, kind, key, None),
         [role, kind, key, end] => (role, kind, key, Some(end.as_str())),
@@ -443,11 +449,11 @@ async fn role_grant(call: Call) -> Outcome {
     let permission = Permission { perm_type: perm_type as i32, key: key.into(), range_end: range_end.into() };
     let client = call.client().await?;
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
-    let answer = client.patient().soon(client.auth().role_grant_permission(request)).await?;
-    done(&call, format!("Role {role} updated"), answer.header.as_ref(), &answer)
+    let response = client.with_long_timeout().soon(client.auth().role_grant_permission(request)).await?;
+    print_done(&call, format!("Role {role} updated"), response.header.as_ref(), &response)
 }
 
-async fn role_revoke(call: Call) -> Outcome {
+async fn role_revoke(call: Invocation) -> Outcome {
     let (role, key, end) = match call.arguments.as_slice() {
         [role, key] => (role, key, None),
         [role, key, end] => (role, key, Some(end.as_str())),
@@ -462,7 +468,7 @@ async fn role_revoke(call: Call) -> Outcome {
         b"" => format!("key {typed}"),
         end => format!(
             "range {}",
-            shown_range(typed.as_bytes(), end).split(" (prefix").next().unwrap_or_default()
+            format_range(typed.as_bytes(), end).split(" (prefix").next().unwrap_or_default()
         ),
     };
     let client = call.client().await?;
@@ -471,9 +477,9 @@ async fn role_revoke(call: Call) -> Outcome {
         key: key.into(),
         range_end: range_end.into(),
     };
-    let answer = client.patient().soon(client.auth().role_revoke_permission(request)).await?;
+    let response = client.with_long_timeout().soon(client.auth().role_revoke_permission(request)).await?;
     let sentence = format!("Permission of {what} is revoked from role {role}");
-    done(&call, sentence, answer.header.as_ref(), &answer)
+    print_done(&call, sentence, response.header.as_ref(), &response)
 }
 
 #[cfg(test)]
@@ -494,6 +500,6 @@ mod tests {
         ];
         let wanted = "Role r\nKV Read:\n\tk\n\t[pre/, pre0) (prefix pre/)\nKV Write:\n\t[pre/, pre0) (prefix pre/)\n\t\
                       [x, <open ended>\n";
-        assert_eq!(shown_role("r", &permissions), wanted);
+        assert_eq!(format_role("r", &permissions), wanted);
     }
 }

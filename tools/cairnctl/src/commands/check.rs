@@ -5,17 +5,17 @@
 //! Holds     the keys are deleted at the end, also after a signal.
 //! Never     writes below a prefix that has keys.
 
-use super::{Call, Command, Run, end_of_prefix, hold::interrupted};
+use super::{CommandAction, CommandSpec, Invocation, end_of_prefix, hold::interrupted};
 use crate::{
     connect::{Client, Connector},
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, switch, text},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagSpec, switch, text},
     print,
-    program::Program,
+    program::ProgramName,
     raw,
 };
 use bytes::Bytes;
-use cairn_engine_tool::progress::{Progress, Unit};
+use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_proto::etcdserverpb as pb;
 use futures_util::future::{Either, join_all, select};
 use std::{
@@ -25,7 +25,7 @@ use std::{
 };
 use tokio::time::{Instant, sleep_until};
 
-const fn flags(prefix: &'static str) -> [Flag; 4] {
+const fn flags(prefix: &'static str) -> [FlagSpec; 4] {
     [
         text("load", "s", "Size of the load: s, m, l or xl"),
         text("prefix", prefix, "Where the keys are written"),
@@ -34,20 +34,20 @@ const fn flags(prefix: &'static str) -> [Flag; 4] {
     ]
 }
 
-pub const COMMANDS: &[Command] = &[
-    Command {
+pub const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "perf",
         arguments: "[options]",
         about: "Writes at a fixed rate for a minute, and judges throughput and latency",
         flags: &flags("/etcdctl-check-perf/"),
-        run: Run::Leaf(|call| Box::pin(perf(call))),
+        run: CommandAction::Leaf(|call| Box::pin(perf(call))),
     },
-    Command {
+    CommandSpec {
         name: "datascale",
         arguments: "[options]",
         about: "Writes many keys, and prints how much memory the first endpoint takes for them",
         flags: &flags("/etcdctl-check-datascale/"),
-        run: Run::Leaf(|call| Box::pin(data_scale(call))),
+        run: CommandAction::Leaf(|call| Box::pin(data_scale(call))),
     },
 ];
 
@@ -57,28 +57,28 @@ const SLOWEST_S_MAX: f64 = 0.5;
 const DEVIATION_S_MAX: f64 = 0.1;
 const MEMORY: &str = "process_resident_memory_bytes";
 
-struct Size {
+struct LoadSize {
     names: [&'static str; 2],
     clients: usize,
     puts_a_second: u32,
     pairs: u32,
 }
 
-const SIZES: &[Size] = &[
-    Size { names: ["s", "small"], clients: 50, puts_a_second: 150, pairs: 10_000 },
-    Size { names: ["m", "medium"], clients: 200, puts_a_second: 1_000, pairs: 100_000 },
-    Size { names: ["l", "large"], clients: 500, puts_a_second: 8_000, pairs: 1_000_000 },
-    Size { names: ["xl", "xLarge"], clients: 1_000, puts_a_second: 15_000, pairs: 3_000_000 },
+const SIZES: &[LoadSize] = &[
+    LoadSize { names: ["s", "small"], clients: 50, puts_a_second: 150, pairs: 10_000 },
+    LoadSize { names: ["m", "medium"], clients: 200, puts_a_second: 1_000, pairs: 100_000 },
+    LoadSize { names: ["l", "large"], clients: 500, puts_a_second: 8_000, pairs: 1_000_000 },
+    LoadSize { names: ["xl", "xLarge"], clients: 1_000, puts_a_second: 15_000, pairs: 3_000_000 },
 ];
 
-struct Check {
-    size: &'static Size,
+struct CheckRun {
+    size: &'static LoadSize,
     connector: Connector,
     clients: Vec<Client>,
     prefix: Bytes,
 }
 
-struct Load {
+struct PutLoad {
     puts: u32,
     /// The puts are spread over this time, and end with it.
     time: Option<Duration>,
@@ -87,24 +87,25 @@ struct Load {
 }
 
 #[derive(Default)]
-struct Results {
+struct LoadResults {
     latencies_s: Vec<f64>,
     errors: BTreeMap<String, u64>,
 }
 
-async fn perf(call: Call) -> Outcome {
-    let check = Check::begin(&call, "'").await?;
+async fn perf(call: Invocation) -> Outcome {
+    let check = CheckRun::begin(&call, "'").await?;
     let (rate, since) = (check.size.puts_a_second, Instant::now());
     let time = Some(Duration::from_secs(PERF_S.into()));
-    let results = check.put(Load { puts: rate * PERF_S, time, key_bytes: 256, value_bytes: 1024 }).await?;
-    let verdicts = verdicts(&results.latencies_s, since.elapsed(), rate);
-    check.tidy(&call).await?;
-    let passed = results.judge().is_ok() && verdicts.iter().all(|line| line.starts_with("PASS"));
-    verdicts.iter().try_for_each(print::line)?;
+    let results = check.put(PutLoad { puts: rate * PERF_S, time, key_bytes: 256, value_bytes: 1024 }).await?;
+    let assessments = assessments(&results.latencies_s, since.elapsed(), rate);
+    check.clean_up(&call).await?;
+    let passed =
+        results.ensure_no_errors().is_ok() && assessments.iter().all(|line| line.starts_with("PASS"));
+    assessments.iter().try_for_each(print::line)?;
     if passed { print::line("PASS") } else { fail("FAIL") }
 }
 
-fn verdicts(latencies_s: &[f64], took: Duration, rate: u32) -> [String; 3] {
+fn assessments(latencies_s: &[f64], took: Duration, rate: u32) -> [String; 3] {
     let count = latencies_s.len() as f64;
     let (reached, mean) = (count / took.as_secs_f64(), latencies_s.iter().sum::<f64>() / count);
     let deviation = (latencies_s.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / count).sqrt();
@@ -125,44 +126,44 @@ fn verdicts(latencies_s: &[f64], took: Duration, rate: u32) -> [String; 3] {
     ]
 }
 
-async fn data_scale(call: Call) -> Outcome {
-    let check = Check::begin(&call, "").await?;
-    let (Size { pairs, clients, .. }, before) = (check.size, check.memory("before").await?);
+async fn data_scale(call: Invocation) -> Outcome {
+    let check = CheckRun::begin(&call, "").await?;
+    let (LoadSize { pairs, clients, .. }, before) = (check.size, check.memory("before").await?);
     print::line(format!(
         "Start data scale check for work load [{pairs} key-value pairs, 1024 bytes per key-value, {clients} \
          concurrent clients]."
     ))?;
-    let results = check.put(Load { puts: *pairs, time: None, key_bytes: 512, value_bytes: 512 }).await?;
+    let results = check.put(PutLoad { puts: *pairs, time: None, key_bytes: 512, value_bytes: 512 }).await?;
     let after = check.memory("after").await;
-    check.tidy(&call).await?;
-    results.judge()?;
+    check.clean_up(&call).await?;
+    results.ensure_no_errors()?;
     print::line(format!(
         "PASS: Approximate system memory used : {:.2} MB.",
         (after? - before) / f64::from(1 << 20)
     ))
 }
 
-fn fail<T>(verdict: &str) -> Outcome<T> {
-    print::line(verdict).and(Err(Failure::error("")))
+fn fail<T>(assessment: &str) -> Outcome<T> {
+    print::line(assessment).and(Err(Failure::error("")))
 }
 
-impl Results {
-    fn judge(&self) -> Outcome {
+impl LoadResults {
+    fn ensure_no_errors(&self) -> Outcome {
         let lines: String =
-            self.errors.iter().map(|(why, count)| format!("\nFAIL: ERROR({why}) -> {count}")).collect();
+            self.errors.iter().map(|(reason, count)| format!("\nFAIL: ERROR({reason}) -> {count}")).collect();
         if lines.is_empty() { Ok(()) } else { fail(&format!("FAIL: too many errors{lines}")) }
     }
 }
 
-impl Check {
+impl CheckRun {
     /// The refusals of the two commands differ by the `quote` around their advice.
-    async fn begin(call: &Call, quote: &str) -> Outcome<Check> {
+    async fn begin(call: &Invocation, quote: &str) -> Outcome<CheckRun> {
         let (load, typed) = (call.values.text("load"), call.values.text("prefix"));
         let size = SIZES.iter().find(|size| size.names.contains(&load));
         let size =
-            size.ok_or_else(|| Failure::new(Code::BadFeature, format!("unknown load option {load}")))?;
+            size.ok_or_else(|| Failure::new(FailureCode::BadFeature, format!("unknown load option {load}")))?;
         let (connector, prefix) = (Connector::new(&call.values)?, Bytes::from(raw::bytes(typed)));
-        let client = connector.connect().await?.patient();
+        let client = connector.connect().await?.with_long_timeout();
         let request = pb::RangeRequest {
             key: prefix.clone(),
             range_end: end_of_prefix(&prefix).into(),
@@ -170,9 +171,9 @@ impl Check {
             ..Default::default()
         };
         if client.soon(client.kv().range(request)).await?.count > 0 {
-            let advice = format!("{quote}{} del --prefix {typed}{quote}", Program::called().name());
+            let advice = format!("{quote}{} del --prefix {typed}{quote}", ProgramName::called().name());
             return Err(Failure::new(
-                Code::InvalidInput,
+                FailureCode::InvalidInput,
                 format!("prefix {typed:?} has keys. Delete with {advice} first"),
             ));
         }
@@ -181,15 +182,15 @@ impl Check {
         while clients.len() < size.clients {
             clients.push(match clients.last().filter(|_| clients.len() % connector.endpoints.len() != 0) {
                 Some(shared) => shared.clone(),
-                None => connector.connect().await?.patient(),
+                None => connector.connect().await?.with_long_timeout(),
             });
         }
-        Ok(Check { size, connector, clients, prefix })
+        Ok(CheckRun { size, connector, clients, prefix })
     }
 
-    async fn put(&self, load: Load) -> Outcome<Results> {
-        let (since, next, results) = (Instant::now(), Cell::new(0), RefCell::new(Results::default()));
-        let progress = RefCell::new(Progress::new("writing", Unit::Things("keys"), load.puts.into()));
+    async fn put(&self, load: PutLoad) -> Outcome<LoadResults> {
+        let (since, next, results) = (Instant::now(), Cell::new(0), RefCell::new(LoadResults::default()));
+        let progress = RefCell::new(Progress::new("writing", ProgressUnit::Things("keys"), load.puts.into()));
         let writers = join_all(self.clients.iter().map(async |client| {
             while next.get() < load.puts && load.time.is_none_or(|time| since.elapsed() < time) {
                 let number = next.replace(next.get() + 1);
@@ -232,8 +233,8 @@ impl Check {
         bytes.map_or_else(|| fail(&format!("FAIL: Could not read {MEMORY} {when} the put operations.")), Ok)
     }
 
-    async fn tidy(&self, call: &Call) -> Outcome {
-        let client = self.connector.connect().await?.patient();
+    async fn clean_up(&self, call: &Invocation) -> Outcome {
+        let client = self.connector.connect().await?.with_long_timeout();
         let request = pb::DeleteRangeRequest {
             key: self.prefix.clone(),
             range_end: end_of_prefix(&self.prefix).into(),
@@ -248,7 +249,7 @@ impl Check {
         }
         for endpoint in self.connector.endpoints.iter().filter(|_| call.values.switch("auto-defrag")) {
             print::line(format!("Defragmenting {:?}", endpoint.name()))?;
-            let member = self.connector.connect_to(endpoint).await?.patient();
+            let member = self.connector.connect_to(endpoint).await?.with_long_timeout();
             member.soon(member.maintenance().defragment(pb::DefragmentRequest {})).await?;
             print::line(format!("Defragmented {:?}", endpoint.name()))?;
         }
@@ -268,12 +269,12 @@ mod tests {
             "PASS: Slowest request took 0.200000s",
             "PASS: Stddev is 0.050000s",
         ];
-        assert_eq!(verdicts(&[0.1, 0.2], second, 2), good);
+        assert_eq!(assessments(&[0.1, 0.2], second, 2), good);
         let bad = [
             "FAIL: Throughput too low: 2 writes/s",
             "Slowest request took too long: 0.600000s",
             "Stddev too high: 0.250000s",
         ];
-        assert_eq!(verdicts(&[0.1, 0.6], second, 3), bad);
+        assert_eq!(assessments(&[0.1, 0.6], second, 3), bad);
     }
 }

@@ -2,18 +2,18 @@
 //! `completion`: lets a shell complete commands, flags, contexts, and the keys of the cluster.
 //!
 //! Owns      the scripts, and the hidden command that they call with the line up to the cursor.
-//! Holds     a completion ends within [`PATIENCE`], and offers only keys that need no quotes in a shell,
+//! Holds     a completion ends within [`KEYS_TIMEOUT`], and offers only keys that need no quotes in a shell,
 //!           and that no command takes for a flag.
 //! Never     asks for a password, or prints an error.
 
-use super::{Call, Command, Found, Run, end_of_prefix, global, settings};
+use super::{CommandAction, CommandMatch, CommandSpec, Invocation, end_of_prefix, global, settings};
 use crate::{
     connect::Connector,
-    contexts::Contexts,
+    contexts::ContextFile,
     failure::{Failure, Outcome},
-    flags::Values,
+    flags::FlagValues,
     print,
-    program::Program,
+    program::ProgramName,
     words,
 };
 use cairn_proto::etcdserverpb::RangeRequest;
@@ -21,15 +21,15 @@ use std::time::Duration;
 
 pub const HIDDEN: &str = "__complete";
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: CommandSpec = CommandSpec {
     name: "completion",
     arguments: "bash|zsh|fish|powershell",
     about: "Prints a script that completes commands, flags and live keys",
     flags: &[],
-    run: Run::Leaf(|call| Box::pin(async move { script(&call) })),
+    run: CommandAction::Leaf(|call| Box::pin(async move { script(&call) })),
 };
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const KEYS_TIMEOUT: Duration = Duration::from_secs(3);
 const KEYS_MAX: usize = 200;
 
 const BASH: &str = r#"_cairnctl() {
@@ -60,7 +60,7 @@ const POWERSHELL: &str = r#"Register-ArgumentCompleter -Native -CommandName cair
     cairnctl __complete "$command".PadRight($length).Substring(0, $length)
 }"#;
 
-fn script(call: &Call) -> Outcome {
+fn script(call: &Invocation) -> Outcome {
     let script = match call.arguments.join(" ").as_str() {
         "bash" => BASH,
         "zsh" => ZSH,
@@ -68,7 +68,7 @@ fn script(call: &Call) -> Outcome {
         "powershell" => POWERSHELL,
         _ => return Err(Failure::usage("completion needs one argument: bash, zsh, fish or powershell")),
     };
-    print::line(script.replace("cairnctl", Program::called().name()))
+    print::line(script.replace("cairnctl", ProgramName::called().name()))
 }
 
 /// Prints what the last word of a line may become.
@@ -76,14 +76,16 @@ pub async fn candidates(line: &[String]) -> Outcome {
     let line = line.join(" ");
     let Some((before, begun)) = line.rsplit_once(' ') else { return Ok(()) };
     let before = words::split(before).unwrap_or_default().into_iter().skip(1).collect();
-    let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, offers(before, begun)).await else { return Ok(()) };
+    let Ok(Ok(found)) = tokio::time::timeout(KEYS_TIMEOUT, offers(before, begun)).await else {
+        return Ok(());
+    };
     // Any writer of the cluster chooses keys, and a shell puts them into the command line as they are.
     let is_plain = |word: &str| word.chars().all(|c| c.is_alphanumeric() || "/-_.:@=+,".contains(c));
     found.iter().filter(|word| word.starts_with(begun) && is_plain(word)).try_for_each(print::line)
 }
 
 async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
-    let found = Found::of(&words);
+    let found = CommandMatch::of(&words);
     let (flags, path, words) = (found.flags(), &found.path[1..], &found.rest);
     if begun.starts_with('-') {
         return Ok(flags
@@ -94,9 +96,9 @@ async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
             .collect());
     }
     if matches!(path[..], ["ctx", _]) || words.last().is_some_and(|last| last == "--context") {
-        return Ok(Contexts::load()?.contexts.into_keys().collect());
+        return Ok(ContextFile::load()?.contexts.into_keys().collect());
     }
-    let mut values = Values::new(&[global(), flags]);
+    let mut values = FlagValues::new(&[global(), flags]);
     match (path, values.take(words)?.len()) {
         (["get" | "del" | "watch"], 0 | 1) | (["put" | "history"], 0) | (["diff"], 2) => {
             keys(values, begun).await
@@ -106,9 +108,9 @@ async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
 }
 
 /// Returns the keys that begin so, each cut after its next slash. It jumps over the keys below such a slash.
-async fn keys(mut values: Values, begun: &str) -> Outcome<Vec<String>> {
+async fn keys(mut values: FlagValues, begun: &str) -> Outcome<Vec<String>> {
     settings::complete(&mut values, "").await?;
-    if values.given("user").is_some_and(|user| !user.contains(':')) && !values.is_set("password") {
+    if values.explicit("user").is_some_and(|user| !user.contains(':')) && !values.is_set("password") {
         return Ok(Vec::new());
     }
     let client = Connector::new(&values)?.connect().await?;
@@ -117,16 +119,16 @@ async fn keys(mut values: Values, begun: &str) -> Outcome<Vec<String>> {
         let (key, range_end, limit) = (from.into(), end_of_prefix(begun.as_bytes()).into(), KEYS_MAX as i64);
         let request =
             RangeRequest { key, range_end, limit, keys_only: true, serializable: true, ..Default::default() };
-        let answer = client.soon(client.kv().range(request)).await?;
+        let response = client.soon(client.kv().range(request)).await?;
         let cut = |key: &[u8]| {
             key.iter()
                 .skip(begun.len())
                 .position(|byte| *byte == b'/')
                 .map(|at| key[..=begun.len() + at].to_vec())
         };
-        found.extend(answer.kvs.iter().map(|pair| cut(&pair.key).unwrap_or_else(|| pair.key.to_vec())));
+        found.extend(response.kvs.iter().map(|pair| cut(&pair.key).unwrap_or_else(|| pair.key.to_vec())));
         found.dedup();
-        let Some(last) = answer.kvs.last().filter(|_| answer.more) else { break };
+        let Some(last) = response.kvs.last().filter(|_| response.more) else { break };
         from = cut(&last.key).map_or_else(|| [&last.key[..], &[0]].concat(), |prefix| end_of_prefix(&prefix));
     }
     // A key such as `--from-key` would become a flag of the command.

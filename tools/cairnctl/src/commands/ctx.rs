@@ -4,62 +4,62 @@
 //! Owns      what these commands print.
 //! Never     connects to a member.
 
-use super::{Call, Command, Run, settings};
+use super::{CommandAction, CommandSpec, Invocation, settings};
 use crate::{
-    contexts::{Context, Contexts, FLAGS},
+    contexts::{ContextFile, ContextValues, FLAGS},
     failure::{Failure, Outcome},
     flags::switch,
-    print::{self, Format},
+    print::{self, OutputFormat},
     table,
 };
 use std::collections::BTreeSet;
 
-pub const COMMANDS: &[Command] = &[
-    Command {
+pub const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "set",
         arguments: "<name> --endpoints {endpoints} [--cacert FILE] [--cert FILE --key FILE] [--user NAME]",
         about: "Makes or replaces a context",
         flags: &[switch("merge", "Keep the settings that this command does not name")],
-        run: Run::Leaf(|call| {
+        run: CommandAction::Leaf(|call| {
             Box::pin(async move { change(&call, "saved", |all, name| set(&call, all, name)) })
         }),
     },
-    Command {
+    CommandSpec {
         name: "use",
         arguments: "<name>",
         about: "Chooses the context of commands that name no endpoints",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(async move { change(&call, "is current", choose) })),
+        run: CommandAction::Leaf(|call| Box::pin(async move { change(&call, "is current", choose) })),
     },
-    Command {
+    CommandSpec {
         name: "remove",
         arguments: "<name>",
         about: "Removes a context",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(async move { change(&call, "removed", remove) })),
+        run: CommandAction::Leaf(|call| Box::pin(async move { change(&call, "removed", remove) })),
     },
-    Command {
+    CommandSpec {
         name: "list",
         arguments: "",
         about: "Lists the contexts",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(async move { list(&call) })),
+        run: CommandAction::Leaf(|call| Box::pin(async move { list(&call) })),
     },
 ];
 
-fn change(call: &Call, done: &str, change: impl FnOnce(&mut Contexts, &str) -> Outcome) -> Outcome {
+fn change(call: &Invocation, done: &str, change: impl FnOnce(&mut ContextFile, &str) -> Outcome) -> Outcome {
     let [name] = call.arguments.as_slice() else {
         return Err(Failure::arguments("give the name of one context"));
     };
-    let mut all = Contexts::load()?;
+    let mut all = ContextFile::load()?;
     change(&mut all, name)?;
     all.store()?;
     print::line(format!("Context {name} {done}"))
 }
 
-fn set(Call { values, .. }: &Call, all: &mut Contexts, name: &str) -> Outcome {
+fn set(Invocation { values, .. }: &Invocation, all: &mut ContextFile, name: &str) -> Outcome {
     let before = all.contexts.get(name).cloned().unwrap_or_default();
-    let mut context = if values.switch("merge") { before.clone() } else { Context::new() };
+    let mut context = if values.switch("merge") { before.clone() } else { ContextValues::new() };
     if !values.is_set("endpoints") && !context.contains_key("endpoints") {
         return Err(Failure::arguments("a context needs --endpoints"));
     }
@@ -69,7 +69,7 @@ fn set(Call { values, .. }: &Call, all: &mut Contexts, name: &str) -> Outcome {
         ));
     }
     for flag in FLAGS {
-        let Some(mut value) = values.given(flag) else { continue };
+        let Some(mut value) = values.explicit(flag) else { continue };
         if matches!(flag, "cacert" | "cert" | "key") {
             value = std::path::absolute(value)?.display().to_string();
         }
@@ -87,24 +87,24 @@ fn set(Call { values, .. }: &Call, all: &mut Contexts, name: &str) -> Outcome {
     Ok(())
 }
 
-fn choose(all: &mut Contexts, name: &str) -> Outcome {
+fn choose(all: &mut ContextFile, name: &str) -> Outcome {
     all.get(name)?;
     all.current = Some(name.to_owned());
     Ok(())
 }
 
-fn remove(all: &mut Contexts, name: &str) -> Outcome {
+fn remove(all: &mut ContextFile, name: &str) -> Outcome {
     all.get(name)?;
     all.contexts.remove(name);
     all.current.take_if(|current| current == name);
     Ok(())
 }
 
-fn list(call: &Call) -> Outcome {
-    let all = Contexts::load()?;
+fn list(call: &Invocation) -> Outcome {
+    let all = ContextFile::load()?;
     let names: BTreeSet<&String> = all.contexts.keys().chain(&all.current).collect();
     names.iter().filter_map(|name| all.fault_of(name)).for_each(|fault| eprintln!("Warning: {fault}"));
-    let row = |(name, context): (&String, &Context)| {
+    let row = |(name, context): (&String, &ContextValues)| {
         let value = |flag| context.get(flag).cloned().unwrap_or_default();
         vec![
             name.clone(),
@@ -115,12 +115,12 @@ fn list(call: &Call) -> Outcome {
     };
     let rows: Vec<_> = all.contexts.iter().map(row).collect();
     match call.printer.format {
-        Format::Simple => rows.iter().try_for_each(|row| print::line(row.join(", "))),
-        Format::Table => {
+        OutputFormat::Simple => rows.iter().try_for_each(|row| print::line(row.join(", "))),
+        OutputFormat::Table => {
             let draw = if print::is_for_a_person(&call.values) { table::fit } else { table::draw };
             print::write(draw(&["name", "endpoints", "user", "is current"], &rows).as_bytes())
         }
-        Format::Json => print::line(serde_json::to_string(&all).expect("texts are JSON")),
-        Format::Fields | Format::Protobuf => Err(call.printer.unsupported()),
+        OutputFormat::Json => print::line(serde_json::to_string(&all).expect("texts are JSON")),
+        OutputFormat::FieldLines | OutputFormat::Protobuf => Err(call.printer.unsupported()),
     }
 }

@@ -4,13 +4,13 @@
 //! Owns      the questions that are put to each endpoint for itself.
 //! Holds     one endpoint that fails does not keep the others from being asked.
 
-use super::{Call, Command, Run, member};
+use super::{CommandAction, CommandSpec, Invocation, member};
 use crate::{
     connect::{Client, Connector, Endpoint},
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, number, switch},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagSpec, number, switch},
     json::{self, Object, string},
-    print::{self, Fields, Format, header, with_header},
+    print::{self, FieldLines, OutputFormat, header, with_header},
     program::stands_in,
     table,
     text::{duration, quoted, size},
@@ -20,51 +20,51 @@ use cairn_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use std::{cell::OnceCell, time::Instant};
 
-pub const CLUSTER: &[Flag] = &[switch("cluster", "use all endpoints from the cluster member list")];
+pub const CLUSTER: &[FlagSpec] = &[switch("cluster", "use all endpoints from the cluster member list")];
 
-pub const COMMANDS: &[Command] = &[
-    Command {
+pub const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "health",
         arguments: "",
         about: "Checks the healthiness of endpoints specified in `--endpoints` flag",
         flags: CLUSTER,
-        run: Run::Leaf(|call| Box::pin(health(call))),
+        run: CommandAction::Leaf(|call| Box::pin(health(call))),
     },
-    Command {
+    CommandSpec {
         name: "status",
         arguments: "",
         about: "Prints out the status of endpoints specified in `--endpoints` flag",
         flags: CLUSTER,
-        run: Run::Leaf(|call| Box::pin(status(call))),
+        run: CommandAction::Leaf(|call| Box::pin(status(call))),
     },
-    Command {
+    CommandSpec {
         name: "hashkv",
         arguments: "",
         about: "Prints the KV history hash for each endpoint in --endpoints",
         flags: &[CLUSTER[0], number("rev", "0", "maximum revision to hash (default: latest revision)")],
-        run: Run::Leaf(|call| Box::pin(hash_kv(call))),
+        run: CommandAction::Leaf(|call| Box::pin(hash_kv(call))),
     },
 ];
 
-pub const ALARM: &[Command] = &[
-    Command {
+pub const ALARM: &[CommandSpec] = &[
+    CommandSpec {
         name: "list",
         arguments: "",
         about: "Lists all alarms",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(alarm(call, AlarmAction::Get))),
+        run: CommandAction::Leaf(|call| Box::pin(alarm(call, AlarmAction::Get))),
     },
-    Command {
+    CommandSpec {
         name: "disarm",
         arguments: "",
         about: "Disarms all alarms",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(alarm(call, AlarmAction::Deactivate))),
+        run: CommandAction::Leaf(|call| Box::pin(alarm(call, AlarmAction::Deactivate))),
     },
 ];
 
 /// The endpoints that are asked: those of `--endpoints`, or of all members.
-async fn asked(call: &Call) -> Outcome<(Connector, Vec<Endpoint>)> {
+async fn selected_endpoints(call: &Invocation) -> Outcome<(Connector, Vec<Endpoint>)> {
     let connector = Connector::new(&call.values)?;
     let endpoints = if call.values.switch("cluster") {
         member::all_endpoints(&connector).await?.iter().map(|name| Endpoint::new(name)).collect()
@@ -74,16 +74,16 @@ async fn asked(call: &Call) -> Outcome<(Connector, Vec<Endpoint>)> {
     Ok((connector, endpoints))
 }
 
-async fn health(call: Call) -> Outcome {
-    let (connector, endpoints) = asked(&call).await?;
+async fn health(call: Invocation) -> Outcome {
+    let (connector, endpoints) = selected_endpoints(&call).await?;
     let rows = futures_util::future::join_all(endpoints.iter().map(async |endpoint| {
         let since = Instant::now();
-        let error = commit(&connector, endpoint).await.err().map(|why| why.text).unwrap_or_default();
+        let error = commit(&connector, endpoint).await.err().map(|failure| failure.text).unwrap_or_default();
         (endpoint.name().to_owned(), error.is_empty(), duration(since.elapsed()), error)
     }))
     .await;
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             for (name, healthy, took, error) in &rows {
                 if *healthy {
                     print::line(format!(
@@ -94,13 +94,13 @@ async fn health(call: Call) -> Outcome {
                 }
             }
         }
-        Format::Json => print::line(json::list(rows.iter().map(|(name, healthy, took, error)| {
+        OutputFormat::Json => print::line(json::list(rows.iter().map(|(name, healthy, took, error)| {
             let object =
                 Object::new().raw("endpoint", string(name)).raw("health", healthy).raw("took", string(took));
             object.text("error", error).end()
         })))?,
-        Format::Fields => {
-            let mut fields = Fields::default();
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
             for (name, healthy, took, error) in &rows {
                 fields.add("Endpoint", quoted(name.as_bytes()));
                 fields.add("Health", healthy);
@@ -110,19 +110,19 @@ async fn health(call: Call) -> Outcome {
             }
             fields.print()?;
         }
-        Format::Table => {
+        OutputFormat::Table => {
             let cells = |(name, healthy, took, error): &(String, bool, String, String)| {
                 vec![name.clone(), healthy.to_string(), took.clone(), error.clone()]
             };
             let rows: Vec<_> = rows.iter().map(cells).collect();
             print::write(table::draw(&["endpoint", "health", "took", "error"], &rows).as_bytes())?;
         }
-        Format::Protobuf => return Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => return Err(call.printer.unsupported()),
     }
     if rows.iter().all(|(_, healthy, ..)| *healthy) {
         return Ok(());
     }
-    Err(Failure::new(Code::Error, "unhealthy cluster"))
+    Err(Failure::new(FailureCode::Error, "unhealthy cluster"))
 }
 
 /// A linearizable read, and no alarm. A refusal for missing rights shows that the member answers.
@@ -130,53 +130,53 @@ async fn commit(connector: &Connector, endpoint: &Endpoint) -> Outcome {
     let client = connector.connect_to(endpoint).await?;
     let request = pb::RangeRequest { key: "health".into(), ..pb::RangeRequest::default() };
     match client.read(async || client.kv().range(request.clone()).await).await {
-        Err(why) if why.text == "etcdserver: permission denied" => {}
-        answer => drop(answer?),
+        Err(failure) if failure.text == "etcdserver: permission denied" => {}
+        response => drop(response?),
     }
     let alarms = client
         .soon(client.maintenance().alarm(pb::AlarmRequest::default()))
         .await
-        .map_err(|why| Failure::new(why.code, "Unable to fetch the alarm list"))?;
+        .map_err(|failure| Failure::new(failure.code, "Unable to fetch the alarm list"))?;
     if alarms.alarms.is_empty() {
         return Ok(());
     }
     let names: String =
         alarms.alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name())).collect();
-    Err(Failure::new(Code::Error, format!("Active Alarm(s): {names}")))
+    Err(Failure::new(FailureCode::Error, format!("Active Alarm(s): {names}")))
 }
 
 /// Asks each endpoint one thing, and says on standard error which of them did not answer.
-async fn ask_each<T>(
-    call: &Call,
+async fn query_each<T>(
+    call: &Invocation,
     what: &str,
-    ask: impl AsyncFn(&Client) -> Outcome<T>,
+    query: impl AsyncFn(&Client) -> Outcome<T>,
 ) -> Outcome<(Vec<(String, T)>, Option<Failure>)> {
-    let (connector, endpoints) = asked(call).await?;
-    let (mut answers, mut failed) = (Vec::new(), None);
+    let (connector, endpoints) = selected_endpoints(call).await?;
+    let (mut responses, mut failed) = (Vec::new(), None);
     for endpoint in &endpoints {
-        let answer = match connector.connect_to(endpoint).await {
-            Ok(client) => ask(&client).await,
-            Err(why) => Err(why),
+        let response = match connector.connect_to(endpoint).await {
+            Ok(client) => query(&client).await,
+            Err(failure) => Err(failure),
         };
-        match answer {
-            Ok(answer) => answers.push((endpoint.name().to_owned(), answer)),
-            Err(why) => {
-                eprintln!("Failed to get the {what} of endpoint {} ({why})", endpoint.name());
-                failed = Some(why);
+        match response {
+            Ok(response) => responses.push((endpoint.name().to_owned(), response)),
+            Err(failure) => {
+                eprintln!("Failed to get the {what} of endpoint {} ({failure})", endpoint.name());
+                failed = Some(failure);
             }
         }
     }
-    Ok((answers, failed))
+    Ok((responses, failed))
 }
 
 /// An endpoint that failed was named on standard error.
 fn ended(failed: bool) -> Outcome {
-    if failed { Err(Failure::new(Code::Error, "")) } else { Ok(()) }
+    if failed { Err(Failure::new(FailureCode::Error, "")) } else { Ok(()) }
 }
 
 /// Go writes a list to which nothing was added as `null`.
-fn json_answers(answers: impl ExactSizeIterator<Item = String>) -> String {
-    if answers.len() == 0 { "null".to_owned() } else { json::list(answers) }
+fn json_responses(responses: impl ExactSizeIterator<Item = String>) -> String {
+    if responses.len() == 0 { "null".to_owned() } else { json::list(responses) }
 }
 
 const STATUS_HEAD: [&str; 16] = [
@@ -243,9 +243,9 @@ fn json_status(status: &pb::StatusResponse) -> String {
 }
 
 /// The columns that an operator reads first, and then the errors. `--write-out=table` has all columns.
-fn short_status(answers: &[(String, pb::StatusResponse)], members: &[pb::Member]) -> String {
+fn short_status(responses: &[(String, pb::StatusResponse)], members: &[pb::Member]) -> String {
     let (mut rows, mut errors) = (Vec::new(), String::new());
-    for (endpoint, status) in answers {
+    for (endpoint, status) in responses {
         let id = status.header.map_or(0, |header| header.member_id);
         let member = members.iter().find(|member| member.id == id && !member.name.is_empty());
         let name = member.map_or_else(|| format!("{id:x}"), |member| member.name.clone());
@@ -264,9 +264,9 @@ fn short_status(answers: &[(String, pb::StatusResponse)], members: &[pb::Member]
     table::fit(&["name", "endpoint", "role", "size", "in use", "quota", "applied"], &rows) + &errors
 }
 
-async fn status(call: Call) -> Outcome {
+async fn status(call: Invocation) -> Outcome {
     let (short, members) = (print::is_for_a_person(&call.values), OnceCell::new());
-    let ask = async |client: &Client| {
+    let query = async |client: &Client| {
         let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await?;
         // The names are a comfort: where no endpoint lists them, the ids stand in.
         if short
@@ -278,23 +278,23 @@ async fn status(call: Call) -> Outcome {
         }
         Ok(status)
     };
-    let (answers, failed) = ask_each(&call, "status", ask).await?;
-    let rows: Vec<Vec<String>> = answers.iter().map(|(name, status)| status_row(name, status)).collect();
+    let (responses, failed) = query_each(&call, "status", query).await?;
+    let rows: Vec<Vec<String>> = responses.iter().map(|(name, status)| status_row(name, status)).collect();
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let lines: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
             print::write(lines.as_bytes())?;
         }
-        Format::Table if short => {
-            print::write(short_status(&answers, members.get_or_init(Vec::new)).as_bytes())?
+        OutputFormat::Table if short => {
+            print::write(short_status(&responses, members.get_or_init(Vec::new)).as_bytes())?
         }
-        Format::Table => print::write(table::draw(&STATUS_HEAD, &rows).as_bytes())?,
-        Format::Json => print::line(json_answers(answers.iter().map(|(name, status)| {
+        OutputFormat::Table => print::write(table::draw(&STATUS_HEAD, &rows).as_bytes())?,
+        OutputFormat::Json => print::line(json_responses(responses.iter().map(|(name, status)| {
             Object::new().raw("Endpoint", string(name)).raw("Status", json_status(status)).end()
         })))?,
-        Format::Fields => {
-            let mut fields = Fields::default();
-            for (name, status) in &answers {
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            for (name, status) in &responses {
                 fields.header(&call.printer, status.header.as_ref());
                 fields.add("Version", quoted(status.version.as_bytes()));
                 fields.add("StorageVersion", quoted(status.storage_version.as_bytes()));
@@ -315,40 +315,40 @@ async fn status(call: Call) -> Outcome {
             }
             fields.print()?;
         }
-        Format::Protobuf => return Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => return Err(call.printer.unsupported()),
     }
     ended(failed.is_some())
 }
 
-async fn hash_kv(call: Call) -> Outcome {
+async fn hash_kv(call: Invocation) -> Outcome {
     let revision = call.values.number("rev");
-    let ask = async |client: &Client| {
+    let query = async |client: &Client| {
         client.soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
     };
-    let (answers, failed) = ask_each(&call, "hash", ask).await?;
+    let (responses, failed) = query_each(&call, "hash", query).await?;
     let row = |(name, hash): &(String, pb::HashKvResponse)| {
         vec![name.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]
     };
-    let rows: Vec<Vec<String>> = answers.iter().map(row).collect();
+    let rows: Vec<Vec<String>> = responses.iter().map(row).collect();
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let lines: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
             print::write(lines.as_bytes())?;
         }
-        Format::Table => {
+        OutputFormat::Table => {
             print::write(table::draw(&["endpoint", "hash", "hash_revision"], &rows).as_bytes())?;
         }
-        Format::Json => print::line(json_answers(answers.iter().map(|(name, hash)| {
-            let answer = Object::new()
+        OutputFormat::Json => print::line(json_responses(responses.iter().map(|(name, hash)| {
+            let response = Object::new()
                 .raw("header", header(hash.header.as_ref()))
                 .number("hash", hash.hash)
                 .number("compact_revision", hash.compact_revision)
                 .number("hash_revision", hash.hash_revision);
-            Object::new().raw("Endpoint", string(name)).raw("HashKV", answer.end()).end()
+            Object::new().raw("Endpoint", string(name)).raw("HashKV", response.end()).end()
         })))?,
-        Format::Fields => {
-            let mut fields = Fields::default();
-            for (name, hash) in &answers {
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            for (name, hash) in &responses {
                 fields.header(&call.printer, hash.header.as_ref());
                 fields.add("Endpoint", quoted(name.as_bytes()));
                 fields.add("Hash", hash.hash);
@@ -357,59 +357,61 @@ async fn hash_kv(call: Call) -> Outcome {
             }
             fields.print()?;
         }
-        Format::Protobuf => return Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => return Err(call.printer.unsupported()),
     }
     failed.map_or(Ok(()), Err)
 }
 
-async fn alarm(call: Call, action: AlarmAction) -> Outcome {
+async fn alarm(call: Invocation, action: AlarmAction) -> Outcome {
     if !call.arguments.is_empty() {
         let name = if action == AlarmAction::Get { "list" } else { "disarm" };
         return Err(Failure::arguments(format!("alarm {name} command accepts no arguments")));
     }
     let client = call.client().await?.repeating_writes();
-    let ask = async |action: AlarmAction, member_id: u64, alarm: i32| {
+    let query = async |action: AlarmAction, member_id: u64, alarm: i32| {
         let request = pb::AlarmRequest { action: action as i32, member_id, alarm };
         client.soon(client.maintenance().alarm(request)).await
     };
-    let mut answer = ask(AlarmAction::Get, 0, 0).await?;
+    let mut response = query(AlarmAction::Get, 0, 0).await?;
     if action == AlarmAction::Deactivate {
-        for alarm in std::mem::take(&mut answer).alarms {
-            answer.alarms.extend(ask(action, alarm.member_id, alarm.alarm).await?.alarms);
+        for alarm in std::mem::take(&mut response).alarms {
+            response.alarms.extend(query(action, alarm.member_id, alarm.alarm).await?.alarms);
         }
     }
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let line = |alarm: &pb::AlarmMember| {
                 format!("memberID:{} alarm:{}\n", alarm.member_id, alarm.alarm().as_str_name())
             };
-            print::write(answer.alarms.iter().map(line).collect::<String>().as_bytes())
+            print::write(response.alarms.iter().map(line).collect::<String>().as_bytes())
         }
-        Format::Json => {
+        OutputFormat::Json => {
             let object = |alarm: &pb::AlarmMember| {
                 Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
             };
             print::line(
-                with_header(answer.header.as_ref()).list("alarms", answer.alarms.iter().map(object)).end(),
+                with_header(response.header.as_ref())
+                    .list("alarms", response.alarms.iter().map(object))
+                    .end(),
             )
         }
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(&call.printer, answer.header.as_ref());
-            for alarm in &answer.alarms {
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(&call.printer, response.header.as_ref());
+            for alarm in &response.alarms {
                 fields.add("MemberID", call.printer.id(alarm.member_id));
                 fields.add("AlarmType", alarm.alarm().as_str_name());
                 fields.0.push('\n');
             }
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&answer),
-        Format::Table => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(&response),
+        OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
 
-pub async fn defrag(call: Call) -> Outcome {
-    let (connector, endpoints) = asked(&call).await?;
+pub async fn defrag(call: Invocation) -> Outcome {
+    let (connector, endpoints) = selected_endpoints(&call).await?;
     let mut failed = false;
     for endpoint in &endpoints {
         let since = Instant::now();
@@ -417,21 +419,21 @@ pub async fn defrag(call: Call) -> Outcome {
             Ok(client) => {
                 client.soon(client.maintenance().defragment(pb::DefragmentRequest {})).await.map(drop)
             }
-            Err(why) => Err(why),
+            Err(failure) => Err(failure),
         };
         let (name, took) = (endpoint.name(), duration(since.elapsed()));
         match done {
             Ok(()) => print::line(format!("Finished defragmenting etcd member[{name}]. took {took}"))?,
-            Err(why) => {
+            Err(failure) => {
                 failed = true;
-                eprintln!("Failed to defragment etcd member[{name}]. took {took}. ({why})");
+                eprintln!("Failed to defragment etcd member[{name}]. took {took}. ({failure})");
             }
         }
     }
     ended(failed)
 }
 
-pub async fn move_leader(call: Call) -> Outcome {
+pub async fn move_leader(call: Invocation) -> Outcome {
     let [id] = call.arguments.as_slice() else {
         return Err(Failure::arguments("move-leader command needs 1 argument"));
     };
@@ -440,7 +442,7 @@ pub async fn move_leader(call: Call) -> Outcome {
         return Err(Failure::arguments(format!("strconv.ParseUint: parsing {id:?}: invalid syntax")));
     }
     let connector = Connector::new(&call.values)?;
-    let ask_leader = async |endpoint| {
+    let query_leader = async |endpoint| {
         let client = connector.connect_to(endpoint).await.map_err(|_| None)?;
         let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await.map_err(Some)?;
         let own = status.header.map_or(0, |header| header.member_id);
@@ -452,22 +454,22 @@ pub async fn move_leader(call: Call) -> Outcome {
         failures.into_iter().flatten().next().unwrap_or_else(none)
     };
     let (client, own) =
-        race::first_ok(connector.endpoints.iter().map(ask_leader)).await.map_err(no_leader)?;
+        race::first_ok(connector.endpoints.iter().map(query_leader)).await.map_err(no_leader)?;
     let target_id = match parsed {
         Some(id) if stands_in() => id,
         _ => member::resolve(&client, id).await?,
     };
     let moved = client.soon(client.maintenance().move_leader(pb::MoveLeaderRequest { target_id })).await?;
     match call.printer.format {
-        Format::Simple => print::line(format!("Leadership transferred from {own:x} to {target_id:x}")),
-        Format::Json => print::line(with_header(moved.header.as_ref()).end()),
-        Format::Protobuf => print::protobuf(&moved),
+        OutputFormat::Simple => print::line(format!("Leadership transferred from {own:x} to {target_id:x}")),
+        OutputFormat::Json => print::line(with_header(moved.header.as_ref()).end()),
+        OutputFormat::Protobuf => print::protobuf(&moved),
         _ => Err(call.printer.unsupported()),
     }
 }
 
 /// `downgrade`: see the rules of versions.
-pub async fn downgrade(call: Call, action: pb::downgrade_request::DowngradeAction) -> Outcome {
+pub async fn downgrade(call: Invocation, action: pb::downgrade_request::DowngradeAction) -> Outcome {
     use pb::downgrade_request::DowngradeAction;
     let version = match (action, call.arguments.as_slice()) {
         (DowngradeAction::Cancel, _) => String::new(),
@@ -477,20 +479,20 @@ pub async fn downgrade(call: Call, action: pb::downgrade_request::DowngradeActio
     };
     let client = call.client().await?;
     let request = pb::DowngradeRequest { action: action as i32, version };
-    let answer = client.soon(client.maintenance().downgrade(request)).await?;
+    let response = client.soon(client.maintenance().downgrade(request)).await?;
     let name = match action {
         DowngradeAction::Validate => "validate",
         DowngradeAction::Enable => "enable",
         DowngradeAction::Cancel => "cancel",
     };
     match call.printer.format {
-        Format::Simple => {
-            print::line(format!("Downgrade {name} success, cluster version {}", answer.version))
+        OutputFormat::Simple => {
+            print::line(format!("Downgrade {name} success, cluster version {}", response.version))
         }
-        Format::Json => {
-            print::line(with_header(answer.header.as_ref()).text("version", &answer.version).end())
+        OutputFormat::Json => {
+            print::line(with_header(response.header.as_ref()).text("version", &response.version).end())
         }
-        Format::Protobuf => print::protobuf(&answer),
+        OutputFormat::Protobuf => print::protobuf(&response),
         _ => Err(call.printer.unsupported()),
     }
 }

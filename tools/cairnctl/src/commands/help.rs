@@ -5,34 +5,34 @@
 //! Holds     a page shows only what the program has under its present name.
 //! Never     names a command itself: it reads the tables.
 
-use super::{Command, Found, Run, global};
+use super::{CommandAction, CommandMatch, CommandSpec, global};
 use crate::{
-    flags::{Flag, Kind, switch},
+    flags::{FlagKind, FlagSpec, switch},
     print,
-    program::{Program, stands_in},
+    program::{ProgramName, stands_in},
 };
 
-pub const FLAG: Flag = switch("help", "describe the command").short('h');
+pub const FLAG: FlagSpec = switch("help", "describe the command").short('h');
 
-pub const HELP: Command = Command {
+pub const HELP: CommandSpec = CommandSpec {
     name: "help",
     arguments: "[command]",
     about: "Describes a command",
     flags: &[],
-    run: Run::Leaf(|call| {
-        Box::pin(async move { print::write(page(&Found::of(&call.arguments)).as_bytes()) })
+    run: CommandAction::Leaf(|call| {
+        Box::pin(async move { print::write(page(&CommandMatch::of(&call.arguments)).as_bytes()) })
     }),
 };
 
-pub const OPTIONS: Command = Command {
+pub const OPTIONS: CommandSpec = CommandSpec {
     name: "options",
     arguments: "",
     about: "Lists the flags of all commands",
     flags: &[],
-    run: Run::Leaf(|_| Box::pin(async { print::write(options().as_bytes()) })),
+    run: CommandAction::Leaf(|_| Box::pin(async { print::write(options().as_bytes()) })),
 };
 
-pub(super) fn page(found: &Found) -> String {
+pub(super) fn page(found: &CommandMatch) -> String {
     let (path, below) = (found.path.join(" "), found.below());
     let width = below.iter().map(|command| command.name.len()).max().unwrap_or_default();
     let commands: String =
@@ -51,26 +51,29 @@ pub(super) fn page(found: &Found) -> String {
 }
 
 fn options() -> String {
-    let variables =
-        if Program::called() == Program::Etcdutl { "" } else { ", each also as a variable ETCDCTL_NAME" };
+    let variables = if ProgramName::called() == ProgramName::Etcdutl {
+        ""
+    } else {
+        ", each also as a variable ETCDCTL_NAME"
+    };
     format!("Global flags{variables}:\n{}", flags(global()))
 }
 
-fn flags(flags: &[Flag]) -> String {
-    let named = |flag: &Flag| {
+fn flags(flags: &[FlagSpec]) -> String {
+    let named = |flag: &FlagSpec| {
         let short = flag.short.map_or("    ".to_owned(), |short| format!("-{short}, "));
         let value = match flag.kind {
-            Kind::Switch => "",
-            Kind::Text => "=TEXT",
-            Kind::List => "=LIST",
-            Kind::Number => flag.number_placeholder(),
-            Kind::Duration => "=TIME",
+            FlagKind::Switch => "",
+            FlagKind::Text => "=TEXT",
+            FlagKind::List => "=LIST",
+            FlagKind::Number => flag.number_placeholder(),
+            FlagKind::Duration => "=TIME",
         };
         format!("  {short}--{}{value}", flag.name)
     };
     let width =
         flags.iter().filter(|flag| flag.is_offered()).map(|flag| named(flag).len()).max().unwrap_or_default();
-    let line = |flag: &Flag| {
+    let line = |flag: &FlagSpec| {
         let default = match flag.default {
             "" | "false" | "0" => String::new(),
             default => format!(" (default {default})"),

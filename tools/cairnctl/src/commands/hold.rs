@@ -4,25 +4,25 @@
 //! Owns      what is printed of a holder, and the command that runs meanwhile.
 //! Holds     what is held is given back on a signal and at the end of the command.
 
-use super::{Call, kv};
+use super::{Invocation, kv};
 use crate::{
     child,
     connect::Client,
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, number, switch},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagSpec, number, switch},
     program::stands_in,
     raw,
 };
 use bytes::Bytes;
 use cairn_client::{
-    Observer, Session, SessionEnd,
-    queue::{self, Turn},
+    ElectionObserver, LeaseSession, SessionEnd,
+    queue::{self, QueueHead},
 };
 use cairn_proto::etcdserverpb as pb;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub const LOCK: &[Flag] = &[number("ttl", "10", "timeout for session").in_seconds()];
-pub const ELECT: &[Flag] = &[switch("listen", "observation mode").short('l')];
+pub const LOCK: &[FlagSpec] = &[number("ttl", "10", "timeout for session").in_seconds()];
+pub const ELECT: &[FlagSpec] = &[switch("listen", "observation mode").short('l')];
 /// The time to live of a candidate's session, and of a lock's if `--ttl` is not positive.
 const DEFAULT_TTL_S: i64 = 60;
 /// The status of `lock` when a signal has ended its command.
@@ -40,13 +40,13 @@ pub fn interrupted() -> Outcome<impl Future<Output = ()> + Unpin> {
 }
 
 /// Prints the pair of a key as `get` does.
-async fn show(call: &Call, client: &Client, key: Bytes) -> Outcome {
+async fn show(call: &Invocation, client: &Client, key: Bytes) -> Outcome {
     let request = pb::RangeRequest { key, ..pb::RangeRequest::default() };
-    let answer = client.soon(client.kv().range(request)).await?;
-    if answer.kvs.is_empty() {
-        return Err(Failure::new(Code::Error, "lock lost on init"));
+    let response = client.soon(client.kv().range(request)).await?;
+    if response.kvs.is_empty() {
+        return Err(Failure::new(FailureCode::Error, "lock lost on init"));
     }
-    kv::print_range(&call.printer, &answer)
+    kv::print_range(&call.printer, &response)
 }
 
 /// Begins a session, and waits for its turn. A wait that fails or is interrupted gives up its place.
@@ -55,19 +55,19 @@ async fn acquire(
     ttl_s: i64,
     (name, value): (&str, &str),
     mut stop: impl Future<Output = ()> + Unpin,
-) -> Outcome<(Session, Turn)> {
+) -> Outcome<(LeaseSession, QueueHead)> {
     let canceled = || Failure::error("context canceled");
     let mut session = tokio::select! {
-        session = Session::begin(&client.channel, ttl_s) => session?,
+        session = LeaseSession::begin(&client.channel, ttl_s) => session?,
         () = &mut stop => return Err(canceled()),
     };
     let name = raw::bytes(name);
-    let turn = tokio::select! {
-        turn = queue::wait_for_turn(&mut session, &name, raw::bytes(value).into()) => turn.map_err(Failure::from),
+    let ownership = tokio::select! {
+        ownership = queue::wait_until_first(&mut session, &name, raw::bytes(value).into()) => ownership.map_err(Failure::from),
         () = stop => Err(canceled()),
     };
-    match turn {
-        Ok(turn) => Ok((session, turn)),
+    match ownership {
+        Ok(ownership) => Ok((session, ownership)),
         Err(failure) => {
             // The lease expires by itself, and the cause of the failure is what the user needs.
             release(session).await.ok();
@@ -77,7 +77,7 @@ async fn acquire(
 }
 
 /// Ends a session. While no member answers that takes long, so another signal gives up.
-async fn release(session: Session) -> Outcome<SessionEnd> {
+async fn release(session: LeaseSession) -> Outcome<SessionEnd> {
     tokio::select! {
         ended = session.end() => Ok(ended?),
         () = interrupted()? => Err(Failure::error("context canceled: the key stays until its lease expires")),
@@ -86,18 +86,18 @@ async fn release(session: Session) -> Outcome<SessionEnd> {
 
 /// Prints the session's key, and holds it until a signal arrives.
 async fn hold(
-    call: &Call,
+    call: &Invocation,
     client: &Client,
-    (mut session, turn): (Session, Turn),
+    (mut session, ownership): (LeaseSession, QueueHead),
     stop: impl Future<Output = ()>,
     expired: &str,
 ) -> Outcome {
-    let shown = async {
-        show(call, &client.patient(), turn.key).await?;
+    let printing = async {
+        show(call, &client.with_long_timeout(), ownership.key).await?;
         std::future::pending().await
     };
     let held = tokio::select! {
-        failed = shown => failed,
+        failed = printing => failed,
         () = stop => Ok(()),
         () = session.lost() => return Err(Failure::error(expired)),
     };
@@ -105,22 +105,23 @@ async fn hold(
     held.and(released.map(drop))
 }
 
-pub async fn lock(call: Call) -> Outcome {
+pub async fn lock(call: Invocation) -> Outcome {
     let Some((name, command)) = call.arguments.split_first() else {
         return Err(Failure::arguments("lock takes a lock name argument and an optional command to execute"));
     };
     let client = call.client().await?;
     let mut stop = interrupted()?;
     let ttl_s = Some(call.values.number("ttl")).filter(|ttl_s| *ttl_s > 0).unwrap_or(DEFAULT_TTL_S);
-    let (session, turn) = acquire(&client, ttl_s, (name, ""), &mut stop).await?;
+    let (session, ownership) = acquire(&client, ttl_s, (name, ""), &mut stop).await?;
     let Some(program) = command.first() else {
-        return hold(&call, &client, (session, turn), stop, "session expired").await;
+        return hold(&call, &client, (session, ownership), stop, "session expired").await;
     };
-    let key = String::from_utf8_lossy(&turn.key).into_owned();
+    let key = String::from_utf8_lossy(&ownership.key).into_owned();
     let ran =
-        child::run(command, [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", turn.revision.to_string())]).await;
+        child::run(command, [("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", ownership.revision.to_string())])
+            .await;
     let released = release(session).await;
-    let status = ran.map_err(|error| Failure::new(Code::Error, format!("{program}: {error}")))?;
+    let status = ran.map_err(|error| Failure::new(FailureCode::Error, format!("{program}: {error}")))?;
     if !status.success() {
         // The status of the command is that of the lock, so that scripts see it.
         eprintln!("Error: {}", child::describe(status));
@@ -135,7 +136,7 @@ pub async fn lock(call: Call) -> Outcome {
     }
 }
 
-pub async fn elect(call: Call) -> Outcome {
+pub async fn elect(call: Invocation) -> Outcome {
     let listen = call.values.switch("listen");
     let client = call.client().await?;
     let mut stop = interrupted()?;
@@ -156,8 +157,8 @@ pub async fn elect(call: Call) -> Outcome {
     }
 }
 
-async fn observe(call: &Call, client: &Client, name: &str) -> Outcome {
-    let mut observer = Observer::new(&client.channel, &raw::bytes(name));
+async fn observe(call: &Invocation, client: &Client, name: &str) -> Outcome {
+    let mut observer = ElectionObserver::new(&client.channel, &raw::bytes(name));
     loop {
         let leader = observer.next().await?;
         let kvs = leader.kv.into_iter().collect();

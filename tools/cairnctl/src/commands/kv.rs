@@ -3,13 +3,13 @@
 //!
 //! Owns      the requests that their arguments make, for transactions too, and how the answers are printed.
 
-use super::{Call, range_of, revision_flag};
+use super::{Invocation, range_of, revision_flag};
 use crate::{
     connect::Client,
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, Values, number, switch, text},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagSpec, FlagValues, number, switch, text},
     json::Object,
-    print::{self, Fields, Format, Printer, flat_header, with_header},
+    print::{self, FieldLines, OutputFormat, Printer, flat_header, with_header},
     program::stands_in,
     raw,
     text::quoted,
@@ -18,7 +18,7 @@ use cairn_proto::etcdserverpb as pb;
 use prost::Message as _;
 use std::{io::Read as _, time::Duration};
 
-pub const GET: &[Flag] = &[
+pub const GET: &[FlagSpec] = &[
     super::RANGE[0],
     super::RANGE[1],
     text("consistency", "l", "Linearizable(l) or Serializable(s)"),
@@ -36,14 +36,14 @@ pub const GET: &[Flag] = &[
     switch("stream", "Fetch the answer in parts"),
 ];
 
-pub const PUT: &[Flag] = &[
+pub const PUT: &[FlagSpec] = &[
     text("lease", "0", "lease ID (in hexadecimal) to attach to the key"),
     switch("prev-kv", "return the previous key-value pair before modification"),
     switch("ignore-value", "updates the key using its current value"),
     switch("ignore-lease", "updates the key using its current lease"),
 ];
 
-pub const DELETE: &[Flag] = &[
+pub const DELETE: &[FlagSpec] = &[
     super::RANGE[0],
     super::RANGE[1],
     switch("prev-kv", "return deleted key-value pairs"),
@@ -55,7 +55,7 @@ const REGRET: Duration = Duration::from_secs(2);
 
 /// # Errors
 /// What is wrong with the arguments.
-pub fn range_request(values: &Values, arguments: &[String]) -> Outcome<pb::RangeRequest> {
+pub fn range_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::RangeRequest> {
     let one = values.switch("prefix") || values.switch("from-key");
     if values.switch("prefix") && values.switch("from-key") {
         return Err(Failure::arguments(
@@ -109,7 +109,7 @@ pub fn range_request(values: &Values, arguments: &[String]) -> Outcome<pb::Range
     })
 }
 
-pub fn is_serializable(values: &Values) -> Outcome<bool> {
+pub fn is_serializable(values: &FlagValues) -> Outcome<bool> {
     match values.text("consistency") {
         "l" => Ok(false),
         "s" => Ok(true),
@@ -117,7 +117,7 @@ pub fn is_serializable(values: &Values) -> Outcome<bool> {
     }
 }
 
-fn sorting(values: &Values) -> Outcome<(pb::range_request::SortOrder, pb::range_request::SortTarget)> {
+fn sorting(values: &FlagValues) -> Outcome<(pb::range_request::SortOrder, pb::range_request::SortTarget)> {
     use pb::range_request::{SortOrder, SortTarget};
     let (order, target) = (values.text("order"), values.text("sort-by"));
     let sort_order = match order.to_uppercase().as_str() {
@@ -140,7 +140,7 @@ fn sorting(values: &Values) -> Outcome<(pb::range_request::SortOrder, pb::range_
 }
 
 fn bad(text: String) -> Failure {
-    Failure::new(Code::BadFeature, text)
+    Failure::new(FailureCode::BadFeature, text)
 }
 
 async fn range(
@@ -161,79 +161,79 @@ async fn range(
     Ok(whole.into())
 }
 
-pub async fn get(call: Call) -> Outcome {
+pub async fn get(call: Invocation) -> Outcome {
     let request = range_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
-    let answer =
+    let response =
         client.read(async || range(&client, request.clone(), call.values.switch("stream")).await).await?;
     if request.count_only
-        && call.printer.format != Format::Fields
-        && (stands_in() || call.printer.format != Format::Json)
+        && call.printer.format != OutputFormat::FieldLines
+        && (stands_in() || call.printer.format != OutputFormat::Json)
     {
         return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
     }
     if call.values.switch("print-value-only") {
-        if call.printer.format != Format::Simple {
+        if call.printer.format != OutputFormat::Simple {
             return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
         }
         let mut out = Vec::new();
-        for kv in &answer.kvs {
+        for kv in &response.kvs {
             out.extend_from_slice(&call.printer.bytes(&kv.value));
             out.push(b'\n');
         }
         return print::write(&out);
     }
-    print_range(&call.printer, &answer)
+    print_range(&call.printer, &response)
 }
 
 /// # Errors
 /// If there is no such format of pairs, or it cannot be written.
-pub fn print_range(printer: &Printer, answer: &pb::RangeResponse) -> Outcome {
+pub fn print_range(printer: &Printer, response: &pb::RangeResponse) -> Outcome {
     match printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let mut out = Vec::new();
-            simple_range(printer, answer, &mut out);
+            simple_range(printer, response, &mut out);
             print::write(&out)
         }
-        Format::Json => print::line(json_range(answer)),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields_of_range(printer, answer, &mut fields);
+        OutputFormat::Json => print::line(json_range(response)),
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields_of_range(printer, response, &mut fields);
             fields.print()
         }
-        Format::Protobuf => print::protobuf(answer),
-        Format::Table => Err(printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(response),
+        OutputFormat::Table => Err(printer.unsupported()),
     }
 }
 
-pub fn simple_range(printer: &Printer, answer: &pb::RangeResponse, out: &mut Vec<u8>) {
-    answer.kvs.iter().for_each(|kv| printer.pair(kv, out));
+pub fn simple_range(printer: &Printer, response: &pb::RangeResponse, out: &mut Vec<u8>) {
+    response.kvs.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_range(answer: &pb::RangeResponse) -> String {
-    with_header(answer.header.as_ref())
-        .list("kvs", answer.kvs.iter().map(print::pair))
-        .switch("more", answer.more)
-        .number("count", answer.count)
+pub fn json_range(response: &pb::RangeResponse) -> String {
+    with_header(response.header.as_ref())
+        .list("kvs", response.kvs.iter().map(print::pair))
+        .switch("more", response.more)
+        .number("count", response.count)
         .end()
 }
 
-pub fn fields_of_range(printer: &Printer, answer: &pb::RangeResponse, fields: &mut Fields) {
-    fields.header(printer, answer.header.as_ref());
-    for kv in &answer.kvs {
+pub fn fields_of_range(printer: &Printer, response: &pb::RangeResponse, fields: &mut FieldLines) {
+    fields.header(printer, response.header.as_ref());
+    for kv in &response.kvs {
         fields.pair(printer, "", kv);
     }
-    fields.add("More", answer.more);
-    fields.add("Count", answer.count);
+    fields.add("More", response.more);
+    fields.add("Count", response.count);
 }
 
 /// # Errors
 /// What is wrong with the arguments. The value is read from standard input if it is missing.
-pub fn put_request(values: &Values, arguments: &[String]) -> Outcome<pb::PutRequest> {
+pub fn put_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::PutRequest> {
     let lease = i64::from_str_radix(values.text("lease"), 16).map_err(|_| {
-        let shown = quoted(values.text("lease").as_bytes());
+        let literal = quoted(values.text("lease").as_bytes());
         Failure::arguments(format!(
-            "bad lease ID (strconv.ParseInt: parsing {shown}: invalid syntax), expecting ID in Hex"
+            "bad lease ID (strconv.ParseInt: parsing {literal}: invalid syntax), expecting ID in Hex"
         ))
     })?;
     let lacking = || Failure::arguments("put command needs 1 argument and input from stdin or 2 arguments");
@@ -264,44 +264,44 @@ pub fn put_request(values: &Values, arguments: &[String]) -> Outcome<pb::PutRequ
     })
 }
 
-pub async fn put(call: Call) -> Outcome {
+pub async fn put(call: Invocation) -> Outcome {
     let request = put_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
-    let answer = client.write(request.encoded_len(), client.kv().put(request)).await?;
+    let response = client.write(request.encoded_len(), client.kv().put(request)).await?;
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let mut out = Vec::new();
-            simple_put(&call.printer, &answer, &mut out);
+            simple_put(&call.printer, &response, &mut out);
             print::write(&out)
         }
-        Format::Json => print::line(json_put(&answer)),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields_of_put(&call.printer, &answer, &mut fields);
+        OutputFormat::Json => print::line(json_put(&response)),
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields_of_put(&call.printer, &response, &mut fields);
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&answer),
-        Format::Table => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(&response),
+        OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
 
-pub fn simple_put(printer: &Printer, answer: &pb::PutResponse, out: &mut Vec<u8>) {
+pub fn simple_put(printer: &Printer, response: &pb::PutResponse, out: &mut Vec<u8>) {
     out.extend_from_slice(b"OK\n");
-    answer.prev_kv.iter().for_each(|kv| printer.pair(kv, out));
+    response.prev_kv.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_put(answer: &pb::PutResponse) -> String {
-    with_header(answer.header.as_ref()).object("prev_kv", answer.prev_kv.as_ref().map(print::pair)).end()
+pub fn json_put(response: &pb::PutResponse) -> String {
+    with_header(response.header.as_ref()).object("prev_kv", response.prev_kv.as_ref().map(print::pair)).end()
 }
 
-pub fn fields_of_put(printer: &Printer, answer: &pb::PutResponse, fields: &mut Fields) {
-    fields.header(printer, answer.header.as_ref());
-    answer.prev_kv.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
+pub fn fields_of_put(printer: &Printer, response: &pb::PutResponse, fields: &mut FieldLines) {
+    fields.header(printer, response.header.as_ref());
+    response.prev_kv.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
 }
 
 /// # Errors
 /// What is wrong with the arguments.
-pub fn delete_request(values: &Values, arguments: &[String]) -> Outcome<pb::DeleteRangeRequest> {
+pub fn delete_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::DeleteRangeRequest> {
     if values.switch("prefix") && values.switch("from-key") {
         return Err(Failure::arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
@@ -329,7 +329,7 @@ pub fn delete_request(values: &Values, arguments: &[String]) -> Outcome<pb::Dele
     })
 }
 
-pub async fn delete(call: Call) -> Outcome {
+pub async fn delete(call: Invocation) -> Outcome {
     let request = delete_request(&call.values, &call.arguments)?;
     if let [key, end] = call.arguments.as_slice()
         && !call.values.switch("range")
@@ -343,49 +343,49 @@ pub async fn delete(call: Call) -> Outcome {
         tokio::time::sleep(REGRET).await;
     }
     let client = call.client().await?;
-    let answer = client.write(request.encoded_len(), client.kv().delete_range(request)).await?;
+    let response = client.write(request.encoded_len(), client.kv().delete_range(request)).await?;
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let mut out = Vec::new();
-            simple_delete(&call.printer, &answer, &mut out);
+            simple_delete(&call.printer, &response, &mut out);
             print::write(&out)
         }
-        Format::Json => print::line(json_delete(&answer)),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields_of_delete(&call.printer, &answer, &mut fields);
+        OutputFormat::Json => print::line(json_delete(&response)),
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields_of_delete(&call.printer, &response, &mut fields);
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&answer),
-        Format::Table => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(&response),
+        OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
 
-pub fn simple_delete(printer: &Printer, answer: &pb::DeleteRangeResponse, out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("{}\n", answer.deleted).as_bytes());
-    answer.prev_kvs.iter().for_each(|kv| printer.pair(kv, out));
+pub fn simple_delete(printer: &Printer, response: &pb::DeleteRangeResponse, out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("{}\n", response.deleted).as_bytes());
+    response.prev_kvs.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_delete(answer: &pb::DeleteRangeResponse) -> String {
-    with_header(answer.header.as_ref())
-        .number("deleted", answer.deleted)
-        .list("prev_kvs", answer.prev_kvs.iter().map(print::pair))
+pub fn json_delete(response: &pb::DeleteRangeResponse) -> String {
+    with_header(response.header.as_ref())
+        .number("deleted", response.deleted)
+        .list("prev_kvs", response.prev_kvs.iter().map(print::pair))
         .end()
 }
 
-pub fn fields_of_delete(printer: &Printer, answer: &pb::DeleteRangeResponse, fields: &mut Fields) {
-    fields.header(printer, answer.header.as_ref());
-    fields.add("Deleted", answer.deleted);
-    answer.prev_kvs.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
+pub fn fields_of_delete(printer: &Printer, response: &pb::DeleteRangeResponse, fields: &mut FieldLines) {
+    fields.header(printer, response.header.as_ref());
+    fields.add("Deleted", response.deleted);
+    response.prev_kvs.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
 }
 
-pub async fn compact(call: Call) -> Outcome {
+pub async fn compact(call: Invocation) -> Outcome {
     let [revision] = call.arguments.as_slice() else {
         return Err(Failure::arguments("compaction command needs 1 argument"));
     };
     let revision = revision.parse().map_err(|_| {
-        let shown = quoted(revision.as_bytes());
-        Failure::new(Code::Error, format!("strconv.ParseInt: parsing {shown}: invalid syntax"))
+        let literal = quoted(revision.as_bytes());
+        Failure::new(FailureCode::Error, format!("strconv.ParseInt: parsing {literal}: invalid syntax"))
     })?;
     let physical = call.values.switch("physical");
     let client = call.client().await?;

@@ -3,249 +3,258 @@
 //!
 //! Owns      what is printed of leases. Their ids have 16 hexadecimal digits.
 
-use super::{Call, Command, Run, kv::beside_header};
+use super::{CommandAction, CommandSpec, Invocation, kv::beside_header};
 use crate::{
-    connect::PATIENCE,
-    failure::{Code, Failure, Outcome},
+    connect::LONG_CALL_TIMEOUT,
+    failure::{Failure, FailureCode, Outcome},
     flags::{parse_time_as_seconds, switch},
     json::{Object, bytes, list},
-    print::{self, Fields, Format},
+    print::{self, FieldLines, OutputFormat},
     text::quoted,
 };
 use cairn_client::{renew_lease, wait_for_renewal};
 use cairn_proto::{errors, etcdserverpb as pb};
 
-pub const COMMANDS: &[Command] = &[
-    Command {
+pub const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "grant",
         arguments: "<ttl>",
         about: "Creates leases",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(grant(call))),
+        run: CommandAction::Leaf(|call| Box::pin(grant(call))),
     },
-    Command {
+    CommandSpec {
         name: "revoke",
         arguments: "<leaseID>",
         about: "Revokes leases",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(revoke(call))),
+        run: CommandAction::Leaf(|call| Box::pin(revoke(call))),
     },
-    Command {
+    CommandSpec {
         name: "timetolive",
         arguments: "<leaseID> [options]",
         about: "Get lease information",
         flags: &[switch("keys", "Get keys attached to this lease")],
-        run: Run::Leaf(|call| Box::pin(time_to_live(call))),
+        run: CommandAction::Leaf(|call| Box::pin(time_to_live(call))),
     },
-    Command {
+    CommandSpec {
         name: "list",
         arguments: "",
         about: "List all active leases",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(leases(call))),
+        run: CommandAction::Leaf(|call| Box::pin(leases(call))),
     },
-    Command {
+    CommandSpec {
         name: "keep-alive",
         arguments: "[options] <leaseID>",
         about: "Keeps leases alive (renew)",
         flags: &[switch("once", "renew the lease once and end")],
-        run: Run::Leaf(|call| Box::pin(keep_alive(call))),
+        run: CommandAction::Leaf(|call| Box::pin(keep_alive(call))),
     },
 ];
 
-fn lease_id(call: &Call, command: &str) -> Outcome<i64> {
+fn lease_id(call: &Invocation, command: &str) -> Outcome<i64> {
     match call.arguments.as_slice() {
         [id] => i64::from_str_radix(id, 16)
             .or_else(|_| u64::from_str_radix(id, 16).map(|id| id as i64))
             .map_err(|_| {
-                let why = format!("strconv.ParseInt: parsing {id:?}: invalid syntax");
-                Failure::arguments(format!("bad lease ID arg ({why}), expecting ID in Hex"))
+                let reason = format!("strconv.ParseInt: parsing {id:?}: invalid syntax");
+                Failure::arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex"))
             }),
         _ if command == "revoke" => Err(Failure::arguments("lease revoke command needs 1 argument")),
         _ => Err(Failure::arguments(format!("lease {command} command needs lease ID as argument"))),
     }
 }
 
-async fn grant(call: Call) -> Outcome {
+async fn grant(call: Invocation) -> Outcome {
     let [ttl] = call.arguments.as_slice() else {
         return Err(Failure::arguments("lease grant command needs TTL argument"));
     };
     let ttl = ttl.parse().ok().or_else(|| parse_time_as_seconds(ttl)).ok_or_else(|| {
-        let shown = quoted(ttl.as_bytes());
-        Failure::arguments(format!("bad TTL (strconv.ParseInt: parsing {shown}: invalid syntax)"))
+        let literal = quoted(ttl.as_bytes());
+        Failure::arguments(format!("bad TTL (strconv.ParseInt: parsing {literal}: invalid syntax)"))
     })?;
     // A second grant leaves a lease without keys, which expires.
     let client = call.client().await?.repeating_writes();
     let granted = client.soon(client.lease().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 })).await;
-    let answer = granted.map_err(|why| Failure::new(why.code, format!("failed to grant lease ({why})")))?;
+    let response =
+        granted.map_err(|error| Failure::new(error.code, format!("failed to grant lease ({error})")))?;
     match call.printer.format {
-        Format::Simple => print::line(format!("lease {:016x} granted with TTL({}s)", answer.id, answer.ttl)),
-        Format::Json => print::line(
-            beside_header(answer.header.as_ref())
-                .raw("ID", answer.id)
-                .raw("TTL", answer.ttl)
-                .raw("Error", crate::json::string(&answer.error))
+        OutputFormat::Simple => {
+            print::line(format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl))
+        }
+        OutputFormat::Json => print::line(
+            beside_header(response.header.as_ref())
+                .raw("ID", response.id)
+                .raw("TTL", response.ttl)
+                .raw("Error", crate::json::string(&response.error))
                 .end(),
         ),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(&call.printer, answer.header.as_ref());
-            fields.add("ID", call.printer.lease(answer.id));
-            fields.add("TTL", answer.ttl);
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(&call.printer, response.header.as_ref());
+            fields.add("ID", call.printer.lease(response.id));
+            fields.add("TTL", response.ttl);
             fields.print()
         }
-        _ => header_alone(&call, answer.header),
+        _ => header_alone(&call, response.header),
     }
 }
 
-async fn revoke(call: Call) -> Outcome {
+async fn revoke(call: Invocation) -> Outcome {
     let id = lease_id(&call, "revoke")?;
     let client = call.client().await?.repeating_writes();
     let revoked = client.soon(client.lease().lease_revoke(pb::LeaseRevokeRequest { id })).await;
-    let answer = revoked.map_err(|why| Failure::new(why.code, format!("failed to revoke lease ({why})")))?;
+    let response =
+        revoked.map_err(|error| Failure::new(error.code, format!("failed to revoke lease ({error})")))?;
     match call.printer.format {
-        Format::Simple => print::line(format!("lease {id:016x} revoked")),
-        Format::Json => print::line(super::kv::only_header(answer.header.as_ref())),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(&call.printer, answer.header.as_ref());
+        OutputFormat::Simple => print::line(format!("lease {id:016x} revoked")),
+        OutputFormat::Json => print::line(super::kv::only_header(response.header.as_ref())),
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(&call.printer, response.header.as_ref());
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&answer),
-        Format::Table => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(&response),
+        OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
 
-async fn time_to_live(call: Call) -> Outcome {
+async fn time_to_live(call: Invocation) -> Outcome {
     let id = lease_id(&call, "timetolive")?;
     let keys = call.values.switch("keys");
     let client = call.client().await.map_err(bad_connection)?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
-    let answer =
-        client.patient().soon(client.lease().lease_time_to_live(request)).await.map_err(bad_connection)?;
+    let response = client
+        .with_long_timeout()
+        .soon(client.lease().lease_time_to_live(request))
+        .await
+        .map_err(bad_connection)?;
     match call.printer.format {
-        Format::Simple if answer.granted_ttl == 0 && answer.ttl == -1 => {
+        OutputFormat::Simple if response.granted_ttl == 0 && response.ttl == -1 => {
             print::line(format!("lease {id:016x} already expired"))
         }
-        Format::Simple => {
+        OutputFormat::Simple => {
             let mut text = format!(
                 "lease {id:016x} granted with TTL({}s), remaining({}s)",
-                answer.granted_ttl, answer.ttl
+                response.granted_ttl, response.ttl
             );
             if keys {
-                let keys: Vec<_> = answer.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
+                let keys: Vec<_> = response.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
                 text.push_str(&format!(", attached keys([{}])", keys.join(" ")));
             }
             print::line(text)
         }
-        Format::Json => {
-            let keys = if answer.keys.is_empty() {
+        OutputFormat::Json => {
+            let keys = if response.keys.is_empty() {
                 "null".into()
             } else {
-                list(answer.keys.iter().map(|key| bytes(key)))
+                list(response.keys.iter().map(|key| bytes(key)))
             };
             print::line(
-                beside_header(answer.header.as_ref())
-                    .raw("id", answer.id)
-                    .raw("ttl", answer.ttl)
-                    .raw("granted-ttl", answer.granted_ttl)
+                beside_header(response.header.as_ref())
+                    .raw("id", response.id)
+                    .raw("ttl", response.ttl)
+                    .raw("granted-ttl", response.granted_ttl)
                     .raw("keys", keys)
                     .end(),
             )
         }
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(&call.printer, answer.header.as_ref());
-            fields.add("ID", call.printer.lease(answer.id));
-            fields.add("TTL", answer.ttl);
-            fields.add("GrantedTTL", answer.granted_ttl);
-            answer.keys.iter().for_each(|key| fields.add("Key", quoted(key)));
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(&call.printer, response.header.as_ref());
+            fields.add("ID", call.printer.lease(response.id));
+            fields.add("TTL", response.ttl);
+            fields.add("GrantedTTL", response.granted_ttl);
+            response.keys.iter().for_each(|key| fields.add("Key", quoted(key)));
             fields.print()
         }
-        _ => header_alone(&call, answer.header),
+        _ => header_alone(&call, response.header),
     }
 }
 
-async fn leases(call: Call) -> Outcome {
+async fn leases(call: Invocation) -> Outcome {
     let client = call.client().await?;
-    let answer = client
-        .patient()
+    let response = client
+        .with_long_timeout()
         .soon(client.lease().lease_leases(pb::LeaseLeasesRequest {}))
         .await
         .map_err(bad_connection)?;
     match call.printer.format {
-        Format::Simple => {
-            let mut text = format!("found {} leases\n", answer.leases.len());
-            answer.leases.iter().for_each(|lease| text.push_str(&format!("{:016x}\n", lease.id)));
+        OutputFormat::Simple => {
+            let mut text = format!("found {} leases\n", response.leases.len());
+            response.leases.iter().for_each(|lease| text.push_str(&format!("{:016x}\n", lease.id)));
             print::write(text.as_bytes())
         }
-        Format::Json => print::line(
-            beside_header(answer.header.as_ref())
+        OutputFormat::Json => print::line(
+            beside_header(response.header.as_ref())
                 .raw(
                     "leases",
-                    list(answer.leases.iter().map(|lease| Object::new().raw("id", lease.id).end())),
+                    list(response.leases.iter().map(|lease| Object::new().raw("id", lease.id).end())),
                 )
                 .end(),
         ),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(&call.printer, answer.header.as_ref());
-            answer.leases.iter().for_each(|lease| fields.add("ID", call.printer.lease(lease.id)));
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(&call.printer, response.header.as_ref());
+            response.leases.iter().for_each(|lease| fields.add("ID", call.printer.lease(lease.id)));
             fields.print()
         }
-        _ => header_alone(&call, answer.header),
+        _ => header_alone(&call, response.header),
     }
 }
 
-async fn keep_alive(call: Call) -> Outcome {
+async fn keep_alive(call: Invocation) -> Outcome {
     let id = lease_id(&call, "keep-alive")?;
     let client = call.client().await.map_err(bad_connection)?;
-    let (once, mut left) = (call.values.switch("once"), PATIENCE);
+    let (once, mut left) = (call.values.switch("once"), LONG_CALL_TIMEOUT);
     loop {
-        let answer = match renew_lease(&client.channel, id, left).await.map_err(Failure::from) {
+        let response = match renew_lease(&client.channel, id, left).await.map_err(Failure::from) {
             // Nobody answered while the lease lived.
             Err(failure) if failure.is(errors::CONTEXT_DEADLINE_EXCEEDED) && !once => {
                 pb::LeaseKeepAliveResponse::default()
             }
-            answer => answer.map_err(bad_connection)?,
+            response => response.map_err(bad_connection)?,
         };
-        if answer.ttl <= 0 && once {
-            return Err(Failure::new(Code::BadConnection, errors::LEASE_NOT_FOUND.text));
+        if response.ttl <= 0 && once {
+            return Err(Failure::new(FailureCode::BadConnection, errors::LEASE_NOT_FOUND.text));
         }
-        if answer.ttl <= 0 {
+        if response.ttl <= 0 {
             return match call.printer.format {
-                Format::Simple => print::line(format!("lease {id:016x} expired or revoked.")),
+                OutputFormat::Simple => print::line(format!("lease {id:016x} expired or revoked.")),
                 _ => Ok(()),
             };
         }
         match call.printer.format {
-            Format::Simple => print::line(format!("lease {id:016x} keepalived with TTL({})", answer.ttl))?,
-            Format::Json => print::line(
-                beside_header(answer.header.as_ref()).raw("ID", answer.id).raw("TTL", answer.ttl).end(),
+            OutputFormat::Simple => {
+                print::line(format!("lease {id:016x} keepalived with TTL({})", response.ttl))?
+            }
+            OutputFormat::Json => print::line(
+                beside_header(response.header.as_ref()).raw("ID", response.id).raw("TTL", response.ttl).end(),
             )?,
-            Format::Fields => {
-                let mut fields = Fields::default();
-                fields.header(&call.printer, answer.header.as_ref());
-                fields.add("ID", call.printer.lease(answer.id));
-                fields.add("TTL", answer.ttl);
+            OutputFormat::FieldLines => {
+                let mut fields = FieldLines::default();
+                fields.header(&call.printer, response.header.as_ref());
+                fields.add("ID", call.printer.lease(response.id));
+                fields.add("TTL", response.ttl);
                 fields.print()?;
             }
-            _ => header_alone(&call, answer.header)?,
+            _ => header_alone(&call, response.header)?,
         }
         if once {
             return Ok(());
         }
-        left = wait_for_renewal(answer.ttl).await;
+        left = wait_for_renewal(response.ttl).await;
     }
 }
 
 fn bad_connection(failure: Failure) -> Failure {
-    failure.with_code(Code::BadConnection)
+    failure.with_code(FailureCode::BadConnection)
 }
 
 /// Prints the formats that have no form for a lease. In protobuf, `etcdctl` prints only the header (OF-5).
-fn header_alone(call: &Call, header: Option<pb::ResponseHeader>) -> Outcome {
-    if call.printer.format == Format::Protobuf {
+fn header_alone(call: &Invocation, header: Option<pb::ResponseHeader>) -> Outcome {
+    if call.printer.format == OutputFormat::Protobuf {
         print::protobuf(&header.unwrap_or_default())
     } else {
         Err(call.printer.unsupported())

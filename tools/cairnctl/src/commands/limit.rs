@@ -5,13 +5,13 @@
 //! Holds     `set` changes only what its flags name.
 //! Never     repeats a change.
 
-use super::{Call, Command, Run};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
-    flags::{Flag, number, text},
+    flags::{FlagSpec, number, text},
     json::{self, Object},
-    print::{self, Format},
+    print::{self, OutputFormat},
     raw,
     report::JSON,
     table,
@@ -26,59 +26,59 @@ use tonic::{Code, Request, Response, Status};
 const SUBJECT: &str = "{prefix <prefix> | user <name>}";
 
 /// The flags for a count and for bytes.
-const PREFIX_FLAGS: [Flag; 2] = [
+const PREFIX_FLAGS: [FlagSpec; 2] = [
     number("keys", "0", "most keys under a prefix; 0 means any"),
     number("bytes", "0", "most bytes of its keys and values; 0 means any").in_bytes(),
 ];
-const USER_FLAGS: [Flag; 2] = [
+const USER_FLAGS: [FlagSpec; 2] = [
     number("requests-per-second", "0", "most requests of a user at each member"),
     number("bytes-per-second", "0", "most bytes of its requests and responses").in_bytes(),
 ];
-const MODE: Flag = text("mode", "", "enforce (a new limit), or report: only count");
+const MODE: FlagSpec = text("mode", "", "enforce (a new limit), or report: only count");
 
-pub const COMMANDS: &[Command] = &[
-    Command {
+pub const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "set",
         arguments: "{prefix <prefix> | user <name>} [options]",
         about: "Makes a limit, or changes the parts of it that the flags name",
         flags: &[PREFIX_FLAGS[0], PREFIX_FLAGS[1], USER_FLAGS[0], USER_FLAGS[1], MODE, JSON],
-        run: Run::Leaf(|call| Box::pin(set(call))),
+        run: CommandAction::Leaf(|call| Box::pin(set(call))),
     },
-    Command {
+    CommandSpec {
         name: "get",
         arguments: SUBJECT,
         about: "Shows one limit with its usage",
         flags: &[JSON],
-        run: Run::Leaf(|call| Box::pin(get(call))),
+        run: CommandAction::Leaf(|call| Box::pin(get(call))),
     },
-    Command {
+    CommandSpec {
         name: "list",
         arguments: "",
         about: "Shows all limits with their usage",
         flags: &[JSON],
-        run: Run::Leaf(|call| Box::pin(list(call))),
+        run: CommandAction::Leaf(|call| Box::pin(list(call))),
     },
-    Command {
+    CommandSpec {
         name: "remove",
         arguments: SUBJECT,
         about: "Removes a limit",
         flags: &[JSON],
-        run: Run::Leaf(|call| Box::pin(remove(call))),
+        run: CommandAction::Leaf(|call| Box::pin(remove(call))),
     },
 ];
 
 const NO_SERVICE: &str =
     "cairn: this server has no limits: name a member of Cairn in this version, and not etcd or a gRPC proxy";
 
-async fn set(call: Call) -> Outcome {
+async fn set(call: Invocation) -> Outcome {
     let (subject, format) = (subject(&call)?, format(&call)?);
     let request = change_request(&call, subject)?;
     // A new limit answers after it has counted the keys under its prefix.
-    let client = call.client().await?.patient();
+    let client = call.client().await?.with_long_timeout();
     show(&call, format, &client.soon(send(&client, &CHANGE_LIMIT, request)).await?)
 }
 
-async fn get(call: Call) -> Outcome {
+async fn get(call: Invocation) -> Outcome {
     let (subject, format) = (subject(&call)?, format(&call)?);
     let mut list = fetch(&call).await?;
     list.limits.retain(|status| status.limit.subject == subject);
@@ -88,24 +88,24 @@ async fn get(call: Call) -> Outcome {
     show(&call, format, &list)
 }
 
-async fn list(call: Call) -> Outcome {
+async fn list(call: Invocation) -> Outcome {
     if !call.arguments.is_empty() {
         return Err(Failure::arguments("limit list takes no arguments: `limit get` shows one limit"));
     }
     show(&call, format(&call)?, &fetch(&call).await?)
 }
 
-async fn remove(call: Call) -> Outcome {
+async fn remove(call: Invocation) -> Outcome {
     let (subject, format) = (subject(&call)?, format(&call)?);
     let client = call.client().await?;
     client.soon(send(&client, &CHANGE_LIMIT, ChangeRequest::removal(subject.clone()))).await?;
-    if format == Format::Json {
+    if format == OutputFormat::Json {
         return print::line(Object::new().raw("removed", subject_json(&subject).end()).end());
     }
     print::line(format!("Limit of {} removed", subject_text(&call, &subject)))
 }
 
-fn subject(call: &Call) -> Outcome<Subject> {
+fn subject(call: &Invocation) -> Outcome<Subject> {
     match call.arguments.as_slice() {
         [kind, prefix] if kind == "prefix" => Ok(Subject::prefix(raw::bytes(prefix))),
         [kind, name] if kind == "user" => Ok(Subject::user(raw::bytes(name))),
@@ -113,26 +113,26 @@ fn subject(call: &Call) -> Outcome<Subject> {
     }
 }
 
-fn format(call: &Call) -> Outcome<Format> {
+fn format(call: &Invocation) -> Outcome<OutputFormat> {
     match call.printer.format {
-        Format::Fields | Format::Protobuf => Err(call.printer.unsupported()),
-        _ if call.values.switch("json") => Ok(Format::Json),
+        OutputFormat::FieldLines | OutputFormat::Protobuf => Err(call.printer.unsupported()),
+        _ if call.values.switch("json") => Ok(OutputFormat::Json),
         format => Ok(format),
     }
 }
 
-fn change_request(Call { values, .. }: &Call, subject: Subject) -> Outcome<ChangeRequest> {
+fn change_request(Invocation { values, .. }: &Invocation, subject: Subject) -> Outcome<ChangeRequest> {
     let ([count, bytes], others) =
         if subject.is_prefix() { (PREFIX_FLAGS, USER_FLAGS) } else { (USER_FLAGS, PREFIX_FLAGS) };
     let offer = format!("a {} takes --{}, --{} and --mode", kind(&subject), count.name, bytes.name);
     if let Some(flag) = others.iter().find(|flag| values.is_set(flag.name)) {
         return Err(Failure::arguments(format!("{offer}, not --{}", flag.name)));
     }
-    let bound = |Flag { name, .. }| {
-        let given = values.is_set(name).then(|| u64::try_from(values.number(name)));
-        given.transpose().map_err(|_| Failure::arguments(format!("--{name} is negative: 0 means no bound")))
+    let bound = |FlagSpec { name, .. }| {
+        let value = values.is_set(name).then(|| u64::try_from(values.number(name)));
+        value.transpose().map_err(|_| Failure::arguments(format!("--{name} is negative: 0 means no bound")))
     };
-    let only_reports = match values.given("mode").as_deref() {
+    let only_reports = match values.explicit("mode").as_deref() {
         None => None,
         Some("enforce") => Some(false),
         Some("report") => Some(true),
@@ -144,7 +144,7 @@ fn change_request(Call { values, .. }: &Call, subject: Subject) -> Outcome<Chang
     }
 }
 
-async fn fetch(call: &Call) -> Outcome<LimitList> {
+async fn fetch(call: &Invocation) -> Outcome<LimitList> {
     let client = call.client().await?;
     client.read(async || send(&client, &LIST_LIMITS, ListRequest::default()).await).await
 }
@@ -163,28 +163,28 @@ async fn send(
     })
 }
 
-fn show(call: &Call, format: Format, list: &LimitList) -> Outcome {
+fn show(call: &Invocation, format: OutputFormat, list: &LimitList) -> Outcome {
     if !list.auth_enabled && list.limits.iter().any(|status| !status.limit.subject.is_prefix()) {
         eprintln!("Warning: the limits of users apply only after `cairnctl auth enable`");
     }
-    if format == Format::Json {
+    if format == OutputFormat::Json {
         return print::line(Object::new().raw("limits", json::list(list.limits.iter().map(to_json))).end());
     }
     let rows: Vec<_> = list.limits.iter().map(|status| row(call, status)).collect();
     let head = ["limit", "mode", "count", "bytes", "exceeded"];
     match format {
-        Format::Table => print::write(table::draw(&head, &rows).as_bytes()),
+        OutputFormat::Table => print::write(table::draw(&head, &rows).as_bytes()),
         _ if rows.is_empty() => print::line("No limits"),
         _ => print::write(table::fit(&head, &rows).as_bytes()),
     }
 }
 
-fn row(call: &Call, status: &LimitStatus) -> Vec<String> {
+fn row(call: &Invocation, status: &LimitStatus) -> Vec<String> {
     let Limit { subject, count_max, bytes_max, .. } = &status.limit;
     let (count_unit, bytes_unit) = if subject.is_prefix() { (" keys", "") } else { ("/s", "/s") };
-    let share = |used: u64, max: u64, shown: fn(u64) -> String, unit: &str| match max {
-        0 => format!("{}{unit}", shown(used)),
-        max => format!("{} of {}{unit}", shown(used), shown(max)),
+    let share = |used: u64, max: u64, format_amount: fn(u64) -> String, unit: &str| match max {
+        0 => format!("{}{unit}", format_amount(used)),
+        max => format!("{} of {}{unit}", format_amount(used), format_amount(max)),
     };
     vec![
         subject_text(call, subject),
@@ -221,8 +221,8 @@ fn subject_json(subject: &Subject) -> Object {
     }
 }
 
-fn subject_text(call: &Call, subject: &Subject) -> String {
-    format!("{} {}", kind(subject), call.printer.shown(&subject.name))
+fn subject_text(call: &Invocation, subject: &Subject) -> String {
+    format!("{} {}", kind(subject), call.printer.display(&subject.name))
 }
 
 fn kind(subject: &Subject) -> &'static str {

@@ -3,57 +3,58 @@
 //!
 //! Owns      what is printed of members (section 8 of the rules of the command line).
 
-use super::{Call, Command, Run, hex_id};
+use super::{CommandAction, CommandSpec, Invocation, hex_id};
 use crate::{
     connect::{Client, Connector},
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, switch, text},
+    flags::{FlagKind, FlagSpec, switch, text},
     json::{Object, string},
-    print::{self, Fields, Format, Printer, header},
+    print::{self, FieldLines, OutputFormat, Printer, header},
     program::stands_in,
     table,
     text::quoted,
 };
 use cairn_proto::etcdserverpb as pb;
 
-const PEER_URLS: Flag = Flag::new("peer-urls", Kind::List, "", "comma separated peer URLs for the member");
+const PEER_URLS: FlagSpec =
+    FlagSpec::new("peer-urls", FlagKind::List, "", "comma separated peer URLs for the member");
 
-pub const COMMANDS: &[Command] = &[
-    Command {
+pub const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "add",
         arguments: "<memberName> [options]",
         about: "Adds a member into the cluster",
         flags: &[PEER_URLS, switch("learner", "indicates if the new member is raft learner")],
-        run: Run::Leaf(|call| Box::pin(add(call))),
+        run: CommandAction::Leaf(|call| Box::pin(add(call))),
     },
-    Command {
+    CommandSpec {
         name: "remove",
         arguments: "<memberID>",
         about: "Removes a member from the cluster",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(remove(call))),
+        run: CommandAction::Leaf(|call| Box::pin(remove(call))),
     },
-    Command {
+    CommandSpec {
         name: "update",
         arguments: "<memberID> [options]",
         about: "Updates a member in the cluster",
         flags: &[PEER_URLS],
-        run: Run::Leaf(|call| Box::pin(update(call))),
+        run: CommandAction::Leaf(|call| Box::pin(update(call))),
     },
-    Command {
+    CommandSpec {
         name: "promote",
         arguments: "<memberID>",
         about: "Promotes a non-voting member in the cluster",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(promote(call))),
+        run: CommandAction::Leaf(|call| Box::pin(promote(call))),
     },
     super::replace::COMMAND,
-    Command {
+    CommandSpec {
         name: "list",
         arguments: "",
         about: "Lists all members in the cluster",
         flags: &[text("consistency", "l", "Linearizable(l) or Serializable(s)")],
-        run: Run::Leaf(|call| Box::pin(members(call))),
+        run: CommandAction::Leaf(|call| Box::pin(members(call))),
     },
 ];
 
@@ -61,7 +62,7 @@ pub const COMMANDS: &[Command] = &[
 const ID_DIGITS: usize = 16;
 
 /// Connects, and finds the member that the one argument names.
-async fn named_member(call: &Call) -> Outcome<(Client, u64)> {
+async fn named_member(call: &Invocation) -> Outcome<(Client, u64)> {
     let [name] = call.arguments.as_slice() else {
         return Err(Failure::arguments("member ID is not provided"));
     };
@@ -125,7 +126,7 @@ fn json(printer: &Printer, head: Option<&pb::ResponseHeader>, members: &[pb::Mem
     json_header(printer, head).list("members", members.iter().map(|member| json_member(printer, member)))
 }
 
-async fn add(call: Call) -> Outcome {
+async fn add(call: Invocation) -> Outcome {
     let name = match call.arguments.as_slice() {
         [] => return Err(Failure::arguments("member name not provided")),
         [name] => name,
@@ -141,18 +142,18 @@ async fn add(call: Call) -> Outcome {
     let is_learner = call.values.switch("learner");
     let client = call.client().await?;
     let request = pb::MemberAddRequest { peer_urls, is_learner };
-    let answer = client.soon(client.cluster().member_add(request)).await?;
-    let member = answer.member.clone().unwrap_or_default();
+    let response = client.soon(client.cluster().member_add(request)).await?;
+    let member = response.member.clone().unwrap_or_default();
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let role = if is_learner { "added as learner to" } else { "added to" };
-            let cluster = answer.header.map_or(0, |header| header.cluster_id);
+            let cluster = response.header.map_or(0, |header| header.cluster_id);
             print::line(format!("Member {:16x} {role} cluster {cluster:16x}\n", member.id))?;
             let named = |other: &pb::Member| {
                 let name = if other.id == member.id { name } else { &other.name };
                 other.peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>()
             };
-            let all: Vec<String> = answer.members.iter().flat_map(named).collect();
+            let all: Vec<String> = response.members.iter().flat_map(named).collect();
             print::line(format!(
                 "ETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
                  ETCD_INITIAL_CLUSTER_STATE=\"existing\"",
@@ -161,21 +162,21 @@ async fn add(call: Call) -> Outcome {
                 quoted(member.peer_urls.join(",").as_bytes()),
             ))
         }
-        Format::Json => {
-            let head = json_header(&call.printer, answer.header.as_ref())
+        OutputFormat::Json => {
+            let head = json_header(&call.printer, response.header.as_ref())
                 .raw("member", json_member(&call.printer, &member));
             print::line(
-                head.list("members", answer.members.iter().map(|m| json_member(&call.printer, m))).end(),
+                head.list("members", response.members.iter().map(|m| json_member(&call.printer, m))).end(),
             )
         }
-        Format::Protobuf => print::protobuf(&answer),
+        OutputFormat::Protobuf => print::protobuf(&response),
         _ => Err(call.printer.unsupported()),
     }
 }
 
 /// The sentence of a change, or the members after it.
 fn changed(
-    call: &Call,
+    call: &Invocation,
     id: u64,
     what: &str,
     head: Option<&pb::ResponseHeader>,
@@ -183,23 +184,23 @@ fn changed(
     message: &impl prost::Message,
 ) -> Outcome {
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let cluster = head.map_or(0, |header| header.cluster_id);
             print::line(format!("Member {id:16x} {what} cluster {cluster:16x}"))
         }
-        Format::Json => print::line(json(&call.printer, head, members).end()),
-        Format::Protobuf => print::protobuf(message),
+        OutputFormat::Json => print::line(json(&call.printer, head, members).end()),
+        OutputFormat::Protobuf => print::protobuf(message),
         _ => Err(call.printer.unsupported()),
     }
 }
 
-async fn remove(call: Call) -> Outcome {
+async fn remove(call: Invocation) -> Outcome {
     let (client, id) = named_member(&call).await?;
-    let answer = client.soon(client.cluster().member_remove(pb::MemberRemoveRequest { id })).await?;
-    changed(&call, id, "removed from", answer.header.as_ref(), &answer.members, &answer)
+    let response = client.soon(client.cluster().member_remove(pb::MemberRemoveRequest { id })).await?;
+    changed(&call, id, "removed from", response.header.as_ref(), &response.members, &response)
 }
 
-async fn update(call: Call) -> Outcome {
+async fn update(call: Invocation) -> Outcome {
     let peer_urls = call.values.list("peer-urls");
     if let ([name], true) = (call.arguments.as_slice(), peer_urls.is_empty()) {
         // etcdctl complains about the id first.
@@ -209,40 +210,42 @@ async fn update(call: Call) -> Outcome {
         return Err(Failure::arguments("member peer urls not provided"));
     }
     let (client, id) = named_member(&call).await?;
-    let answer =
+    let response =
         client.soon(client.cluster().member_update(pb::MemberUpdateRequest { id, peer_urls })).await?;
-    changed(&call, id, "updated in", answer.header.as_ref(), &answer.members, &answer)
+    changed(&call, id, "updated in", response.header.as_ref(), &response.members, &response)
 }
 
-async fn promote(call: Call) -> Outcome {
+async fn promote(call: Invocation) -> Outcome {
     let (client, id) = named_member(&call).await?;
-    let answer = client.soon(client.cluster().member_promote(pb::MemberPromoteRequest { id })).await?;
-    changed(&call, id, "promoted in", answer.header.as_ref(), &answer.members, &answer)
+    let response = client.soon(client.cluster().member_promote(pb::MemberPromoteRequest { id })).await?;
+    changed(&call, id, "promoted in", response.header.as_ref(), &response.members, &response)
 }
 
-async fn members(call: Call) -> Outcome {
+async fn members(call: Invocation) -> Outcome {
     let linearizable = !super::kv::is_serializable(&call.values)?;
     let client = call.client().await?;
-    let answer = client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable })).await?;
-    let rows: Vec<Vec<String>> = answer.members.iter().map(row).collect();
+    let response = client.soon(client.cluster().member_list(pb::MemberListRequest { linearizable })).await?;
+    let rows: Vec<Vec<String>> = response.members.iter().map(row).collect();
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let lines: String = rows.iter().map(|row| row.join(", ") + "\n").collect();
             print::write(lines.as_bytes())
         }
-        Format::Table if print::is_for_a_person(&call.values) => {
-            let rows: Vec<_> = answer.members.iter().map(short_row).collect();
+        OutputFormat::Table if print::is_for_a_person(&call.values) => {
+            let rows: Vec<_> = response.members.iter().map(short_row).collect();
             print::write(table::fit(&["name", "id", "role", "peer URLs", "client URLs"], &rows).as_bytes())
         }
-        Format::Table => {
+        OutputFormat::Table => {
             let head = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
             print::write(table::draw(&head, &rows).as_bytes())
         }
-        Format::Json => print::line(json(&call.printer, answer.header.as_ref(), &answer.members).end()),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(&call.printer, answer.header.as_ref());
-            for member in &answer.members {
+        OutputFormat::Json => {
+            print::line(json(&call.printer, response.header.as_ref(), &response.members).end())
+        }
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(&call.printer, response.header.as_ref());
+            for member in &response.members {
                 fields.add("ID", call.printer.id(member.id));
                 fields.add("Name", quoted(member.name.as_bytes()));
                 member.peer_urls.iter().for_each(|url| fields.add("PeerURL", quoted(url.as_bytes())));
@@ -252,7 +255,7 @@ async fn members(call: Call) -> Outcome {
             }
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&answer),
+        OutputFormat::Protobuf => print::protobuf(&response),
     }
 }
 
@@ -284,11 +287,11 @@ fn short_row(member: &pb::Member) -> Vec<String> {
 /// # Errors
 /// If no endpoint tells them.
 pub async fn all_endpoints(connector: &Connector) -> Outcome<Vec<String>> {
-    let failed = |why: Failure| {
-        Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {why}"))
+    let failed = |error: Failure| {
+        Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {error}"))
     };
     let client = connector.connect().await.map_err(failed)?;
     let request = pb::MemberListRequest { linearizable: true };
-    let answer = client.soon(client.cluster().member_list(request)).await.map_err(failed)?;
-    Ok(answer.members.iter().flat_map(|member| member.client_urls.clone()).collect())
+    let response = client.soon(client.cluster().member_list(request)).await.map_err(failed)?;
+    Ok(response.members.iter().flat_map(|member| member.client_urls.clone()).collect())
 }

@@ -5,12 +5,12 @@
 //! Holds     one revision becomes one transaction, unless it has more than `--max-txn-ops` changes.
 //! Never     keeps revisions or leases (`migrate live` does), or shows the source's login to the destination.
 
-use super::{Call, Command, Run, end_of_prefix};
+use super::{CommandAction, CommandSpec, Invocation, end_of_prefix};
 use crate::{
-    connect::{Client, Connector, FIRST_KEY, PATIENCE},
+    connect::{Client, Connector, FIRST_KEY, LONG_CALL_TIMEOUT},
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, Values, number, switch, text},
-    pairs::Pairs,
+    flags::{FlagKind, FlagSpec, FlagValues, number, switch, text},
+    pairs::PairPager,
     print,
     program::stands_in,
     prompt, raw,
@@ -23,7 +23,7 @@ use cairn_proto::{
 use pb::request_op::Request;
 use std::{cell::Cell, time::Duration};
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: CommandSpec = CommandSpec {
     name: "make-mirror",
     arguments: "[options] <destination>",
     about: "Copies keys to another cluster, and follows their changes",
@@ -36,21 +36,21 @@ pub const COMMAND: Command = Command {
         text("dest-cert", "", "Like --cert, for the destination"),
         text("dest-key", "", "Like --key, for the destination"),
         text("dest-cacert", "", "Like --cacert, for the destination"),
-        Flag::new(
+        FlagSpec::new(
             "dest-insecure-transport",
-            Kind::Switch,
+            FlagKind::Switch,
             "true",
             "Like --insecure-transport, for the destination",
         ),
         text("dest-user", "", "Like --user, for the destination"),
         text("dest-password", "", "Like --password, for the destination"),
     ],
-    run: Run::Leaf(|call| Box::pin(run(call))),
+    run: CommandAction::Leaf(|call| Box::pin(run(call))),
 };
 
 const COUNT_EVERY: Duration = Duration::from_secs(30);
 
-struct Mirror<'a> {
+struct MirrorJob<'a> {
     to: Client,
     prefix: Vec<u8>,
     new_prefix: Vec<u8>,
@@ -58,7 +58,7 @@ struct Mirror<'a> {
     copied: &'a Cell<usize>,
 }
 
-async fn run(call: Call) -> Outcome {
+async fn run(call: Invocation) -> Outcome {
     let ([endpoint], values) = (call.arguments.as_slice(), &call.values) else {
         return Err(Failure::arguments("make-mirror takes one destination argument"));
     };
@@ -74,8 +74,8 @@ async fn run(call: Call) -> Outcome {
         }
     };
     let copied = Cell::new(0);
-    let mut mirror = Mirror {
-        to: destination(values.clone(), endpoint)?.connect().await?.patient(),
+    let mut mirror = MirrorJob {
+        to: destination(values.clone(), endpoint)?.connect().await?.with_long_timeout(),
         prefix: raw::bytes(values.text("prefix")),
         new_prefix: raw::bytes(new_prefix),
         operations_max: usize::try_from(values.number("max-txn-ops"))
@@ -93,16 +93,18 @@ async fn run(call: Call) -> Outcome {
     }
 }
 
-fn destination(mut values: Values, endpoint: &str) -> Outcome<Connector> {
+fn destination(mut values: FlagValues, endpoint: &str) -> Outcome<Connector> {
     values.overrule("endpoints", endpoint.to_owned());
     crate::connect::ACCESS_FLAGS.iter().for_each(|name| values.replace(name, &format!("dest-{name}")));
-    if values.given("user").is_some_and(|user| !user.contains(':')) && values.given("password").is_none() {
+    if values.explicit("user").is_some_and(|user| !user.contains(':'))
+        && values.explicit("password").is_none()
+    {
         values.overrule("password", prompt::password("Destination Password: ")?);
     }
     Connector::new(&values)
 }
 
-impl Mirror<'_> {
+impl MirrorJob<'_> {
     async fn follow(&mut self, from: Client, start: Option<i64>) -> Outcome {
         let key = if self.prefix.is_empty() { FIRST_KEY } else { &self.prefix }.to_vec().into();
         let range =
@@ -120,16 +122,16 @@ impl Mirror<'_> {
         let (mut changes, most) = (from.watcher(create), self.operations_max);
         let revision = |event: &Event| event.kv.as_ref().map(|pair| pair.mod_revision);
         loop {
-            let answer = changes.next().await?;
-            if answer.canceled {
-                return Err(Failure::error(if answer.compact_revision > 0 {
+            let response = changes.next().await?;
+            if response.canceled {
+                return Err(Failure::error(if response.compact_revision > 0 {
                     errors::COMPACTED.text
                 } else {
-                    &answer.cancel_reason
+                    &response.cancel_reason
                 }));
             }
             for events in
-                answer.events.chunk_by(|a, b| revision(a) == revision(b)).flat_map(|all| all.chunks(most))
+                response.events.chunk_by(|a, b| revision(a) == revision(b)).flat_map(|all| all.chunks(most))
             {
                 self.write(events).await?;
             }
@@ -139,7 +141,7 @@ impl Mirror<'_> {
     /// Copies the present pairs. Returns their revision.
     async fn copy(&mut self, from: &Client, range: pb::RangeRequest) -> Outcome<i64> {
         let revision = from.read_at(&range.key, 0).await?.revision;
-        let mut pairs = Pairs::new(from, pb::RangeRequest { revision, ..range });
+        let mut pairs = PairPager::new(from, pb::RangeRequest { revision, ..range });
         while let Some(pair) = pairs.next().await? {
             self.write(&[Event { kv: Some(pair), ..Default::default() }]).await?;
         }
@@ -151,7 +153,7 @@ impl Mirror<'_> {
             success: events.iter().map(|event| self.operation(event)).collect(),
             ..Default::default()
         };
-        let mut backoff = Backoff::new(PATIENCE);
+        let mut backoff = Backoff::new(LONG_CALL_TIMEOUT);
         while let Err(failure) = self.to.soon(self.to.kv().txn(request.clone())).await {
             if !failure.transient || !backoff.wait().await {
                 return Err(failure);

@@ -32,9 +32,9 @@ mod watch;
 use crate::{
     connect::{Client, Connector},
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, Values, duration, joined, number, switch, text},
+    flags::{FlagKind, FlagSpec, FlagValues, duration, joined, number, switch, text},
     print::{self, Printer},
-    program::{Program, stands_in},
+    program::{ProgramName, stands_in},
     raw,
     suggest::did_you_mean,
     text::quoted,
@@ -43,34 +43,40 @@ use cairn_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use futures_util::future::LocalBoxFuture;
 
 /// A command, or a group of them.
-pub struct Command {
+pub struct CommandSpec {
     pub name: &'static str,
     /// What stands behind the name in the help.
     pub arguments: &'static str,
     pub about: &'static str,
-    pub flags: &'static [Flag],
-    pub run: Run,
+    pub flags: &'static [FlagSpec],
+    pub run: CommandAction,
 }
 
-pub enum Run {
-    Leaf(fn(Call) -> LocalBoxFuture<'static, Outcome>),
-    Group(&'static [Command]),
+pub enum CommandAction {
+    Leaf(fn(Invocation) -> LocalBoxFuture<'static, Outcome>),
+    Group(&'static [CommandSpec]),
 }
 
-impl Command {
-    const fn group(name: &'static str, about: &'static str, commands: &'static [Command]) -> Command {
-        Command { name, arguments: "<subcommand>", about, flags: &[], run: Run::Group(commands) }
+impl CommandSpec {
+    const fn group(name: &'static str, about: &'static str, commands: &'static [CommandSpec]) -> CommandSpec {
+        CommandSpec {
+            name,
+            arguments: "<subcommand>",
+            about,
+            flags: &[],
+            run: CommandAction::Group(commands),
+        }
     }
 }
 
 /// What a command is called with.
-pub struct Call {
-    pub values: Values,
+pub struct Invocation {
+    pub values: FlagValues,
     pub arguments: Vec<String>,
     pub printer: Printer,
 }
 
-impl Call {
+impl Invocation {
     /// # Errors
     /// If no endpoint answers.
     pub async fn client(&self) -> Outcome<Client> {
@@ -79,8 +85,8 @@ impl Call {
 }
 
 /// Flags of every command (GF-1).
-pub const GLOBAL: &[Flag] = &[
-    Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "members to ask, with commas between them"),
+pub const GLOBAL: &[FlagSpec] = &[
+    FlagSpec::new("endpoints", FlagKind::List, "127.0.0.1:2379", "members to ask, with commas between them"),
     text(
         "write-out",
         "simple",
@@ -90,12 +96,12 @@ pub const GLOBAL: &[Flag] = &[
     text("output", "", "the same as --write-out").short('o').own(),
     text("context", "", "take endpoints, certificates and user from this context (see ctx)").own(),
     switch("hex", "print keys and values as hexadecimal bytes"),
-    Flag::new("dial-timeout", Kind::Duration, "2s", "how long to wait for a connection"),
-    Flag::new("command-timeout", Kind::Duration, "5s", "how long to wait for an answer"),
+    FlagSpec::new("dial-timeout", FlagKind::Duration, "2s", "how long to wait for a connection"),
+    FlagSpec::new("command-timeout", FlagKind::Duration, "5s", "how long to wait for an answer"),
     switch("insecure-skip-tls-verify", "take any certificate of a server (for tests)"),
-    Flag::new(
+    FlagSpec::new(
         "insecure-transport",
-        Kind::Switch,
+        FlagKind::Switch,
         "true",
         "speak TLS only where an endpoint or a certificate asks for it",
     ),
@@ -115,12 +121,17 @@ pub const GLOBAL: &[Flag] = &[
     number("max-recv-bytes", "0", "largest answer to accept; 0 means any").in_bytes(),
     text("discovery-srv", "", "take the endpoints from the SRV records of this domain").short('d'),
     text("discovery-srv-name", "", "suffix of the service in these records"),
-    Flag::new("insecure-discovery", Kind::Switch, "true", "also take records of endpoints without TLS"),
+    FlagSpec::new(
+        "insecure-discovery",
+        FlagKind::Switch,
+        "true",
+        "also take records of endpoints without TLS",
+    ),
     switch("debug", "print the global flags and each attempt to connect"),
 ];
 
 /// Flags of the program without a command.
-const ROOT_FLAGS: &[Flag] = &[switch("version", "print the version of this program").own()];
+const ROOT_FLAGS: &[FlagSpec] = &[switch("version", "print the version of this program").own()];
 
 /// The commands that etcd's tools lack, each after its group.
 const OWN: &[&str] = &[
@@ -138,101 +149,101 @@ const OWN: &[&str] = &[
     "snapshot convert",
 ];
 
-const ETCDUTL: &[Command] = &[
+const ETCDUTL: &[CommandSpec] = &[
     offline::DEFRAG,
     offline::HASH_KV,
-    Command { name: "migrate", ..offline::STORAGE },
-    Command::group("snapshot", "Reads and restores snapshots", &[snapshot::STATUS, restore::SNAPSHOT]),
+    CommandSpec { name: "migrate", ..offline::STORAGE },
+    CommandSpec::group("snapshot", "Reads and restores snapshots", &[snapshot::STATUS, restore::SNAPSHOT]),
     complete::COMMAND,
     VERSION,
     help::HELP,
 ];
-const ETCDUTL_GLOBAL: &[Flag] = &[GLOBAL[1], offline::TIMEOUT];
+const ETCDUTL_GLOBAL: &[FlagSpec] = &[GLOBAL[1], offline::TIMEOUT];
 
-const RANGE: &[Flag] =
+const RANGE: &[FlagSpec] =
     &[switch("prefix", "all keys that begin with <key>"), switch("from-key", "all keys from <key> on")];
 
-const DOWNGRADE: &[Command] = &[
-    Command {
+const DOWNGRADE: &[CommandSpec] = &[
+    CommandSpec {
         name: "validate",
         arguments: "<TARGET_VERSION>",
         about: "Validate downgrade capability before starting downgrade",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(endpoint::downgrade(call, DowngradeAction::Validate))),
+        run: CommandAction::Leaf(|call| Box::pin(endpoint::downgrade(call, DowngradeAction::Validate))),
     },
-    Command {
+    CommandSpec {
         name: "enable",
         arguments: "<TARGET_VERSION>",
         about: "Start a downgrade action to cluster",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(endpoint::downgrade(call, DowngradeAction::Enable))),
+        run: CommandAction::Leaf(|call| Box::pin(endpoint::downgrade(call, DowngradeAction::Enable))),
     },
-    Command {
+    CommandSpec {
         name: "cancel",
         arguments: "",
         about: "Cancel the ongoing downgrade action to cluster",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(endpoint::downgrade(call, DowngradeAction::Cancel))),
+        run: CommandAction::Leaf(|call| Box::pin(endpoint::downgrade(call, DowngradeAction::Cancel))),
     },
 ];
 
-const COMMANDS: &[Command] = &[
-    Command {
+const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "get",
         arguments: "[options] <key> [range_end]",
         about: "Gets the key or a range of keys",
         flags: &joined::<{ kv::GET.len() + 1 }>(kv::GET, &[tree::FLAG.own()]),
-        run: Run::Leaf(|call| {
+        run: CommandAction::Leaf(|call| {
             if call.values.switch("tree") { Box::pin(tree::tree(call)) } else { Box::pin(kv::get(call)) }
         }),
     },
-    Command {
+    CommandSpec {
         name: "put",
         arguments: "[options] <key> <value>",
         about: "Puts the given key into the store",
         flags: kv::PUT,
-        run: Run::Leaf(|call| Box::pin(kv::put(call))),
+        run: CommandAction::Leaf(|call| Box::pin(kv::put(call))),
     },
-    Command {
+    CommandSpec {
         name: "del",
         arguments: "[options] <key> [range_end]",
         about: "Removes the specified key or range of keys [key, range_end)",
         flags: kv::DELETE,
-        run: Run::Leaf(|call| Box::pin(kv::delete(call))),
+        run: CommandAction::Leaf(|call| Box::pin(kv::delete(call))),
     },
-    Command {
+    CommandSpec {
         name: "txn",
         arguments: "[options]",
         about: "Txn processes all the requests in one transaction",
         flags: &[switch("interactive", "Input transaction in interactive mode").short('i')],
-        run: Run::Leaf(|call| Box::pin(txn::txn(call))),
+        run: CommandAction::Leaf(|call| Box::pin(txn::txn(call))),
     },
-    Command {
+    CommandSpec {
         name: "compaction",
         arguments: "[options] <revision>",
         about: "Compacts the event history in etcd",
         flags: &[switch("physical", "'true' to wait for compaction to physically remove all old revisions")],
-        run: Run::Leaf(|call| Box::pin(kv::compact(call))),
+        run: CommandAction::Leaf(|call| Box::pin(kv::compact(call))),
     },
-    Command {
+    CommandSpec {
         name: "watch",
         arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
         about: "Watches events stream on keys or prefixes",
         flags: watch::FLAGS,
-        run: Run::Leaf(|call| Box::pin(watch::watch(call))),
+        run: CommandAction::Leaf(|call| Box::pin(watch::watch(call))),
     },
     past::HISTORY,
     past::DIFF,
-    Command::group("lease", "Lease related commands", lease::COMMANDS),
-    Command::group("member", "Membership related commands", member::COMMANDS),
-    Command::group("endpoint", "Endpoint related commands", endpoint::COMMANDS),
-    Command::group("alarm", "Alarm related commands", endpoint::ALARM),
-    Command {
+    CommandSpec::group("lease", "Lease related commands", lease::COMMANDS),
+    CommandSpec::group("member", "Membership related commands", member::COMMANDS),
+    CommandSpec::group("endpoint", "Endpoint related commands", endpoint::COMMANDS),
+    CommandSpec::group("alarm", "Alarm related commands", endpoint::ALARM),
+    CommandSpec {
         name: "defrag",
         arguments: "",
         about: "Defragments the storage of the etcd members with given endpoints",
         flags: &[endpoint::CLUSTER[0], offline::DATA_DIR.own(), offline::TIMEOUT.own()],
-        run: Run::Leaf(|call| {
+        run: CommandAction::Leaf(|call| {
             if call.values.is_set("data-dir") {
                 Box::pin(offline::defrag(call))
             } else {
@@ -240,52 +251,52 @@ const COMMANDS: &[Command] = &[
             }
         }),
     },
-    Command {
+    CommandSpec {
         name: "move-leader",
         arguments: "<transferee-member-id>",
         about: "Transfers leadership to another etcd cluster member.",
         flags: &[],
-        run: Run::Leaf(|call| Box::pin(endpoint::move_leader(call))),
+        run: CommandAction::Leaf(|call| Box::pin(endpoint::move_leader(call))),
     },
-    Command {
+    CommandSpec {
         name: "lock",
         arguments: "<lockname> [exec-command arg1 arg2 ...]",
         about: "Acquires a named lock",
         flags: hold::LOCK,
-        run: Run::Leaf(|call| Box::pin(hold::lock(call))),
+        run: CommandAction::Leaf(|call| Box::pin(hold::lock(call))),
     },
-    Command {
+    CommandSpec {
         name: "elect",
         arguments: "<election-name> [proposal]",
         about: "Observes and participates in leader election",
         flags: hold::ELECT,
-        run: Run::Leaf(|call| Box::pin(hold::elect(call))),
+        run: CommandAction::Leaf(|call| Box::pin(hold::elect(call))),
     },
-    Command::group("downgrade", "Downgrade related commands", DOWNGRADE),
-    Command::group("snapshot", "Manages etcd node snapshots", snapshot::COMMANDS),
-    Command::group("migrate", "Moves the data of etcd to Cairn", migrate::COMMANDS),
+    CommandSpec::group("downgrade", "Downgrade related commands", DOWNGRADE),
+    CommandSpec::group("snapshot", "Manages etcd node snapshots", snapshot::COMMANDS),
+    CommandSpec::group("migrate", "Moves the data of etcd to Cairn", migrate::COMMANDS),
     backup::COMMAND,
     recover::COMMAND,
-    Command::group("auth", "Enable or disable authentication", auth::AUTH),
-    Command::group("user", "User related commands", auth::USER),
-    Command::group("role", "Role related commands", auth::ROLE),
-    Command::group("limit", "Limits the size of a prefix, or the rate of a user", limit::COMMANDS),
-    Command::group("ctx", "Keeps endpoints, certificates and user under a name", ctx::COMMANDS),
+    CommandSpec::group("auth", "Enable or disable authentication", auth::AUTH),
+    CommandSpec::group("user", "User related commands", auth::USER),
+    CommandSpec::group("role", "Role related commands", auth::ROLE),
+    CommandSpec::group("limit", "Limits the size of a prefix, or the rate of a user", limit::COMMANDS),
+    CommandSpec::group("ctx", "Keeps endpoints, certificates and user under a name", ctx::COMMANDS),
     complete::COMMAND,
     offline::HASH_KV,
     mirror::COMMAND,
-    Command::group("check", "Measures the speed or the memory of a cluster", check::COMMANDS),
+    CommandSpec::group("check", "Measures the speed or the memory of a cluster", check::COMMANDS),
     VERSION,
     help::OPTIONS,
     help::HELP,
 ];
 
-const VERSION: Command = Command {
+const VERSION: CommandSpec = CommandSpec {
     name: "version",
     arguments: "",
     about: "Prints the version of this program",
     flags: &[],
-    run: Run::Leaf(|_| Box::pin(async { version() })),
+    run: CommandAction::Leaf(|_| Box::pin(async { version() })),
 };
 
 /// The release of etcd whose tools this program stands in for.
@@ -293,25 +304,26 @@ const ETCD_VERSION: &str = "3.7.1";
 
 fn version() -> Outcome {
     let version = if stands_in() { ETCD_VERSION } else { env!("CARGO_PKG_VERSION") };
-    print::line(format!("{} version: {version}\nAPI version: 3.7", Program::called().name()))
+    print::line(format!("{} version: {version}\nAPI version: 3.7", ProgramName::called().name()))
 }
 
-fn global() -> &'static [Flag] {
-    if Program::called() == Program::Etcdutl { ETCDUTL_GLOBAL } else { GLOBAL }
+fn global() -> &'static [FlagSpec] {
+    if ProgramName::called() == ProgramName::Etcdutl { ETCDUTL_GLOBAL } else { GLOBAL }
 }
 
 /// How far the words of a line lead into the table of commands.
-struct Found {
+struct CommandMatch {
     /// The names of the program, the group and the command.
     path: Vec<&'static str>,
-    command: Option<&'static Command>,
+    command: Option<&'static CommandSpec>,
     /// The words without these names.
     rest: Vec<String>,
 }
 
-impl Found {
-    fn of(words: &[String]) -> Found {
-        let mut found = Found { path: vec![Program::called().name()], command: None, rest: words.to_vec() };
+impl CommandMatch {
+    fn of(words: &[String]) -> CommandMatch {
+        let mut found =
+            CommandMatch { path: vec![ProgramName::called().name()], command: None, rest: words.to_vec() };
         while let Some((at, name)) = next_name(&found.rest)
             && let Some(command) = find(&found.below(), &name)
         {
@@ -323,18 +335,20 @@ impl Found {
     }
 
     /// Returns the commands that may follow.
-    fn below(&self) -> Vec<&'static Command> {
+    fn below(&self) -> Vec<&'static CommandSpec> {
         let all = match self.command.map(|command| &command.run) {
-            None if Program::called() == Program::Etcdutl => ETCDUTL,
+            None if ProgramName::called() == ProgramName::Etcdutl => ETCDUTL,
             None => COMMANDS,
-            Some(Run::Group(inner)) => inner,
-            Some(Run::Leaf(_)) => &[],
+            Some(CommandAction::Group(inner)) => inner,
+            Some(CommandAction::Leaf(_)) => &[],
         };
         let is_own = |name| OWN.contains(&[&self.path[1..], &[name]].concat().join(" ").as_str());
-        all.iter().filter(|command| Program::called() != Program::Etcdctl || !is_own(command.name)).collect()
+        all.iter()
+            .filter(|command| ProgramName::called() != ProgramName::Etcdctl || !is_own(command.name))
+            .collect()
     }
 
-    fn flags(&self) -> &'static [Flag] {
+    fn flags(&self) -> &'static [FlagSpec] {
         self.command.map_or(ROOT_FLAGS, |command| command.flags)
     }
 }
@@ -349,7 +363,7 @@ pub async fn run(arguments: &[String]) -> Outcome {
     {
         return complete::candidates(words).await;
     }
-    let found = Found::of(arguments);
+    let found = CommandMatch::of(arguments);
     execute(&found).await.map_err(|failure| match failure.usage {
         true if stands_in() => Failure::error(format!("{failure}\n{}", help::page(&found))),
         true => Failure::error(format!("{failure}\nFor the usage, run `{} --help`.", found.path.join(" "))),
@@ -357,26 +371,28 @@ pub async fn run(arguments: &[String]) -> Outcome {
     })
 }
 
-async fn execute(found: &Found) -> Outcome {
+async fn execute(found: &CommandMatch) -> Outcome {
     // etcd's tools answer an unknown name within a group with the group's help.
     let needs_name = found.command.is_none() || !stands_in() && !found.below().is_empty();
     if let Some((_, name)) = next_name(&found.rest).filter(|_| needs_name) {
         return Err(unknown(&name, found));
     }
-    let mut values = Values::new(&[global(), found.flags(), &[help::FLAG]]);
+    let mut values = FlagValues::new(&[global(), found.flags(), &[help::FLAG]]);
     let arguments = values.take(&found.rest)?;
     if found.command.is_none() && values.switch("version") {
         return version();
     }
-    let Some(Command { run: Run::Leaf(run), .. }) = found.command.filter(|_| !values.switch("help")) else {
+    let Some(CommandSpec { run: CommandAction::Leaf(run), .. }) =
+        found.command.filter(|_| !values.switch("help"))
+    else {
         return print::write(help::page(found).as_bytes());
     };
     settings::complete(&mut values, found.path[1]).await?;
     let printer = printer(&values, &found.path)?;
-    run(Call { values, arguments, printer }).await
+    run(Invocation { values, arguments, printer }).await
 }
 
-fn printer(values: &Values, path: &[&str]) -> Outcome<Printer> {
+fn printer(values: &FlagValues, path: &[&str]) -> Outcome<Printer> {
     if print::format_name(values) == "yaml" {
         print::show_json_as_yaml();
     }
@@ -396,7 +412,7 @@ fn next_name(words: &[String]) -> Option<(usize, String)> {
             .iter()
             .chain(endpoint::CLUSTER)
             .chain([&help::FLAG])
-            .filter(|known| known.kind == Kind::Switch);
+            .filter(|known| known.kind == FlagKind::Switch);
         let is_bare = !name.contains('=') && (flag.starts_with('-') || name.len() == 1);
         let takes_value = is_bare
             && !switches
@@ -406,7 +422,7 @@ fn next_name(words: &[String]) -> Option<(usize, String)> {
     None
 }
 
-fn find(commands: &[&'static Command], name: &str) -> Option<&'static Command> {
+fn find(commands: &[&'static CommandSpec], name: &str) -> Option<&'static CommandSpec> {
     let exact = commands.iter().copied().find(|command| command.name == name);
     exact.or_else(|| {
         let mut close = commands.iter().copied().filter(|command| command.name.starts_with(name));
@@ -414,11 +430,11 @@ fn find(commands: &[&'static Command], name: &str) -> Option<&'static Command> {
     })
 }
 
-fn unknown(name: &str, found: &Found) -> Failure {
+fn unknown(name: &str, found: &CommandMatch) -> Failure {
     let path = found.path.join(" ");
     let suggestion = did_you_mean(name, "", found.below().into_iter().map(|command| command.name));
     Failure::new(
-        crate::failure::Code::Error,
+        crate::failure::FailureCode::Error,
         format!(
             "unknown command {} for {}{suggestion}\nRun '{path} --help' for usage.",
             quoted(name.as_bytes()),
@@ -430,9 +446,9 @@ fn unknown(name: &str, found: &Found) -> Failure {
 /// Reads an id in hexadecimal.
 fn hex_id(text: &str, what: &str) -> Outcome<u64> {
     u64::from_str_radix(text, 16).map_err(|_| {
-        let shown = quoted(text.as_bytes());
-        let why = format!("strconv.ParseUint: parsing {shown}: invalid syntax");
-        Failure::arguments(format!("bad {what} ({why}), expecting ID in Hex"))
+        let literal = quoted(text.as_bytes());
+        let reason = format!("strconv.ParseUint: parsing {literal}: invalid syntax");
+        Failure::arguments(format!("bad {what} ({reason}), expecting ID in Hex"))
     })
 }
 
@@ -449,7 +465,7 @@ pub fn end_of_prefix(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// Key and end of a range as `--prefix` and `--from-key` make them: an empty key is the first one.
-fn range_of(values: &Values, key: &str, end: Option<&String>) -> (Vec<u8>, Vec<u8>) {
+fn range_of(values: &FlagValues, key: &str, end: Option<&String>) -> (Vec<u8>, Vec<u8>) {
     let (prefix, from) = (values.switch("prefix"), values.switch("from-key"));
     match (&raw::bytes(key)[..], end) {
         (key, Some(end)) => (key.to_vec(), raw::bytes(end)),
@@ -461,7 +477,7 @@ fn range_of(values: &Values, key: &str, end: Option<&String>) -> (Vec<u8>, Vec<u
 }
 
 /// A flag that is a number, for tables.
-const fn revision_flag(name: &'static str, help: &'static str) -> Flag {
+const fn revision_flag(name: &'static str, help: &'static str) -> FlagSpec {
     number(name, "0", help)
 }
 
@@ -472,7 +488,7 @@ mod tests {
     // rule: CV-2
     #[test]
     fn a_command_is_found_by_a_beginning_that_no_other_has() {
-        let found = |name: &str| Found::of(&[name.to_owned()]).command.map(|command| command.name);
+        let found = |name: &str| CommandMatch::of(&[name.to_owned()]).command.map(|command| command.name);
         assert_eq!(found("compact"), Some("compaction"));
         assert_eq!(found("ep"), None);
         assert_eq!((found("end"), found("mem")), (Some("endpoint"), Some("member")));

@@ -5,43 +5,43 @@
 //! Holds     both use only etcd's API, and a pipe gets every change whole, as it is read.
 //! Never     waits for a change that has not happened yet.
 
-use super::{Call, Command, Run, end_of_prefix};
+use super::{CommandAction, CommandSpec, Invocation, end_of_prefix};
 use crate::{
     failure::{Failure, Outcome},
-    flags::{Flag, switch},
+    flags::{FlagSpec, switch},
     json::Object,
-    pairs::{Pairs, everything},
+    pairs::{PairPager, everything},
     print::{self, COLUMNS, Colour, Printer, paint},
-    report::{JSON, Report},
-    source::{Changes, compaction_between},
+    report::{EventReporter, JSON},
+    source::{ChangeWatcher, compaction_between},
     text::size,
 };
 use cairn_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 use std::collections::VecDeque;
 
-const FULL: Flag = switch("full", "Show everything also on a terminal");
+const FULL: FlagSpec = switch("full", "Show everything also on a terminal");
 
-pub const HISTORY: Command = Command {
+pub const HISTORY: CommandSpec = CommandSpec {
     name: "history",
     arguments: "<key>",
     about: "Shows each revision of a key since the last compaction, and what changed",
     flags: &[JSON, FULL],
-    run: Run::Leaf(|call| Box::pin(history(call))),
+    run: CommandAction::Leaf(|call| Box::pin(history(call))),
 };
 
-pub const DIFF: Command = Command {
+pub const DIFF: CommandSpec = CommandSpec {
     name: "diff",
     arguments: "<revision> <revision> [prefix]",
     about: "Shows the keys that differ between two revisions; 0 is the current one",
     flags: &[JSON, FULL],
-    run: Run::Leaf(|call| Box::pin(diff(call))),
+    run: CommandAction::Leaf(|call| Box::pin(diff(call))),
 };
 
 /// How many bytes of changes are read at a time.
 const CHANGES_BYTES: usize = 1 << 20;
 
 /// How many changes of a history a terminal gets.
-const SHOWN_CHANGES_MAX: usize = 100;
+const PRINTED_CHANGES_MAX: usize = 100;
 /// The columns that a shortened value gets at least.
 const VALUE_COLUMNS_MIN: usize = 20;
 /// The columns of the word for a change, with the gaps beside it.
@@ -50,20 +50,20 @@ const WORD_COLUMNS: usize = 11;
 const LEAD_BYTES: usize = 4;
 
 /// A key before and after a change.
-struct Changed<'a> {
+struct KeyChange<'a> {
     word: &'static str,
     before: Option<&'a KeyValue>,
     after: Option<&'a KeyValue>,
 }
 
-impl<'a> Changed<'a> {
-    fn of(before: Option<&'a KeyValue>, after: Option<&'a KeyValue>) -> Changed<'a> {
+impl<'a> KeyChange<'a> {
+    fn new(before: Option<&'a KeyValue>, after: Option<&'a KeyValue>) -> KeyChange<'a> {
         let word = match (before, after) {
             (None, _) => "created",
             (_, None) => "deleted",
             _ => "changed",
         };
-        Changed { word, before, after }
+        KeyChange { word, before, after }
     }
 
     fn json(&self, head: Object) -> String {
@@ -85,14 +85,14 @@ impl<'a> Changed<'a> {
     /// Shows the values and the leases. With `columns`, long values are shortened to fit.
     fn details(&self, printer: &Printer, columns: Option<usize>) -> String {
         let both = |show: &dyn Fn(&KeyValue) -> String| {
-            let mut shown: Vec<String> = self.before.into_iter().chain(self.after).map(show).collect();
-            shown.dedup();
-            shown.join(" -> ")
+            let mut values: Vec<String> = self.before.into_iter().chain(self.after).map(show).collect();
+            values.dedup();
+            values.join(" -> ")
         };
         let leases =
             both(&|pair| if pair.lease == 0 { "none".into() } else { format!("{:016x}", pair.lease) });
         let leases = if leases == "none" { String::new() } else { format!(", lease {leases}") };
-        let values = both(&|pair| printer.shown(&pair.value));
+        let values = both(&|pair| printer.display(&pair.value));
         let columns = columns.map(|columns| columns.saturating_sub(leases.len()));
         let Some(columns) = columns.filter(|columns| values.chars().count() > *columns) else {
             return values + &leases;
@@ -113,30 +113,30 @@ fn excerpt(printer: &Printer, value: &[u8], from: usize, columns: usize) -> Stri
     let fits = |text: &String| text.chars().count() <= columns;
     let part = |end: usize| {
         let dots = |cut: bool| if cut { "…" } else { "" };
-        let (shown, bytes) = (printer.shown(&value[from..end]), size(value.len() as u64));
-        format!("{}{shown}{} ({bytes})", dots(from > 0), dots(end < value.len()))
+        let (values, bytes) = (printer.display(&value[from..end]), size(value.len() as u64));
+        format!("{}{values}{} ({bytes})", dots(from > 0), dots(end < value.len()))
     };
-    let whole = (value.len() <= columns).then(|| printer.shown(value));
+    let whole = (value.len() <= columns).then(|| printer.display(value));
     let parts = (from..=value.len().min(from + columns)).rev().map(part);
     whole.into_iter().chain(parts).find(fits).unwrap_or_else(|| part(from))
 }
 
 /// Returns the width that a line may have, if the output is shortened for a terminal.
-fn line_columns(call: &Call) -> Option<usize> {
+fn line_columns(call: &Invocation) -> Option<usize> {
     let shortens = print::is_for_a_person(&call.values) && !call.values.switch("full");
     shortens.then_some(COLUMNS)
 }
 
-async fn history(call: Call) -> Outcome {
+async fn history(call: Invocation) -> Outcome {
     let [key] = call.arguments.as_slice() else { return Err(Failure::arguments("history needs one key")) };
-    let (json, client) = (Report::new(&call.values)?.json, call.client().await?);
+    let (json, client) = (EventReporter::new(&call.values)?.json, call.client().await?);
     let key = crate::raw::bytes(key);
     let at = |revision| RangeRequest { key: key.clone().into(), revision, ..Default::default() };
     let newest = client.soon(client.kv().range(at(0))).await?;
     let now = newest.header.unwrap_or_default().revision;
     let (width, columns) = (now.to_string().len(), line_columns(&call));
     let (mut newest_lines, mut left_out) = (VecDeque::new(), 0);
-    let mut show = |revision: i64, changed: Changed<'_>| {
+    let mut show = |revision: i64, changed: KeyChange<'_>| {
         if json {
             return print::line(changed.json(Object::new().raw("revision", revision)));
         }
@@ -145,7 +145,7 @@ async fn history(call: Call) -> Outcome {
         if columns.is_none() {
             return print::line(line);
         }
-        if newest_lines.len() == SHOWN_CHANGES_MAX {
+        if newest_lines.len() == PRINTED_CHANGES_MAX {
             newest_lines.pop_front();
             left_out += 1;
         }
@@ -155,18 +155,18 @@ async fn history(call: Call) -> Outcome {
     let mut revision = compaction_between(&client, &key, 1, now).await?.unwrap_or(1);
     let mut before = client.soon(client.kv().range(at(revision))).await?.kvs.pop();
     if let Some(oldest) = &before {
-        show(oldest.mod_revision, Changed { word: "oldest", before: None, after: Some(oldest) })?;
+        show(oldest.mod_revision, KeyChange { word: "oldest", before: None, after: Some(oldest) })?;
     }
     // Nothing tells when a missing key changed last. Only a watch of all keys is sure to reach a known revision.
     let (watched, last) =
         newest.kvs.first().map_or((everything(revision), now), |pair| (at(revision), pair.mod_revision));
-    let mut changes = Changes::after(&client, watched).await?;
+    let mut changes = ChangeWatcher::after(&client, watched).await?;
     while revision < last {
         for change in changes.next(CHANGES_BYTES).await? {
             revision = change.kv.mod_revision;
             if change.kv.key == key {
                 let after = (!change.delete).then_some(change.kv);
-                show(revision, Changed::of(before.as_ref(), after.as_ref()))?;
+                show(revision, KeyChange::new(before.as_ref(), after.as_ref()))?;
                 before = after;
             }
         }
@@ -178,12 +178,12 @@ async fn history(call: Call) -> Outcome {
     Ok(())
 }
 
-async fn diff(call: Call) -> Outcome {
+async fn diff(call: Invocation) -> Outcome {
     let revision = |n: usize| call.arguments.get(n)?.parse::<i64>().ok().filter(|revision| *revision >= 0);
     let (Some(first), Some(second), ..=3) = (revision(0), revision(1), call.arguments.len()) else {
         return Err(Failure::arguments("diff needs two revisions, and takes a prefix"));
     };
-    let (json, client) = (Report::new(&call.values)?.json, call.client().await?);
+    let (json, client) = (EventReporter::new(&call.values)?.json, call.client().await?);
     let request = |revision| match call.arguments.get(2).filter(|prefix| !prefix.is_empty()) {
         Some(prefix) => RangeRequest {
             key: crate::raw::bytes(prefix).into(),
@@ -193,10 +193,10 @@ async fn diff(call: Call) -> Outcome {
         },
         None => everything(revision),
     };
-    let [mut first, mut second] = [first, second].map(|revision| Pairs::new(&client, request(revision)));
+    let [mut first, mut second] = [first, second].map(|revision| PairPager::new(&client, request(revision)));
     while let Some([before, after]) = first.next_difference(&mut second).await? {
-        let changed = Changed::of(before.as_ref(), after.as_ref());
-        let key = call.printer.shown(changed.before.or(changed.after).map_or(&[], |pair| &pair.key));
+        let changed = KeyChange::new(before.as_ref(), after.as_ref());
+        let key = call.printer.display(changed.before.or(changed.after).map_or(&[], |pair| &pair.key));
         print::line(if json {
             changed.json(Object::new())
         } else {

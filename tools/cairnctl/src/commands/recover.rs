@@ -5,12 +5,12 @@
 //! Never     touches a file: the tasks of `engine` do.
 
 use super::{
-    Call, Command, Run,
+    CommandAction, CommandSpec, Invocation,
     restore::{NEW_MEMBER, TOKEN, json, new_member},
 };
 use crate::{
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, joined, switch, text},
+    flags::{FlagKind, FlagSpec, joined, switch, text},
     prompt,
     report::JSON,
 };
@@ -20,22 +20,22 @@ use std::{
     path::PathBuf,
 };
 
-const RESET_ROOT_PASSWORD: Flag =
+const RESET_ROOT_PASSWORD: FlagSpec =
     switch("reset-root-password", "Give root a new password, from a prompt or from a line of standard input");
 
 /// Standard input is read up to this length. A valid password is far shorter.
 const LINE_BYTES_MAX: u64 = 1024;
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: CommandSpec = CommandSpec {
     name: "recover",
     arguments: "<data dir>... [--data-dir {output dir} [options]]",
     about: "Compares the members that outlived their quorum, and makes a new cluster from the newest",
     flags: &joined::<11>(
         &[
             text("data-dir", "", "Make a member of a new cluster here (default: only compare)"),
-            Flag::new(
+            FlagSpec::new(
                 "from-wal-dir",
-                Kind::List,
+                FlagKind::List,
                 "",
                 "The --wal-dir of each old member in order, if they had one",
             ),
@@ -45,10 +45,10 @@ pub const COMMAND: Command = Command {
         ],
         NEW_MEMBER,
     ),
-    run: Run::Leaf(|call| Box::pin(async move { recover(&call) })),
+    run: CommandAction::Leaf(|call| Box::pin(async move { recover(&call) })),
 };
 
-fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
+fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let Some(first) = arguments.first() else {
         return Err(Failure::arguments("recover needs the data directories of the members that are left"));
     };
@@ -67,9 +67,11 @@ fn recover(Call { values, arguments, .. }: &Call) -> Outcome {
             flag.name
         )));
     }
-    let place =
-        |(n, dir): (usize, &String)| cli::Place { dir: dir.into(), wal_dir: logs.get(n).map(PathBuf::from) };
-    let survivors: Vec<_> = arguments.iter().enumerate().map(place).collect();
+    let member = |(n, dir): (usize, &String)| cli::MemberArgs {
+        dir: dir.into(),
+        wal_dir: logs.get(n).map(PathBuf::from),
+    };
+    let survivors: Vec<_> = arguments.iter().enumerate().map(member).collect();
     let json = json(values)?;
     match new.as_ref().filter(|_| values.switch(RESET_ROOT_PASSWORD.name)) {
         Some(new) => tasks::recover_with_root_password(&survivors, new, &new_password()?, json),

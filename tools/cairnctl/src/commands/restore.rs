@@ -4,21 +4,21 @@
 //! Owns      their flags, which are those of `etcdutl snapshot restore`.
 //! Never     touches a file: the tasks of `engine` do.
 
-use super::{Call, Command, Run};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, Kind, Values, joined, number, switch, text},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagKind, FlagSpec, FlagValues, joined, number, switch, text},
     image, log,
     print::format_name,
     program::stands_in,
-    report::{JSON, Report},
+    report::{EventReporter, JSON},
 };
 use cairn_bbolt::Database;
 use cairn_core::etcd::Release;
 use cairn_engine_tool::{cli, tasks};
 use std::{fs::File, num::NonZeroU64, path::PathBuf};
 
-pub(super) const NEW_MEMBER: &[Flag] = &[
+pub(super) const NEW_MEMBER: &[FlagSpec] = &[
     text("wal-dir", "", "Directory for the new log (default: in the data directory)"),
     text("name", "default", "Human-readable name for this member"),
     text("initial-cluster", "", "Members of the new cluster, NAME=URL,... (default: this member alone)"),
@@ -29,35 +29,35 @@ pub(super) const NEW_MEMBER: &[Flag] = &[
         "Mark the latest revision after restore as compacted (required if --bump-revision > 0)",
     ),
 ];
-const DATA_DIR: Flag = text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
-pub(super) const TOKEN: Flag =
+const DATA_DIR: FlagSpec = text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
+pub(super) const TOKEN: FlagSpec =
     text("initial-cluster-token", "etcd-cluster", "Part of all ids of the new cluster");
-const SKIP_HASH_CHECK: Flag = switch(
+const SKIP_HASH_CHECK: FlagSpec = switch(
     "skip-hash-check",
     "Ignore snapshot integrity hash value (required if copied from data directory)",
 );
-const MAP_SIZE: Flag =
+const MAP_SIZE: FlagSpec =
     number("initial-memory-map-size", "0", "No effect here, and a warning: a store sizes its own mapping")
         .in_bytes();
 
-pub const SNAPSHOT: Command = Command {
+pub const SNAPSHOT: CommandSpec = CommandSpec {
     name: "restore",
     arguments: "<filename> --data-dir {output dir} [options]",
     about: "Makes a data directory of Cairn from a snapshot of etcd or a backup of Cairn",
     flags: &joined::<11>(&[DATA_DIR, SKIP_HASH_CHECK, JSON.own(), TOKEN, MAP_SIZE], NEW_MEMBER),
-    run: Run::Leaf(|call| Box::pin(async move { snapshot(&call) })),
+    run: CommandAction::Leaf(|call| Box::pin(async move { snapshot(&call) })),
 };
 
-pub const FROM_DATA_DIR: Command = Command {
+pub const FROM_DATA_DIR: CommandSpec = CommandSpec {
     name: "from-data-dir",
     arguments: "<etcd's data dir>... --data-dir {output dir} [options]",
     about: "Makes a data directory of Cairn from the newest member of a stopped etcd",
     flags: &joined::<11>(
         &[
             DATA_DIR,
-            Flag::new(
+            FlagSpec::new(
                 "from-wal-dir",
-                Kind::List,
+                FlagKind::List,
                 "",
                 "The --wal-dir of each etcd member in order, if they had one",
             ),
@@ -67,24 +67,24 @@ pub const FROM_DATA_DIR: Command = Command {
         ],
         NEW_MEMBER,
     ),
-    run: Run::Leaf(|call| Box::pin(async move { from_data_dir(&call) })),
+    run: CommandAction::Leaf(|call| Box::pin(async move { from_data_dir(&call) })),
 };
 
-pub(super) fn new_member(values: &Values, from: &str) -> Outcome<cli::Restore> {
+pub(super) fn new_member(values: &FlagValues, from: &str) -> Outcome<cli::RestoreArgs> {
     let bump = u64::try_from(values.number("bump-revision"));
     let bump_revision =
         NonZeroU64::new(bump.map_err(|_| Failure::arguments("--bump-revision cannot be negative"))?);
     if bump_revision.is_some() != values.switch("mark-compacted") {
         return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
     }
-    Ok(cli::Restore {
+    Ok(cli::RestoreArgs {
         file: from.into(),
-        dir: values.given("data-dir").unwrap_or_else(|| format!("{}.etcd", values.text("name"))).into(),
-        wal_dir: values.given("wal-dir").map(PathBuf::from),
-        name: values.given("name"),
-        initial_cluster: values.given("initial-cluster"),
-        initial_cluster_token: values.given(TOKEN.name),
-        initial_advertise_peer_urls: values.given("initial-advertise-peer-urls"),
+        dir: values.explicit("data-dir").unwrap_or_else(|| format!("{}.etcd", values.text("name"))).into(),
+        wal_dir: values.explicit("wal-dir").map(PathBuf::from),
+        name: values.explicit("name"),
+        initial_cluster: values.explicit("initial-cluster"),
+        initial_cluster_token: values.explicit(TOKEN.name),
+        initial_advertise_peer_urls: values.explicit("initial-advertise-peer-urls"),
         bump_revision,
         mark_compacted: bump_revision.is_some(),
         skip_hash_check: false,
@@ -92,18 +92,19 @@ pub(super) fn new_member(values: &Values, from: &str) -> Outcome<cli::Restore> {
 }
 
 /// The tasks print for themselves, and know no YAML.
-pub(super) fn json(values: &Values) -> Outcome<bool> {
+pub(super) fn json(values: &FlagValues) -> Outcome<bool> {
     match format_name(values) {
-        "yaml" => Err(Failure::new(Code::BadFeature, "yaml not supported as output format")),
-        _ => Ok(Report::new(values)?.json),
+        "yaml" => Err(Failure::new(FailureCode::BadFeature, "yaml not supported as output format")),
+        _ => Ok(EventReporter::new(values)?.json),
     }
 }
 
-fn snapshot(Call { values, arguments, .. }: &Call) -> Outcome {
+fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let [file] = arguments.as_slice() else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
-    let new = cli::Restore { skip_hash_check: values.switch("skip-hash-check"), ..new_member(values, file)? };
+    let new =
+        cli::RestoreArgs { skip_hash_check: values.switch("skip-hash-check"), ..new_member(values, file)? };
     if values.is_set(MAP_SIZE.name) {
         log::line("warn", "--initial-memory-map-size has no effect: a store sizes its own mapping", &[]);
     }
@@ -116,7 +117,7 @@ fn snapshot(Call { values, arguments, .. }: &Call) -> Outcome {
 }
 
 /// Restores with the refusals and the log of `etcdutl` (UT-3).
-fn as_etcdutl(new: cli::Restore) -> Outcome {
+fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
     let is_new = !tasks::is_unfinished(&new.dir);
     if is_new && new.dir.exists() && !new.dir.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
         return Err(Failure::error(format!("data-dir {:?} not empty or could not be read", new.dir)));
@@ -125,8 +126,8 @@ fn as_etcdutl(new: cli::Restore) -> Outcome {
         return Err(Failure::error(format!("wal-dir {log:?} exists")));
     }
     let (file, dir) = (new.file.display().to_string(), new.dir.display().to_string());
-    let places = [("path", file.as_str()), ("data-dir", &dir)];
-    log::line("info", "restoring snapshot", &places);
+    let paths = [("path", file.as_str()), ("data-dir", &dir)];
+    log::line("info", "restoring snapshot", &paths);
     if !new.file.exists() {
         return Err(Failure::error(format!("open {file}: no such file or directory")));
     }
@@ -136,23 +137,24 @@ fn as_etcdutl(new: cli::Restore) -> Outcome {
         image::check_sum(&new.file)?;
     }
     let skip_hash_check = is_database || new.skip_hash_check;
-    let report = tasks::restore_quietly(&cli::Restore { skip_hash_check, ..new }).map_err(Failure::error)?;
+    let report =
+        tasks::restore_quietly(&cli::RestoreArgs { skip_hash_check, ..new }).map_err(Failure::error)?;
     let cluster = &report["new_cluster"];
     for member in cluster["members"].as_array().into_iter().flatten() {
         let ids = [("cluster-id", &cluster["cluster_id"]), ("added-peer-id", &member["member_id"])];
         log::line("info", "added member", &ids.map(|(name, id)| (name, id.as_str().unwrap_or_default())));
     }
-    log::line("info", "restored snapshot", &places);
+    log::line("info", "restored snapshot", &paths);
     Ok(())
 }
 
-fn from_data_dir(Call { values, arguments, .. }: &Call) -> Outcome {
+fn from_data_dir(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let Some(first) = arguments.first() else {
         return Err(Failure::arguments("migrate from-data-dir needs the data directories of etcd's members"));
     };
     // A single path may contain a comma.
     let logs = match arguments.len() {
-        1 => Vec::from_iter(values.given("from-wal-dir")),
+        1 => Vec::from_iter(values.explicit("from-wal-dir")),
         _ => values.list("from-wal-dir"),
     };
     if !logs.is_empty() && logs.len() != arguments.len() {
@@ -162,10 +164,12 @@ fn from_data_dir(Call { values, arguments, .. }: &Call) -> Outcome {
         text.parse::<Release>()
             .map_err(|error| Failure::arguments(format!("--etcd-version is {text}: {error}")))
     };
-    let release = values.given("etcd-version").map(parse).transpose()?;
-    let place =
-        |(n, dir): (usize, &String)| cli::Place { dir: dir.into(), wal_dir: logs.get(n).map(PathBuf::from) };
-    let members: Vec<_> = arguments.iter().enumerate().map(place).collect();
+    let release = values.explicit("etcd-version").map(parse).transpose()?;
+    let member = |(n, dir): (usize, &String)| cli::MemberArgs {
+        dir: dir.into(),
+        wal_dir: logs.get(n).map(PathBuf::from),
+    };
+    let members: Vec<_> = arguments.iter().enumerate().map(member).collect();
     tasks::from_etcd_dirs(&members, release, &new_member(values, first)?, json(values)?)
         .map_err(Failure::error)
 }

@@ -11,9 +11,9 @@ use crate::{
     connect::srv,
     contexts,
     failure::{Failure, Outcome},
-    flags::{self, Values},
+    flags::{self, FlagValues},
     log,
-    program::{Program, stands_in},
+    program::{ProgramName, stands_in},
     raw,
 };
 
@@ -23,14 +23,14 @@ const OTHER_LOGINS: [&str; 4] =
     ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD", "ETCDCTL_DEST_USER", "ETCDCTL_DEST_PASSWORD"];
 
 /// Completes the flags of a command, or of a command in the group of this name. A completion gives no name.
-pub async fn complete(values: &mut Values, command: &str) -> Outcome {
-    if Program::called() == Program::Etcdutl
+pub async fn complete(values: &mut FlagValues, command: &str) -> Outcome {
+    if ProgramName::called() == ProgramName::Etcdutl
         || matches!(command, "version" | "help" | "options" | "completion")
     {
         return Ok(());
     }
     let ignored = if stands_in() || command == "ctx" { Vec::new() } else { overruled_variables(values)? };
-    if let Some(context) = values.given("context").filter(|_| !ignored.is_empty() && !command.is_empty()) {
+    if let Some(context) = values.explicit("context").filter(|_| !ignored.is_empty() && !command.is_empty()) {
         eprintln!("Note: --context {context} overrules {}", ignored.join(", "));
     }
     variables(values, command, &ignored)?;
@@ -61,13 +61,13 @@ pub fn variable(flag: &str) -> Option<String> {
 ///
 /// # Errors
 /// If two clusters are named, and neither comes first.
-fn overruled_variables(values: &Values) -> Outcome<Vec<String>> {
+fn overruled_variables(values: &FlagValues) -> Outcome<Vec<String>> {
     let conflict = |first: &str, flag: &str| {
         let second = variable_name(flag);
         Err(Failure::error(format!("{first} and {second} both name a cluster: unset {second}")))
     };
     let cluster_flag = ["endpoints", "discovery-srv"].into_iter().find(|flag| variable(flag).is_some());
-    let Some(context) = contexts::named(values)? else {
+    let Some(context) = contexts::selected_context(values)? else {
         return match cluster_flag {
             Some(flag) if variable("context").is_some() => conflict("ETCDCTL_CONTEXT", flag),
             Some(flag @ "discovery-srv") if values.is_set("endpoints") => conflict("--endpoints", flag),
@@ -85,7 +85,7 @@ fn overruled_variables(values: &Values) -> Outcome<Vec<String>> {
     Ok(flags.map(|flag| flag.variable(PREFIX)).collect())
 }
 
-fn variables(values: &mut Values, command: &str, ignored: &[String]) -> Outcome {
+fn variables(values: &mut FlagValues, command: &str, ignored: &[String]) -> Outcome {
     let flags = [GLOBAL, if command == "endpoint" { endpoint::CLUSTER } else { &[] }].concat();
     for (name, value) in
         raw::variables().filter(|(name, _)| name.starts_with("ETCDCTL_") && !ignored.contains(name))
@@ -93,9 +93,9 @@ fn variables(values: &mut Values, command: &str, ignored: &[String]) -> Outcome 
         let flag = flags.iter().find(|flag| flag.is_offered() && flag.variable(PREFIX) == name);
         let field = [("environment-variable", name.as_str())];
         if stands_in() && flag.is_some_and(|flag| values.is_set(flag.name)) {
-            let why = "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
+            let reason = "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
                        environment variable or disable flag))";
-            log::line("fatal", why, &field);
+            log::line("fatal", reason, &field);
             return Err(Failure::error(""));
         }
         if flag.is_some() || !stands_in() && OTHER_LOGINS.contains(&name.as_str()) {
@@ -110,7 +110,7 @@ fn variables(values: &mut Values, command: &str, ignored: &[String]) -> Outcome 
     Ok(())
 }
 
-fn show(values: &Values) {
+fn show(values: &FlagValues) {
     let mut flags: Vec<_> = GLOBAL.iter().filter(|flag| flag.is_offered()).collect();
     flags.sort_by_key(|flag| flag.name);
     for flag in flags {

@@ -4,15 +4,15 @@
 //! Owns      the flags and outputs of `save`, `status` and `convert`.
 //! Never     knows the file: `image` does.
 
-use super::{Call, Command, Run, restore};
+use super::{CommandAction, CommandSpec, Invocation, restore};
 use crate::{
     connect::{Client, Connector},
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, text},
-    image::{self, Part, Status, look},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagSpec, text},
+    image::{self, PartialFile, SnapshotStatus, inspect},
     json::{Object, string},
     log,
-    print::{self, Fields, Format},
+    print::{self, FieldLines, OutputFormat},
     program::stands_in,
     table,
     text::size as si_size,
@@ -21,38 +21,38 @@ use cairn_core::{Version, etcd::OLDEST};
 use cairn_engine_tool::tasks::SnapshotFile;
 use std::path::Path;
 
-const STORAGE_VERSION: &[Flag] =
+const STORAGE_VERSION: &[FlagSpec] =
     &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6").own()];
 
-pub const STATUS: Command = Command {
+pub const STATUS: CommandSpec = CommandSpec {
     name: "status",
     arguments: "<filename>",
     about: "Gets backend snapshot status of a given file",
     flags: &[],
-    run: Run::Leaf(|call| Box::pin(async move { status(&call) })),
+    run: CommandAction::Leaf(|call| Box::pin(async move { status(&call) })),
 };
 
-pub const COMMANDS: &[Command] = &[
-    Command {
+pub const COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
         name: "save",
         arguments: "<filename>",
         about: "Stores an etcd node backend snapshot to a given file",
         flags: STORAGE_VERSION,
-        run: Run::Leaf(|call| Box::pin(save(call))),
+        run: CommandAction::Leaf(|call| Box::pin(save(call))),
     },
     STATUS,
     restore::SNAPSHOT,
-    Command {
+    CommandSpec {
         name: "convert",
         arguments: "<filename> <new filename> --storage-version {version}",
         about: "Writes a copy of a snapshot that an older etcd starts on",
         flags: STORAGE_VERSION,
-        run: Run::Leaf(|call| Box::pin(convert(call))),
+        run: CommandAction::Leaf(|call| Box::pin(convert(call))),
     },
 ];
 
-fn storage_version(call: &Call) -> Outcome<Option<Version>> {
-    let Some(text) = call.values.given("storage-version") else { return Ok(None) };
+fn storage_version(call: &Invocation) -> Outcome<Option<Version>> {
+    let Some(text) = call.values.explicit("storage-version") else { return Ok(None) };
     let (oldest, own) = (OLDEST.short(), Version::OWN.short());
     match Version::parse(&text).filter(|version| (OLDEST..=Version::OWN).contains(version)) {
         None => Err(Failure::arguments(format!(
@@ -62,22 +62,22 @@ fn storage_version(call: &Call) -> Outcome<Option<Version>> {
     }
 }
 
-async fn save(call: Call) -> Outcome {
+async fn save(call: Invocation) -> Outcome {
     let [to] = call.arguments.as_slice() else {
         return Err(Failure::arguments("snapshot save expects one argument <filename>"));
     };
     let older = storage_version(&call)?;
-    let interrupted = |why: Failure| Failure { code: Code::Interrupted, ..why };
+    let interrupted = |error: Failure| Failure { code: FailureCode::Interrupted, ..error };
     let connector = Connector::new(&call.values)?;
     let [endpoint] = connector.endpoints.as_slice() else {
         let names: Vec<&str> = connector.endpoints.iter().map(|endpoint| endpoint.name()).collect();
         return Err(Failure::new(
-            Code::Interrupted,
+            FailureCode::Interrupted,
             format!("snapshot must be requested to one selected node, not multiple [{}]", names.join(" ")),
         ));
     };
     let fetch = async |client: Client| -> Outcome<String> {
-        let part = Part::begin(Path::new(to))?;
+        let part = PartialFile::begin(Path::new(to))?;
         let fetched = if older.is_some() {
             tempfile::tempfile_in(image::dir_of(&part.path))?
         } else {
@@ -97,7 +97,7 @@ async fn save(call: Call) -> Outcome {
             return fetch.await;
         }
         let waited = tokio::time::timeout(call.values.duration("command-timeout"), fetch).await;
-        waited.unwrap_or_else(|_| Err(Failure::new(Code::Interrupted, "context deadline exceeded")))
+        waited.unwrap_or_else(|_| Err(Failure::new(FailureCode::Interrupted, "context deadline exceeded")))
     };
     let version = image::guarded(format!("{to} was not written"), connect_and_fetch).await?;
     if stands_in() {
@@ -107,20 +107,20 @@ async fn save(call: Call) -> Outcome {
     if version.is_empty() { Ok(()) } else { print::line(format!("Server version {version}")) }
 }
 
-async fn convert(call: Call) -> Outcome {
+async fn convert(call: Invocation) -> Outcome {
     let ([from, to], Some(version)) = (call.arguments.as_slice(), storage_version(&call)?) else {
         return Err(Failure::arguments(
             "snapshot convert needs a snapshot, a new file, and --storage-version",
         ));
     };
     let to_path = Path::new(to);
-    if Part::would_overwrite(to_path, Path::new(from)) {
+    if PartialFile::would_overwrite(to_path, Path::new(from)) {
         return Err(Failure::arguments(format!(
             "{from} is the name that {to} has while it is written: rename it, and run the same command again"
         )));
     }
     let work = async {
-        let part = Part::begin(to_path)?;
+        let part = PartialFile::begin(to_path)?;
         let snapshot = SnapshotFile::open(Path::new(from), image::dir_of(to_path))?;
         snapshot.check()?;
         image::convert(&snapshot.into_file(), version, &part.file).map_err(|failure| failure.at(from))?;
@@ -130,20 +130,20 @@ async fn convert(call: Call) -> Outcome {
     print::line(format!("Snapshot for etcd {} saved at {to}", version.short()))
 }
 
-fn status(call: &Call) -> Outcome {
+fn status(call: &Invocation) -> Outcome {
     let [path] = call.arguments.as_slice() else {
         return Err(Failure::arguments("snapshot status requires exactly one argument"));
     };
-    let Status { hash, revision, keys, bytes, version } = look(Path::new(path))?;
+    let SnapshotStatus { hash, revision, keys, bytes, version } = inspect(Path::new(path))?;
     let cells =
         || vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), si_size(bytes), version.clone()];
     match call.printer.format {
-        Format::Simple => print::line(cells().join(", ")),
-        Format::Table => {
+        OutputFormat::Simple => print::line(cells().join(", ")),
+        OutputFormat::Table => {
             let head = ["hash", "revision", "total keys", "total size", "version"];
             print::write(table::draw(&head, &[cells()]).as_bytes())
         }
-        Format::Json => print::line(
+        OutputFormat::Json => print::line(
             Object::new()
                 .raw("hash", hash)
                 .raw("revision", revision)
@@ -152,8 +152,8 @@ fn status(call: &Call) -> Outcome {
                 .raw("version", string(&version))
                 .end(),
         ),
-        Format::Fields => {
-            let mut fields = Fields::default();
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
             fields.add("Hash", hash);
             fields.add("Revision", revision);
             fields.add("Keys", keys);
@@ -161,6 +161,6 @@ fn status(call: &Call) -> Outcome {
             fields.add("Version", &version);
             fields.print()
         }
-        Format::Protobuf => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => Err(call.printer.unsupported()),
     }
 }

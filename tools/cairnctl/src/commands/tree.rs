@@ -4,53 +4,53 @@
 //! Owns      the drawing.
 //! Never     reads a value.
 
-use super::{Call, kv};
+use super::{Invocation, kv};
 use crate::{
     failure::{Failure, Outcome},
-    flags::{Flag, switch},
-    print::{self, Colour, Format, Printer, paint},
+    flags::{FlagSpec, switch},
+    print::{self, Colour, OutputFormat, Printer, paint},
 };
 use cairn_proto::etcdserverpb::RangeRequest;
 use std::collections::BTreeMap;
 
-pub const FLAG: Flag = switch("tree", "Draw the keys that begin with <key> as a tree");
+pub const FLAG: FlagSpec = switch("tree", "Draw the keys that begin with <key> as a tree");
 
 /// The most levels. The rest of a deeper key is one name.
 const DEPTH_MAX: usize = 64;
 
 #[derive(Default)]
-struct Node<'a> {
+struct TreeNode<'a> {
     is_key: bool,
-    children: BTreeMap<&'a [u8], Node<'a>>,
+    children: BTreeMap<&'a [u8], TreeNode<'a>>,
 }
 
-pub async fn tree(mut call: Call) -> Outcome {
+pub async fn tree(mut call: Invocation) -> Outcome {
     let unfit = ["count-only", "print-value-only", "from-key", "order", "sort-by"];
     if let Some(flag) = unfit.iter().find(|flag| call.values.is_set(flag)) {
         return Err(Failure::arguments(format!(
             "`--tree` and `--{flag}` cannot be set at the same time, choose one"
         )));
     }
-    if call.printer.format != Format::Simple {
+    if call.printer.format != OutputFormat::Simple {
         return Err(call.printer.unsupported());
     }
     call.values.fall_back("prefix", "true");
     call.arguments.resize(call.arguments.len().max(1), String::new());
     let request = RangeRequest { keys_only: true, ..kv::range_request(&call.values, &call.arguments)? };
     let client = call.client().await?;
-    let answer = client.soon(client.kv().range(request)).await?;
-    let (mut root, mut out) = (Node::default(), String::new());
-    answer.kvs.iter().for_each(|pair| root.insert(&pair.key, 1));
+    let response = client.soon(client.kv().range(request)).await?;
+    let (mut root, mut out) = (TreeNode::default(), String::new());
+    response.kvs.iter().for_each(|pair| root.insert(&pair.key, 1));
     for (name, node) in &root.children {
         node.draw(&call.printer, name, "", &mut out);
     }
-    if answer.more {
-        out += &format!("({} of {} keys)\n", answer.kvs.len(), answer.count);
+    if response.more {
+        out += &format!("({} of {} keys)\n", response.kvs.len(), response.count);
     }
     print::write(out.as_bytes())
 }
 
-impl<'a> Node<'a> {
+impl<'a> TreeNode<'a> {
     fn insert(&mut self, key: &'a [u8], depth: usize) {
         if key.is_empty() {
             self.is_key = true;
@@ -62,8 +62,8 @@ impl<'a> Node<'a> {
     }
 
     fn draw(&self, printer: &Printer, name: &[u8], indent: &str, out: &mut String) {
-        let shown = printer.shown(name);
-        let name = if shown.contains('\\') { &shown } else { shown.trim_matches('"') };
+        let label = printer.display(name);
+        let name = if label.contains('\\') { &label } else { label.trim_matches('"') };
         *out += &match (self.children.is_empty(), self.is_key) {
             (true, _) => format!("{name}\n"),
             (false, false) => format!("{}\n", paint(Colour::Blue, name)),

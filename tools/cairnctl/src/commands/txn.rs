@@ -3,12 +3,12 @@
 //!
 //! Owns      the text of a transaction (TX-1 to TX-5).
 
-use super::{Call, kv};
+use super::{Invocation, kv};
 use crate::{
-    failure::{Code, Failure, Outcome},
-    flags::Values,
+    failure::{Failure, FailureCode, Outcome},
+    flags::FlagValues,
     json::{self, Object},
-    print::{self, Fields, Format, Printer, with_header},
+    print::{self, FieldLines, OutputFormat, Printer, with_header},
     program::stands_in,
     text::unquoted,
     words,
@@ -22,7 +22,7 @@ use pb::{
 use prost::Message as _;
 use std::io::{self, BufRead};
 
-pub async fn txn(call: Call) -> Outcome {
+pub async fn txn(call: Invocation) -> Outcome {
     if !call.arguments.is_empty() {
         return Err(Failure::arguments("txn command does not accept argument"));
     }
@@ -31,21 +31,22 @@ pub async fn txn(call: Call) -> Outcome {
     // The connections need this thread meanwhile, to notice a member that goes away.
     let request = tokio::task::spawn_blocking(move || read(&mut io::stdin().lock(), interactive));
     let request = request.await.map_err(io::Error::other)??;
-    let answer = client.patient().write(request.encoded_len(), client.kv().txn(request)).await?;
+    let txn_response =
+        client.with_long_timeout().write(request.encoded_len(), client.kv().txn(request)).await?;
     match call.printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let mut out = Vec::new();
-            simple(&call.printer, &answer, &mut out);
+            simple(&call.printer, &txn_response, &mut out);
             print::write(&out)
         }
-        Format::Json => print::line(json_txn(&answer)),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields_of(&call.printer, &answer, &mut fields);
+        OutputFormat::Json => print::line(json_txn(&txn_response)),
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields_of(&call.printer, &txn_response, &mut fields);
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&answer),
-        Format::Table => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => print::protobuf(&txn_response),
+        OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
 
@@ -87,7 +88,7 @@ fn early_end(title: &str) -> Failure {
 }
 
 fn invalid(text: String) -> Failure {
-    Failure::new(Code::InvalidInput, text)
+    Failure::new(FailureCode::InvalidInput, text)
 }
 
 /// `TARGET("key") OP "VALUE"`.
@@ -136,7 +137,7 @@ fn request(line: &str) -> Outcome<pb::RequestOp> {
         "del" => kv::DELETE,
         _ => return Err(invalid(format!("invalid txn request: {line}"))),
     };
-    let mut values = Values::new(&[flags]);
+    let mut values = FlagValues::new(&[flags]);
     let arguments = values.take(&words[1..])?;
     let request = match words[0].as_str() {
         "get" => Request::RequestRange(kv::range_request(&values, &arguments)?),
@@ -146,44 +147,48 @@ fn request(line: &str) -> Outcome<pb::RequestOp> {
     Ok(pb::RequestOp { request: Some(request) })
 }
 
-fn simple(printer: &Printer, answer: &pb::TxnResponse, out: &mut Vec<u8>) {
-    out.extend_from_slice(if answer.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" });
-    for response in answer.responses.iter().filter_map(|op| op.response.as_ref()) {
+fn simple(printer: &Printer, txn_response: &pb::TxnResponse, out: &mut Vec<u8>) {
+    out.extend_from_slice(if txn_response.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" });
+    for response in txn_response.responses.iter().filter_map(|op| op.response.as_ref()) {
         out.push(b'\n');
         match response {
-            Response::ResponseRange(answer) => kv::simple_range(printer, answer, out),
-            Response::ResponsePut(answer) => kv::simple_put(printer, answer, out),
-            Response::ResponseDeleteRange(answer) => kv::simple_delete(printer, answer, out),
-            Response::ResponseTxn(answer) => simple(printer, answer, out),
+            Response::ResponseRange(txn_response) => kv::simple_range(printer, txn_response, out),
+            Response::ResponsePut(txn_response) => kv::simple_put(printer, txn_response, out),
+            Response::ResponseDeleteRange(txn_response) => kv::simple_delete(printer, txn_response, out),
+            Response::ResponseTxn(txn_response) => simple(printer, txn_response, out),
         }
     }
 }
 
-fn json_txn(answer: &pb::TxnResponse) -> String {
+fn json_txn(txn_response: &pb::TxnResponse) -> String {
     let response = |op: &pb::ResponseOp| {
-        let (name, answer) = match op.response.as_ref()? {
-            Response::ResponseRange(answer) => ("response_range", kv::json_range(answer)),
-            Response::ResponsePut(answer) => ("response_put", kv::json_put(answer)),
-            Response::ResponseDeleteRange(answer) => ("response_delete_range", kv::json_delete(answer)),
-            Response::ResponseTxn(answer) => ("response_txn", json_txn(answer)),
+        let (name, txn_response) = match op.response.as_ref()? {
+            Response::ResponseRange(txn_response) => ("response_range", kv::json_range(txn_response)),
+            Response::ResponsePut(txn_response) => ("response_put", kv::json_put(txn_response)),
+            Response::ResponseDeleteRange(txn_response) => {
+                ("response_delete_range", kv::json_delete(txn_response))
+            }
+            Response::ResponseTxn(txn_response) => ("response_txn", json_txn(txn_response)),
         };
-        Some(Object::new().raw("Response", Object::new().raw(name, answer).end()).end())
+        Some(Object::new().raw("Response", Object::new().raw(name, txn_response).end()).end())
     };
-    with_header(answer.header.as_ref())
-        .switch("succeeded", answer.succeeded)
-        .list("responses", answer.responses.iter().filter_map(response))
+    with_header(txn_response.header.as_ref())
+        .switch("succeeded", txn_response.succeeded)
+        .list("responses", txn_response.responses.iter().filter_map(response))
         .end()
 }
 
-fn fields_of(printer: &Printer, answer: &pb::TxnResponse, fields: &mut Fields) {
-    fields.header(printer, answer.header.as_ref());
-    fields.add("Succeeded", answer.succeeded);
-    for response in answer.responses.iter().filter_map(|op| op.response.as_ref()) {
+fn fields_of(printer: &Printer, txn_response: &pb::TxnResponse, fields: &mut FieldLines) {
+    fields.header(printer, txn_response.header.as_ref());
+    fields.add("Succeeded", txn_response.succeeded);
+    for response in txn_response.responses.iter().filter_map(|op| op.response.as_ref()) {
         match response {
-            Response::ResponseRange(answer) => kv::fields_of_range(printer, answer, fields),
-            Response::ResponsePut(answer) => kv::fields_of_put(printer, answer, fields),
-            Response::ResponseDeleteRange(answer) => kv::fields_of_delete(printer, answer, fields),
-            Response::ResponseTxn(answer) => fields_of(printer, answer, fields),
+            Response::ResponseRange(txn_response) => kv::fields_of_range(printer, txn_response, fields),
+            Response::ResponsePut(txn_response) => kv::fields_of_put(printer, txn_response, fields),
+            Response::ResponseDeleteRange(txn_response) => {
+                kv::fields_of_delete(printer, txn_response, fields)
+            }
+            Response::ResponseTxn(txn_response) => fields_of(printer, txn_response, fields),
         }
     }
 }

@@ -3,25 +3,25 @@
 //!
 //! Owns      the requests of a watch, and what is printed of its answers (WT-1 to WT-7).
 
-use super::{Call, end_of_prefix, revision_flag, txn};
+use super::{Invocation, end_of_prefix, revision_flag, txn};
 use crate::{
     child,
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, Values, switch},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagSpec, FlagValues, switch},
     json::{Object, string},
-    print::{self, Fields, Format, Printer, header},
+    print::{self, FieldLines, OutputFormat, Printer, header},
     program::stands_in,
     raw,
     text::quoted,
     words,
 };
-use cairn_client::Watcher;
+use cairn_client::ResumingWatcher;
 use cairn_proto::{etcdserverpb as pb, mvccpb::event::EventType};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{io::BufRead as _, sync::Arc};
 use tokio::sync::{Notify, mpsc};
 
-pub const FLAGS: &[Flag] = &[
+pub const FLAGS: &[FlagSpec] = &[
     switch("interactive", "Interactive mode").short('i'),
     switch("prefix", "Watch on a prefix if prefix is set"),
     revision_flag("rev", "Revision to start watching"),
@@ -35,24 +35,24 @@ const LINES_WAITING_MAX: usize = 16;
 
 /// What to watch, and the command that is run for each event.
 #[derive(Debug)]
-struct Wanted {
+struct WatchSpec {
     create: pb::WatchCreateRequest,
     command: Vec<String>,
 }
 
-pub async fn watch(call: Call) -> Outcome {
+pub async fn watch(call: Invocation) -> Outcome {
     let [key, end] =
         ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"].map(|name| std::env::var(name).unwrap_or_default());
     if call.values.switch("interactive") {
         return interactive(&call, (&key, &end)).await;
     }
-    let Wanted { create, command } = wanted(&call.values, &call.arguments, (&key, &end))?;
+    let WatchSpec { create, command } = parse_spec(&call.values, &call.arguments, (&key, &end))?;
     let client = call.client().await?.requiring_leader();
     run(call.printer, client.watcher(create), command).await?;
-    Err(Failure::new(Code::Interrupted, "watch is canceled by the server"))
+    Err(Failure::new(FailureCode::Interrupted, "watch is canceled by the server"))
 }
 
-fn wanted(values: &Values, arguments: &[String], variables: (&str, &str)) -> Outcome<Wanted> {
+fn parse_spec(values: &FlagValues, arguments: &[String], variables: (&str, &str)) -> Outcome<WatchSpec> {
     let (key, end) = variables;
     if key.is_empty() && !end.is_empty() {
         return Err(Failure::arguments(format!(
@@ -60,11 +60,11 @@ fn wanted(values: &Values, arguments: &[String], variables: (&str, &str)) -> Out
             quoted(end.as_bytes())
         )));
     }
-    let (places, command) = arguments.split_at(values.dashes_at.unwrap_or(arguments.len()));
+    let (positional, command) = arguments.split_at(values.dashes_at.unwrap_or(arguments.len()));
     if values.dashes_at.is_some() && command.is_empty() {
         return Err(Failure::arguments("bad number of arguments (found separator --, but no commands)"));
     }
-    let (key, end) = match (key.is_empty(), places) {
+    let (key, end) = match (key.is_empty(), positional) {
         (false, []) => (key, end),
         (false, _) => {
             return Err(Failure::arguments("bad number of arguments (found conflicting environment key)"));
@@ -89,86 +89,90 @@ fn wanted(values: &Values, arguments: &[String], variables: (&str, &str)) -> Out
         progress_notify: values.switch("progress-notify"),
         ..pb::WatchCreateRequest::default()
     };
-    Ok(Wanted { create, command: command.to_vec() })
+    Ok(WatchSpec { create, command: command.to_vec() })
 }
 
 /// One watch on a stream of its own, until the member ends it.
-async fn run(printer: Printer, mut watcher: Watcher, command: Vec<String>) -> Outcome {
+async fn run(printer: Printer, mut watcher: ResumingWatcher, command: Vec<String>) -> Outcome {
     loop {
-        let refusal =
+        let rejection =
             pb::WatchResponse { header: Some(Default::default()), canceled: true, ..Default::default() };
-        let mut answer = watcher.next().await.unwrap_or_else(|status| pb::WatchResponse {
+        let mut response = watcher.next().await.unwrap_or_else(|status| pb::WatchResponse {
             created: true,
             cancel_reason: Failure::from(status).text,
-            ..refusal.clone()
+            ..rejection.clone()
         });
-        if answer.created && !answer.canceled {
+        if response.created && !response.canceled {
             continue;
         }
-        if answer.canceled {
-            let why = if answer.compact_revision > 0 {
+        if response.canceled {
+            let reason = if response.compact_revision > 0 {
                 "etcdserver: mvcc: required revision has been compacted".to_owned()
             } else {
-                answer.cancel_reason.clone()
+                response.cancel_reason.clone()
             };
-            eprintln!("watch was canceled ({why})");
-            if answer.created {
-                answer = refusal;
+            eprintln!("watch was canceled ({reason})");
+            if response.created {
+                response = rejection;
             }
         }
-        if answer.events.is_empty() && !answer.canceled {
-            print::line(format!("progress notify: {}", answer.header.map_or(0, |header| header.revision)))?;
+        if response.events.is_empty() && !response.canceled {
+            print::line(format!("progress notify: {}", response.header.map_or(0, |header| header.revision)))?;
         }
-        show(&printer, &answer)?;
-        for event in answer.events.iter().filter(|_| !command.is_empty()) {
+        show(&printer, &response)?;
+        for event in response.events.iter().filter(|_| !command.is_empty()) {
             execute(&command, event).await?;
         }
-        if answer.canceled {
+        if response.canceled {
             return Ok(());
         }
     }
 }
 
-fn show(printer: &Printer, answer: &pb::WatchResponse) -> Outcome {
+fn show(printer: &Printer, response: &pb::WatchResponse) -> Outcome {
     match printer.format {
-        Format::Simple => {
+        OutputFormat::Simple => {
             let mut out = Vec::new();
-            for event in &answer.events {
+            for event in &response.events {
                 out.extend_from_slice(name(event).as_bytes());
                 out.push(b'\n');
                 event.prev_kv.iter().chain(&event.kv).for_each(|kv| printer.pair(kv, &mut out));
             }
             print::write(&out)
         }
-        Format::Json => print::line(
+        OutputFormat::Json => print::line(
             Object::new()
-                .raw("Header", header(answer.header.as_ref()))
+                .raw("Header", header(response.header.as_ref()))
                 .raw(
                     "Events",
-                    if answer.events.is_empty() { "null".into() } else { txn::json_events(&answer.events) },
+                    if response.events.is_empty() {
+                        "null".into()
+                    } else {
+                        txn::json_events(&response.events)
+                    },
                 )
-                .raw("CompactRevision", answer.compact_revision)
-                .raw("Canceled", answer.canceled)
-                .raw("Created", answer.created)
-                .raw("CancelReason", string(&answer.cancel_reason))
+                .raw("CompactRevision", response.compact_revision)
+                .raw("Canceled", response.canceled)
+                .raw("Created", response.created)
+                .raw("CancelReason", string(&response.cancel_reason))
                 .end(),
         ),
-        Format::Fields => {
-            let mut fields = Fields::default();
-            fields.header(printer, answer.header.as_ref());
-            for event in &answer.events {
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
+            fields.header(printer, response.header.as_ref());
+            for event in &response.events {
                 fields.add("Type", name(event));
                 event.prev_kv.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
                 event.kv.iter().for_each(|kv| fields.pair(printer, "", kv));
             }
             fields.print()
         }
-        Format::Protobuf => print::protobuf(&pb::WatchResponse {
+        OutputFormat::Protobuf => print::protobuf(&pb::WatchResponse {
             watch_id: 0,
             cancel_reason: String::new(),
-            ..answer.clone()
+            ..response.clone()
         }),
-        Format::Table => Err(printer.unsupported()),
+        OutputFormat::Table => Err(printer.unsupported()),
     }
 }
 
@@ -186,18 +190,18 @@ async fn execute(command: &[String], event: &cairn_proto::mvccpb::Event) -> Outc
         ("ETCD_WATCH_VALUE", quoted(&kv.value)),
     ];
     let status = child::run(command, environment).await;
-    let why = match status {
+    let reason = match status {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => child::describe(status),
         Err(error) => error.to_string(),
     };
     let words: Vec<String> = command.iter().map(|word| quoted(word.as_bytes())).collect();
-    eprintln!("command [{}] error ({why})", words.join(" "));
+    eprintln!("command [{}] error ({reason})", words.join(" "));
     Err(Failure::error(""))
 }
 
 /// WT-6.
-async fn interactive(call: &Call, variables: (&str, &str)) -> Outcome {
+async fn interactive(call: &Invocation, variables: (&str, &str)) -> Outcome {
     let (typed, mut lines) = mpsc::channel(LINES_WAITING_MAX);
     std::thread::spawn(move || {
         let read = std::io::stdin().lock().lines().map_while(Result::ok);
@@ -214,18 +218,21 @@ async fn interactive(call: &Call, variables: (&str, &str)) -> Outcome {
                 continue;
             }
         };
-        let line =
-            line.ok_or_else(|| Failure::new(Code::InvalidInput, "error reading watch request line: EOF"))?;
+        let line = line.ok_or_else(|| {
+            Failure::new(FailureCode::InvalidInput, "error reading watch request line: EOF")
+        })?;
         let words = words::split(&line).unwrap_or_default();
         match words.split_first().map(|(first, rest)| (first.as_str(), rest)) {
-            Some(("progress", _)) => progress.iter().for_each(|asked| asked.notify_one()),
+            Some(("progress", _)) => {
+                progress.iter().for_each(|progress_request| progress_request.notify_one())
+            }
             Some(("watch", [])) if variables.0.is_empty() => {
                 eprintln!("Invalid command {line} (command type or key is not provided)")
             }
             Some(("watch", rest)) => {
-                let mut values = Values::new(&[FLAGS]);
-                match values.take(rest).and_then(|places| wanted(&values, &places, variables)) {
-                    Ok(Wanted { create, command }) => {
+                let mut values = FlagValues::new(&[FLAGS]);
+                match values.take(rest).and_then(|positional| parse_spec(&values, &positional, variables)) {
+                    Ok(WatchSpec { create, command }) => {
                         let watcher = client.watcher(create);
                         progress.push(watcher.progress_requests());
                         watches.push(run(call.printer, watcher, command));
@@ -252,10 +259,11 @@ mod tests {
         variables: (&str, &str),
     ) -> Result<(Vec<u8>, Vec<u8>), String> {
         let strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-        let mut values = Values::new(&[FLAGS]);
+        let mut values = FlagValues::new(&[FLAGS]);
         values.take(&strings(flags)).map_err(|failure| failure.text)?;
-        let wanted = wanted(&values, &strings(arguments), variables).map_err(|failure| failure.text)?;
-        Ok((wanted.create.key.to_vec(), wanted.create.range_end.to_vec()))
+        let parse_spec =
+            parse_spec(&values, &strings(arguments), variables).map_err(|failure| failure.text)?;
+        Ok((parse_spec.create.key.to_vec(), parse_spec.create.range_end.to_vec()))
     }
 
     // rule: WT-5
@@ -264,13 +272,13 @@ mod tests {
         assert_eq!(read(&["a", "c"], &[], ("", "")), Ok((b"a".to_vec(), b"c".to_vec())));
         assert_eq!(read(&[], &["--prefix"], ("a", "")), Ok((b"a".to_vec(), b"b".to_vec())));
         assert_eq!(read(&[""], &["--prefix"], ("", "")), Ok((vec![0], vec![0])));
-        for (arguments, flags, variables, wanted) in [
+        for (arguments, flags, variables, parse_spec) in [
             (&["b"][..], &[][..], ("a", ""), "bad number of arguments (found conflicting environment key)"),
             (&[], &[], ("", "x"), "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END=\"x\""),
             (&[], &[], ("", ""), "bad number of arguments"),
             (&["a", "b"], &["--prefix"], ("", ""), "`range_end` and `--prefix` are mutually exclusive"),
         ] {
-            assert_eq!(read(arguments, flags, variables), Err(wanted.to_owned()));
+            assert_eq!(read(arguments, flags, variables), Err(parse_spec.to_owned()));
         }
     }
 }

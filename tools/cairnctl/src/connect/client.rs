@@ -4,9 +4,9 @@
 //! Owns      `--command-timeout` and the sizes of messages.
 //! Never     repeats a call, except a read whose stream has broken. The channel decides about the others.
 
-use super::{FIRST_KEY, PATIENCE};
+use super::{FIRST_KEY, LONG_CALL_TIMEOUT};
 use crate::failure::{Failure, Outcome};
-use cairn_client::{Backoff, Channel, Endpoint, Watcher};
+use cairn_client::{Backoff, Channel, Endpoint, ResumingWatcher};
 use cairn_proto::etcdserverpb::{
     RangeRequest, ResponseHeader, WatchCreateRequest, auth_client::AuthClient, cluster_client::ClusterClient,
     kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
@@ -18,7 +18,7 @@ use tonic::{Code, Response, Status};
 
 /// The bounds of each call.
 #[derive(Clone, Copy)]
-pub struct Limits {
+pub struct CallLimits {
     pub timeout: Duration,
     pub request_bytes_max: usize,
     pub response_bytes_max: usize,
@@ -28,7 +28,7 @@ pub struct Limits {
 #[derive(Clone)]
 pub struct Client {
     pub channel: Channel,
-    pub(super) limits: Limits,
+    pub(super) limits: CallLimits,
 }
 
 /// A client of a service.
@@ -58,14 +58,14 @@ impl Client {
     }
 
     /// Returns a watch that continues on another member.
-    pub fn watcher(&self, create: WatchCreateRequest) -> Watcher {
-        Watcher::new(&self.channel, create).with_response_bytes_max(self.limits.response_bytes_max)
+    pub fn watcher(&self, create: WatchCreateRequest) -> ResumingWatcher {
+        ResumingWatcher::new(&self.channel, create).with_response_bytes_max(self.limits.response_bytes_max)
     }
 
     /// The same, for requests that read a whole store.
-    pub fn patient(&self) -> Client {
+    pub fn with_long_timeout(&self) -> Client {
         Client {
-            limits: Limits { timeout: self.limits.timeout.max(PATIENCE), ..self.limits },
+            limits: CallLimits { timeout: self.limits.timeout.max(LONG_CALL_TIMEOUT), ..self.limits },
             ..self.clone()
         }
     }
@@ -141,8 +141,8 @@ impl Client {
     ) -> Outcome<T> {
         let most = self.limits.request_bytes_max;
         if bytes > most {
-            let why = format!("trying to send message larger than max ({bytes} vs. {most})");
-            return Err(Status::resource_exhausted(why).into());
+            let reason = format!("trying to send message larger than max ({bytes} vs. {most})");
+            return Err(Status::resource_exhausted(reason).into());
         }
         self.soon(response).await
     }

@@ -5,16 +5,16 @@
 //! Holds     each new connection uses the certificates that are in the files then.
 //! Never     chooses an endpoint.
 
-use super::tls::Credentials;
-use crate::{failure::Outcome, flags::Values};
-use cairn_client::{Dialer, Endpoint, Event, Io, open_socket};
+use super::tls::TlsCredentials;
+use crate::{failure::Outcome, flags::FlagValues};
+use cairn_client::{Dialer, Endpoint, EndpointEvent, Io, open_socket};
 use futures_util::future::BoxFuture;
 use rustls::{CertificateError, pki_types::ServerName};
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio_rustls::TlsConnector;
 
 pub struct TlsDialer {
-    credentials: Option<Credentials>,
+    credentials: Option<TlsCredentials>,
     /// True for TLS also where the endpoint does not say so.
     tls_by_default: bool,
     /// The name that every certificate must have, in place of its endpoint's host.
@@ -25,14 +25,14 @@ pub struct TlsDialer {
 impl TlsDialer {
     /// # Errors
     /// If a file of certificates cannot be used.
-    pub fn new(values: &Values, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
-        let server_name = values.given("discovery-srv").filter(|_| !values.switch("insecure-discovery"));
+    pub fn new(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
+        let server_name = values.explicit("discovery-srv").filter(|_| !values.switch("insecure-discovery"));
         let tls_by_default = !values.switch("insecure-transport")
             || values.switch("insecure-skip-tls-verify")
             || server_name.is_some()
             || ["cert", "key", "cacert"].iter().any(|name| values.is_set(name));
         let needs_tls = tls_by_default || endpoints.iter().any(|endpoint| endpoint.uses_tls(false));
-        let credentials = needs_tls.then(|| Credentials::load(values)).transpose()?;
+        let credentials = needs_tls.then(|| TlsCredentials::load(values)).transpose()?;
         Ok(TlsDialer { credentials, tls_by_default, server_name, debug: values.switch("debug") })
     }
 
@@ -74,10 +74,10 @@ impl Dialer for TlsDialer {
         self.credentials.is_some() && endpoint.uses_tls(self.tls_by_default)
     }
 
-    fn report(&self, endpoint: &Endpoint, event: Event<'_>) {
+    fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
         match event {
-            Event::Connected if self.debug => eprintln!("connected to {endpoint}"),
-            Event::Failed(cause) if self.debug => eprintln!("connect to {endpoint}: {cause}"),
+            EndpointEvent::Connected if self.debug => eprintln!("connected to {endpoint}"),
+            EndpointEvent::Failed(cause) if self.debug => eprintln!("connect to {endpoint}: {cause}"),
             _ => {}
         }
     }
@@ -86,15 +86,15 @@ impl Dialer for TlsDialer {
 /// rustls prints the reasons of `cairn-tls` in their debug form.
 fn in_plain_words(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(why @ CertificateError::Other(_))) => {
-            io::Error::other(format!("invalid peer certificate: {}", cairn_tls::reason(why)))
+        Some(rustls::Error::InvalidCertificate(reason @ CertificateError::Other(_))) => {
+            io::Error::other(format!("invalid peer certificate: {}", cairn_tls::describe_error(reason)))
         }
         _ => error,
     }
 }
 
 /// Says what to do about a connection that failed for this reason. The first row that fits counts.
-pub fn diagnosis(why: &str) -> Option<&'static str> {
+pub fn diagnosis(reason: &str) -> Option<&'static str> {
     let steps = [
         ("alert: CertificateRequired", "the member wants a client certificate: give --cert and --key"),
         ("alert: CertificateExpired", "the certificate of --cert has ended or not begun: renew it"),
@@ -120,5 +120,5 @@ pub fn diagnosis(why: &str) -> Option<&'static str> {
         ("failed to lookup", "check the host's name in --endpoints"),
         ("invalid socket address", "write the endpoint as HOST:PORT"),
     ];
-    steps.into_iter().find(|(words, _)| why.contains(words)).map(|(_, step)| step)
+    steps.into_iter().find(|(words, _)| reason.contains(words)).map(|(_, step)| step)
 }

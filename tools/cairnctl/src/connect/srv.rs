@@ -7,19 +7,19 @@
 
 use crate::{
     failure::{Failure, Outcome},
-    flags::Values,
+    flags::FlagValues,
 };
 use hickory_resolver::{TokioResolver, proto::rr::RData};
 
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-client-ssl"), ("http", "etcd-client")];
 const RECORDS_MAX: usize = 64;
 
-pub async fn discover(values: &mut Values) -> Outcome {
-    let Some(domain) = values.given("discovery-srv") else { return Ok(()) };
-    let refusal = |why: String| Failure::error(format!("dns lookup errors: {why}"));
+pub async fn discover(values: &mut FlagValues) -> Outcome {
+    let Some(domain) = values.explicit("discovery-srv") else { return Ok(()) };
+    let lookup_error = |reason: String| Failure::error(format!("dns lookup errors: {reason}"));
     let resolver = TokioResolver::builder_tokio().and_then(|builder| builder.build());
-    let resolver = resolver.map_err(|error| refusal(error.to_string()))?;
-    let suffix = values.given("discovery-srv-name").map(|name| format!("-{name}")).unwrap_or_default();
+    let resolver = resolver.map_err(|error| lookup_error(error.to_string()))?;
+    let suffix = values.explicit("discovery-srv-name").map(|name| format!("-{name}")).unwrap_or_default();
     let (mut found, mut failed) = (Vec::new(), Vec::new());
     for (scheme, service) in SERVICES {
         let name = format!("_{service}{suffix}._tcp.{domain}");
@@ -28,14 +28,13 @@ pub async fn discover(values: &mut Values) -> Outcome {
             _ => None,
         };
         match resolver.srv_lookup(name.as_str()).await {
-            Ok(answer) => {
-                found.extend(answer.answers().iter().filter_map(|record| url(&record.data)).take(RECORDS_MAX))
-            }
+            Ok(response) => found
+                .extend(response.answers().iter().filter_map(|record| url(&record.data)).take(RECORDS_MAX)),
             Err(error) => failed.push(format!("lookup {name}: {error}")),
         }
     }
     if failed.len() == SERVICES.len() {
-        return Err(refusal(failed.join(" and ")));
+        return Err(lookup_error(failed.join(" and ")));
     }
     found.sort_by_key(|(priority, url)| (url.starts_with("http:"), *priority));
     let usable = |url: &String| values.switch("insecure-discovery") || url.starts_with("https:");

@@ -8,10 +8,10 @@
 
 use crate::{
     failure::{Failure, Outcome},
-    flags::Values,
+    flags::FlagValues,
     program::stands_in,
 };
-use cairn_tls::{Anyone, Authorities, IdentityError, certified_key};
+use cairn_tls::{AcceptAnyServer, IdentityError, TrustStore, certified_key};
 use rustls::{
     ClientConfig,
     client::{Resumption, danger::ServerCertVerifier},
@@ -33,12 +33,12 @@ const FILE_FLAGS: [&str; 3] = ["cert", "key", "cacert"];
 const SYSTEM_TRUST_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The certificates that the flags name, as their files hold them now.
-pub struct Credentials {
-    values: Values,
-    loaded: Mutex<Loaded>,
+pub struct TlsCredentials {
+    values: FlagValues,
+    loaded: Mutex<LoadedConfig>,
 }
 
-struct Loaded {
+struct LoadedConfig {
     config: Arc<ClientConfig>,
     at: Instant,
     /// The files from which `config` came. `None` if they cannot be read twice.
@@ -50,14 +50,14 @@ struct Loaded {
 /// The inode, the length, and the time of the last change in seconds and nanoseconds.
 type FileVersion = (u64, u64, i64, i64);
 
-impl Credentials {
+impl TlsCredentials {
     /// # Errors
     /// If a file cannot be read or holds something else (GF-3).
-    pub fn load(values: &Values) -> Outcome<Credentials> {
+    pub fn load(values: &FlagValues) -> Outcome<TlsCredentials> {
         let versions = file_versions(values);
         let loaded =
-            Loaded { config: Arc::new(config(values)?), at: Instant::now(), versions, warning: None };
-        Ok(Credentials { values: values.clone(), loaded: Mutex::new(loaded) })
+            LoadedConfig { config: Arc::new(config(values)?), at: Instant::now(), versions, warning: None };
+        Ok(TlsCredentials { values: values.clone(), loaded: Mutex::new(loaded) })
     }
 
     /// Returns the settings for a new connection.
@@ -69,8 +69,12 @@ impl Credentials {
             match config(&self.values) {
                 Ok(config) => {
                     let versions = versions.or(Some(Vec::new()));
-                    *loaded =
-                        Loaded { config: Arc::new(config), at: Instant::now(), versions, warning: None };
+                    *loaded = LoadedConfig {
+                        config: Arc::new(config),
+                        at: Instant::now(),
+                        versions,
+                        warning: None,
+                    };
                 }
                 // A renewal replaces the key and the certificate one after the other.
                 Err(failure) if loaded.warning.as_ref() != Some(&failure) => {
@@ -85,15 +89,15 @@ impl Credentials {
 }
 
 /// Returns `None` if a file is missing, or is a pipe as with `--key <(…)`.
-fn file_versions(values: &Values) -> Option<Vec<FileVersion>> {
+fn file_versions(values: &FlagValues) -> Option<Vec<FileVersion>> {
     let version = |file: String| {
         let file = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
         Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
     };
-    FILE_FLAGS.iter().filter_map(|name| values.given(name)).map(version).collect()
+    FILE_FLAGS.iter().filter_map(|name| values.explicit(name)).map(version).collect()
 }
 
-fn config(values: &Values) -> Outcome<ClientConfig> {
+fn config(values: &FlagValues) -> Outcome<ClientConfig> {
     for name in FILE_FLAGS {
         if values.is_set(name) && values.text(name).is_empty() {
             return Err(Failure::arguments(format!("empty string is passed to --{name} option")));
@@ -101,7 +105,7 @@ fn config(values: &Values) -> Outcome<ClientConfig> {
     }
     if let Some(file) = FILE_FLAGS
         .iter()
-        .filter_map(|name| values.given(name))
+        .filter_map(|name| values.explicit(name))
         .find(|file| stands_in() && !Path::new(file).exists())
     {
         return Err(Failure::arguments(format!("open {file}: no such file or directory")));
@@ -143,13 +147,13 @@ fn certificates(file: &str) -> Outcome<Vec<CertificateDer<'static>>> {
 }
 
 /// Trusts the certificates of `--cacert`, or else those of the system.
-fn verifier(values: &Values, provider: Arc<CryptoProvider>) -> Outcome<Arc<dyn ServerCertVerifier>> {
+fn verifier(values: &FlagValues, provider: Arc<CryptoProvider>) -> Outcome<Arc<dyn ServerCertVerifier>> {
     if values.switch("insecure-skip-tls-verify") {
-        return Ok(Arc::new(Anyone(provider.signature_verification_algorithms)));
+        return Ok(Arc::new(AcceptAnyServer(provider.signature_verification_algorithms)));
     }
     Ok(Arc::new(match values.text("cacert") {
-        "" => Authorities::of_system(rustls_native_certs::load_native_certs().certs, provider),
-        file => Authorities::new(certificates(file)?, provider).map_err(|error| unusable(file, &error))?,
+        "" => TrustStore::from_system(rustls_native_certs::load_native_certs().certs, provider),
+        file => TrustStore::new(certificates(file)?, provider).map_err(|error| unusable(file, &error))?,
     }))
 }
 

@@ -9,7 +9,7 @@
 
 use super::{dir_of, failed};
 use crate::{
-    failure::{Code, Failure, Outcome},
+    failure::{Failure, FailureCode, Outcome},
     program::stands_in,
 };
 use cairn_engine_tool::new_file::{self, CreateError, Leftover, PRIVATE_MODE};
@@ -25,39 +25,39 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-const RUN_AGAIN: &str = "run the same command again";
+const RETRY_ADVICE: &str = "run the same command again";
 /// Shells report the end by a signal as this status plus the signal's number.
 const SIGNAL_STATUS: i32 = 128;
 
 /// How far the file of this process is. The lock keeps a signal from falling into a creation or a rename.
-enum Stage {
+enum FileStage {
     NoFile,
     Writing(PathBuf),
     Named(PathBuf),
 }
 
-fn stage() -> MutexGuard<'static, Stage> {
-    static STAGE: Mutex<Stage> = Mutex::new(Stage::NoFile);
+fn stage() -> MutexGuard<'static, FileStage> {
+    static STAGE: Mutex<FileStage> = Mutex::new(FileStage::NoFile);
     STAGE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Stage {
+impl FileStage {
     fn describe(&self, unfinished: &str) -> String {
         match self {
-            Stage::Named(path) => format!("{} is written and whole", path.display()),
+            FileStage::Named(path) => format!("{} is written and whole", path.display()),
             _ => unfinished.to_owned(),
         }
     }
 }
 
 /// A file under another name until it is whole. It is removed if the work fails.
-pub struct Part {
+pub struct PartialFile {
     pub path: PathBuf,
     pub file: File,
     named: bool,
 }
 
-impl Part {
+impl PartialFile {
     /// Returns the name that the file `to` has while it is written.
     fn path_of(to: &Path) -> PathBuf {
         let mut path = to.as_os_str().to_owned();
@@ -67,21 +67,23 @@ impl Part {
 
     /// Returns whether writing `to` would overwrite `other` meanwhile.
     pub fn would_overwrite(to: &Path, other: &Path) -> bool {
-        is_same_file(other.metadata(), &Part::path_of(to))
+        is_same_file(other.metadata(), &PartialFile::path_of(to))
     }
 
-    pub fn begin(to: &Path) -> Outcome<Part> {
-        let (path, mut stage) = (Part::path_of(to), stage());
+    pub fn begin(to: &Path) -> Outcome<PartialFile> {
+        let (path, mut stage) = (PartialFile::path_of(to), stage());
         let file = new_file::create(&path, PRIVATE_MODE, Leftover::Any).map_err(|error| match error {
             CreateError::Busy => {
-                let why =
-                    format!("another command writes {}: wait for its end, and {RUN_AGAIN}", path.display());
-                Failure::new(Code::Interrupted, why)
+                let reason = format!(
+                    "another command writes {}: wait for its end, and {RETRY_ADVICE}",
+                    path.display()
+                );
+                Failure::new(FailureCode::Interrupted, reason)
             }
             error => failed(&format!("could not open {}", path.display()), &error),
         })?;
-        *stage = Stage::Writing(path.clone());
-        Ok(Part { path, file, named: false })
+        *stage = FileStage::Writing(path.clone());
+        Ok(PartialFile { path, file, named: false })
     }
 
     pub fn finish(mut self, to: &Path) -> Outcome {
@@ -90,26 +92,26 @@ impl Part {
         new_file::rename(&self.file, &self.path, to).map_err(|error| {
             failed(&format!("could not rename {} to {}", self.path.display(), to.display()), &error)
         })?;
-        (self.named, *stage) = (true, Stage::Named(to.to_owned()));
+        (self.named, *stage) = (true, FileStage::Named(to.to_owned()));
         File::open(dir_of(to))
             .and_then(|dir| dir.sync_all())
             .map_err(|error| failed("could not fsync the directory", &error))
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.named {
             let mut stage = stage();
             new_file::discard(&self.file, &self.path);
-            *stage = Stage::NoFile;
+            *stage = FileStage::NoFile;
         }
     }
 }
 
 fn is_same_file(file: io::Result<fs::Metadata>, path: &Path) -> bool {
     let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    matches!((file.map(id), path.metadata().map(id)), (Ok(given), Ok(named)) if given == named)
+    matches!((file.map(id), path.metadata().map(id)), (Ok(opened), Ok(named)) if opened == named)
 }
 
 /// Runs a command that writes at most one file. If it fails or gets a signal, its last line says what state things
@@ -118,12 +120,12 @@ pub async fn guarded<T>(unfinished: String, work: impl Future<Output = Outcome<T
     exit_on_signal(unfinished.clone())?;
     work.await.map_err(|failure| {
         // Scripts compare the errors with those of etcd's tools.
-        if stands_in() || failure.text.contains(RUN_AGAIN) || failure.text.contains("run `") {
+        if stands_in() || failure.text.contains(RETRY_ADVICE) || failure.text.contains("run `") {
             return failure;
         }
         let (state, step) =
             (stage().describe(&unfinished), failure.next_step().unwrap_or("remove the cause"));
-        Failure { text: format!("{}\n{state}: {step}, and {RUN_AGAIN}", failure.text), ..failure }
+        Failure { text: format!("{}\n{state}: {step}, and {RETRY_ADVICE}", failure.text), ..failure }
     })
 }
 
@@ -134,13 +136,13 @@ fn exit_on_signal(unfinished: String) -> io::Result<()> {
         let signal = signals.forever().next().expect("nothing closes the iterator");
         // Both locks are held to the end, so the work can neither name its file nor print a later line.
         let (stage, mut stderr) = (stage(), io::stderr().lock());
-        if let Stage::Writing(path) = &*stage {
+        if let FileStage::Writing(path) = &*stage {
             // The next run replaces a part that stays.
             fs::remove_file(path).ok();
         }
         let erase_progress = if stderr.is_terminal() { "\r\x1b[K" } else { "" };
         // The exit status tells of the signal even if nobody reads this line.
-        writeln!(stderr, "{erase_progress}interrupted: {}; {RUN_AGAIN}", stage.describe(&unfinished)).ok();
+        writeln!(stderr, "{erase_progress}interrupted: {}; {RETRY_ADVICE}", stage.describe(&unfinished)).ok();
         std::process::exit(SIGNAL_STATUS + signal)
     };
     std::thread::Builder::new().name("signals".into()).spawn::<_, ()>(wait).map(drop)

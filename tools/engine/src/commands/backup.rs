@@ -12,7 +12,7 @@ use std::path::Path;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::snapshot::{Copied, Phase, Snapshot, Step, backup, is_backup};
+use cairn_engine::snapshot::{BackupSummary, CopyPhase, CopyProgress, Snapshot, backup, is_backup};
 use cairn_engine::wal::LogPart;
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
@@ -22,20 +22,20 @@ use super::private_copy::PrivateCopy;
 use super::{CheckpointReport, PAGE};
 use crate::bytes::{grouped, size};
 use crate::cli;
-use crate::interrupt::{self, Stage};
+use crate::interrupt::{self, OutputStage};
+use crate::member_paths::MemberPaths;
 use crate::new_file::parent_of;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Facts, Output};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{FactList, Output};
 use crate::partial::PartialFile;
-use crate::place::Place;
-use crate::progress::{Progress, Unit};
+use crate::progress::{Progress, ProgressUnit};
 
 /// Without space for a private copy, the command gives up after this many attempts.
 const COPIES_MAX: u32 = 5;
 
 /// The content of a backup.
 #[derive(Serialize)]
-pub struct Report {
+pub struct BackupReport {
     /// The path of the backup.
     file: String,
     file_bytes: u64,
@@ -48,32 +48,32 @@ pub struct Report {
     last_index: u64,
 }
 
-pub fn run(args: &cli::Backup, output: &mut Output) -> Outcome {
-    let place = Place::find(&args.place)?;
-    if place.log.is_none() {
-        return Err(place.without_log());
+pub fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
+    let paths = MemberPaths::find(&args.place)?;
+    if paths.log.is_none() {
+        return Err(paths.without_log());
     }
     let mut copies = 0;
     loop {
         // `backup` writes to the temporary name that this holds.
         let _partial = PartialFile::begin(&args.file, is_backup)?;
-        let read = match (copies > 0).then(|| PrivateCopy::create(&place, parent_of(&args.file), 2)) {
+        let read = match (copies > 0).then(|| PrivateCopy::create(&paths, parent_of(&args.file), 2)) {
             Some(Ok(copy)) => {
-                let (store, part) = copy.fill(&place, true)?;
+                let (store, part) = copy.fill(&paths, true)?;
                 Ok((store, part.expect("the copy was made with the log")))
             }
             Some(Err(no_copy)) if copies == COPIES_MAX => {
                 return Err(Failure::Unable(format!(
                     "{} was written faster than it could be copied, {COPIES_MAX} times; {}",
-                    place.store_file().display(),
+                    paths.store_file().display(),
                     no_copy.into_text()
                 )));
             }
-            None | Some(Err(_)) => read_newest(&place),
+            None | Some(Err(_)) => read_newest(&paths),
         };
-        match read.and_then(|(store, part)| write(store, &part, &place, &args.file)) {
+        match read.and_then(|(store, part)| write(store, &part, &paths, &args.file)) {
             Ok(report) => {
-                *interrupt::stage() = Stage::CompleteFile(args.file.clone());
+                *interrupt::stage() = OutputStage::CompleteFile(args.file.clone());
                 return done(&report, output);
             }
             Err(Error::Overtaken { .. }) if copies < COPIES_MAX => copies += 1,
@@ -83,36 +83,36 @@ pub fn run(args: &cli::Backup, output: &mut Output) -> Outcome {
 }
 
 /// Opens the newest checkpoint, and reads the log after it.
-pub(super) fn read_newest(place: &Place) -> Result<(Store, LogPart), Error> {
-    let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
-    let part = log_behind(place, &store)?;
+pub(super) fn read_newest(paths: &MemberPaths) -> Result<(Store, LogPart), Error> {
+    let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
+    let part = log_behind(paths, &store)?;
     Ok((store, part))
 }
 
-fn write(store: Store, part: &LogPart, place: &Place, to: &Path) -> Result<Report, Error> {
-    let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;
+fn write(store: Store, part: &LogPart, paths: &MemberPaths, to: &Path) -> Result<BackupReport, Error> {
+    let stored = InspectedStore::new(store.view()).map_err(|error| store.classify_error(error))?;
     let snapshot = Snapshot::of_store(store)?;
-    let mut shown = Shown::new("copying", snapshot.header().pages);
-    let copied = backup(&snapshot, Some(part), &*place.vfs, to, &mut |step| shown.step(step))?;
-    Ok(Report::new(to, &copied, part, &stored))
+    let mut progress = CopyReporter::new("copying", snapshot.header().pages);
+    let copied = backup(&snapshot, Some(part), &*paths.vfs, to, &mut |step| progress.step(step))?;
+    Ok(BackupReport::new(to, &copied, part, &stored))
 }
 
-fn done(report: &Report, output: &mut Output) -> Outcome {
+fn done(report: &BackupReport, output: &mut Output) -> Outcome {
     if output.json {
         output.json(report)?;
-        return Ok(Verdict::Sound);
+        return Ok(Soundness::Sound);
     }
-    let mut facts = Facts::default();
+    let mut facts = FactList::default();
     report.facts(&mut facts);
     facts.print(output)?;
     output.line("")?;
     output.line("backed up")?;
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }
 
-impl Report {
-    pub fn new(file: &Path, copied: &Copied, part: &LogPart, stored: &InspectedStore) -> Report {
-        Report {
+impl BackupReport {
+    pub fn new(file: &Path, copied: &BackupSummary, part: &LogPart, stored: &InspectedStore) -> BackupReport {
+        BackupReport {
             file: file.display().to_string(),
             file_bytes: copied.bytes,
             member_id: format!("{:x}", part.member_id),
@@ -129,7 +129,7 @@ impl Report {
         }
     }
 
-    pub fn facts(&self, facts: &mut Facts) {
+    pub fn facts(&self, facts: &mut FactList) {
         facts.add("backup", format!("{}, {}", self.file, size(self.file_bytes)));
         let CheckpointReport { seq, applied_index, revision, .. } = self.checkpoint;
         let pages = size(self.pages * PAGE);
@@ -148,22 +148,26 @@ fn entries(n: u64) -> String {
 }
 
 /// The progress of a copy. The engine reports pages since the start of a phase; this turns them into steps.
-pub struct Shown {
+pub struct CopyReporter {
     total: u64,
-    at: (Phase, u64),
+    at: (CopyPhase, u64),
     progress: Progress,
 }
 
-impl Shown {
-    pub fn new(what: &'static str, pages: u64) -> Shown {
+impl CopyReporter {
+    pub fn new(what: &'static str, pages: u64) -> CopyReporter {
         let total = pages * PAGE;
-        Shown { total, at: (Phase::Copy, 0), progress: Progress::new(what, Unit::Bytes, total) }
+        CopyReporter {
+            total,
+            at: (CopyPhase::Copy, 0),
+            progress: Progress::new(what, ProgressUnit::Bytes, total),
+        }
     }
 
-    pub fn step(&mut self, step: Step) {
+    pub fn step(&mut self, step: CopyProgress) {
         if step.phase != self.at.0 {
             self.at = (step.phase, 0);
-            self.progress = Progress::new("checking", Unit::Bytes, self.total);
+            self.progress = Progress::new("checking", ProgressUnit::Bytes, self.total);
         }
         self.progress.tick((step.pages - self.at.1) * PAGE);
         self.at.1 = step.pages;

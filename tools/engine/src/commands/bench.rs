@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_engine::io::{Budget, OpenHow, Progress as Step};
-use cairn_engine::wal::{Base, Entry, HardState, Record, Wal, WalOptions};
+use cairn_engine::wal::{Entry, HardState, LogBase, Record, Wal, WalOptions};
 use cairn_engine::{Db, Error, InstallId, Options};
 use cairn_mvcc::{InspectedStore, KeyRange, OpError, PutOp, RangeEnd, RangeOp, SCHEMA, Store};
 use serde::Serialize;
@@ -24,9 +24,9 @@ use serde::Serialize;
 use super::vfs;
 use crate::bytes::{grouped, size};
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Column, Output, Table, left, right};
-use crate::progress::{Progress, Unit};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{Column, Output, StreamingTable, left, right};
+use crate::progress::{Progress, ProgressUnit};
 
 /// The scratch directory.
 const SCRATCH: &str = "engine-bench";
@@ -37,12 +37,12 @@ const FLOOR_BYTES_MIN: u64 = 1 << 20;
 const MEMBER_ID: u64 = 1;
 
 #[derive(Serialize)]
-struct Report {
+struct BenchReport {
     dir: String,
     keys: u64,
     value_bytes: u64,
     batch: u64,
-    phases: Vec<Phase>,
+    phases: Vec<PhaseStats>,
     /// The size of the tree file at the end.
     file_bytes: u64,
     used_bytes: u64,
@@ -50,7 +50,7 @@ struct Report {
 
 /// The figures of one phase.
 #[derive(Serialize)]
-struct Phase {
+struct PhaseStats {
     name: &'static str,
     keys: u64,
     seconds: f64,
@@ -74,9 +74,9 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// A directory that is removed when this is dropped.
-struct Scratch(PathBuf);
+struct ScratchDir(PathBuf);
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         // If this fails, the next run finds the directory and refuses.
         fs::remove_dir_all(&self.0).ok();
@@ -84,16 +84,16 @@ impl Drop for Scratch {
 }
 
 /// The times of one phase.
-struct Clock {
+struct PhaseTimer {
     began: Instant,
     last: Instant,
     times_ns: Vec<u64>,
 }
 
-impl Clock {
-    fn new() -> Clock {
+impl PhaseTimer {
+    fn new() -> PhaseTimer {
         let now = Instant::now();
-        Clock { began: now, last: now, times_ns: Vec::new() }
+        PhaseTimer { began: now, last: now, times_ns: Vec::new() }
     }
 
     fn lap(&mut self) {
@@ -102,15 +102,15 @@ impl Clock {
         self.last = now;
     }
 
-    fn phase(mut self, name: &'static str, keys: u64, bytes: u64) -> Phase {
+    fn phase(mut self, name: &'static str, keys: u64, bytes: u64) -> PhaseStats {
         let seconds = (self.last - self.began).as_secs_f64().max(1e-9);
         self.times_ns.sort_unstable();
         let at = |part: f64| {
-            let place =
+            let location =
                 ((self.times_ns.len() as f64 * part) as usize).min(self.times_ns.len().saturating_sub(1));
-            self.times_ns.get(place).copied().unwrap_or(0) as f64 / 1e3
+            self.times_ns.get(location).copied().unwrap_or(0) as f64 / 1e3
         };
-        Phase {
+        PhaseStats {
             name,
             keys,
             seconds,
@@ -123,20 +123,20 @@ impl Clock {
     }
 }
 
-struct Load {
+struct BenchLoad {
     keys: u64,
     value: Bytes,
     batch: u64,
 }
 
-impl Load {
+impl BenchLoad {
     fn key(n: u64) -> Bytes {
         // The odd factor spreads the keys in no visible order, and gives each number its own key.
         format!("bench/{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into()
     }
 
     fn key_bytes(&self) -> u64 {
-        (Load::key(0).len() + self.value.len()) as u64
+        (BenchLoad::key(0).len() + self.value.len()) as u64
     }
 
     fn batches(&self) -> impl Iterator<Item = std::ops::Range<u64>> {
@@ -145,7 +145,7 @@ impl Load {
     }
 }
 
-pub fn run(args: &cli::Bench, output: &mut Output) -> Outcome {
+pub fn run(args: &cli::BenchArgs, output: &mut Output) -> Outcome {
     if !args.dir.is_dir() {
         return Err(Failure::Unable(format!("{} is no directory", args.dir.display())));
     }
@@ -159,9 +159,9 @@ pub fn run(args: &cli::Bench, output: &mut Output) -> Outcome {
         }
         _ => Failure::io("make", &dir, &e),
     })?;
-    let scratch = Scratch(dir);
+    let scratch = ScratchDir(dir);
     let value = vec![b'v'; usize::try_from(args.value_bytes).unwrap_or(usize::MAX)];
-    let load = Load { keys: args.keys, value: value.into(), batch: args.batch };
+    let load = BenchLoad { keys: args.keys, value: value.into(), batch: args.batch };
     let mut phases = vec![floor(&scratch.0, &load)?];
     let (wal, db, mut store) = make(&scratch.0)?;
     phases.push(insert(&wal, &db, &mut store, &load)?);
@@ -169,7 +169,7 @@ pub fn run(args: &cli::Bench, output: &mut Output) -> Outcome {
     phases.push(reads(&store, &load)?);
     phases.push(scan(&db, &load)?);
     let stats = db.stats();
-    let report = Report {
+    let report = BenchReport {
         dir: args.dir.display().to_string(),
         keys: load.keys,
         value_bytes: load.value.len() as u64,
@@ -184,12 +184,12 @@ pub fn run(args: &cli::Bench, output: &mut Output) -> Outcome {
     } else {
         print(&report, output)?;
     }
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }
 
 /// Writes the same bytes in the same batches to a file that is already filled, with a checksum and a sync for each
 /// batch.
-fn floor(dir: &Path, load: &Load) -> Outcome<Phase> {
+fn floor(dir: &Path, load: &BenchLoad) -> Outcome<PhaseStats> {
     let path = dir.join("floor");
     let failed = |e: std::io::Error| Failure::io("write", &path, &e);
     let file = vfs().open(&path, OpenHow::CreateNew).map_err(failed)?;
@@ -199,15 +199,15 @@ fn floor(dir: &Path, load: &Load) -> Outcome<Phase> {
         file.write_all_at(&zeros, at).map_err(failed)?;
     }
     file.sync_data().map_err(failed)?;
-    let mut progress = Progress::new("writing the floor", Unit::Things("keys"), load.keys);
-    let mut clock = Clock::new();
+    let mut progress = Progress::new("writing the floor", ProgressUnit::Things("keys"), load.keys);
+    let mut clock = PhaseTimer::new();
     let mut at = 0;
     let mut buffer = Vec::new();
     for batch in load.batches() {
         buffer.clear();
         let keys = batch.end - batch.start;
         for n in batch {
-            buffer.extend_from_slice(&Load::key(n));
+            buffer.extend_from_slice(&BenchLoad::key(n));
             buffer.extend_from_slice(&load.value);
         }
         let sum = crc32fast::hash(&buffer);
@@ -223,14 +223,14 @@ fn floor(dir: &Path, load: &Load) -> Outcome<Phase> {
 
 fn make(dir: &Path) -> Outcome<(Wal, Db, Store)> {
     let (install, options) = (InstallId(1), WalOptions::new(vfs(), MEMBER_ID, 1));
-    let wal = Wal::create(&dir.join("wal"), options, Base { index: 0, term: 1, install })?;
+    let wal = Wal::create(&dir.join("wal"), options, LogBase { index: 0, term: 1, install })?;
     let db = Db::create(dir, SCHEMA, install, Options::default())?;
     let store = Store::open(db.clone())?;
     Ok((wal, db, store))
 }
 
-fn insert(wal: &Wal, db: &Db, store: &mut Store, load: &Load) -> Outcome<Phase> {
-    let mut progress = Progress::new("inserting", Unit::Things("keys"), load.keys);
+fn insert(wal: &Wal, db: &Db, store: &mut Store, load: &BenchLoad) -> Outcome<PhaseStats> {
+    let mut progress = Progress::new("inserting", ProgressUnit::Things("keys"), load.keys);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let checkpoints = scope.spawn(|| checkpoints(wal, db, &stop));
@@ -243,15 +243,21 @@ fn insert(wal: &Wal, db: &Db, store: &mut Store, load: &Load) -> Outcome<Phase> 
     })
 }
 
-fn batches(wal: &Wal, db: &Db, store: &mut Store, load: &Load, progress: &mut Progress) -> Outcome<Clock> {
-    let mut clock = Clock::new();
+fn batches(
+    wal: &Wal,
+    db: &Db,
+    store: &mut Store,
+    load: &BenchLoad,
+    progress: &mut Progress,
+) -> Outcome<PhaseTimer> {
+    let mut clock = PhaseTimer::new();
     let mut index = 0;
     for batch in load.batches() {
         let keys = batch.end - batch.start;
         let mut records = Vec::with_capacity(keys as usize + 1);
         for n in batch.clone() {
             index += 1;
-            let data = [&Load::key(n)[..], &load.value].concat().into();
+            let data = [&BenchLoad::key(n)[..], &load.value].concat().into();
             records.push(Record::Entry(Entry { index, term: 1, kind: 0, data }));
         }
         records.push(Record::HardState(HardState { term: 1, vote: MEMBER_ID, commit: index }));
@@ -260,7 +266,7 @@ fn batches(wal: &Wal, db: &Db, store: &mut Store, load: &Load, progress: &mut Pr
         let mut txn = store.batch()?;
         for n in batch {
             let value = Some(load.value.clone());
-            let put = PutOp { key: Load::key(n), value, lease: Some(0), prev_kv: false };
+            let put = PutOp { key: BenchLoad::key(n), value, lease: Some(0), prev_kv: false };
             txn.put(&put, &|_| true).map_err(failed)?;
         }
         txn.commit(index, 1)?;
@@ -284,10 +290,10 @@ fn checkpoints(wal: &Wal, db: &Db, stop: &AtomicBool) -> Result<(), Error> {
     Ok(())
 }
 
-fn reads(store: &Store, load: &Load) -> Outcome<Phase> {
+fn reads(store: &Store, load: &BenchLoad) -> Outcome<PhaseStats> {
     let reader = store.reader();
-    let mut progress = Progress::new("reading", Unit::Things("keys"), load.keys);
-    let mut clock = Clock::new();
+    let mut progress = Progress::new("reading", ProgressUnit::Things("keys"), load.keys);
+    let mut clock = PhaseTimer::new();
     let mut bytes = 0;
     // The step has no common factor with the number of keys, so each key is read once, in another order than it was
     // inserted.
@@ -295,7 +301,7 @@ fn reads(store: &Store, load: &Load) -> Outcome<Phase> {
     let mut n = 0;
     for _ in 0..load.keys {
         n = (n + step) % load.keys;
-        let keys = KeyRange { key: Load::key(n), end: RangeEnd::Single };
+        let keys = KeyRange { key: BenchLoad::key(n), end: RangeEnd::Single };
         let found = reader.range(&RangeOp::new(keys)).map_err(failed)?;
         let kv = found.kvs.first();
         bytes += kv.map_or(0, |kv| kv.len() as u64);
@@ -308,11 +314,11 @@ fn reads(store: &Store, load: &Load) -> Outcome<Phase> {
     Ok(clock.phase("point read", load.keys, bytes))
 }
 
-fn scan(db: &Db, load: &Load) -> Outcome<Phase> {
+fn scan(db: &Db, load: &BenchLoad) -> Outcome<PhaseStats> {
     let stored = InspectedStore::new(db.view())?;
     let all = KeyRange { key: Bytes::from_static(b"bench/"), end: RangeEnd::FromKey };
-    let mut progress = Progress::new("scanning", Unit::Things("keys"), load.keys);
-    let mut clock = Clock::new();
+    let mut progress = Progress::new("scanning", ProgressUnit::Things("keys"), load.keys);
+    let mut clock = PhaseTimer::new();
     let (mut keys, mut bytes) = (0, 0);
     let scanned = stored.keys::<OpError>(&all, 0, |kv| {
         keys += 1;
@@ -347,8 +353,8 @@ fn micros(us: f64) -> String {
     }
 }
 
-fn print(report: &Report, output: &mut Output) -> Outcome<()> {
-    let mut table = Table::new(COLUMNS);
+fn print(report: &BenchReport, output: &mut Output) -> Outcome<()> {
+    let mut table = StreamingTable::new(COLUMNS);
     for phase in &report.phases {
         let cells = vec![
             phase.name.to_owned(),
@@ -364,7 +370,7 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
     }
     table.end(output)?;
     output.line("")?;
-    let Report { batch, value_bytes, .. } = report;
+    let BenchReport { batch, value_bytes, .. } = report;
     output.line(&format!(
         "batches of {} keys with values of {}; times are of one batch, one read, one scan",
         grouped(*batch),

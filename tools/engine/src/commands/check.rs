@@ -6,44 +6,44 @@
 //!           2. a store is only called sound if every requested check was made.
 //! Never     repairs.
 
-use cairn_engine::inspect::{Findings, Store, look};
+use cairn_engine::inspect::{Findings, Store, with_store};
 use cairn_engine::{Corruption, Error};
 use cairn_mvcc::{ContentCheck, InspectedStore, SCHEMA};
 use serde::Serialize;
 
 use super::PAGE;
-use super::damage::{self, Damage};
+use super::damage::{self, DamageReport};
 use super::log::{self, LogReport};
 use crate::bytes::{counted, grouped, percent, size};
 use crate::cli;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Column, Facts, Output, Paint, Table, left, right};
-use crate::place::Place;
-use crate::progress::{Progress, Unit};
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
+use crate::progress::{Progress, ProgressUnit};
 
 #[derive(Serialize)]
-pub struct Report {
+pub struct CheckReport {
     file: String,
     checkpoint: u64,
-    trees: Vec<Tree>,
+    trees: Vec<TreeReport>,
     /// The number of pages that the trees use.
     pages: u64,
     space_map: &'static str,
     /// With `--deep`. `None` also if damage kept the trees from being read.
-    content: Option<Content>,
+    content: Option<ContentReport>,
     /// With `--deep`: the older checkpoints that a start could still choose.
-    older: Vec<Older>,
+    older: Vec<OlderCheckpoint>,
     /// `sound`, `damaged`, or `none` if the store has no log.
     log_state: &'static str,
     pub log: Option<LogReport>,
     /// The first 1000 findings; `damages` counts all.
-    pub damage: Vec<Damage>,
+    pub damage: Vec<DamageReport>,
     pub damages: u64,
     pub verdict: &'static str,
 }
 
 #[derive(Serialize)]
-struct Tree {
+struct TreeReport {
     name: &'static str,
     height: u8,
     entries: u64,
@@ -57,7 +57,7 @@ struct Tree {
 }
 
 #[derive(Serialize)]
-struct Content {
+struct ContentReport {
     records: u64,
     changes: u64,
     keys: u64,
@@ -66,7 +66,7 @@ struct Content {
 }
 
 #[derive(Serialize)]
-struct Older {
+struct OlderCheckpoint {
     seq: u64,
     /// `sound`, `damaged`, or `let go` if the member has already reused its pages.
     state: &'static str,
@@ -75,44 +75,44 @@ struct Older {
 const TREE_COLUMNS: &[Column] =
     &[left("TREE"), right("ENTRIES"), right("PAGES"), right("FILL"), left("STATE")];
 
-pub fn run(args: &cli::Check, output: &mut Output) -> Outcome {
-    let report = examine(&Place::look(&args.place)?, args.deep)?;
+pub fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
+    let report = examine(&MemberPaths::find_readable(&args.place)?, args.deep)?;
     if output.json {
         output.json(&report)?;
     } else {
         print(&report, args, output)?;
     }
-    Ok(Verdict::of(report.damages))
+    Ok(Soundness::of(report.damages))
 }
 
 /// Finds everything that is wrong with a store and its log.
-pub fn examine(place: &Place, deep: bool) -> Outcome<Report> {
-    let mut report = look(&place.vfs, &place.store, SCHEMA, |store| pass(store, deep))?;
-    report.file = place.store_file().display().to_string();
-    if let Some(dir) = &place.log {
-        match log::look(dir, Some(place)) {
+pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
+    let mut report = with_store(&paths.vfs, &paths.store, SCHEMA, |store| pass(store, deep))?;
+    report.file = paths.store_file().display().to_string();
+    if let Some(dir) = &paths.log {
+        match log::inspect(dir, Some(paths)) {
             Ok(log) => {
                 report.log_state = "sound";
                 report.log = Some(log);
             }
             Err(error @ Error::Corrupt(_)) => {
                 report.log_state = "damaged";
-                report.damage.push(Damage::new(&error, None, SCHEMA));
+                report.damage.push(DamageReport::new(&error, None, SCHEMA));
                 report.damages += 1;
             }
             Err(other) => return Err(other.into()),
         }
     }
-    report.verdict = Verdict::of(report.damages).word();
+    report.verdict = Soundness::of(report.damages).word();
     Ok(report)
 }
 
-fn pass(store: &Store, deep: bool) -> Result<Report, Error> {
+fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
     let mut findings = Findings::default();
     store.check_head(&mut findings);
     let used = store.used_runs()?;
     let total = used.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum::<u64>());
-    let mut progress = Progress::new("checking", Unit::Bytes, total * PAGE);
+    let mut progress = Progress::new("checking", ProgressUnit::Bytes, total * PAGE);
     let (trees, extents) = walk(store, &mut findings, &mut progress)?;
     drop(progress);
     let whole = trees.iter().all(|tree| tree.damages == 0);
@@ -130,10 +130,10 @@ fn pass(store: &Store, deep: bool) -> Result<Report, Error> {
             content = Some(check_content(store, &mut findings)?);
         }
         for seq in store.seqs_before() {
-            older.push(Older { seq, state: check_older(store, seq, &mut findings)? });
+            older.push(OlderCheckpoint { seq, state: check_older(store, seq, &mut findings)? });
         }
     }
-    Ok(Report {
+    Ok(CheckReport {
         file: store.path().display().to_string(),
         checkpoint: store.slot().seq,
         trees,
@@ -155,7 +155,7 @@ fn walk(
     store: &Store,
     findings: &mut Findings,
     progress: &mut Progress,
-) -> Result<(Vec<Tree>, Extents), Error> {
+) -> Result<(Vec<TreeReport>, Extents), Error> {
     let mut extents = Vec::new();
     let mut trees = Vec::new();
     for tree in store.schema() {
@@ -165,7 +165,7 @@ fn walk(
             progress.tick(u64::from(extent.npages) * PAGE);
             Ok(())
         })?;
-        trees.push(Tree {
+        trees.push(TreeReport {
             name: tree.name,
             height: stats.height,
             entries: stats.entries,
@@ -181,10 +181,10 @@ fn walk(
     Ok((trees, extents))
 }
 
-fn check_content(store: &Store, findings: &mut Findings) -> Result<Content, Error> {
+fn check_content(store: &Store, findings: &mut Findings) -> Result<ContentReport, Error> {
     let stored = InspectedStore::new(store.view())?;
     let entries: u64 = store.slot().roots.iter().map(|(_, root)| root.entries).sum();
-    let mut progress = Progress::new("comparing the trees", Unit::Things("entries"), entries);
+    let mut progress = Progress::new("comparing the trees", ProgressUnit::Things("entries"), entries);
     let mut found = |damage: Corruption| {
         let file = store.path().to_path_buf();
         findings.add(Corruption { file, ..damage }.into(), None);
@@ -195,14 +195,14 @@ fn check_content(store: &Store, findings: &mut Findings) -> Result<Content, Erro
     };
     let done = stored.check(&mut tick, &mut found);
     let ContentCheck { records, changes, keys, live_keys, attachments } = done?;
-    Ok(Content { records, changes, keys, live_keys, attachments })
+    Ok(ContentReport { records, changes, keys, live_keys, attachments })
 }
 
 fn check_older(newest: &Store, seq: u64, findings: &mut Findings) -> Result<&'static str, Error> {
     let Some(store) = newest.before(seq)? else { return Ok("let go") };
     let mut its = Findings::default();
     let pages: u64 = store.file_pages();
-    let mut progress = Progress::new("checking an older checkpoint", Unit::Bytes, pages * PAGE);
+    let mut progress = Progress::new("checking an older checkpoint", ProgressUnit::Bytes, pages * PAGE);
     match walk(&store, &mut its, &mut progress) {
         Ok(_) => {}
         // The member has reused its pages. That is no damage, because a start uses the newest checkpoint.
@@ -219,8 +219,8 @@ fn check_older(newest: &Store, seq: u64, findings: &mut Findings) -> Result<&'st
     Ok(state)
 }
 
-fn print(report: &Report, args: &cli::Check, output: &mut Output) -> Outcome<()> {
-    let mut table = Table::new(TREE_COLUMNS);
+fn print(report: &CheckReport, args: &cli::CheckArgs, output: &mut Output) -> Outcome<()> {
+    let mut table = StreamingTable::new(TREE_COLUMNS);
     for tree in &report.trees {
         let state = if tree.damages == 0 { "sound".to_owned() } else { counted(tree.damages, "damage") };
         let fill = percent(tree.used_bytes, tree.pages * PAGE);
@@ -228,7 +228,7 @@ fn print(report: &Report, args: &cli::Check, output: &mut Output) -> Outcome<()>
     }
     table.end(output)?;
     output.line("")?;
-    let mut facts = Facts::default();
+    let mut facts = FactList::default();
     let space_map = match report.space_map {
         "unknown" => "agrees as far as the trees could be walked",
         state => state,
@@ -262,8 +262,8 @@ fn print(report: &Report, args: &cli::Check, output: &mut Output) -> Outcome<()>
     damage::print(output, &report.damage, report.damages)?;
     let about = format!("checkpoint {} of {}, {}", report.checkpoint, report.file, size(report.pages * PAGE));
     let (paint, verdict) = match report.damages {
-        0 => (Paint::Good, format!("sound: {about}")),
-        n => (Paint::Bad, format!("damaged: {} in {about}", counted(n, "damage"))),
+        0 => (TextStyle::Good, format!("sound: {about}")),
+        n => (TextStyle::Bad, format!("damaged: {} in {about}", counted(n, "damage"))),
     };
     output.line(&output.paint(paint, &verdict))
 }

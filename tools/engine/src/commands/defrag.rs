@@ -16,54 +16,54 @@ use super::follow::log_behind;
 use super::{CheckpointReport, PAGE, vfs};
 use crate::bytes::{percent, size};
 use crate::cli;
-use crate::copy::AtRest;
+use crate::copy::StoppedMemberLock;
 use crate::load;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Facts, Output};
-use crate::place::Place;
-use crate::progress::{Progress, Unit};
-use crate::target::{self, Target};
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{FactList, Output};
+use crate::progress::{Progress, ProgressUnit};
+use crate::target::{self, NewDataDir};
 
 /// A transaction ends once it has this many bytes, so it exceeds them by at most one entry.
 const TXN_BYTES: usize = 4 << 20;
 
 #[derive(Serialize)]
-struct Report {
+struct DefragReport {
     from: String,
     to: String,
     checkpoint: CheckpointReport,
     entries: u64,
-    before: Sizes,
-    after: Sizes,
+    before: StoreSizes,
+    after: StoreSizes,
 }
 
 #[derive(Serialize)]
-struct Sizes {
+struct StoreSizes {
     file_bytes: u64,
     used_pages: u64,
 }
 
-impl Sizes {
-    fn of(store: &Store) -> Result<Sizes, Error> {
+impl StoreSizes {
+    fn of(store: &Store) -> Result<StoreSizes, Error> {
         let used = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());
-        Ok(Sizes { file_bytes: store.file_pages() * PAGE, used_pages: used })
+        Ok(StoreSizes { file_bytes: store.file_pages() * PAGE, used_pages: used })
     }
 
-    fn shown(&self) -> String {
+    fn describe(&self) -> String {
         let used = self.used_pages * PAGE;
         format!("{}, {} of it in use", size(self.file_bytes), percent(used, self.file_bytes))
     }
 }
 
-pub fn run(args: &cli::Defrag, output: &mut Output) -> Outcome {
-    let place = Place::find(&args.place)?;
-    if place.log.is_none() {
-        return Err(place.without_log());
+pub fn run(args: &cli::DefragArgs, output: &mut Output) -> Outcome {
+    let paths = MemberPaths::find(&args.place)?;
+    if paths.log.is_none() {
+        return Err(paths.without_log());
     }
-    let _at_rest = AtRest::of(&place.store)?;
-    let target = Target::begin(&args.to)?;
-    let store = Store::open(&vfs(), &place.store, SCHEMA)?;
-    let part = log_behind(&place, &store)?;
+    let _at_rest = StoppedMemberLock::of(&paths.store)?;
+    let target = NewDataDir::begin(&args.to)?;
+    let store = Store::open(&vfs(), &paths.store, SCHEMA)?;
+    let part = log_behind(&paths, &store)?;
     let install = target::install()?;
     let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
     let entries = load_all(&store, &db)?;
@@ -71,28 +71,28 @@ pub fn run(args: &cli::Defrag, output: &mut Output) -> Outcome {
     drop(db);
     part.make_log(&target.log(), target::wal_options(part.member_id)?, install)?;
     let made = Store::open(&vfs(), target.store(), SCHEMA)?;
-    let report = Report {
+    let report = DefragReport {
         from: args.place.dir.display().to_string(),
         to: args.to.display().to_string(),
         checkpoint: CheckpointReport::of(&made)?,
         entries,
-        before: Sizes::of(&store)?,
-        after: Sizes::of(&made)?,
+        before: StoreSizes::of(&store)?,
+        after: StoreSizes::of(&made)?,
     };
     drop(made);
     target.finish()?;
     if output.json {
         output.json(&report)?;
-        return Ok(Verdict::Sound);
+        return Ok(Soundness::Sound);
     }
-    let mut facts = Facts::default();
-    facts.add("before", report.before.shown());
-    facts.add("after", report.after.shown());
+    let mut facts = FactList::default();
+    facts.add("before", report.before.describe());
+    facts.add("after", report.after.describe());
     facts.add("revision", report.checkpoint.revision.to_string());
     facts.print(output)?;
     output.line("")?;
     output.line(&format!("loaded into {}: start the member on it", report.to))?;
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }
 
 /// Loads all trees of `store` into `db`. Returns the number of entries.
@@ -100,7 +100,7 @@ fn load_all(store: &Store, db: &Db) -> Result<u64, Error> {
     let slot = store.slot();
     let view = store.view();
     let total: u64 = slot.roots.iter().map(|(_, root)| root.bytes).sum();
-    let mut progress = Progress::new("loading", Unit::Bytes, total);
+    let mut progress = Progress::new("loading", ProgressUnit::Bytes, total);
     let mut entries = 0;
     for tree in SCHEMA {
         let mut cursor = view.cursor(tree);

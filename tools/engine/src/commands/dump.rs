@@ -9,17 +9,17 @@
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use cairn_mvcc::{Change, InspectedStore, KvRef, Revision};
+use cairn_mvcc::{InspectedStore, KvRef, Revision, StoredChange};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use super::follow::{Contents, Stop, readable};
-use super::pair::{ChangeJson, PairJson, after, lease_shown, range, typed, value_shown};
+use super::follow::{MemberContents, StepError, readable};
+use super::pair::{ChangeJson, PairJson, after, format_lease, format_value, range, typed};
 use crate::bytes::{escaped, grouped, put, size};
 use crate::cli;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Column, Output, Table, left, right};
-use crate::progress::{Progress, Unit};
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{Column, Output, StreamingTable, left, right};
+use crate::progress::{Progress, ProgressUnit};
 
 const KEY_COLUMNS: &[Column] =
     &[right("MODIFIED"), right("CREATED"), right("VERSION"), left("LEASE"), right("BYTES"), left("KEY")];
@@ -38,8 +38,8 @@ const CHANGE_VALUE_COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), right("BYTES"), left("KEY"), left("VALUE")];
 const TREE_COLUMNS: &[Column] = &[right("KEYS"), right("BYTES"), left("PREFIX")];
 
-pub fn run(args: &cli::Dump, output: &mut Output) -> Outcome {
-    let contents = Contents::find(&args.store, &args.replay)?;
+pub fn run(args: &cli::DumpArgs, output: &mut Output) -> Outcome {
+    let contents = MemberContents::find(&args.store, &args.replay)?;
     let prefix = typed(&args.prefix, &args.typed)?;
     contents.complete(output, |contents, output| {
         match (args.changes, args.tree) {
@@ -47,14 +47,14 @@ pub fn run(args: &cli::Dump, output: &mut Output) -> Outcome {
             (_, true) => tree(args, contents, &prefix, output)?,
             _ => keys(args, contents, &prefix, output)?,
         }
-        Ok(Verdict::Sound)
+        Ok(Soundness::Sound)
     })
 }
 
 /// Counts a line while no line appears. Afterwards the lines themselves show the progress.
 fn tick(progress: &mut Option<Progress>, output: &Output) {
     if output.is_held() {
-        progress.get_or_insert_with(|| Progress::new("listing", Unit::Things("lines"), 0)).tick(1);
+        progress.get_or_insert_with(|| Progress::new("listing", ProgressUnit::Things("lines"), 0)).tick(1);
     } else {
         *progress = None;
     }
@@ -62,7 +62,7 @@ fn tick(progress: &mut Option<Progress>, output: &Output) {
 
 /// Passes all keys at one revision to `each`, over several checkpoints if necessary.
 pub fn each_key(
-    contents: &mut Contents,
+    contents: &mut MemberContents,
     at: Option<i64>,
     prefix: &[u8],
     mut each: impl FnMut(KvRef<'_>) -> Outcome<ControlFlow<()>>,
@@ -73,7 +73,7 @@ pub fn each_key(
     contents.follow(&moved, |stored: &InspectedStore| {
         let revision = *revision.get_or_insert(stored.revision());
         readable(stored, revision)?;
-        stored.keys::<Stop>(&range(prefix, from.clone()), revision, |kv| {
+        stored.keys::<StepError>(&range(prefix, from.clone()), revision, |kv| {
             let flow = each(kv)?;
             from = after(kv.key);
             moved.set(moved.get() + 1);
@@ -84,14 +84,14 @@ pub fn each_key(
 
 /// Passes the stored changes to `each`, over several checkpoints if necessary.
 pub fn each_change(
-    contents: &mut Contents,
+    contents: &mut MemberContents,
     since: i64,
-    mut each: impl FnMut(Change<'_>) -> Outcome<ControlFlow<()>>,
+    mut each: impl FnMut(StoredChange<'_>) -> Outcome<ControlFlow<()>>,
 ) -> Outcome<()> {
     let moved = Cell::new(0);
     let mut from = Revision::new(since.max(0), 0);
     contents.follow(&moved, |stored: &InspectedStore| {
-        stored.changes::<Stop>(from, |change| {
+        stored.changes::<StepError>(from, |change| {
             let flow = each(change)?;
             from = Revision::new(change.revision.main, change.revision.sub + 1);
             moved.set(moved.get() + 1);
@@ -101,7 +101,7 @@ pub fn each_change(
 }
 
 /// Stops the listing after its `n`th line if that is the limit.
-fn limited(args: &cli::Dump, n: u64) -> ControlFlow<()> {
+fn limited(args: &cli::DumpArgs, n: u64) -> ControlFlow<()> {
     if args.limit.is_some_and(|limit| n >= limit) {
         ControlFlow::Break(())
     } else {
@@ -109,8 +109,13 @@ fn limited(args: &cli::Dump, n: u64) -> ControlFlow<()> {
     }
 }
 
-fn keys(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut Output) -> Outcome<()> {
-    let mut table = Table::new(if args.values { KEY_VALUE_COLUMNS } else { KEY_COLUMNS });
+fn keys(
+    args: &cli::DumpArgs,
+    contents: &mut MemberContents,
+    prefix: &[u8],
+    output: &mut Output,
+) -> Outcome<()> {
+    let mut table = StreamingTable::new(if args.values { KEY_VALUE_COLUMNS } else { KEY_COLUMNS });
     let (mut lines, mut progress) = (0, None);
     if limited(args, lines).is_continue() {
         let listed = each_key(contents, args.at, prefix, |kv| {
@@ -121,11 +126,11 @@ fn keys(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut O
                     kv.modified.to_string(),
                     kv.create.to_string(),
                     kv.version.to_string(),
-                    lease_shown(kv.lease),
+                    format_lease(kv.lease),
                     (kv.key.len() + kv.value.len()).to_string(),
                     escaped(kv.key),
                 ];
-                cells.extend(args.values.then(|| value_shown(kv.value)));
+                cells.extend(args.values.then(|| format_value(kv.value)));
                 table.row(output, cells)?;
             }
             lines += 1;
@@ -137,8 +142,13 @@ fn keys(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut O
     Ok(())
 }
 
-fn changes(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut Output) -> Outcome<()> {
-    let mut table = Table::new(if args.values { CHANGE_VALUE_COLUMNS } else { CHANGE_COLUMNS });
+fn changes(
+    args: &cli::DumpArgs,
+    contents: &mut MemberContents,
+    prefix: &[u8],
+    output: &mut Output,
+) -> Outcome<()> {
+    let mut table = StreamingTable::new(if args.values { CHANGE_VALUE_COLUMNS } else { CHANGE_COLUMNS });
     let (mut lines, mut progress) = (0, None);
     if limited(args, lines).is_continue() {
         let listed = each_change(contents, args.since.unwrap_or(0), |change| {
@@ -154,7 +164,7 @@ fn changes(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mu
                 let bytes = (kv.key.len() + kv.value.len()).to_string();
                 let mut cells =
                     vec![change.revision.to_string(), name.to_owned(), version, bytes, escaped(kv.key)];
-                cells.extend(args.values.then(|| value_shown(kv.value)));
+                cells.extend(args.values.then(|| format_value(kv.value)));
                 table.row(output, cells)?;
             }
             lines += 1;
@@ -167,7 +177,7 @@ fn changes(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mu
 }
 
 /// Prints the end of the table, also after a failure, so that the rows before it appear.
-fn end(listed: Outcome<()>, table: &mut Table, output: &mut Output) -> Outcome<()> {
+fn end(listed: Outcome<()>, table: &mut StreamingTable, output: &mut Output) -> Outcome<()> {
     let nothing = listed.is_err() && table.is_empty();
     if !output.json && !nothing {
         table.end(output)?;
@@ -176,18 +186,23 @@ fn end(listed: Outcome<()>, table: &mut Table, output: &mut Output) -> Outcome<(
 }
 
 /// A prefix, and the sums of the keys below it.
-struct Branch {
+struct PrefixNode {
     depth: usize,
     prefix: Vec<u8>,
     keys: u64,
     bytes: u64,
 }
 
-fn tree(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut Output) -> Outcome<()> {
-    let mut branches = vec![Branch { depth: 0, prefix: prefix.to_vec(), keys: 0, bytes: 0 }];
+fn tree(
+    args: &cli::DumpArgs,
+    contents: &mut MemberContents,
+    prefix: &[u8],
+    output: &mut Output,
+) -> Outcome<()> {
+    let mut branches = vec![PrefixNode { depth: 0, prefix: prefix.to_vec(), keys: 0, bytes: 0 }];
     // The prefixes of the last key, as places in `branches`.
     let mut open = vec![0];
-    let mut progress = Progress::new("counting", Unit::Things("keys"), 0);
+    let mut progress = Progress::new("counting", ProgressUnit::Things("keys"), 0);
     let counted = each_key(contents, args.at, prefix, |kv| {
         let ends: Vec<usize> =
             args.levels.ends(kv.key).into_iter().filter(|end| *end > prefix.len()).collect();
@@ -197,7 +212,7 @@ fn tree(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut O
         open.truncate(1 + same);
         for end in &ends[same..] {
             open.push(branches.len());
-            branches.push(Branch {
+            branches.push(PrefixNode {
                 depth: open.len() - 1,
                 prefix: kv.key[..*end].to_vec(),
                 keys: 0,
@@ -213,7 +228,7 @@ fn tree(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut O
     });
     drop(progress);
     counted?;
-    let mut table = Table::new(TREE_COLUMNS);
+    let mut table = StreamingTable::new(TREE_COLUMNS);
     for (at, branch) in branches.iter().enumerate() {
         if output.json {
             output.json(branch)?;
@@ -230,7 +245,7 @@ fn tree(args: &cli::Dump, contents: &mut Contents, prefix: &[u8], output: &mut O
     end(Ok(()), &mut table, output)
 }
 
-impl Serialize for Branch {
+impl Serialize for PrefixNode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(4))?;
         put(&mut map, "prefix", &self.prefix)?;

@@ -16,17 +16,17 @@ use std::fs::{File, TryLockError};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use cairn_core::etcd::log::{LogError, LogReader, Tail, sequence_of};
+use cairn_core::etcd::log::{LogError, LogReader, LogTail, sequence_of};
 use cairn_core::etcd::{Release, membership};
 use serde::Serialize;
 
-use super::from_etcd::{EtcdLog, Made, make, open, refused};
-use super::restore::Founding;
+use super::from_etcd::{ConvertedMember, EtcdLog, make, open, refused};
+use super::restore::ClusterPlan;
 use crate::bytes::grouped;
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Column, Facts, Output, Table, left, right};
-use crate::progress::{Progress, Unit};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{Column, FactList, Output, StreamingTable, left, right};
+use crate::progress::{Progress, ProgressUnit};
 
 const ADVICE: &str = "use the directory of another member, or a snapshot";
 
@@ -47,7 +47,7 @@ struct EtcdMember {
     #[serde(skip)]
     database_path: PathBuf,
     #[serde(skip)]
-    tail: Tail,
+    tail: LogTail,
     #[serde(skip)]
     voter_sets: Vec<BTreeSet<u64>>,
 }
@@ -60,7 +60,7 @@ struct DamagedDir {
 
 /// The given directories, and whether they are enough.
 #[derive(Serialize)]
-struct Comparison {
+struct DirComparison {
     /// The newest comes first.
     directories: Vec<EtcdMember>,
     damaged: Vec<DamagedDir>,
@@ -71,32 +71,33 @@ struct Comparison {
 }
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct ConversionReport<'a> {
     #[serde(flatten)]
     newest: &'a EtcdMember,
     replayed: u64,
     denied_indexes: &'a [u64],
     accepted_by_release: u64,
     #[serde(flatten)]
-    comparison: &'a Comparison,
+    comparison: &'a DirComparison,
     #[serde(flatten)]
-    made: &'a Made,
+    made: &'a ConvertedMember,
 }
 
 pub fn run(
-    places: &[cli::Place],
+    member_dirs: &[cli::MemberArgs],
     release: Option<Release>,
-    args: &cli::Restore,
+    args: &cli::RestoreArgs,
     output: &mut Output,
 ) -> Outcome {
-    let founding = Founding::of(args)?;
-    let _locks = places.iter().map(|place| lock(&place.dir)).collect::<Outcome<Vec<File>>>()?;
-    let comparison = Comparison::of(places)?;
+    let founding = ClusterPlan::of(args)?;
+    let _locks =
+        member_dirs.iter().map(|member_dir| lock(&member_dir.dir)).collect::<Outcome<Vec<File>>>()?;
+    let comparison = DirComparison::of(member_dirs)?;
     let newest = &comparison.directories[0];
     let position = format!("{:x}-{}-{}", newest.tail.owner.cluster_id, newest.term, newest.last_index);
     let log = EtcdLog { entries: &newest.tail.entries, release, position };
     let made = make(&newest.database_path, &open(&newest.database_path)?, Some(&log), args, founding)?;
-    let report = Report {
+    let report = ConversionReport {
         newest,
         replayed: made.replayed.requests,
         denied_indexes: &made.replayed.denied,
@@ -105,22 +106,22 @@ pub fn run(
         made: &made,
     };
     if output.json {
-        return output.json(&report).map(|()| Verdict::Sound);
+        return output.json(&report).map(|()| Soundness::Sound);
     }
-    if places.len() > 1 {
+    if member_dirs.len() > 1 {
         comparison.print_table(output)?;
     }
     made.print(report.facts(), &args.dir, output)
 }
 
-impl Comparison {
-    fn of(places: &[cli::Place]) -> Outcome<Comparison> {
+impl DirComparison {
+    fn of(member_dirs: &[cli::MemberArgs]) -> Outcome<DirComparison> {
         let (mut members, mut damaged) = (Vec::new(), Vec::new());
-        for place in places {
-            match EtcdMember::read(place) {
+        for member_dir in member_dirs {
+            match EtcdMember::read(member_dir) {
                 Ok(member) => members.push(member),
                 Err(Failure::Damage(damage)) => {
-                    damaged.push(DamagedDir { dir: place.dir.display().to_string(), damage });
+                    damaged.push(DamagedDir { dir: member_dir.dir.display().to_string(), damage });
                 }
                 Err(other) => return Err(other),
             }
@@ -156,11 +157,11 @@ impl Comparison {
         }
         let missing = newest.voter_sets.iter().flat_map(|voters| voters.difference(&read));
         let missing_voters = missing.map(|id| format!("{id:x}")).collect();
-        Ok(Comparison { directories: members, damaged, missing_voters, may_have_lost_writes })
+        Ok(DirComparison { directories: members, damaged, missing_voters, may_have_lost_writes })
     }
 
     fn print_table(&self, output: &mut Output) -> Outcome<()> {
-        let (newest, mut table) = (&self.directories[0], Table::new(COLUMNS));
+        let (newest, mut table) = (&self.directories[0], StreamingTable::new(COLUMNS));
         for EtcdMember { dir, etcd_member_id, term, last_index, .. } in &self.directories {
             let state =
                 if (*term, *last_index) == (newest.term, newest.last_index) { "newest" } else { "behind" };
@@ -173,9 +174,9 @@ impl Comparison {
 }
 
 impl EtcdMember {
-    fn read(place: &cli::Place) -> Outcome<EtcdMember> {
-        let snap = place.dir.join("member/snap");
-        let log = place.wal_dir.clone().unwrap_or_else(|| place.dir.join("member/wal"));
+    fn read(member_dir: &cli::MemberArgs) -> Outcome<EtcdMember> {
+        let snap = member_dir.dir.join("member/snap");
+        let log = member_dir.wal_dir.clone().unwrap_or_else(|| member_dir.dir.join("member/wal"));
         let mut database = snap.join("db");
         let (mut database_index, mut reader) = read_after(&database, &log)?;
         // etcd may have stopped after it received a database from its leader, and before it renamed that file.
@@ -189,7 +190,7 @@ impl EtcdMember {
         let tail = reader.finish().map_err(|error| damaged(&error))?;
         let members = open(&database)?.members().map_err(|error| refused(&database, error))?;
         Ok(EtcdMember {
-            dir: place.dir.display().to_string(),
+            dir: member_dir.dir.display().to_string(),
             database: database.display().to_string(),
             etcd_member_id: format!("{:x}", tail.owner.member_id),
             etcd_members: members.len(),
@@ -226,7 +227,7 @@ fn lock(dir: &Path) -> Outcome<File> {
 fn read_after(database: &Path, log: &Path) -> Outcome<(u64, LogReader)> {
     let index = open(database)?.consistent_index().map_err(|error| refused(database, error))?;
     let (mut reader, segments) = (LogReader::after(index), segments(log)?);
-    let mut progress = Progress::new("reading etcd's log", Unit::Bytes, 0);
+    let mut progress = Progress::new("reading etcd's log", ProgressUnit::Bytes, 0);
     for (n, (_, path)) in segments.iter().enumerate() {
         let file = File::open(path).map_err(|e| Failure::io("open", path, &e))?;
         let read = reader.segment(BufReader::new(&file), n + 1 == segments.len());
@@ -260,9 +261,9 @@ fn segments(log: &Path) -> Outcome<Vec<(u64, PathBuf)>> {
     }
 }
 
-impl Report<'_> {
-    fn facts(&self) -> Facts {
-        let (newest, mut facts) = (self.newest, Facts::default());
+impl ConversionReport<'_> {
+    fn facts(&self) -> FactList {
+        let (newest, mut facts) = (self.newest, FactList::default());
         facts.add(
             "etcd member",
             format!("{}, at term {} and index {}", newest.etcd_member_id, newest.term, newest.last_index),

@@ -18,22 +18,22 @@ use cairn_core::state::{ClusterView, stored_auth, stored_lease, stored_limits};
 use cairn_mvcc::{InspectedStore, Revision, SmallTree};
 use serde::{Deserialize, Serialize};
 
-use super::follow::{Contents, Stop, readable};
+use super::follow::{MemberContents, StepError, readable};
 use super::pair::ChangeJson;
 use super::users::{AuthJson, AuthSummary};
 use crate::bytes::{grouped, size};
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Facts, Output};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{FactList, Output};
 use crate::partial::PartialFile;
-use crate::progress::{Progress, Unit};
+use crate::progress::{Progress, ProgressUnit};
 
 /// The version of the format that this build writes and reads.
 pub const FORMAT: u32 = 1;
 
 /// The first line.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Head {
+pub struct ExportHeader {
     /// The version of the format.
     pub cairn_export: u32,
     /// True if all stored changes follow, false if only the newest of each key.
@@ -48,13 +48,13 @@ pub struct Head {
 #[derive(Serialize)]
 struct HeadLine {
     #[serde(flatten)]
-    head: Head,
+    head: ExportHeader,
     #[serde(skip_serializing_if = "Option::is_none")]
     auth: Option<AuthJson>,
 }
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Lease {
+pub struct LeaseLine {
     pub lease: i64,
     pub ttl_s: i64,
     /// The remaining time that the member last recorded; 0 if it never did.
@@ -63,22 +63,22 @@ pub struct Lease {
 
 /// The last line.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct End {
+pub struct ExportTotals {
     pub leases: u64,
     pub changes: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct EndLine {
-    pub end: End,
+    pub end: ExportTotals,
 }
 
 #[derive(Serialize)]
-struct Report {
+struct ExportReport {
     file: String,
     file_bytes: u64,
     #[serde(flatten)]
-    head: Head,
+    head: ExportHeader,
     leases: u64,
     changes: u64,
     #[serde(flatten)]
@@ -86,41 +86,41 @@ struct Report {
 }
 
 /// Returns the file to make, or `None` for standard output.
-pub fn file_of(args: &cli::Export) -> Option<&Path> {
+pub fn file_of(args: &cli::ExportArgs) -> Option<&Path> {
     args.file.as_deref().filter(|path| *path != Path::new("-"))
 }
 
-pub fn run(args: &cli::Export, output: &mut Output) -> Outcome {
-    Contents::find(&args.store, &args.replay)?.complete(output, |contents, output| {
+pub fn run(args: &cli::ExportArgs, output: &mut Output) -> Outcome {
+    MemberContents::find(&args.store, &args.replay)?.complete(output, |contents, output| {
         match file_of(args) {
             Some(path) => print(&to_file(args, contents, path)?, output)?,
             None => {
                 lines(args, contents, &mut |line| output.line(line))?;
             }
         }
-        Ok(Verdict::Sound)
+        Ok(Soundness::Sound)
     })
 }
 
-fn to_file(args: &cli::Export, contents: &mut Contents, path: &Path) -> Outcome<Report> {
+fn to_file(args: &cli::ExportArgs, contents: &mut MemberContents, path: &Path) -> Outcome<ExportReport> {
     let partial = PartialFile::begin(path, |head| head.starts_with(b"{\"cairn_export\":"))?;
     let failed = |e: std::io::Error| Failure::io("write", &partial.temp, &e);
     let mut file = BufWriter::with_capacity(1 << 16, &partial.file);
     let mut file_bytes = 0;
-    let (head, auth, End { leases, changes }) = lines(args, contents, &mut |line| {
+    let (head, auth, ExportTotals { leases, changes }) = lines(args, contents, &mut |line| {
         file_bytes += line.len() as u64 + 1;
         file.write_all(line.as_bytes()).and_then(|()| file.write_all(b"\n")).map_err(failed)
     })?;
     file.into_inner().map_err(|e| failed(e.into_error()))?;
     partial.finish()?;
-    Ok(Report { file: path.display().to_string(), file_bytes, head, leases, changes, auth })
+    Ok(ExportReport { file: path.display().to_string(), file_bytes, head, leases, changes, auth })
 }
 
-fn print(report: &Report, output: &mut Output) -> Outcome<()> {
+fn print(report: &ExportReport, output: &mut Output) -> Outcome<()> {
     if output.json {
         return output.json(report);
     }
-    let mut facts = Facts::default();
+    let mut facts = FactList::default();
     facts.add("export", format!("{}, {}", report.file, size(report.file_bytes)));
     facts.add("revision", report.head.revision.to_string());
     facts.add(if report.head.history { "changes" } else { "keys" }, grouped(report.changes));
@@ -131,15 +131,15 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
 
 /// Writes all lines in order.
 fn lines(
-    args: &cli::Export,
-    contents: &mut Contents,
+    args: &cli::ExportArgs,
+    contents: &mut MemberContents,
     line: &mut dyn FnMut(&str) -> Outcome<()>,
-) -> Outcome<(Head, AuthSummary, End)> {
+) -> Outcome<(ExportHeader, AuthSummary, ExportTotals)> {
     let moved = Cell::new(0);
-    let mut head: Option<Head> = None;
-    let (mut summary, mut end) = (AuthSummary::default(), End::default());
+    let mut head: Option<ExportHeader> = None;
+    let (mut summary, mut end) = (AuthSummary::default(), ExportTotals::default());
     let mut from = Revision::default();
-    let mut progress = Progress::new("exporting", Unit::Things("changes"), 0);
+    let mut progress = Progress::new("exporting", ProgressUnit::Things("changes"), 0);
     contents.follow(&moved, |stored: &InspectedStore| {
         let head = match head {
             Some(head) => head,
@@ -158,13 +158,13 @@ fn lines(
         // A compaction during the export has removed changes that were still to be written.
         if stored.compact_revision() > head.compact_revision.max(0) && head.history {
             let text = "the store was compacted meanwhile: begin again";
-            return Err(Stop::Failure(Failure::Unable(text.into())));
+            return Err(StepError::Failure(Failure::Unable(text.into())));
         }
         let at = if head.history { head.compact_revision } else { head.revision };
         if at > 0 {
             readable(stored, at)?;
         }
-        stored.changes_at::<Stop>(at, head.history, from, |change| {
+        stored.changes_at::<StepError>(at, head.history, from, |change| {
             if change.revision.main > head.revision {
                 return Ok(ControlFlow::Break(()));
             }
@@ -180,11 +180,11 @@ fn lines(
     Ok((head.expect("the first look sets it"), summary, end))
 }
 
-fn begin(args: &cli::Export, stored: &InspectedStore) -> Result<Head, Stop> {
+fn begin(args: &cli::ExportArgs, stored: &InspectedStore) -> Result<ExportHeader, StepError> {
     // An import would open the store, although a migration has only begun to fill it.
     let mirror = ClusterView::restore(|tree| stored.small_scan(tree))?.mirror;
     if mirror.is_half_copied(stored.revision(), leases(stored)?.iter().map(|lease| lease.lease)) {
-        return Err(Stop::Failure(Failure::Unable(HALF_COPIED.text.into())));
+        return Err(StepError::Failure(Failure::Unable(HALF_COPIED.text.into())));
     }
     let revision = args.at.unwrap_or(stored.revision());
     readable(stored, revision)?;
@@ -193,15 +193,15 @@ fn begin(args: &cli::Export, stored: &InspectedStore) -> Result<Head, Stop> {
     }
     // An export of one revision holds no older state, so it counts as compacted up to that revision.
     let compact_revision = if args.history { stored.compact_revision() } else { revision };
-    Ok(Head { cairn_export: FORMAT, history: args.history, revision, compact_revision })
+    Ok(ExportHeader { cairn_export: FORMAT, history: args.history, revision, compact_revision })
 }
 
-fn leases(stored: &InspectedStore) -> Result<Vec<Lease>, Stop> {
+fn leases(stored: &InspectedStore) -> Result<Vec<LeaseLine>, StepError> {
     let mut leases = Vec::new();
     for (_, value) in stored.small_scan(SmallTree::Lease)? {
-        let lease = stored_lease(&value).map_err(|e| Stop::Failure(Failure::Damage(e.to_string())))?;
+        let lease = stored_lease(&value).map_err(|e| StepError::Failure(Failure::Damage(e.to_string())))?;
         let StoredLease { id, ttl_s, remaining_s, .. } = lease;
-        leases.push(Lease { lease: id, ttl_s, remaining_s });
+        leases.push(LeaseLine { lease: id, ttl_s, remaining_s });
     }
     Ok(leases)
 }

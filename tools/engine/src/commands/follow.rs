@@ -16,64 +16,64 @@ use std::cell::Cell;
 use std::fmt::Display;
 
 use cairn_core::replay::replay;
-use cairn_core::state::Fatal;
+use cairn_core::state::FatalError;
 use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
 use cairn_engine::inspect::{self, Store};
-use cairn_engine::wal::{Base, LogLook, LogPart};
+use cairn_engine::wal::{LogBase, LogInspector, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
 use super::log;
 use super::private_copy::PrivateCopy;
+use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
-use crate::place::Place;
-use crate::progress::{Progress, Unit};
+use crate::progress::{Progress, ProgressUnit};
 use crate::{cli, copy};
 
 /// The command fails if a step is overtaken this often without any progress.
 const IDLE_MAX: u32 = 20;
 
 /// Why a step ended early.
-pub enum Stop {
+pub enum StepError {
     /// An error of the store. The cause may be that the checkpoint was overtaken.
     Store(Error),
     /// Anything else.
     Failure(Failure),
 }
 
-impl From<Error> for Stop {
-    fn from(error: Error) -> Stop {
-        Stop::Store(error)
+impl From<Error> for StepError {
+    fn from(error: Error) -> StepError {
+        StepError::Store(error)
     }
 }
 
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Stop {
-        Stop::Failure(failure)
+impl From<Failure> for StepError {
+    fn from(failure: Failure) -> StepError {
+        StepError::Failure(failure)
     }
 }
 
-impl From<OpError> for Stop {
-    fn from(error: OpError) -> Stop {
+impl From<OpError> for StepError {
+    fn from(error: OpError) -> StepError {
         match error {
-            OpError::Engine(error) => Stop::Store(error),
-            other => Stop::Failure(Failure::Unable(other.to_string())),
+            OpError::Engine(error) => StepError::Store(error),
+            other => StepError::Failure(Failure::Unable(other.to_string())),
         }
     }
 }
 
-impl From<Fatal> for Stop {
-    fn from(fatal: Fatal) -> Stop {
+impl From<FatalError> for StepError {
+    fn from(fatal: FatalError) -> StepError {
         match fatal {
-            Fatal::Engine(error) => Stop::Store(error),
-            other => Stop::Failure(other.into()),
+            FatalError::Engine(error) => StepError::Store(error),
+            other => StepError::Failure(other.into()),
         }
     }
 }
 
 /// Checks that the store has `revision`: it is neither compacted nor in the future.
-pub fn readable(stored: &InspectedStore, revision: i64) -> Result<(), Stop> {
+pub fn readable(stored: &InspectedStore, revision: i64) -> Result<(), StepError> {
     let (oldest, newest) = (stored.compact_revision().max(1), stored.revision());
     if (oldest..=newest).contains(&revision) {
         return Ok(());
@@ -83,42 +83,45 @@ pub fn readable(stored: &InspectedStore, revision: i64) -> Result<(), Stop> {
         _ => format!("revisions {oldest} to {newest}"),
     };
     let text = format!("revision {revision} cannot be read: the store has {has}");
-    Err(Stop::Failure(Failure::Unable(text)))
+    Err(StepError::Failure(Failure::Unable(text)))
 }
 
 /// The data of a member, as its files show it.
-pub struct Contents {
-    pub place: Place,
+pub struct MemberContents {
+    pub paths: MemberPaths,
     with_log: bool,
-    looked: Option<Looked>,
+    opened: Option<OpenStore>,
     /// The last log entry that was applied.
     last: Option<EntryId>,
     /// The member has overtaken a step.
     overtaken: bool,
 }
 
-struct Looked {
+struct OpenStore {
     store: Store,
     stored: InspectedStore,
 }
 
-impl Contents {
+impl MemberContents {
     /// Finds the store and the log that the command line names. Warns on standard error if there is no log.
-    pub fn find(store: &cli::StoreDir, args: &cli::Replay) -> Outcome<Contents> {
-        let place = Place::look(&cli::Place { dir: store.dir.clone(), wal_dir: args.wal_dir.clone() })?;
-        if place.log.is_none() && !args.without_log {
+    pub fn find(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
+        let paths = MemberPaths::find_readable(&cli::MemberArgs {
+            dir: store.dir.clone(),
+            wal_dir: args.wal_dir.clone(),
+        })?;
+        if paths.log.is_none() && !args.without_log {
             eprintln!(
                 "engine: there is no log in {}: the writes after the newest checkpoint are missing; say where the log is \
                  with --wal-dir",
-                place.store.join("wal").display()
+                paths.store.join("wal").display()
             );
         }
-        Ok(Contents::of(place, !args.without_log))
+        Ok(MemberContents::new(paths, !args.without_log))
     }
 
-    pub fn of(place: Place, with_log: bool) -> Contents {
-        let with_log = with_log && place.log.is_some();
-        Contents { place, with_log, looked: None, last: None, overtaken: false }
+    pub fn new(paths: MemberPaths, with_log: bool) -> MemberContents {
+        let with_log = with_log && paths.log.is_some();
+        MemberContents { paths, with_log, opened: None, last: None, overtaken: false }
     }
 
     /// Returns true if the log after the newest checkpoint is left out.
@@ -130,21 +133,21 @@ impl Contents {
     pub fn complete(
         mut self,
         output: &mut Output,
-        mut command: impl FnMut(&mut Contents, &mut Output) -> Outcome,
+        mut command: impl FnMut(&mut MemberContents, &mut Output) -> Outcome,
     ) -> Outcome {
-        if copy::is_running(&self.place.store) {
+        if copy::is_running(&self.paths.store) {
             output.hold();
         }
         match command(&mut self, output) {
-            Err(Failure::Unable(why)) if self.overtaken && output.is_held() => {
+            Err(Failure::Unable(reason)) if self.overtaken && output.is_held() => {
                 output.discard();
-                let copy = self.create_copy(&why)?;
+                let copy = self.create_copy(&reason)?;
                 self.switch_to(copy)?;
                 command(&mut self, output)
             }
-            Err(Failure::Unable(why)) if self.overtaken => {
+            Err(Failure::Unable(reason)) if self.overtaken => {
                 let hint = "with more free space in TMPDIR, the command can begin again by itself";
-                Err(Failure::Unable(format!("{why}; {hint}")))
+                Err(Failure::Unable(format!("{reason}; {hint}")))
             }
             done => output.release().and(done),
         }
@@ -153,38 +156,38 @@ impl Contents {
     /// Calls `step` over the newest checkpoint alone. If it is overtaken, calls it again on a private copy, which
     /// then also serves all later steps.
     pub fn on_checkpoint<T>(&mut self, mut step: impl FnMut(&Store) -> Result<T, Error>) -> Outcome<T> {
-        if let Some(looked) = &self.looked {
-            return Ok(step(&looked.store)?);
+        if let Some(opened) = &self.opened {
+            return Ok(step(&opened.store)?);
         }
-        let store = Store::open(&self.place.vfs, &self.place.store, SCHEMA)?;
-        let why = match step(&store).map_err(|error| store.judge(error)) {
+        let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
+        let reason = match step(&store).map_err(|error| store.classify_error(error)) {
             Err(overtaken @ Error::Overtaken { .. }) => overtaken.to_string(),
             done => return Ok(done?),
         };
-        match self.create_copy(&why) {
+        match self.create_copy(&reason) {
             Ok(copy) => Ok(step(self.switch_to(copy)?)?),
-            Err(no_copy) => match inspect::look(&self.place.vfs, &self.place.store, SCHEMA, step) {
+            Err(no_copy) => match inspect::with_store(&self.paths.vfs, &self.paths.store, SCHEMA, step) {
                 Err(Error::Overtaken { .. }) => Err(no_copy),
                 done => Ok(done?),
             },
         }
     }
 
-    fn create_copy(&self, why: &str) -> Outcome<PrivateCopy> {
-        PrivateCopy::create(&self.place, &std::env::temp_dir(), 1).map_err(|failure| {
-            Failure::Unable(format!("{why}; {}: name another directory in TMPDIR", failure.into_text()))
+    fn create_copy(&self, reason: &str) -> Outcome<PrivateCopy> {
+        PrivateCopy::create(&self.paths, &std::env::temp_dir(), 1).map_err(|failure| {
+            Failure::Unable(format!("{reason}; {}: name another directory in TMPDIR", failure.into_text()))
         })
     }
 
     /// Fills `copy`, and reads only that from now on.
     fn switch_to(&mut self, copy: PrivateCopy) -> Outcome<&Store> {
-        self.looked = None;
-        let (store, part) = copy.fill(&self.place, self.with_log)?;
+        self.opened = None;
+        let (store, part) = copy.fill(&self.paths, self.with_log)?;
         let stored = match part {
             Some(part) => self.apply(&store, part)?,
             None => InspectedStore::new(store.view())?,
         };
-        Ok(&self.looked.insert(Looked { store, stored }).store)
+        Ok(&self.opened.insert(OpenStore { store, stored }).store)
     }
 
     /// Calls `step` over the newest state, and again over a newer one each time it is overtaken. `step` counts its
@@ -192,23 +195,23 @@ impl Contents {
     pub fn follow<T>(
         &mut self,
         moved: &Cell<u64>,
-        mut step: impl FnMut(&InspectedStore) -> Result<T, Stop>,
+        mut step: impl FnMut(&InspectedStore) -> Result<T, StepError>,
     ) -> Outcome<T> {
         let (mut idle, mut at) = (0, moved.get());
         loop {
-            let looked = self.looked.take().map_or_else(|| self.look(), Ok);
-            let done = looked.and_then(|looked| {
-                let done = step(&looked.stored).map_err(|stop| judged(&looked.store, stop));
+            let opened = self.opened.take().map_or_else(|| self.open_newest(), Ok);
+            let done = opened.and_then(|opened| {
+                let done = step(&opened.stored).map_err(|stop| classify(&opened.store, stop));
                 // After an error of the store the checkpoint may be overtaken, so it is not used again.
-                if !matches!(done, Err(Stop::Store(_))) {
-                    self.looked = Some(looked);
+                if !matches!(done, Err(StepError::Store(_))) {
+                    self.opened = Some(opened);
                 }
                 done
             });
             let error = match done {
                 Ok(done) => return Ok(done),
-                Err(Stop::Failure(failure)) => return Err(failure),
-                Err(Stop::Store(error)) => error,
+                Err(StepError::Failure(failure)) => return Err(failure),
+                Err(StepError::Store(error)) => error,
             };
             idle = if moved.get() > at { 0 } else { idle + 1 };
             at = moved.get();
@@ -220,31 +223,35 @@ impl Contents {
         }
     }
 
-    fn look(&mut self) -> Result<Looked, Stop> {
-        let store = Store::open(&self.place.vfs, &self.place.store, SCHEMA)?;
+    fn open_newest(&mut self) -> Result<OpenStore, StepError> {
+        let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
         let stored = match self.with_log {
             true => self.with_log_on(&store),
-            false => InspectedStore::new(store.view()).map_err(Stop::from),
+            false => InspectedStore::new(store.view()).map_err(StepError::from),
         };
-        let stored = stored.map_err(|stop| match judged(&store, stop) {
-            Stop::Store(Error::Corrupt(damage)) if self.with_log => Failure::Damage(hinted(&damage)).into(),
-            Stop::Failure(Failure::Unable(text)) if self.with_log => Failure::Unable(hinted(&text)).into(),
+        let stored = stored.map_err(|stop| match classify(&store, stop) {
+            StepError::Store(Error::Corrupt(damage)) if self.with_log => {
+                Failure::Damage(with_hint(&damage)).into()
+            }
+            StepError::Failure(Failure::Unable(text)) if self.with_log => {
+                Failure::Unable(with_hint(&text)).into()
+            }
             other => other,
         })?;
-        Ok(Looked { store, stored })
+        Ok(OpenStore { store, stored })
     }
 
     /// Applies the whole log after the checkpoint `store` to it, in memory.
-    fn with_log_on(&mut self, store: &Store) -> Result<InspectedStore, Stop> {
-        let part = log_behind(&self.place, store)?;
+    fn with_log_on(&mut self, store: &Store) -> Result<InspectedStore, StepError> {
+        let part = log_behind(&self.paths, store)?;
         self.check_history(&part)?;
         Ok(self.apply(store, part)?)
     }
 
-    fn apply(&mut self, store: &Store, part: LogPart) -> Result<InspectedStore, Fatal> {
+    fn apply(&mut self, store: &Store, part: LogPart) -> Result<InspectedStore, FatalError> {
         let db = store.in_memory()?;
         let mut progress =
-            Progress::new("applying the log", Unit::Things("entries"), part.entries.len() as u64);
+            Progress::new("applying the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
         let state = replay(&db, part.entries, |entries| {
             progress.tick(entries);
             Ok(())
@@ -255,7 +262,7 @@ impl Contents {
 
     /// A new leader may have cut uncommitted entries from the log. If the command has already printed them, it cannot
     /// take them back, so it fails.
-    fn check_history(&self, part: &LogPart) -> Result<(), Stop> {
+    fn check_history(&self, part: &LogPart) -> Result<(), StepError> {
         let Some(EntryId { index: LogIndex(index), term: Term(term) }) =
             self.last.filter(|last| last.index.0 >= part.base.index)
         else {
@@ -275,22 +282,23 @@ impl Contents {
 
 /// Returns the log after the checkpoint `store`. Choose the checkpoint before you call this, or entries may be
 /// missing.
-pub fn log_behind(place: &Place, store: &Store) -> Result<LogPart, Error> {
-    let dir = place.log.as_ref().expect("the caller made sure that there is a log");
+pub fn log_behind(paths: &MemberPaths, store: &Store) -> Result<LogPart, Error> {
+    let dir = paths.log.as_ref().expect("the caller made sure that there is a log");
     let meta = &store.slot().meta;
-    let look = LogLook::open_after(&*place.vfs, dir, meta.applied_index, || log::evidence(place).map(Some))?;
+    let view =
+        LogInspector::open_after(&*paths.vfs, dir, meta.applied_index, || log::evidence(paths).map(Some))?;
     let install = store.superblock().install;
-    LogPart::behind(&look, Base { index: meta.applied_index, term: meta.applied_term, install })
+    LogPart::behind(&view, LogBase { index: meta.applied_index, term: meta.applied_term, install })
 }
 
 /// Adds a hint: if the log cannot be applied, the checkpoint can still be read alone.
-fn hinted(why: &dyn Display) -> String {
-    format!("{why}; --without-log shows the newest checkpoint alone")
+fn with_hint(reason: &dyn Display) -> String {
+    format!("{reason}; --without-log shows the newest checkpoint alone")
 }
 
-fn judged(store: &Store, stop: Stop) -> Stop {
+fn classify(store: &Store, stop: StepError) -> StepError {
     match stop {
-        Stop::Store(error) => Stop::Store(store.judge(error)),
+        StepError::Store(error) => StepError::Store(store.classify_error(error)),
         failure => failure,
     }
 }

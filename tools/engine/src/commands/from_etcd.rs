@@ -12,42 +12,44 @@ use std::fs::File;
 use std::path::Path;
 
 use cairn_core::Command;
-use cairn_core::etcd::{LoadError, Loaded, Release, Replay, ReplayError, Replayed, Source, log::Entry};
-use cairn_engine::wal::{Base, HardState, LogPart};
+use cairn_core::etcd::{
+    EtcdDatabase, LoadError, LoadSummary, LogReplayer, Release, ReplayError, ReplaySummary, log::EtcdEntry,
+};
+use cairn_engine::wal::{HardState, LogBase, LogPart};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use self::snapshot_file::SnapshotFile;
-use super::restore::{Founding, NewCluster, REQUEST, found};
+use super::restore::{ClusterPlan, NewCluster, REQUEST, found};
 use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::load;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Facts, Output};
-use crate::progress::{Progress, Unit};
-use crate::target::{self, Target};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{FactList, Output};
+use crate::progress::{Progress, ProgressUnit};
+use crate::target::{self, NewDataDir};
 
 /// etcd's default cost of a password hash.
 const BCRYPT_COST: u32 = 10;
 
 #[derive(Serialize)]
-struct Restored {
+struct SnapshotReport {
     snapshot: String,
     snapshot_bytes: u64,
     #[serde(flatten)]
-    made: Made,
+    made: ConvertedMember,
 }
 
 /// What a new member took from etcd's database and log.
 #[derive(Serialize)]
-pub(super) struct Made {
+pub(super) struct ConvertedMember {
     changes: u64,
     leases: u64,
     users: u64,
     roles: u64,
     #[serde(skip)]
-    pub(super) replayed: Replayed,
+    pub(super) replayed: ReplaySummary,
     /// How many requests of the log passed only the checks of the release that wrote it.
     #[serde(skip)]
     pub(super) accepted_by_release: u64,
@@ -56,15 +58,15 @@ pub(super) struct Made {
 
 /// The entries of etcd's log after its database.
 pub(super) struct EtcdLog<'a> {
-    pub(super) entries: &'a [Entry],
+    pub(super) entries: &'a [EtcdEntry],
     /// The release that wrote them, if the operator has named it.
     pub(super) release: Option<Release>,
     /// Names etcd's cluster and the last entry.
     pub(super) position: String,
 }
 
-pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
-    let founding = Founding::of(args)?;
+pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
+    let founding = ClusterPlan::of(args)?;
     let file = args.file.as_path();
     let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
     // A compressed snapshot is unpacked on the volume of the new directory.
@@ -73,40 +75,40 @@ pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
     if !args.skip_hash_check {
         snapshot.check()?;
     }
-    let source = Source::open(snapshot.into_file()).map_err(|error| refused(file, error))?;
+    let source = EtcdDatabase::open(snapshot.into_file()).map_err(|error| refused(file, error))?;
     let made = make(file, &source, None, args, founding)?;
-    let restored = Restored { snapshot: file.display().to_string(), snapshot_bytes: bytes, made };
+    let restored = SnapshotReport { snapshot: file.display().to_string(), snapshot_bytes: bytes, made };
     if output.json {
-        return output.json(&restored).map(|()| Verdict::Sound);
+        return output.json(&restored).map(|()| Soundness::Sound);
     }
-    let mut facts = Facts::default();
+    let mut facts = FactList::default();
     facts.add("snapshot", format!("{}, {}, of etcd", restored.snapshot, size(bytes)));
     restored.made.print(facts, &args.dir, output)
 }
 
-pub(super) fn open(file: &Path) -> Outcome<Source<File>> {
-    Source::open(File::open(file).map_err(|e| Failure::io("open", file, &e))?)
+pub(super) fn open(file: &Path) -> Outcome<EtcdDatabase<File>> {
+    EtcdDatabase::open(File::open(file).map_err(|e| Failure::io("open", file, &e))?)
         .map_err(|error| refused(file, error))
 }
 
 /// Makes the data directory from etcd's database in `file`, and the entries of etcd's log after it.
 pub(super) fn make(
     file: &Path,
-    source: &Source<File>,
+    source: &EtcdDatabase<File>,
     log: Option<&EtcdLog<'_>>,
-    args: &cli::Restore,
-    mut founding: Founding,
-) -> Outcome<Made> {
-    let target = Target::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
+    args: &cli::RestoreArgs,
+    mut founding: ClusterPlan,
+) -> Outcome<ConvertedMember> {
+    let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
     let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
-    let mut progress = Progress::new("restoring", Unit::Bytes, source.bytes());
+    let mut progress = Progress::new("restoring", ProgressUnit::Bytes, source.bytes());
     let loaded = source.load(&db, &mut |db, bytes| {
         progress.tick(bytes as u64);
         load::fold(db)
     });
     drop(progress);
-    let Loaded { changes, leases, users, roles, .. } = loaded.map_err(|error| refused(file, error))?;
+    let LoadSummary { changes, leases, users, roles, .. } = loaded.map_err(|error| refused(file, error))?;
     let (replayed, accepted_by_release) = log.map(|log| replay(&db, log)).transpose()?.unwrap_or_default();
     if let Some(EtcdLog { position, .. }) = log {
         // The number of replayed requests becomes the index of the new log, so it is part of the state.
@@ -117,21 +119,21 @@ pub(super) fn make(
     db.confirm()?;
     drop(db);
     // The members begin with at least one entry applied, so that a store and its log agree on where they begin.
-    let base = Base { index: replayed.requests, term: 1, install };
+    let base = LogBase { index: replayed.requests, term: 1, install };
     let hard_state = HardState { term: 1, vote: 0, commit: base.index + 1 };
     let mut part = LogPart { member_id: 0, base, hard_state, entries: Vec::new() };
     let first = args.bump_revision.map(|by| Command::Skip { by: by.get() }.encode(0));
     part.append(REQUEST, first.unwrap_or_default());
     let new_cluster = found(&target, part, &founding, install)?;
     target.finish()?;
-    Ok(Made { changes, leases, users, roles, replayed, accepted_by_release, new_cluster })
+    Ok(ConvertedMember { changes, leases, users, roles, replayed, accepted_by_release, new_cluster })
 }
 
 /// Applies the log. Also returns how many requests passed only the checks of its release.
-fn replay(db: &Db, log: &EtcdLog<'_>) -> Outcome<(Replayed, u64)> {
-    let mut replay = Replay::new(db, log.release)?;
+fn replay(db: &Db, log: &EtcdLog<'_>) -> Outcome<(ReplaySummary, u64)> {
+    let mut replay = LogReplayer::new(db, log.release)?;
     let mut progress =
-        Progress::new("applying etcd's log", Unit::Things("entries"), log.entries.len() as u64);
+        Progress::new("applying etcd's log", ProgressUnit::Things("entries"), log.entries.len() as u64);
     for entry in log.entries {
         replay.apply(entry, &|password| bcrypt::hash(password, BCRYPT_COST).ok())?;
         load::fold(db)?;
@@ -154,8 +156,8 @@ impl From<ReplayError> for Failure {
     }
 }
 
-impl Made {
-    pub(super) fn print(&self, mut facts: Facts, dir: &Path, output: &mut Output) -> Outcome {
+impl ConvertedMember {
+    pub(super) fn print(&self, mut facts: FactList, dir: &Path, output: &mut Output) -> Outcome {
         facts.add("  changes", grouped(self.changes));
         facts.add("  leases", grouped(self.leases));
         facts.add("  users", format!("{}, and {} roles", grouped(self.users), grouped(self.roles)));
@@ -163,7 +165,7 @@ impl Made {
         facts.print(output)?;
         output.line("")?;
         output.line(&format!("restored to {}: start the member on it", dir.display()))?;
-        Ok(Verdict::Sound)
+        Ok(Soundness::Sound)
     }
 }
 

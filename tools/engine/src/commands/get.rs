@@ -9,22 +9,22 @@ use std::cell::Cell;
 
 use cairn_mvcc::{InspectedStore, KvRef};
 
-use super::follow::{Contents, Stop, readable};
-use super::pair::{ChangeJson, PairJson, lease_shown, typed, value_shown};
+use super::follow::{MemberContents, StepError, readable};
+use super::pair::{ChangeJson, PairJson, format_lease, format_value, typed};
 use crate::bytes::{escaped, size};
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Column, Facts, Output, Table, left, right};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 
 const COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), left("LEASE"), right("BYTES"), left("VALUE")];
 
-pub fn run(args: &cli::Get, output: &mut Output) -> Outcome {
-    Contents::find(&args.store, &args.replay)?
+pub fn run(args: &cli::GetArgs, output: &mut Output) -> Outcome {
+    MemberContents::find(&args.store, &args.replay)?
         .complete(output, |contents, output| show(args, contents, output))
 }
 
-fn show(args: &cli::Get, contents: &mut Contents, output: &mut Output) -> Outcome {
+fn show(args: &cli::GetArgs, contents: &mut MemberContents, output: &mut Output) -> Outcome {
     let key = typed(&args.key, &args.typed)?;
     if args.history {
         return history(contents, &key, output);
@@ -39,7 +39,7 @@ fn show(args: &cli::Get, contents: &mut Contents, output: &mut Output) -> Outcom
         let alone = contents.is_checkpoint_alone() && at == newest;
         let newest = if alone { ", that of the newest checkpoint" } else { "" };
         eprintln!("engine: there is no key {} at revision {at}{newest}", escaped(&key));
-        return Ok(Verdict::Sound);
+        return Ok(Soundness::Sound);
     };
     let damaged = || Failure::Damage(format!("the record of key {} cannot be decoded", escaped(&key)));
     let kv = KvRef::decode(&message).ok_or_else(damaged)?;
@@ -48,12 +48,12 @@ fn show(args: &cli::Get, contents: &mut Contents, output: &mut Output) -> Outcom
     } else if output.json {
         output.json(&PairJson { kv, value: true })?;
     } else {
-        let mut facts = Facts::default();
+        let mut facts = FactList::default();
         facts.add("key", escaped(kv.key));
         facts.add("created", kv.create.to_string());
         facts.add("modified", kv.modified.to_string());
         facts.add("version", kv.version.to_string());
-        let lease = lease_shown(kv.lease);
+        let lease = format_lease(kv.lease);
         facts.add("lease", if lease.is_empty() { "none".to_owned() } else { lease });
         facts.add(
             "bytes",
@@ -62,14 +62,14 @@ fn show(args: &cli::Get, contents: &mut Contents, output: &mut Output) -> Outcom
         facts.add("value", escaped(kv.value));
         facts.print(output)?;
     }
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }
 
-fn history(contents: &mut Contents, key: &[u8], output: &mut Output) -> Outcome {
+fn history(contents: &mut MemberContents, key: &[u8], output: &mut Output) -> Outcome {
     // A key has few changes, so if the checkpoint is overtaken, the whole list is read again.
     let rows = contents.follow(&Cell::new(0), |stored: &InspectedStore| {
         let mut rows = Vec::new();
-        stored.changes_of::<Stop>(key, |change| {
+        stored.changes_of::<StepError>(key, |change| {
             let kv = change.kv;
             rows.push(if output.json {
                 vec![serde_json::to_string(&ChangeJson { change, value: true }).expect("fields have names")]
@@ -81,9 +81,9 @@ fn history(contents: &mut Contents, key: &[u8], output: &mut Output) -> Outcome 
                     change.revision.to_string(),
                     "put".into(),
                     kv.version.to_string(),
-                    lease_shown(kv.lease),
+                    format_lease(kv.lease),
                     kv.value.len().to_string(),
-                    value_shown(kv.value),
+                    format_value(kv.value),
                 ]
             });
             Ok(())
@@ -92,14 +92,14 @@ fn history(contents: &mut Contents, key: &[u8], output: &mut Output) -> Outcome 
     })?;
     if rows.is_empty() {
         eprintln!("engine: there is no key {}", escaped(key));
-        return Ok(Verdict::Sound);
+        return Ok(Soundness::Sound);
     }
-    let mut table = Table::new(COLUMNS);
+    let mut table = StreamingTable::new(COLUMNS);
     for row in rows {
         if output.json { output.line(&row[0])? } else { table.row(output, row)? }
     }
     if !output.json {
         table.end(output)?;
     }
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }

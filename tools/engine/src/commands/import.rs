@@ -20,21 +20,21 @@ use cairn_core::lessor::StoredLease;
 use cairn_core::state::lease_entry;
 use cairn_engine::inspect::Store;
 use cairn_engine::{Db, Options};
-use cairn_mvcc::{Change, KvRef, LoadError, Loader, Revision, SCHEMA, SmallTree};
+use cairn_mvcc::{KvRef, LoadError, Loader, Revision, SCHEMA, SmallTree, StoredChange};
 use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::export::{End, EndLine, FORMAT, Head, Lease};
+use super::export::{EndLine, ExportHeader, ExportTotals, FORMAT, LeaseLine};
 use super::users::{AuthJson, AuthSummary};
 use super::{CheckpointReport, vfs};
 use crate::bytes::{counted, grouped, unbase64};
 use crate::cli;
 use crate::load;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Facts, Output};
-use crate::progress::{Progress, Unit};
-use crate::target::{self, Target};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{FactList, Output};
+use crate::progress::{Progress, ProgressUnit};
+use crate::target::{self, NewDataDir};
 
 /// A transaction ends once it has this many bytes of keys and values, so it exceeds them by at most one change.
 const TXN_BYTES: usize = 4 << 20;
@@ -47,11 +47,11 @@ const TXN_LEASES: usize = 10_000;
 const GRANTED_INDEX: u64 = 1;
 
 #[derive(Serialize)]
-struct Report {
+struct ImportReport {
     to: String,
     member_id: String,
     #[serde(flatten)]
-    head: Head,
+    head: ExportHeader,
     leases: u64,
     changes: u64,
     #[serde(flatten)]
@@ -62,7 +62,7 @@ struct Report {
 }
 
 /// A change that owns its bytes.
-struct Loaded {
+struct OwnedChange {
     revision: Revision,
     delete: bool,
     key: Vec<u8>,
@@ -72,19 +72,19 @@ struct Loaded {
     lease: i64,
 }
 
-struct Import {
+struct Importer {
     loader: Loader,
     db: Db,
     leases: BTreeSet<i64>,
     /// Leases that were read and not loaded yet; `waiting` holds such changes.
     granted: Vec<(Vec<u8>, bytes::Bytes)>,
-    waiting: Vec<Loaded>,
+    waiting: Vec<OwnedChange>,
     waiting_bytes: usize,
-    read: End,
+    read: ExportTotals,
     without_lease: u64,
 }
 
-pub fn run(args: &cli::Import, output: &mut Output) -> Outcome {
+pub fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
     let stdin = args.file == Path::new("-");
     let input: Box<dyn Read> = if stdin {
         Box::new(std::io::stdin().lock())
@@ -95,35 +95,35 @@ pub fn run(args: &cli::Import, output: &mut Output) -> Outcome {
     let decoded = DecodeReaderBytesBuilder::new().strip_bom(true).utf8_passthru(true).build(input);
     let input = BufReader::with_capacity(1 << 16, decoded);
     let total = if stdin { 0 } else { std::fs::metadata(&args.file).map_or(0, |metadata| metadata.len()) };
-    let mut lines = Lines { input, line: 0, text: String::new(), name: args.file.display().to_string() };
+    let mut lines = LineReader { input, line: 0, text: String::new(), name: args.file.display().to_string() };
     let (head, auth) = lines.head()?;
     let summary = auth.as_ref().map(AuthJson::summary).unwrap_or_default();
     let auth =
         auth.map(AuthJson::into_records).transpose().map_err(|e| lines.wrong(&format!("auth: {e}")))?;
-    let target = Target::begin(&args.dir)?;
+    let target = NewDataDir::begin(&args.dir)?;
     let install = target::install()?;
     let urls: Vec<String> = args.peer_urls.split(',').map(str::to_owned).collect();
     let member_id = first_log(&target.log(), target::wal_options(0)?, &urls, &args.cluster_token, install)
         .map_err(|e| Failure::Unable(e.to_string()))?;
     let db = Db::create(target.store(), SCHEMA, install, Options::default())?;
-    let mut import = Import {
+    let mut import = Importer {
         loader: Loader::new(db.clone(), head.compact_revision)?,
         db: db.clone(),
         leases: BTreeSet::new(),
         granted: Vec::new(),
         waiting: Vec::new(),
         waiting_bytes: 0,
-        read: End::default(),
+        read: ExportTotals::default(),
         without_lease: 0,
     };
     import.loader.small_put(SmallTree::Auth, auth.unwrap_or_default()).map_err(|e| lines.refused(e))?;
     import.all(&mut lines, total)?;
-    let Import { loader, read, without_lease, .. } = import;
+    let Importer { loader, read, without_lease, .. } = import;
     loader.finish(head.revision).map_err(|e| lines.refused(e))?;
     load::finish(&db)?;
     drop(db);
     let made = Store::open(&vfs(), target.store(), SCHEMA)?;
-    let report = Report {
+    let report = ImportReport {
         to: args.dir.display().to_string(),
         member_id: member_id.to_string(),
         head,
@@ -136,14 +136,14 @@ pub fn run(args: &cli::Import, output: &mut Output) -> Outcome {
     drop(made);
     target.finish()?;
     print(&report, output)?;
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }
 
-fn print(report: &Report, output: &mut Output) -> Outcome<()> {
+fn print(report: &ImportReport, output: &mut Output) -> Outcome<()> {
     if output.json {
         return output.json(report);
     }
-    let mut facts = Facts::default();
+    let mut facts = FactList::default();
     facts.add("revision", report.head.revision.to_string());
     facts.add(if report.head.history { "changes" } else { "keys" }, grouped(report.changes));
     facts.add("leases", grouped(report.leases));
@@ -158,9 +158,9 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
     output.line(&format!("imported into {}: start a member on it", report.to))
 }
 
-impl Import {
-    fn all(&mut self, lines: &mut Lines, total: u64) -> Outcome<()> {
-        let mut progress = Progress::new("importing", Unit::Bytes, total);
+impl Importer {
+    fn all(&mut self, lines: &mut LineReader, total: u64) -> Outcome<()> {
+        let mut progress = Progress::new("importing", ProgressUnit::Bytes, total);
         let mut ended = false;
         while let Some(line) = lines.next()? {
             progress.tick(lines.text.len() as u64);
@@ -172,7 +172,7 @@ impl Import {
                 let EndLine { end } = serde_json::from_value(Value::Object(line))
                     .map_err(|_| lines.wrong("the last line says how many leases and changes there were"))?;
                 if end != self.read {
-                    let End { leases, changes } = self.read;
+                    let ExportTotals { leases, changes } = self.read;
                     return Err(lines.wrong(&format!(
                         "there are other numbers of leases and changes than this line says: {leases} and \
                          {changes}; if you added or removed lines, write these numbers here"
@@ -188,10 +188,10 @@ impl Import {
         if ended { Ok(()) } else { Err(lines.wrong("the export was cut short: its last line is missing")) }
     }
 
-    fn lease(&mut self, lines: &Lines, line: Map<String, Value>) -> Outcome<()> {
-        let lease: Lease = serde_json::from_value(Value::Object(line))
+    fn lease(&mut self, lines: &LineReader, line: Map<String, Value>) -> Outcome<()> {
+        let lease: LeaseLine = serde_json::from_value(Value::Object(line))
             .map_err(|_| lines.wrong("a lease has lease, ttl_s and remaining_s"))?;
-        let Lease { lease: id, ttl_s, remaining_s } = lease;
+        let LeaseLine { lease: id, ttl_s, remaining_s } = lease;
         if !self.leases.insert(id) || id == 0 || ttl_s <= 0 {
             return Err(lines.wrong("a lease has an id of its own and a time to live"));
         }
@@ -201,7 +201,7 @@ impl Import {
         if self.granted.len() == TXN_LEASES { self.flush(lines) } else { Ok(()) }
     }
 
-    fn change(&mut self, lines: &Lines, line: &Map<String, Value>) -> Outcome<()> {
+    fn change(&mut self, lines: &LineReader, line: &Map<String, Value>) -> Outcome<()> {
         let mut change = lines.change(line)?;
         if change.lease != 0 && !self.leases.contains(&change.lease) {
             change.lease = 0;
@@ -213,14 +213,14 @@ impl Import {
         if self.waiting_bytes >= TXN_BYTES { self.flush(lines) } else { Ok(()) }
     }
 
-    fn flush(&mut self, lines: &Lines) -> Outcome<()> {
+    fn flush(&mut self, lines: &LineReader) -> Outcome<()> {
         let granted = std::mem::take(&mut self.granted);
         self.loader.small_put(SmallTree::Lease, granted).map_err(|e| lines.refused(e))?;
         let changes = self.waiting.iter().map(|loaded| {
-            let Loaded { revision, delete, key, value, create, version, lease } = loaded;
+            let OwnedChange { revision, delete, key, value, create, version, lease } = loaded;
             let modified = revision.main;
             let kv = KvRef { key, create: *create, modified, version: *version, value, lease: *lease };
-            Change { revision: *revision, delete: *delete, kv }
+            StoredChange { revision: *revision, delete: *delete, kv }
         });
         self.loader.load(changes).map_err(|e| lines.refused(e))?;
         self.waiting.clear();
@@ -230,19 +230,19 @@ impl Import {
 }
 
 /// The lines of an export, and the current line number.
-struct Lines {
+struct LineReader {
     input: BufReader<DecodeReaderBytes<Box<dyn Read>, Vec<u8>>>,
     line: u64,
     text: String,
     name: String,
 }
 
-impl Lines {
+impl LineReader {
     /// Reads the first line.
-    fn head(&mut self) -> Outcome<(Head, Option<AuthJson>)> {
+    fn head(&mut self) -> Outcome<(ExportHeader, Option<AuthJson>)> {
         let mut line = self.next()?.ok_or_else(|| self.wrong("it is empty"))?;
         let auth = line.remove("auth");
-        let head: Head = serde_json::from_value(Value::Object(line))
+        let head: ExportHeader = serde_json::from_value(Value::Object(line))
             .map_err(|e| self.wrong(&format!("an export begins with its revision: this is none ({e})")))?;
         if head.cairn_export != FORMAT {
             let (name, found) = (&self.name, head.cairn_export);
@@ -266,7 +266,7 @@ impl Lines {
                 return Ok(None);
             }
         }
-        let why = match serde_json::from_str(self.text.trim_end()) {
+        let reason = match serde_json::from_str(self.text.trim_end()) {
             Ok(Value::Object(line)) => return Ok(Some(line)),
             Ok(_) => "this is another JSON value".to_owned(),
             Err(error) if error.is_eof() && !self.text.ends_with('\n') => {
@@ -278,7 +278,7 @@ impl Lines {
             // The parser has seen only this line, so its line number would mislead.
             Err(error) => error.to_string().replace(" at line 1 column ", " at column "),
         };
-        Err(self.wrong(&format!("a line of an export is an object: {why}")))
+        Err(self.wrong(&format!("a line of an export is an object: {reason}")))
     }
 
     /// Describes what is wrong with the current line.
@@ -288,14 +288,14 @@ impl Lines {
 
     fn refused(&self, error: LoadError) -> Failure {
         match error {
-            LoadError::Refused { revision, why } => {
-                Failure::Damage(format!("{}, revision {revision}: {why}", self.name))
+            LoadError::Refused { revision, why: reason } => {
+                Failure::Damage(format!("{}, revision {revision}: {reason}", self.name))
             }
             LoadError::Engine(error) => error.into(),
         }
     }
 
-    fn change(&self, line: &Map<String, Value>) -> Outcome<Loaded> {
+    fn change(&self, line: &Map<String, Value>) -> Outcome<OwnedChange> {
         let number = |field: &str| line.get(field).and_then(Value::as_i64);
         let missing = |field: &str| self.wrong(&format!("a change has {field}"));
         let revision = line.get("revision").and_then(Value::as_str).and_then(|text| {
@@ -307,9 +307,9 @@ impl Lines {
         match line.get("change").and_then(Value::as_str) {
             Some("delete") => {
                 let value = Vec::new();
-                Ok(Loaded { revision, delete: true, key, value, create: 0, version: 0, lease: 0 })
+                Ok(OwnedChange { revision, delete: true, key, value, create: 0, version: 0, lease: 0 })
             }
-            Some("put") => Ok(Loaded {
+            Some("put") => Ok(OwnedChange {
                 revision,
                 delete: false,
                 key,

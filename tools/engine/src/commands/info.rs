@@ -10,22 +10,22 @@ use std::os::unix::fs::MetadataExt;
 
 use cairn_engine::Error;
 use cairn_engine::format::superblock::FORMAT;
-use cairn_engine::inspect::{Findings, Position, Store, look};
+use cairn_engine::inspect::{Findings, RingPosition, Store, with_store};
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
 
-use super::damage::{self, Damage};
-use super::follow::Contents;
+use super::damage::{self, DamageReport};
+use super::follow::MemberContents;
 use super::log::{self, LogReport};
 use super::{PAGE, kind};
 use crate::bytes::{grouped, percent, size};
 use crate::cli;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Column, Facts, Output, Table, left, right};
-use crate::place::Place;
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 
 #[derive(Serialize)]
-struct Report {
+struct InfoReport {
     file: String,
     format: u32,
     page_bytes: u64,
@@ -34,19 +34,19 @@ struct Report {
     file_bytes: u64,
     /// The space that the file takes on disk, without its holes.
     disk_bytes: u64,
-    checkpoint: Checkpoint,
+    checkpoint: CheckpointInfo,
     /// `None` if anything is damaged.
-    with_log: Option<Revisions>,
+    with_log: Option<RevisionInfo>,
     slots: Vec<SlotReport>,
     /// `None` if the space map is damaged.
-    space: Option<Space>,
-    trees: Vec<Tree>,
+    space: Option<SpaceInfo>,
+    trees: Vec<TreeInfo>,
     log: Option<LogReport>,
-    damage: Vec<Damage>,
+    damage: Vec<DamageReport>,
 }
 
 #[derive(Serialize)]
-struct Checkpoint {
+struct CheckpointInfo {
     seq: u64,
     applied_index: u64,
     applied_term: u64,
@@ -57,7 +57,7 @@ struct Checkpoint {
 
 /// The revisions of all acknowledged data: the checkpoint with the log applied.
 #[derive(Serialize, Clone, Copy)]
-struct Revisions {
+struct RevisionInfo {
     revision: i64,
     compact_revision: i64,
 }
@@ -71,7 +71,7 @@ struct SlotReport {
 }
 
 #[derive(Serialize)]
-struct Space {
+struct SpaceInfo {
     file_pages: u64,
     used_pages: u64,
     /// The end of the last page in use.
@@ -79,7 +79,7 @@ struct Space {
 }
 
 #[derive(Serialize)]
-struct Tree {
+struct TreeInfo {
     id: u8,
     name: &'static str,
     kind: &'static str,
@@ -92,42 +92,42 @@ struct Tree {
 const TREE_COLUMNS: &[Column] =
     &[right("ID"), left("TREE"), left("KIND"), right("HEIGHT"), right("ENTRIES"), right("BYTES")];
 
-pub fn run(args: &cli::Place, output: &mut Output) -> Outcome {
-    let place = Place::look(args)?;
-    let (mut report, mut damages) = look(&place.vfs, &place.store, SCHEMA, read)?;
-    report.file = place.store_file().display().to_string();
-    if let Some(dir) = &place.log {
-        match log::look(dir, Some(&place)) {
+pub fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
+    let paths = MemberPaths::find_readable(args)?;
+    let (mut report, mut damages) = with_store(&paths.vfs, &paths.store, SCHEMA, read)?;
+    report.file = paths.store_file().display().to_string();
+    if let Some(dir) = &paths.log {
+        match log::inspect(dir, Some(&paths)) {
             Ok(log) => report.log = Some(log),
             Err(error @ Error::Corrupt(_)) => {
-                report.damage.push(Damage::new(&error, None, SCHEMA));
+                report.damage.push(DamageReport::new(&error, None, SCHEMA));
                 damages += 1;
             }
             Err(other) => return Err(other.into()),
         }
     }
-    let metadata = fs::metadata(place.store_file());
-    let metadata = metadata.map_err(|e| crate::outcome::Failure::io("measure", &place.store_file(), &e))?;
+    let metadata = fs::metadata(paths.store_file());
+    let metadata = metadata.map_err(|e| crate::outcome::Failure::io("measure", &paths.store_file(), &e))?;
     report.disk_bytes = metadata.blocks() * 512;
     if damages == 0 {
-        report.with_log = Some(with_log(place)?);
+        report.with_log = Some(with_log(paths)?);
     }
     if output.json {
         output.json(&report)?;
     } else {
         print(&report, damages, output)?;
     }
-    Ok(Verdict::of(damages))
+    Ok(Soundness::of(damages))
 }
 
 /// Returns the revisions after the whole log is applied.
-fn with_log(place: Place) -> Outcome<Revisions> {
-    Contents::of(place, true).follow(&Cell::new(0), |stored| {
-        Ok(Revisions { revision: stored.revision(), compact_revision: stored.compact_revision() })
+fn with_log(paths: MemberPaths) -> Outcome<RevisionInfo> {
+    MemberContents::new(paths, true).follow(&Cell::new(0), |stored| {
+        Ok(RevisionInfo { revision: stored.revision(), compact_revision: stored.compact_revision() })
     })
 }
 
-fn read(store: &Store) -> Result<(Report, u64), Error> {
+fn read(store: &Store) -> Result<(InfoReport, u64), Error> {
     let mut findings = Findings::default();
     store.check_head(&mut findings);
     let used = store.used_runs()?;
@@ -138,7 +138,7 @@ fn read(store: &Store) -> Result<(Report, u64), Error> {
     let stored = InspectedStore::new(store.view())?;
     let trees = slot.roots.iter().filter_map(|(id, root)| {
         let tree = store.schema().iter().find(|tree| tree.id == *id)?;
-        Some(Tree {
+        Some(TreeInfo {
             id: *id,
             name: tree.name,
             kind: kind(tree.kind),
@@ -150,13 +150,13 @@ fn read(store: &Store) -> Result<(Report, u64), Error> {
     });
     let slots = store.ring().map(|(page, position)| {
         let (state, seq) = match position {
-            Position::Whole(slot) => ("whole", Some(slot.seq)),
-            Position::Blank => ("blank", None),
-            Position::Broken => ("broken", None),
+            RingPosition::Whole(slot) => ("whole", Some(slot.seq)),
+            RingPosition::Blank => ("blank", None),
+            RingPosition::Broken => ("broken", None),
         };
         SlotReport { page: page.get(), state, seq }
     });
-    let report = Report {
+    let report = InfoReport {
         file: store.path().display().to_string(),
         format: FORMAT,
         page_bytes: PAGE,
@@ -164,7 +164,7 @@ fn read(store: &Store) -> Result<(Report, u64), Error> {
         install: format!("{:016x}", store.superblock().install.0),
         file_bytes: store.file_pages() * PAGE,
         disk_bytes: 0,
-        checkpoint: Checkpoint {
+        checkpoint: CheckpointInfo {
             seq: slot.seq,
             applied_index: slot.meta.applied_index,
             applied_term: slot.meta.applied_term,
@@ -174,7 +174,7 @@ fn read(store: &Store) -> Result<(Report, u64), Error> {
         },
         with_log: None,
         slots: slots.collect(),
-        space: used.map(|used| Space {
+        space: used.map(|used| SpaceInfo {
             file_pages: store.file_pages(),
             used_pages: used.iter().map(|(_, n)| n).sum(),
             high_water: slot.high_water,
@@ -186,8 +186,8 @@ fn read(store: &Store) -> Result<(Report, u64), Error> {
     Ok((report, findings.count))
 }
 
-fn print(report: &Report, damages: u64, output: &mut Output) -> Outcome<()> {
-    let mut facts = Facts::default();
+fn print(report: &InfoReport, damages: u64, output: &mut Output) -> Outcome<()> {
+    let mut facts = FactList::default();
     facts.add("store", &report.file);
     facts.add("format", format!("{}, pages of {}", report.format, size(report.page_bytes)));
     facts.add("file id", format!("{}, install {}", report.uuid, report.install));
@@ -207,8 +207,8 @@ fn print(report: &Report, damages: u64, output: &mut Output) -> Outcome<()> {
     );
     let at = &report.checkpoint;
     facts.add("checkpoint", format!("{}, at index {}, term {}", at.seq, at.applied_index, at.applied_term));
-    let in_checkpoint = Revisions { revision: at.revision, compact_revision: at.compact_revision };
-    let Revisions { revision, compact_revision } = report.with_log.unwrap_or(in_checkpoint);
+    let in_checkpoint = RevisionInfo { revision: at.revision, compact_revision: at.compact_revision };
+    let RevisionInfo { revision, compact_revision } = report.with_log.unwrap_or(in_checkpoint);
     let compacted = match compact_revision {
         ..0 => "never compacted".to_owned(),
         revision => format!("compacted at {revision}"),
@@ -229,7 +229,7 @@ fn print(report: &Report, damages: u64, output: &mut Output) -> Outcome<()> {
     }
     facts.print(output)?;
     output.line("")?;
-    let mut table = Table::new(TREE_COLUMNS);
+    let mut table = StreamingTable::new(TREE_COLUMNS);
     for tree in &report.trees {
         let cells = vec![
             tree.id.to_string(),

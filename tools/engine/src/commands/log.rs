@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::wal::{Evidence, LogLook, Tail};
+use cairn_engine::wal::{Evidence, LogInspector, TailState};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::vfs;
 use crate::bytes::{grouped, size};
-use crate::output::Facts;
-use crate::place::Place;
+use crate::member_paths::MemberPaths;
+use crate::output::FactList;
 
 /// The figures of a log.
 #[derive(Serialize, Debug)]
@@ -53,58 +53,60 @@ pub struct TornAt {
 }
 
 /// Reads the log, and checks it against the store's newest checkpoint, which it reads again on every attempt.
-pub fn look(log: &Path, place: Option<&Place>) -> Result<LogReport, Error> {
-    let (looked, applied) = look_at(log, place)?;
-    Ok(report(log, &looked, applied))
+pub fn inspect(log: &Path, paths: Option<&MemberPaths>) -> Result<LogReport, Error> {
+    let (opened, applied) = inspect_log(log, paths)?;
+    Ok(report(log, &opened, applied))
 }
 
 /// Returns the whole log, and the applied index that it was checked against.
-pub fn look_at(log: &Path, place: Option<&Place>) -> Result<(LogLook, Option<u64>), Error> {
-    let vfs = place.map_or_else(vfs, |place| Arc::clone(&place.vfs));
+pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspector, Option<u64>), Error> {
+    let vfs = paths.map_or_else(vfs, |paths| Arc::clone(&paths.vfs));
     let mut applied = None;
-    let looked = LogLook::open(&*vfs, log, || {
-        let Some(place) = place else { return Ok(None) };
-        let evidence = evidence(place)?;
+    let opened = LogInspector::open(&*vfs, log, || {
+        let Some(paths) = paths else { return Ok(None) };
+        let evidence = evidence(paths)?;
         applied = Some(evidence.applied_index);
         Ok(Some(evidence))
     });
-    Ok((looked?, applied))
+    Ok((opened?, applied))
 }
 
 /// Returns what the newest checkpoint proves about the log.
-pub fn evidence(place: &Place) -> Result<Evidence, Error> {
-    let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
+pub fn evidence(paths: &MemberPaths) -> Result<Evidence, Error> {
+    let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let (meta, install) = (&store.slot().meta, store.superblock().install);
     Ok(Evidence { applied_index: meta.applied_index, applied_term: meta.applied_term, install })
 }
 
-fn report(dir: &Path, look: &LogLook, applied: Option<u64>) -> LogReport {
-    let torn_at = match &look.tail {
-        Tail::Clean => None,
-        Tail::Torn { file, offset } => Some(TornAt { file: file.display().to_string(), offset: *offset }),
+fn report(dir: &Path, view: &LogInspector, applied: Option<u64>) -> LogReport {
+    let torn_at = match &view.tail {
+        TailState::Clean => None,
+        TailState::Torn { file, offset } => {
+            Some(TornAt { file: file.display().to_string(), offset: *offset })
+        }
     };
     LogReport {
         dir: dir.display().to_string(),
-        member_id: format!("{:x}", look.member_id),
-        segments: look.segments.len() as u64,
-        file_bytes: look.segments.iter().map(|segment| segment.file_bytes).sum(),
-        used_bytes: look.segments.iter().map(|segment| segment.end).sum(),
-        other_bytes: look.others.iter().map(|(_, bytes)| bytes).sum(),
-        first_index: look.first_index,
-        last_index: look.last_index,
-        last_batch: look.last_batch,
-        term: look.hard_state.term,
-        vote: format!("{:x}", look.hard_state.vote),
-        commit: look.hard_state.commit,
-        not_in_checkpoint: applied.map(|applied| look.last_index.saturating_sub(applied)),
-        void: look.void,
+        member_id: format!("{:x}", view.member_id),
+        segments: view.segments.len() as u64,
+        file_bytes: view.segments.iter().map(|segment| segment.file_bytes).sum(),
+        used_bytes: view.segments.iter().map(|segment| segment.end).sum(),
+        other_bytes: view.others.iter().map(|(_, bytes)| bytes).sum(),
+        first_index: view.first_index,
+        last_index: view.last_index,
+        last_batch: view.last_batch,
+        term: view.hard_state.term,
+        vote: format!("{:x}", view.hard_state.vote),
+        commit: view.hard_state.commit,
+        not_in_checkpoint: applied.map(|applied| view.last_index.saturating_sub(applied)),
+        void: view.void,
         tail: if torn_at.is_some() { "torn" } else { "clean" },
         torn_at,
     }
 }
 
 impl LogReport {
-    pub fn facts(&self, facts: &mut Facts) {
+    pub fn facts(&self, facts: &mut FactList) {
         facts.add("log", &self.dir);
         facts.add("  member", &self.member_id);
         let used = format!("{}, {} used", size(self.file_bytes), size(self.used_bytes));

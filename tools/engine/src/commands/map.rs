@@ -9,20 +9,20 @@ use std::fs;
 use std::path::Path;
 
 use cairn_engine::Error;
-use cairn_engine::inspect::{Findings, Store, look};
+use cairn_engine::inspect::{Findings, Store, with_store};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::{PAGE, damage, pages, picture};
 use crate::bytes::{grouped, percent, size};
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Column, Output, Paint, Table, left, right};
-use crate::place::Place;
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{Column, Output, StreamingTable, TextStyle, left, right};
 
 /// The state of a run of pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum PageState {
     /// Superblocks, slots, space maps.
     System,
     /// Used by the tree at this place of the schema.
@@ -32,49 +32,49 @@ pub enum State {
     Free,
 }
 
-impl State {
+impl PageState {
     pub fn word(self) -> &'static str {
         match self {
-            State::System => "system",
-            State::Live(_) => "live",
-            State::Pending => "pending",
-            State::Free => "free",
+            PageState::System => "system",
+            PageState::Live(_) => "live",
+            PageState::Pending => "pending",
+            PageState::Free => "free",
         }
     }
 
     pub fn tree(self) -> Option<&'static str> {
         match self {
-            State::Live(place) => Some(SCHEMA[place].name),
+            PageState::Live(paths) => Some(SCHEMA[paths].name),
             _ => None,
         }
     }
 
     /// Returns every possible state, in the order of the legend.
-    pub fn all() -> impl Iterator<Item = State> {
-        let trees = (0..SCHEMA.len()).map(State::Live);
-        [State::System].into_iter().chain(trees).chain([State::Pending, State::Free])
+    pub fn all() -> impl Iterator<Item = PageState> {
+        let trees = (0..SCHEMA.len()).map(PageState::Live);
+        [PageState::System].into_iter().chain(trees).chain([PageState::Pending, PageState::Free])
     }
 }
 
 /// Consecutive pages with the same state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Run {
+pub struct PageRun {
     pub page: u64,
     pub pages: u64,
-    pub state: State,
+    pub state: PageState,
 }
 
 #[derive(Serialize)]
-struct Report {
+struct MapReport {
     file: String,
     checkpoint: u64,
     file_pages: u64,
-    sums: Vec<Sum>,
+    sums: Vec<StateTotal>,
     runs: Vec<RunReport>,
 }
 
 #[derive(Serialize)]
-struct Sum {
+struct StateTotal {
     state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     tree: Option<&'static str>,
@@ -95,25 +95,25 @@ pub struct FileMap {
     pub file: String,
     pub checkpoint: u64,
     pub file_pages: u64,
-    pub runs: Vec<Run>,
+    pub runs: Vec<PageRun>,
 }
 
 const LEGEND_COLUMNS: &[Column] = &[left(""), right("PAGES"), right("SIZE"), right("SHARE"), left("WHAT")];
 
-pub fn run(args: &cli::Map, output: &mut Output) -> Outcome {
-    let place = Place::look_at_store(&args.store)?;
-    let (map, findings) = look(&place.vfs, &place.store, SCHEMA, |store| {
+pub fn run(args: &cli::MapArgs, output: &mut Output) -> Outcome {
+    let paths = MemberPaths::find_readable_store(&args.store)?;
+    let (map, findings) = with_store(&paths.vfs, &paths.store, SCHEMA, |store| {
         let mut findings = Findings::default();
         Ok((FileMap::read(store, &mut findings)?, findings))
     })?;
     match &args.svg {
         Some(path) if path == Path::new("-") => output.raw(picture::svg(&map).as_bytes())?,
-        Some(path) => write_picture(path, &place.store, &picture::svg(&map))?,
+        Some(path) => write_picture(path, &paths.store, &picture::svg(&map))?,
         None if output.json => output.json(&map.report())?,
         None => draw(&map, args, output)?,
     }
-    damage::tell(&findings);
-    Ok(Verdict::of(findings.count))
+    damage::print_to_stderr(&findings);
+    Ok(Soundness::of(findings.count))
 }
 
 /// Writes the picture. Refuses a path in the directory that the command only reads.
@@ -127,7 +127,7 @@ fn write_picture(path: &Path, dir: &Path, svg: &str) -> Outcome<()> {
     fs::write(path, svg).map_err(|e| Failure::io("write", path, &e))
 }
 
-fn draw(map: &FileMap, args: &cli::Map, output: &mut Output) -> Outcome<()> {
+fn draw(map: &FileMap, args: &cli::MapArgs, output: &mut Output) -> Outcome<()> {
     let width = u64::from(args.width);
     let (cells, pages_a_cell) = picture::cells(map, width, picture::TERMINAL_LINES);
     for line in cells.chunks(width as usize) {
@@ -135,7 +135,7 @@ fn draw(map: &FileMap, args: &cli::Map, output: &mut Output) -> Outcome<()> {
         output.line(&line)?;
     }
     output.line("")?;
-    let mut table = Table::new(LEGEND_COLUMNS);
+    let mut table = StreamingTable::new(LEGEND_COLUMNS);
     for (state, pages) in map.sums() {
         let cells = vec![
             picture::glyph(state).to_string(),
@@ -157,17 +157,17 @@ fn draw(map: &FileMap, args: &cli::Map, output: &mut Output) -> Outcome<()> {
     ))
 }
 
-fn painted(state: State, output: &Output) -> String {
-    output.paint(Paint::Palette(picture::palette(state)), &picture::glyph(state).to_string())
+fn painted(state: PageState, output: &Output) -> String {
+    output.paint(TextStyle::Palette(picture::palette(state)), &picture::glyph(state).to_string())
 }
 
 impl FileMap {
     fn read(store: &Store, findings: &mut Findings) -> Result<FileMap, Error> {
         let extents = pages::extents(store, None, findings)?;
-        let place = |name: &str| SCHEMA.iter().position(|tree| tree.name == name).unwrap_or(0);
-        let live = extents.iter().map(|row| (row.page, row.pages, State::Live(place(row.tree))));
-        let system = store.system_runs().into_iter().map(|(page, n)| (page, n, State::System));
-        let mut known: Vec<(u64, u64, State)> = live.chain(system).collect();
+        let tree_index = |name: &str| SCHEMA.iter().position(|tree| tree.name == name).unwrap_or(0);
+        let live = extents.iter().map(|row| (row.page, row.pages, PageState::Live(tree_index(row.tree))));
+        let system = store.system_runs().into_iter().map(|(page, n)| (page, n, PageState::System));
+        let mut known: Vec<(u64, u64, PageState)> = live.chain(system).collect();
         known.sort_unstable_by_key(|(page, ..)| *page);
         let mut before: Vec<(u64, u64)> = Vec::new();
         for seq in store.seqs_before() {
@@ -185,23 +185,25 @@ impl FileMap {
     }
 
     /// Returns how many pages have each state, without empty ones.
-    pub fn sums(&self) -> Vec<(State, u64)> {
+    pub fn sums(&self) -> Vec<(PageState, u64)> {
         let pages =
-            |state: State| self.runs.iter().filter(move |run| run.state == state).map(|run| run.pages);
-        State::all().map(|state| (state, pages(state).sum())).filter(|(_, pages)| *pages > 0).collect()
+            |state: PageState| self.runs.iter().filter(move |run| run.state == state).map(|run| run.pages);
+        PageState::all().map(|state| (state, pages(state).sum())).filter(|(_, pages)| *pages > 0).collect()
     }
 
-    fn report(&self) -> Report {
+    fn report(&self) -> MapReport {
         let runs = self.runs.iter().map(|run| {
-            let Run { page, pages, state } = *run;
+            let PageRun { page, pages, state } = *run;
             RunReport { page, pages, state: state.word(), tree: state.tree() }
         });
         let sums = self.sums().into_iter();
-        Report {
+        MapReport {
             file: self.file.clone(),
             checkpoint: self.checkpoint,
             file_pages: self.file_pages,
-            sums: sums.map(|(state, pages)| Sum { state: state.word(), tree: state.tree(), pages }).collect(),
+            sums: sums
+                .map(|(state, pages)| StateTotal { state: state.word(), tree: state.tree(), pages })
+                .collect(),
             runs: runs.collect(),
         }
     }
@@ -209,18 +211,18 @@ impl FileMap {
 
 /// Returns the whole file as runs. `known` holds the pages with a certain state, `before` those that the older
 /// checkpoints use. Both are in order, and `before` may overlap anything.
-fn runs(file_pages: u64, known: &[(u64, u64, State)], before: &[(u64, u64)]) -> Vec<Run> {
+fn runs(file_pages: u64, known: &[(u64, u64, PageState)], before: &[(u64, u64)]) -> Vec<PageRun> {
     let mut runs = Vec::new();
     let mut before = before.iter().copied().peekable();
     let mut at = 0;
-    for (page, n, state) in known.iter().copied().chain([(file_pages, 0, State::Free)]) {
+    for (page, n, state) in known.iter().copied().chain([(file_pages, 0, PageState::Free)]) {
         let start = page.clamp(at, file_pages);
         while at < start {
             while before.next_if(|(start, n)| start + n <= at).is_some() {}
             let (end, state) = match before.peek() {
-                Some((older, n)) if *older <= at => (older + n, State::Pending),
-                Some((older, _)) => (*older, State::Free),
-                None => (start, State::Free),
+                Some((older, n)) if *older <= at => (older + n, PageState::Pending),
+                Some((older, _)) => (*older, PageState::Free),
+                None => (start, PageState::Free),
             };
             push(&mut runs, at, end.min(start), state);
             at = end.min(start);
@@ -232,11 +234,11 @@ fn runs(file_pages: u64, known: &[(u64, u64, State)], before: &[(u64, u64)]) -> 
     runs
 }
 
-fn push(runs: &mut Vec<Run>, page: u64, end: u64, state: State) {
+fn push(runs: &mut Vec<PageRun>, page: u64, end: u64, state: PageState) {
     match runs.last_mut() {
         _ if page == end => {}
         Some(last) if last.state == state => last.pages += end - page,
-        _ => runs.push(Run { page, pages: end - page, state }),
+        _ => runs.push(PageRun { page, pages: end - page, state }),
     }
 }
 
@@ -247,10 +249,10 @@ mod tests {
     #[test]
     fn every_page_is_one_thing() {
         let known = [
-            (0, 16, State::System),
-            (20, 4, State::Live(0)),
-            (24, 2, State::Live(2)),
-            (40, 1, State::Live(0)),
+            (0, 16, PageState::System),
+            (20, 4, PageState::Live(0)),
+            (24, 2, PageState::Live(2)),
+            (40, 1, PageState::Live(0)),
         ];
         let before = [(18, 8), (30, 5), (33, 4)];
         let found: Vec<_> =
@@ -258,18 +260,18 @@ mod tests {
         assert_eq!(
             found,
             [
-                (0, 16, State::System),
-                (16, 2, State::Free),
-                (18, 2, State::Pending),
-                (20, 4, State::Live(0)),
-                (24, 2, State::Live(2)),
-                (26, 4, State::Free),
-                (30, 7, State::Pending),
-                (37, 3, State::Free),
-                (40, 1, State::Live(0)),
-                (41, 9, State::Free),
+                (0, 16, PageState::System),
+                (16, 2, PageState::Free),
+                (18, 2, PageState::Pending),
+                (20, 4, PageState::Live(0)),
+                (24, 2, PageState::Live(2)),
+                (26, 4, PageState::Free),
+                (30, 7, PageState::Pending),
+                (37, 3, PageState::Free),
+                (40, 1, PageState::Live(0)),
+                (41, 9, PageState::Free),
             ]
         );
-        assert_eq!(runs(4, &[], &[]), [Run { page: 0, pages: 4, state: State::Free }]);
+        assert_eq!(runs(4, &[], &[]), [PageRun { page: 0, pages: 4, state: PageState::Free }]);
     }
 }

@@ -60,7 +60,7 @@ struct CheckpointReport {
 
 impl CheckpointReport {
     fn of(store: &Store) -> Outcome<CheckpointReport> {
-        let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;
+        let stored = InspectedStore::new(store.view()).map_err(|error| store.classify_error(error))?;
         let slot = store.slot();
         Ok(CheckpointReport {
             seq: slot.seq,
@@ -74,8 +74,8 @@ impl CheckpointReport {
 
 /// Returns the ids of the members that the store lists.
 fn members_of(store: &Store) -> Outcome<Vec<u64>> {
-    let stored = InspectedStore::new(store.view()).map_err(|error| store.judge(error))?;
-    let members = stored.small_scan(SmallTree::Member).map_err(|error| store.judge(error))?;
+    let stored = InspectedStore::new(store.view()).map_err(|error| store.classify_error(error))?;
+    let members = stored.small_scan(SmallTree::Member).map_err(|error| store.classify_error(error))?;
     // The store keeps the ids of removed members, with this mark as the value.
     let members = members.into_iter().filter(|(_, value)| &value[..] != REMOVED);
     Ok(members.filter_map(|(key, _)| Some(u64::from_be_bytes(*key.first_chunk()?))).collect())
@@ -110,7 +110,7 @@ fn extent_kind(kind: ExtentKind) -> &'static str {
 }
 
 /// Finds a tree by its name.
-fn tree_named(name: &str) -> Outcome<&'static TreeDef> {
+fn find_tree(name: &str) -> Outcome<&'static TreeDef> {
     SCHEMA.iter().find(|tree| tree.name == name).ok_or_else(|| {
         let names: Vec<&str> = SCHEMA.iter().map(|tree| tree.name).collect();
         Failure::Usage(format!("there is no tree {name:?}; there are {}", names.join(", ")))

@@ -6,31 +6,31 @@
 //!           use.
 //! Never     follows a pointer.
 
-use cairn_engine::format::Fault;
+use cairn_engine::format::DecodeError;
 use cairn_engine::format::blob::Segment;
-use cairn_engine::format::header::{Header, Kind};
-use cairn_engine::format::node::{Layout, ValueCell};
-use cairn_engine::format::slot::Slot;
-use cairn_engine::inspect::{ExtentLook, Position, Role, Store, look};
+use cairn_engine::format::header::{HeaderKind, PageHeader};
+use cairn_engine::format::node::{NodeLayout, ValueCell};
+use cairn_engine::format::slot::CommitSlot;
+use cairn_engine::inspect::{ExtentInfo, PageRole, RingPosition, Store, with_store};
 use cairn_engine::page::PageId;
 use cairn_engine::{Error, TreeKind};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::PAGE;
-use super::damage::Key;
+use super::damage::TreeKey;
 use crate::bytes::{counted, percent};
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Column, Facts, Output, Paint, Table, left, right};
-use crate::place::Place;
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
 
 const LEAF_COLUMNS: &[Column] = &[right("ENTRY"), right("BYTES"), left("VALUE"), left("KEY")];
 const BRANCH_COLUMNS: &[Column] =
     &[right("CHILD"), right("PAGE"), right("PAGES"), right("BIRTH"), right("WEIGHT"), left("FROM KEY")];
 
 #[derive(Serialize)]
-struct Report {
+struct PageReport {
     file: String,
     page: u64,
     offset: u64,
@@ -73,7 +73,7 @@ struct ExtentReport {
 
 #[derive(Serialize)]
 struct EntryReport {
-    key: Key,
+    key: TreeKey,
     /// The page of the blob with the rest of the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_blob: Option<u64>,
@@ -86,64 +86,64 @@ struct EntryReport {
 #[derive(Serialize)]
 struct ChildReport {
     /// The first key of this child. The first child has none: it holds all keys below the second child's.
-    from: Option<Key>,
+    from: Option<TreeKey>,
     page: u64,
     pages: u16,
     birth: u64,
     weight: u64,
 }
 
-pub fn run(args: &cli::Page, output: &mut Output) -> Outcome {
-    let place = Place::look_at_store(&args.store)?;
+pub fn run(args: &cli::PageArgs, output: &mut Output) -> Outcome {
+    let paths = MemberPaths::find_readable_store(&args.store)?;
     let page = PageId::checked(args.number);
-    let report = look(&place.vfs, &place.store, SCHEMA, |store| match page {
+    let report = with_store(&paths.vfs, &paths.store, SCHEMA, |store| match page {
         Some(page) if args.hex => Ok(if page.get() < store.file_pages() {
-            Seen::Bytes(store.bytes(page, 1)?)
+            PageContent::Bytes(store.bytes(page, 1)?)
         } else {
             beyond(store)
         }),
         Some(page) => Ok(match store.role(page)? {
-            Some(role) => Seen::Report(Box::new(report(store, page, &role)?)),
+            Some(role) => PageContent::PageReport(Box::new(report(store, page, &role)?)),
             None => beyond(store),
         }),
         None => Ok(beyond(store)),
     })?;
     match report {
-        Seen::Beyond { file, pages } => {
+        PageContent::Beyond { file, pages } => {
             let last = counted(pages, "page");
             Err(Failure::Unable(format!("{file} has no page {}: it has {last}", args.number)))
         }
-        Seen::Bytes(bytes) => {
+        PageContent::Bytes(bytes) => {
             hex(&bytes, output)?;
-            Ok(Verdict::Sound)
+            Ok(Soundness::Sound)
         }
-        Seen::Report(report) => {
+        PageContent::PageReport(report) => {
             if output.json {
                 output.json(&report)?;
             } else {
                 print(&report, output)?;
             }
             let damaged = report.fault.is_some() && report.in_use != Some(false);
-            Ok(Verdict::of(damaged.into()))
+            Ok(Soundness::of(damaged.into()))
         }
     }
 }
 
-enum Seen {
+enum PageContent {
     Beyond { file: String, pages: u64 },
     Bytes(Vec<u8>),
-    Report(Box<Report>),
+    PageReport(Box<PageReport>),
 }
 
-fn beyond(store: &Store) -> Seen {
-    Seen::Beyond { file: store.path().display().to_string(), pages: store.file_pages() }
+fn beyond(store: &Store) -> PageContent {
+    PageContent::Beyond { file: store.path().display().to_string(), pages: store.file_pages() }
 }
 
-fn report(store: &Store, page: PageId, role: &Role) -> Result<Report, Error> {
+fn report(store: &Store, page: PageId, role: &PageRole) -> Result<PageReport, Error> {
     let n = page.get();
     let used = store.used_runs()?;
     let in_use = used.map(|runs| runs.iter().any(|(start, len)| (*start..start + len).contains(&n)));
-    let mut report = Report {
+    let mut report = PageReport {
         file: store.path().display().to_string(),
         page: n,
         offset: page.byte_offset(),
@@ -156,42 +156,42 @@ fn report(store: &Store, page: PageId, role: &Role) -> Result<Report, Error> {
         fault: None,
     };
     match role {
-        Role::Superblock => {
+        PageRole::Superblock => {
             report.role = "superblock";
             let broken = store.broken_twin() == Some(page);
             report.fault = broken.then(|| "it is not whole; the next start heals it".to_owned());
         }
-        Role::Slot => {
+        PageRole::Slot => {
             report.role = "commit slot";
             match store.ring().find(|(at, _)| *at == page).map(|(_, position)| position) {
-                Some(Position::Whole(Slot { seq, .. })) => report.checkpoint = Some(*seq),
-                Some(Position::Broken) => report.fault = Some("it is not whole".to_owned()),
-                Some(Position::Blank) | None => {}
+                Some(RingPosition::Whole(CommitSlot { seq, .. })) => report.checkpoint = Some(*seq),
+                Some(RingPosition::Broken) => report.fault = Some("it is not whole".to_owned()),
+                Some(RingPosition::Blank) | None => {}
             }
         }
-        Role::SpaceMap { region, version } => {
+        PageRole::SpaceMap { region, version } => {
             report.role = "space map";
             report.region = Some(*region);
             report.checkpoint = version.map(|(seq, _)| seq);
             report.used_pages = version.map(|(_, used)| used);
         }
-        Role::Reserved => report.role = "reserved",
-        Role::Unknown => {
+        PageRole::Reserved => report.role = "reserved",
+        PageRole::Unknown => {
             report.role = "nothing that can be read";
             report.in_use = in_use;
             report.fault = (in_use == Some(true)).then(|| "it is in use, and part of no extent".to_owned());
         }
-        Role::Extent(extent) => {
+        PageRole::Extent(extent) => {
             report.in_use = in_use;
             report.role = match extent.header.kind {
-                Kind::Leaf => "leaf",
-                Kind::Branch => "branch",
-                Kind::Blob => "blob",
+                HeaderKind::Leaf => "leaf",
+                HeaderKind::Branch => "branch",
+                HeaderKind::Blob => "blob",
             };
             let (content, fault) = content(extent);
             let fault = extent.fault.or(fault);
             report.fault = fault.map(|fault| {
-                let Fault { what, at, expected, found } = fault;
+                let DecodeError { what, at, expected, found } = fault;
                 format!("{what}, at byte {at} of the extent, expected {expected}, found {found}")
             });
             report.extent = Some(content);
@@ -201,8 +201,8 @@ fn report(store: &Store, page: PageId, role: &Role) -> Result<Report, Error> {
 }
 
 /// Reads the content of an extent, as far as possible.
-fn content(extent: &ExtentLook) -> (ExtentReport, Option<Fault>) {
-    let Header { tree, level, npages, birth, used, page, .. } = extent.header;
+fn content(extent: &ExtentInfo) -> (ExtentReport, Option<DecodeError>) {
+    let PageHeader { tree, level, npages, birth, used, page, .. } = extent.header;
     let known = SCHEMA.iter().find(|def| def.id == tree);
     let mut report = ExtentReport {
         tree: known.map_or_else(|| tree.to_string(), |def| def.name.to_owned()),
@@ -218,21 +218,21 @@ fn content(extent: &ExtentLook) -> (ExtentReport, Option<Fault>) {
     };
     let kind = known.map_or(TreeKind::Ordered, |def| def.kind);
     let read = match extent.header.kind {
-        Kind::Leaf | Kind::Branch => node(extent, kind, &mut report),
-        Kind::Blob => blob(extent, &mut report),
+        HeaderKind::Leaf | HeaderKind::Branch => node(extent, kind, &mut report),
+        HeaderKind::Blob => blob(extent, &mut report),
     };
     (report, read.err())
 }
 
-fn node(extent: &ExtentLook, kind: TreeKind, report: &mut ExtentReport) -> Result<(), Fault> {
+fn node(extent: &ExtentInfo, kind: TreeKind, report: &mut ExtentReport) -> Result<(), DecodeError> {
     let bytes = &extent.bytes[..];
-    let mut layout = Layout::open(&extent.header)?;
+    let mut layout = NodeLayout::open(&extent.header)?;
     layout.close(bytes)?;
     let prefix = layout.prefix(bytes)?;
     for index in 0..layout.count() {
         let cell = layout.key(bytes, index)?;
-        let key = Key::of(kind, &[prefix, cell.suffix].concat());
-        if extent.header.kind == Kind::Branch {
+        let key = TreeKey::of(kind, &[prefix, cell.suffix].concat());
+        if extent.header.kind == HeaderKind::Branch {
             let child = layout.child(bytes, index)?;
             report.children.push(ChildReport {
                 from: (index > 0).then_some(key),
@@ -253,7 +253,7 @@ fn node(extent: &ExtentLook, kind: TreeKind, report: &mut ExtentReport) -> Resul
     Ok(())
 }
 
-fn blob(extent: &ExtentLook, report: &mut ExtentReport) -> Result<(), Fault> {
+fn blob(extent: &ExtentInfo, report: &mut ExtentReport) -> Result<(), DecodeError> {
     let len = Segment::stated_len(&extent.header, &extent.bytes)?;
     let segment = Segment::decode(&extent.header, &extent.bytes, len)?;
     report.blob_bytes = Some(segment.bytes.len() as u64);
@@ -261,8 +261,8 @@ fn blob(extent: &ExtentLook, report: &mut ExtentReport) -> Result<(), Fault> {
     Ok(())
 }
 
-fn print(report: &Report, output: &mut Output) -> Outcome<()> {
-    let mut facts = Facts::default();
+fn print(report: &PageReport, output: &mut Output) -> Outcome<()> {
+    let mut facts = FactList::default();
     facts.add("page", format!("{} of {}, at offset {}", report.page, report.file, report.offset));
     facts.add("role", report.role);
     if let Some(region) = report.region {
@@ -284,9 +284,9 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
             "extent",
             format!("pages {} to {last}, written by checkpoint {}", extent.first_page, extent.birth),
         );
-        let room = u64::from(extent.pages) * PAGE;
-        let fill = percent(extent.used_bytes.into(), room);
-        facts.add("fill", format!("{} of {room} bytes, {fill}", extent.used_bytes));
+        let capacity_bytes = u64::from(extent.pages) * PAGE;
+        let fill = percent(extent.used_bytes.into(), capacity_bytes);
+        facts.add("fill", format!("{} of {capacity_bytes} bytes, {fill}", extent.used_bytes));
         if let Some(bytes) = extent.blob_bytes {
             let next =
                 extent.next_page.map_or("ends here".to_owned(), |page| format!("goes on at page {page}"));
@@ -294,7 +294,7 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
         }
     }
     if let Some(fault) = &report.fault {
-        facts.add("fault", output.paint(Paint::Bad, fault));
+        facts.add("fault", output.paint(TextStyle::Bad, fault));
     } else if report.extent.is_some() {
         facts.add("checksums", "right");
     }
@@ -302,10 +302,10 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
     let Some(extent) = &report.extent else { return Ok(()) };
     if !extent.entries.is_empty() {
         output.line("")?;
-        let mut table = Table::new(LEAF_COLUMNS);
+        let mut table = StreamingTable::new(LEAF_COLUMNS);
         for (at, entry) in extent.entries.iter().enumerate() {
             let value = entry.value_blob.map_or("here".to_owned(), |page| format!("page {page}"));
-            let mut key = entry.key.shown();
+            let mut key = entry.key.describe();
             if let Some(page) = entry.key_blob {
                 key += &format!(" and on at page {page}");
             }
@@ -315,7 +315,7 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
     }
     if !extent.children.is_empty() {
         output.line("")?;
-        let mut table = Table::new(BRANCH_COLUMNS);
+        let mut table = StreamingTable::new(BRANCH_COLUMNS);
         for (at, child) in extent.children.iter().enumerate() {
             let cells = vec![
                 at.to_string(),
@@ -323,7 +323,7 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
                 child.pages.to_string(),
                 child.birth.to_string(),
                 child.weight.to_string(),
-                child.from.as_ref().map_or("the start".to_owned(), Key::shown),
+                child.from.as_ref().map_or("the start".to_owned(), TreeKey::describe),
             ];
             table.row(output, cells)?;
         }

@@ -5,18 +5,18 @@
 //! Never     shows the content of a page: `page` does.
 
 use cairn_engine::Error;
-use cairn_engine::inspect::{Findings, Store, look};
+use cairn_engine::inspect::{Findings, Store, with_store};
 use cairn_engine::tree::Extent;
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
-use super::{PAGE, damage, extent_kind, tree_named};
+use super::{PAGE, damage, extent_kind, find_tree};
 use crate::bytes::percent;
 use crate::cli;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Column, Output, Table, left, right};
-use crate::place::Place;
-use crate::progress::{Progress, Unit};
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{Column, Output, StreamingTable, left, right};
+use crate::progress::{Progress, ProgressUnit};
 
 const COLUMNS: &[Column] = &[
     right("PAGE"),
@@ -32,7 +32,7 @@ const COLUMNS: &[Column] = &[
 
 /// An extent, and the tree that uses it.
 #[derive(Serialize, Clone, Copy)]
-pub struct Row {
+pub struct ExtentRow {
     pub page: u64,
     pub pages: u64,
     pub tree: &'static str,
@@ -43,9 +43,9 @@ pub struct Row {
     used_bytes: u32,
 }
 
-impl Row {
-    fn new(tree: &'static str, extent: &Extent) -> Row {
-        Row {
+impl ExtentRow {
+    fn new(tree: &'static str, extent: &Extent) -> ExtentRow {
+        ExtentRow {
             page: extent.page.get(),
             pages: extent.npages.into(),
             tree,
@@ -58,15 +58,15 @@ impl Row {
     }
 }
 
-pub fn run(args: &cli::Pages, output: &mut Output) -> Outcome {
-    let place = Place::look_at_store(&args.store)?;
-    let only = args.tree.as_deref().map(tree_named).transpose()?;
-    let (rows, findings) = look(&place.vfs, &place.store, SCHEMA, |store| {
+pub fn run(args: &cli::PagesArgs, output: &mut Output) -> Outcome {
+    let paths = MemberPaths::find_readable_store(&args.store)?;
+    let only = args.tree.as_deref().map(find_tree).transpose()?;
+    let (rows, findings) = with_store(&paths.vfs, &paths.store, SCHEMA, |store| {
         let mut findings = Findings::default();
         let rows = extents(store, only.map(|tree| tree.name), &mut findings)?;
         Ok((rows, findings))
     })?;
-    let mut table = Table::new(COLUMNS);
+    let mut table = StreamingTable::new(COLUMNS);
     for row in &rows {
         if output.json {
             output.json(row)?;
@@ -88,19 +88,19 @@ pub fn run(args: &cli::Pages, output: &mut Output) -> Outcome {
     if !output.json {
         table.end(output)?;
     }
-    damage::tell(&findings);
-    Ok(Verdict::of(findings.count))
+    damage::print_to_stderr(&findings);
+    Ok(Soundness::of(findings.count))
 }
 
 /// Returns all extents of one tree or of all, in the order of the file.
-pub fn extents(store: &Store, only: Option<&str>, findings: &mut Findings) -> Result<Vec<Row>, Error> {
+pub fn extents(store: &Store, only: Option<&str>, findings: &mut Findings) -> Result<Vec<ExtentRow>, Error> {
     let total: u64 = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());
-    let mut progress = Progress::new("walking the trees", Unit::Bytes, total * PAGE);
+    let mut progress = Progress::new("walking the trees", ProgressUnit::Bytes, total * PAGE);
     let mut rows = Vec::new();
     for tree in store.schema().iter().filter(|tree| only.is_none_or(|only| tree.name == only)) {
         store.check_tree(tree, findings, &mut |extent| {
             progress.tick(u64::from(extent.npages) * PAGE);
-            rows.push(Row::new(tree.name, extent));
+            rows.push(ExtentRow::new(tree.name, extent));
             Ok(())
         })?;
     }

@@ -5,19 +5,19 @@
 //! Never     reads a store.
 
 use bytes::Bytes;
-use cairn_mvcc::{Change, KeyRange, KvRef, RangeEnd};
+use cairn_mvcc::{KeyRange, KvRef, RangeEnd, StoredChange};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::bytes::{escaped, put, unescaped};
-use crate::cli::{Levels, Typed};
+use crate::cli::{GroupingArgs, KeySyntax};
 use crate::outcome::{Failure, Outcome};
 
 /// How many characters of a value a table shows.
-const VALUE_SHOWN: usize = 60;
+const VALUE_CHARS_MAX: usize = 60;
 
 /// Returns the bytes of a key on the command line.
-pub fn typed(text: &str, how: &Typed) -> Outcome<Vec<u8>> {
+pub fn typed(text: &str, how: &KeySyntax) -> Outcome<Vec<u8>> {
     if how.escaped { unescaped(text).map_err(Failure::Usage) } else { Ok(text.as_bytes().to_vec()) }
 }
 
@@ -40,7 +40,7 @@ pub fn after(key: &[u8]) -> Vec<u8> {
     [key, b"\0"].concat()
 }
 
-impl Levels {
+impl GroupingArgs {
     /// Returns where each prefix of `key` ends, the shortest first. Delimiters at the start of the key belong to the
     /// first level.
     pub fn ends(&self, key: &[u8]) -> Vec<usize> {
@@ -64,16 +64,16 @@ impl Levels {
 }
 
 /// Shortens a value to one line for a table.
-pub fn value_shown(value: &[u8]) -> String {
-    let shown = escaped(&value[..value.len().min(4 * VALUE_SHOWN)]);
-    if shown.chars().count() <= VALUE_SHOWN && value.len() <= 4 * VALUE_SHOWN {
-        return shown;
+pub fn format_value(value: &[u8]) -> String {
+    let text = escaped(&value[..value.len().min(4 * VALUE_CHARS_MAX)]);
+    if text.chars().count() <= VALUE_CHARS_MAX && value.len() <= 4 * VALUE_CHARS_MAX {
+        return text;
     }
-    shown.chars().take(VALUE_SHOWN - 1).chain(['…']).collect()
+    text.chars().take(VALUE_CHARS_MAX - 1).chain(['…']).collect()
 }
 
 /// Prints a lease as etcd's tools do, or nothing if the lease is 0.
-pub fn lease_shown(lease: i64) -> String {
+pub fn format_lease(lease: i64) -> String {
     if lease == 0 { String::new() } else { format!("{lease:x}") }
 }
 
@@ -103,7 +103,7 @@ impl Serialize for PairJson<'_> {
 
 /// A change as JSON.
 pub struct ChangeJson<'c> {
-    pub change: Change<'c>,
+    pub change: StoredChange<'c>,
     pub value: bool,
 }
 
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn levels_end_behind_their_delimiter() {
         let ends = |key: &str, depth| {
-            let levels = Levels { delimiter: '/', depth };
+            let levels = GroupingArgs { delimiter: '/', depth };
             levels.ends(key.as_bytes()).into_iter().map(|end| key[..end].to_owned()).collect::<Vec<_>>()
         };
         assert_eq!(ends("/registry/pods/a/b", 2), ["/registry/", "/registry/pods/"]);
@@ -153,9 +153,9 @@ mod tests {
 
     #[test]
     fn long_values_are_cut() {
-        assert_eq!(value_shown(b"short\n"), "short\\x0a");
-        let long = value_shown(&[b'x'; 1000]);
+        assert_eq!(format_value(b"short\n"), "short\\x0a");
+        let long = format_value(&[b'x'; 1000]);
         assert_eq!((long.chars().count(), long.ends_with('…')), (60, true));
-        assert_eq!(value_shown(&[0xff; 16]).chars().count(), 60);
+        assert_eq!(format_value(&[0xff; 16]).chars().count(), 60);
     }
 }

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use cairn_mvcc::SCHEMA;
 
 use super::PAGE;
-use super::map::{FileMap, State};
+use super::map::{FileMap, PageState};
 use crate::bytes::{percent, size};
 
 /// A picture on a terminal has at most this many lines.
@@ -33,26 +33,26 @@ const TREE_COLOURS: [(u8, &str); 9] = [
     (44, "#17becf"),
 ];
 
-fn colours(state: State) -> (u8, &'static str) {
+fn colours(state: PageState) -> (u8, &'static str) {
     match state {
-        State::System => (240, "#444444"),
-        State::Live(place) => TREE_COLOURS[place % TREE_COLOURS.len()],
-        State::Pending => (250, "#b5b5b5"),
-        State::Free => (254, "#eeeeee"),
+        PageState::System => (240, "#444444"),
+        PageState::Live(paths) => TREE_COLOURS[paths % TREE_COLOURS.len()],
+        PageState::Pending => (250, "#b5b5b5"),
+        PageState::Free => (254, "#eeeeee"),
     }
 }
 
-pub fn palette(state: State) -> u8 {
+pub fn palette(state: PageState) -> u8 {
     colours(state).0
 }
 
 /// Returns the letter of a state. A tree gets the first letter of its name that no earlier tree has.
-pub fn glyph(state: State) -> char {
+pub fn glyph(state: PageState) -> char {
     match state {
-        State::System => '#',
-        State::Pending => '~',
-        State::Free => '.',
-        State::Live(place) => letters()[place],
+        PageState::System => '#',
+        PageState::Pending => '~',
+        PageState::Free => '.',
+        PageState::Live(paths) => letters()[paths],
     }
 }
 
@@ -66,14 +66,14 @@ fn letters() -> Vec<char> {
 }
 
 /// Returns the file as cells, row by row, at most `lines` rows of `width`, and the number of pages in a cell.
-pub fn cells(map: &FileMap, width: u64, lines: u64) -> (Vec<State>, u64) {
+pub fn cells(map: &FileMap, width: u64, lines: u64) -> (Vec<PageState>, u64) {
     let pages_a_cell = map.file_pages.div_ceil(width * lines).max(1);
     let count = map.file_pages.div_ceil(pages_a_cell);
     let mut cells = Vec::new();
     let mut runs = map.runs.iter().peekable();
     for cell in 0..count {
         let (from, to) = (cell * pages_a_cell, ((cell + 1) * pages_a_cell).min(map.file_pages));
-        let mut most: Vec<(u64, State)> = Vec::new();
+        let mut most: Vec<(u64, PageState)> = Vec::new();
         while let Some(run) = runs.peek() {
             let end = run.page + run.pages;
             let pages = end.min(to) - run.page.max(from);
@@ -88,7 +88,7 @@ pub fn cells(map: &FileMap, width: u64, lines: u64) -> (Vec<State>, u64) {
         }
         // On a tie the first state wins, so that the same file always gives the same picture.
         let best = most.iter().rev().max_by_key(|(pages, _)| *pages);
-        cells.push(best.map_or(State::Free, |(_, state)| *state));
+        cells.push(best.map_or(PageState::Free, |(_, state)| *state));
     }
     (cells, pages_a_cell)
 }
@@ -142,7 +142,7 @@ pub fn svg(map: &FileMap) -> String {
     out
 }
 
-fn name(state: State) -> String {
+fn name(state: PageState) -> String {
     state.tree().map_or(state.word().to_owned(), |tree| format!("tree {tree}"))
 }
 
@@ -152,23 +152,28 @@ fn text(plain: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::map::Run;
+    use super::super::map::PageRun;
     use super::*;
 
-    fn map(runs: &[(u64, State)]) -> FileMap {
+    fn map(runs: &[(u64, PageState)]) -> FileMap {
         let mut page = 0;
         let runs = runs.iter().map(|(pages, state)| {
-            let run = Run { page, pages: *pages, state: *state };
+            let run = PageRun { page, pages: *pages, state: *state };
             page += pages;
             run
         });
-        let runs: Vec<Run> = runs.collect();
+        let runs: Vec<PageRun> = runs.collect();
         FileMap { file: "a<b>/engine.db".into(), checkpoint: 3, file_pages: page, runs }
     }
 
     #[test]
     fn a_cell_shows_what_most_of_its_pages_are() {
-        let map = map(&[(16, State::System), (20, State::Live(0)), (3, State::Pending), (25, State::Free)]);
+        let map = map(&[
+            (16, PageState::System),
+            (20, PageState::Live(0)),
+            (3, PageState::Pending),
+            (25, PageState::Free),
+        ]);
         let drawn = |width, lines| {
             let (cells, pages) = cells(&map, width, lines);
             (cells.into_iter().map(glyph).collect::<String>(), pages)
@@ -189,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_picture_is_whole_and_its_text_is_escaped() {
-        let svg = svg(&map(&[(16, State::System), (100_000, State::Live(2)), (9, State::Free)]));
+        let svg = svg(&map(&[(16, PageState::System), (100_000, PageState::Live(2)), (9, PageState::Free)]));
         assert!(svg.starts_with("<svg ") && svg.ends_with("</svg>\n"));
         assert!(svg.contains("a&lt;b>/engine.db at checkpoint 3"), "{svg}");
         assert_eq!(svg.matches("<rect").count(), svg.matches("/>").count() + svg.matches("</rect>").count());

@@ -17,9 +17,9 @@ use cairn_mvcc::SCHEMA;
 use super::follow::log_behind;
 use super::{PAGE, vfs};
 use crate::bytes::size;
+use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
-use crate::place::Place;
-use crate::progress::{Progress, Unit};
+use crate::progress::{Progress, ProgressUnit};
 
 /// The copy fails if the member overtakes this many rounds. A round reads only what changed since the one before.
 const ROUNDS_MAX: u32 = 1_000;
@@ -29,8 +29,8 @@ pub struct PrivateCopy(CheckpointCopy);
 
 impl PrivateCopy {
     /// Makes the file in `dir`, which must have space for `stores` times the store, and a margin.
-    pub fn create(place: &Place, dir: &Path, stores: u64) -> Outcome<PrivateCopy> {
-        let store_bytes = Store::open(&place.vfs, &place.store, SCHEMA)?.file_pages() * PAGE;
+    pub fn create(paths: &MemberPaths, dir: &Path, stores: u64) -> Outcome<PrivateCopy> {
+        let store_bytes = Store::open(&paths.vfs, &paths.store, SCHEMA)?.file_pages() * PAGE;
         let needed = store_bytes * stores + store_bytes / 4;
         let space = vfs().room(dir).map_err(|e| Failure::io("use", dir, &e))?;
         if space.is_some_and(|space| space.free_bytes < needed) {
@@ -44,13 +44,13 @@ impl PrivateCopy {
     }
 
     /// Copies the newest checkpoint. Returns it, and with `with_log` the entries after it.
-    pub fn fill(mut self, place: &Place, with_log: bool) -> Result<(Store, Option<LogPart>), Error> {
-        let mut progress = Progress::new("copying", Unit::Bytes, 0);
+    pub fn fill(mut self, paths: &MemberPaths, with_log: bool) -> Result<(Store, Option<LogPart>), Error> {
+        let mut progress = Progress::new("copying", ProgressUnit::Bytes, 0);
         let mut rounds = 1;
         loop {
-            let round = Store::open(&place.vfs, &place.store, SCHEMA).and_then(|store| {
+            let round = Store::open(&paths.vfs, &paths.store, SCHEMA).and_then(|store| {
                 // The pages are copied even if the log has moved on, because the next round profits from them.
-                let log = with_log.then(|| log_behind(place, &store)).transpose();
+                let log = with_log.then(|| log_behind(paths, &store)).transpose();
                 let copied = self.0.catch_up(store, &mut |bytes| progress.tick(bytes))?;
                 Ok((copied, log?))
             });

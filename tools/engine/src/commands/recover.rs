@@ -22,16 +22,16 @@ use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use serde::Serialize;
 
-use super::backup::{Shown, read_newest};
-use super::restore::{Founding, NewCluster, REQUEST, found};
+use super::backup::{CopyReporter, read_newest};
+use super::restore::{ClusterPlan, NewCluster, REQUEST, found};
 use super::root_password::PasswordReset;
 use super::start_flags::start_flags;
-use crate::copy::AtRest;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Column, Facts, Output, Table, left, right};
-use crate::place::Place;
-use crate::progress::{Progress, Unit};
-use crate::target::{self, Target};
+use crate::copy::StoppedMemberLock;
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{Column, FactList, Output, StreamingTable, left, right};
+use crate::progress::{Progress, ProgressUnit};
+use crate::target::{self, NewDataDir};
 use crate::{cli, shell};
 
 /// More revisions than a cluster uses between a loss and its recovery.
@@ -66,20 +66,20 @@ struct Survivor {
     #[serde(skip)]
     auth: Auth,
     #[serde(skip)]
-    place: Place,
+    place: MemberPaths,
 }
 
 #[derive(Serialize)]
-struct Damaged {
+struct DamagedDir {
     dir: String,
     damage: String,
 }
 
 #[derive(Serialize)]
-struct Report {
+struct RecoveryReport {
     /// The newest comes first.
     survivors: Vec<Survivor>,
-    damaged: Vec<Damaged>,
+    damaged: Vec<DamagedDir>,
     /// The ids of the voters whose directories were not read.
     missing_voters: BTreeSet<String>,
     /// Whether the missing voters are a quorum.
@@ -94,23 +94,23 @@ struct Report {
 }
 
 pub fn run(
-    dirs: &[cli::Place],
-    new: Option<&cli::Restore>,
+    dirs: &[cli::MemberArgs],
+    new: Option<&cli::RestoreArgs>,
     root_password: Option<&str>,
     output: &mut Output,
 ) -> Outcome {
     new.map(|args| target::refuse_member(&args.dir)).transpose()?;
     let (mut survivors, mut damaged, mut locks) = (Vec::new(), Vec::new(), Vec::new());
-    for given in dirs {
-        let (place, dir) = (Place::find(given)?, given.dir.display().to_string());
-        locks.push(AtRest::of(&place.store)?);
-        match Survivor::read(place, dir.clone()) {
+    for member in dirs {
+        let (paths, dir) = (MemberPaths::find(member)?, member.dir.display().to_string());
+        locks.push(StoppedMemberLock::of(&paths.store)?);
+        match Survivor::read(paths, dir.clone()) {
             Ok(survivor) => survivors.push(survivor),
-            Err(Failure::Damage(damage)) => damaged.push(Damaged { dir, damage }),
+            Err(Failure::Damage(damage)) => damaged.push(DamagedDir { dir, damage }),
             Err(other) => return Err(other),
         }
     }
-    let mut report = Report::of(survivors, damaged)?;
+    let mut report = RecoveryReport::of(survivors, damaged)?;
     report.print_comparison(new, output)?;
     if let Some(args) = new {
         let newest = &report.survivors[0];
@@ -119,19 +119,19 @@ pub fn run(
         report.root_password_reset = root_password.is_some();
     }
     report.print_result(new, output)?;
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }
 
 impl Survivor {
-    fn read(place: Place, dir: String) -> Outcome<Survivor> {
-        if place.log.is_none() {
+    fn read(paths: MemberPaths, dir: String) -> Outcome<Survivor> {
+        if paths.log.is_none() {
             return Err(Failure::Unable(format!(
                 "there is no log in {dir}: say where it is with --from-wal-dir"
             )));
         }
-        let (store, mut part) = read_newest(&place)?;
+        let (store, mut part) = read_newest(&paths)?;
         let mut progress =
-            Progress::new("reading the log", Unit::Things("entries"), part.entries.len() as u64);
+            Progress::new("reading the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
         let mut tick = |entries| {
             progress.tick(entries);
             Ok(())
@@ -154,24 +154,24 @@ impl Survivor {
             voters: [voters, cluster.members.voters_and_learners().0],
             members: cluster.members.iter().cloned().collect(),
             auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
-            place,
+            place: paths,
         })
     }
 
     /// Makes a member of a new cluster. The copy checks every page.
-    fn refound(&self, args: &cli::Restore, root_password: Option<&str>) -> Outcome<NewCluster> {
+    fn refound(&self, args: &cli::RestoreArgs, root_password: Option<&str>) -> Outcome<NewCluster> {
         let state_id = format!("recovered-{}-{}-{}", self.cluster_id, self.term, self.index);
         let reset =
             root_password.map(|password| PasswordReset::new(&self.auth, &state_id, password)).transpose()?;
         let founding = founding(args, state_id, reset.as_ref())?;
-        let target = Target::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
+        let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
         let (store, mut part) = read_newest(&self.place)?;
         let snapshot = Snapshot::of_store(store)?;
         let (dir, install) = (target.store().to_path_buf(), target::install()?);
         let to = RestoreTo { dir, schema: SCHEMA, options: Options::default(), install, log: None };
-        let mut shown = Shown::new("copying", snapshot.header().pages);
-        clone_store(&snapshot, &to, &mut |step| shown.step(step))?;
-        drop(shown);
+        let mut progress = CopyReporter::new("copying", snapshot.header().pages);
+        clone_store(&snapshot, &to, &mut |step| progress.step(step))?;
+        drop(progress);
         if let Some(by) = args.bump_revision {
             part.append(REQUEST, Command::Skip { by: by.get() }.encode(0));
         }
@@ -183,14 +183,18 @@ impl Survivor {
 }
 
 /// Derives the ids of the new cluster from everything that decides its first state, and from the operator's token.
-fn founding(args: &cli::Restore, state_id: String, reset: Option<&PasswordReset>) -> Outcome<Founding> {
+fn founding(
+    args: &cli::RestoreArgs,
+    state_id: String,
+    reset: Option<&PasswordReset>,
+) -> Outcome<ClusterPlan> {
     let parts = [
         Some(state_id),
         args.bump_revision.map(|by| format!("bump={by}")),
         reset.map(|reset| format!("root={}", reset.hash())),
         args.initial_cluster_token.as_ref().map(|token| format!("token={token}")),
     ];
-    Founding::of(&cli::Restore {
+    ClusterPlan::of(&cli::RestoreArgs {
         file: args.file.clone(),
         dir: args.dir.clone(),
         wal_dir: args.wal_dir.clone(),
@@ -202,8 +206,8 @@ fn founding(args: &cli::Restore, state_id: String, reset: Option<&PasswordReset>
     })
 }
 
-impl Report {
-    fn of(mut survivors: Vec<Survivor>, damaged: Vec<Damaged>) -> Outcome<Report> {
+impl RecoveryReport {
+    fn of(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<RecoveryReport> {
         survivors.sort_by_key(|survivor| std::cmp::Reverse((survivor.term, survivor.index)));
         let Some(newest) = survivors.first() else {
             let all: Vec<&str> = damaged.iter().map(|damaged| damaged.damage.as_str()).collect();
@@ -229,7 +233,7 @@ impl Report {
         let may_have_lost_writes =
             newest.voters.iter().any(|voters| missing(voters).len() > voters.len() / 2);
         let missing_voters = newest.voters.iter().flat_map(missing).collect();
-        Ok(Report {
+        Ok(RecoveryReport {
             survivors,
             damaged,
             missing_voters,
@@ -241,7 +245,7 @@ impl Report {
     }
 
     /// Prints the survivors and what may be lost. With JSON, only warns on standard error.
-    fn print_comparison(&self, new: Option<&cli::Restore>, output: &mut Output) -> Outcome<()> {
+    fn print_comparison(&self, new: Option<&cli::RestoreArgs>, output: &mut Output) -> Outcome<()> {
         let newest = &self.survivors[0];
         let lacks_bump = self.may_have_lost_writes && new.is_none_or(|args| args.bump_revision.is_none());
         if output.json {
@@ -251,7 +255,7 @@ impl Report {
             }
             return Ok(());
         }
-        let mut table = Table::new(COLUMNS);
+        let mut table = StreamingTable::new(COLUMNS);
         for Survivor { dir, name, member_id, term, index, revision, .. } in &self.survivors {
             let state = if (*term, *index) == (newest.term, newest.index) { "newest" } else { "behind" };
             let cells: [&dyn ToString; 7] = [dir, name, member_id, term, index, revision, &state];
@@ -264,10 +268,10 @@ impl Report {
         output.flush()
     }
 
-    fn facts(&self, lacks_bump: bool) -> Facts {
-        let (newest, mut facts) = (&self.survivors[0], Facts::default());
+    fn facts(&self, lacks_bump: bool) -> FactList {
+        let (newest, mut facts) = (&self.survivors[0], FactList::default());
         facts.add("newest", &newest.dir);
-        for Damaged { dir, damage } in &self.damaged {
+        for DamagedDir { dir, damage } in &self.damaged {
             facts.add("damaged", format!("{dir}: {damage}"));
         }
         if !self.missing_voters.is_empty() {
@@ -286,8 +290,8 @@ impl Report {
         let missing =
             newest.members.iter().filter(|member| self.missing_voters.contains(&format!("{:x}", member.id)));
         let names: Vec<&str> = missing.map(name_of).filter(|name| !name.is_empty()).collect();
-        let whose = if names.is_empty() { "a missing voter".to_owned() } else { names.join(" or ") };
-        facts.add("  advice", format!("if the directory of {whose} is left, name it too"));
+        let owners = if names.is_empty() { "a missing voter".to_owned() } else { names.join(" or ") };
+        facts.add("  advice", format!("if the directory of {owners} is left, name it too"));
         if lacks_bump {
             facts.add("  advice", "so that no revision is given out twice, make all members with");
             facts.add("", BUMP_FLAGS);
@@ -295,7 +299,7 @@ impl Report {
         facts
     }
 
-    fn print_result(&self, new: Option<&cli::Restore>, output: &mut Output) -> Outcome<()> {
+    fn print_result(&self, new: Option<&cli::RestoreArgs>, output: &mut Output) -> Outcome<()> {
         if output.json {
             return output.json(self);
         }
@@ -304,7 +308,7 @@ impl Report {
                 "nothing was written: add --data-dir to make a member of a new cluster from the newest",
             );
         };
-        let mut facts = Facts::default();
+        let mut facts = FactList::default();
         cluster.facts(&mut facts);
         if self.root_password_reset {
             facts.add("root", "has the new password; all other users and roles are unchanged");

@@ -11,28 +11,28 @@
 use std::num::NonZeroU64;
 use std::path::Path;
 
-use cairn_core::founders::{Founders, Named, members_named, name_of};
+use cairn_core::founders::{Founders, InitialCluster, name_of, parse_initial_cluster};
 use cairn_core::replay::replay;
 use cairn_core::urls::printed;
 use cairn_core::{ClusterId, Command, EntryId, LogIndex, Term};
 use cairn_engine::inspect::Store;
-use cairn_engine::snapshot::{Copied, RestoreTo, read_head, restore};
-use cairn_engine::wal::{Base, HardState, LogPart};
+use cairn_engine::snapshot::{BackupSummary, RestoreTo, read_head, restore};
+use cairn_engine::wal::{HardState, LogBase, LogPart};
 use cairn_engine::{Db, InstallId, Options};
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::backup::{Report, Shown};
+use super::backup::{BackupReport, CopyReporter};
 use super::{from_etcd, vfs};
 use crate::bytes::grouped;
 use crate::cli;
-use crate::kind::Kind;
+use crate::kind::FileKind;
 use crate::load;
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Facts, Output};
-use crate::progress::{Progress, Unit};
-use crate::target::{self, Target};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{FactList, Output};
+use crate::progress::{Progress, ProgressUnit};
+use crate::target::{self, NewDataDir};
 
 /// The kind of a log entry that holds a request.
 pub(super) const REQUEST: u8 = 0;
@@ -43,9 +43,9 @@ const CLUSTER_TOKEN: &str = "etcd-cluster";
 const PEER_URL: &str = "http://localhost:2380";
 
 #[derive(Serialize)]
-struct Restored {
+struct RestoreReport {
     #[serde(flatten)]
-    backup: Report,
+    backup: BackupReport,
     /// How many revisions the restored member skips.
     #[serde(skip_serializing_if = "Option::is_none")]
     bump_revision: Option<NonZeroU64>,
@@ -73,7 +73,7 @@ struct NewMember {
 }
 
 impl NewCluster {
-    pub(super) fn facts(&self, facts: &mut Facts) {
+    pub(super) fn facts(&self, facts: &mut FactList) {
         facts.add("new cluster", format!("{}, at revision {}", self.cluster_id, self.revision));
         for member in &self.members {
             let this = if member.name == self.name { "; this one" } else { "" };
@@ -84,40 +84,44 @@ impl NewCluster {
 }
 
 /// The member to make, and the members of its new cluster.
-pub(super) struct Founding {
+pub(super) struct ClusterPlan {
     name: String,
     founders: Founders,
 }
 
-impl Founding {
+impl ClusterPlan {
     /// Reads the flags. Returns `None` if none of them is set.
-    fn given(args: &cli::Restore) -> Outcome<Option<Founding>> {
-        let cli::Restore {
-            name, initial_cluster, initial_cluster_token, initial_advertise_peer_urls, ..
+    fn from_flags(args: &cli::RestoreArgs) -> Outcome<Option<ClusterPlan>> {
+        let cli::RestoreArgs {
+            name,
+            initial_cluster,
+            initial_cluster_token,
+            initial_advertise_peer_urls,
+            ..
         } = args;
         let flags = [name, initial_cluster, initial_cluster_token, initial_advertise_peer_urls];
-        if flags.iter().all(|flag| flag.is_none()) { Ok(None) } else { Founding::of(args).map(Some) }
+        if flags.iter().all(|flag| flag.is_none()) { Ok(None) } else { ClusterPlan::of(args).map(Some) }
     }
 
-    pub(super) fn of(args: &cli::Restore) -> Outcome<Founding> {
-        Founding::with_default_token(args, CLUSTER_TOKEN)
+    pub(super) fn of(args: &cli::RestoreArgs) -> Outcome<ClusterPlan> {
+        ClusterPlan::with_default_token(args, CLUSTER_TOKEN)
     }
 
-    pub(super) fn with_default_token(args: &cli::Restore, token: &str) -> Outcome<Founding> {
+    pub(super) fn with_default_token(args: &cli::RestoreArgs, token: &str) -> Outcome<ClusterPlan> {
         let name = args.name.as_deref().unwrap_or(NAME);
         let own = args.initial_advertise_peer_urls.as_deref();
         let named = match &args.initial_cluster {
-            Some(text) => members_named(text).map_err(Failure::Usage)?,
+            Some(text) => parse_initial_cluster(text).map_err(Failure::Usage)?,
             None => {
                 let urls = own.unwrap_or(PEER_URL).split(',');
                 let alone: Vec<String> = urls.map(|url| format!("{name}={}", url.trim())).collect();
-                members_named(&alone.join(",")).map_err(Failure::Usage)?
+                parse_initial_cluster(&alone.join(",")).map_err(Failure::Usage)?
             }
         };
         check_own(&named, name, own)?;
         let token = args.initial_cluster_token.as_deref().unwrap_or(token);
         let founders = Founders::new(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
-        let mut founding = Founding { name: name.to_owned(), founders };
+        let mut founding = ClusterPlan { name: name.to_owned(), founders };
         if let Some(by) = args.bump_revision {
             founding.bind_to_state(&format!("bump={by}"));
         }
@@ -139,7 +143,7 @@ impl Founding {
 
 /// Checks that the member is in the list with these URLs (BO-3). URLs are compared as texts, without asking a name
 /// server.
-fn check_own(named: &Named, name: &str, own: Option<&str>) -> Outcome<()> {
+fn check_own(named: &InitialCluster, name: &str, own: Option<&str>) -> Outcome<()> {
     let Some(listed) = named.get(name) else {
         let names: Vec<&str> = named.keys().map(String::as_str).collect();
         return Err(Failure::Usage(format!(
@@ -162,30 +166,30 @@ fn check_own(named: &Named, name: &str, own: Option<&str>) -> Outcome<()> {
     )))
 }
 
-pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
+pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     let file = &args.file;
     if !file.is_file() && !file.is_dir() {
         return Err(Failure::Unable(format!("{} is no file", file.display())));
     }
     // The code for snapshots also names whatever is neither a backup nor a snapshot.
-    if file.is_dir() || Kind::of(file)? != Kind::Backup {
+    if file.is_dir() || FileKind::of(file)? != FileKind::Backup {
         return from_etcd::run(args, output);
     }
-    let given = Founding::given(args)?;
+    let from_flags = ClusterPlan::from_flags(args)?;
     let head = read_head(&*vfs(), file)?;
     let Some(mut part) = head.log else {
         let file = file.display();
         return Err(Failure::Unable(format!("{file} has no log with it: it was not made by engine backup")));
     };
-    let target = Target::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
+    let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
     let install = target::install()?;
     let (dir, options) = (target.store().to_path_buf(), Options::default());
     let to = RestoreTo { dir, schema: SCHEMA, options, install, log: None };
-    let mut shown = Shown::new("restoring", head.checkpoint.pages);
-    let installed = restore(file, &to, &mut |step| shown.step(step))?;
-    drop(shown);
+    let mut progress = CopyReporter::new("restoring", head.checkpoint.pages);
+    let installed = restore(file, &to, &mut |step| progress.step(step))?;
+    drop(progress);
     let metadata = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?;
-    let copied = Copied {
+    let copied = BackupSummary {
         seq: head.checkpoint.seq,
         applied_index: installed.meta.applied_index,
         applied_term: installed.meta.applied_term,
@@ -195,9 +199,9 @@ pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
         bytes: metadata.len(),
     };
     let store = Store::open(&vfs(), target.store(), SCHEMA)?;
-    let backup = Report::new(file, &copied, &part, &InspectedStore::new(store.view())?);
-    let founding = match given {
-        None if members_in(&store, &part)? > 1 => Some(Founding::of(args)?),
+    let backup = BackupReport::new(file, &copied, &part, &InspectedStore::new(store.view())?);
+    let founding = match from_flags {
+        None if members_in(&store, &part)? > 1 => Some(ClusterPlan::of(args)?),
         given => given,
     };
     drop(store);
@@ -213,7 +217,7 @@ pub fn run(args: &cli::Restore, output: &mut Output) -> Outcome {
         Some(founding) => Some(found(&target, part, &founding, install)?),
     };
     target.finish()?;
-    done(&Restored { backup, bump_revision: args.bump_revision, new_cluster }, &args.dir, output)
+    done(&RestoreReport { backup, bump_revision: args.bump_revision, new_cluster }, &args.dir, output)
 }
 
 /// Counts the members of the cluster at the end of the log.
@@ -225,13 +229,14 @@ fn members_in(store: &Store, part: &LogPart) -> Outcome<usize> {
 /// Applies the whole log to the store in `target`, turns it into a member of a new cluster, and makes a log that
 /// begins there.
 pub(super) fn found(
-    target: &Target,
+    target: &NewDataDir,
     part: LogPart,
-    founding: &Founding,
+    founding: &ClusterPlan,
     install: InstallId,
 ) -> Outcome<NewCluster> {
     let (db, _) = Db::open(target.store(), SCHEMA, Options::default())?;
-    let mut progress = Progress::new("applying the log", Unit::Things("entries"), part.entries.len() as u64);
+    let mut progress =
+        Progress::new("applying the log", ProgressUnit::Things("entries"), part.entries.len() as u64);
     let mut state = replay(&db, part.entries, |entries| {
         progress.tick(entries);
         load::fold(&db)
@@ -246,7 +251,7 @@ pub(super) fn found(
     let (revision, compact_revision) = (stored.revision(), stored.compact_revision());
     drop((stored, db));
     let member_id = founding.member_id();
-    let base = Base { index, term, install };
+    let base = LogBase { index, term, install };
     let hard_state = HardState { term, vote: 0, commit: index };
     let nothing = LogPart { member_id, base, hard_state, entries: Vec::new() };
     nothing.make_log(&target.log(), target::wal_options(member_id)?, install)?;
@@ -265,12 +270,12 @@ pub(super) fn found(
     })
 }
 
-fn done(restored: &Restored, dir: &Path, output: &mut Output) -> Outcome {
+fn done(restored: &RestoreReport, dir: &Path, output: &mut Output) -> Outcome {
     if output.json {
         output.json(restored)?;
-        return Ok(Verdict::Sound);
+        return Ok(Soundness::Sound);
     }
-    let mut facts = Facts::default();
+    let mut facts = FactList::default();
     restored.backup.facts(&mut facts);
     if let Some(by) = restored.bump_revision {
         facts.add("revisions", format!("{} are passed over, and compacted", grouped(by.get())));
@@ -281,5 +286,5 @@ fn done(restored: &Restored, dir: &Path, output: &mut Output) -> Outcome {
     facts.print(output)?;
     output.line("")?;
     output.line(&format!("restored to {}: start the member on it", dir.display()))?;
-    Ok(Verdict::Sound)
+    Ok(Soundness::Sound)
 }

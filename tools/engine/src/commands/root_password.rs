@@ -9,7 +9,7 @@
 
 use std::path::Path;
 
-use cairn_core::auth::{Auth, ROOT, Write, records};
+use cairn_core::auth::{Auth, ROOT, RecordWrite, records};
 use cairn_engine::{Db, Options};
 use cairn_mvcc::{SCHEMA, SmallTree};
 use cairn_proto::authpb::{User, UserAddOptions};
@@ -25,7 +25,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 
 pub struct PasswordReset {
     hash: String,
-    writes: [Write; 2],
+    writes: [RecordWrite; 2],
 }
 
 impl PasswordReset {
@@ -61,7 +61,7 @@ impl PasswordReset {
         let meta = db.view().meta().clone();
         let mut store = cairn_mvcc::Store::open(db.clone())?;
         let mut batch = store.batch()?;
-        for Write { key, value } in self.writes {
+        for RecordWrite { key, value } in self.writes {
             let stored = batch.small_put(SmallTree::Auth, &key, value.expect("a record has a value"));
             stored.map_err(|error| Failure::Unable(format!("cannot store the new password: {error}")))?;
         }

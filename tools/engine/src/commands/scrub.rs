@@ -15,14 +15,14 @@ use cairn_engine::inspect::{Findings, Store};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
-use super::damage::{self, Damage};
+use super::damage::{self, DamageReport};
 use super::{PAGE, vfs};
 use crate::bytes::{counted, grouped, size};
 use crate::cli;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Facts, Output, Paint};
-use crate::place::{Place, STORE_FILE};
-use crate::progress::{Progress, Unit};
+use crate::member_paths::{MemberPaths, STORE_FILE};
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{FactList, Output, TextStyle};
+use crate::progress::{Progress, ProgressUnit};
 
 /// Pages of a step.
 const STEP_PAGES: u64 = 256;
@@ -31,7 +31,7 @@ const STEP_PAGES: u64 = 256;
 const TRIES_MAX: u32 = 20;
 
 #[derive(Serialize)]
-struct Report {
+struct ScrubReport {
     file: String,
     /// The checkpoint at the start of the pass; `checkpoint` is the one at its end.
     began: u64,
@@ -40,12 +40,12 @@ struct Report {
     seconds: f64,
     /// Extents that were wrong at first, and right when they were read again.
     reread: u64,
-    damage: Vec<Damage>,
+    damage: Vec<DamageReport>,
     damages: u64,
     verdict: &'static str,
 }
 
-struct Pass<'p> {
+struct ScrubPass<'p> {
     dir: &'p Path,
     rate: Option<u64>,
     start: Instant,
@@ -57,16 +57,16 @@ struct Pass<'p> {
     reread: u64,
 }
 
-pub fn run(args: &cli::Scrub, output: &mut Output) -> Outcome {
-    let dir = Place::find_store(&args.store)?;
+pub fn run(args: &cli::ScrubArgs, output: &mut Output) -> Outcome {
+    let dir = MemberPaths::find_store(&args.store)?;
     let store = Store::open(&vfs(), &dir, SCHEMA)?;
     let total: u64 = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());
     let began = store.slot().seq;
-    let mut pass = Pass {
+    let mut pass = ScrubPass {
         dir: &dir,
         rate: args.rate,
         start: Instant::now(),
-        progress: Progress::new("scrubbing", Unit::Bytes, total * PAGE),
+        progress: Progress::new("scrubbing", ProgressUnit::Bytes, total * PAGE),
         findings: Findings::default(),
         began,
         newest: began,
@@ -74,7 +74,7 @@ pub fn run(args: &cli::Scrub, output: &mut Output) -> Outcome {
         reread: 0,
     };
     pass.all()?;
-    let report = Report {
+    let report = ScrubReport {
         file: dir.join(STORE_FILE).display().to_string(),
         began,
         checkpoint: pass.newest,
@@ -83,7 +83,7 @@ pub fn run(args: &cli::Scrub, output: &mut Output) -> Outcome {
         reread: pass.reread,
         damage: damage::list(&pass.findings, SCHEMA),
         damages: pass.findings.count,
-        verdict: Verdict::of(pass.findings.count).word(),
+        verdict: Soundness::of(pass.findings.count).word(),
     };
     drop(pass);
     if output.json {
@@ -91,10 +91,10 @@ pub fn run(args: &cli::Scrub, output: &mut Output) -> Outcome {
     } else {
         print(&report, output)?;
     }
-    Ok(Verdict::of(report.damages))
+    Ok(Soundness::of(report.damages))
 }
 
-impl Pass<'_> {
+impl ScrubPass<'_> {
     fn all(&mut self) -> Outcome<()> {
         let pages = self.step(|store, findings, _| store.scrub_head(findings))?;
         self.done(pages);
@@ -136,9 +136,9 @@ impl Pass<'_> {
     }
 }
 
-fn print(report: &Report, output: &mut Output) -> Outcome<()> {
+fn print(report: &ScrubReport, output: &mut Output) -> Outcome<()> {
     let bytes = report.pages * PAGE;
-    let mut facts = Facts::default();
+    let mut facts = FactList::default();
     let rate = size((bytes as f64 / report.seconds.max(1e-9)) as u64);
     facts.add("read", format!("{}, {rate}/s", size(bytes)));
     facts.add("read again", format!("{} that came back right", counted(report.reread, "extent")));
@@ -151,8 +151,8 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
     output.line("")?;
     damage::print(output, &report.damage, report.damages)?;
     let verdict = match report.damages {
-        0 => output.paint(Paint::Good, &format!("sound: {}", report.file)),
-        n => output.paint(Paint::Bad, &format!("damaged: {} in {}", counted(n, "damage"), report.file)),
+        0 => output.paint(TextStyle::Good, &format!("sound: {}", report.file)),
+        n => output.paint(TextStyle::Bad, &format!("damaged: {} in {}", counted(n, "damage"), report.file)),
     };
     output.line(&verdict)
 }

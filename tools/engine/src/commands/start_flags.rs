@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use cairn_core::founders::{members_named, name_of};
+use cairn_core::founders::{name_of, parse_initial_cluster};
 use cairn_core::state::members::peer_urls_of;
 use cairn_core::urls::split_port;
 use cairn_proto::membershippb::Member;
@@ -21,10 +21,12 @@ const CLIENT_PORT: u16 = 2379;
 
 /// Returns the flags for the member that `args` describe, each as `--name=value`. `old` are the members of the old
 /// cluster.
-pub fn start_flags(args: &cli::Restore, old: &[Member]) -> Outcome<Vec<String>> {
+pub fn start_flags(args: &cli::RestoreArgs, old: &[Member]) -> Outcome<Vec<String>> {
     let name = args.name.as_deref().unwrap_or(NAME);
     let peer_urls: Vec<String> = match &args.initial_cluster {
-        Some(members) => members_named(members).map_err(Failure::Usage)?.remove(name).unwrap_or_default(),
+        Some(members) => {
+            parse_initial_cluster(members).map_err(Failure::Usage)?.remove(name).unwrap_or_default()
+        }
         None => {
             let urls = args.initial_advertise_peer_urls.as_deref().unwrap_or(PEER_URL);
             urls.split(',').map(|url| url.trim().to_owned()).collect()

@@ -15,15 +15,15 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use super::PAGE;
-use super::damage::{self, Damage};
+use super::damage::{self, DamageReport};
 use super::dump::{each_change, each_key};
-use super::follow::Contents;
+use super::follow::MemberContents;
 use super::pair::typed;
 use crate::bytes::{escaped, grouped, percent, put, size};
 use crate::cli;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Column, Output, Table, left, right};
-use crate::progress::{Progress, Unit};
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{Column, Output, StreamingTable, left, right};
+use crate::progress::{Progress, ProgressUnit};
 
 /// At most this many prefixes have sums of their own.
 const PREFIXES_MAX: usize = 1 << 16;
@@ -43,17 +43,17 @@ const PREFIX_COLUMNS: &[Column] =
     &[right("KEYS"), right("LIVE"), right("CHANGES"), right("STORED"), right("SHARE"), left("PREFIX")];
 
 #[derive(Serialize)]
-struct Report {
+struct StatsReport {
     file: String,
     checkpoint: u64,
-    trees: Vec<Tree>,
-    prefixes: Vec<Prefix>,
-    damage: Vec<Damage>,
+    trees: Vec<TreeUsage>,
+    prefixes: Vec<PrefixStats>,
+    damage: Vec<DamageReport>,
     damages: u64,
 }
 
 #[derive(Serialize)]
-struct Tree {
+struct TreeUsage {
     name: &'static str,
     height: u8,
     entries: u64,
@@ -66,20 +66,20 @@ struct Tree {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-struct Sums {
+struct PrefixTotals {
     keys: u64,
     live_bytes: u64,
     changes: u64,
     stored_bytes: u64,
 }
 
-struct Prefix {
+struct PrefixStats {
     /// `None` for the sum of all prefixes that are not listed.
     prefix: Option<Vec<u8>>,
-    sums: Sums,
+    sums: PrefixTotals,
 }
 
-impl Serialize for Prefix {
+impl Serialize for PrefixStats {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         if let Some(prefix) = &self.prefix {
@@ -93,15 +93,15 @@ impl Serialize for Prefix {
     }
 }
 
-pub fn run(args: &cli::Stats, output: &mut Output) -> Outcome {
-    Contents::find(&args.store, &args.replay)?
+pub fn run(args: &cli::StatsArgs, output: &mut Output) -> Outcome {
+    MemberContents::find(&args.store, &args.replay)?
         .complete(output, |contents, output| show(args, contents, output))
 }
 
-fn show(args: &cli::Stats, contents: &mut Contents, output: &mut Output) -> Outcome {
+fn show(args: &cli::StatsArgs, contents: &mut MemberContents, output: &mut Output) -> Outcome {
     let prefix = typed(&args.prefix, &args.typed)?;
     let mut report = contents.on_checkpoint(walk)?;
-    report.file = contents.place.store_file().display().to_string();
+    report.file = contents.paths.store_file().display().to_string();
     if report.damages == 0 {
         report.prefixes = prefixes(args, contents, &prefix)?;
     }
@@ -110,13 +110,13 @@ fn show(args: &cli::Stats, contents: &mut Contents, output: &mut Output) -> Outc
     } else {
         print(&report, output)?;
     }
-    Ok(Verdict::of(report.damages))
+    Ok(Soundness::of(report.damages))
 }
 
-fn walk(store: &Store) -> Result<Report, Error> {
+fn walk(store: &Store) -> Result<StatsReport, Error> {
     let mut findings = Findings::default();
     let total: u64 = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());
-    let mut progress = Progress::new("walking the trees", Unit::Bytes, total * PAGE);
+    let mut progress = Progress::new("walking the trees", ProgressUnit::Bytes, total * PAGE);
     let mut trees = Vec::new();
     let schema: Schema = store.schema();
     for tree in schema {
@@ -126,9 +126,19 @@ fn walk(store: &Store) -> Result<Report, Error> {
         })?;
         let TreeStats { height, entries, bytes, leaves, branches, blobs, pages, used, .. } = stats;
         let name = tree.name;
-        trees.push(Tree { name, height, entries, bytes, leaves, branches, blobs, pages, used_bytes: used });
+        trees.push(TreeUsage {
+            name,
+            height,
+            entries,
+            bytes,
+            leaves,
+            branches,
+            blobs,
+            pages,
+            used_bytes: used,
+        });
     }
-    Ok(Report {
+    Ok(StatsReport {
         file: store.path().display().to_string(),
         checkpoint: store.slot().seq,
         trees,
@@ -139,11 +149,15 @@ fn walk(store: &Store) -> Result<Report, Error> {
 }
 
 /// Returns the prefixes with the most stored bytes, and the sum of the others.
-fn prefixes(args: &cli::Stats, contents: &mut Contents, prefix: &[u8]) -> Outcome<Vec<Prefix>> {
-    let mut sums: HashMap<Vec<u8>, Sums> = HashMap::new();
-    let mut others = Sums::default();
-    let mut progress = Progress::new("reading keys and changes", Unit::Things("entries"), 0);
-    let mut add = |key: &[u8], change: &dyn Fn(&mut Sums)| {
+fn prefixes(
+    args: &cli::StatsArgs,
+    contents: &mut MemberContents,
+    prefix: &[u8],
+) -> Outcome<Vec<PrefixStats>> {
+    let mut sums: HashMap<Vec<u8>, PrefixTotals> = HashMap::new();
+    let mut others = PrefixTotals::default();
+    let mut progress = Progress::new("reading keys and changes", ProgressUnit::Things("entries"), 0);
+    let mut add = |key: &[u8], change: &dyn Fn(&mut PrefixTotals)| {
         progress.tick(1);
         let group = args.levels.ends(key).last().map_or(&key[..0], |end| &key[..*end]);
         if let Some(known) = sums.get_mut(group) {
@@ -171,7 +185,7 @@ fn prefixes(args: &cli::Stats, contents: &mut Contents, prefix: &[u8]) -> Outcom
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    let mut sorted: Vec<(Vec<u8>, Sums)> = sums.into_iter().collect();
+    let mut sorted: Vec<(Vec<u8>, PrefixTotals)> = sums.into_iter().collect();
     sorted.sort_unstable_by(|(a, one), (b, other)| other.stored_bytes.cmp(&one.stored_bytes).then(a.cmp(b)));
     for (_, rest) in sorted.drain(args.top.min(sorted.len())..) {
         others.keys += rest.keys;
@@ -179,16 +193,16 @@ fn prefixes(args: &cli::Stats, contents: &mut Contents, prefix: &[u8]) -> Outcom
         others.changes += rest.changes;
         others.stored_bytes += rest.stored_bytes;
     }
-    let mut listed: Vec<Prefix> =
-        sorted.into_iter().map(|(prefix, sums)| Prefix { prefix: Some(prefix), sums }).collect();
-    if others != Sums::default() {
-        listed.push(Prefix { prefix: None, sums: others });
+    let mut listed: Vec<PrefixStats> =
+        sorted.into_iter().map(|(prefix, sums)| PrefixStats { prefix: Some(prefix), sums }).collect();
+    if others != PrefixTotals::default() {
+        listed.push(PrefixStats { prefix: None, sums: others });
     }
     Ok(listed)
 }
 
-fn print(report: &Report, output: &mut Output) -> Outcome<()> {
-    let mut table = Table::new(TREE_COLUMNS);
+fn print(report: &StatsReport, output: &mut Output) -> Outcome<()> {
+    let mut table = StreamingTable::new(TREE_COLUMNS);
     for tree in &report.trees {
         let cells = vec![
             tree.name.into(),
@@ -209,8 +223,8 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
         return damage::print(output, &report.damage, report.damages);
     }
     let all: u64 = report.prefixes.iter().map(|prefix| prefix.sums.stored_bytes).sum();
-    let mut table = Table::new(PREFIX_COLUMNS);
-    for Prefix { prefix, sums } in &report.prefixes {
+    let mut table = StreamingTable::new(PREFIX_COLUMNS);
+    for PrefixStats { prefix, sums } in &report.prefixes {
         let name = match prefix.as_deref() {
             None => "all others".to_owned(),
             Some([]) => "no prefix".to_owned(),

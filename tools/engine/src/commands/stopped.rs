@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use cairn_core::etcd::Source;
+use cairn_core::etcd::EtcdDatabase;
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
 use cairn_engine::{Db, Options};
@@ -16,8 +16,8 @@ use cairn_mvcc::{HashDone, OpError, SCHEMA};
 use super::follow::log_behind;
 use super::from_etcd::refused;
 use super::from_etcd::snapshot_file::SnapshotFile;
+use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
-use crate::place::Place;
 use crate::{cli, load, target};
 
 pub fn shrink(store: &Path) -> Outcome<()> {
@@ -26,18 +26,18 @@ pub fn shrink(store: &Path) -> Outcome<()> {
 }
 
 pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
-    let place = Place::find(&cli::Place { dir: dir.to_owned(), wal_dir: None })?;
-    let store = Store::open(&place.vfs, &place.store, SCHEMA)?;
+    let paths = MemberPaths::find(&cli::MemberArgs { dir: dir.to_owned(), wal_dir: None })?;
+    let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let db = store.in_memory()?;
     // With a log in another directory, the hash ends at the checkpoint. The result names that revision.
-    if place.log.is_some() {
-        replay(&db, log_behind(&place, &store)?.entries, |_| Ok(()))?;
+    if paths.log.is_some() {
+        replay(&db, log_behind(&paths, &store)?.entries, |_| Ok(()))?;
     }
     hash(db, revision)
 }
 
 pub fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Outcome<HashDone> {
-    let source = Source::open(SnapshotFile::open(file, scratch)?.into_file());
+    let source = EtcdDatabase::open(SnapshotFile::open(file, scratch)?.into_file());
     let source = source.map_err(|error| refused(file, error))?;
     let db = Db::create(scratch, SCHEMA, target::install()?, Options::default())?;
     source.load(&db, &mut |db, _| load::fold(db)).map_err(|error| refused(file, error))?;

@@ -7,23 +7,23 @@
 //! Never     reports data as saved unless the check of the copy saw it.
 
 use cairn_engine::inspect::Store;
-use cairn_engine::wal::{Base, HardState, LogPart, Salvage, salvage};
+use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage, salvage};
 use cairn_engine::{Error, Options, surgery};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
-use super::damage::{self, Damage};
+use super::damage::{self, DamageReport};
 use super::{CheckpointReport, PAGE, check, log, members_of, refuse_one_of_several, vfs};
 use crate::bytes::{counted, grouped, size};
 use crate::cli;
-use crate::copy::{self, AtRest};
-use crate::outcome::{Failure, Outcome, Verdict};
-use crate::output::{Facts, Output, Paint};
-use crate::place::{Place, STORE_FILE};
-use crate::target::{self, Target};
+use crate::copy::{self, StoppedMemberLock};
+use crate::member_paths::{MemberPaths, STORE_FILE};
+use crate::outcome::{Failure, Outcome, Soundness};
+use crate::output::{FactList, Output, TextStyle};
+use crate::target::{self, NewDataDir};
 
 #[derive(Serialize)]
-struct Report {
+struct SurgeryReport {
     operation: &'static str,
     from: String,
     to: String,
@@ -41,58 +41,58 @@ struct Report {
     kept_entries: u64,
     /// The lost entries, as far as known.
     #[serde(skip_serializing_if = "Option::is_none")]
-    lost: Option<Lost>,
+    lost: Option<LostEntries>,
     /// The loss in words.
     what_is_lost: String,
     has_log: bool,
     /// The damage for which the log was cut.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    repaired: Vec<Damage>,
+    repaired: Vec<DamageReport>,
     /// Damage that the repaired copy still has.
-    damage: Vec<Damage>,
+    damage: Vec<DamageReport>,
     damages: u64,
     verdict: &'static str,
 }
 
 /// Entries of the log from one index on.
 #[derive(Serialize, Clone, Copy)]
-struct Lost {
+struct LostEntries {
     from_index: u64,
     /// The last lost entry that is known.
     to_index: Option<u64>,
 }
 
 /// The damaged store, and the directory for its copy.
-struct Case<'c> {
-    args: &'c cli::Operation,
-    place: Place,
-    target: Target,
-    _at_rest: AtRest,
+struct SurgeryJob<'c> {
+    args: &'c cli::SurgeryArgs,
+    paths: MemberPaths,
+    target: NewDataDir,
+    _at_rest: StoppedMemberLock,
 }
 
 /// The part of the report that differs between operations.
 #[derive(Default)]
-struct Done {
+struct SurgeryResult {
     left: Option<CheckpointReport>,
     used_pages_before: Option<u64>,
     used_pages: Option<u64>,
-    lost: Option<Lost>,
-    repaired: Vec<Damage>,
+    lost: Option<LostEntries>,
+    repaired: Vec<DamageReport>,
 }
 
-impl Case<'_> {
-    fn begin(args: &cli::Operation) -> Outcome<Case<'_>> {
-        let place = Place::find(&args.place)?;
-        let at_rest = AtRest::of(&place.store)?;
-        Ok(Case { args, target: Target::begin(&args.to)?, place, _at_rest: at_rest })
+impl SurgeryJob<'_> {
+    fn begin(args: &cli::SurgeryArgs) -> Outcome<SurgeryJob<'_>> {
+        let paths = MemberPaths::find(&args.place)?;
+        let at_rest = StoppedMemberLock::of(&paths.store)?;
+        Ok(SurgeryJob { args, target: NewDataDir::begin(&args.to)?, paths, _at_rest: at_rest })
     }
 
     fn copy_store(&self) -> Outcome<()> {
-        copy::file(&self.place.store_file(), &self.target.store().join(STORE_FILE))
+        copy::file(&self.paths.store_file(), &self.target.store().join(STORE_FILE))
     }
 
     fn copy_log(&self) -> Outcome<()> {
-        let Some(log) = &self.place.log else { return Ok(()) };
+        let Some(log) = &self.paths.log else { return Ok(()) };
         let to = self.target.log();
         vfs().create_dir(&to).map_err(|e| Failure::io("make", &to, &e))?;
         let files = vfs().list(log).map_err(|e| Failure::io("list", log, &e))?;
@@ -103,16 +103,16 @@ impl Case<'_> {
     }
 
     /// Checks the repaired copy, gives it its name, and reports.
-    fn finish(self, operation: &'static str, done: Done, output: &mut Output) -> Outcome {
+    fn finish(self, operation: &'static str, done: SurgeryResult, output: &mut Output) -> Outcome {
         let log = Some(self.target.log()).filter(|log| log.is_dir());
-        let made = Place::in_dirs(self.target.store(), log);
+        let made = MemberPaths::in_dirs(self.target.store(), log);
         let store = Store::open(&vfs(), &made.store, SCHEMA)?;
         let checkpoint = CheckpointReport::of(&store)?;
         drop(store);
         let found = check::examine(&made, false)?;
         let log = found.log.as_ref().filter(|log| !log.void);
         let kept_entries = log.map_or(0, |log| log.last_index.saturating_sub(checkpoint.applied_index));
-        let report = Report {
+        let report = SurgeryReport {
             operation,
             from: self.args.place.dir.display().to_string(),
             to: self.args.to.display().to_string(),
@@ -135,12 +135,12 @@ impl Case<'_> {
         } else {
             print(&report, output)?;
         }
-        Ok(Verdict::of(report.damages))
+        Ok(Soundness::of(report.damages))
     }
 }
 
-fn what_is_lost(done: &Done, kept: u64, now: &CheckpointReport, has_log: bool) -> String {
-    if let Some(Lost { from_index, to_index }) = done.lost {
+fn what_is_lost(done: &SurgeryResult, entry_count: u64, now: &CheckpointReport, has_log: bool) -> String {
+    if let Some(LostEntries { from_index, to_index }) = done.lost {
         return match to_index {
             Some(to) if to == from_index => format!("entry {to} of the log, and any behind it"),
             Some(to) => format!("entries {from_index} to {to} of the log, and any behind them"),
@@ -149,7 +149,7 @@ fn what_is_lost(done: &Done, kept: u64, now: &CheckpointReport, has_log: bool) -
     }
     match &done.left {
         None => "nothing".to_owned(),
-        Some(left) if now.applied_index + kept >= left.applied_index && has_log => {
+        Some(left) if now.applied_index + entry_count >= left.applied_index && has_log => {
             let between = left.applied_index - now.applied_index;
             if between == 0 {
                 return "nothing: both checkpoints are of the same state".to_owned();
@@ -168,17 +168,17 @@ fn entries(n: u64) -> String {
     if n == 1 { "1 entry".into() } else { format!("{} entries", grouped(n)) }
 }
 
-pub fn previous_slot(args: &cli::Operation, output: &mut Output) -> Outcome {
-    let case = Case::begin(args)?;
-    let left = CheckpointReport::of(&Store::open(&vfs(), &case.place.store, SCHEMA)?)?;
+pub fn previous_slot(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
+    let case = SurgeryJob::begin(args)?;
+    let left = CheckpointReport::of(&Store::open(&vfs(), &case.paths.store, SCHEMA)?)?;
     case.copy_store()?;
     case.copy_log()?;
     surgery::previous_slot(case.target.store(), &Options::default())?;
-    case.finish("previous-slot", Done { left: Some(left), ..Done::default() }, output)
+    case.finish("previous-slot", SurgeryResult { left: Some(left), ..SurgeryResult::default() }, output)
 }
 
-pub fn rebuild_map(args: &cli::Operation, output: &mut Output) -> Outcome {
-    let case = Case::begin(args)?;
+pub fn rebuild_map(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
+    let case = SurgeryJob::begin(args)?;
     case.copy_store()?;
     case.copy_log()?;
     let rebuilt = surgery::rebuild_space_map(case.target.store(), SCHEMA, &Options::default());
@@ -189,37 +189,41 @@ pub fn rebuild_map(args: &cli::Operation, output: &mut Output) -> Outcome {
         other => other.into(),
     })?;
     let (used_pages_before, used_pages) = (rebuilt.used_before, Some(rebuilt.used));
-    case.finish("rebuild-space-map", Done { used_pages_before, used_pages, ..Done::default() }, output)
+    case.finish(
+        "rebuild-space-map",
+        SurgeryResult { used_pages_before, used_pages, ..SurgeryResult::default() },
+        output,
+    )
 }
 
-pub fn cut_wal(args: &cli::Operation, output: &mut Output) -> Outcome {
-    let case = Case::begin(args)?;
-    let store = Store::open(&vfs(), &case.place.store, SCHEMA)?;
+pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
+    let case = SurgeryJob::begin(args)?;
+    let store = Store::open(&vfs(), &case.paths.store, SCHEMA)?;
     let meta = store.slot().meta.clone();
     let install = store.superblock().install;
-    let base = Base { index: meta.applied_index, term: meta.applied_term, install };
+    let base = LogBase { index: meta.applied_index, term: meta.applied_term, install };
     let members = members_of(&store)?;
     refuse_one_of_several(members.len(), "cut its log")?;
     drop(store);
-    let (mut salvaged, reason) = match &case.place.log {
+    let (mut salvaged, reason) = match &case.paths.log {
         None => (None, None),
         Some(dir) => {
-            let reason = match log::look(dir, Some(&case.place)) {
+            let reason = match log::inspect(dir, Some(&case.paths)) {
                 Ok(_) => {
                     let dir = dir.display();
                     return Err(Failure::Unable(format!(
                         "the log in {dir} is sound: there is nothing to cut"
                     )));
                 }
-                Err(error @ Error::Corrupt(_)) => Damage::new(&error, None, SCHEMA),
+                Err(error @ Error::Corrupt(_)) => DamageReport::new(&error, None, SCHEMA),
                 Err(other) => return Err(other.into()),
             };
             (Some(salvage(&*vfs(), dir, base)?), Some(reason))
         }
     };
-    let mut repaired: Vec<Damage> = reason.into_iter().collect();
+    let mut repaired: Vec<DamageReport> = reason.into_iter().collect();
     for damage in salvaged.iter_mut().flat_map(|salvage| salvage.damage.drain(..)) {
-        let damage = Damage::new(&damage.into(), None, SCHEMA);
+        let damage = DamageReport::new(&damage.into(), None, SCHEMA);
         if !repaired.iter().any(|known| (known.offset, &known.file) == (damage.offset, &damage.file)) {
             repaired.push(damage);
         }
@@ -231,29 +235,29 @@ pub fn cut_wal(args: &cli::Operation, output: &mut Output) -> Outcome {
     };
     if part.member_id == 0 {
         part.member_id = members.first().copied().ok_or_else(|| {
-            let why = "the log does not name its member, and the store has no member: restore a backup";
-            Failure::Unable(why.into())
+            let reason = "the log does not name its member, and the store has no member: restore a backup";
+            Failure::Unable(reason.into())
         })?;
     }
     case.copy_store()?;
     part.make_log(&case.target.log(), target::wal_options(part.member_id)?, install)?;
     let from_index = part.last_index() + 1;
     let to_index = known.filter(|known| *known >= from_index);
-    let lost = (!complete).then_some(Lost { from_index, to_index });
-    case.finish("cut-wal", Done { lost, repaired, ..Done::default() }, output)
+    let lost = (!complete).then_some(LostEntries { from_index, to_index });
+    case.finish("cut-wal", SurgeryResult { lost, repaired, ..SurgeryResult::default() }, output)
 }
 
-fn print(report: &Report, output: &mut Output) -> Outcome<()> {
-    let mut facts = Facts::default();
+fn print(report: &SurgeryReport, output: &mut Output) -> Outcome<()> {
+    let mut facts = FactList::default();
     facts.add("operation", format!("{} of {}", report.operation, report.from));
-    let shown = |checkpoint: &CheckpointReport| {
+    let describe = |checkpoint: &CheckpointReport| {
         let CheckpointReport { seq, applied_index, revision, .. } = checkpoint;
         format!("{seq}, at index {applied_index} and revision {revision}")
     };
     if let Some(left) = &report.left {
-        facts.add("went back from", shown(left));
+        facts.add("went back from", describe(left));
     }
-    facts.add("checkpoint", shown(&report.checkpoint));
+    facts.add("checkpoint", describe(&report.checkpoint));
     if let Some(used) = report.used_pages {
         let before = match report.used_pages_before {
             None => "no map that its slot confirms".to_owned(),
@@ -276,10 +280,13 @@ fn print(report: &Report, output: &mut Output) -> Outcome<()> {
     damage::print(output, &report.damage, report.damages)?;
     let verdict = match report.damages {
         0 if report.has_log => {
-            output.paint(Paint::Good, &format!("sound: {}; start the member on it", report.to))
+            output.paint(TextStyle::Good, &format!("sound: {}; start the member on it", report.to))
         }
-        0 => output.paint(Paint::Good, &format!("sound: {}; surgery cut-wal begins a log for it", report.to)),
-        n => output.paint(Paint::Bad, &format!("still damaged: {} in {}", counted(n, "damage"), report.to)),
+        0 => output
+            .paint(TextStyle::Good, &format!("sound: {}; surgery cut-wal begins a log for it", report.to)),
+        n => {
+            output.paint(TextStyle::Bad, &format!("still damaged: {} in {}", counted(n, "damage"), report.to))
+        }
     };
     output.line(&verdict)
 }

@@ -6,20 +6,20 @@
 //! Never     interprets the data of an entry.
 
 use cairn_engine::Error;
-use cairn_engine::wal::{Base, BatchLook, Carry, Entry, HardState, LogLook, LogRecord};
+use cairn_engine::wal::{BatchInfo, Entry, HardState, LogBase, LogInspector, LogRecord, SegmentCarry};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use super::damage::{self, Damage};
+use super::damage::{self, DamageReport};
 use super::{log, vfs};
 use crate::bytes::{escaped, put};
 use crate::cli;
-use crate::outcome::{Outcome, Verdict};
-use crate::output::{Column, Facts, Output, Paint, Table, left, right};
-use crate::place::Place;
+use crate::member_paths::MemberPaths;
+use crate::outcome::{Outcome, Soundness};
+use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
 
 /// How many characters of an entry's data a table shows without --data.
-const DATA_SHOWN: usize = 60;
+const DATA_BYTES_MAX: usize = 60;
 
 const COLUMNS: &[Column] = &[
     right("SEGMENT"),
@@ -33,46 +33,48 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// One record and its place.
-struct Row<'r> {
+struct RecordRow<'r> {
     segment: u64,
-    batch: &'r BatchLook,
+    batch: &'r BatchInfo,
     /// `None` for a seal, which is a batch without records.
     record: Option<&'r LogRecord>,
     data: bool,
 }
 
 pub fn dump(args: &cli::WalDump, output: &mut Output) -> Outcome {
-    let (dir, place) = Place::find_log(&args.place)?;
-    let mut shown = Shown { args, table: Table::new(COLUMNS), output };
-    let damage = match log::look_at(&dir, place.as_ref()) {
-        Ok((look, _)) => {
-            look.batches(|segment, batch| shown.batch(segment.seq, batch))?;
+    let (dir, paths) = MemberPaths::find_log(&args.place)?;
+    let mut printer = RecordPrinter { args, table: StreamingTable::new(COLUMNS), output };
+    let damage = match log::inspect_log(&dir, paths.as_ref()) {
+        Ok((view, _)) => {
+            view.batches(|segment, batch| printer.batch(segment.seq, batch))?;
             None
         }
         Err(Error::Corrupt(damage)) => {
-            LogLook::whole_batches(&*place.map_or_else(vfs, |place| place.vfs), &dir, |segment, batch| {
-                shown.batch(segment, batch)
-            })?;
+            LogInspector::whole_batches(
+                &*paths.map_or_else(vfs, |paths| paths.vfs),
+                &dir,
+                |segment, batch| printer.batch(segment, batch),
+            )?;
             Some(damage)
         }
         Err(other) => return Err(other.into()),
     };
-    if !shown.output.json {
-        shown.table.end(shown.output)?;
+    if !printer.output.json {
+        printer.table.end(printer.output)?;
     }
-    damage.map_or(Ok(Verdict::Sound), |damage| Err(Error::Corrupt(damage).into()))
+    damage.map_or(Ok(Soundness::Sound), |damage| Err(Error::Corrupt(damage).into()))
 }
 
-struct Shown<'s> {
+struct RecordPrinter<'s> {
     args: &'s cli::WalDump,
-    table: Table,
+    table: StreamingTable,
     output: &'s mut Output,
 }
 
-impl Shown<'_> {
-    fn batch(&mut self, segment: u64, batch: &BatchLook) -> Outcome<()> {
-        let row = |record| Row { segment, batch, record, data: self.args.data };
-        let rows: Vec<Row<'_>> = match &batch.records[..] {
+impl RecordPrinter<'_> {
+    fn batch(&mut self, segment: u64, batch: &BatchInfo) -> Outcome<()> {
+        let row = |record| RecordRow { segment, batch, record, data: self.args.data };
+        let rows: Vec<RecordRow<'_>> = match &batch.records[..] {
             [] => vec![row(None)],
             records => records.iter().map(|record| row(Some(record))).collect(),
         };
@@ -86,7 +88,7 @@ impl Shown<'_> {
         Ok(())
     }
 
-    fn wanted(&self, row: &Row<'_>) -> bool {
+    fn wanted(&self, row: &RecordRow<'_>) -> bool {
         let cli::WalDump { from, to, .. } = self.args;
         match row.record {
             Some(LogRecord::Entry(entry)) => {
@@ -97,23 +99,23 @@ impl Shown<'_> {
     }
 }
 
-impl Row<'_> {
+impl RecordRow<'_> {
     fn cells(&self) -> Vec<String> {
-        let install = |base: &Base| format!("install {:016x}", base.install.0);
+        let install = |base: &LogBase| format!("install {:016x}", base.install.0);
         let state = |state: &HardState| format!("vote {:x}, commit {}", state.vote, state.commit);
         let (index, term, record, bytes, data) = match self.record {
             None => (None, None, "seal", 0, format!("batch {} is durable", self.batch.durable_no)),
             Some(LogRecord::Entry(entry)) => {
                 let mut data = escaped(&entry.data);
-                if !self.data && data.chars().count() > DATA_SHOWN {
-                    data = data.chars().take(DATA_SHOWN - 1).chain(['…']).collect();
+                if !self.data && data.chars().count() > DATA_BYTES_MAX {
+                    data = data.chars().take(DATA_BYTES_MAX - 1).chain(['…']).collect();
                 }
                 (Some(entry.index), Some(entry.term), kind_name(entry.kind), entry.data.len(), data)
             }
             Some(LogRecord::HardState(it)) => (None, Some(it.term), "hard state", 0, state(it)),
             Some(LogRecord::Base(base)) => (Some(base.index), Some(base.term), "base", 0, install(base)),
             Some(LogRecord::Carry(carry)) => {
-                let Carry { base, hard_state, last_index, last_term } = carry;
+                let SegmentCarry { base, hard_state, last_index, last_term } = carry;
                 let data = format!("base {}, {}, {}", base.index, install(base), state(hard_state));
                 (Some(*last_index), Some(*last_term), "carried", 0, data)
             }
@@ -143,7 +145,7 @@ fn kind_name(kind: u8) -> &'static str {
     }
 }
 
-impl Serialize for Row<'_> {
+impl Serialize for RecordRow<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
         map.serialize_entry("segment", &self.segment)?;
@@ -177,7 +179,7 @@ impl Serialize for Row<'_> {
                 map.serialize_entry("term", &base.term)?;
                 map.serialize_entry("install", &format!("{:016x}", base.install.0))?;
             }
-            Some(LogRecord::Carry(Carry { base, hard_state, last_index, last_term })) => {
+            Some(LogRecord::Carry(SegmentCarry { base, hard_state, last_index, last_term })) => {
                 map.serialize_entry("record", "carried")?;
                 map.serialize_entry("index", last_index)?;
                 map.serialize_entry("term", last_term)?;
@@ -190,33 +192,33 @@ impl Serialize for Row<'_> {
     }
 }
 
-pub fn verify(args: &cli::Place, output: &mut Output) -> Outcome {
-    let (dir, place) = Place::find_log(args)?;
-    let (report, damage) = match log::look(&dir, place.as_ref()) {
+pub fn verify(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
+    let (dir, paths) = MemberPaths::find_log(args)?;
+    let (report, damage) = match log::inspect(&dir, paths.as_ref()) {
         Ok(report) => (Some(report), None),
-        Err(error @ Error::Corrupt(_)) => (None, Some(Damage::new(&error, None, &[]))),
+        Err(error @ Error::Corrupt(_)) => (None, Some(DamageReport::new(&error, None, &[]))),
         Err(other) => return Err(other.into()),
     };
-    let verdict = Verdict::of(u64::from(damage.is_some()));
-    let damage: Vec<Damage> = damage.into_iter().collect();
+    let verdict = Soundness::of(u64::from(damage.is_some()));
+    let damage: Vec<DamageReport> = damage.into_iter().collect();
     if output.json {
-        output.json(&Verified { log: report, damage, verdict: verdict.word() })?;
+        output.json(&VerifyReport { log: report, damage, verdict: verdict.word() })?;
         return Ok(verdict);
     }
     if let Some(report) = report {
-        let mut facts = Facts::default();
+        let mut facts = FactList::default();
         report.facts(&mut facts);
         facts.print(output)?;
-        let against = if place.is_some() { "itself and the store" } else { "itself" };
-        output.line(&output.paint(Paint::Good, &format!("sound: held against {against}")))?;
+        let against = if paths.is_some() { "itself and the store" } else { "itself" };
+        output.line(&output.paint(TextStyle::Good, &format!("sound: held against {against}")))?;
     }
     damage::print(output, &damage, damage.len() as u64)?;
     Ok(verdict)
 }
 
 #[derive(Serialize)]
-struct Verified {
+struct VerifyReport {
     log: Option<log::LogReport>,
-    damage: Vec<Damage>,
+    damage: Vec<DamageReport>,
     verdict: &'static str,
 }

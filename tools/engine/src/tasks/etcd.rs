@@ -21,8 +21,8 @@ pub use crate::commands::from_etcd::snapshot_file::{SnapshotError, SnapshotFile}
 ///
 /// # Errors
 /// As [`restore`](super::restore).
-pub fn from_etcd_dir(args: &cli::Restore, log: Option<&Path>, json: bool) -> Result<(), String> {
-    let member = cli::Place { dir: args.file.clone(), wal_dir: log.map(Path::to_path_buf) };
+pub fn from_etcd_dir(args: &cli::RestoreArgs, log: Option<&Path>, json: bool) -> Result<(), String> {
+    let member = cli::MemberArgs { dir: args.file.clone(), wal_dir: log.map(Path::to_path_buf) };
     from_etcd_dirs(&[member], None, args, json)
 }
 
@@ -32,9 +32,9 @@ pub fn from_etcd_dir(args: &cli::Restore, log: Option<&Path>, json: bool) -> Res
 /// # Errors
 /// As [`restore`](super::restore).
 pub fn from_etcd_dirs(
-    members: &[cli::Place],
+    members: &[cli::MemberArgs],
     release: Option<Release>,
-    args: &cli::Restore,
+    args: &cli::RestoreArgs,
     json: bool,
 ) -> Result<(), String> {
     printing(json, |output| etcd_dir::run(members, release, args, output))

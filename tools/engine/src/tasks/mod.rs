@@ -24,7 +24,7 @@ pub use etcd::*;
 ///
 /// # Errors
 /// What went wrong. No data directory is left then.
-pub fn restore(args: &cli::Restore, json: bool) -> Result<(), String> {
+pub fn restore(args: &cli::RestoreArgs, json: bool) -> Result<(), String> {
     printing(json, |output| restore::run(args, output))
 }
 
@@ -32,7 +32,11 @@ pub fn restore(args: &cli::Restore, json: bool) -> Result<(), String> {
 ///
 /// # Errors
 /// As [`restore`].
-pub fn recover(survivors: &[cli::Place], new: Option<&cli::Restore>, json: bool) -> Result<(), String> {
+pub fn recover(
+    survivors: &[cli::MemberArgs],
+    new: Option<&cli::RestoreArgs>,
+    json: bool,
+) -> Result<(), String> {
     printing(json, |output| recover::run(survivors, new, None, output))
 }
 
@@ -41,8 +45,8 @@ pub fn recover(survivors: &[cli::Place], new: Option<&cli::Restore>, json: bool)
 /// # Errors
 /// As [`restore`].
 pub fn recover_with_root_password(
-    survivors: &[cli::Place],
-    new: &cli::Restore,
+    survivors: &[cli::MemberArgs],
+    new: &cli::RestoreArgs,
     root_password: &str,
     json: bool,
 ) -> Result<(), String> {
@@ -59,11 +63,11 @@ pub fn is_unfinished(dir: &Path) -> bool {
 ///
 /// # Errors
 /// As [`restore`].
-pub fn restore_quietly(args: &cli::Restore) -> Result<serde_json::Value, String> {
+pub fn restore_quietly(args: &cli::RestoreArgs) -> Result<serde_json::Value, String> {
     let mut output = Output::new(true);
-    output.kept = Some(serde_json::Value::Null);
+    output.captured = Some(serde_json::Value::Null);
     interrupt::handle_signals().and_then(|()| restore::run(args, &mut output)).map_err(Failure::into_text)?;
-    Ok(output.kept.take().unwrap_or_default())
+    Ok(output.captured.take().unwrap_or_default())
 }
 
 /// Cuts the free pages from the store in the directory `store`, in place.

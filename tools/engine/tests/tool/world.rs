@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::Command;
-use cairn_core::replica::conf::{ConfChange, Kind};
+use cairn_core::replica::conf::{ChangeKind, ConfChange};
 use cairn_engine::inspect;
 use cairn_engine::io::{StdVfs, Vfs};
-use cairn_engine::wal::{Base, Entry, HardState, Record, Wal, WalOptions};
+use cairn_engine::wal::{Entry, HardState, LogBase, Record, Wal, WalOptions};
 use cairn_engine::{Db, InstallId, Options, TreeDef};
 use cairn_mvcc::{DeleteOp, KeyRange, PurgeBudget, PurgeProgress, PutOp, RangeEnd, SCHEMA, SmallTree, Store};
 use cairn_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
@@ -70,7 +70,7 @@ impl World {
         let mut wal_options = WalOptions::new(vfs(), MEMBER_ID, 7);
         wal_options.first_segment_bytes = 64 << 10;
         wal_options.segment_bytes = 128 << 10;
-        let base = Base { index: 0, term: 0, install: INSTALL };
+        let base = LogBase { index: 0, term: 0, install: INSTALL };
         let wal = Wal::create(&member.join("wal"), wal_options, base).expect("a new log");
         let db = Db::create(&member, SCHEMA, INSTALL, options).expect("a new store");
         let store = Store::open(db.clone()).expect("opens");
@@ -113,7 +113,7 @@ impl World {
         let record = member.encode_to_vec();
         let change = ConfChange {
             request_id: 0,
-            kind: Kind::AddVoter,
+            kind: ChangeKind::AddVoter,
             member_id: id,
             cluster_id: 0,
             member: Some(member),

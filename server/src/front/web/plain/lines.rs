@@ -5,10 +5,10 @@
 //! Holds     only the last event of a revision has an id, so a client that resumes misses no part of a transaction.
 //! Never     holds more of a list than one chunk.
 
-use super::{asked::Asked, stamped, typed};
+use super::{query::KeyQuery, typed_response, with_revision};
 use crate::{
-    front::web::{inner::Caller, text::body_after},
-    transport::body::Body,
+    front::web::{local_call::LocalClient, text::body_after},
+    transport::body::ResponseBody,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_proto::{
@@ -26,8 +26,8 @@ use tonic::Status;
 /// A quiet watch sends a comment this often, so that proxies keep its connection.
 const QUIET_MAX: Duration = Duration::from_secs(15);
 
-pub async fn list(caller: &Caller, asked: Asked) -> Result<Response<Body>, Status> {
-    let Asked { key, range_end, revision, .. } = asked;
+pub async fn list(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
+    let KeyQuery { key, range_end, revision, .. } = query;
     let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
     let mut reply = caller.send("/etcdserverpb.KV/RangeStream", range).await?;
     let first = lines(reply.message().await?.unwrap_or_default());
@@ -35,16 +35,16 @@ pub async fn list(caller: &Caller, asked: Asked) -> Result<Response<Body>, Statu
     let rest = stream::try_unfold(reply, |mut reply| async {
         Ok(reply.message().await?.map(|chunk| (reply.text(lines(chunk)), reply)))
     });
-    Ok(typed("application/x-ndjson", body_after(first, rest, when_unread)))
+    Ok(typed_response("application/x-ndjson", body_after(first, rest, when_unread)))
 }
 
 fn lines(chunk: pb::RangeStreamResponse) -> String {
     let pairs = chunk.range_response.unwrap_or_default().kvs;
-    pairs.iter().map(|pair| described(pair, true).to_string() + "\n").collect()
+    pairs.iter().map(|pair| pair_to_json(pair, true).to_string() + "\n").collect()
 }
 
-pub async fn watch(caller: &Caller, asked: Asked) -> Result<Response<Body>, Status> {
-    let Asked { key, range_end, revision, .. } = asked;
+pub async fn watch(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
+    let KeyQuery { key, range_end, revision, .. } = query;
     // A browser opens a stream that has ended again and again. Only a status stops it.
     if revision > 0 {
         let probe = pb::RangeRequest {
@@ -54,7 +54,7 @@ pub async fn watch(caller: &Caller, asked: Asked) -> Result<Response<Body>, Stat
             serializable: true,
             ..Default::default()
         };
-        if let Err(status) = caller.ask::<pb::RangeResponse>("/etcdserverpb.KV/Range", probe).await
+        if let Err(status) = caller.unary::<pb::RangeResponse>("/etcdserverpb.KV/Range", probe).await
             && status.message() == errors::COMPACTED.text
         {
             return Err(status);
@@ -79,7 +79,7 @@ pub async fn watch(caller: &Caller, asked: Asked) -> Result<Response<Body>, Stat
         Some((Ok(reply.text(text)), goes_on.then_some(reply)))
     });
     let body = body_after(first, rest.fuse(), when_unread);
-    Ok(stamped(typed("text/event-stream", body), created.header, None))
+    Ok(with_revision(typed_response("text/event-stream", body), created.header, None))
 }
 
 fn unless_cancelled(response: Option<pb::WatchResponse>) -> Result<pb::WatchResponse, Status> {
@@ -97,8 +97,11 @@ fn events(events: &[Event]) -> String {
         .filter_map(|event| Some((event.r#type() == EventType::Put, event.kv.as_ref()?)))
         .peekable();
     while let Some((is_put, pair)) = changes.next() {
-        text +=
-            &format!("event: {}\ndata: {}\n", if is_put { "put" } else { "delete" }, described(pair, is_put));
+        text += &format!(
+            "event: {}\ndata: {}\n",
+            if is_put { "put" } else { "delete" },
+            pair_to_json(pair, is_put)
+        );
         if changes.peek().is_none_or(|(_, next)| next.mod_revision != pair.mod_revision) {
             text += &format!("id: {}\n", pair.mod_revision);
         }
@@ -108,7 +111,7 @@ fn events(events: &[Event]) -> String {
 }
 
 /// Shows key and value as text. One that is not UTF-8 appears in base64, under another name.
-fn described(pair: &KeyValue, has_value: bool) -> Value {
+fn pair_to_json(pair: &KeyValue, has_value: bool) -> Value {
     let mut object = json!({"revision": pair.mod_revision});
     for (name, bytes) in [("key", &pair.key)].into_iter().chain(has_value.then_some(("value", &pair.value))) {
         match std::str::from_utf8(bytes) {

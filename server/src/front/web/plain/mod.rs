@@ -6,26 +6,25 @@
 //!           2. a browser never runs a value as a page.
 //! Never     reaches the member except through such a call.
 
-mod asked;
 mod lines;
+mod query;
 
 use super::{
     NOSNIFF, error,
     gateway::http_status,
-    inner::Caller,
+    local_call::LocalClient,
     requests::PaidRequest,
     text::{CountedText, body_after},
-    upload::{Received, RequestBody},
+    upload::{RequestBody, ReservedBody},
     wrong_method,
 };
 use crate::{
-    front::Front,
+    front::ApiState,
     transport::{
-        body::{Body, WhenUnread},
-        room::FREE_BYTES,
+        body::{ResponseBody, WhenUnread},
+        response_memory::FREE_BYTES,
     },
 };
-use asked::{Asked, Tag};
 use bytes::Bytes;
 use cairn_proto::{
     errors,
@@ -37,6 +36,7 @@ use cairn_proto::{
 };
 use futures_util::stream;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use query::{EntityTag, KeyQuery};
 use tonic::{Code, Status};
 
 /// The header with the revision of the store.
@@ -46,31 +46,31 @@ const TXN: &str = "/etcdserverpb.KV/Txn";
 const KEY_COPIES: usize = 4;
 
 /// Returns the part of a path that names a key.
-pub fn key_in<'a>(front: &Front, path: &'a str) -> Option<&'a str> {
-    path.strip_prefix(front.config.rest_prefix.as_deref()?)
+pub fn key_in<'a>(api: &ApiState, path: &'a str) -> Option<&'a str> {
+    path.strip_prefix(api.config.rest_prefix.as_deref()?)
 }
 
-pub async fn serve(caller: &Caller, request: Request<RequestBody>) -> Response<Body> {
+pub async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
     let served = async {
-        let key = key_in(&caller.front, head.uri.path()).unwrap_or_default();
-        let cost = |len| caller.message_cost(TXN).of(len + KEY_COPIES * key.len());
+        let key = key_in(&caller.api, head.uri.path()).unwrap_or_default();
+        let cost = |len| caller.message_cost(TXN).for_len(len + KEY_COPIES * key.len());
         let is_write = matches!(head.method, Method::PUT | Method::DELETE);
         let body =
-            body.read(caller.front.config.max_request_bytes, |len| if is_write { cost(len) } else { len });
+            body.read(caller.api.config.max_request_bytes, |len| if is_write { cost(len) } else { len });
         let body = body.await.map_err(|status| match status.code() {
             Code::ResourceExhausted => Status::invalid_argument(errors::REQUEST_TOO_LARGE.text),
             _ => status,
         })?;
-        let asked = Asked::read(key, &head).map_err(Status::invalid_argument)?;
+        let query = KeyQuery::parse(key, &head).map_err(Status::invalid_argument)?;
         if is_write {
-            return write(caller, asked, body, head.method == Method::PUT).await;
+            return write(caller, query, body, head.method == Method::PUT).await;
         }
         drop(body);
         match head.method {
-            Method::GET | Method::HEAD if asked.watches => lines::watch(caller, asked).await,
-            Method::GET | Method::HEAD if asked.is_prefix() => lines::list(caller, asked).await,
-            Method::GET | Method::HEAD => get(caller, asked).await,
+            Method::GET | Method::HEAD if query.watches => lines::watch(caller, query).await,
+            Method::GET | Method::HEAD if query.is_prefix() => lines::list(caller, query).await,
+            Method::GET | Method::HEAD => get(caller, query).await,
             _ => Ok(wrong_method("GET, HEAD, PUT, DELETE")),
         }
     };
@@ -81,7 +81,7 @@ pub async fn serve(caller: &Caller, request: Request<RequestBody>) -> Response<B
     response
 }
 
-fn failure(status: &Status) -> Response<Body> {
+fn failure(status: &Status) -> Response<ResponseBody> {
     let known = [
         (errors::USER_EMPTY, StatusCode::UNAUTHORIZED),
         (errors::INVALID_AUTH_TOKEN, StatusCode::UNAUTHORIZED),
@@ -90,8 +90,9 @@ fn failure(status: &Status) -> Response<Body> {
         (errors::REQUEST_TOO_LARGE, StatusCode::PAYLOAD_TOO_LARGE),
     ];
     // The reason for a refused watch has more words before the text.
-    let mut response = match known.iter().find(|(refusal, _)| status.message().ends_with(refusal.text)) {
-        Some((refusal, code)) => error(*code, refusal.text),
+    let mut response = match known.iter().find(|(wire_error, _)| status.message().ends_with(wire_error.text))
+    {
+        Some((wire_error, code)) => error(*code, wire_error.text),
         None => error(http_status(status), status.message()),
     };
     if response.status() == StatusCode::UNAUTHORIZED {
@@ -100,41 +101,41 @@ fn failure(status: &Status) -> Response<Body> {
     response
 }
 
-async fn get(caller: &Caller, asked: Asked) -> Result<Response<Body>, Status> {
-    let range = pb::RangeRequest { key: asked.key, revision: asked.revision, ..Default::default() };
-    let mut found: pb::RangeResponse = caller.ask("/etcdserverpb.KV/Range", range).await?;
-    let Some(pair) = found.kvs.pop() else { return Ok(stamped(no_key(), found.header, None)) };
-    let response = if asked.if_match.is_some_and(|tag| !tag.matches(pair.mod_revision)) {
-        not_met()
-    } else if asked.if_none_match.is_some_and(|tag| tag.matches(pair.mod_revision)) {
+async fn get(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
+    let range = pb::RangeRequest { key: query.key, revision: query.revision, ..Default::default() };
+    let mut found: pb::RangeResponse = caller.unary("/etcdserverpb.KV/Range", range).await?;
+    let Some(pair) = found.kvs.pop() else { return Ok(with_revision(no_key(), found.header, None)) };
+    let response = if query.if_match.is_some_and(|tag| !tag.matches(pair.mod_revision)) {
+        precondition_failed()
+    } else if query.if_none_match.is_some_and(|tag| tag.matches(pair.mod_revision)) {
         empty(StatusCode::NOT_MODIFIED)
     } else {
         value(caller, pair.value)
     };
-    Ok(stamped(response, found.header, Some(pair.mod_revision)))
+    Ok(with_revision(response, found.header, Some(pair.mod_revision)))
 }
 
-fn value(caller: &Caller, value: Bytes) -> Response<Body> {
+fn value(caller: &LocalClient, value: Bytes) -> Response<ResponseBody> {
     let body = if value.len() <= FREE_BYTES {
-        Body::plain(value)
+        ResponseBody::plain(value)
     } else {
         body_after(CountedText::new(caller.account(), value), stream::empty(), WhenUnread::End)
     };
-    typed("application/octet-stream", body)
+    typed_response("application/octet-stream", body)
 }
 
 /// Puts the body as the value, or deletes.
 async fn write(
-    caller: &Caller,
-    asked: Asked,
-    body: Received,
+    caller: &LocalClient,
+    query: KeyQuery,
+    body: ReservedBody,
     is_put: bool,
-) -> Result<Response<Body>, Status> {
-    let Received { bytes, reservation } = body;
+) -> Result<Response<ResponseBody>, Status> {
+    let ReservedBody { bytes, reservation } = body;
     let value = is_put.then_some(bytes);
-    let conditions = [(asked.if_match, true), (asked.if_none_match, false)].into_iter();
-    let compare = conditions.filter_map(|(tag, wanted)| Some(compare(&asked.key, tag?, wanted))).collect();
-    let Asked { key, range_end, .. } = asked;
+    let conditions = [(query.if_match, true), (query.if_none_match, false)].into_iter();
+    let compare = conditions.filter_map(|(tag, wanted)| Some(compare(&query.key, tag?, wanted))).collect();
+    let KeyQuery { key, range_end, .. } = query;
     let request = Some(match value {
         Some(value) => request_op::Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
         None => {
@@ -145,7 +146,7 @@ async fn write(
     let request = PaidRequest::encode(txn, caller.message_cost(TXN), reservation);
     let mut done: pb::TxnResponse = caller.call(TXN, request).await?.only().await?;
     let (response, tag) = match done.responses.pop().and_then(|op| op.response) {
-        None => (not_met(), None),
+        None => (precondition_failed(), None),
         Some(response_op::Response::ResponseDeleteRange(gone)) => {
             let mut response = if gone.deleted == 0 { no_key() } else { empty(StatusCode::NO_CONTENT) };
             response.headers_mut().insert("cairn-deleted", gone.deleted.into());
@@ -153,14 +154,14 @@ async fn write(
         }
         Some(_) => (empty(StatusCode::NO_CONTENT), done.header.map(|header| header.revision)),
     };
-    Ok(stamped(response, done.header, tag))
+    Ok(with_revision(response, done.header, tag))
 }
 
 /// Returns the comparison that holds if the key matches the tag, or if it does not. A missing key has revision 0.
-fn compare(key: &Bytes, tag: Tag, wanted: bool) -> pb::Compare {
+fn compare(key: &Bytes, tag: EntityTag, wanted: bool) -> pb::Compare {
     let (revision, equal) = match tag {
-        Tag::Any => (0, !wanted),
-        Tag::Revision(revision) => (revision, wanted),
+        EntityTag::Any => (0, !wanted),
+        EntityTag::Revision(revision) => (revision, wanted),
     };
     pb::Compare {
         result: if equal { CompareResult::Equal } else { CompareResult::NotEqual }.into(),
@@ -171,11 +172,11 @@ fn compare(key: &Bytes, tag: Tag, wanted: bool) -> pb::Compare {
     }
 }
 
-fn stamped(
-    mut response: Response<Body>,
+fn with_revision(
+    mut response: Response<ResponseBody>,
     store: Option<pb::ResponseHeader>,
     tag: Option<i64>,
-) -> Response<Body> {
+) -> Response<ResponseBody> {
     response.headers_mut().insert(REVISION, store.unwrap_or_default().revision.into());
     if let Some(tag) = tag {
         response.headers_mut().insert(header::ETAG, format!("\"{tag}\"").parse().expect("digits in quotes"));
@@ -183,23 +184,23 @@ fn stamped(
     response
 }
 
-fn typed(content_type: &'static str, body: Body) -> Response<Body> {
+fn typed_response(content_type: &'static str, body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
-fn empty(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Body::empty());
+fn empty(status: StatusCode) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::empty());
     *response.status_mut() = status;
     response
 }
 
-fn no_key() -> Response<Body> {
+fn no_key() -> Response<ResponseBody> {
     error(StatusCode::NOT_FOUND, "no such key")
 }
 
-fn not_met() -> Response<Body> {
+fn precondition_failed() -> Response<ResponseBody> {
     error(
         StatusCode::PRECONDITION_FAILED,
         "the key's revision does not meet the condition: GET shows it as ETag",

@@ -9,8 +9,8 @@ use crate::{
     failure::{Failure, Outcome},
     text::size,
 };
-use cairn_core::etcd::Source;
-use cairn_engine_tool::progress::{Progress, Unit};
+use cairn_core::etcd::EtcdDatabase;
+use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use std::{collections::HashMap, fs::File};
 
 /// A store is far smaller if the earlier one had more than this many times its keys or bytes.
@@ -19,22 +19,23 @@ const SHRINK_FACTOR: u64 = 2;
 const COMPARED_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Content {
+pub struct BackupContent {
     pub revision: i64,
     pub keys: u64,
     /// The bytes of the live keys and their values.
     pub live_bytes: u64,
 }
 
-impl Content {
+impl BackupContent {
     /// Reads every change, user and role of a snapshot.
     ///
     /// # Errors
     /// If the file is no sound snapshot.
-    pub fn read(file: &File) -> Outcome<Content> {
-        let source = Source::open(file)?;
+    pub fn read(file: &File) -> Outcome<BackupContent> {
+        let source = EtcdDatabase::open(file)?;
         source.users()?;
-        let (mut live, mut progress) = (HashMap::new(), Progress::new("reading", Unit::Things("changes"), 0));
+        let (mut live, mut progress) =
+            (HashMap::new(), Progress::new("reading", ProgressUnit::Things("changes"), 0));
         let revision = source.changes::<Failure>(|change| {
             if change.delete {
                 live.remove(change.kv.key);
@@ -44,11 +45,11 @@ impl Content {
             progress.tick(1);
             Ok(())
         })?;
-        Ok(Content { revision, keys: live.len() as u64, live_bytes: live.values().sum() })
+        Ok(BackupContent { revision, keys: live.len() as u64, live_bytes: live.values().sum() })
     }
 
     /// Says what a `later` backup has lost, if it cannot take the place of this one.
-    pub fn loss_in(&self, later: &Content) -> Option<String> {
+    pub fn loss_in(&self, later: &BackupContent) -> Option<String> {
         if later.revision < self.revision {
             return Some(format!("the revision went back from {} to {}", self.revision, later.revision));
         }
@@ -56,7 +57,7 @@ impl Content {
     }
 
     /// Says by how much `other` is smaller, if it is far smaller.
-    pub fn shrinkage_in(&self, other: &Content) -> Option<String> {
+    pub fn shrinkage_in(&self, other: &BackupContent) -> Option<String> {
         if other.keys * SHRINK_FACTOR < self.keys {
             Some(format!("the store shrank from {} to {} keys", self.keys, other.keys))
         } else if self.live_bytes >= COMPARED_BYTES_MIN && other.live_bytes * SHRINK_FACTOR < self.live_bytes

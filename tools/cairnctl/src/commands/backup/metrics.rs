@@ -5,7 +5,7 @@
 //! Holds     the age comes from the files, so it is right after a restart and while backups fail.
 //! Never     puts the age into the file, where it would stand still. The file has the time.
 
-use super::shelf::Backup;
+use super::directory::BackupFile;
 use crate::failure::{Failure, Outcome};
 use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
 use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
@@ -27,9 +27,9 @@ const CONNECTION_LIFE: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Default)]
-pub struct Metrics {
+pub struct BackupMetrics {
     /// The newest comes first.
-    pub backups: Vec<Backup>,
+    pub backups: Vec<BackupFile>,
     pub failures: u64,
     pub last_failed: bool,
 }
@@ -39,13 +39,13 @@ fn family(name: &str, kind: &str, value: u64, help: &str) -> String {
     format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
 }
 
-impl Metrics {
-    fn made(&self) -> SystemTime {
-        self.backups.first().map_or(UNIX_EPOCH, |newest| newest.made)
+impl BackupMetrics {
+    fn newest_created_at(&self) -> SystemTime {
+        self.backups.first().map_or(UNIX_EPOCH, |newest| newest.created_at)
     }
 
     fn text(&self) -> String {
-        let made_s = self.made().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let made_s = self.newest_created_at().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let bytes = self.backups.first().map_or(0, |newest| newest.bytes);
         let held = self.backups.iter().filter(|backup| backup.held).count() as u64;
         [
@@ -71,35 +71,35 @@ impl Metrics {
         if path != "/metrics" {
             return Response::builder().status(StatusCode::NOT_FOUND).body("see /metrics\n".into());
         }
-        let age_s = self.made().elapsed().unwrap_or_default().as_secs();
+        let age_s = self.newest_created_at().elapsed().unwrap_or_default().as_secs();
         let text = self.text() + &family("age_seconds", "gauge", age_s, "The age of the newest backup.");
         Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4").body(text)
     }
 }
 
 /// Serves `/metrics` until the process ends.
-pub async fn serve(address: &str, metrics: watch::Receiver<Metrics>) -> Outcome {
+pub async fn serve(address: &str, metrics: watch::Receiver<BackupMetrics>) -> Outcome {
     let listener = TcpListener::bind(address).await;
     let listener =
         listener.map_err(|error| Failure::from(error).at(format_args!("--listen-metrics {address}")))?;
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     tokio::spawn(async move {
-        while let Ok(place) = places.clone().acquire_owned().await {
+        while let Ok(permit) = permits.clone().acquire_owned().await {
             let Ok((socket, _)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let metrics = metrics.clone();
-            let answer = service_fn(move |request| {
+            let response = service_fn(move |request| {
                 std::future::ready(metrics.borrow().response(request.uri().path()))
             });
             let connection = http1::Builder::new()
                 .keep_alive(false)
                 .half_close(true)
-                .serve_connection(TokioIo::new(socket), answer);
+                .serve_connection(TokioIo::new(socket), response);
             // A scraper notices its own broken connection.
             tokio::spawn(
-                async move { drop((tokio::time::timeout(CONNECTION_LIFE, connection).await, place)) },
+                async move { drop((tokio::time::timeout(CONNECTION_LIFE, connection).await, permit)) },
             );
         }
     });

@@ -8,30 +8,30 @@
 //! Never     ends a schedule because one attempt failed.
 
 mod content;
+mod directory;
 mod metrics;
 mod retention;
-mod shelf;
 
-use super::{Call, Command, Run};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     connect::{Connector, Endpoint},
     failure::{Failure, Outcome},
-    flags::{Values, duration, number, text},
-    image::{self, Part},
+    flags::{FlagValues, duration, number, text},
+    image::{self, PartialFile},
     interrupt::until_signal,
     json::Object,
-    report::{JSON, Report},
+    report::{EventReporter, JSON},
     text::{size, timestamp},
 };
 use cairn_engine_tool::tasks;
-use content::Content;
-use metrics::Metrics;
-use retention::Retention;
-use shelf::Shelf;
+use content::BackupContent;
+use directory::BackupDir;
+use metrics::BackupMetrics;
+use retention::RetentionPolicy;
 use std::{fs::File, path::Path, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: CommandSpec = CommandSpec {
     name: "backup",
     arguments: "<directory> [options]",
     about: "Saves checked snapshots to a directory, once or on a schedule",
@@ -43,25 +43,25 @@ pub const COMMAND: Command = Command {
         text("metrics-file", "", "Write the metrics to this file after each attempt"),
         JSON,
     ],
-    run: Run::Leaf(|call| Box::pin(backup(call))),
+    run: CommandAction::Leaf(|call| Box::pin(backup(call))),
 };
 
 /// After a failure, the next attempt comes this soon at the latest.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-struct Job<'a> {
-    values: &'a Values,
+struct BackupJob<'a> {
+    values: &'a FlagValues,
     connector: Connector,
-    shelf: Shelf,
-    report: Report,
-    metrics: watch::Sender<Metrics>,
-    retention: Retention,
+    backup_dir: BackupDir,
+    report: EventReporter,
+    metrics: watch::Sender<BackupMetrics>,
+    retention: RetentionPolicy,
     /// Whether this run has given a backup its name.
     has_saved: bool,
 }
 
-async fn backup(call: Call) -> Outcome {
-    let (outcome, has_saved) = match Job::new(&call).await {
+async fn backup(call: Invocation) -> Outcome {
+    let (outcome, has_saved) = match BackupJob::new(&call).await {
         Ok(mut job) => (until_signal(job.run()).await, job.has_saved),
         Err(failure) => (Err(failure), false),
     };
@@ -70,8 +70,8 @@ async fn backup(call: Call) -> Outcome {
         .map_err(|failure| failure.and_line(format!("{}: {state}: run the same command again", timestamp())))
 }
 
-impl<'a> Job<'a> {
-    async fn new(call: &'a Call) -> Outcome<Job<'a>> {
+impl<'a> BackupJob<'a> {
+    async fn new(call: &'a Invocation) -> Outcome<BackupJob<'a>> {
         let values = &call.values;
         let [dir] = call.arguments.as_slice() else {
             return Err(Failure::arguments("backup needs one argument: the directory for the backups"));
@@ -83,14 +83,15 @@ impl<'a> Job<'a> {
                 "--listen-metrics needs --every; a single run can write --metrics-file",
             ));
         }
-        let (report, connector, shelf) =
-            (Report::new(values)?, Connector::new(values)?, Shelf::open(Path::new(dir))?);
-        let (metrics, shown) = watch::channel(Metrics { backups: shelf.list()?, ..Metrics::default() });
-        if let Some(address) = values.given("listen-metrics") {
-            metrics::serve(&address, shown).await?;
+        let (report, connector, backup_dir) =
+            (EventReporter::new(values)?, Connector::new(values)?, BackupDir::open(Path::new(dir))?);
+        let (metrics, text) =
+            watch::channel(BackupMetrics { backups: backup_dir.list()?, ..BackupMetrics::default() });
+        if let Some(address) = values.explicit("listen-metrics") {
+            metrics::serve(&address, text).await?;
         }
-        let retention = Retention::new(keep, values.duration("keep-for"));
-        Ok(Job { values, connector, shelf, report, metrics, retention, has_saved: false })
+        let retention = RetentionPolicy::new(keep, values.duration("keep-for"));
+        Ok(BackupJob { values, connector, backup_dir, report, metrics, retention, has_saved: false })
     }
 
     async fn run(&mut self) -> Outcome {
@@ -123,7 +124,7 @@ impl<'a> Job<'a> {
         }
         let (name, content, bytes) = saved?;
         self.has_saved = true;
-        let (file, Content { revision, keys, .. }) = (self.path_of(&name), content);
+        let (file, BackupContent { revision, keys, .. }) = (self.path_of(&name), content);
         let fields =
             Object::new().text("file", &file).raw("revision", revision).raw("keys", keys).raw("bytes", bytes);
         let text = format!("saved and checked {file}: revision {revision}, {keys} keys, {}", size(bytes));
@@ -132,23 +133,23 @@ impl<'a> Job<'a> {
     }
 
     /// Saves and checks one backup. Returns its name, its content and its size.
-    async fn save(&self, endpoint: &Endpoint) -> Outcome<(String, Content, u64)> {
+    async fn save(&self, endpoint: &Endpoint) -> Outcome<(String, BackupContent, u64)> {
         let client = self.connector.connect_to(endpoint).await?;
         let now = client.now().await?;
-        let part = Part::begin(&self.shelf.dir.join(shelf::UNCHECKED))?;
+        let part = PartialFile::begin(&self.backup_dir.dir.join(directory::UNCHECKED))?;
         image::fetch(&client, &part.file).await?;
-        let (name, path) = (shelf::name(now.cluster_id), part.path.clone());
+        let (name, path) = (directory::name(now.cluster_id), part.path.clone());
         // The listener for metrics and the signals need this thread. It keeps `part`, so a signal removes the file.
         let checked = tokio::task::spawn_blocking(move || check(&path, now.revision)).await;
         let (content, bytes) = checked.map_err(|error| Failure::error(error.to_string()))??;
-        part.finish(&self.shelf.dir.join(&name))?;
+        part.finish(&self.backup_dir.dir.join(&name))?;
         Ok((name, content, bytes))
     }
 
-    async fn prune(&mut self, newest: &str, content: Content) -> Outcome {
-        let decision = self.retention.decide(&self.shelf, newest, content).await?;
+    async fn prune(&mut self, newest: &str, content: BackupContent) -> Outcome {
+        let decision = self.retention.decide(&self.backup_dir, newest, content).await?;
         for name in &decision.expired {
-            self.shelf.remove(name)?;
+            self.backup_dir.remove(name)?;
             let file = self.path_of(name);
             self.report.event("removed", Object::new().text("file", &file), &format!("removed {file}"))?;
         }
@@ -161,25 +162,25 @@ impl<'a> Job<'a> {
     }
 
     fn path_of(&self, name: &str) -> String {
-        self.shelf.dir.join(name).display().to_string()
+        self.backup_dir.dir.join(name).display().to_string()
     }
 
     fn count(&self, failed: bool) -> Outcome {
         // A directory that cannot be listed offers no backup.
-        let backups = self.shelf.list().unwrap_or_default();
+        let backups = self.backup_dir.list().unwrap_or_default();
         let failures = self.metrics.borrow().failures + u64::from(failed);
-        self.metrics.send_replace(Metrics { backups, failures, last_failed: failed });
-        let Some(file) = self.values.given("metrics-file") else { return Ok(()) };
+        self.metrics.send_replace(BackupMetrics { backups, failures, last_failed: failed });
+        let Some(file) = self.values.explicit("metrics-file") else { return Ok(()) };
         self.metrics.borrow().write(&file).map_err(|error| Failure::from(error).at(&file))
     }
 }
 
 /// Syncs the file and reads it back: its checksum, every page, and every change, user and role. Returns its size too.
-fn check(path: &Path, revision_min: i64) -> Outcome<(Content, u64)> {
+fn check(path: &Path, revision_min: i64) -> Outcome<(BackupContent, u64)> {
     let file = File::open(path)?;
     file.sync_all()?;
     tasks::check_snapshot(path).map_err(Failure::error)?;
-    let (bytes, content) = (image::look(path)?.bytes, Content::read(&file)?);
+    let (bytes, content) = (image::inspect(path)?.bytes, BackupContent::read(&file)?);
     let revision = content.revision;
     if revision < revision_min {
         return Err(Failure::error(format!(

@@ -9,91 +9,97 @@
 //! Never     removes a held backup, or a file that does not have the name of a backup of the same cluster.
 
 use super::{
-    content::Content,
-    shelf::{Backup, Shelf, same_cluster},
+    content::BackupContent,
+    directory::{BackupDir, BackupFile, same_cluster},
 };
 use crate::failure::{Failure, Outcome};
 use std::{collections::BTreeMap, fs::File, io, time::Duration};
 
-pub struct Retention {
+pub struct RetentionPolicy {
     /// Zero means no limit.
     count_max: usize,
     /// Zero means no limit.
     age_max: Duration,
     /// By the name of the backup. A schedule reads each file once. `None` stands for a damaged file.
-    contents: BTreeMap<String, Option<Content>>,
+    contents: BTreeMap<String, Option<BackupContent>>,
 }
 
 /// The outcome of the comparisons.
 #[derive(Default)]
-pub struct Decision {
+pub struct RetentionDecision {
     /// The backups to remove, the oldest first.
     pub expired: Vec<String>,
     /// The held backups, each with the reason.
     pub held: BTreeMap<String, String>,
 }
 
-impl Retention {
-    pub fn new(count_max: usize, age_max: Duration) -> Retention {
-        Retention { count_max, age_max, contents: BTreeMap::new() }
+impl RetentionPolicy {
+    pub fn new(count_max: usize, age_max: Duration) -> RetentionPolicy {
+        RetentionPolicy { count_max, age_max, contents: BTreeMap::new() }
     }
 
     /// Holds the backups that `newest` cannot replace, and names those that may go.
-    pub async fn decide(&mut self, shelf: &Shelf, newest: &str, content: Content) -> Outcome<Decision> {
+    pub async fn decide(
+        &mut self,
+        backup_dir: &BackupDir,
+        newest: &str,
+        content: BackupContent,
+    ) -> Outcome<RetentionDecision> {
         if self.count_max == 0 && self.age_max.is_zero() {
-            return Ok(Decision::default());
+            return Ok(RetentionDecision::default());
         }
-        let mut earlier = shelf.list()?;
+        let mut earlier = backup_dir.list()?;
         earlier.retain(|backup| backup.name != newest && same_cluster(&backup.name, newest));
         self.contents.retain(|name, _| earlier.iter().any(|backup| backup.name == *name));
         self.contents.insert(newest.to_owned(), Some(content));
-        let mut decision = Decision::default();
-        let released = take_holds(shelf, newest, &earlier, &mut decision)?;
-        let (mut kept, mut behind_hold) = (1, false);
+        let mut decision = RetentionDecision::default();
+        let released = take_holds(backup_dir, newest, &earlier, &mut decision)?;
+        let (mut retained, mut behind_hold) = (1, false);
         for (at, backup) in earlier.iter().enumerate() {
             if decision.held.contains_key(&backup.name) {
                 behind_hold = true;
                 continue;
             }
-            let expired = self.is_expired(backup, kept);
+            let expired = self.is_expired(backup, retained);
             // The one before the newest is compared at once, so that the operator hears of a loss early.
             if (expired || at == 0) && released.as_ref().is_none_or(|released| backup.name > *released) {
-                let mut loss = self.sudden_loss(shelf, backup, &earlier[..at], content).await;
+                let mut loss = self.sudden_loss(backup_dir, backup, &earlier[..at], content).await;
                 if loss.is_none() && !behind_hold {
-                    loss = self.gradual_loss(shelf, backup, content, &decision).await;
+                    loss = self.gradual_loss(backup_dir, backup, content, &decision).await;
                 }
                 if let Some(reason) = loss {
-                    shelf.hold(&backup.name, &reason)?;
+                    backup_dir.hold(&backup.name, &reason)?;
                     decision.held.insert(backup.name.clone(), reason);
                     behind_hold = true;
                     continue;
                 }
             }
-            if expired { decision.expired.push(backup.name.clone()) } else { kept += 1 }
+            if expired { decision.expired.push(backup.name.clone()) } else { retained += 1 }
         }
         decision.expired.reverse();
         Ok(decision)
     }
 
-    fn is_expired(&self, backup: &Backup, newer: usize) -> bool {
-        let too_old = !self.age_max.is_zero() && backup.made.elapsed().is_ok_and(|age| age > self.age_max);
+    fn is_expired(&self, backup: &BackupFile, newer: usize) -> bool {
+        let too_old =
+            !self.age_max.is_zero() && backup.created_at.elapsed().is_ok_and(|age| age > self.age_max);
         too_old || self.count_max > 0 && newer >= self.count_max
     }
 
     /// Compares a backup with the next sound one among the `newer` ones, or else with the newest.
     async fn sudden_loss(
         &mut self,
-        shelf: &Shelf,
-        backup: &Backup,
-        newer: &[Backup],
-        newest: Content,
+        backup_dir: &BackupDir,
+        backup: &BackupFile,
+        newer: &[BackupFile],
+        newest: BackupContent,
     ) -> Option<String> {
-        let own = match self.content(shelf, &backup.name).await {
+        let own = match self.content(backup_dir, &backup.name).await {
             Ok(own) => own?,
             Err(failure) => return Some(format!("it cannot be compared: {failure}")),
         };
         for next in newer.iter().rev() {
-            if let Ok(Some(next)) = self.content(shelf, &next.name).await {
+            if let Ok(Some(next)) = self.content(backup_dir, &next.name).await {
                 return own.loss_in(&next);
             }
         }
@@ -103,15 +109,15 @@ impl Retention {
     /// Finds a store that shrank in small steps. One held backup of about that size is enough.
     async fn gradual_loss(
         &mut self,
-        shelf: &Shelf,
-        backup: &Backup,
-        newest: Content,
-        decision: &Decision,
+        backup_dir: &BackupDir,
+        backup: &BackupFile,
+        newest: BackupContent,
+        decision: &RetentionDecision,
     ) -> Option<String> {
         let own = self.contents.get(&backup.name).copied().flatten()?;
         let loss = own.loss_in(&newest)?;
         for name in decision.held.keys() {
-            if let Ok(Some(held)) = self.content(shelf, name).await
+            if let Ok(Some(held)) = self.content(backup_dir, name).await
                 && own.shrinkage_in(&held).is_none()
             {
                 return None;
@@ -121,13 +127,13 @@ impl Retention {
     }
 
     /// Returns `None` for a damaged file, and an error for one that cannot be opened.
-    async fn content(&mut self, shelf: &Shelf, name: &str) -> Outcome<Option<Content>> {
+    async fn content(&mut self, backup_dir: &BackupDir, name: &str) -> Outcome<Option<BackupContent>> {
         if let Some(known) = self.contents.get(name) {
             return Ok(*known);
         }
-        let file = File::open(shelf.dir.join(name))?;
+        let file = File::open(backup_dir.dir.join(name))?;
         // The listener for metrics and the signals need this thread.
-        let read = tokio::task::spawn_blocking(move || Content::read(&file).ok()).await;
+        let read = tokio::task::spawn_blocking(move || BackupContent::read(&file).ok()).await;
         let content = read.map_err(|error| Failure::error(error.to_string()))?;
         self.contents.insert(name.to_owned(), content);
         Ok(content)
@@ -137,19 +143,19 @@ impl Retention {
 /// Puts the holds of this cluster into `decision`. Returns the newest held backup that the operator has taken away:
 /// that decides for the older ones too, so its note stays as long as one of them does.
 fn take_holds(
-    shelf: &Shelf,
+    backup_dir: &BackupDir,
     newest: &str,
-    earlier: &[Backup],
-    decision: &mut Decision,
+    earlier: &[BackupFile],
+    decision: &mut RetentionDecision,
 ) -> io::Result<Option<String>> {
     let mut released = None;
-    for (name, reason) in shelf.holds()?.into_iter().filter(|(name, _)| same_cluster(name, newest)) {
+    for (name, reason) in backup_dir.holds()?.into_iter().filter(|(name, _)| same_cluster(name, newest)) {
         if earlier.iter().any(|backup| backup.name == name) {
             decision.held.insert(name, reason);
         } else if earlier.iter().any(|backup| backup.name < name && !backup.held) {
             released = Some(name);
         } else {
-            shelf.forget_hold(&name)?;
+            backup_dir.forget_hold(&name)?;
         }
     }
     Ok(released)

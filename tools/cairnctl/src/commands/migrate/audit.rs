@@ -10,22 +10,22 @@
 use super::{
     copy,
     fence::{self, fence_id},
-    live::Context,
+    live::MigrationContext,
     sides::{at_source, at_target},
-    target::Target,
+    target::TargetCluster,
 };
 use crate::{
     connect::Client,
-    failure::{Code, Failure, Outcome},
+    failure::{Failure, FailureCode, Outcome},
     json::Object,
-    pairs::{Pairs, everything},
+    pairs::{PairPager, everything},
     source,
 };
 use cairn_proto::errors;
 use std::collections::BTreeSet;
 
 /// What Cairn had when it opened.
-pub struct Opening {
+pub struct StateAtOpen {
     pub revision: i64,
     /// Whether authentication was on, and its revision.
     pub auth: (bool, u64),
@@ -35,7 +35,7 @@ pub struct Opening {
 
 /// How both sides were found equal.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Equality {
+pub enum EqualityProof {
     Hashes,
     Keys,
     /// Cairn has compacted the revision. All keys are equal, apart from these many that it has changed or lacks.
@@ -44,18 +44,18 @@ pub enum Equality {
     },
 }
 
-impl Equality {
+impl EqualityProof {
     pub fn subject(self) -> &'static str {
         match self {
-            Equality::Hashes => "hashes",
-            Equality::Keys | Equality::OldKeys { others: 0 } => "keys",
-            Equality::OldKeys { .. } => "keys that Cairn has not changed since",
+            EqualityProof::Hashes => "hashes",
+            EqualityProof::Keys | EqualityProof::OldKeys { others: 0 } => "keys",
+            EqualityProof::OldKeys { .. } => "keys that Cairn has not changed since",
         }
     }
 }
 
 fn different(text: impl Into<String>) -> Failure {
-    Failure::new(Code::Different, text)
+    Failure::new(FailureCode::Different, text)
 }
 
 fn late_writes(revision: i64) -> Failure {
@@ -67,7 +67,7 @@ fn late_users() -> Failure {
 }
 
 /// Checks that the source has taken no write since the opening.
-pub async fn check_source(context: &Context<'_>, source: &Client, opening: &Opening) -> Outcome {
+pub async fn check_source(context: &MigrationContext<'_>, source: &Client, opening: &StateAtOpen) -> Outcome {
     if source::last_write(source, opening.revision).await? > opening.revision {
         return Err(late_writes(opening.revision));
     }
@@ -85,7 +85,7 @@ pub async fn check_source(context: &Context<'_>, source: &Client, opening: &Open
 
 /// Returns whether authentication is on at the source, and its revision. etcd 3.4 tells that only in a snapshot, which
 /// is not worth fetching if it has no users or roles.
-async fn auth_state(context: &Context<'_>, source: &Client) -> Outcome<Option<(bool, u64)>> {
+async fn auth_state(context: &MigrationContext<'_>, source: &Client) -> Outcome<Option<(bool, u64)>> {
     match source::auth_state(source).await? {
         None if source::has_users_or_roles(source).await? => {
             let users = copy::users(source, context.work_dir).await?;
@@ -96,7 +96,12 @@ async fn auth_state(context: &Context<'_>, source: &Client) -> Outcome<Option<(b
 }
 
 /// Compares both sides at a revision that Cairn may have passed, or even compacted.
-pub async fn compare(source: &Client, target: &Client, revision: i64, by_keys: bool) -> Outcome<Equality> {
+pub async fn compare(
+    source: &Client,
+    target: &Client,
+    revision: i64,
+    by_keys: bool,
+) -> Outcome<EqualityProof> {
     let differ = || different(format!("source and target differ at revision {revision}"));
     if !by_keys {
         let (from, to) =
@@ -105,17 +110,18 @@ pub async fn compare(source: &Client, target: &Client, revision: i64, by_keys: b
         if let Some((from, to)) = from.map_err(at_source)?.zip(to.map_err(at_target)?)
             && from.1 == to.1
         {
-            return if from == to { Ok(Equality::Hashes) } else { Err(differ()) };
+            return if from == to { Ok(EqualityProof::Hashes) } else { Err(differ()) };
         }
     }
-    let [mut from, mut to] = [source, target].map(|side| Pairs::new(side, everything(revision)));
+    let [mut from, mut to] = [source, target].map(|side| PairPager::new(side, everything(revision)));
     match from.next_difference(&mut to).await {
-        Ok(None) => return Ok(Equality::Keys),
+        Ok(None) => return Ok(EqualityProof::Keys),
         Ok(Some(_)) => return Err(differ()),
         Err(failure) if failure.is(errors::COMPACTED) => {}
         Err(failure) => return Err(failure),
     }
-    let (mut from, mut to) = (Pairs::new(source, everything(revision)), Pairs::new(target, everything(0)));
+    let (mut from, mut to) =
+        (PairPager::new(source, everything(revision)), PairPager::new(target, everything(0)));
     let mut others = 0;
     while let Some([from, to]) = from.next_difference(&mut to).await? {
         if to.is_some_and(|pair| pair.mod_revision <= revision) {
@@ -123,33 +129,33 @@ pub async fn compare(source: &Client, target: &Client, revision: i64, by_keys: b
         }
         others += u64::from(from.is_some());
     }
-    Ok(Equality::OldKeys { others })
+    Ok(EqualityProof::OldKeys { others })
 }
 
 /// Compares the source with a Cairn that an earlier run has opened. Returns what Cairn is known to have.
-pub async fn compare_again(
-    context: &Context<'_>,
+pub async fn repeat_comparison(
+    context: &MigrationContext<'_>,
     source: &Client,
-    target: &Target,
+    target: &TargetCluster,
     by_keys: bool,
-) -> Outcome<(Opening, Equality)> {
-    let standing = fence::corrupt_ids(source).await.map_err(at_source)?;
+) -> Outcome<(StateAtOpen, EqualityProof)> {
+    let mirror_status = fence::corrupt_ids(source).await.map_err(at_source)?;
     // This id is raised only before the opening. While its fence holds, the source cannot have newer keys or leases.
-    let fenced = standing.contains(&fence_id(target.cluster_id().await?))
+    let fenced = mirror_status.contains(&fence_id(target.cluster_id().await?))
         && fence::holds(source).await.map_err(at_source)?;
     let revision = source::last_write(source, 1).await.map_err(at_source)?;
-    if revision > target.standing.revision {
+    if revision > target.mirror_status.revision {
         return Err(different(format!(
             "the source has writes up to revision {revision} that Cairn lacks: it is at {}",
-            target.standing.revision
+            target.mirror_status.revision
         )));
     }
     let equality =
         compare(source, &target.client, revision, by_keys).await.map_err(|failure| match failure.code {
-            Code::Different => different(format!("{failure}: Cairn lacks writes of the source")),
+            FailureCode::Different => different(format!("{failure}: Cairn lacks writes of the source")),
             _ => failure,
         })?;
-    if let Equality::OldKeys { others: others @ 1.. } = equality
+    if let EqualityProof::OldKeys { others: others @ 1.. } = equality
         && !fenced
     {
         return Err(different(format!(
@@ -164,12 +170,16 @@ pub async fn compare_again(
             .skip("leases", &format!("{gone} of the source are not in Cairn, which may have ended them"))?;
     }
     let auth = compare_users(context, source, target).await?;
-    Ok((Opening { revision, auth, leases, fenced: false }, equality))
+    Ok((StateAtOpen { revision, auth, leases, fenced: false }, equality))
 }
 
 /// Checks that Cairn has the source's users and roles, or later ones. Returns the source's state of authentication.
-async fn compare_users(context: &Context<'_>, source: &Client, target: &Target) -> Outcome<(bool, u64)> {
-    let own = target.standing;
+async fn compare_users(
+    context: &MigrationContext<'_>,
+    source: &Client,
+    target: &TargetCluster,
+) -> Outcome<(bool, u64)> {
+    let own = target.mirror_status;
     let Some((enabled, revision)) = auth_state(context, source).await.map_err(at_source)? else {
         return Ok((false, 1));
     };
@@ -189,7 +199,7 @@ async fn compare_users(context: &Context<'_>, source: &Client, target: &Target) 
     Ok((enabled, revision))
 }
 
-pub fn report_over(context: &Context<'_>, revision: i64, equality: Equality) -> Outcome {
+pub fn report_over(context: &MigrationContext<'_>, revision: i64, equality: EqualityProof) -> Outcome {
     let fields = || Object::new().raw("revision", revision);
     let text = format!("the {} are equal at revision {revision}", equality.subject());
     context.report.event("equal", fields(), &text)?;

@@ -7,20 +7,20 @@
 
 use super::{
     sides::at_target,
-    target::{STEP_BYTES, Target},
+    target::{STEP_BYTES, TargetCluster},
 };
 use crate::{
     connect::Client,
     failure::{Failure, Outcome},
     image,
     json::Object,
-    pairs::{Pairs, everything},
-    report::Report,
+    pairs::{PairPager, everything},
+    report::EventReporter,
 };
 use bytes::Bytes;
 use cairn_core::{
-    etcd::Source,
-    mirror::{Change, Leap, Repeat, Step, Users},
+    etcd::EtcdDatabase,
+    mirror::{LeapStep, MirrorChange, MirrorStep, RepeatStep, UsersStep},
 };
 use cairn_proto::etcdserverpb::RangeRequest;
 use prost::Message as _;
@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 /// The most steps that are made and not sent yet.
 const STEPS_WAITING_MAX: usize = 2;
 
-pub type Snapshot = Source<File>;
+pub type SourceSnapshot = EtcdDatabase<File>;
 
 /// Makes a file without a name, so that not even a killed run leaves it behind.
 pub fn work_file(dir: &Path) -> Outcome<File> {
@@ -38,31 +38,36 @@ pub fn work_file(dir: &Path) -> Outcome<File> {
         .map_err(|error| Failure::from(error).at(format_args!("--work-dir {}", dir.display())))
 }
 
-pub async fn fetch(client: &Client, dir: &Path) -> Outcome<Snapshot> {
+pub async fn fetch(client: &Client, dir: &Path) -> Outcome<SourceSnapshot> {
     let file = work_file(dir)?;
     image::fetch(client, &file).await?;
-    Ok(Source::open(file)?)
+    Ok(EtcdDatabase::open(file)?)
 }
 
 /// Returns the users and roles of a cluster, with the hashes of their passwords.
-pub async fn users(client: &Client, dir: &Path) -> Outcome<Users> {
+pub async fn users(client: &Client, dir: &Path) -> Outcome<UsersStep> {
     Ok(fetch(client, dir).await?.users()?)
 }
 
 /// Returns whether users, passwords and roles are the same. Old versions of etcd store no options for a user.
-pub fn same_users(one: &Users, other: &Users) -> bool {
+pub fn same_users(one: &UsersStep, other: &UsersStep) -> bool {
     let [users, others] =
         [one, other].map(|side| side.users.iter().map(|user| (&user.name, &user.password, &user.roles)));
     users.eq(others) && one.roles == other.roles
 }
 
 /// Sends the revisions of the snapshot that the target lacks. `goal` is the source's revision, for the status.
-pub async fn send(snapshot: Snapshot, target: &mut Target, goal: i64, report: &Report) -> Outcome {
-    let after = target.standing.revision;
+pub async fn send(
+    snapshot: SourceSnapshot,
+    target: &mut TargetCluster,
+    goal: i64,
+    report: &EventReporter,
+) -> Outcome {
+    let after = target.mirror_status.revision;
     let leaps = after < snapshot.compact_revision();
     let keys = if leaps { keys(target).await? } else { BTreeSet::new() };
     let (steps, mut made) = mpsc::channel(STEPS_WAITING_MAX);
-    let cutter = Cutter {
+    let cutter = StepSplitter {
         at: after,
         compact: snapshot.compact_revision(),
         stale: Vec::new(),
@@ -73,16 +78,16 @@ pub async fn send(snapshot: Snapshot, target: &mut Target, goal: i64, report: &R
     let cutting = tokio::task::spawn_blocking(move || cutter.cut(&snapshot, keys));
     while let Some(step) = made.recv().await {
         target.step(step).await?;
-        let (revision, goal) = (target.standing.revision, goal.max(target.standing.revision));
+        let (revision, goal) = (target.mirror_status.revision, goal.max(target.mirror_status.revision));
         let fields = Object::new().raw("revision", revision).raw("lag", goal - revision);
         report.status("copying", fields, &format!("copying: revision {revision} of {goal}"))?;
     }
     cutting.await.map_err(|error| Failure::error(error.to_string()))?
 }
 
-async fn keys(target: &Target) -> Outcome<BTreeSet<Bytes>> {
-    let request = RangeRequest { keys_only: true, ..everything(target.standing.revision) };
-    let (mut pairs, mut keys) = (Pairs::new(&target.client, request), BTreeSet::new());
+async fn keys(target: &TargetCluster) -> Outcome<BTreeSet<Bytes>> {
+    let request = RangeRequest { keys_only: true, ..everything(target.mirror_status.revision) };
+    let (mut pairs, mut keys) = (PairPager::new(&target.client, request), BTreeSet::new());
     while let Some(pair) = pairs.next().await.map_err(at_target)? {
         keys.insert(pair.key);
     }
@@ -90,7 +95,7 @@ async fn keys(target: &Target) -> Outcome<BTreeSet<Bytes>> {
 }
 
 /// Returns those of the target's keys whose pairs at `revision` the source has compacted away.
-fn stale_keys(snapshot: &Snapshot, revision: i64, mut keys: BTreeSet<Bytes>) -> Outcome<Vec<Bytes>> {
+fn stale_keys(snapshot: &SourceSnapshot, revision: i64, mut keys: BTreeSet<Bytes>) -> Outcome<Vec<Bytes>> {
     if !keys.is_empty() {
         snapshot.changes::<Failure>(|change| {
             if change.revision.main <= revision {
@@ -103,18 +108,18 @@ fn stale_keys(snapshot: &Snapshot, revision: i64, mut keys: BTreeSet<Bytes>) -> 
 }
 
 /// Cuts changes into steps of whole revisions: leaps up to the compact revision, and repeats after it.
-struct Cutter {
+struct StepSplitter {
     /// The target's revision after the steps so far.
     at: i64,
     compact: i64,
     stale: Vec<Bytes>,
-    changes: Vec<Change>,
+    changes: Vec<MirrorChange>,
     bytes: usize,
-    steps: mpsc::Sender<Step>,
+    steps: mpsc::Sender<MirrorStep>,
 }
 
-impl Cutter {
-    fn cut(mut self, snapshot: &Snapshot, keys: BTreeSet<Bytes>) -> Outcome {
+impl StepSplitter {
+    fn cut(mut self, snapshot: &SourceSnapshot, keys: BTreeSet<Bytes>) -> Outcome {
         self.stale = stale_keys(snapshot, self.at, keys)?;
         let last = snapshot.changes::<Failure>(|change| {
             let revision = change.revision.main;
@@ -127,7 +132,7 @@ impl Cutter {
             } else if self.bytes >= STEP_BYTES && before < revision {
                 self.end_step(before)?;
             }
-            let change = Change::of(change);
+            let change = MirrorChange::of(change);
             self.bytes += change.encoded_len();
             self.changes.push(change);
             Ok(())
@@ -138,9 +143,14 @@ impl Cutter {
     fn end_step(&mut self, to: i64) -> Outcome {
         let changes = take(&mut self.changes);
         let step = if to <= self.compact {
-            Step::Leap(Leap { to, stale: take(&mut self.stale), kept: changes, last: to == self.compact })
+            MirrorStep::Leap(LeapStep {
+                to,
+                stale: take(&mut self.stale),
+                kept: changes,
+                last: to == self.compact,
+            })
         } else {
-            Step::Repeat(Repeat { changes })
+            MirrorStep::Repeat(RepeatStep { changes })
         };
         (self.at, self.bytes) = (to, 0);
         self.steps.blocking_send(step).map_err(|_| Failure::transient("the copy was given up"))

@@ -6,26 +6,26 @@
 //!           2. Cairn opens only at a revision at which both sides were equal, and which the source still had after
 //!              the comparison. With `--compare-after`, that comparison follows the opening;
 //!           3. a first comparison runs while clients write, so most differences show before anybody pauses.
-//! Never     lifts the fence: `ending` does, after any failure.
+//! Never     lifts the fence: `abort` does, after any failure.
 
 use super::{
-    audit::{self, Equality, Opening},
-    ending::Actions,
+    abort::ActionsTaken,
+    audit::{self, EqualityProof, StateAtOpen},
     fence::{self, OtherMembers, fence_id},
-    follow::Follower,
-    live::Context,
+    follow::SourceFollower,
+    live::MigrationContext,
     sides::{any_member, at_source, at_target},
-    target::Target,
+    target::TargetCluster,
 };
 use crate::{
     connect::Client,
-    failure::{Code, Failure, Outcome},
-    flags::Values,
+    failure::{Failure, FailureCode, Outcome},
+    flags::FlagValues,
     json::Object,
-    pairs::{Pairs, everything},
+    pairs::{PairPager, everything},
     source,
 };
-use cairn_core::mirror::{OTHER_SOURCE, Step};
+use cairn_core::mirror::{MirrorStep, OTHER_SOURCE};
 use cairn_proto::errors;
 use std::time::{Duration, Instant};
 
@@ -57,7 +57,7 @@ pub struct CutOver {
 
 impl CutOver {
     /// Returns `None` without `--cut-over`.
-    pub fn new(values: &Values) -> Outcome<Option<CutOver>> {
+    pub fn new(values: &FlagValues) -> Outcome<Option<CutOver>> {
         if !values.switch("cut-over") {
             let idle = ["quiet-for", "fence", "writers-stopped", "compare-keys", "compare-after"]
                 .into_iter()
@@ -85,7 +85,11 @@ impl CutOver {
     }
 
     /// Does what is due after a turn of the follower. Returns true once Cairn is open.
-    pub async fn advance(&mut self, follower: &mut Follower<'_>, actions: &mut Actions) -> Outcome<bool> {
+    pub async fn advance(
+        &mut self,
+        follower: &mut SourceFollower<'_>,
+        actions: &mut ActionsTaken,
+    ) -> Outcome<bool> {
         if follower.is_gaining() {
             return Ok(false);
         }
@@ -96,18 +100,18 @@ impl CutOver {
             self.settle_unfenced(follower, ready_at).await?
         };
         let Some(paused_at) = paused_at else { return Ok(false) };
-        let standing = follower.target.standing;
-        let opening = Opening {
-            revision: standing.revision,
-            auth: (standing.auth_enabled, standing.auth_revision),
+        let mirror_status = follower.target.mirror_status;
+        let opening = StateAtOpen {
+            revision: mirror_status.revision,
+            auth: (mirror_status.auth_enabled, mirror_status.auth_revision),
             leases: follower.lease_ids(),
             fenced: self.fences,
         };
-        let asked_before = std::mem::replace(&mut actions.opening, true);
-        let opened = follower.target.step(Step::Open(())).await;
+        let requested_before = std::mem::replace(&mut actions.opening, true);
+        let opened = follower.target.step(MirrorStep::Open(())).await;
         // A refusal, such as for an alarm at the target, is certain. A missing answer is not.
         if opened.as_ref().is_err_and(|failure| !failure.transient && !failure.is(OTHER_SOURCE)) {
-            actions.opening = asked_before;
+            actions.opening = requested_before;
         }
         opened?;
         report_open(follower.context, opening.revision, paused_at.elapsed())?;
@@ -116,7 +120,7 @@ impl CutOver {
         confirmed.map(|()| true).map_err(|failure| Failure { transient: false, ..failure })
     }
 
-    async fn rehearse(&mut self, follower: &mut Follower<'_>) -> Outcome {
+    async fn rehearse(&mut self, follower: &mut SourceFollower<'_>) -> Outcome {
         let revision = follower.revision();
         self.rehearsal_count += 1;
         match self.compare(follower, revision).await {
@@ -142,8 +146,8 @@ impl CutOver {
     /// Fences the source, and makes both sides equal. Returns when the pause began, or `None` if it is too early.
     async fn settle_fenced(
         &mut self,
-        follower: &mut Follower<'_>,
-        actions: &mut Actions,
+        follower: &mut SourceFollower<'_>,
+        actions: &mut ActionsTaken,
     ) -> Outcome<Option<Instant>> {
         if follower.written_at.elapsed() < self.quiet_for {
             return Ok(None);
@@ -174,7 +178,7 @@ impl CutOver {
     /// Makes both sides equal while the source is quiet. Returns when the pause began, or `None` if it is too early.
     async fn settle_unfenced(
         &mut self,
-        follower: &mut Follower<'_>,
+        follower: &mut SourceFollower<'_>,
         ready_at: i64,
     ) -> Outcome<Option<Instant>> {
         if follower.revision() > ready_at {
@@ -196,12 +200,12 @@ impl CutOver {
     }
 
     /// Makes the last comparison, unless it is postponed. Returns false if the source has moved on.
-    async fn compare_last(&mut self, follower: &mut Follower<'_>) -> Outcome<bool> {
+    async fn compare_last(&mut self, follower: &mut SourceFollower<'_>) -> Outcome<bool> {
         let revision = follower.revision();
         // Cairn never opens without any comparison.
         let postponed = self.compares_after
             && self.equal_at.is_some()
-            && revision > follower.target.standing.compact_revision;
+            && revision > follower.target.mirror_status.compact_revision;
         if !postponed && self.equal_at != Some(revision) {
             self.compare(follower, 0).await?;
         }
@@ -209,31 +213,31 @@ impl CutOver {
     }
 
     /// Compares both sides at a revision. 0 means the target's, at which the source should be too.
-    async fn compare(&mut self, follower: &mut Follower<'_>, asked: i64) -> Outcome {
-        let revision = if asked == 0 { follower.revision() } else { asked };
+    async fn compare(&mut self, follower: &mut SourceFollower<'_>, requested: i64) -> Outcome {
+        let revision = if requested == 0 { follower.revision() } else { requested };
         let began = Instant::now();
         let equal = if self.by_keys {
             let [mut from, mut to] = [&follower.source, &follower.target.client]
-                .map(|side| Pairs::new(side, everything(revision)));
+                .map(|side| PairPager::new(side, everything(revision)));
             Some(from.next_difference(&mut to).await?.is_none())
         } else {
-            same_hash(follower, asked).await?
+            same_hash(follower, requested).await?
         };
         if equal == Some(false) {
             let text = format!(
                 "source and target differ at revision {revision}: see `migrate verify --rev={revision}`\n\
                  If only the history differs, --compare-keys cuts over."
             );
-            return Err(Failure::new(Code::Different, text));
+            return Err(Failure::new(FailureCode::Different, text));
         }
         (self.equal_at, self.took) = (equal.map(|_| revision), began.elapsed());
         Ok(())
     }
 
     /// Makes a postponed comparison, and checks that the source has taken no write since the opening.
-    async fn confirm(&mut self, follower: &Follower<'_>, opening: &Opening) -> Outcome {
+    async fn confirm(&mut self, follower: &SourceFollower<'_>, opening: &StateAtOpen) -> Outcome {
         let (context, revision) = (follower.context, opening.revision);
-        let mut equality = if self.by_keys { Equality::Keys } else { Equality::Hashes };
+        let mut equality = if self.by_keys { EqualityProof::Keys } else { EqualityProof::Hashes };
         if self.equal_at != Some(revision) {
             let began = Instant::now();
             equality =
@@ -253,7 +257,7 @@ impl CutOver {
 }
 
 /// Checks the source after the opening, through any member. The operator may be stopping the members one by one.
-async fn check_late_writes(context: &Context<'_>, opening: &Opening) -> Outcome {
+async fn check_late_writes(context: &MigrationContext<'_>, opening: &StateAtOpen) -> Outcome {
     let mut attempts = 0;
     loop {
         attempts += 1;
@@ -261,7 +265,7 @@ async fn check_late_writes(context: &Context<'_>, opening: &Opening) -> Outcome 
             Err(failure) if failure.transient => {
                 return context.skip("late writes", "the source no longer answers");
             }
-            answer => answer.map_err(at_source)?.0,
+            response => response.map_err(at_source)?.0,
         };
         match audit::check_source(context, &source, opening).await {
             Err(failure) if failure.transient && attempts < LATE_CHECKS_MAX => {}
@@ -273,13 +277,13 @@ async fn check_late_writes(context: &Context<'_>, opening: &Opening) -> Outcome 
 /// Ends a run that finds Cairn open: compares again, and fences a source that could still take writes.
 pub async fn repeat(
     cut_over: Option<&CutOver>,
-    context: &Context<'_>,
-    (source, target): (&Client, &Target),
-    actions: &mut Actions,
+    context: &MigrationContext<'_>,
+    (source, target): (&Client, &TargetCluster),
+    actions: &mut ActionsTaken,
 ) -> Outcome {
     // Without --cut-over, nothing tells whether the history was ever equal.
     let by_keys = cut_over.is_none_or(|cut_over| cut_over.by_keys);
-    let (opening, equality) = audit::compare_again(context, source, target, by_keys).await?;
+    let (opening, equality) = audit::repeat_comparison(context, source, target, by_keys).await?;
     // The comparison comes first: a source with newer writes may be in use again, and then must not be fenced.
     if cut_over.is_some_and(|cut_over| cut_over.fences) && !fence::holds(source).await.map_err(at_source)? {
         let others = OtherMembers::connect(&context.sides.source, source).await.map_err(at_source)?;
@@ -296,7 +300,7 @@ pub async fn repeat(
 }
 
 /// Probes the other members of a fenced source, and says how many refuse writes.
-async fn report_fenced(context: &Context<'_>, others: &OtherMembers) -> Outcome {
+async fn report_fenced(context: &MigrationContext<'_>, others: &OtherMembers) -> Outcome {
     let (checked, voters) = (1 + others.check().await.map_err(at_source)?, others.voters);
     let rest = if checked < voters { "; the others get the fence by their log" } else { "" };
     let fields = Object::new().raw("checked", checked).raw("members", voters);
@@ -307,7 +311,7 @@ async fn report_fenced(context: &Context<'_>, others: &OtherMembers) -> Outcome 
     )
 }
 
-fn report_open(context: &Context<'_>, revision: i64, pause: Duration) -> Outcome {
+fn report_open(context: &MigrationContext<'_>, revision: i64, pause: Duration) -> Outcome {
     let pause_ms = pause.as_millis();
     let fields = Object::new().raw("revision", revision).raw("pause_ms", pause_ms);
     let text = format!("Cairn is open at revision {revision}: writers paused for {pause_ms} ms");
@@ -315,15 +319,17 @@ fn report_open(context: &Context<'_>, revision: i64, pause: Duration) -> Outcome
 }
 
 /// Returns whether the hashes are equal, or `None` if the source has moved on, so that they cover different revisions.
-async fn same_hash(follower: &mut Follower<'_>, asked: i64) -> Outcome<Option<bool>> {
-    let (from, to) =
-        tokio::join!(source::hash(&follower.source, asked), source::hash(&follower.target.client, asked));
+async fn same_hash(follower: &mut SourceFollower<'_>, requested: i64) -> Outcome<Option<bool>> {
+    let (from, to) = tokio::join!(
+        source::hash(&follower.source, requested),
+        source::hash(&follower.target.client, requested)
+    );
     let (from, mut to) = (from.map_err(at_source)?, to.map_err(at_target)?);
-    if asked == 0 && follower.source_revision().await? != follower.revision() {
+    if requested == 0 && follower.source_revision().await? != follower.revision() {
         return Ok(None);
     }
-    if from.compact_revision > follower.target.standing.compact_revision {
-        follower.target.step(Step::Compact(from.compact_revision)).await?;
+    if from.compact_revision > follower.target.mirror_status.compact_revision {
+        follower.target.step(MirrorStep::Compact(from.compact_revision)).await?;
         to = source::hash(&follower.target.client, 0).await.map_err(at_target)?;
     }
     Ok(Some(from.hash == to.hash))

@@ -52,20 +52,20 @@ pub struct Fence {
 impl Fence {
     /// Raises the alarm under this member id, and checks that the source refuses writes.
     pub async fn raise(&mut self, source: &Client, id: u64) -> Outcome {
-        let standing = corrupt_ids(source).await?;
+        let mirror_status = corrupt_ids(source).await?;
         self.in_use = true;
-        match self.activate(source, id, &standing).await {
+        match self.activate(source, id, &mirror_status).await {
             // If the source is Cairn, it takes only the ids of its members.
             Err(failure) if failure.is(errors::MEMBER_NOT_FOUND) => {
-                self.activate(source, lowest_member_id(source).await?, &standing).await?;
+                self.activate(source, lowest_member_id(source).await?, &mirror_status).await?;
             }
             other => other?,
         }
         check(source).await
     }
 
-    async fn activate(&mut self, source: &Client, id: u64, standing: &BTreeSet<u64>) -> Outcome {
-        if !standing.contains(&id) {
+    async fn activate(&mut self, source: &Client, id: u64, mirror_status: &BTreeSet<u64>) -> Outcome {
+        if !mirror_status.contains(&id) {
             self.raised.insert(id);
         }
         self.request = Some(tokio::spawn(set_alarm(source.clone(), AlarmAction::Activate, id)));
@@ -75,10 +75,10 @@ impl Fence {
     /// Waits for the answer to a request that raises the alarm, if one is under way.
     pub async fn await_request(&mut self) -> Outcome {
         let Some(request) = &mut self.request else { return Ok(()) };
-        let answer = request.await.unwrap_or_else(|error| Err(Failure::error(error.to_string())));
+        let response = request.await.unwrap_or_else(|error| Err(Failure::error(error.to_string())));
         self.request = None;
-        self.unanswered |= answer.as_ref().is_err_and(|failure| failure.transient);
-        answer
+        self.unanswered |= response.as_ref().is_err_and(|failure| failure.transient);
+        response
     }
 
     /// Ends the alarms that this run has raised, and the one that a killed run has `left`. Returns whether any stood.
@@ -162,8 +162,8 @@ impl OtherMembers {
             let client = connector.connect_to(endpoint).await?;
             Outcome::Ok((client.now().await?, client))
         };
-        let answers = join_all(endpoints.iter().map(|endpoint| timeout(MEMBER_TIMEOUT, connect(endpoint))));
-        for (header, client) in answers.await.into_iter().flatten().flatten() {
+        let responses = join_all(endpoints.iter().map(|endpoint| timeout(MEMBER_TIMEOUT, connect(endpoint))));
+        for (header, client) in responses.await.into_iter().flatten().flatten() {
             if header.cluster_id == own.cluster_id && header.member_id != own.member_id {
                 self.clients.insert(header.member_id, client);
             }
@@ -172,9 +172,9 @@ impl OtherMembers {
 
     /// Fails if one of them takes writes. Returns how many refused the probe; the others gave no answer.
     pub async fn check(&self) -> Outcome<usize> {
-        let answers =
+        let responses =
             join_all(self.clients.values().map(|client| timeout(MEMBER_TIMEOUT, holds(client)))).await;
-        let answers: Vec<bool> = answers.into_iter().flatten().flatten().collect();
-        if answers.contains(&false) { Err(broken()) } else { Ok(answers.len()) }
+        let responses: Vec<bool> = responses.into_iter().flatten().flatten().collect();
+        if responses.contains(&false) { Err(broken()) } else { Ok(responses.len()) }
     }
 }

@@ -8,20 +8,20 @@
 //! Never     outlives a failure: `live` makes a new one, which continues from the target's standing.
 
 use super::{
-    copy::{self, Snapshot},
-    live::Context,
+    copy::{self, SourceSnapshot},
+    live::MigrationContext,
     sides::{at_source, at_target},
-    spool::Spool,
-    target::Target,
+    spool::ChangeSpool,
+    target::TargetCluster,
 };
 use crate::{
     connect::{Client, FIRST_KEY},
     failure::{Failure, Outcome},
     json::Object,
     pairs::everything,
-    source::{self, Changes},
+    source::{self, ChangeWatcher},
 };
-use cairn_core::mirror::{FIRST_COPY_LEASE, Leases, Repeat, Step};
+use cairn_core::mirror::{FIRST_COPY_LEASE, LeasesStep, MirrorStep, RepeatStep};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -36,13 +36,13 @@ const FOLLOWING_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How many snapshots may be copied in a row without reaching `following`.
 const SNAPSHOTS_MAX: u32 = 5;
 
-pub struct Follower<'a> {
-    pub context: &'a Context<'a>,
+pub struct SourceFollower<'a> {
+    pub context: &'a MigrationContext<'a>,
     pub source: Client,
-    pub target: Target,
+    pub target: TargetCluster,
     /// When the source's revision was last seen to change.
     pub written_at: Instant,
-    spool: Option<Spool>,
+    spool: Option<ChangeSpool>,
     /// Whether the watch began at a past revision. The source serves such a watch slowly until it has caught up.
     watches_history: bool,
     /// The granted TTLs of the leases that this follower has sent.
@@ -50,12 +50,12 @@ pub struct Follower<'a> {
     rest_at: Option<Instant>,
     /// How long the last turn and the one before it took to copy the source's revisions.
     delays: [Duration; 2],
-    says_following: bool,
+    reported_following: bool,
 }
 
-impl<'a> Follower<'a> {
-    pub fn new(context: &'a Context<'a>, source: Client, target: Target) -> Self {
-        Follower {
+impl<'a> SourceFollower<'a> {
+    pub fn new(context: &'a MigrationContext<'a>, source: Client, target: TargetCluster) -> Self {
+        SourceFollower {
             context,
             source,
             target,
@@ -65,12 +65,12 @@ impl<'a> Follower<'a> {
             leases: BTreeMap::new(),
             rest_at: None,
             delays: [Duration::MAX; 2],
-            says_following: false,
+            reported_following: false,
         }
     }
 
     pub fn revision(&self) -> i64 {
-        self.target.standing.revision
+        self.target.mirror_status.revision
     }
 
     pub fn lease_ids(&self) -> BTreeSet<i64> {
@@ -84,7 +84,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Copies everything that the source has now, and shows the lag.
-    pub async fn turn(&mut self) -> Outcome {
+    pub async fn advance(&mut self) -> Outcome {
         let began = Instant::now();
         self.catch_up().await?;
         self.delays = [began.elapsed(), self.delays[0]];
@@ -95,7 +95,7 @@ impl<'a> Follower<'a> {
         }
         let follows = self.delays[0] <= FOLLOWING_DELAY_MAX
             && self.spool.as_ref().is_some_and(|spool| !spool.has_ended());
-        if !due && follows == self.says_following {
+        if !due && follows == self.reported_following {
             return Ok(());
         }
         let goal = self.source_revision().await?;
@@ -111,7 +111,7 @@ impl<'a> Follower<'a> {
         let fields = Object::new().raw("revision", revision).raw("lag", lag).raw("leases", self.leases.len());
         let text = format!("{words}: revision {revision}, lag {lag}");
         // A status may be left out, and a change of the state must not be.
-        if std::mem::replace(&mut self.says_following, follows) == follows {
+        if std::mem::replace(&mut self.reported_following, follows) == follows {
             self.context.report.status(name, fields, &text)
         } else {
             self.context.report.event(name, fields, &text)
@@ -147,7 +147,7 @@ impl<'a> Follower<'a> {
             if first.kv.mod_revision != self.revision() + 1 {
                 return Err(at_source(Failure::transient("the watch left out a revision")));
             }
-            self.target.step(Step::Repeat(Repeat { changes })).await?;
+            self.target.step(MirrorStep::Repeat(RepeatStep { changes })).await?;
             self.written_at = Instant::now();
             if began.elapsed() > FOLLOWING_DELAY_MAX {
                 self.show_lag(false, goal.max(self.revision()))?;
@@ -158,7 +158,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Begins to watch the source. Also copies a snapshot if a watch cannot close the gap.
-    async fn watch(&mut self, goal: i64) -> Outcome<Spool> {
+    async fn watch(&mut self, goal: i64) -> Outcome<ChangeSpool> {
         let (revision, dir) = (self.revision(), self.context.work_dir);
         let reason = if revision == 1 {
             Some("")
@@ -169,17 +169,18 @@ impl<'a> Follower<'a> {
         };
         self.watches_history = reason.is_none();
         let Some(reason) = reason else {
-            let changes = Changes::after(&self.source, everything(revision)).await.map_err(at_source)?;
-            return Ok(Spool::start(changes, dir));
+            let changes =
+                ChangeWatcher::after(&self.source, everything(revision)).await.map_err(at_source)?;
+            return Ok(ChangeSpool::start(changes, dir));
         };
         // The same member makes the snapshot afterwards, so the watch begins no later than the snapshot ends.
-        let spool = Spool::start(Changes::from_now(&self.source).await.map_err(at_source)?, dir);
+        let spool = ChangeSpool::start(ChangeWatcher::from_now(&self.source).await.map_err(at_source)?, dir);
         self.copy_snapshot(goal, reason).await?;
         Ok(spool)
     }
 
     async fn copy_snapshot(&mut self, goal: i64, reason: &str) -> Outcome {
-        let Context { report, snapshot_count, .. } = self.context;
+        let MigrationContext { report, snapshot_count, .. } = self.context;
         if snapshot_count.get() >= SNAPSHOTS_MAX {
             return Err(Failure::error(format!(
                 "Cairn is still behind after {SNAPSHOTS_MAX} snapshots, because the source writes or\n\
@@ -190,7 +191,7 @@ impl<'a> Follower<'a> {
         report.event("snapshot", fields, &format!("copying a snapshot of the source{reason}"))?;
         if self.revision() == 1 {
             let granted = BTreeMap::from([(FIRST_COPY_LEASE, 1)]);
-            self.target.step(Step::Leases(Leases { granted, ended: Vec::new() })).await?;
+            self.target.step(MirrorStep::Leases(LeasesStep { granted, ended: Vec::new() })).await?;
         }
         let snapshot = self.copy_users().await?;
         copy::send(snapshot, &mut self.target, goal, report).await?;
@@ -206,42 +207,42 @@ impl<'a> Follower<'a> {
     /// Copies what has no revision for the last time. Returns whether the source has stayed the same meanwhile.
     pub async fn copy_last(&mut self) -> Outcome<bool> {
         self.copy_rest(true).await?;
-        let standing = self.target.standing;
+        let mirror_status = self.target.mirror_status;
         let revision = self.source_revision().await?;
         let (auth, leases) =
             tokio::try_join!(source::auth_state(&self.source), source::lease_ids(&self.source))
                 .map_err(at_source)?;
-        Ok(revision == standing.revision
-            && auth.is_none_or(|auth| auth == (standing.auth_enabled, standing.auth_revision))
+        Ok(revision == mirror_status.revision
+            && auth.is_none_or(|auth| auth == (mirror_status.auth_enabled, mirror_status.auth_revision))
             && leases == self.lease_ids())
     }
 
     /// Copies what has no revision: users, leases and the compact revision. etcd 3.4 does not tell whether its users
     /// changed, so they are copied again only the `last` time.
     async fn copy_rest(&mut self, last: bool) -> Outcome {
-        let standing = self.target.standing;
+        let mirror_status = self.target.mirror_status;
         let auth = source::auth_state(&self.source).await.map_err(at_source)?;
-        if auth.map_or(last, |auth| auth != (standing.auth_enabled, standing.auth_revision)) {
+        if auth.map_or(last, |auth| auth != (mirror_status.auth_enabled, mirror_status.auth_revision)) {
             self.copy_users().await?;
         }
         self.copy_leases(last).await?;
         let compaction = source::compaction_between(
             &self.source,
             FIRST_KEY,
-            standing.compact_revision.max(1),
-            standing.revision,
+            mirror_status.compact_revision.max(1),
+            mirror_status.revision,
         );
         if let Some(revision) = compaction.await.map_err(at_source)? {
-            self.target.step(Step::Compact(revision)).await?;
+            self.target.step(MirrorStep::Compact(revision)).await?;
         }
         self.rest_at = Some(Instant::now());
         Ok(())
     }
 
     /// Copies users and roles from a new snapshot, and returns it.
-    async fn copy_users(&mut self) -> Outcome<Snapshot> {
+    async fn copy_users(&mut self) -> Outcome<SourceSnapshot> {
         let snapshot = copy::fetch(&self.source, self.context.work_dir).await.map_err(at_source)?;
-        self.target.step(Step::Users(snapshot.users()?)).await?;
+        self.target.step(MirrorStep::Users(snapshot.users()?)).await?;
         // The step has ended all tokens.
         self.target.client = self.context.sides.target.connect_to_one().await.map_err(at_target)?;
         Ok(snapshot)
@@ -252,13 +253,13 @@ impl<'a> Follower<'a> {
         let present = source::lease_ids(&self.target.client).await.map_err(at_target)?;
         let wanted = source::lease_ids(&self.source).await.map_err(at_source)?;
         self.leases.retain(|id, _| wanted.contains(id) && present.contains(id));
-        let asked = wanted.into_iter().filter(|id| last || !self.leases.contains_key(id));
-        let mut granted = source::lease_ttls(&self.source, asked).await.map_err(at_source)?;
+        let ids = wanted.into_iter().filter(|id| last || !self.leases.contains_key(id));
+        let mut granted = source::lease_ttls(&self.source, ids).await.map_err(at_source)?;
         granted.retain(|id, ttl_s| self.leases.insert(*id, *ttl_s) != Some(*ttl_s));
         let ended: Vec<i64> = present.into_iter().filter(|id| !self.leases.contains_key(id)).collect();
         if granted.is_empty() && ended.is_empty() {
             return Ok(());
         }
-        self.target.step(Step::Leases(Leases { granted, ended })).await
+        self.target.step(MirrorStep::Leases(LeasesStep { granted, ended })).await
     }
 }

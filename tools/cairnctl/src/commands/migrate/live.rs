@@ -3,26 +3,26 @@
 //!
 //! Owns      the attempts of a migration, and when it gives up.
 //! Holds     1. all progress is in the target, so the same command continues after any interruption, on any machine;
-//!           2. every failure, SIGINT and SIGTERM pass through `ending`, which deals with the fence.
+//!           2. every failure, SIGINT and SIGTERM pass through `abort`, which deals with the fence.
 //! Never     writes to a cluster that has data of its own.
 
 use super::{
+    abort::{AbortState, ActionsTaken},
     cut_over::{self, CutOver},
-    ending::{Actions, Ending},
-    follow::Follower,
-    sides::{Sides, at_source},
-    target::Target,
+    follow::SourceFollower,
+    sides::{ClusterPair, at_source},
+    target::TargetCluster,
 };
 use crate::{
-    commands::Call,
+    commands::Invocation,
     connect::Connector,
-    failure::{Code, Failure, Outcome},
+    failure::{Failure, FailureCode, Outcome},
     json::Object,
-    pairs::{Pairs, everything},
-    report::Report,
+    pairs::{PairPager, everything},
+    report::EventReporter,
     source,
 };
-use cairn_core::mirror::{FIRST_COPY_LEASE, Leases, OTHER_SOURCE, Phase, Step};
+use cairn_core::mirror::{FIRST_COPY_LEASE, LeasesStep, MirrorPhase, MirrorStep, OTHER_SOURCE};
 use cairn_proto::errors;
 use std::{
     cell::Cell,
@@ -35,54 +35,60 @@ use tokio::{
 };
 
 /// The pause between two turns of the follower.
-const TURN_PAUSE: Duration = Duration::from_millis(20);
+const STEP_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The TTL of a lease whose keys arrived, but not the lease itself.
 const UNKNOWN_TTL_S: i64 = 60;
 
 /// What all parts of a migration share.
-pub struct Context<'a> {
-    pub sides: Sides,
+pub struct MigrationContext<'a> {
+    pub sides: ClusterPair,
     pub work_dir: &'a Path,
-    pub report: Report,
+    pub report: EventReporter,
     /// How many snapshots were copied since the target last followed the source.
     pub snapshot_count: Cell<u32>,
 }
 
-impl Context<'_> {
+impl MigrationContext<'_> {
     /// Says what could not be compared, and why.
-    pub fn skip(&self, what: &str, why: &str) -> Outcome {
-        report_skipped(&self.report, what, why)
+    pub fn skip(&self, what: &str, reason: &str) -> Outcome {
+        report_skipped(&self.report, what, reason)
     }
 }
 
-pub fn report_skipped(report: &Report, what: &str, why: &str) -> Outcome {
-    report.event("skipped", Object::new().text("what", what), &format!("not compared: {what}: {why}"))
+pub fn report_skipped(report: &EventReporter, what: &str, reason: &str) -> Outcome {
+    report.event("skipped", Object::new().text("what", what), &format!("not compared: {what}: {reason}"))
 }
 
-struct Migration<'a> {
-    context: Context<'a>,
+struct LiveMigration<'a> {
+    context: MigrationContext<'a>,
     cut_over: Option<CutOver>,
-    actions: Actions,
+    actions: ActionsTaken,
     /// Whether both sides have answered once. Before that, a failure is most likely a wrong flag.
     begun: bool,
     failing_since: Option<Instant>,
 }
 
-pub async fn live(call: Call) -> Outcome {
+pub async fn live(call: Invocation) -> Outcome {
     let values = &call.values;
-    let (cut_over, report, sides) = (CutOver::new(values)?, Report::new(values)?, Sides::new(&call)?);
+    let (cut_over, report, sides) =
+        (CutOver::new(values)?, EventReporter::new(values)?, ClusterPair::new(&call)?);
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut signalled = async || {
         tokio::select! {
-            _ = interrupt.recv() => Code::Sigint,
-            _ = terminate.recv() => Code::Sigterm,
+            _ = interrupt.recv() => FailureCode::Sigint,
+            _ = terminate.recv() => FailureCode::Sigterm,
         }
     };
     let work_dir = Path::new(values.text("work-dir"));
-    let context = Context { sides, work_dir, report, snapshot_count: Cell::new(0) };
-    let mut migration =
-        Migration { context, cut_over, actions: Actions::default(), begun: false, failing_since: None };
+    let context = MigrationContext { sides, work_dir, report, snapshot_count: Cell::new(0) };
+    let mut migration = LiveMigration {
+        context,
+        cut_over,
+        actions: ActionsTaken::default(),
+        begun: false,
+        failing_since: None,
+    };
     let failure = tokio::select! {
         ended = migration.run(values.duration("retry-for")) => match ended {
             Ok(()) => return Ok(()),
@@ -93,16 +99,16 @@ pub async fn live(call: Call) -> Outcome {
     let ending = tokio::select! {
         ending = migration.end() => ending,
         // A wrapper such as `timeout` may pass one Ctrl-C on twice, so it takes three more to cut the ending short.
-        _ = async { (signalled().await, signalled().await, signalled().await) } => Ending::UNKNOWN,
+        _ = async { (signalled().await, signalled().await, signalled().await) } => AbortState::UNKNOWN,
     };
     Err(ending.explain(failure))
 }
 
-impl Migration<'_> {
+impl LiveMigration<'_> {
     /// Makes attempts until one succeeds, or until they have failed for `retry_for`.
     async fn run(&mut self, retry_for: Duration) -> Outcome {
         // Before the migration has begun, each endpoint gets one attempt: the first may be frozen.
-        let Sides { source, target } = &self.context.sides;
+        let ClusterPair { source, target } = &self.context.sides;
         let mut first_attempts = 1..source.endpoints.len().max(target.endpoints.len());
         while let Err(failure) = self.attempt().await {
             // The mirror refuses a step with OTHER_SOURCE after another command has opened it.
@@ -125,75 +131,76 @@ impl Migration<'_> {
         Ok(())
     }
 
-    async fn end(&mut self) -> Ending {
+    async fn end(&mut self) -> AbortState {
         // A command that only follows may run beside a cut-over, and must not lift the cut-over's fence.
         let adopts = self.cut_over.as_ref().is_some_and(|cut_over| cut_over.fences);
-        Ending::reach(&self.context.sides, &mut self.actions, adopts).await
+        AbortState::settle(&self.context.sides, &mut self.actions, adopts).await
     }
 
     /// Runs until Cairn is open, or until something fails.
     async fn attempt(&mut self) -> Outcome {
         let (source, target) = self.context.sides.connect().await?;
         let id = source.now().await.map_err(at_source)?.cluster_id;
-        let mut target = Target::new(target).await?;
-        let mirror = target.standing.mirror;
+        let mut target = TargetCluster::new(target).await?;
+        let mirror = target.mirror_status.mirror;
         match mirror.phase() {
-            Phase::Unused => target.begin(id).await?,
+            MirrorPhase::Unused => target.begin(id).await?,
             _ if mirror.source != id => {
                 let other = mirror.source;
                 return Err(Failure::error(format!(
                     "the target has the data of cluster {other:x}, and --from is cluster {id:x}"
                 )));
             }
-            Phase::Open => {
+            MirrorPhase::Open => {
                 self.actions.opening = true;
                 let cut_over = self.cut_over.as_ref();
                 return cut_over::repeat(cut_over, &self.context, (&source, &target), &mut self.actions)
                     .await;
             }
-            Phase::Copying | Phase::Following => {}
+            MirrorPhase::Copying | MirrorPhase::Following => {}
         }
         self.begun = true;
-        let mut follower = Follower::new(&self.context, source, target);
+        let mut follower = SourceFollower::new(&self.context, source, target);
         loop {
-            follower.turn().await?;
+            follower.advance().await?;
             if let Some(cut_over) = &mut self.cut_over
                 && cut_over.advance(&mut follower, &mut self.actions).await?
             {
                 return Ok(());
             }
             self.failing_since = None;
-            sleep(TURN_PAUSE).await;
+            sleep(STEP_PAUSE).await;
         }
     }
 }
 
-pub async fn force_open(call: Call) -> Outcome {
+pub async fn force_open(call: Invocation) -> Outcome {
     if !call.arguments.is_empty() {
         return Err(Failure::arguments("migrate force-open takes no arguments: name Cairn with --endpoints"));
     }
-    let report = Report::new(&call.values)?;
-    let mut target = Target::new(Connector::new(&call.values)?.connect_to_one().await?).await?;
+    let report = EventReporter::new(&call.values)?;
+    let mut target = TargetCluster::new(Connector::new(&call.values)?.connect_to_one().await?).await?;
     let known = source::lease_ids(&target.client).await?;
-    match target.standing.mirror.phase() {
-        Phase::Following if !known.contains(&FIRST_COPY_LEASE) => {}
-        Phase::Following | Phase::Copying => {
+    match target.mirror_status.mirror.phase() {
+        MirrorPhase::Following if !known.contains(&FIRST_COPY_LEASE) => {}
+        MirrorPhase::Following | MirrorPhase::Copying => {
             return Err(Failure::error("this cluster has only a part of the keys: restore a backup instead"));
         }
-        Phase::Unused | Phase::Open => {
+        MirrorPhase::Unused | MirrorPhase::Open => {
             return Err(Failure::error("this cluster mirrors no other one, and is open"));
         }
     }
     // Leases arrive up to a second after their keys. A key without its lease would never expire.
-    let revision = target.standing.revision;
-    let (mut pairs, mut leases) = (Pairs::new(&target.client, everything(revision)), Leases::default());
+    let revision = target.mirror_status.revision;
+    let (mut pairs, mut leases) =
+        (PairPager::new(&target.client, everything(revision)), LeasesStep::default());
     while let Some(pair) = pairs.next().await? {
         if pair.lease != 0 && !known.contains(&pair.lease) {
             leases.granted.insert(pair.lease, UNKNOWN_TTL_S);
         }
     }
-    target.step(Step::Leases(leases)).await?;
-    target.step(Step::Open(())).await?;
+    target.step(MirrorStep::Leases(leases)).await?;
+    target.step(MirrorStep::Open(())).await?;
     let text = format!("Cairn is open at revision {revision}: later writes of the source are lost");
     report.event("open", Object::new().raw("revision", revision), &text)
 }

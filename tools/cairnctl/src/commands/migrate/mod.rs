@@ -4,10 +4,10 @@
 //! Owns      the commands and their flags.
 //! Never     does their work.
 
+mod abort;
 mod audit;
 mod copy;
 mod cut_over;
-mod ending;
 mod fence;
 mod follow;
 mod live;
@@ -16,13 +16,13 @@ mod spool;
 mod target;
 mod verify;
 
-use super::{Command, Run, restore};
+use super::{CommandAction, CommandSpec, restore};
 use crate::{
-    flags::{Flag, duration, joined, number, switch, text},
+    flags::{FlagSpec, duration, joined, number, switch, text},
     report::JSON,
 };
 
-const LIVE: &[Flag] = &[
+const LIVE: &[FlagSpec] = &[
     switch("cut-over", "Fence the source, compare both sides, and open Cairn for writes"),
     switch("writers-stopped", "With --cut-over: raise no fence, because you have stopped all writers"),
     duration(
@@ -40,35 +40,35 @@ const LIVE: &[Flag] = &[
     text("work-dir", ".", "Directory with room for one snapshot and the writes during its copy"),
 ];
 
-const VERIFY: &[Flag] = &[
+const VERIFY: &[FlagSpec] = &[
     number("rev", "0", "Compare only keys and history, at this revision (default: everything, as it is now)"),
     number("limit", "10", "How many differences to name"),
     switch("skip-passwords", "Do not compare passwords, which takes a snapshot of each side"),
     text("work-dir", ".", "Directory with room for one snapshot"),
 ];
 
-pub const COMMANDS: &[Command] = &[
+pub const COMMANDS: &[CommandSpec] = &[
     restore::FROM_DATA_DIR,
     super::offline::STORAGE,
-    Command {
+    CommandSpec {
         name: "live",
         arguments: "--from {etcd} --to {Cairn} [--cut-over] [options]",
         about: "Copies a running etcd into an empty Cairn cluster, and follows it until the cut-over",
         flags: &joined::<17>(sides::FLAGS, LIVE),
-        run: Run::Leaf(|call| Box::pin(live::live(call))),
+        run: CommandAction::Leaf(|call| Box::pin(live::live(call))),
     },
-    Command {
+    CommandSpec {
         name: "verify",
         arguments: "--from {endpoints} --to {endpoints} [options]",
         about: "Compares two clusters, and names the first differences (exit status 7)",
         flags: &joined::<13>(sides::FLAGS, VERIFY),
-        run: Run::Leaf(|call| Box::pin(verify::verify(call))),
+        run: CommandAction::Leaf(|call| Box::pin(verify::verify(call))),
     },
-    Command {
+    CommandSpec {
         name: "force-open",
         arguments: "",
         about: "Opens Cairn for writes without a comparison, when the source is lost for good",
         flags: &[JSON],
-        run: Run::Leaf(|call| Box::pin(live::force_open(call))),
+        run: CommandAction::Leaf(|call| Box::pin(live::force_open(call))),
     },
 ];

@@ -6,18 +6,18 @@
 //! Never     sends the target's password or certificate to the source.
 
 use crate::{
-    commands::Call,
+    commands::Invocation,
     connect::{ACCESS_FLAGS, Client, Connector},
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, switch, text},
+    flags::{FlagKind, FlagSpec, switch, text},
     report::JSON,
 };
 use cairn_proto::etcdserverpb::ResponseHeader;
 use futures_util::future::select_ok;
 
-pub const FLAGS: &[Flag] = &[
-    Flag::new("from", Kind::List, "", "Endpoints of the source"),
-    Flag::new("to", Kind::List, "", "Endpoints of the target (default: --endpoints)"),
+pub const FLAGS: &[FlagSpec] = &[
+    FlagSpec::new("from", FlagKind::List, "", "Endpoints of the source"),
+    FlagSpec::new("to", FlagKind::List, "", "Endpoints of the target (default: --endpoints)"),
     text("from-user", "", "name[:password] of a user with the role root; also the default of --user"),
     text("from-password", "", "Password of --from-user"),
     text("from-cacert", "", "Like --cacert, for the source"),
@@ -27,13 +27,13 @@ pub const FLAGS: &[Flag] = &[
     JSON,
 ];
 
-pub struct Sides {
+pub struct ClusterPair {
     pub source: Connector,
     pub target: Connector,
 }
 
-impl Sides {
-    pub fn new(call: &Call) -> Outcome<Sides> {
+impl ClusterPair {
+    pub fn new(call: &Invocation) -> Outcome<ClusterPair> {
         if !call.arguments.is_empty() || call.values.list("from").is_empty() {
             return Err(Failure::arguments(
                 "name the source with --from and the target with --to, and give no arguments",
@@ -47,7 +47,7 @@ impl Sides {
         }
         let source = Connector::new(&from).map_err(at_source)?;
         let target = Connector::new(&to).map_err(at_target)?.or_login_of(&source);
-        Ok(Sides { source, target })
+        Ok(ClusterPair { source, target })
     }
 
     /// Connects to the source and the target.
@@ -61,16 +61,18 @@ impl Sides {
 
 /// Returns the first member that answers a linearizable read. It asks all at once, so a frozen one costs no time.
 pub async fn any_member(side: &Connector) -> Outcome<(Client, ResponseHeader)> {
-    let ask = async |client: Outcome<Client>| {
+    let query = async |client: Outcome<Client>| {
         let client = client?;
         client.now().await.map(|header| (client, header))
     };
     if side.endpoints.len() < 2 {
-        return ask(side.connect_to_one().await).await;
+        return query(side.connect_to_one().await).await;
     }
-    let answers =
-        side.endpoints.iter().map(|endpoint| Box::pin(async { ask(side.connect_to(endpoint).await).await }));
-    select_ok(answers).await.map(|(first, _)| first)
+    let responses = side
+        .endpoints
+        .iter()
+        .map(|endpoint| Box::pin(async { query(side.connect_to(endpoint).await).await }));
+    select_ok(responses).await.map(|(first, _)| first)
 }
 
 pub fn at_source(failure: Failure) -> Failure {

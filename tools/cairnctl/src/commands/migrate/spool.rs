@@ -10,9 +10,9 @@
 use super::{copy::work_file, sides::at_source, target::STEP_BYTES};
 use crate::{
     failure::{Failure, Outcome},
-    source::{CHANGE_TIMEOUT, Changes},
+    source::{CHANGE_TIMEOUT, ChangeWatcher},
 };
-use cairn_core::mirror::{Change, Repeat};
+use cairn_core::mirror::{MirrorChange, RepeatStep};
 use prost::Message as _;
 use std::{
     collections::VecDeque,
@@ -38,23 +38,23 @@ const FILE_BYTES: u64 = 64 << 20;
 /// The pause after a small record, which lets the next one gather more changes.
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
 
-pub struct Spool {
-    records: mpsc::Receiver<Outcome<Record>>,
+pub struct ChangeSpool {
+    records: mpsc::Receiver<Outcome<SpoolRecord>>,
     /// The rest of the record that was read last.
-    unsent: VecDeque<Change>,
+    unsent: VecDeque<MirrorChange>,
     task: JoinHandle<()>,
 }
 
 /// The place of some whole revisions.
-struct Record {
+struct SpoolRecord {
     file: Arc<File>,
     offset: u64,
     bytes: usize,
     _space: OwnedSemaphorePermit,
 }
 
-impl Spool {
-    pub fn start(changes: Changes, dir: &Path) -> Spool {
+impl ChangeSpool {
+    pub fn start(changes: ChangeWatcher, dir: &Path) -> ChangeSpool {
         let (sender, records) = mpsc::channel(RECORDS_MAX);
         let dir = dir.to_owned();
         let task = tokio::spawn(async move {
@@ -62,26 +62,26 @@ impl Spool {
             // This fails only if the spool was dropped.
             sender.send(Err(failure)).await.ok();
         });
-        Spool { records, unsent: VecDeque::new(), task }
+        ChangeSpool { records, unsent: VecDeque::new(), task }
     }
 
     pub fn is_empty(&self) -> bool {
         self.unsent.is_empty() && self.records.is_empty()
     }
 
-    /// Returns whether the watch has ended. [`Spool::next`] returns the cause after the last change.
+    /// Returns whether the watch has ended. [`ChangeSpool::next`] returns the cause after the last change.
     pub fn has_ended(&self) -> bool {
         self.records.is_closed()
     }
 
     /// Waits for changes, and returns whole revisions above `after` for one step. The list is empty if all were older.
-    pub async fn next(&mut self, after: i64) -> Outcome<Vec<Change>> {
+    pub async fn next(&mut self, after: i64) -> Outcome<Vec<MirrorChange>> {
         if self.unsent.is_empty() {
             let waited = timeout(CHANGE_TIMEOUT, self.records.recv()).await;
             let record = waited.map_err(|_| at_source(Failure::transient("the watch is silent")))?;
             self.unsent = record.unwrap_or_else(|| Err(Failure::transient("the watch ended")))?.read()?;
         }
-        let (mut changes, mut bytes) = (Vec::<Change>::new(), 0);
+        let (mut changes, mut bytes) = (Vec::<MirrorChange>::new(), 0);
         while let Some(change) = self.unsent.pop_front() {
             let revision = change.kv.mod_revision;
             if bytes >= STEP_BYTES && changes.last().is_some_and(|last| last.kv.mod_revision < revision) {
@@ -101,41 +101,41 @@ impl Spool {
     }
 }
 
-impl Drop for Spool {
+impl Drop for ChangeSpool {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Record {
-    fn read(self) -> Outcome<VecDeque<Change>> {
+impl SpoolRecord {
+    fn read(self) -> Outcome<VecDeque<MirrorChange>> {
         let mut bytes = vec![0; self.bytes];
         self.file
             .read_exact_at(&mut bytes, self.offset)
             .map_err(|error| Failure::from(error).at("--work-dir"))?;
-        let repeat = Repeat::decode(bytes::Bytes::from(bytes));
+        let repeat = RepeatStep::decode(bytes::Bytes::from(bytes));
         Ok(repeat.map_err(|error| Failure::error(error.to_string()).at("--work-dir"))?.changes.into())
     }
 }
 
 /// Writes the changes to files until something fails.
 async fn fill(
-    mut changes: Changes,
+    mut changes: ChangeWatcher,
     dir: PathBuf,
-    records: &mpsc::Sender<Outcome<Record>>,
+    records: &mpsc::Sender<Outcome<SpoolRecord>>,
 ) -> Outcome<Infallible> {
     let space = Arc::new(Semaphore::new(SPOOL_BYTES_MAX));
     loop {
         let (file, mut offset) = (Arc::new(work_file(&dir)?), 0);
         while offset < FILE_BYTES {
             let encoded =
-                Repeat { changes: changes.wait(STEP_BYTES).await.map_err(at_source)? }.encode_to_vec();
+                RepeatStep { changes: changes.wait(STEP_BYTES).await.map_err(at_source)? }.encode_to_vec();
             let bytes = encoded.len();
             let permit = space.clone().acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX)).await;
             let _space = permit.expect("nothing closes the semaphore");
             file.write_all_at(&encoded, offset)
                 .map_err(|error| Failure::from(error).at(format_args!("--work-dir {}", dir.display())))?;
-            let sent = records.send(Ok(Record { file: file.clone(), offset, bytes, _space })).await;
+            let sent = records.send(Ok(SpoolRecord { file: file.clone(), offset, bytes, _space })).await;
             sent.map_err(|_| Failure::transient("the copy was given up"))?;
             offset += bytes as u64;
             if bytes < STEP_BYTES / 16 {

@@ -9,7 +9,7 @@ use crate::{
     connect::Client,
     failure::{Failure, Outcome},
 };
-use cairn_core::mirror::{PART_BYTES, Standing, Step, StepRequest};
+use cairn_core::mirror::{MirrorStatus, MirrorStep, PART_BYTES, StepRequest};
 use cairn_proto::methods::MIRROR;
 use hyper::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
@@ -19,14 +19,14 @@ pub const STEP_BYTES: usize = PART_BYTES * 3 / 4;
 
 pub const NOT_CAIRN: &str = "cairn: this server takes no migration: --to must name Cairn";
 
-pub struct Target {
+pub struct TargetCluster {
     pub client: Client,
-    pub standing: Standing,
+    pub mirror_status: MirrorStatus,
 }
 
-impl Target {
-    pub async fn new(client: Client) -> Outcome<Target> {
-        Ok(Target { standing: call(&client, StepRequest::default()).await?, client })
+impl TargetCluster {
+    pub async fn new(client: Client) -> Outcome<TargetCluster> {
+        Ok(TargetCluster { mirror_status: call(&client, StepRequest::default()).await?, client })
     }
 
     pub async fn cluster_id(&self) -> Outcome<u64> {
@@ -41,35 +41,35 @@ impl Target {
 
     /// Makes the empty cluster a mirror of the cluster with the id `source`.
     pub async fn begin(&mut self, source: u64) -> Outcome {
-        self.standing.mirror.source = source;
-        self.step(Step::Begin(())).await
+        self.mirror_status.mirror.source = source;
+        self.step(MirrorStep::Begin(())).await
     }
 
-    pub async fn step(&mut self, step: Step) -> Outcome {
+    pub async fn step(&mut self, step: MirrorStep) -> Outcome {
         let request = StepRequest {
-            source: self.standing.mirror.source,
-            after: self.standing.revision,
+            source: self.mirror_status.mirror.source,
+            after: self.mirror_status.revision,
             step: Some(step),
         };
         let to = match &request.step {
-            Some(Step::Leap(leap)) => leap.to,
-            Some(Step::Repeat(repeat)) => {
+            Some(MirrorStep::Leap(leap)) => leap.to,
+            Some(MirrorStep::Repeat(repeat)) => {
                 repeat.changes.last().map_or(request.after, |last| last.kv.mod_revision)
             }
             _ => request.after,
         };
         for part in request.in_parts() {
-            self.standing = call(&self.client, part).await?;
+            self.mirror_status = call(&self.client, part).await?;
         }
-        if self.standing.revision != to && self.standing.mirror.is_active() {
+        if self.mirror_status.revision != to && self.mirror_status.mirror.is_active() {
             return Err(Failure::transient("another `migrate live` feeds the target too"));
         }
         Ok(())
     }
 }
 
-async fn call(client: &Client, request: StepRequest) -> Outcome<Standing> {
-    let answer = async {
+async fn call(client: &Client, request: StepRequest) -> Outcome<MirrorStatus> {
+    let response = async {
         let mut grpc = client.grpc();
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let (path, codec) = (PathAndQuery::from_static(MIRROR.path), tonic_prost::ProstCodec::default());
@@ -78,5 +78,5 @@ async fn call(client: &Client, request: StepRequest) -> Outcome<Standing> {
             _ => status,
         })
     };
-    client.soon(answer).await.map_err(at_target)
+    client.soon(response).await.map_err(at_target)
 }

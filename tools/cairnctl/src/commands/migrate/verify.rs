@@ -9,20 +9,20 @@
 use super::{
     copy, fence,
     live::report_skipped,
-    sides::{Sides, at_source, at_target},
-    target::Target,
+    sides::{ClusterPair, at_source, at_target},
+    target::TargetCluster,
 };
 use crate::{
-    commands::Call,
+    commands::Invocation,
     connect::{Client, FIRST_KEY},
-    failure::{Code, Failure, Outcome},
+    failure::{Failure, FailureCode, Outcome},
     json::Object,
-    pairs::{Pairs, everything},
-    report::Report,
+    pairs::{PairPager, everything},
+    report::EventReporter,
     source,
     text::quoted,
 };
-use cairn_core::mirror::{Phase, Users};
+use cairn_core::mirror::{MirrorPhase, UsersStep};
 use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,7 @@ use std::{
 };
 
 /// What one cluster says about itself.
-struct Side {
+struct ClusterSummary {
     revision: i64,
     /// The hash and the compact revision. Old versions of etcd do not hash at the compact revision.
     hash: Option<(u32, i64)>,
@@ -38,20 +38,21 @@ struct Side {
     facts: BTreeMap<String, String>,
 }
 
-struct Differences {
-    report: Report,
+struct DifferenceReport {
+    report: EventReporter,
     count: i64,
     named_max: i64,
 }
 
-pub async fn verify(call: Call) -> Outcome {
-    let (asked, named_max) = (call.values.number("rev"), call.values.number("limit"));
-    if asked < 0 || named_max < 0 {
+pub async fn verify(call: Invocation) -> Outcome {
+    let (requested, named_max) = (call.values.number("rev"), call.values.number("limit"));
+    if requested < 0 || named_max < 0 {
         return Err(Failure::arguments("--rev and --limit cannot be negative"));
     }
-    let mut found = Differences { report: Report::new(&call.values)?, count: 0, named_max };
-    let (source, target) = Sides::new(&call)?.connect().await?;
-    let (from, to) = tokio::join!(Side::of(&source, asked), Side::of(&target, asked));
+    let mut found = DifferenceReport { report: EventReporter::new(&call.values)?, count: 0, named_max };
+    let (source, target) = ClusterPair::new(&call)?.connect().await?;
+    let (from, to) =
+        tokio::join!(ClusterSummary::read(&source, requested), ClusterSummary::read(&target, requested));
     let (mut from, mut to) = (from.map_err(at_source)?, to.map_err(at_target)?);
     if from.revision != to.revision {
         found.add("revision", &both(from.revision, to.revision))?;
@@ -59,8 +60,10 @@ pub async fn verify(call: Call) -> Outcome {
     // Hashes with different compact revisions cover different changes (HASH-17).
     let same_hash = from.hash.zip(to.hash).filter(|(a, b)| a.1 == b.1).map(|(a, b)| a.0 == b.0);
     if same_hash != Some(true) {
-        let mut pairs =
-            (Pairs::new(&source, everything(from.revision)), Pairs::new(&target, everything(to.revision)));
+        let mut pairs = (
+            PairPager::new(&source, everything(from.revision)),
+            PairPager::new(&target, everything(to.revision)),
+        );
         while let Some(pairs) = pairs.0.next_difference(&mut pairs.1).await? {
             found.key(&pairs)?;
         }
@@ -73,7 +76,7 @@ pub async fn verify(call: Call) -> Outcome {
     } else {
         "keys (one by one, without their history)"
     };
-    if asked != 0 {
+    if requested != 0 {
         report_skipped(&found.report, "leases, users, roles and alarms", "they have no revisions")?;
         return found.end(from.revision, keys);
     }
@@ -92,10 +95,10 @@ pub async fn verify(call: Call) -> Outcome {
 
 /// Compares leases, users and roles, and then passwords and authentication. Returns which of these two it could.
 async fn compare_facts(
-    call: &Call,
-    found: &mut Differences,
+    call: &Invocation,
+    found: &mut DifferenceReport,
     [source, target]: [&Client; 2],
-    [from, to]: [&mut Side; 2],
+    [from, to]: [&mut ClusterSummary; 2],
 ) -> Outcome<Vec<&'static str>> {
     let mut compared = Vec::new();
     let work_dir = (!call.values.switch("skip-passwords")).then(|| Path::new(call.values.text("work-dir")));
@@ -114,7 +117,7 @@ async fn compare_facts(
             users.iter().try_for_each(|users| found.passwords(users))?;
             compared.push("passwords");
         }
-        Err(why) => report_skipped(&found.report, "passwords", why)?,
+        Err(reason) => report_skipped(&found.report, "passwords", reason)?,
     }
     // Without users, authentication is off.
     if users.is_ok() || [&from, &to].iter().all(|side| side.facts.contains_key(AUTHENTICATION)) {
@@ -126,7 +129,7 @@ async fn compare_facts(
 }
 
 /// Returns the users of both sides as their snapshots have them: no request returns the hash of a password.
-async fn stored_users(source: &Client, target: &Client, dir: &Path) -> Outcome<[Users; 2]> {
+async fn stored_users(source: &Client, target: &Client, dir: &Path) -> Outcome<[UsersStep; 2]> {
     // The target comes first, because a half-copied mirror refuses at once.
     let at_target = copy::users(target, dir).await.map_err(at_target)?;
     Ok([copy::users(source, dir).await.map_err(at_source)?, at_target])
@@ -143,8 +146,9 @@ async fn source_alarms(source: &Client, target: &Client) -> Outcome<(Vec<pb::Ala
     // At a source that is Cairn, and from the first release of this program, a fence names the lowest member.
     // A target that does not tell its standing is no mirror.
     let is_cut_over = count > 0
-        && Target::new(target.clone()).await.is_ok_and(|target| {
-            target.standing.mirror.phase() == Phase::Open && target.standing.mirror.source == id
+        && TargetCluster::new(target.clone()).await.is_ok_and(|target| {
+            target.mirror_status.mirror.phase() == MirrorPhase::Open
+                && target.mirror_status.mirror.source == id
         });
     let is_marked = alarms.iter().any(|alarm| fence::is_fence_id(alarm.member_id));
     let lowest = if is_cut_over && !is_marked { Some(fence::lowest_member_id(source).await?) } else { None };
@@ -156,17 +160,17 @@ async fn source_alarms(source: &Client, target: &Client) -> Outcome<(Vec<pb::Ala
     Ok((alarms, fenced))
 }
 
-impl Side {
+impl ClusterSummary {
     fn has_users(&self) -> bool {
         self.facts.keys().any(|what| what.starts_with("user "))
     }
 
-    async fn of(client: &Client, asked: i64) -> Outcome<Side> {
-        let now = client.read_at(FIRST_KEY, asked).await?.revision;
-        let hash = source::readable_hash(client, asked).await?;
+    async fn read(client: &Client, requested: i64) -> Outcome<ClusterSummary> {
+        let now = client.read_at(FIRST_KEY, requested).await?.revision;
+        let hash = source::readable_hash(client, requested).await?;
         let (revision, facts) =
-            if asked == 0 { (now, facts(client).await?) } else { (asked, BTreeMap::new()) };
-        Ok(Side { revision, hash, facts })
+            if requested == 0 { (now, facts(client).await?) } else { (requested, BTreeMap::new()) };
+        Ok(ClusterSummary { revision, hash, facts })
     }
 }
 
@@ -209,7 +213,7 @@ fn only(at_source: bool) -> &'static str {
     if at_source { "only at the source" } else { "only at the target" }
 }
 
-impl Differences {
+impl DifferenceReport {
     fn add(&mut self, what: &str, how: &str) -> Outcome {
         self.count += 1;
         if self.count > self.named_max {
@@ -247,7 +251,7 @@ impl Differences {
     }
 
     /// A hash has a random salt. So two hashes are equal only if one is a copy of the other.
-    fn passwords(&mut self, [from, to]: &[Users; 2]) -> Outcome {
+    fn passwords(&mut self, [from, to]: &[UsersStep; 2]) -> Outcome {
         let others: BTreeMap<_, _> = to.users.iter().map(|user| (&user.name, &user.password)).collect();
         for user in &from.users {
             if others.get(&user.name).is_some_and(|password| **password != user.password) {
@@ -283,6 +287,6 @@ impl Differences {
         }
         let more = if self.count > self.named_max { "; --limit names more" } else { "" };
         self.report.event("different", fields, &format!("differences: {}{more}", self.count))?;
-        Err(Failure::new(Code::Different, ""))
+        Err(Failure::new(FailureCode::Different, ""))
     }
 }

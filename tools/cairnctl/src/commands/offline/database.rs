@@ -7,12 +7,12 @@
 
 use crate::{
     failure::{Failure, Outcome},
-    image::Part,
+    image::PartialFile,
 };
-use cairn_bbolt::{Database, Layout, Pairs};
+use cairn_bbolt::{Database, Layout, PairSink};
 use cairn_core::{
     Version,
-    etcd::{ConvertError, Source},
+    etcd::{ConvertError, EtcdDatabase},
 };
 use std::{
     fs::File,
@@ -26,7 +26,7 @@ pub const UNNAMED: Version = Version::new(3, 5);
 const RECORD: &[u8] = b"storageVersion";
 
 pub fn version(path: &Path) -> Outcome<Version> {
-    if let Some(version) = Source::open(File::open(path)?)?.storage_version() {
+    if let Some(version) = EtcdDatabase::open(File::open(path)?)?.storage_version() {
         return Ok(version);
     }
     let term = Database::open(File::open(path)?)
@@ -37,19 +37,19 @@ pub fn version(path: &Path) -> Outcome<Version> {
 }
 
 pub fn rewrite(path: &Path, version: Option<Version>) -> Outcome {
-    let (old, part) = (File::open(path)?, Part::begin(path)?);
+    let (old, part) = (File::open(path)?, PartialFile::begin(path)?);
     let metadata = old.metadata()?;
     fchown(&part.file, Some(metadata.uid()), Some(metadata.gid()))?;
     part.file.set_permissions(metadata.permissions())?;
     let mut out = BufWriter::new(part.file.try_clone()?);
-    let fill = |pairs: &mut Pairs<'_>| copy(&old, version, pairs);
-    let written = Layout::of(fill).and_then(|layout| layout.write(&mut out, fill));
+    let fill = |pairs: &mut PairSink<'_>| copy(&old, version, pairs);
+    let written = Layout::measure(fill).and_then(|layout| layout.write(&mut out, fill));
     written.map_err(|error| Failure::error(error.to_string()).at(path.display()))?;
     out.flush()?;
     part.finish(path)
 }
 
-fn copy(file: &File, version: Option<Version>, pairs: &mut Pairs<'_>) -> Result<(), ConvertError> {
+fn copy(file: &File, version: Option<Version>, pairs: &mut PairSink<'_>) -> Result<(), ConvertError> {
     let database = Database::open(file)?;
     for name in database.buckets()? {
         let Some(bucket) = database.bucket(&name)? else { continue };

@@ -7,14 +7,14 @@
 
 mod database;
 
-use super::{Call, Command, Run};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
-    failure::{Code, Failure, Outcome},
-    flags::{Flag, duration, number, switch, text},
+    failure::{Failure, FailureCode, Outcome},
+    flags::{FlagSpec, duration, number, switch, text},
     image,
     json::Object,
     log,
-    print::{self, Fields, Format},
+    print::{self, FieldLines, OutputFormat},
     program::stands_in,
     table,
     text::size,
@@ -27,27 +27,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const DATA_DIR: Flag = text("data-dir", "", "Work on this directory of a stopped member");
-pub const TIMEOUT: Flag =
+pub const DATA_DIR: FlagSpec = text("data-dir", "", "Work on this directory of a stopped member");
+pub const TIMEOUT: FlagSpec =
     duration("timeout", "10s", "How long to wait for a member to release its files; 0 means for ever");
 
-pub const DEFRAG: Command = Command {
+pub const DEFRAG: CommandSpec = CommandSpec {
     name: "defrag",
     arguments: "--data-dir {dir}",
     about: "Makes the file of a stopped member smaller",
     flags: &[DATA_DIR],
-    run: Run::Leaf(|call| Box::pin(defrag(call))),
+    run: CommandAction::Leaf(|call| Box::pin(defrag(call))),
 };
 
-pub const HASH_KV: Command = Command {
+pub const HASH_KV: CommandSpec = CommandSpec {
     name: "hashkv",
     arguments: "<snapshot, database or data dir>",
     about: "Prints the hash of the history in a snapshot, or of a stopped member",
     flags: &[number("rev", "0", "Last revision to hash (default: the newest)"), TIMEOUT],
-    run: Run::Leaf(|call| Box::pin(hash_kv(call))),
+    run: CommandAction::Leaf(|call| Box::pin(hash_kv(call))),
 };
 
-pub const STORAGE: Command = Command {
+pub const STORAGE: CommandSpec = CommandSpec {
     name: "storage",
     arguments: "--data-dir {dir} --target-version {X.Y}",
     about: "Prepares the directory of a stopped etcd for another version of etcd",
@@ -57,14 +57,14 @@ pub const STORAGE: Command = Command {
         switch("force", "Set the version even if this program does not know it"),
         TIMEOUT,
     ],
-    run: Run::Leaf(|call| Box::pin(migrate(call))),
+    run: CommandAction::Leaf(|call| Box::pin(migrate(call))),
 };
 
 const DATABASE: &str = "member/snap/db";
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// The locked files of a member.
-struct Stopped {
+struct StoppedMember {
     /// Cairn's store, or etcd's database.
     path: PathBuf,
     /// The directory of the store, if it is Cairn's.
@@ -72,9 +72,9 @@ struct Stopped {
     _lock: File,
 }
 
-impl Stopped {
+impl StoppedMember {
     /// Takes a data directory or a database. Scripts name `member/snap/db`, which also stands for Cairn's store.
-    async fn at(call: &Call, path: &Path) -> Outcome<Stopped> {
+    async fn at(call: &Invocation, path: &Path) -> Outcome<StoppedMember> {
         let path = if path.is_dir() { path.join(DATABASE) } else { path.to_owned() };
         let store =
             path.ancestors().nth(2).filter(|_| path.ends_with(DATABASE)).map(|dir| dir.join("engine.db"));
@@ -88,25 +88,25 @@ impl Stopped {
         let cairn = path.parent().filter(|_| is_store).map(Path::to_owned);
         let at = |error| Failure::from(error).at(path.display());
         let lock = File::open(cairn.as_ref().map_or(path.clone(), |dir| dir.join("CAIRN"))).map_err(at)?;
-        let (since, patience) = (Instant::now(), call.values.duration(TIMEOUT.name));
+        let (since, timeout) = (Instant::now(), call.values.duration(TIMEOUT.name));
         loop {
             match lock.try_lock() {
-                Ok(()) => return Ok(Stopped { path, cairn, _lock: lock }),
+                Ok(()) => return Ok(StoppedMember { path, cairn, _lock: lock }),
                 Err(TryLockError::Error(error)) => return Err(at(error)),
-                Err(_) if patience.is_zero() || since.elapsed() < patience => {
+                Err(_) if timeout.is_zero() || since.elapsed() < timeout => {
                     tokio::time::sleep(LOCK_PAUSE).await
                 }
                 Err(_) => {
-                    let why =
+                    let reason =
                         format!("failed to open database {}: timeout: stop its member first", path.display());
-                    return Err(Failure::new(Code::BadConnection, why));
+                    return Err(Failure::new(FailureCode::BadConnection, reason));
                 }
             }
         }
     }
 }
 
-fn require(call: &Call, flags: &[&str]) -> Outcome {
+fn require(call: &Invocation, flags: &[&str]) -> Outcome {
     let missing: Vec<String> =
         flags.iter().filter(|name| !call.values.is_set(name)).map(|name| format!("{name:?}")).collect();
     if missing.is_empty() {
@@ -117,12 +117,12 @@ fn require(call: &Call, flags: &[&str]) -> Outcome {
 }
 
 /// Reports a step: in the log as `etcdutl`, and as a result otherwise.
-fn tell(call: &Call, level: &str, message: &str, fields: &[(&str, &str)]) -> Outcome {
+fn log_event(call: &Invocation, level: &str, message: &str, fields: &[(&str, &str)]) -> Outcome {
     if stands_in() {
         log::line(level, message, fields);
         return Ok(());
     }
-    print::line(if call.printer.format == Format::Json {
+    print::line(if call.printer.format == OutputFormat::Json {
         fields
             .iter()
             .fold(Object::new().text("message", message), |all, (name, value)| all.text(name, value))
@@ -132,13 +132,13 @@ fn tell(call: &Call, level: &str, message: &str, fields: &[(&str, &str)]) -> Out
     })
 }
 
-pub async fn defrag(call: Call) -> Outcome {
+pub async fn defrag(call: Invocation) -> Outcome {
     require(&call, &[DATA_DIR.name])?;
     let dir = call.values.text(DATA_DIR.name);
     let failed =
-        |why: Failure| Failure::new(why.code, format!("Failed to defragment etcd data[{dir}] ({why})"));
+        |error: Failure| Failure::new(error.code, format!("Failed to defragment etcd data[{dir}] ({error})"));
     let work = async {
-        let member = Stopped::at(&call, &Path::new(dir).join(DATABASE)).await.map_err(failed)?;
+        let member = StoppedMember::at(&call, &Path::new(dir).join(DATABASE)).await.map_err(failed)?;
         match &member.cairn {
             Some(store) => tasks::shrink(store).map_err(Failure::error),
             None => database::rewrite(&member.path, None),
@@ -148,7 +148,7 @@ pub async fn defrag(call: Call) -> Outcome {
     };
     let member = image::guarded(format!("no data in {dir} has changed"), work).await?;
     let (path, bytes) = (member.path.display().to_string(), member.path.metadata()?.len());
-    tell(
+    log_event(
         &call,
         "info",
         "finished defragmenting directory",
@@ -156,11 +156,11 @@ pub async fn defrag(call: Call) -> Outcome {
     )
 }
 
-async fn hash_kv(call: Call) -> Outcome {
+async fn hash_kv(call: Invocation) -> Outcome {
     let [path] = call.arguments.as_slice() else {
         return Err(Failure::usage(format!("accepts 1 arg(s), received {}", call.arguments.len())));
     };
-    let (member, revision) = (Stopped::at(&call, Path::new(path)).await?, call.values.number("rev"));
+    let (member, revision) = (StoppedMember::at(&call, Path::new(path)).await?, call.values.number("rev"));
     let done = match &member.cairn {
         Some(store) => tasks::hash_of_member(store, revision),
         None => tasks::hash_of_database(&member.path, tempfile::tempdir()?.path(), revision),
@@ -170,21 +170,21 @@ async fn hash_kv(call: Call) -> Outcome {
         [done.hash.into(), done.hash_revision, done.compact_revision].map(|number: i64| number.to_string());
     let head = ["Hash", "Hash revision", "Compact revision"];
     match call.printer.format {
-        Format::Simple => print::line(cells.join(", ")),
-        Format::Table => print::write(table::draw(&head, &[cells.to_vec()]).as_bytes()),
-        Format::Json => print::line(
+        OutputFormat::Simple => print::line(cells.join(", ")),
+        OutputFormat::Table => print::write(table::draw(&head, &[cells.to_vec()]).as_bytes()),
+        OutputFormat::Json => print::line(
             Object::new()
                 .raw("hash", &cells[0])
                 .raw("hashRevision", &cells[1])
                 .raw("compactRevision", &cells[2])
                 .end(),
         ),
-        Format::Fields => {
-            let mut fields = Fields::default();
+        OutputFormat::FieldLines => {
+            let mut fields = FieldLines::default();
             head.iter().zip(cells).for_each(|(name, cell)| fields.add(name, cell));
             fields.print()
         }
-        Format::Protobuf => Err(call.printer.unsupported()),
+        OutputFormat::Protobuf => Err(call.printer.unsupported()),
     }
 }
 
@@ -205,18 +205,18 @@ fn target_version(text: &str) -> Result<Version, String> {
     }
 }
 
-async fn migrate(call: Call) -> Outcome {
+async fn migrate(call: Invocation) -> Outcome {
     require(&call, &[DATA_DIR.name, "target-version"])?;
     let target = target_version(call.values.text("target-version")).map_err(Failure::arguments)?;
     let dir = Path::new(call.values.text(DATA_DIR.name));
     image::guarded(format!("{} has not changed", dir.display()), set_version(&call, dir, target)).await
 }
 
-async fn set_version(call: &Call, dir: &Path, target: Version) -> Outcome {
-    let (member, short) = (Stopped::at(call, &dir.join(DATABASE)).await?, target.short());
+async fn set_version(call: &Invocation, dir: &Path, target: Version) -> Outcome {
+    let (member, short) = (StoppedMember::at(call, &dir.join(DATABASE)).await?, target.short());
     let present = if member.cairn.is_some() { Version::OWN } else { database::version(&member.path)? };
     if present == target {
-        return tell(call, "info", "storage version up-to-date", &[("storage-version", &short)]);
+        return log_event(call, "info", "storage version up-to-date", &[("storage-version", &short)]);
     }
     if member.cairn.is_some() {
         let advice = "to get a snapshot for an older etcd, run `cairnctl snapshot save --storage-version`";
@@ -225,7 +225,7 @@ async fn set_version(call: &Call, dir: &Path, target: Version) -> Outcome {
     let newest = present.max(target);
     if newest <= Version::OWN {
         database::rewrite(&member.path, Some(target))?;
-        return tell(
+        return log_event(
             call,
             "info",
             "updated storage version",
@@ -236,11 +236,11 @@ async fn set_version(call: &Call, dir: &Path, target: Version) -> Outcome {
     if !call.values.switch("force") {
         return Err(Failure::error(obstacle));
     }
-    tell(call, "info", "normal migrate failed, trying with force", &[("error", &obstacle)])?;
+    log_event(call, "info", "normal migrate failed, trying with force", &[("error", &obstacle)])?;
     database::rewrite(&member.path, Some(target))?;
     if target == database::UNNAMED {
-        tell(call, "warn", "forcefully cleared storage version", &[])
+        log_event(call, "warn", "forcefully cleared storage version", &[])
     } else {
-        tell(call, "warn", "forcefully set storage version", &[("storage-version", &short)])
+        log_event(call, "warn", "forcefully set storage version", &[("storage-version", &short)])
     }
 }

@@ -20,35 +20,35 @@ const TTL_COUNT: i64 = 1 << 20;
 
 /// Says which member a new one replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Intent {
+pub struct ReplaceIntent {
     ttl_s: i64,
 }
 
-impl Intent {
-    pub fn to_replace(old_id: u64) -> Intent {
-        Intent { ttl_s: TTL_S_MIN + (old_id % TTL_COUNT as u64) as i64 }
+impl ReplaceIntent {
+    pub fn to_replace(old_id: u64) -> ReplaceIntent {
+        ReplaceIntent { ttl_s: TTL_S_MIN + (old_id % TTL_COUNT as u64) as i64 }
     }
 
-    pub async fn read(client: &Client, new_name: &str) -> Outcome<Option<Intent>> {
+    pub async fn read(client: &Client, new_name: &str) -> Outcome<Option<ReplaceIntent>> {
         let request = pb::LeaseTimeToLiveRequest { id: lease_id(new_name), keys: true };
         let lease = client.soon(client.lease().lease_time_to_live(request)).await?;
         let is_record =
             lease.keys.is_empty() && (TTL_S_MIN..TTL_S_MIN + TTL_COUNT).contains(&lease.granted_ttl);
-        Ok(is_record.then_some(Intent { ttl_s: lease.granted_ttl }))
+        Ok(is_record.then_some(ReplaceIntent { ttl_s: lease.granted_ttl }))
     }
 
     /// Replaces any other record for this name.
     pub async fn write(self, client: &Client, new_name: &str) -> Outcome {
-        if Intent::read(client, new_name).await? == Some(self) {
+        if ReplaceIntent::read(client, new_name).await? == Some(self) {
             return Ok(());
         }
-        Intent::clear(client, new_name).await?;
+        ReplaceIntent::clear(client, new_name).await?;
         let request = pb::LeaseGrantRequest { id: lease_id(new_name), ttl: self.ttl_s };
         client.soon(client.lease().lease_grant(request)).await.map(drop)
     }
 
     pub async fn clear(client: &Client, new_name: &str) -> Outcome {
-        if Intent::read(client, new_name).await?.is_none() {
+        if ReplaceIntent::read(client, new_name).await?.is_none() {
             return Ok(());
         }
         match client

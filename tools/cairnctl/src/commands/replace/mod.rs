@@ -11,35 +11,35 @@ mod request;
 mod start;
 mod survey;
 
-use super::{Call, Command, Run};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     connect::{Client, Connector},
     failure::{Failure, Outcome},
-    flags::{Flag, Kind, duration, switch},
+    flags::{FlagKind, FlagSpec, duration, switch},
     interrupt::until_signal,
     json::Object,
-    report::{JSON, Report},
+    report::{EventReporter, JSON},
     text,
 };
 use cairn_proto::{errors, etcdserverpb as pb};
-use intent::Intent;
-use plan::{Seen, Step};
-use request::{Refusal, Request};
+use intent::ReplaceIntent;
+use plan::{MemberProbe, ReplaceStep};
+use request::{ReplaceError, ReplaceRequest};
 use std::time::{Duration, Instant};
-use survey::Survey;
+use survey::MemberSurvey;
 
-pub const COMMAND: Command = Command {
+pub const COMMAND: CommandSpec = CommandSpec {
     name: "replace",
     arguments: "<old name or ID> <new name> --peer-urls {URLs} [options]",
     about: "Adds a learner, promotes it once it has caught up, and removes the old member",
     flags: &[
-        Flag::new("peer-urls", Kind::List, "", "Peer URLs of the new member"),
-        Flag::new("client-urls", Kind::List, "", "Its client URLs, for the flags that are printed"),
+        FlagSpec::new("peer-urls", FlagKind::List, "", "Peer URLs of the new member"),
+        FlagSpec::new("client-urls", FlagKind::List, "", "Its client URLs, for the flags that are printed"),
         duration("wait-for", "30m", "Give up after this time; the same command continues later"),
         switch("old-is-gone", "Go on although neither member is in the cluster"),
         JSON,
     ],
-    run: Run::Leaf(|call| Box::pin(replace(call))),
+    run: CommandAction::Leaf(|call| Box::pin(replace(call))),
 };
 
 /// The pause before another survey, while the cluster is not ready for a step.
@@ -49,23 +49,23 @@ const PASSING: [errors::WireError; 4] =
     [errors::LEARNER_NOT_READY, errors::NOT_LEADER, errors::MEMBER_NOT_LEARNER, errors::MEMBER_NOT_FOUND];
 
 struct Replacement {
-    request: Request,
-    survey: Survey,
-    report: Report,
+    request: ReplaceRequest,
+    survey: MemberSurvey,
+    report: EventReporter,
     old_id: Option<u64>,
     /// Whether this run or an earlier one has asked for a change.
     begun: bool,
-    /// Whether the [`Intent`] is written, or the cluster cannot take it.
+    /// Whether the [`ReplaceIntent`] is written, or the cluster cannot take it.
     recorded: bool,
     /// The members after the last survey or change.
     members: Vec<pb::Member>,
     /// The last step that succeeded.
-    last: Option<Step>,
+    last: Option<ReplaceStep>,
     /// What the operator does after a failure, if it is not to run the same command again.
     advice: Option<String>,
 }
 
-async fn replace(call: Call) -> Outcome {
+async fn replace(call: Invocation) -> Outcome {
     let mut replacement = Replacement::new(&call).map_err(|failure| {
         failure.and_line("This run changed nothing: run `cairnctl member replace --help` for the usage")
     })?;
@@ -74,11 +74,11 @@ async fn replace(call: Call) -> Outcome {
 }
 
 impl Replacement {
-    fn new(call: &Call) -> Outcome<Replacement> {
+    fn new(call: &Invocation) -> Outcome<Replacement> {
         Ok(Replacement {
-            request: Request::new(call)?,
-            survey: Survey::new(Connector::new(&call.values)?),
-            report: Report::new(&call.values)?,
+            request: ReplaceRequest::new(call)?,
+            survey: MemberSurvey::new(Connector::new(&call.values)?),
+            report: EventReporter::new(&call.values)?,
             old_id: None,
             begun: false,
             recorded: false,
@@ -91,7 +91,7 @@ impl Replacement {
     async fn run(&mut self, timeout: Duration) -> Outcome {
         let began = Instant::now();
         self.identify().await?;
-        while self.last != Some(Step::Done) {
+        while self.last != Some(ReplaceStep::Done) {
             let Err(failure) = self.step().await else { continue };
             if !failure.transient && !PASSING.into_iter().any(|error| failure.is(error)) {
                 return Err(failure);
@@ -110,16 +110,16 @@ impl Replacement {
     /// Finds the old member, and how far an earlier run has come.
     async fn identify(&mut self) -> Outcome {
         let (client, members) = self.survey.members(None).await?;
-        let intent = Intent::read(&client, &self.request.new_name).await?;
-        self.old_id = self.request.identify(&members, intent).map_err(|refusal| self.refuse(refusal))?;
+        let intent = ReplaceIntent::read(&client, &self.request.new_name).await?;
+        self.old_id = self.request.identify(&members, intent).map_err(|rejection| self.reject(rejection))?;
         self.begun = intent.is_some() || members.iter().any(|seen| self.is_new(&seen.member));
         self.members = members.into_iter().map(|seen| seen.member).collect();
         Ok(())
     }
 
-    fn refuse(&mut self, refusal: Refusal) -> Failure {
-        self.advice = Some(refusal.advice);
-        Failure::error(refusal.reason)
+    fn reject(&mut self, rejection: ReplaceError) -> Failure {
+        self.advice = Some(rejection.advice);
+        Failure::error(rejection.reason)
     }
 
     fn is_new(&self, member: &pb::Member) -> bool {
@@ -133,33 +133,33 @@ impl Replacement {
         let old = members.iter().find(|seen| Some(seen.member.id) == self.old_id);
         let new = members.iter().find(|seen| self.is_new(&seen.member));
         // Once the work has begun, a member may be silent for a moment, so the command waits for it.
-        let refuse = if self.begun { Failure::transient } else { Failure::error };
-        let step = plan::next(&members, old, new).map_err(refuse)?;
+        let reject = if self.begun { Failure::transient } else { Failure::error };
+        let step = plan::next(&members, old, new).map_err(reject)?;
         self.begun = true;
-        if matches!(step, Step::Promote(_) | Step::Remove(_)) {
+        if matches!(step, ReplaceStep::Promote(_) | ReplaceStep::Remove(_)) {
             self.record(&client).await?;
         }
-        let (old, new) = (old.map(Seen::label).unwrap_or_default(), self.request.new_name.clone());
+        let (old, new) = (old.map(MemberProbe::label).unwrap_or_default(), self.request.new_name.clone());
         match step {
-            Step::AddLearner => self.add(&client, &members).await?,
-            Step::AwaitStart if self.last == Some(step) => {
+            ReplaceStep::AddLearner => self.add(&client, &members).await?,
+            ReplaceStep::AwaitStart if self.last == Some(step) => {
                 return Err(Failure::transient(format!("{new} has not started, or still copies the data")));
             }
-            Step::AwaitStart => self.explain_start(&members)?,
-            Step::Promote(id) => self.promote(&client, id, &members).await?,
-            Step::MoveLeader { from, to } => {
+            ReplaceStep::AwaitStart => self.explain_start(&members)?,
+            ReplaceStep::Promote(id) => self.promote(&client, id, &members).await?,
+            ReplaceStep::MoveLeader { from, to } => {
                 let leader = &self.survey.clients[&from];
                 leader
                     .soon(leader.maintenance().move_leader(pb::MoveLeaderRequest { target_id: to }))
                     .await?;
                 self.event("moved", &format!("{old} handed the lead to {new}"))?;
             }
-            Step::Remove(id) => {
+            ReplaceStep::Remove(id) => {
                 let request = pb::MemberRemoveRequest { id };
                 self.members = client.soon(client.cluster().member_remove(request)).await?.members;
                 self.event("removed", &format!("removed {old}"))?;
             }
-            Step::Done => self.finish(&client).await?,
+            ReplaceStep::Done => self.finish(&client).await?,
         }
         self.last = Some(step);
         Ok(())
@@ -169,10 +169,10 @@ impl Replacement {
         self.report.event(name, Object::new(), sentence)
     }
 
-    /// Writes the [`Intent`] before a step after which the membership alone would mislead the next run.
+    /// Writes the [`ReplaceIntent`] before a step after which the membership alone would mislead the next run.
     async fn record(&mut self, client: &Client) -> Outcome {
         let Some(old_id) = self.old_id.filter(|_| !self.recorded) else { return Ok(()) };
-        match Intent::to_replace(old_id).write(client, &self.request.new_name).await {
+        match ReplaceIntent::to_replace(old_id).write(client, &self.request.new_name).await {
             // An alarm may be the very reason for the replacement.
             Err(failure) if failure.is(errors::NO_SPACE) || failure.is(errors::CORRUPT) => self.event(
                 "unrecorded",
@@ -185,7 +185,7 @@ impl Replacement {
         Ok(())
     }
 
-    async fn add(&mut self, client: &Client, members: &[Seen]) -> Outcome {
+    async fn add(&mut self, client: &Client, members: &[MemberProbe]) -> Outcome {
         let request = pb::MemberAddRequest { peer_urls: self.request.peer_urls.clone(), is_learner: true };
         let added = client.soon(client.cluster().member_add(request)).await;
         // A learner that never started is the likelier mistake.
@@ -193,7 +193,7 @@ impl Replacement {
             members.iter().filter(|seen| seen.member.is_learner).min_by_key(|seen| &seen.member.name);
         self.members = match (added, learner) {
             (Err(failure), Some(learner)) if failure.is(errors::TOO_MANY_LEARNERS) => {
-                return Err(self.refuse(Refusal::of_learner(learner)).at(failure));
+                return Err(self.reject(ReplaceError::of_learner(learner)).at(failure));
             }
             (Err(failure), _) if failure.is(errors::UNHEALTHY) => {
                 return Err(Failure::transient("the voters have not all been connected for 5 s"));
@@ -204,28 +204,36 @@ impl Replacement {
     }
 
     /// Scripts take every flag in the first line, and add their own addresses. So the addresses have another line.
-    fn explain_start(&self, members: &[Seen]) -> Outcome {
-        let say = |event: &str, words: &str, flags: String| {
+    fn explain_start(&self, members: &[MemberProbe]) -> Outcome {
+        let announce = |event: &str, words: &str, flags: String| {
             self.report.event(event, Object::new().text("flags", &flags), &format!("{words}: {flags}"))
         };
-        say("start", "start it on an empty data directory with", start::join_flags(&self.request, members))?;
+        announce(
+            "start",
+            "start it on an empty data directory with",
+            start::join_flags(&self.request, members),
+        )?;
         let model = members.iter().find(|seen| !seen.member.client_urls.is_empty());
         let model = model.map(|seen| seen.member.clone()).unwrap_or_default();
-        say("listen", "and with these addresses, or your own", start::listen_flags(&self.request, &model))?;
+        announce(
+            "listen",
+            "and with these addresses, or your own",
+            start::listen_flags(&self.request, &model),
+        )?;
         if start::needs_tls(&self.request, &model) {
             self.event("tls", "and with the TLS flags of the others, and certificates that name its host")?;
         }
         Ok(())
     }
 
-    async fn promote(&mut self, client: &Client, id: u64, members: &[Seen]) -> Outcome {
+    async fn promote(&mut self, client: &Client, id: u64, members: &[MemberProbe]) -> Outcome {
         let new = &self.request.new_name;
         self.members =
             match client.soon(client.cluster().member_promote(pb::MemberPromoteRequest { id })).await {
                 Err(failure) if failure.is(errors::LEARNER_NOT_READY) => {
                     let goal = members.iter().map(|seen| seen.applied_index).max().unwrap_or_default();
                     return Err(Failure::transient(match members.iter().find(|seen| seen.member.id == id) {
-                        Some(seen) if seen.answers => {
+                        Some(seen) if seen.responds => {
                             format!("{new} has {} of {goal} log entries", seen.applied_index)
                         }
                         _ => format!("{new} has not caught up, and does not answer"),
@@ -237,8 +245,8 @@ impl Replacement {
     }
 
     async fn finish(&self, client: &Client) -> Outcome {
-        let Request { old, new_name, .. } = &self.request;
-        Intent::clear(client, new_name).await?;
+        let ReplaceRequest { old, new_name, .. } = &self.request;
+        ReplaceIntent::clear(client, new_name).await?;
         if self.last.is_none() {
             self.event("unchanged", &format!("nothing to do: {old} is gone, and {new_name} votes"))?;
         }
@@ -261,7 +269,7 @@ impl Replacement {
         if !self.begun {
             return format!("This run changed nothing: {advice}");
         }
-        let Request { old, new_name, .. } = &self.request;
+        let ReplaceRequest { old, new_name, .. } = &self.request;
         let new = match self.members.iter().find(|member| self.is_new(member)) {
             None => "is not added",
             Some(member) if member.is_learner => "is a learner",

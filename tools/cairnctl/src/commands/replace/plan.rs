@@ -10,15 +10,15 @@ use cairn_proto::etcdserverpb::Member;
 
 /// A member, and what it said about itself.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct MemberProbe {
     pub member: Member,
-    pub answers: bool,
+    pub responds: bool,
     pub leads: bool,
     /// Zero if it does not answer.
     pub applied_index: u64,
 }
 
-impl Seen {
+impl MemberProbe {
     /// Returns the name, or the id of a member that has never started.
     pub fn label(&self) -> String {
         if self.member.name.is_empty() { format!("{:x}", self.member.id) } else { self.member.name.clone() }
@@ -26,7 +26,7 @@ impl Seen {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum ReplaceStep {
     AddLearner,
     /// The operator has to start the new member.
     AwaitStart,
@@ -40,12 +40,16 @@ pub enum Step {
 }
 
 /// Returns the next step, or why there is no safe one. `old` and `new` are those of the `members` that exist.
-pub fn next(members: &[Seen], old: Option<&Seen>, new: Option<&Seen>) -> Result<Step, String> {
-    let is_old = |seen: &Seen| old.is_some_and(|old| old.member.id == seen.member.id);
+pub fn next(
+    members: &[MemberProbe],
+    old: Option<&MemberProbe>,
+    new: Option<&MemberProbe>,
+) -> Result<ReplaceStep, String> {
+    let is_old = |seen: &MemberProbe| old.is_some_and(|old| old.member.id == seen.member.id);
     let staying = members.iter().filter(|seen| !seen.member.is_learner && !is_old(seen));
-    let (answering, silent): (Vec<&Seen>, Vec<&Seen>) = staying.partition(|seen| seen.answers);
+    let (answering, silent): (Vec<&MemberProbe>, Vec<&MemberProbe>) = staying.partition(|seen| seen.responds);
     if let (Some(old), Some(first)) = (old, silent.first())
-        && (old.answers || answering.len() <= silent.len())
+        && (old.responds || answering.len() <= silent.len())
     {
         let (silent, old) = (first.label(), old.label());
         return Err(format!(
@@ -54,17 +58,19 @@ pub fn next(members: &[Seen], old: Option<&Seen>, new: Option<&Seen>) -> Result<
     }
     Ok(match (old, new) {
         // A silent voter adds nothing to the quorum, and a cluster of three refuses a learner while it has one.
-        (Some(old), None) if !old.answers && !answering.is_empty() => Step::Remove(old.member.id),
-        (_, None) => Step::AddLearner,
-        (_, Some(new)) if new.member.name.is_empty() => Step::AwaitStart,
+        (Some(old), None) if !old.responds && !answering.is_empty() => ReplaceStep::Remove(old.member.id),
+        (_, None) => ReplaceStep::AddLearner,
+        (_, Some(new)) if new.member.name.is_empty() => ReplaceStep::AwaitStart,
         // The leader would promote a learner that froze after it had caught up, and the quorum would grow.
-        (Some(_), Some(new)) if new.member.is_learner && !new.answers => {
+        (Some(_), Some(new)) if new.member.is_learner && !new.responds => {
             return Err(format!("{} does not answer at its client URLs", new.label()));
         }
-        (_, Some(new)) if new.member.is_learner => Step::Promote(new.member.id),
-        (Some(old), Some(new)) if old.leads => Step::MoveLeader { from: old.member.id, to: new.member.id },
-        (Some(old), Some(_)) => Step::Remove(old.member.id),
-        (None, Some(_)) => Step::Done,
+        (_, Some(new)) if new.member.is_learner => ReplaceStep::Promote(new.member.id),
+        (Some(old), Some(new)) if old.leads => {
+            ReplaceStep::MoveLeader { from: old.member.id, to: new.member.id }
+        }
+        (Some(old), Some(_)) => ReplaceStep::Remove(old.member.id),
+        (None, Some(_)) => ReplaceStep::Done,
     })
 }
 
@@ -73,13 +79,13 @@ mod tests {
     use super::*;
 
     /// Each word is a member: `*` leads, `-` is silent, `?` is a learner. Ids count from 1.
-    fn step(cluster: &str) -> Result<Step, String> {
+    fn step(cluster: &str) -> Result<ReplaceStep, String> {
         let seen = |(word, id): (&str, u64)| {
             let name = word.trim_matches(['*', '-', '?']).to_owned();
             let member = Member { id, name, is_learner: word.contains('?'), ..Member::default() };
-            Seen { member, answers: !word.contains('-'), leads: word.contains('*'), applied_index: 0 }
+            MemberProbe { member, responds: !word.contains('-'), leads: word.contains('*'), applied_index: 0 }
         };
-        let members: Vec<Seen> = cluster.split(' ').zip(1..).map(seen).collect();
+        let members: Vec<MemberProbe> = cluster.split(' ').zip(1..).map(seen).collect();
         let named = |name: &str| members.iter().find(|seen| seen.member.name == name);
         next(&members, named("old"), named("new").or(named("")))
     }
@@ -87,16 +93,16 @@ mod tests {
     #[test]
     fn a_member_that_answers_leaves_last_and_a_silent_one_first() {
         for (cluster, wanted) in [
-            ("old* a b", Step::AddLearner),
-            ("old* a b ?-", Step::AwaitStart),
-            ("old* a b new?", Step::Promote(4)),
-            ("old* a b new", Step::MoveLeader { from: 1, to: 4 }),
-            ("old a b new*", Step::Remove(1)),
-            ("a b new*", Step::Done),
-            ("old- a* b", Step::Remove(1)),
-            ("old- a* b c d-", Step::Remove(1)),
-            ("a* b", Step::AddLearner),
-            ("old*", Step::AddLearner),
+            ("old* a b", ReplaceStep::AddLearner),
+            ("old* a b ?-", ReplaceStep::AwaitStart),
+            ("old* a b new?", ReplaceStep::Promote(4)),
+            ("old* a b new", ReplaceStep::MoveLeader { from: 1, to: 4 }),
+            ("old a b new*", ReplaceStep::Remove(1)),
+            ("a b new*", ReplaceStep::Done),
+            ("old- a* b", ReplaceStep::Remove(1)),
+            ("old- a* b c d-", ReplaceStep::Remove(1)),
+            ("a* b", ReplaceStep::AddLearner),
+            ("old*", ReplaceStep::AddLearner),
         ] {
             assert_eq!(step(cluster), Ok(wanted), "{cluster}");
         }
@@ -104,13 +110,16 @@ mod tests {
 
     #[test]
     fn a_silent_learner_does_not_join_the_old_voters() {
-        assert!(step("old* new?-").is_err_and(|why| why.contains("new does not answer")));
+        assert!(step("old* new?-").is_err_and(|reason| reason.contains("new does not answer")));
     }
 
     #[test]
     fn a_member_stays_while_the_quorum_may_need_it() {
         for cluster in ["old* a b-", "old* a b- new?", "old* a b new-", "old- a* b-"] {
-            assert!(step(cluster).is_err_and(|why| why.contains("the quorum may need old")), "{cluster}");
+            assert!(
+                step(cluster).is_err_and(|reason| reason.contains("the quorum may need old")),
+                "{cluster}"
+            );
         }
     }
 }

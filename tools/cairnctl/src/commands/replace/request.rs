@@ -5,14 +5,14 @@
 //! Holds     a voter counts as the new member only if an earlier run recorded that it replaces the old one.
 //! Never     asks a member.
 
-use super::{intent::Intent, plan::Seen};
+use super::{intent::ReplaceIntent, plan::MemberProbe};
 use crate::{
-    commands::Call,
+    commands::Invocation,
     failure::{Failure, Outcome},
 };
 use cairn_core::urls::{check_announced, printed};
 
-pub struct Request {
+pub struct ReplaceRequest {
     /// A name or an id.
     pub old: String,
     pub new_name: String,
@@ -23,40 +23,40 @@ pub struct Request {
 }
 
 /// Why the command does not go on.
-pub struct Refusal {
+pub struct ReplaceError {
     pub reason: String,
     /// What the operator does next. It names a command.
     pub advice: String,
 }
 
-impl Refusal {
-    fn new(reason: String) -> Refusal {
-        Refusal { reason, advice: "run `cairnctl member list` to see the members".into() }
+impl ReplaceError {
+    fn new(reason: String) -> ReplaceError {
+        ReplaceError { reason, advice: "run `cairnctl member list` to see the members".into() }
     }
 
     /// Names a learner that takes the place which the new member needs.
-    pub fn of_learner(learner: &Seen) -> Refusal {
+    pub fn of_learner(learner: &MemberProbe) -> ReplaceError {
         let (label, urls) = (learner.label(), learner.member.peer_urls.join(","));
-        Refusal {
+        ReplaceError {
             reason: format!("the learner {label} at {urls} is in the way"),
             advice: format!("run `cairnctl member remove {:x}` first", learner.member.id),
         }
     }
 }
 
-impl Request {
-    pub fn new(call: &Call) -> Outcome<Request> {
+impl ReplaceRequest {
+    pub fn new(call: &Invocation) -> Outcome<ReplaceRequest> {
         // The old member may be removed before the cluster sees these URLs.
         let urls = |flag: &str| -> Outcome<Vec<String>> {
             let checked = |url: &String| match check_announced(url) {
                 Ok(()) => Ok(printed(url)),
-                Err(why) => Err(Failure::arguments(format!("--{flag}: {why}"))),
+                Err(reason) => Err(Failure::arguments(format!("--{flag}: {reason}"))),
             };
             call.values.list(flag).iter().map(checked).collect()
         };
         let (peer_urls, client_urls) = (urls("peer-urls")?, urls("client-urls")?);
         match call.arguments.as_slice() {
-            [old, new] if !old.is_empty() && !new.is_empty() && !peer_urls.is_empty() => Ok(Request {
+            [old, new] if !old.is_empty() && !new.is_empty() && !peer_urls.is_empty() => Ok(ReplaceRequest {
                 old: old.clone(),
                 new_name: new.clone(),
                 peer_urls,
@@ -69,22 +69,26 @@ impl Request {
         }
     }
 
-    pub fn has_new_urls(&self, seen: &Seen) -> bool {
+    pub fn has_new_urls(&self, seen: &MemberProbe) -> bool {
         seen.member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
     }
 
     /// Returns the id of the old member, or `None` if it is gone. `intent` is the record of an earlier run.
-    pub fn identify(&self, members: &[Seen], intent: Option<Intent>) -> Result<Option<u64>, Refusal> {
-        let is_recorded = |seen: &Seen| intent == Some(Intent::to_replace(seen.member.id));
+    pub fn identify(
+        &self,
+        members: &[MemberProbe],
+        intent: Option<ReplaceIntent>,
+    ) -> Result<Option<u64>, ReplaceError> {
+        let is_recorded = |seen: &MemberProbe| intent == Some(ReplaceIntent::to_replace(seen.member.id));
         let was_removed = intent.is_some() && !members.iter().any(is_recorded);
         let found = self.find_old(members, was_removed)?;
         let holder = members.iter().find(|seen| self.has_new_urls(seen));
-        let Request { old, new_name, .. } = self;
+        let ReplaceRequest { old, new_name, .. } = self;
         let reason = match (found, holder) {
             (Some(found), _) if found.member.is_learner => {
                 format!("{old} is a learner: use `member remove` and `member add`")
             }
-            (Some(found), _) if self.has_new_urls(found) && found.answers => {
+            (Some(found), _) if self.has_new_urls(found) && found.responds => {
                 format!("{old} runs with these peer URLs: give other ones, or stop it first")
             }
             (_, Some(holder))
@@ -106,43 +110,50 @@ impl Request {
             }
             _ => return self.check_others(members, found).map(|()| found.map(|seen| seen.member.id)),
         };
-        Err(Refusal::new(reason))
+        Err(ReplaceError::new(reason))
     }
 
     /// The new member may have the name of the old one, and also its URLs if the old one is silent.
-    fn find_old<'a>(&self, members: &'a [Seen], was_removed: bool) -> Result<Option<&'a Seen>, Refusal> {
+    fn find_old<'a>(
+        &self,
+        members: &'a [MemberProbe],
+        was_removed: bool,
+    ) -> Result<Option<&'a MemberProbe>, ReplaceError> {
         let old = &self.old;
-        let is_named =
-            |seen: &&Seen| seen.member.name == *old || u64::from_str_radix(old, 16) == Ok(seen.member.id);
-        let (holders, others): (Vec<&Seen>, Vec<&Seen>) =
+        let is_named = |seen: &&MemberProbe| {
+            seen.member.name == *old || u64::from_str_radix(old, 16) == Ok(seen.member.id)
+        };
+        let (holders, others): (Vec<&MemberProbe>, Vec<&MemberProbe>) =
             members.iter().filter(is_named).partition(|seen| self.has_new_urls(seen));
         match others[..] {
             [] => Ok(holders.into_iter().find(|seen| !seen.member.is_learner && !was_removed)),
             [one] => Ok(Some(one)),
-            _ => Err(Refusal::new(format!("several members are called {old}: give the ID"))),
+            _ => Err(ReplaceError::new(format!("several members are called {old}: give the ID"))),
         }
     }
 
     /// Finds now what would stop the new member after a silent old one is removed.
-    fn check_others(&self, members: &[Seen], old: Option<&Seen>) -> Result<(), Refusal> {
-        let is_old = |seen: &Seen| old.is_some_and(|old| old.member.id == seen.member.id);
-        let (holders, others): (Vec<&Seen>, Vec<&Seen>) =
+    fn check_others(&self, members: &[MemberProbe], old: Option<&MemberProbe>) -> Result<(), ReplaceError> {
+        let is_old = |seen: &MemberProbe| old.is_some_and(|old| old.member.id == seen.member.id);
+        let (holders, others): (Vec<&MemberProbe>, Vec<&MemberProbe>) =
             members.iter().partition(|seen| self.has_new_urls(seen));
         if let [first, second, ..] = holders[..] {
             let (first, second) = (first.label(), second.label());
-            return Err(Refusal::new(format!("{first} and {second} have these peer URLs: give other ones")));
+            return Err(ReplaceError::new(format!(
+                "{first} and {second} have these peer URLs: give other ones"
+            )));
         }
-        let removes_first = old.is_some_and(|old| !old.answers) && holders.iter().all(|seen| is_old(seen));
-        let has_new_name = |seen: &Seen| seen.member.name == self.new_name;
+        let removes_first = old.is_some_and(|old| !old.responds) && holders.iter().all(|seen| is_old(seen));
+        let has_new_name = |seen: &MemberProbe| seen.member.name == self.new_name;
         if let Some(learner) =
             others.iter().find(|seen| seen.member.is_learner && (removes_first || has_new_name(seen)))
         {
-            return Err(Refusal::of_learner(learner));
+            return Err(ReplaceError::of_learner(learner));
         }
         // `--initial-cluster` cannot name two members alike.
-        if others.iter().any(|seen| has_new_name(seen) && (seen.answers || !is_old(seen))) {
+        if others.iter().any(|seen| has_new_name(seen) && (seen.responds || !is_old(seen))) {
             let name = &self.new_name;
-            return Err(Refusal::new(format!(
+            return Err(ReplaceError::new(format!(
                 "a member is called {name} already: give the new one another name"
             )));
         }

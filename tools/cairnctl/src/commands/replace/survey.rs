@@ -5,7 +5,7 @@
 //! Holds     an endpoint that is frozen or refuses does not keep the next one from being asked.
 //! Never     changes the cluster.
 
-use super::plan::Seen;
+use super::plan::MemberProbe;
 use crate::{
     connect::{Client, Connector, Endpoint},
     failure::{Failure, Outcome},
@@ -14,20 +14,20 @@ use cairn_proto::etcdserverpb as pb;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 
-pub struct Survey {
+pub struct MemberSurvey {
     connector: Connector,
     /// Connections to the voters that answer, by id.
     pub clients: BTreeMap<u64, Client>,
 }
 
-impl Survey {
-    pub fn new(connector: Connector) -> Survey {
-        Survey { connector, clients: BTreeMap::new() }
+impl MemberSurvey {
+    pub fn new(connector: Connector) -> MemberSurvey {
+        MemberSurvey { connector, clients: BTreeMap::new() }
     }
 
     /// Lists the members, and asks each for its status. Also returns a client for changes, if possible not of the
     /// member `leaving`.
-    pub async fn members(&mut self, leaving: Option<u64>) -> Outcome<(Client, Vec<Seen>)> {
+    pub async fn members(&mut self, leaving: Option<u64>) -> Outcome<(Client, Vec<MemberProbe>)> {
         let known = std::mem::take(&mut self.clients);
         let staying = |clients: &BTreeMap<u64, Client>| {
             clients.iter().find(|(id, _)| Some(**id) != leaving).map(|(_, client)| client.clone())
@@ -35,19 +35,19 @@ impl Survey {
         let listed = self.list(staying(&known)).await;
         let (lister, listed) =
             listed.map_err(|failure| failure.at("list the members (without a quorum, see `recover`)"))?;
-        let answers =
-            join_all(listed.iter().map(|member| self.ask(member, known.get(&member.id), &lister))).await;
+        let responses =
+            join_all(listed.iter().map(|member| self.probe(member, known.get(&member.id), &lister))).await;
         let mut members = Vec::new();
-        for (member, answer) in listed.into_iter().zip(answers) {
-            let status = answer.as_ref().map(|(_, status)| status);
-            let (answers, leads) =
-                (answer.is_some(), status.is_some_and(|status| status.leader == member.id));
+        for (member, response) in listed.into_iter().zip(responses) {
+            let status = response.as_ref().map(|(_, status)| status);
+            let (responses, leads) =
+                (response.is_some(), status.is_some_and(|status| status.leader == member.id));
             let applied_index = status.map_or(0, |status| status.raft_applied_index);
-            if let Some((client, _)) = answer.filter(|_| !member.is_learner) {
+            if let Some((client, _)) = response.filter(|_| !member.is_learner) {
                 self.clients.insert(member.id, client);
                 self.remember(&member);
             }
-            members.push(Seen { member, answers, leads, applied_index });
+            members.push(MemberProbe { member, responds: responses, leads, applied_index });
         }
         Ok((staying(&self.clients).unwrap_or(lister), members))
     }
@@ -78,7 +78,7 @@ impl Survey {
     }
 
     /// Returns a connection to a member and its status, if it answers and has a leader.
-    async fn ask(
+    async fn probe(
         &self,
         member: &pb::Member,
         known: Option<&Client>,
@@ -89,9 +89,9 @@ impl Survey {
             (status.header?.member_id == member.id && status.leader != 0).then_some((client, status))
         };
         if let Some(client) = known
-            && let Some(answer) = status(client.clone()).await
+            && let Some(response) = status(client.clone()).await
         {
-            return Some(answer);
+            return Some(response);
         }
         for endpoint in member.client_urls.iter().map(|url| Endpoint::new(url)) {
             let connected = if member.is_learner {
@@ -100,9 +100,9 @@ impl Survey {
                 self.connector.connect_to(&endpoint).await
             };
             if let Ok(client) = connected
-                && let Some(answer) = status(client).await
+                && let Some(response) = status(client).await
             {
-                return Some(answer);
+                return Some(response);
             }
         }
         None

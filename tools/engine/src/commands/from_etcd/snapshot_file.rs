@@ -17,9 +17,9 @@ use flate2::bufread::MultiGzDecoder;
 use sha2::{Digest as _, Sha256};
 use zip::{ZipArchive, result::ZipError};
 
-use crate::kind::{Format, HEAD_BYTES};
+use crate::kind::{FileFormat, HEAD_BYTES};
 use crate::outcome::Failure;
-use crate::progress::{Progress, Unit};
+use crate::progress::{Progress, ProgressUnit};
 
 /// The checksum at the end of a snapshot. A database without one has whole sectors.
 const CHECKSUM_BYTES: u64 = 32;
@@ -28,18 +28,18 @@ const SECTOR_BYTES: u64 = 512;
 const CHUNK_BYTES: usize = 1 << 20;
 
 const UNPACK: &str = "unpack it, and run the same command again with the file that it holds";
-const COPY_AGAIN: &str = "copy or save it anew, and run the same command again";
+const RECOPY_ADVICE: &str = "copy or save it anew, and run the same command again";
 
 /// Why a file cannot be used as a snapshot.
 #[derive(Debug, thiserror::Error)]
 #[error("{} {problem}", path.display())]
 pub struct SnapshotError {
     path: PathBuf,
-    problem: Problem,
+    problem: SnapshotProblem,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Problem {
+enum SnapshotProblem {
     #[error("cannot be read: {0}")]
     Read(#[from] io::Error),
     #[error("cannot be unpacked in {}: {error}: make space there, and run the same command again", dir.display())]
@@ -52,25 +52,25 @@ enum Problem {
     SeveralFiles(usize),
     #[error("is a zip archive that this program cannot read ({0}): {UNPACK}")]
     UnsupportedZip(ZipError),
-    #[error("is {packing} that is damaged or cut off ({error}): {COPY_AGAIN}")]
+    #[error("is {packing} that is damaged or cut off ({error}): {RECOPY_ADVICE}")]
     DamagedPacking { packing: &'static str, error: io::Error },
-    #[error("is incomplete: it was cut off after {bytes} bytes; {COPY_AGAIN}")]
+    #[error("is incomplete: it was cut off after {bytes} bytes; {RECOPY_ADVICE}")]
     CutOff { bytes: u64 },
     #[error(
         "has no checksum: a snapshot of etcdctl has one, a copied database has not; give --skip-hash-check to take it \
          as it is"
     )]
     NoChecksum,
-    #[error("does not fit its checksum: it is damaged or cut off; {COPY_AGAIN}")]
+    #[error("does not fit its checksum: it is damaged or cut off; {RECOPY_ADVICE}")]
     WrongChecksum,
 }
 
 impl From<SnapshotError> for Failure {
     fn from(error: SnapshotError) -> Failure {
         match error.problem {
-            Problem::DamagedPacking { .. } | Problem::CutOff { .. } | Problem::WrongChecksum => {
-                Failure::Damage(error.to_string())
-            }
+            SnapshotProblem::DamagedPacking { .. }
+            | SnapshotProblem::CutOff { .. }
+            | SnapshotProblem::WrongChecksum => Failure::Damage(error.to_string()),
             _ => Failure::Unable(error.to_string()),
         }
     }
@@ -109,37 +109,39 @@ impl SnapshotFile {
     }
 }
 
-fn open_database(path: &Path, scratch: &Path) -> Result<File, Problem> {
+fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
     if path.is_dir() {
         let next_step = if path.join("member/snap/db").exists() {
             "for a data directory of etcd, run `cairnctl migrate from-data-dir DIR`"
         } else {
             "for a data directory of Cairn, run `cairnctl recover DIR`"
         };
-        return Err(Problem::OtherFormat { name: "a directory", next_step });
+        return Err(SnapshotProblem::OtherFormat { name: "a directory", next_step });
     }
     let file = File::open(path)?;
-    let format = Format::of_file(&file)?;
+    let format = FileFormat::of_file(&file)?;
     let (name, next_step) = format.describe();
     let file = match format {
-        Format::Bbolt => file,
-        Format::Gzip => unpack(MultiGzDecoder::new(BufReader::new(file)), name, 0, scratch)?,
-        Format::Zip => unzip(file, name, scratch)?,
-        _ => return Err(Problem::OtherFormat { name, next_step }),
+        FileFormat::Bbolt => file,
+        FileFormat::Gzip => unpack(MultiGzDecoder::new(BufReader::new(file)), name, 0, scratch)?,
+        FileFormat::Zip => unzip(file, name, scratch)?,
+        _ => return Err(SnapshotProblem::OtherFormat { name, next_step }),
     };
     match Database::open(&file) {
-        Err(ReadError::Short { .. }) => Err(Problem::CutOff { bytes: file.metadata()?.len() }),
+        Err(ReadError::Short { .. }) => Err(SnapshotProblem::CutOff { bytes: file.metadata()?.len() }),
         // The checksum or the load reports other damage.
         _ => Ok(file),
     }
 }
 
 /// Unpacks the only file of an archive.
-fn unzip(file: File, packing: &'static str, scratch: &Path) -> Result<File, Problem> {
+fn unzip(file: File, packing: &'static str, scratch: &Path) -> Result<File, SnapshotProblem> {
     let problem = |error| match error {
         ZipError::Io(error) => unreadable(packing, error),
-        ZipError::InvalidArchive(_) => Problem::DamagedPacking { packing, error: io::Error::other(error) },
-        other => Problem::UnsupportedZip(other),
+        ZipError::InvalidArchive(_) => {
+            SnapshotProblem::DamagedPacking { packing, error: io::Error::other(error) }
+        }
+        other => SnapshotProblem::UnsupportedZip(other),
     };
     let mut archive = ZipArchive::new(BufReader::new(file)).map_err(problem)?;
     let mut files = Vec::new();
@@ -150,7 +152,7 @@ fn unzip(file: File, packing: &'static str, scratch: &Path) -> Result<File, Prob
             files.push(index);
         }
     }
-    let [index] = files[..] else { return Err(Problem::SeveralFiles(files.len())) };
+    let [index] = files[..] else { return Err(SnapshotProblem::SeveralFiles(files.len())) };
     let entry = archive.by_index(index).map_err(problem)?;
     let bytes = entry.size();
     unpack(entry, packing, bytes, scratch)
@@ -162,20 +164,20 @@ fn unpack(
     packing: &'static str,
     bytes: u64,
     scratch: &Path,
-) -> Result<File, Problem> {
+) -> Result<File, SnapshotProblem> {
     let mut next_chunk = |chunk: &mut Vec<u8>, limit: usize| {
         chunk.clear();
         decoder.by_ref().take(limit as u64).read_to_end(chunk).map_err(|error| unreadable(packing, error))
     };
     let mut chunk = Vec::new();
     next_chunk(&mut chunk, HEAD_BYTES)?;
-    let content = Format::of_head(&chunk);
-    if content != Format::Bbolt {
-        return Err(Problem::OtherContent { packing, name: content.describe().0 });
+    let content = FileFormat::of_head(&chunk);
+    if content != FileFormat::Bbolt {
+        return Err(SnapshotProblem::OtherContent { packing, name: content.describe().0 });
     }
-    let no_space = |error| Problem::Scratch { dir: scratch.to_owned(), error };
+    let no_space = |error| SnapshotProblem::Scratch { dir: scratch.to_owned(), error };
     let mut file = tempfile::tempfile_in(scratch).map_err(no_space)?;
-    let mut progress = Progress::new("unpacking", Unit::Bytes, bytes);
+    let mut progress = Progress::new("unpacking", ProgressUnit::Bytes, bytes);
     while !chunk.is_empty() {
         file.write_all(&chunk).map_err(no_space)?;
         progress.tick(chunk.len() as u64);
@@ -185,23 +187,23 @@ fn unpack(
 }
 
 /// Tells an error of the system from one of a decoder.
-fn unreadable(packing: &'static str, error: io::Error) -> Problem {
+fn unreadable(packing: &'static str, error: io::Error) -> SnapshotProblem {
     if error.raw_os_error().is_some() {
-        Problem::Read(error)
+        SnapshotProblem::Read(error)
     } else {
-        Problem::DamagedPacking { packing, error }
+        SnapshotProblem::DamagedPacking { packing, error }
     }
 }
 
-fn check(file: &File) -> Result<(), Problem> {
+fn check(file: &File) -> Result<(), SnapshotProblem> {
     let bytes = file.metadata()?.len();
     match bytes % SECTOR_BYTES {
         CHECKSUM_BYTES => {}
-        0 => return Err(Problem::NoChecksum),
-        _ => return Err(Problem::CutOff { bytes }),
+        0 => return Err(SnapshotProblem::NoChecksum),
+        _ => return Err(SnapshotProblem::CutOff { bytes }),
     }
     let end = bytes - CHECKSUM_BYTES;
-    let mut progress = Progress::new("checking", Unit::Bytes, end);
+    let mut progress = Progress::new("checking", ProgressUnit::Bytes, end);
     let (mut hash, mut buffer) = (Sha256::new(), vec![0; CHUNK_BYTES]);
     for offset in (0..end).step_by(CHUNK_BYTES) {
         let chunk = &mut buffer[..(end - offset).min(CHUNK_BYTES as u64) as usize];
@@ -211,5 +213,5 @@ fn check(file: &File) -> Result<(), Problem> {
     }
     let mut expected = [0; CHECKSUM_BYTES as usize];
     file.read_exact_at(&mut expected, end)?;
-    if hash.finalize()[..] == expected { Ok(()) } else { Err(Problem::WrongChecksum) }
+    if hash.finalize()[..] == expected { Ok(()) } else { Err(SnapshotProblem::WrongChecksum) }
 }

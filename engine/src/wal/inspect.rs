@@ -1,0 +1,334 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads a log without changing it, also while another process writes it.
+//!
+//! Owns      the check of a log while it is written, and the walk over its batches.
+//! Holds     1. no file is opened for writing, made, synced, cut or removed;
+//!           2. a fault counts as damage only if the next reading finds exactly the same fault. A batch that proves
+//!              an earlier one durable was written after the earlier one was whole in the cache, so a reading that
+//!              begins later sees it;
+//!           3. a walk returns whole batches, one by one, and ends where the chain ends;
+//!           4. one segment is in memory at a time, however long the log is.
+//! Never     interprets the data of an entry.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Wal;
+use super::batch::{
+    self, BATCH_HEADER_BYTES, Entry, HardState, LogBase, RawRecord, RecordIter, SegmentCarry,
+};
+use super::recover::{self, Evidence, ReadExtent, ReadScope, TailState, newest_run};
+use super::segment::{BLOCK, HEAD_BYTES, SegmentHeader, is_spare, seq_of};
+use crate::error::{Corruption, Error, Result};
+use crate::io::{OpenHow, VFile, Vfs};
+
+/// The number of readings before the check is given up.
+const ATTEMPTS_MAX: u32 = 20;
+
+/// The state of a log as it was found.
+#[derive(Clone, Debug)]
+pub struct LogInspector {
+    /// The member that owns the log.
+    pub member_id: u64,
+    /// Oldest first.
+    pub segments: Vec<SegmentInfo>,
+    /// Files that are not part of the log, with their sizes: spares, and leftovers of a release.
+    pub others: Vec<(PathBuf, u64)>,
+    pub base: LogBase,
+    pub hard_state: HardState,
+    /// The first index that has an entry, or `last_index + 1` if the log has none.
+    pub first_index: u64,
+    pub last_index: u64,
+    /// Number of the last batch.
+    pub last_batch: u64,
+    /// The tree file has another install id, so none of the entries counts.
+    pub void: bool,
+    pub tail: TailState,
+}
+
+/// One segment of a log.
+#[derive(Clone, Debug)]
+pub struct SegmentInfo {
+    pub path: PathBuf,
+    pub seq: u64,
+    /// Length of the file.
+    pub file_bytes: u64,
+    /// The end of its last batch.
+    pub end: u64,
+    /// The largest index of any entry in the segment, including void ones; 0 = none.
+    pub max_index: u64,
+    file: Arc<dyn VFile>,
+}
+
+/// One batch of a log.
+#[derive(Clone, Debug)]
+pub struct BatchInfo {
+    pub batch_no: u64,
+    /// The newest batch that was known durable when this one was built.
+    pub durable_no: u64,
+    pub offset: u64,
+    /// Length of header and records, without the padding.
+    pub bytes: u64,
+    /// Empty for a seal.
+    pub records: Vec<LogRecord>,
+}
+
+/// One record of a batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LogRecord {
+    Entry(Entry),
+    HardState(HardState),
+    Base(LogBase),
+    /// The state that a segment repeats from the segments before it.
+    Carry(SegmentCarry),
+}
+
+struct SegmentReader<'v> {
+    vfs: &'v dyn Vfs,
+    names: Vec<PathBuf>,
+    handles: Vec<Option<(Arc<dyn VFile>, u64)>>,
+    others: Vec<(PathBuf, u64)>,
+}
+
+impl LogInspector {
+    /// Reads the log in `dir` and compares it with what `evidence` returns. Calls `evidence` again for each reading.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] if durable data cannot be read; [`Error::Format`] for the log of a newer build; the errors
+    /// of `evidence`; [`Error::Overtaken`] if no two readings in a row agree.
+    pub fn open(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        evidence: impl FnMut() -> Result<Option<Evidence>>,
+    ) -> Result<LogInspector> {
+        LogInspector::open_scope(vfs, dir, ReadScope::All, evidence)
+    }
+
+    /// Does the same as [`open`](LogLook::open), but leaves out the segments that end at `index` or before it. They
+    /// cost no time, and their damage is no error. `index` must not be above the applied index of the evidence.
+    ///
+    /// # Errors
+    /// As [`open`](LogLook::open).
+    pub fn open_after(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        index: u64,
+        evidence: impl FnMut() -> Result<Option<Evidence>>,
+    ) -> Result<LogInspector> {
+        LogInspector::open_scope(vfs, dir, ReadScope::After(index), evidence)
+    }
+
+    fn open_scope(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        scope: ReadScope,
+        mut evidence: impl FnMut() -> Result<Option<Evidence>>,
+    ) -> Result<LogInspector> {
+        let mut before: Option<String> = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let read =
+                evidence().and_then(|evidence| SegmentReader::start(vfs, dir)?.finish(dir, evidence, scope));
+            let error = match read {
+                Ok(inspector) => return Ok(inspector),
+                Err(error) if may_pass(&error) => error,
+                Err(error) => return Err(error),
+            };
+            let text = error.to_string();
+            if before.as_ref() == Some(&text) {
+                return Err(error);
+            }
+            before = Some(text);
+        }
+        Err(Error::Overtaken { file: dir.to_path_buf() })
+    }
+
+    /// Calls `each` for every batch, oldest first, up to the end that was found.
+    ///
+    /// # Errors
+    /// The errors of `each`; [`Error::Overtaken`] if a segment was recycled in the meantime.
+    pub fn batches<E: From<Error>>(
+        &self,
+        mut each: impl FnMut(&SegmentInfo, &BatchInfo) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for segment in &self.segments {
+            let bytes = read(&segment.path, &*segment.file, segment.end)?;
+            let overtaken = || Error::Overtaken { file: segment.path.clone() };
+            let header = SegmentHeader::decode(&segment.path, &bytes).map_err(|_| overtaken())?;
+            if header.seq != segment.seq {
+                return Err(overtaken().into());
+            }
+            let mut offset = BLOCK;
+            while offset < segment.end {
+                let (batch, next) =
+                    batch_at(&segment.path, &bytes, header.salt, offset)?.ok_or_else(overtaken)?;
+                each(segment, &batch)?;
+                offset = next;
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `each` for every whole batch of a log, damaged or not, with the number of its segment. Starts at the
+    /// oldest segment and ends at the first batch that cannot be read. Returns the place of that batch if a later
+    /// segment shows that the log continued after it.
+    ///
+    /// # Errors
+    /// The errors of `each`; files that cannot be read at all.
+    pub fn whole_batches<E: From<Error>>(
+        vfs: &dyn Vfs,
+        dir: &Path,
+        mut each: impl FnMut(u64, &BatchInfo) -> Result<(), E>,
+    ) -> Result<Option<Corruption>, E> {
+        let mut reading = SegmentReader::start(vfs, dir)?;
+        let (run, _) = newest_run(&reading.names);
+        let mut chain = None;
+        let mut end: Option<Corruption> = None;
+        for file in run {
+            let bytes = reading.load(file, ReadExtent::Whole)?;
+            let path = &reading.names[file];
+            let (seq, salt) = match SegmentHeader::decode(path, &bytes) {
+                Ok(header) => (header.seq, header.salt),
+                Err(Error::Corrupt(damage)) => return Ok(Some(end.unwrap_or(*damage))),
+                Err(other) => return Err(other.into()),
+            };
+            let mut offset = BLOCK;
+            loop {
+                let rest = bytes.get(offset as usize..).unwrap_or_default();
+                let header = batch::decode_header(rest, salt, offset).filter(|found| {
+                    chain.is_none_or(|chain| chain == (found.batch_no.wrapping_sub(1), found.chain))
+                });
+                let Some(header) = header else { break };
+                let (batch, next) = match batch_at(path, &bytes, salt, offset) {
+                    Ok(Some(found)) => found,
+                    Ok(None) => break,
+                    Err(Error::Corrupt(damage)) => return Ok(Some(*damage)),
+                    Err(other) => return Err(other.into()),
+                };
+                each(seq, &batch)?;
+                chain = Some((header.batch_no, header.crc));
+                offset = next;
+            }
+            let broken = Corruption::new(path, "a batch that the next segment follows").at(offset);
+            if offset == BLOCK {
+                return Ok(Some(end.unwrap_or(broken)));
+            }
+            end = Some(broken);
+        }
+        Ok(None)
+    }
+}
+
+impl<'v> SegmentReader<'v> {
+    fn start(vfs: &'v dyn Vfs, dir: &Path) -> Result<SegmentReader<'v>> {
+        let listed = vfs.list(dir).map_err(|e| Error::io("list", dir, None, e))?;
+        let (names, strangers): (Vec<_>, Vec<_>) =
+            listed.into_iter().partition(|path| seq_of(path).is_some());
+        if names.is_empty() {
+            return Err(Corruption::new(dir, "there is no log segment").into());
+        }
+        let mut reading = SegmentReader { vfs, handles: vec![None; names.len()], names, others: Vec::new() };
+        for spare in strangers.into_iter().filter(|path| is_spare(path)) {
+            let (_, bytes) = reading.open(&spare)?;
+            reading.others.push((spare, bytes));
+        }
+        Ok(reading)
+    }
+
+    fn open(&self, path: &Path) -> Result<(Arc<dyn VFile>, u64)> {
+        let file = self.vfs.open(path, OpenHow::Read).map_err(|e| Error::io("open", path, None, e))?;
+        let bytes = file.size().map_err(|e| Error::io("measure", path, None, e))?;
+        Ok((file, bytes))
+    }
+
+    fn load(&mut self, at: usize, want: ReadExtent) -> Result<Vec<u8>> {
+        let (file, size) = self.open(&self.names[at])?;
+        let wanted = if want == ReadExtent::Head { size.min(HEAD_BYTES) } else { size };
+        let bytes = read(&self.names[at], &*file, wanted)?;
+        self.handles[at] = Some((file, size));
+        Ok(bytes)
+    }
+
+    fn finish(mut self, dir: &Path, evidence: Option<Evidence>, scope: ReadScope) -> Result<LogInspector> {
+        let owner = Wal::owner(self.vfs, dir)?;
+        let member_id = owner.ok_or_else(|| Corruption::new(dir, "there is no log segment"))?;
+        let names = self.names.clone();
+        let found =
+            recover::recover_scope(&names, member_id, evidence.as_ref(), scope, |at, want, bytes| {
+                *bytes = self.load(at, want)?;
+                Ok(())
+            })?;
+        for leftover in &found.leftovers {
+            let (_, bytes) = self.open(&names[*leftover])?;
+            self.others.push((names[*leftover].clone(), bytes));
+        }
+        // A segment that was passed over has no known end.
+        let segments = found.run.iter().filter(|run| run.end > 0).map(|run| {
+            let (file, file_bytes) =
+                self.handles[run.file].clone().expect("each segment of the run was loaded");
+            let (path, seq, end) = (names[run.file].clone(), run.seq, run.end);
+            SegmentInfo { path, seq, file_bytes, end, max_index: run.max_index, file }
+        });
+        Ok(LogInspector {
+            member_id,
+            segments: segments.collect(),
+            others: self.others,
+            base: found.index.base,
+            hard_state: found.index.hard_state,
+            first_index: found.index.first(),
+            last_index: found.index.last(),
+            last_batch: found.last_no,
+            void: found.new_base.is_some(),
+            tail: found.tail,
+        })
+    }
+}
+
+/// Says whether an error may come from reading while another process writes.
+fn may_pass(error: &Error) -> bool {
+    use std::io::ErrorKind::{NotFound, UnexpectedEof};
+    match error {
+        Error::Corrupt(_) => true,
+        Error::Io(failure) => matches!(failure.source.kind(), NotFound | UnexpectedEof),
+        _ => false,
+    }
+}
+
+fn read(path: &Path, file: &dyn VFile, bytes: u64) -> Result<Vec<u8>> {
+    let mut out = vec![0; usize::try_from(bytes).expect("a segment fits the address space")];
+    file.read_at(&mut out, 0).map_err(|e| Error::io("read", path, Some(0), e))?;
+    Ok(out)
+}
+
+/// Returns the batch at `offset` and the offset of the next one, or `None` if `offset` has no batch.
+pub(super) fn batch_at(
+    path: &Path,
+    bytes: &[u8],
+    salt: u64,
+    offset: u64,
+) -> Result<Option<(BatchInfo, u64)>> {
+    let rest = bytes.get(offset as usize..).unwrap_or_default();
+    let Ok((header, payload)) = batch::decode(rest, salt, offset) else { return Ok(None) };
+    let records = RecordIter::new(&header, payload).map(|record| {
+        let damaged =
+            |what| Corruption::new(path, format!("{what}, in batch {}", header.batch_no)).at(offset);
+        Ok(match record.map_err(damaged)? {
+            RawRecord::Entry { index, term, kind, data } => {
+                LogRecord::Entry(Entry { index, term, kind, data: Bytes::copy_from_slice(data) })
+            }
+            RawRecord::HardState(state) => LogRecord::HardState(state),
+            RawRecord::Base(base) => LogRecord::Base(base),
+            RawRecord::Carry(carry) => LogRecord::Carry(carry),
+        })
+    });
+    let bytes = (BATCH_HEADER_BYTES + payload.len()) as u64;
+    let batch = BatchInfo {
+        batch_no: header.batch_no,
+        durable_no: header.durable_no,
+        offset,
+        bytes,
+        records: records.collect::<Result<_>>()?,
+    };
+    Ok(Some((batch, offset + bytes.next_multiple_of(BLOCK))))
+}

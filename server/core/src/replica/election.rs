@@ -1,0 +1,62 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Election timeouts: they come from the seed, and make voters campaign one after the other.
+//!
+//! Owns      how long a member waits for its leader before it campaigns.
+//! Holds     a timeout stays the same for one term, role and leader, and is below two election timeouts.
+//! Never     uses random numbers that differ between two runs of one seed.
+
+use super::Replica;
+use cairn_engine::random::draw;
+use raft::StateRole;
+
+impl<W, R> Replica<W, R> {
+    /// Sets the election timeout. raft-rs would take it from the thread's random source. This one comes from the
+    /// seed, once for each term, role and leader, so two runs of one seed agree.
+    pub(super) fn keep_timeout(&mut self) {
+        let raft = &self.node.raft;
+        let now = (raft.term, raft.state, raft.leader_id);
+        if self.drawn_for != Some(now) {
+            self.drawn_for = Some(now);
+            self.draws += 1;
+            let drawn = draw(self.seed, self.draws);
+            let follows = raft.state == StateRole::Follower && raft.leader_id != 0;
+            let spread = match self.election_order(raft.leader_id) {
+                Some(order) if follows && self.staggered => order.spread(drawn, self.election_ticks as u64),
+                _ => drawn % self.election_ticks as u64,
+            };
+            self.timeout = self.election_ticks + spread as usize;
+        }
+        self.node.raft.set_randomized_election_timeout(self.timeout);
+    }
+
+    /// Returns this voter's place among the voters that remain without `leader`.
+    fn election_order(&self, leader: u64) -> Option<ElectionOrder> {
+        let (voters, id) = (self.node.raft.prs().conf().voters().ids(), self.node.raft.id);
+        let others = || voters.iter().filter(|voter| *voter != leader);
+        let before = |voter: &u64| voter.wrapping_sub(leader) < id.wrapping_sub(leader);
+        others().any(|voter| voter == id).then(|| ElectionOrder {
+            position: others().filter(before).count() as u64,
+            voters: others().count() as u64,
+        })
+    }
+}
+
+/// The order in which voters campaign after they lose a leader. Each voter has its own part of the second election
+/// timeout, because two that campaign at once may both fail. The first part begins earliest.
+struct ElectionOrder {
+    position: u64,
+    voters: u64,
+}
+
+impl ElectionOrder {
+    /// Returns the ticks to add to the shortest election timeout.
+    fn spread(&self, drawn: u64, election_ticks: u64) -> u64 {
+        if self.position == 0 {
+            // The clocks of two members differ by up to a tick. A voter refuses its vote while its own wait is
+            // shorter than a timeout.
+            return 1.min(election_ticks - 1);
+        }
+        let part = (election_ticks / self.voters).max(1);
+        election_ticks * self.position / self.voters + drawn % part
+    }
+}

@@ -1,0 +1,311 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The released names of types, functions and modules that have other names now.
+//!
+//! Owns      one module of aliases for each public module, which re-exports it.
+//! Holds     an alias is a `use` where a type alias would lose a constructor, variants or parameters. The compiler
+//!           does not warn about those.
+//! Never     has code.
+
+pub mod cert {
+    #[deprecated = "use `CertOutcome`"] pub use crate::cert::CertOutcome as Outcome;
+}
+
+pub mod config {
+    #[deprecated = "use `FeatureGates`"] pub type Gates = crate::config::FeatureGates;
+    #[deprecated = "use `cairn::config::raw`"] pub use crate::config::raw as given;
+    #[deprecated = "use `cairn::config::removed`"] pub use crate::config::removed as old;
+}
+
+pub mod config_file {
+    #[deprecated = "use `FileSettings`"] pub type Found = crate::config::file::FileSettings;
+}
+
+pub mod config_flags {
+    #[deprecated = "use `FeatureGate`"] pub type Gate = crate::config::flags::FeatureGate;
+    #[deprecated = "use `FlagGroup`"] pub use crate::config::flags::FlagGroup as Group;
+    #[deprecated = "use `FlagKind`"] pub use crate::config::flags::FlagKind as Kind;
+    #[deprecated = "use `FlagSupport`"] pub use crate::config::flags::FlagSupport as Class;
+}
+
+pub mod config_raw {
+    #[deprecated = "use `RawConfig`"] pub type Given = crate::config::raw::RawConfig;
+    #[deprecated = "use `ConfigWarning`"] pub type Remark = crate::config::raw::ConfigWarning;
+    #[deprecated = "use `Invocation`"] pub use crate::config::raw::Invocation as Asked;
+    #[deprecated = "use `RawConfigError`"] pub use crate::config::raw::RawConfigError as GivenError;
+    #[deprecated = "use `ValueSource`"] pub use crate::config::raw::ValueSource as Source;
+}
+
+pub mod config_removed {
+    #[deprecated = "use `RemovedFlag`"] pub type Old = crate::config::removed::RemovedFlag;
+    #[deprecated = "use `FlagReplacement`"] pub use crate::config::removed::FlagReplacement as Heir;
+}
+
+pub mod config_tls {
+    #[deprecated = "use `SelfSignedConfig`"] pub type Make = crate::config::tls::SelfSignedConfig;
+}
+
+pub mod config_traces {
+    #[deprecated = "use `TracingConfig`"] pub type Traces = crate::config::traces::TracingConfig;
+}
+
+pub mod config_tree {
+    #[deprecated = "use `ConfigNode`"] pub use crate::config::tree::ConfigNode as Node;
+}
+
+pub mod daemon {
+    #[deprecated = "use `DaemonExit`"] pub use crate::daemon::DaemonExit as End;
+    #[deprecated = "use `watch_disk_space`"] pub use crate::daemon::watch_disk_space as watch_room;
+}
+
+pub mod discovery {
+    #[deprecated = "use `DiscoveryMethod`"] pub use crate::discovery::DiscoveryMethod as Discovery;
+}
+
+pub mod discovery_service {
+    #[deprecated = "use `DiscoveryService`"] pub type Service = crate::discovery::service::DiscoveryService;
+}
+
+pub mod discovery_srv {
+    #[deprecated = "use `SrvDomain`"] pub type Domain = crate::discovery::srv::SrvDomain;
+}
+
+pub mod exit {
+    #[deprecated = "use `DaemonExit`"] pub use crate::exit::DaemonExit as End;
+}
+
+pub mod failed {
+    #[deprecated = "use `report_bad_config`"] pub use crate::failed::report_bad_config as not_configured;
+    #[deprecated = "use `report_failure`"] pub use crate::failed::report_failure as failed;
+    #[deprecated = "use `report_start_failure`"] pub use crate::failed::report_start_failure as not_started;
+}
+
+pub mod front {
+    #[deprecated = "use `Router`"] pub type Door = crate::front::Router;
+    #[deprecated = "use `ApiState`"] pub type Front = crate::front::ApiState;
+    #[deprecated = "use `RemoteClient`"] pub type Remote = crate::front::RemoteClient;
+    #[deprecated = "use `TlsByRole`"] pub type Secure = crate::front::TlsByRole;
+    #[deprecated = "use `ListenerRole`"] pub use crate::front::ListenerRole as Role;
+    #[deprecated = "use `UnhealthyReason`"] pub use crate::front::UnhealthyReason as Unhealthy;
+    #[deprecated = "use `wait_until_true`"] pub use crate::front::wait_until_true as until_true;
+}
+
+pub mod front_body {
+    #[deprecated = "use `ResponseBody`"] pub type Body = crate::front::body::ResponseBody;
+}
+
+pub mod front_grpc {
+    #[deprecated = "use `GrpcCall`"] pub type Call = crate::front::grpc::GrpcCall;
+    #[deprecated = "use `UnaryResponse`"] pub use crate::front::grpc::UnaryResponse as Answer;
+    #[deprecated = "use `cairn::front::grpc::recorder`"] pub use crate::front::grpc::recorder as ended;
+}
+
+pub mod front_grpc_logins {
+    #[deprecated = "use `LoginLimiter`"] pub type Logins = crate::front::grpc::logins::LoginLimiter;
+    #[deprecated = "use `LoginPermit`"] pub use crate::front::grpc::logins::LoginPermit as Login;
+}
+
+pub mod front_grpc_message {
+    #[deprecated = "use `MessageEncoding`"] pub use crate::front::grpc::message::MessageEncoding as Encoding;
+    #[deprecated = "use `MeteredCodec`"] pub use crate::front::grpc::message::MeteredCodec as Wire;
+    #[deprecated = "use `RequestStream`"] pub use crate::front::grpc::message::RequestStream as Messages;
+}
+
+pub mod front_grpc_recorder {
+    #[deprecated = "use `CallRecorder`"] pub type Ended = crate::front::grpc::recorder::CallRecorder;
+}
+
+pub mod front_grpc_status {
+    #[deprecated = "use `RpcStatus`"] pub type Status = crate::front::grpc::status::RpcStatus;
+}
+
+pub mod front_web_health {
+    #[deprecated = "use `HealthCheck`"] pub type Check = crate::front::web::health::HealthCheck;
+}
+
+pub mod jwt {
+    #[deprecated = "use `JwtClaims`"] pub type Claims = crate::jwt::JwtClaims;
+    #[deprecated = "use `JwtProvider`"] pub type Jwt = crate::jwt::JwtProvider;
+    #[deprecated = "use `SigningMethod`"] pub use crate::jwt::SigningMethod as Method;
+}
+
+pub mod listen {
+    #[deprecated = "use `ListenerSecurity`"] pub use crate::listen::ListenerSecurity as Protection;
+}
+
+pub mod log {
+    #[deprecated = "use `LogThrottle`"] pub type Every = crate::log::LogThrottle;
+    #[deprecated = "use `LogRotation`"] pub type Rotation = crate::log::LogRotation;
+    #[deprecated = "use `LogLevel`"] pub use crate::log::LogLevel as Level;
+}
+
+pub mod member {
+    #[deprecated = "use `MemberFailure`"] pub type Failure = crate::member::MemberFailure;
+    #[deprecated = "use `PeerStats`"] pub type PeerFigures = crate::member::PeerStats;
+    #[deprecated = "use `RpcError`"] pub type Refusal = crate::member::RpcError;
+    #[deprecated = "use `DiskShortage`"] pub type Shortage = crate::member::DiskShortage;
+    #[deprecated = "use `TxnResult`"] pub type TxnAnswer = crate::member::TxnResult;
+    #[deprecated = "use `CompactionGuard`"] pub use crate::member::CompactionGuard as Asked;
+    #[deprecated = "use `EndReason`"] pub use crate::member::EndReason as Ended;
+    #[deprecated = "use `StartMode`"] pub use crate::member::StartMode as Start;
+}
+
+pub mod member_config {
+    #[deprecated = "use `MemberFailure`"] pub type Failure = crate::member::config::MemberFailure;
+    #[deprecated = "use `EndReason`"] pub use crate::member::config::EndReason as Ended;
+}
+
+pub mod member_peers {
+    #[deprecated = "use `PeerIdentity`"] pub type Names = crate::member::peers::PeerIdentity;
+    #[deprecated = "use `PeerStats`"] pub type PeerFigures = crate::member::peers::PeerStats;
+    #[deprecated = "use `cairn::member::peers::dialer`"] pub use crate::member::peers::dialer as reach;
+    #[deprecated = "use `cairn::member::peers::disk_space`"] pub use crate::member::peers::disk_space as room;
+}
+
+pub mod member_peers_dialer {
+    #[deprecated = "use `PeerSocket`"] pub type Connection = crate::member::peers::dialer::PeerSocket;
+    #[deprecated = "use `PeerStream`"] pub type Heard = crate::member::peers::dialer::PeerStream;
+    #[deprecated = "use `PeerDialer`"] pub type Reach = crate::member::peers::dialer::PeerDialer;
+    #[deprecated = "use `ConnectError`"] pub use crate::member::peers::dialer::ConnectError as ReachError;
+    #[deprecated = "use `TlsFailure`"] pub use crate::member::peers::dialer::TlsFailure as Said;
+}
+
+pub mod member_peers_disk_space {
+    #[deprecated = "use `DISK_SPACE`"] pub use crate::member::peers::disk_space::DISK_SPACE as ROOM;
+    #[deprecated = "use `peers_with_space`"] pub use crate::member::peers::disk_space::peers_with_space as with_room;
+}
+
+pub mod member_peers_hashes {
+    #[deprecated = "use `PeerAddress`"] pub type Asked = crate::member::peers::hashes::PeerAddress;
+    #[deprecated = "use `HashQuery`"] pub type Question = crate::member::peers::hashes::HashQuery;
+    #[deprecated = "use `HashKind`"] pub use crate::member::peers::hashes::HashKind as Which;
+    #[deprecated = "use `other_members`"] pub use crate::member::peers::hashes::other_members as others;
+}
+
+pub mod member_peers_http {
+    #[deprecated = "use `PeerResponse`"] pub type Answer = crate::member::peers::http::PeerResponse;
+    #[deprecated = "use `request_peer`"] pub use crate::member::peers::http::request_peer as ask;
+}
+
+pub mod member_peers_members {
+    #[deprecated = "use `fetch_members`"] pub use crate::member::peers::members::fetch_members as ask_for_members;
+    #[deprecated = "use `request_promotion`"] pub use crate::member::peers::members::request_promotion as ask_to_promote_as;
+}
+
+pub mod member_peers_repair {
+    #[deprecated = "use `StoreReceiver`"] pub type Taker = crate::member::peers::repair::StoreReceiver;
+}
+
+pub mod member_peers_versions {
+    #[deprecated = "use `PeerVersions`"] pub type Told = crate::member::peers::versions::PeerVersions;
+    #[deprecated = "use `fetch_all_versions`"] pub use crate::member::peers::versions::fetch_all_versions as ask_all;
+    #[deprecated = "use `fetch_versions`"] pub use crate::member::peers::versions::fetch_versions as ask;
+}
+
+pub mod member_peers_wire {
+    #[deprecated = "use `SnapshotPosition`"] pub type At = crate::member::peers::wire::SnapshotPosition;
+    #[deprecated = "use `MessageBatch`"] pub type Batch = crate::member::peers::wire::MessageBatch;
+    #[deprecated = "use `FrameReader`"] pub use crate::member::peers::wire::FrameReader as Frames;
+}
+
+pub mod metrics {
+    #[deprecated = "use `OutcomeHistograms`"] pub type Outcomes = crate::metrics::OutcomeHistograms;
+    #[deprecated = "use `TrafficMetrics`"] pub type Traffic = crate::metrics::TrafficMetrics;
+    #[deprecated = "use `CertificateRole`"] pub use crate::metrics::CertificateRole as Shown;
+}
+
+pub mod signals {
+    #[deprecated = "use `StopSignal`"] pub use crate::signals::StopSignal as Signal;
+}
+
+pub mod stages {
+    #[deprecated = "use `RecentSyncs`"] pub use crate::stages::RecentSyncs as Syncs;
+    #[deprecated = "use `RequestStage`"] pub use crate::stages::RequestStage as Stage;
+    #[deprecated = "use `StageTimes`"] pub use crate::stages::StageTimes as Spent;
+}
+
+pub mod stream {
+    #[deprecated = "use `MaybeTlsStream`"] pub use crate::stream::MaybeTlsStream as Stream;
+    #[deprecated = "use `RawSocket`"] pub use crate::stream::RawSocket as Socket;
+}
+
+pub mod tls {
+    #[deprecated = "use `DialTls`"] pub type Dial = crate::tls::DialTls;
+    #[deprecated = "use `ListenerTls`"] pub type Tls = crate::tls::ListenerTls;
+    #[deprecated = "use `ReloadingTls`"] pub use crate::tls::ReloadingTls as Kept;
+    #[deprecated = "use `TlsSource`"] pub use crate::tls::TlsSource as Source;
+    #[deprecated = "use `cairn::tls::handshake_error`"] pub use crate::tls::handshake_error as refused;
+    #[deprecated = "use `cairn::tls::self_signed`"] pub use crate::tls::self_signed as made;
+}
+
+pub mod tls_accept {
+    #[deprecated = "use `AcceptedTls`"] pub use crate::tls::accept::AcceptedTls as Accepted;
+}
+
+pub mod tls_gather {
+    #[deprecated = "use `BatchingTlsStream`"] pub use crate::tls::gather::BatchingTlsStream as Gather;
+}
+
+pub mod tls_handshake_error {
+    #[deprecated = "use `HandshakeError`"] pub type Refused = crate::tls::handshake_error::HandshakeError;
+    #[deprecated = "use `HandshakeSide`"] pub use crate::tls::handshake_error::HandshakeSide as End;
+}
+
+pub mod tls_load {
+    #[deprecated = "use `LoadedDialTls`"] pub type Dialling = crate::tls::load::LoadedDialTls;
+    #[deprecated = "use `LoadedListenerTls`"] pub type Loaded = crate::tls::load::LoadedListenerTls;
+}
+
+pub mod tls_settings {
+    #[deprecated = "use `DialTlsSettings`"] pub type Dialled = crate::tls::settings::DialTlsSettings;
+    #[deprecated = "use `TlsProtocol`"] pub type Protocol = crate::tls::settings::TlsProtocol;
+    #[deprecated = "use `ListenerTlsSettings`"] pub type Settings = crate::tls::settings::ListenerTlsSettings;
+    #[deprecated = "use `AllowedSubjects`"] pub use crate::tls::settings::AllowedSubjects as Allowed;
+    #[deprecated = "use `ServerTrust`"] pub use crate::tls::settings::ServerTrust as Trust;
+    #[deprecated = "use `SuiteSupport`"] pub use crate::tls::settings::SuiteSupport as Suite;
+    #[deprecated = "use `TlsVersion`"] pub use crate::tls::settings::TlsVersion as Version;
+}
+
+pub mod transport {
+    #[deprecated = "use `cairn::transport::response_memory`"] pub use crate::transport::response_memory as room;
+    #[deprecated = "use `cairn::transport::slow_reader`"] pub use crate::transport::slow_reader as taking;
+}
+
+pub mod transport_body {
+    #[deprecated = "use `ResponseBody`"] pub type Body = crate::transport::body::ResponseBody;
+}
+
+pub mod transport_buckets {
+    #[deprecated = "use `AbuseLimiter`"] pub type Buckets = crate::transport::buckets::AbuseLimiter;
+}
+
+pub mod transport_connection {
+    #[deprecated = "use `RequestGuard`"] pub type Active = crate::transport::connection::RequestGuard;
+    #[deprecated = "use `ConnectionState`"] pub type Connection = crate::transport::connection::ConnectionState;
+}
+
+pub mod transport_http2 {
+    #[deprecated = "use `Http2Server`"] pub type Server = crate::transport::http2::Http2Server;
+}
+
+pub mod transport_reply {
+    #[deprecated = "use `ServiceResponse`"] pub use crate::transport::reply::ServiceResponse as Reply;
+}
+
+pub mod transport_response_memory {
+    #[deprecated = "use `ResponseShare`"] pub type Share = crate::transport::response_memory::ResponseShare;
+    #[deprecated = "use `InFlightBytes`"] pub use crate::transport::response_memory::InFlightBytes as GivenOut;
+}
+
+pub mod transport_slow_reader {
+    #[deprecated = "use `CONTENDED_UNREAD_TIMEOUT`"] pub use crate::transport::slow_reader::CONTENDED_UNREAD_TIMEOUT as PATIENCE_SHORT;
+    #[deprecated = "use `UNREAD_TIMEOUT`"] pub use crate::transport::slow_reader::UNREAD_TIMEOUT as PATIENCE;
+}
+
+pub mod transport_upload {
+    #[deprecated = "use `IncomingBody`"] pub use crate::transport::upload::IncomingBody as Upload;
+}
+
+pub mod urls {
+    #[deprecated = "use `ListenAddress`"] pub use crate::urls::ListenAddress as Place;
+    #[deprecated = "use `ListenHost`"] pub use crate::urls::ListenHost as Host;
+}

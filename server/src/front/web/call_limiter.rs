@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The places for calls over plain HTTP, on all connections together.
+//!
+//! Owns      the share of an address, and the time for which a call waits for a place.
+//! Holds     1. calls that may last for ever have places of their own, so they never hold up one that ends;
+//!           2. an address takes no more places than it leaves free.
+//! Never     makes a call.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+use tokio::{sync::Notify, time::timeout};
+use tonic::Status;
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+const FULL: &str = "too many calls over plain HTTP: close some, or raise --max-concurrent-streams";
+
+pub(crate) struct HttpCallLimiter {
+    finite: Arc<PermitPool>,
+    endless: Arc<PermitPool>,
+}
+
+struct PermitPool {
+    state: Mutex<PermitCounts>,
+    released: Notify,
+}
+
+struct PermitCounts {
+    free: usize,
+    addresses: HashMap<Box<str>, AddressShare>,
+}
+
+#[derive(Default)]
+struct AddressShare {
+    held: usize,
+    /// The calls that have a place or wait for one.
+    calls: usize,
+    /// Only the holder looks for a place, so a release wakes one call of each address.
+    first: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The place of a call. Dropping it frees it.
+pub(super) struct CallPermit {
+    pool: Arc<PermitPool>,
+    address: Box<str>,
+    is_held: bool,
+}
+
+impl HttpCallLimiter {
+    /// Makes `count` places of each kind.
+    pub fn new(count: usize) -> HttpCallLimiter {
+        let pool = || {
+            let state = Mutex::new(PermitCounts { free: count, addresses: HashMap::new() });
+            Arc::new(PermitPool { state, released: Notify::new() })
+        };
+        HttpCallLimiter { finite: pool(), endless: pool() }
+    }
+
+    /// Waits for a place. The address has no port.
+    pub(super) async fn acquire(&self, address: &str, is_endless: bool) -> Result<CallPermit, Status> {
+        let pool = if is_endless { &self.endless } else { &self.finite };
+        let first = {
+            let mut state = pool.lock();
+            let share = state.addresses.entry(address.into()).or_default();
+            share.calls += 1;
+            share.first.clone()
+        };
+        let mut permit = CallPermit { pool: pool.clone(), address: address.into(), is_held: false };
+        let taken = async {
+            let _first = first.lock().await;
+            loop {
+                let released = pool.released.notified();
+                if permit.try_take() {
+                    return;
+                }
+                released.await;
+            }
+        };
+        timeout(WAIT_TIMEOUT, taken).await.map_err(|_| Status::resource_exhausted(FULL))?;
+        Ok(permit)
+    }
+}
+
+impl PermitPool {
+    fn lock(&self) -> MutexGuard<'_, PermitCounts> {
+        self.state.lock().expect("nothing fails under this lock")
+    }
+}
+
+impl CallPermit {
+    fn try_take(&mut self) -> bool {
+        let PermitCounts { free, addresses } = &mut *self.pool.lock();
+        let share = addresses.get_mut(&self.address).expect("an address stays while it has calls");
+        self.is_held = share.held < *free;
+        if self.is_held {
+            share.held += 1;
+            *free -= 1;
+        }
+        self.is_held
+    }
+}
+
+impl Drop for CallPermit {
+    fn drop(&mut self) {
+        let PermitCounts { free, addresses } = &mut *self.pool.lock();
+        let share = addresses.get_mut(&self.address).expect("an address stays while it has calls");
+        share.calls -= 1;
+        if self.is_held {
+            share.held -= 1;
+            *free += 1;
+            self.pool.released.notify_waiters();
+        }
+        if share.calls == 0 {
+            addresses.remove(&self.address);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::join_all;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_gets_half_of_the_permits_and_waits_a_limited_time_for_more() {
+        let (calls, start) = (HttpCallLimiter::new(8), Instant::now());
+        let greedy = join_all((0..8).map(|_| calls.acquire("a", true))).await;
+        assert_eq!((greedy.iter().flatten().count(), start.elapsed()), (4, WAIT_TIMEOUT));
+        assert!(calls.acquire("b", true).await.is_ok() && calls.acquire("a", false).await.is_ok());
+        drop(greedy);
+        assert!(calls.endless.lock().addresses.is_empty());
+    }
+}

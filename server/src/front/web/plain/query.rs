@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a request for plain values asks for.
+//!
+//! Owns      the key in the path, the parameters, and the conditions.
+//! Holds     a parameter or a condition that would have no effect is refused, so a typing mistake changes no data.
+//! Never     makes a call.
+
+use bytes::Bytes;
+use http::{HeaderName, Method, header, request::Parts};
+use percent_encoding::percent_decode_str;
+
+#[derive(Default)]
+pub struct KeyQuery {
+    pub key: Bytes,
+    /// Empty for a single key.
+    pub range_end: Bytes,
+    /// The revision to read, or the first one to watch. 0 means now.
+    pub revision: i64,
+    pub watches: bool,
+    pub if_match: Option<EntityTag>,
+    pub if_none_match: Option<EntityTag>,
+}
+
+#[derive(Clone, Copy)]
+pub enum EntityTag {
+    Any,
+    Revision(i64),
+}
+
+impl EntityTag {
+    pub fn matches(self, found: i64) -> bool {
+        !matches!(self, EntityTag::Revision(revision) if revision != found)
+    }
+}
+
+impl KeyQuery {
+    pub fn parse(key: &str, head: &Parts) -> Result<KeyQuery, String> {
+        let reads = matches!(head.method, Method::GET | Method::HEAD);
+        let mut query = KeyQuery {
+            key: percent_decode_str(key).collect(),
+            if_match: tag(head, header::IF_MATCH)?,
+            if_none_match: tag(head, header::IF_NONE_MATCH)?,
+            ..KeyQuery::default()
+        };
+        for parameter in head.uri.query().unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
+            match parameter.split_once('=').unwrap_or((parameter, "true")) {
+                ("prefix", "true") if head.method != Method::PUT => query.range_end = end_of(&query.key),
+                ("watch", "true") if reads => query.watches = true,
+                ("rev", text) if reads => {
+                    query.revision = revision(text).ok_or("rev must be a revision, such as ?rev=7")?
+                }
+                _ => {
+                    return Err(format!(
+                        "{} does not take ?{parameter}: GET takes prefix, rev=N and watch; DELETE takes prefix",
+                        head.method
+                    ));
+                }
+            }
+        }
+        if (query.is_prefix() || query.watches) && query.if_match.or(query.if_none_match).is_some() {
+            return Err("If-Match and If-None-Match are for one key: leave out ?prefix and ?watch".into());
+        }
+        if let Some(last) = head.headers.get("last-event-id").filter(|_| query.watches) {
+            query.revision = last
+                .to_str()
+                .ok()
+                .and_then(revision)
+                .ok_or("Last-Event-ID must be a revision")?
+                .saturating_add(1);
+        }
+        match query.key.is_empty() {
+            // An empty variable in a script must not delete the whole store.
+            true if !(reads && query.is_prefix()) => {
+                Err("the path names no key: GET with ?prefix lists all keys".into())
+            }
+            true => Ok(KeyQuery { key: Bytes::from_static(&[0]), ..query }),
+            false => Ok(query),
+        }
+    }
+
+    pub fn is_prefix(&self) -> bool {
+        !self.range_end.is_empty()
+    }
+}
+
+fn tag(head: &Parts, name: HeaderName) -> Result<Option<EntityTag>, String> {
+    let Some(value) = head.headers.get(&name) else { return Ok(None) };
+    let tag = match value.to_str().unwrap_or_default() {
+        "*" => Some(EntityTag::Any),
+        text => revision(text.trim_matches('"')).map(EntityTag::Revision),
+    };
+    tag.map(Some).ok_or_else(|| format!("{name} must be * or one revision, such as \"7\""))
+}
+
+fn revision(text: &str) -> Option<i64> {
+    text.parse().ok().filter(|revision| *revision >= 0)
+}
+
+fn end_of(prefix: &[u8]) -> Bytes {
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
+        None => Bytes::from_static(&[0]),
+    }
+}

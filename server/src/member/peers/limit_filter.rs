@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps limits from members whose builds do not know them.
+//!
+//! Owns      what a leader leaves out of its messages to such a member, and the snapshot that takes the member past
+//!           the entries of removed limits.
+//! Holds     1. such a member gets no entry about limits, and so none that follows one;
+//!           2. while the cluster has limits, it gets no entry at all.
+//! Never     holds back a heartbeat or a vote. To Raft, a shortened message is like a slow link.
+
+use super::snapshot;
+use crate::member::{
+    Level,
+    shared::{CheckpointMessage, SharedState},
+};
+use cairn_core::{
+    limits::entry::LimitEntry,
+    replica::message::{MessageKind, PeerMessage},
+};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::{sync::oneshot, task::JoinHandle};
+
+/// The least time between two warnings or snapshots for one peer.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// The filter for the messages to one peer. It lasts over all connections to that peer.
+#[derive(Default)]
+pub(super) struct LimitFilter {
+    acted_at: Option<Instant>,
+    transfer: Option<JoinHandle<()>>,
+}
+
+impl LimitFilter {
+    /// Removes the entries that the peer must not get.
+    pub fn apply(&mut self, shared: &Arc<SharedState>, peer: u64, messages: &mut [PeerMessage]) {
+        let knows_limits = shared.peers.features.knows_limits(peer);
+        if knows_limits == Some(true) {
+            return;
+        }
+        let has_limits = !shared.limits.is_empty();
+        // A peer that has not called yet may know limits. Raft repeats the entries once it answers.
+        if cut_entries(messages, has_limits) && knows_limits == Some(false) && self.is_due() {
+            self.acted_at = Some(Instant::now());
+            if has_limits {
+                let text = "a member's version has no limits, so it gets no entries: upgrade or remove it";
+                shared.log(Level::Warn, text, &[("remote-peer-id", format!("{peer:x}"))]);
+            } else {
+                self.transfer = Some(tokio::spawn(send_new_snapshot(shared.clone(), peer)));
+            }
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.acted_at.is_none_or(|at| at.elapsed() >= RETRY)
+            && self.transfer.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+}
+
+/// Ends each append before its first entry about limits, or before its first entry of any kind. Returns whether that
+/// removed an entry.
+fn cut_entries(messages: &mut [PeerMessage], cuts_all: bool) -> bool {
+    let mut has_cut = false;
+    for message in messages.iter_mut().filter(|message| message.kind() == Some(MessageKind::Append)) {
+        let first = message.entries.iter().position(|entry| cuts_all || LimitEntry::is_in(&entry.data));
+        if let Some(first) = first {
+            message.entries.truncate(first);
+            has_cut = true;
+        }
+    }
+    has_cut
+}
+
+/// Sends a checkpoint that is newer than the removal of the last limit.
+async fn send_new_snapshot(shared: Arc<SharedState>, peer: u64) {
+    let (to, done) = oneshot::channel();
+    // Both fail only when the member ends.
+    if shared.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)).is_ok()
+        && done.await.is_ok()
+        && shared.limits.is_empty()
+    {
+        snapshot::send(shared, peer).await;
+    }
+}

@@ -1,0 +1,98 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The start and the end of a member.
+//!
+//! Owns      whether the member is ready, stopping or ended, and the reason for its end.
+//! Holds     the first failure is the reason for the end, and no request is answered as done after it.
+//! Never     waits for a thread: `Member::join` does.
+
+use super::SharedState;
+use crate::member::config::{EndReason, FailureKind, MemberFailure};
+use cairn_engine::Error;
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Instant,
+};
+use tokio::sync::{Notify, watch};
+
+/// How far the member is on its way from its start to its end.
+#[derive(Default)]
+pub(in crate::member) struct Lifecycle {
+    /// The member leads and has applied everything before its term.
+    pub ready: watch::Sender<bool>,
+    /// A leader is known.
+    pub led: watch::Sender<bool>,
+    /// The time by which a stop has to be over.
+    pub stop_by: OnceLock<Instant>,
+    /// The member is stopping, and takes no more requests.
+    pub stopping: AtomicBool,
+    /// The snapshots that are being received or checked. The member restarts if it takes one.
+    pub snapshots_arriving: AtomicUsize,
+    pub ended: OnceLock<EndReason>,
+    pub ended_notify: Notify,
+}
+
+impl SharedState {
+    pub fn is_ended(&self) -> bool {
+        self.life.ended.get().is_some()
+    }
+
+    /// Returns whether the member ended because of a failure. Then nothing more is written.
+    pub fn has_failed(&self) -> bool {
+        matches!(self.life.ended.get(), Some(EndReason::Failed(_) | EndReason::Damaged(_)))
+    }
+
+    /// Ends the member. The first reason stays.
+    pub fn end(&self, reason: EndReason) {
+        self.life.stopping.store(true, Ordering::Release);
+        if self.life.ended.set(reason).is_ok() {
+            self.raft.reads_alone.store(false, Ordering::Release);
+            self.peers.hang_up();
+            self.life.ended_notify.notify_waiters();
+            self.writes.admission.close();
+        }
+        self.queues.replica.close();
+    }
+
+    /// Ends the member because of a failure. No request is answered as done after it.
+    pub fn fail(&self, reason: impl Into<MemberFailure>) {
+        let reason = reason.into();
+        let replaced = reason.kind == FailureKind::StoreDamaged && self.has_quorum_without_self();
+        self.end(if replaced { EndReason::Damaged(reason) } else { EndReason::Failed(reason) });
+    }
+
+    /// Ends the member because a call on its files failed. If the files were removed, that is the reason it gives.
+    pub fn fail_on_files(&self, error: Error) {
+        self.fail(self.check_files_exist().unwrap_or_else(|| error.into()));
+    }
+
+    /// Waits until the member has ended.
+    pub async fn wait_ended(&self) -> EndReason {
+        loop {
+            let notified = self.life.ended_notify.notified();
+            if let Some(ended) = self.life.ended.get() {
+                return ended.clone();
+            }
+            notified.await;
+        }
+    }
+}
+
+/// Starts a thread of the member. A panic in it ends the member, because its state is in doubt.
+pub(in crate::member) fn spawn(
+    shared: &Arc<SharedState>,
+    name: &'static str,
+    run: impl FnOnce(&Arc<SharedState>) + Send + 'static,
+) -> std::io::Result<std::thread::JoinHandle<()>> {
+    let shared = shared.clone();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&shared)));
+        if let Err(panic) = result {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+            shared.fail(MemberFailure::other(format!("the {name} thread panicked: {text}; this is a bug")));
+        }
+    })
+}

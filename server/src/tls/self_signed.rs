@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Certificates that the daemon makes for itself (TL-8).
+//!
+//! Owns      `fixtures/client` and `fixtures/peer` in the data directory.
+//! Holds     an existing certificate and key are used again, and never replaced.
+//! Never     makes a certificate unless `--auto-tls` or `--peer-auto-tls` is set.
+
+use super::load::TlsError;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P521_SHA512,
+};
+use std::{
+    fs::{self, DirBuilder, OpenOptions},
+    io::{self, Write as _},
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+use zeroize::Zeroizing;
+
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// Returns the files of a directory: certificate and key.
+pub fn paths(dir: &Path) -> (PathBuf, PathBuf) {
+    (dir.join("cert.pem"), dir.join("key.pem"))
+}
+
+/// Makes the certificate of a directory, unless it exists.
+pub fn ensure(dir: &Path, hosts: &[String], years: u32) -> Result<(), TlsError> {
+    let (cert, key) = paths(dir);
+    if cert.exists() && key.exists() {
+        return Ok(());
+    }
+    let write = |file: &Path, source| TlsError::Write { file: file.to_path_buf(), source };
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|source| write(dir, source))?;
+    let (cert_pem, key_pem) = make(hosts, years)
+        .map_err(|error| TlsError::Unusable(format!("cannot make a certificate: {error}")))?;
+    put(&key, key_pem.as_bytes()).map_err(|source| write(&key, source))?;
+    put(&cert, cert_pem.as_bytes()).map_err(|source| write(&cert, source))
+}
+
+fn make(hosts: &[String], years: u32) -> Result<(String, Zeroizing<String>), rcgen::Error> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name = Default::default();
+    params.distinguished_name.push(DnType::OrganizationName, "etcd");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyEncipherment,
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyCertSign,
+    ];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    let now = SystemTime::now();
+    params.not_before = now.into();
+    params.not_after = (now + YEAR * years).into();
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P521_SHA512)?;
+    let cert = params.self_signed(&key)?;
+    Ok((cert.pem(), Zeroizing::new(key.serialize_pem())))
+}
+
+/// Writes a file that only its owner can read. After a crash the file is whole, or missing.
+pub fn put(file: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut fresh = file.as_os_str().to_owned();
+    fresh.push(".new");
+    let fresh = PathBuf::from(fresh);
+    // An old file here is left over from a crash, or belongs to someone else. It is removed, because writing into it
+    // could follow a link.
+    match fs::remove_file(&fresh) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut out = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&fresh)?;
+    out.write_all(bytes)?;
+    out.sync_all()?;
+    fs::rename(&fresh, file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    #[test]
+    fn a_key_is_written_into_no_file_that_was_there() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (key, other) = (dir.path().join("a.key"), dir.path().join("others"));
+        fs::write(&other, "theirs").expect("written");
+        fs::set_permissions(&other, fs::Permissions::from_mode(0o666)).expect("changed");
+        for prepare in
+            [|from: &Path, to: &Path| symlink(from, to), |from: &Path, to: &Path| fs::hard_link(from, to)]
+        {
+            prepare(&other, &dir.path().join("a.key.new")).expect("it lies in wait");
+            put(&key, b"ours").expect("written");
+            assert_eq!(fs::read(&key).expect("there"), b"ours");
+            assert_eq!(fs::metadata(&key).expect("there").permissions().mode() & 0o777, 0o600);
+            assert_eq!(fs::read(&other).expect("there"), b"theirs");
+        }
+    }
+}

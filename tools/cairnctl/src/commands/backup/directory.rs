@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A directory of backups.
+//!
+//! Owns      the names of the backups, the notes that hold some of them, and the lock on the directory.
+//! Holds     only a checked backup has the name of one.
+//! Never     decides which backup goes.
+
+use crate::failure::{Failure, Outcome};
+use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
+use std::{
+    collections::BTreeMap,
+    fs::{self, DirBuilder, File, TryLockError},
+    io::{self, Write as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+/// The form of a name: the cluster's id, and the time in UTC. `#` stands for a hexadecimal digit.
+const NAME: &str = "cairn-################-########T######.###Z.db";
+const CLUSTER_BYTES: usize = "cairn-################".len();
+/// The note that holds a backup has its name and this ending.
+const HOLD_ENDING: &str = ".held";
+/// A backup has this name and `.part` until it is checked. Every attempt uses the same.
+pub const UNCHECKED: &str = "cairn-backup";
+
+#[derive(Clone, Debug)]
+pub struct BackupFile {
+    pub name: String,
+    pub created_at: SystemTime,
+    pub bytes: u64,
+    pub held: bool,
+}
+
+pub struct BackupDir {
+    pub dir: PathBuf,
+    /// The directory itself.
+    lock: File,
+}
+
+/// Returns the name of a backup that is made now.
+pub fn name(cluster_id: u64) -> String {
+    let now = time::OffsetDateTime::now_utc();
+    let ((year, month, day), (hour, minute, second, milli)) = (now.to_calendar_date(), now.to_hms_milli());
+    format!(
+        "cairn-{cluster_id:016x}-{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}.{milli:03}Z.db",
+        month as u8
+    )
+}
+
+/// Returns whether two names of backups have the same cluster id.
+pub fn same_cluster(first: &str, second: &str) -> bool {
+    first[..CLUSTER_BYTES] == second[..CLUSTER_BYTES]
+}
+
+fn is_name(name: &str) -> bool {
+    let fits = |(byte, form): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { byte == form };
+    name.len() == NAME.len() && name.bytes().zip(NAME.bytes()).all(fits)
+}
+
+impl BackupDir {
+    /// Makes the directory if it is missing, locks it, and removes what a killed run has left.
+    pub fn open(dir: &Path) -> Outcome<BackupDir> {
+        let failed = |error: io::Error| Failure::from(error).at(dir.display());
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+        let lock = File::open(dir).map_err(failed)?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Failure::error(format!(
+                "another backup writes to {}: stop it, or name another directory",
+                dir.display()
+            )),
+            TryLockError::Error(error) => failed(error),
+        })?;
+        let backup_dir = BackupDir { dir: dir.to_owned(), lock };
+        backup_dir.remove(&format!("{UNCHECKED}.part")).map_err(failed)?;
+        Ok(backup_dir)
+    }
+
+    /// Lists the backups, the newest first.
+    pub fn list(&self) -> io::Result<Vec<BackupFile>> {
+        let mut backups = Vec::new();
+        for entry in fs::read_dir(&self.dir)? {
+            let entry = entry?;
+            if let Some(name) = entry.file_name().into_string().ok().filter(|name| is_name(name)) {
+                let metadata = entry.metadata()?;
+                let held = self.dir.join(format!("{name}{HOLD_ENDING}")).try_exists()?;
+                backups.push(BackupFile {
+                    name,
+                    created_at: metadata.modified()?,
+                    bytes: metadata.len(),
+                    held,
+                });
+            }
+        }
+        backups.sort_by(|a, b| (b.created_at, &b.name).cmp(&(a.created_at, &a.name)));
+        Ok(backups)
+    }
+
+    /// Returns the reasons of all holds by the names of their backups, also of those that are gone.
+    pub fn holds(&self) -> io::Result<BTreeMap<String, String>> {
+        let mut holds = BTreeMap::new();
+        for entry in fs::read_dir(&self.dir)? {
+            let entry = entry?;
+            let file = entry.file_name();
+            if let Some(name) = file.to_str().and_then(|file| file.strip_suffix(HOLD_ENDING))
+                && is_name(name)
+            {
+                let note = fs::read(entry.path())?;
+                let reason = String::from_utf8_lossy(&note).lines().next().map(str::to_owned);
+                holds.insert(name.to_owned(), reason.unwrap_or_else(|| "its note gives no reason".into()));
+            }
+        }
+        Ok(holds)
+    }
+
+    /// Writes a durable note that keeps a backup.
+    pub fn hold(&self, name: &str, reason: &str) -> io::Result<()> {
+        let path = self.dir.join(format!("{name}{HOLD_ENDING}"));
+        let mut note = new_file::create(&path, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
+        note.write_all(format!("{reason}\n").as_bytes())?;
+        note.sync_all()?;
+        self.lock.sync_all()
+    }
+
+    pub fn forget_hold(&self, name: &str) -> io::Result<()> {
+        self.remove(&format!("{name}{HOLD_ENDING}"))
+    }
+
+    /// Removes a file, unless it is gone already.
+    pub fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}

@@ -1,0 +1,11 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The released names of types, functions and modules that have other names now.
+//!
+//! Owns      one module of aliases for each public module, which re-exports it.
+//! Holds     an alias is a `use` where a type alias would lose a constructor, variants or parameters. The compiler
+//!           does not warn about those.
+//! Never     has code.
+
+pub mod progress {
+    #[deprecated = "use `ProgressUnit`"] pub use crate::progress::ProgressUnit as Unit;
+}

@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Where the files of a member or backup are.
+//!
+//! Owns      the way from the typed path to the directories of store and log, and to the `Vfs` that reads them.
+//! Never     reads a page or a record.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cairn_core::data_dir_owner::UNFINISHED_DIR;
+use cairn_engine::io::Vfs;
+use cairn_engine::snapshot::BackupFiles;
+
+use crate::cli;
+use crate::commands::vfs;
+use crate::kind::FileKind;
+use crate::outcome::{Failure, Outcome};
+
+/// A member's or a backup's directories.
+#[derive(Clone, Debug)]
+pub struct MemberPaths {
+    /// Reads the files. Those in a backup are not files of the system, so they need a `Vfs` of their own.
+    pub vfs: Arc<dyn Vfs>,
+    /// The directory of `engine.db`.
+    pub store: PathBuf,
+    /// The directory of the log, if it was found.
+    pub log: Option<PathBuf>,
+    /// The backup, if the files are in one.
+    pub backup: Option<PathBuf>,
+}
+
+pub const STORE_FILE: &str = "engine.db";
+
+impl MemberPaths {
+    /// Finds a member's directories, for a command that copies or repairs them.
+    pub fn find(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
+        MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref())
+    }
+
+    /// Finds a member's directories or a backup, for a command that only reads.
+    pub fn find_readable(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
+        if !args.dir.is_file() {
+            return MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref());
+        }
+        let file = &args.dir;
+        match FileKind::of(file)? {
+            FileKind::Backup if args.wal_dir.is_some() => {
+                let file = file.display();
+                Err(Failure::Usage(format!(
+                    "{file} is a backup and has its log with it: leave out --wal-dir"
+                )))
+            }
+            FileKind::Backup => MemberPaths::in_backup(file),
+            FileKind::Etcd => Err(Failure::Unable(format!(
+                "{} is a database or a snapshot of etcd: look at it with etcdutl snapshot status, or restore it with \
+                 cairnctl snapshot restore",
+                file.display()
+            ))),
+            FileKind::Other => {
+                let file = file.display();
+                Err(Failure::Unable(format!(
+                    "{file} is a file and no backup: name the directory that it is in"
+                )))
+            }
+        }
+    }
+
+    /// Does the same for a command that needs no log.
+    pub fn find_readable_store(args: &cli::StoreDir) -> Outcome<MemberPaths> {
+        MemberPaths::find_readable(&cli::MemberArgs { dir: args.dir.clone(), wal_dir: None })
+    }
+
+    /// Finds the files in a backup.
+    pub fn in_backup(file: &Path) -> Outcome<MemberPaths> {
+        let files = BackupFiles::open(&*vfs(), file)?;
+        let (store, log) = (file.to_path_buf(), files.log_dir());
+        Ok(MemberPaths { vfs: Arc::new(files), backup: Some(store.clone()), store, log })
+    }
+
+    /// Takes the files in the directories `store` and `log`.
+    pub fn in_dirs(store: &Path, log: Option<PathBuf>) -> MemberPaths {
+        MemberPaths { vfs: vfs(), store: store.to_path_buf(), log, backup: None }
+    }
+
+    fn find_dir(dir: &Path, wal_dir: Option<&Path>) -> Outcome<MemberPaths> {
+        if let Some(log) = wal_dir.filter(|log| !log.is_dir()) {
+            return Err(Failure::Unable(format!("{} is no directory", log.display())));
+        }
+        if dir.ends_with(UNFINISHED_DIR) || dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists()
+        {
+            return Err(Failure::Unable(format!(
+                "{} is unfinished: the command that makes it still runs, or must be repeated",
+                dir.display()
+            )));
+        }
+        let candidates = [dir.to_path_buf(), dir.join("member")];
+        let Some(store) = candidates.into_iter().find(|dir| dir.join(STORE_FILE).is_file()) else {
+            return Err(Failure::Unable(missing(dir)));
+        };
+        let beside = Some(store.join("wal")).filter(|log| log.is_dir());
+        Ok(MemberPaths::in_dirs(&store, wal_dir.map(Path::to_path_buf).or(beside)))
+    }
+
+    /// Finds the directory of the store, for a command that needs no log.
+    pub fn find_store(args: &cli::StoreDir) -> Outcome<PathBuf> {
+        Ok(MemberPaths::find_dir(&args.dir, None)?.store)
+    }
+
+    /// Finds the log's directory, and the store that it belongs to. A log may also be alone, without a store.
+    pub fn find_log(args: &cli::MemberArgs) -> Outcome<(PathBuf, Option<MemberPaths>)> {
+        let alone = args.wal_dir.as_ref().unwrap_or(&args.dir);
+        match MemberPaths::find_readable(args) {
+            Ok(paths) => match paths.log.clone() {
+                Some(log) => Ok((log, Some(paths))),
+                None => Err(paths.without_log()),
+            },
+            Err(_) if has_segments(alone) => Ok((alone.clone(), None)),
+            Err(missing) => Err(missing),
+        }
+    }
+
+    /// Returns the error for a command that needs the log and has none.
+    pub fn without_log(&self) -> Failure {
+        let beside = self.store.join("wal");
+        Failure::Unable(format!("there is no log in {}: say where it is with --wal-dir", beside.display()))
+    }
+
+    /// Returns the file that holds the store.
+    pub fn store_file(&self) -> PathBuf {
+        self.backup.clone().unwrap_or_else(|| self.store.join(STORE_FILE))
+    }
+}
+
+fn has_segments(dir: &Path) -> bool {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).any(|path| path.extension().is_some_and(|end| end == "wal"))
+}
+
+fn missing(dir: &Path) -> String {
+    let dir_text = dir.display();
+    if dir.join("member/snap/db").exists() {
+        return format!(
+            "{dir_text} is etcd's: look at it with etcdutl, or move it with cairnctl migrate from-data-dir"
+        );
+    }
+    if dir.is_file() {
+        return format!("{dir_text} is a file: name the directory that it is in");
+    }
+    if !dir.exists() {
+        return format!("{dir_text} does not exist");
+    }
+    format!("there is no store in {dir_text}: neither {STORE_FILE} nor member/{STORE_FILE} is there")
+}
