@@ -5,40 +5,22 @@
 //! Holds     the promises at the top of each module's file.
 //! Never     decides the meaning of a request: `cairn-core` does.
 
-mod bootstrap;
-pub mod cert;
-mod checks;
+pub mod api;
+pub mod commands;
 mod compat;
 pub mod config;
 pub mod daemon;
-pub mod discovery;
-pub mod exit;
-pub mod expiry;
-pub mod failed;
-pub mod failpoints;
-mod files;
-pub mod front;
-pub mod jwt;
-mod limits;
-pub mod listen;
 pub mod log;
 pub mod member;
 mod memory;
-pub mod metrics;
-mod notify;
-mod observe;
-pub mod proxy;
-pub mod signals;
-pub mod stages;
-pub mod stream;
-mod text;
-pub mod tls;
-#[cfg(feature = "traces")]
-mod traces;
-pub mod transport;
-pub mod urls;
+pub mod net;
+pub mod process;
+pub mod security;
+pub mod telemetry;
 pub mod value;
-mod whose;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::root::*;
 
 /// The version of etcd whose API a member speaks, as shown by `Status` and `/version`.
 pub const ETCD_VERSION: &str = if cfg!(feature = "next") { "3.8.0" } else { "3.7.1" };

@@ -5,16 +5,17 @@
 //! Never     decides the meaning of a flag.
 
 use cairn::{
-    cert,
+    commands::cert,
     config::{
         Config, ExtraConfig, help,
         raw::{Invocation, RawConfig, RawConfigError},
     },
+    daemon::failure::{report_bad_config, report_failure},
     daemon::{self, DaemonExit},
-    exit::ExitStatus,
-    failed::{report_bad_config, report_failure},
     log::Log,
-    metrics, signals,
+    process::exit::ExitStatus,
+    process::signals,
+    telemetry::metrics,
 };
 use std::{io::Write as _, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
 
@@ -32,7 +33,7 @@ fn main() {
         std::process::exit(ExitStatus::Failed as i32);
     }
     let end = match arguments.first().map(String::as_str) {
-        Some("gateway" | "grpc-proxy") => cairn::proxy::run(&arguments),
+        Some("gateway" | "grpc-proxy") => cairn::commands::proxy::run(&arguments),
         _ => member(&arguments),
     };
     match end {
@@ -100,7 +101,7 @@ fn print(text: &str) -> DaemonExit {
 
 fn serve(raw: &RawConfig) -> DaemonExit {
     #[cfg(feature = "failpoints")]
-    if let Err(text) = cairn::failpoints::begin() {
+    if let Err(text) = cairn::process::failpoints::begin() {
         return report_bad_config(&Log::fallback(), &text);
     }
     let (config, warnings) = match Config::new(raw) {

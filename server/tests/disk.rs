@@ -6,15 +6,15 @@
 //! Never     sleeps: it waits for the expected event, within a time limit.
 
 use cairn::{
+    api::{ApiState, ListenerRole, web},
     config::{
         Config,
         raw::{Invocation, RawConfig},
     },
     daemon,
-    front::{ApiState, ListenerRole, web},
     log::Log,
     member::{EndReason, FailureKind, Level, Member, Observer, config::MemberConfig},
-    metrics::Metrics,
+    telemetry::metrics::Metrics,
 };
 use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, StdVfs, VFile, Vfs};
 use cairn_proto::etcdserverpb as pb;

@@ -489,7 +489,7 @@ fn bad_configurations_are_refused_with_the_flag() {
 // rule: TL-8, TL-12
 #[test]
 fn members_are_dialled_with_the_certificate_of_peers_or_with_one_for_that() {
-    use cairn::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol};
+    use cairn::security::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol};
     use std::path::PathBuf;
     let validate = |line: &str| {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();

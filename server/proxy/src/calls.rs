@@ -234,7 +234,8 @@ impl Proxy {
             }
             _ if self.namespace.rewrites_response(method) => whole(request).await?,
             _ => {
-                return forward_unary(self.upstream.send(method.path, metadata, request, memory).await?).await;
+                return forward_unary(self.upstream.send(method.path, metadata, request, memory).await?)
+                    .await;
             }
         };
         Ok(self.rewritten(method, stream::iter([Ok(response)]).boxed()))

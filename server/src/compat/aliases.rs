@@ -6,8 +6,75 @@
 //!           does not warn about those.
 //! Never     has code.
 
-pub mod cert {
-    #[deprecated = "use `CertOutcome`"] pub use crate::cert::CertOutcome as Outcome;
+pub mod root {
+    #[deprecated = "use `cairn::api`"] pub use crate::api as front;
+    #[deprecated = "use `cairn::api::listen`"] pub use crate::api::listen;
+    #[deprecated = "use `cairn::commands::cert`"] pub use crate::commands::cert;
+    #[deprecated = "use `cairn::commands::proxy`"] pub use crate::commands::proxy;
+    #[deprecated = "use `cairn::daemon::discovery`"] pub use crate::daemon::discovery;
+    #[deprecated = "use `cairn::daemon::failure`"] pub use crate::daemon::failure as failed;
+    #[deprecated = "use `cairn::member::stages`"] pub use crate::member::stages;
+    #[deprecated = "use `cairn::net::stream`"] pub use crate::net::stream;
+    #[deprecated = "use `cairn::net::transport`"] pub use crate::net::transport;
+    #[deprecated = "use `cairn::net::urls`"] pub use crate::net::urls;
+    #[deprecated = "use `cairn::process::exit`"] pub use crate::process::exit;
+    #[deprecated = "use `cairn::process::failpoints`"] pub use crate::process::failpoints;
+    #[deprecated = "use `cairn::process::signals`"] pub use crate::process::signals;
+    #[deprecated = "use `cairn::security::jwt`"] pub use crate::security::jwt;
+    #[deprecated = "use `cairn::security::tls`"] pub use crate::security::tls;
+    #[deprecated = "use `cairn::telemetry::cert_expiry`"] pub use crate::telemetry::cert_expiry as expiry;
+    #[deprecated = "use `cairn::telemetry::metrics`"] pub use crate::telemetry::metrics;
+}
+
+pub mod api {
+    #[deprecated = "use `Router`"] pub type Door = crate::api::Router;
+    #[deprecated = "use `ApiState`"] pub type Front = crate::api::ApiState;
+    #[deprecated = "use `RemoteClient`"] pub type Remote = crate::api::RemoteClient;
+    #[deprecated = "use `TlsByRole`"] pub type Secure = crate::api::TlsByRole;
+    #[deprecated = "use `ListenerRole`"] pub use crate::api::ListenerRole as Role;
+    #[deprecated = "use `UnhealthyReason`"] pub use crate::api::UnhealthyReason as Unhealthy;
+    #[deprecated = "use `wait_until_true`"] pub use crate::api::wait_until_true as until_true;
+}
+
+pub mod api_body {
+    #[deprecated = "use `ResponseBody`"] pub type Body = crate::api::body::ResponseBody;
+}
+
+pub mod api_grpc {
+    #[deprecated = "use `GrpcCall`"] pub type Call = crate::api::grpc::GrpcCall;
+    #[deprecated = "use `UnaryResponse`"] pub use crate::api::grpc::UnaryResponse as Answer;
+    #[deprecated = "use `cairn::api::grpc::recorder`"] pub use crate::api::grpc::recorder as ended;
+}
+
+pub mod api_grpc_logins {
+    #[deprecated = "use `LoginLimiter`"] pub type Logins = crate::api::grpc::logins::LoginLimiter;
+    #[deprecated = "use `LoginPermit`"] pub use crate::api::grpc::logins::LoginPermit as Login;
+}
+
+pub mod api_grpc_message {
+    #[deprecated = "use `MessageEncoding`"] pub use crate::api::grpc::message::MessageEncoding as Encoding;
+    #[deprecated = "use `MeteredCodec`"] pub use crate::api::grpc::message::MeteredCodec as Wire;
+    #[deprecated = "use `RequestStream`"] pub use crate::api::grpc::message::RequestStream as Messages;
+}
+
+pub mod api_grpc_recorder {
+    #[deprecated = "use `CallRecorder`"] pub type Ended = crate::api::grpc::recorder::CallRecorder;
+}
+
+pub mod api_grpc_status {
+    #[deprecated = "use `RpcStatus`"] pub type Status = crate::api::grpc::status::RpcStatus;
+}
+
+pub mod api_listen {
+    #[deprecated = "use `ListenerSecurity`"] pub use crate::api::listen::ListenerSecurity as Protection;
+}
+
+pub mod api_web_health {
+    #[deprecated = "use `HealthCheck`"] pub type Check = crate::api::web::health::HealthCheck;
+}
+
+pub mod commands_cert {
+    #[deprecated = "use `CertOutcome`"] pub use crate::commands::cert::CertOutcome as Outcome;
 }
 
 pub mod config {
@@ -57,79 +124,22 @@ pub mod daemon {
     #[deprecated = "use `watch_disk_space`"] pub use crate::daemon::watch_disk_space as watch_room;
 }
 
-pub mod discovery {
-    #[deprecated = "use `DiscoveryMethod`"] pub use crate::discovery::DiscoveryMethod as Discovery;
+pub mod daemon_discovery {
+    #[deprecated = "use `DiscoveryMethod`"] pub use crate::daemon::discovery::DiscoveryMethod as Discovery;
 }
 
-pub mod discovery_service {
-    #[deprecated = "use `DiscoveryService`"] pub type Service = crate::discovery::service::DiscoveryService;
+pub mod daemon_discovery_service {
+    #[deprecated = "use `DiscoveryService`"] pub type Service = crate::daemon::discovery::service::DiscoveryService;
 }
 
-pub mod discovery_srv {
-    #[deprecated = "use `SrvDomain`"] pub type Domain = crate::discovery::srv::SrvDomain;
+pub mod daemon_discovery_srv {
+    #[deprecated = "use `SrvDomain`"] pub type Domain = crate::daemon::discovery::srv::SrvDomain;
 }
 
-pub mod exit {
-    #[deprecated = "use `DaemonExit`"] pub use crate::exit::DaemonExit as End;
-}
-
-pub mod failed {
-    #[deprecated = "use `report_bad_config`"] pub use crate::failed::report_bad_config as not_configured;
-    #[deprecated = "use `report_failure`"] pub use crate::failed::report_failure as failed;
-    #[deprecated = "use `report_start_failure`"] pub use crate::failed::report_start_failure as not_started;
-}
-
-pub mod front {
-    #[deprecated = "use `Router`"] pub type Door = crate::front::Router;
-    #[deprecated = "use `ApiState`"] pub type Front = crate::front::ApiState;
-    #[deprecated = "use `RemoteClient`"] pub type Remote = crate::front::RemoteClient;
-    #[deprecated = "use `TlsByRole`"] pub type Secure = crate::front::TlsByRole;
-    #[deprecated = "use `ListenerRole`"] pub use crate::front::ListenerRole as Role;
-    #[deprecated = "use `UnhealthyReason`"] pub use crate::front::UnhealthyReason as Unhealthy;
-    #[deprecated = "use `wait_until_true`"] pub use crate::front::wait_until_true as until_true;
-}
-
-pub mod front_body {
-    #[deprecated = "use `ResponseBody`"] pub type Body = crate::front::body::ResponseBody;
-}
-
-pub mod front_grpc {
-    #[deprecated = "use `GrpcCall`"] pub type Call = crate::front::grpc::GrpcCall;
-    #[deprecated = "use `UnaryResponse`"] pub use crate::front::grpc::UnaryResponse as Answer;
-    #[deprecated = "use `cairn::front::grpc::recorder`"] pub use crate::front::grpc::recorder as ended;
-}
-
-pub mod front_grpc_logins {
-    #[deprecated = "use `LoginLimiter`"] pub type Logins = crate::front::grpc::logins::LoginLimiter;
-    #[deprecated = "use `LoginPermit`"] pub use crate::front::grpc::logins::LoginPermit as Login;
-}
-
-pub mod front_grpc_message {
-    #[deprecated = "use `MessageEncoding`"] pub use crate::front::grpc::message::MessageEncoding as Encoding;
-    #[deprecated = "use `MeteredCodec`"] pub use crate::front::grpc::message::MeteredCodec as Wire;
-    #[deprecated = "use `RequestStream`"] pub use crate::front::grpc::message::RequestStream as Messages;
-}
-
-pub mod front_grpc_recorder {
-    #[deprecated = "use `CallRecorder`"] pub type Ended = crate::front::grpc::recorder::CallRecorder;
-}
-
-pub mod front_grpc_status {
-    #[deprecated = "use `RpcStatus`"] pub type Status = crate::front::grpc::status::RpcStatus;
-}
-
-pub mod front_web_health {
-    #[deprecated = "use `HealthCheck`"] pub type Check = crate::front::web::health::HealthCheck;
-}
-
-pub mod jwt {
-    #[deprecated = "use `JwtClaims`"] pub type Claims = crate::jwt::JwtClaims;
-    #[deprecated = "use `JwtProvider`"] pub type Jwt = crate::jwt::JwtProvider;
-    #[deprecated = "use `SigningMethod`"] pub use crate::jwt::SigningMethod as Method;
-}
-
-pub mod listen {
-    #[deprecated = "use `ListenerSecurity`"] pub use crate::listen::ListenerSecurity as Protection;
+pub mod daemon_failure {
+    #[deprecated = "use `report_bad_config`"] pub use crate::daemon::failure::report_bad_config as not_configured;
+    #[deprecated = "use `report_failure`"] pub use crate::daemon::failure::report_failure as failed;
+    #[deprecated = "use `report_start_failure`"] pub use crate::daemon::failure::report_start_failure as not_started;
 }
 
 pub mod log {
@@ -207,105 +217,115 @@ pub mod member_peers_wire {
     #[deprecated = "use `FrameReader`"] pub use crate::member::peers::wire::FrameReader as Frames;
 }
 
-pub mod metrics {
-    #[deprecated = "use `OutcomeHistograms`"] pub type Outcomes = crate::metrics::OutcomeHistograms;
-    #[deprecated = "use `TrafficMetrics`"] pub type Traffic = crate::metrics::TrafficMetrics;
-    #[deprecated = "use `CertificateRole`"] pub use crate::metrics::CertificateRole as Shown;
+pub mod member_stages {
+    #[deprecated = "use `RecentSyncs`"] pub use crate::member::stages::RecentSyncs as Syncs;
+    #[deprecated = "use `RequestStage`"] pub use crate::member::stages::RequestStage as Stage;
+    #[deprecated = "use `StageTimes`"] pub use crate::member::stages::StageTimes as Spent;
 }
 
-pub mod signals {
-    #[deprecated = "use `StopSignal`"] pub use crate::signals::StopSignal as Signal;
+pub mod net_stream {
+    #[deprecated = "use `MaybeTlsStream`"] pub use crate::net::stream::MaybeTlsStream as Stream;
+    #[deprecated = "use `RawSocket`"] pub use crate::net::stream::RawSocket as Socket;
 }
 
-pub mod stages {
-    #[deprecated = "use `RecentSyncs`"] pub use crate::stages::RecentSyncs as Syncs;
-    #[deprecated = "use `RequestStage`"] pub use crate::stages::RequestStage as Stage;
-    #[deprecated = "use `StageTimes`"] pub use crate::stages::StageTimes as Spent;
+pub mod net_transport {
+    #[deprecated = "use `cairn::net::transport::response_memory`"] pub use crate::net::transport::response_memory as room;
+    #[deprecated = "use `cairn::net::transport::slow_reader`"] pub use crate::net::transport::slow_reader as taking;
 }
 
-pub mod stream {
-    #[deprecated = "use `MaybeTlsStream`"] pub use crate::stream::MaybeTlsStream as Stream;
-    #[deprecated = "use `RawSocket`"] pub use crate::stream::RawSocket as Socket;
+pub mod net_transport_body {
+    #[deprecated = "use `ResponseBody`"] pub type Body = crate::net::transport::body::ResponseBody;
 }
 
-pub mod tls {
-    #[deprecated = "use `DialTls`"] pub type Dial = crate::tls::DialTls;
-    #[deprecated = "use `ListenerTls`"] pub type Tls = crate::tls::ListenerTls;
-    #[deprecated = "use `ReloadingTls`"] pub use crate::tls::ReloadingTls as Kept;
-    #[deprecated = "use `TlsSource`"] pub use crate::tls::TlsSource as Source;
-    #[deprecated = "use `cairn::tls::handshake_error`"] pub use crate::tls::handshake_error as refused;
-    #[deprecated = "use `cairn::tls::self_signed`"] pub use crate::tls::self_signed as made;
+pub mod net_transport_buckets {
+    #[deprecated = "use `AbuseLimiter`"] pub type Buckets = crate::net::transport::buckets::AbuseLimiter;
 }
 
-pub mod tls_accept {
-    #[deprecated = "use `AcceptedTls`"] pub use crate::tls::accept::AcceptedTls as Accepted;
+pub mod net_transport_connection {
+    #[deprecated = "use `RequestGuard`"] pub type Active = crate::net::transport::connection::RequestGuard;
+    #[deprecated = "use `ConnectionState`"] pub type Connection = crate::net::transport::connection::ConnectionState;
 }
 
-pub mod tls_gather {
-    #[deprecated = "use `BatchingTlsStream`"] pub use crate::tls::gather::BatchingTlsStream as Gather;
+pub mod net_transport_http2 {
+    #[deprecated = "use `Http2Server`"] pub type Server = crate::net::transport::http2::Http2Server;
 }
 
-pub mod tls_handshake_error {
-    #[deprecated = "use `HandshakeError`"] pub type Refused = crate::tls::handshake_error::HandshakeError;
-    #[deprecated = "use `HandshakeSide`"] pub use crate::tls::handshake_error::HandshakeSide as End;
+pub mod net_transport_reply {
+    #[deprecated = "use `ServiceResponse`"] pub use crate::net::transport::reply::ServiceResponse as Reply;
 }
 
-pub mod tls_load {
-    #[deprecated = "use `LoadedDialTls`"] pub type Dialling = crate::tls::load::LoadedDialTls;
-    #[deprecated = "use `LoadedListenerTls`"] pub type Loaded = crate::tls::load::LoadedListenerTls;
+pub mod net_transport_response_memory {
+    #[deprecated = "use `ResponseShare`"] pub type Share = crate::net::transport::response_memory::ResponseShare;
+    #[deprecated = "use `InFlightBytes`"] pub use crate::net::transport::response_memory::InFlightBytes as GivenOut;
 }
 
-pub mod tls_settings {
-    #[deprecated = "use `DialTlsSettings`"] pub type Dialled = crate::tls::settings::DialTlsSettings;
-    #[deprecated = "use `TlsProtocol`"] pub type Protocol = crate::tls::settings::TlsProtocol;
-    #[deprecated = "use `ListenerTlsSettings`"] pub type Settings = crate::tls::settings::ListenerTlsSettings;
-    #[deprecated = "use `AllowedSubjects`"] pub use crate::tls::settings::AllowedSubjects as Allowed;
-    #[deprecated = "use `ServerTrust`"] pub use crate::tls::settings::ServerTrust as Trust;
-    #[deprecated = "use `SuiteSupport`"] pub use crate::tls::settings::SuiteSupport as Suite;
-    #[deprecated = "use `TlsVersion`"] pub use crate::tls::settings::TlsVersion as Version;
+pub mod net_transport_slow_reader {
+    #[deprecated = "use `CONTENDED_UNREAD_TIMEOUT`"] pub use crate::net::transport::slow_reader::CONTENDED_UNREAD_TIMEOUT as PATIENCE_SHORT;
+    #[deprecated = "use `UNREAD_TIMEOUT`"] pub use crate::net::transport::slow_reader::UNREAD_TIMEOUT as PATIENCE;
 }
 
-pub mod transport {
-    #[deprecated = "use `cairn::transport::response_memory`"] pub use crate::transport::response_memory as room;
-    #[deprecated = "use `cairn::transport::slow_reader`"] pub use crate::transport::slow_reader as taking;
+pub mod net_transport_upload {
+    #[deprecated = "use `IncomingBody`"] pub use crate::net::transport::upload::IncomingBody as Upload;
 }
 
-pub mod transport_body {
-    #[deprecated = "use `ResponseBody`"] pub type Body = crate::transport::body::ResponseBody;
+pub mod net_urls {
+    #[deprecated = "use `ListenAddress`"] pub use crate::net::urls::ListenAddress as Place;
+    #[deprecated = "use `ListenHost`"] pub use crate::net::urls::ListenHost as Host;
 }
 
-pub mod transport_buckets {
-    #[deprecated = "use `AbuseLimiter`"] pub type Buckets = crate::transport::buckets::AbuseLimiter;
+pub mod process_exit {
+    #[deprecated = "use `DaemonExit`"] pub use crate::process::exit::DaemonExit as End;
 }
 
-pub mod transport_connection {
-    #[deprecated = "use `RequestGuard`"] pub type Active = crate::transport::connection::RequestGuard;
-    #[deprecated = "use `ConnectionState`"] pub type Connection = crate::transport::connection::ConnectionState;
+pub mod process_signals {
+    #[deprecated = "use `StopSignal`"] pub use crate::process::signals::StopSignal as Signal;
 }
 
-pub mod transport_http2 {
-    #[deprecated = "use `Http2Server`"] pub type Server = crate::transport::http2::Http2Server;
+pub mod security_jwt {
+    #[deprecated = "use `JwtClaims`"] pub type Claims = crate::security::jwt::JwtClaims;
+    #[deprecated = "use `JwtProvider`"] pub type Jwt = crate::security::jwt::JwtProvider;
+    #[deprecated = "use `SigningMethod`"] pub use crate::security::jwt::SigningMethod as Method;
 }
 
-pub mod transport_reply {
-    #[deprecated = "use `ServiceResponse`"] pub use crate::transport::reply::ServiceResponse as Reply;
+pub mod security_tls {
+    #[deprecated = "use `DialTls`"] pub type Dial = crate::security::tls::DialTls;
+    #[deprecated = "use `ListenerTls`"] pub type Tls = crate::security::tls::ListenerTls;
+    #[deprecated = "use `ReloadingTls`"] pub use crate::security::tls::ReloadingTls as Kept;
+    #[deprecated = "use `TlsSource`"] pub use crate::security::tls::TlsSource as Source;
+    #[deprecated = "use `cairn::security::tls::handshake_error`"] pub use crate::security::tls::handshake_error as refused;
+    #[deprecated = "use `cairn::security::tls::self_signed`"] pub use crate::security::tls::self_signed as made;
 }
 
-pub mod transport_response_memory {
-    #[deprecated = "use `ResponseShare`"] pub type Share = crate::transport::response_memory::ResponseShare;
-    #[deprecated = "use `InFlightBytes`"] pub use crate::transport::response_memory::InFlightBytes as GivenOut;
+pub mod security_tls_accept {
+    #[deprecated = "use `AcceptedTls`"] pub use crate::security::tls::accept::AcceptedTls as Accepted;
 }
 
-pub mod transport_slow_reader {
-    #[deprecated = "use `CONTENDED_UNREAD_TIMEOUT`"] pub use crate::transport::slow_reader::CONTENDED_UNREAD_TIMEOUT as PATIENCE_SHORT;
-    #[deprecated = "use `UNREAD_TIMEOUT`"] pub use crate::transport::slow_reader::UNREAD_TIMEOUT as PATIENCE;
+pub mod security_tls_gather {
+    #[deprecated = "use `BatchingTlsStream`"] pub use crate::security::tls::gather::BatchingTlsStream as Gather;
 }
 
-pub mod transport_upload {
-    #[deprecated = "use `IncomingBody`"] pub use crate::transport::upload::IncomingBody as Upload;
+pub mod security_tls_handshake_error {
+    #[deprecated = "use `HandshakeError`"] pub type Refused = crate::security::tls::handshake_error::HandshakeError;
+    #[deprecated = "use `HandshakeSide`"] pub use crate::security::tls::handshake_error::HandshakeSide as End;
 }
 
-pub mod urls {
-    #[deprecated = "use `ListenAddress`"] pub use crate::urls::ListenAddress as Place;
-    #[deprecated = "use `ListenHost`"] pub use crate::urls::ListenHost as Host;
+pub mod security_tls_load {
+    #[deprecated = "use `LoadedDialTls`"] pub type Dialling = crate::security::tls::load::LoadedDialTls;
+    #[deprecated = "use `LoadedListenerTls`"] pub type Loaded = crate::security::tls::load::LoadedListenerTls;
+}
+
+pub mod security_tls_settings {
+    #[deprecated = "use `DialTlsSettings`"] pub type Dialled = crate::security::tls::settings::DialTlsSettings;
+    #[deprecated = "use `TlsProtocol`"] pub type Protocol = crate::security::tls::settings::TlsProtocol;
+    #[deprecated = "use `ListenerTlsSettings`"] pub type Settings = crate::security::tls::settings::ListenerTlsSettings;
+    #[deprecated = "use `AllowedSubjects`"] pub use crate::security::tls::settings::AllowedSubjects as Allowed;
+    #[deprecated = "use `ServerTrust`"] pub use crate::security::tls::settings::ServerTrust as Trust;
+    #[deprecated = "use `SuiteSupport`"] pub use crate::security::tls::settings::SuiteSupport as Suite;
+    #[deprecated = "use `TlsVersion`"] pub use crate::security::tls::settings::TlsVersion as Version;
+}
+
+pub mod telemetry_metrics {
+    #[deprecated = "use `OutcomeHistograms`"] pub type Outcomes = crate::telemetry::metrics::OutcomeHistograms;
+    #[deprecated = "use `TrafficMetrics`"] pub type Traffic = crate::telemetry::metrics::TrafficMetrics;
+    #[deprecated = "use `CertificateRole`"] pub use crate::telemetry::metrics::CertificateRole as Shown;
 }

@@ -4,28 +4,23 @@
 //! Owns      a method under each old name.
 //! Never     does more than call the new one.
 
-impl crate::front::Router {
+impl crate::api::Router {
     #[doc(hidden)] #[deprecated = "use `route_http2`"]
-    pub fn answer_http2(&self, head: &cairn_http2::RequestHead, upload: crate::transport::upload::IncomingBody) -> impl Future<Output = crate::transport::reply::ServiceResponse> + Send + use<> { self.route_http2(head, upload) }
+    pub fn answer_http2(&self, head: &cairn_http2::RequestHead, upload: crate::net::transport::upload::IncomingBody) -> impl Future<Output = crate::net::transport::reply::ServiceResponse> + Send + use<> { self.route_http2(head, upload) }
     #[doc(hidden)] #[deprecated = "use `route`"]
-    pub fn answer(self, request: http::Request<crate::transport::upload::IncomingBody>) -> futures_util::future::BoxFuture<'static, http::Response<crate::front::body::ResponseBody>> { self.route(request) }
+    pub fn answer(self, request: http::Request<crate::net::transport::upload::IncomingBody>) -> futures_util::future::BoxFuture<'static, http::Response<crate::api::body::ResponseBody>> { self.route(request) }
 }
 
-impl crate::front::grpc::logins::LoginPermit<'_> {
+impl crate::api::grpc::logins::LoginPermit<'_> {
     #[doc(hidden)] #[deprecated = "use `wait_for_attempt`"]
     pub async fn turn(&self) { self.wait_for_attempt().await }
     #[doc(hidden)] #[deprecated = "use `refund`"]
     pub fn give_back(&self) { self.refund() }
 }
 
-impl crate::front::grpc::recorder::CallRecorder {
+impl crate::api::grpc::recorder::CallRecorder {
     #[doc(hidden)] #[deprecated = "use `finish`"]
     pub fn with(self, code: u32) { self.finish(code) }
-}
-
-impl crate::jwt::JwtProvider {
-    #[doc(hidden)] #[deprecated = "use `reload_if_changed`"]
-    pub fn look(&self) -> Result<bool, crate::jwt::KeyError> { self.reload_if_changed() }
 }
 
 impl crate::member::Member {
@@ -44,7 +39,7 @@ impl crate::member::Member {
     #[doc(hidden)] #[deprecated = "use `track_compaction`"]
     pub fn note_asker(&self, revision: i64, address: &std::sync::Arc<str>) -> crate::member::CompactionGuard<'_> { self.track_compaction(revision, address) }
     #[doc(hidden)] #[deprecated = "use `reload_keys`"]
-    pub fn look_at_keys(&self) -> Result<bool, crate::jwt::KeyError> { self.reload_keys() }
+    pub fn look_at_keys(&self) -> Result<bool, crate::security::jwt::KeyError> { self.reload_keys() }
 }
 
 impl crate::member::peers::Peers {
@@ -57,12 +52,17 @@ impl crate::member::peers::hashes::HashQuery {
     pub async fn ask(&self, peers: &[crate::member::peers::hashes::PeerAddress]) -> Vec<(u64, Result<cairn_mvcc::HashDone, String>)> { self.fetch(peers).await }
 }
 
-impl crate::tls::handshake_error::HandshakeError {
-    #[doc(hidden)] #[deprecated = "use `with_server_name`"]
-    pub fn asked_for(self, server_name: &str) -> crate::tls::handshake_error::HandshakeError { self.with_server_name(server_name) }
+impl crate::security::jwt::JwtProvider {
+    #[doc(hidden)] #[deprecated = "use `reload_if_changed`"]
+    pub fn look(&self) -> Result<bool, crate::security::jwt::KeyError> { self.reload_if_changed() }
 }
 
-impl<S: crate::tls::TlsSource> crate::tls::ReloadingTls<S> {
+impl crate::security::tls::handshake_error::HandshakeError {
+    #[doc(hidden)] #[deprecated = "use `with_server_name`"]
+    pub fn asked_for(self, server_name: &str) -> crate::security::tls::handshake_error::HandshakeError { self.with_server_name(server_name) }
+}
+
+impl<S: crate::security::tls::TlsSource> crate::security::tls::ReloadingTls<S> {
     #[doc(hidden)] #[deprecated = "use `current`"]
     pub fn now(&self) -> S::Loaded { self.current() }
 }

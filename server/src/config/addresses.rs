@@ -11,7 +11,7 @@ use super::{
     raw::ConfigWarning,
     refuse,
 };
-use crate::urls::ListenUrl;
+use crate::net::urls::ListenUrl;
 use std::{cell::LazyCell, net::IpAddr};
 
 pub(super) struct MemberAddresses {

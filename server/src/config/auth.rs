@@ -6,8 +6,8 @@
 
 use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
 use crate::{
-    jwt::{JwtConfig, SigningMethod},
     member::{AuthConfig, TokenKind},
+    security::jwt::{JwtConfig, SigningMethod},
     value,
 };
 use std::{collections::BTreeMap, path::PathBuf};

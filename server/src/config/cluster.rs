@@ -7,7 +7,7 @@
 
 use super::{Config, ConfigError, refuse};
 use crate::{
-    urls::{self, ListenUrl},
+    net::urls::{self, ListenUrl},
     value,
 };
 use cairn_core::founders::parse_initial_cluster;

@@ -7,8 +7,8 @@
 
 use super::{ConfigError, FlagReader, refuse};
 use crate::{
-    tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
-    urls,
+    net::urls,
+    security::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
 };
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 

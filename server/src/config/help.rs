@@ -6,7 +6,7 @@
 //! Never     writes to a stream.
 
 use super::flags::{FLAGS, Flag, FlagGroup, FlagKind, FlagSupport};
-use crate::exit::ExitStatus;
+use crate::process::exit::ExitStatus;
 
 /// The width of a line, in characters.
 const WIDTH: usize = 100;

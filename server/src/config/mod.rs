@@ -10,6 +10,7 @@ mod addresses;
 mod auth;
 mod cluster;
 pub(crate) mod discovery;
+pub(crate) mod encoding;
 mod extra;
 pub mod file;
 pub mod flags;
@@ -27,13 +28,14 @@ mod units;
 
 pub use crate::{
     log::{LogConfig, LogOutput},
-    urls, value,
+    net::urls,
+    value,
 };
 pub use cluster::{DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url};
 pub use extra::ExtraConfig;
 pub use gates::FeatureGates;
 
-use crate::{member::config::MemberConfig, tls::settings::DialTlsSettings, urls::ListenUrl};
+use crate::{member::config::MemberConfig, net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
 use addresses::MemberAddresses;
 use cairn_core::repair;
 use discovery::DiscoveryMethod;

@@ -14,7 +14,7 @@ use super::{
     tree::{self, ConfigNode},
     units,
 };
-use crate::{text, value};
+use crate::{config::encoding, value};
 use std::collections::BTreeMap;
 
 #[doc(hidden)]
@@ -229,7 +229,7 @@ impl RawConfig {
             |reason: String| RawConfigError::Refused(format!("cannot use config file {path}: {reason}"));
         let bytes = std::fs::read(path)
             .map_err(|error| RawConfigError::Refused(format!("cannot read config file {path}: {error}")))?;
-        let text = text::decode(&bytes).map_err(refuse)?;
+        let text = encoding::decode(&bytes).map_err(refuse)?;
         let found = file::find(&text).map_err(refuse)?;
         if tree::parse(&text).is_ok_and(|root| *root == ConfigNode::Null) {
             // An empty file usually comes from a template that failed.

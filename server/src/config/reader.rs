@@ -7,7 +7,7 @@
 
 use super::{ConfigError, flags::FLAGS, raw::RawConfig};
 use crate::{
-    urls::{self, ListenUrl},
+    net::urls::{self, ListenUrl},
     value,
 };
 use std::time::Duration;

@@ -8,14 +8,14 @@
 
 use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
 use crate::{
-    tls::{
+    net::urls::ListenUrl,
+    security::tls::{
         self_signed,
         settings::{
             AllowedSubjects, DialTlsSettings, ListenerTlsSettings, ServerTrust, SuiteSupport, TlsProtocol,
             TlsVersion,
         },
     },
-    urls::ListenUrl,
     value,
 };
 use std::path::{Path, PathBuf};

@@ -6,8 +6,8 @@
 //! Never     reads a request.
 
 use crate::{
-    front::{ApiState, ListenerRole},
-    listen::Listener,
+    api::listen::Listener,
+    api::{ApiState, ListenerRole},
     log::Log,
 };
 use std::{sync::Arc, thread};

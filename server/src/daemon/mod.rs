@@ -6,25 +6,30 @@
 //! Never     serves a request itself.
 
 mod adopt;
+mod bootstrap;
+mod data_dir_owner;
+pub mod discovery;
+pub mod failure;
 mod listeners;
 mod serve;
 mod start;
 mod stop;
 mod tls;
 
-pub use crate::exit::DaemonExit;
+pub use crate::process::exit::DaemonExit;
 pub use serve::{watch_disk_space, watch_log};
 pub use stop::STOP_LIMIT;
 
 use crate::{
+    api::ApiState,
     config::{Config, ExtraConfig, raw::ConfigWarning},
-    exit::ExitStatus,
-    failed::report_failure,
-    front::ApiState,
-    limits,
+    daemon::failure::report_failure,
     log::{Log, LogOutput, Value},
     member::Member,
-    metrics, signals,
+    process::exit::ExitStatus,
+    process::rlimits,
+    process::signals,
+    telemetry::metrics,
 };
 use cairn_engine::io::install_sigbus_handler;
 use listeners::ListenerTasks;
@@ -69,15 +74,15 @@ pub fn run_with(config: Config, extra: &ExtraConfig, warnings: &[ConfigWarning],
         let fields = [(warning.field, Value::from(warning.value.as_str()))];
         if warning.warning { log.warn(warning.message, &fields) } else { log.info(warning.message, &fields) }
     }
-    if let Err(error) = limits::disable_core_dumps() {
+    if let Err(error) = rlimits::disable_core_dumps() {
         let fields = [("error", Value::from(error.to_string()))];
         log.warn("a crash may leave an image of the memory, with keys and tokens", &fields);
     }
-    if let Err(error) = limits::raise_open_files() {
+    if let Err(error) = rlimits::raise_open_files() {
         log.warn("cannot raise the limit of open files", &[("error", error.to_string().into())]);
     }
     if config.memory_lock
-        && let Err(error) = limits::lock_memory()
+        && let Err(error) = rlimits::lock_memory()
     {
         let text = format!(
             "--memory-mlock: the process may not keep its pages in memory: {error}: set LimitMEMLOCK=infinity in its \

@@ -7,12 +7,13 @@
 
 use super::RunningDaemon;
 use crate::{
-    front::{ApiState, UnhealthyReason, watch_leader},
-    listen::{Listener, ListenerSecurity},
+    api::listen::{Listener, ListenerSecurity},
+    api::{ApiState, UnhealthyReason, watch_leader},
     log::Log,
     member::{DiskShortage, EndReason, HungWrite, Member},
-    metrics, notify,
-    signals::{self, StopSignal},
+    process::signals::{self, StopSignal},
+    process::systemd,
+    telemetry::metrics,
 };
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -41,7 +42,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
         log_ready(log, client);
     }
     listeners.start(clients);
-    notify::notify_ready(log);
+    systemd::notify_ready(log);
     let observed = member.clone();
     tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
     tasks.spawn(watch_descriptors(log.clone()));

@@ -13,21 +13,21 @@ use super::{
 };
 use crate::{
     ETCD_VERSION,
-    bootstrap::{self, BootstrapPlan},
+    api::listen::{self, Listener},
+    api::{ApiState, ListenerRole},
     config::{Config, ExtraConfig, help::go_arch},
-    discovery,
-    exit::{DaemonExit, ExitStatus},
-    expiry,
-    failed::{report_start_failure, status_of},
-    front::{ApiState, ListenerRole},
-    listen::{self, Listener},
+    daemon::bootstrap::{self, BootstrapPlan},
+    daemon::data_dir_owner,
+    daemon::discovery,
+    daemon::failure::{report_start_failure, status_of},
     log::{Log, Value},
     member::{Member, StartError, TokenKind, config::MemberConfig, peers::dialer::PeerDialer},
     memory,
-    metrics::{CertificateRole, Metrics},
-    observe::MetricsObserver,
+    process::exit::{DaemonExit, ExitStatus},
+    telemetry::cert_expiry,
+    telemetry::metrics::{CertificateRole, Metrics},
+    telemetry::observer::MetricsObserver,
     value::format_duration,
-    whose,
 };
 use cairn_core::{boot::BootError, data_dir_owner::UNFINISHED_DIR};
 use std::{
@@ -57,13 +57,18 @@ pub(super) async fn start(
     warn_of_leftover(&config, log);
     let (secure, dialer) = open_tls(&config, log)?;
     let refused = |text: String| report_start_failure(log, ExitStatus::Refused, &text);
-    let config = whose::check_owner(config, &dialer, log).await.map_err(refused)?;
+    let config = data_dir_owner::check_owner(config, &dialer, log).await.map_err(refused)?;
     let config = discovery::complete(config, log).await.map_err(|error| refused(error.to_string()))?;
     let plan = bootstrap::plan(&config, &dialer).await.map_err(refused)?;
     let metrics = Arc::new(Metrics::new(config.metrics_extensive));
     watch_certificates(&secure, &metrics, log);
     if let Some(dial) = dialer.tls.as_ref().filter(|_| config.dials_with_another()) {
-        tokio::spawn(expiry::watch(dial.clone(), CertificateRole::Dialled, metrics.clone(), log.clone()));
+        tokio::spawn(cert_expiry::watch(
+            dial.clone(),
+            CertificateRole::Dialled,
+            metrics.clone(),
+            log.clone(),
+        ));
     }
     let api =
         Arc::new(ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes));
@@ -252,7 +257,7 @@ async fn defragment_if_worth_it(log: &Log, config: &Config, member: &Member) {
 
 /// Logs the configuration in the line that tools look for at the start of a log (LG-6).
 fn log_configuration(log: &Log, config: &Config, budget_bytes: usize) {
-    let urls = |urls: &[crate::urls::ListenUrl]| -> Value {
+    let urls = |urls: &[crate::net::urls::ListenUrl]| -> Value {
         urls.iter().map(|url| Value::from(url.text.as_str())).collect()
     };
     log.info(

@@ -7,11 +7,11 @@
 
 use super::RunningDaemon;
 use crate::{
-    exit::{DaemonExit, ExitStatus},
-    failed::{report_failure, status_of_failure},
-    front::UnhealthyReason,
+    api::UnhealthyReason,
+    daemon::failure::{report_failure, status_of_failure},
     log::Log,
     member::{EndReason, FailureKind, Member, MemberFailure},
+    process::exit::{DaemonExit, ExitStatus},
 };
 use futures_util::FutureExt as _;
 use std::{path::Path, time::Duration};

@@ -5,15 +5,15 @@
 //! Never     judges a certificate of another party.
 
 use crate::{
+    api::TlsByRole,
     config::{Config, tls::TlsConfig},
-    exit::{DaemonExit, ExitStatus},
-    expiry,
-    failed::report_start_failure,
-    front::TlsByRole,
+    daemon::failure::report_start_failure,
     log::Log,
     member::peers::dialer::PeerDialer,
-    metrics::{CertificateRole, Metrics},
-    tls::{DialTls, ListenerTls, load::TlsError, self_signed, settings::DialTlsSettings},
+    process::exit::{DaemonExit, ExitStatus},
+    security::tls::{DialTls, ListenerTls, load::TlsError, self_signed, settings::DialTlsSettings},
+    telemetry::cert_expiry,
+    telemetry::metrics::{CertificateRole, Metrics},
 };
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ fn open_one(config: &TlsConfig, log: &Log) -> Result<Arc<ListenerTls>, TlsError>
 pub(super) fn watch_certificates(secure: &TlsByRole, metrics: &Arc<Metrics>, log: &Log) {
     for (tls, role) in [(&secure.client, CertificateRole::Client), (&secure.peer, CertificateRole::Peer)] {
         if let Some(tls) = tls {
-            tokio::spawn(expiry::watch(tls.clone(), role, metrics.clone(), log.clone()));
+            tokio::spawn(cert_expiry::watch(tls.clone(), role, metrics.clone(), log.clone()));
         }
     }
 }

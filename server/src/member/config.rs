@@ -11,7 +11,7 @@ use super::{
     disk::space::DiskShortage,
     peers::{PeerStats, dialer::PeerDialer},
 };
-use crate::jwt::KeyError;
+use crate::security::jwt::KeyError;
 use cairn_core::{
     AutoCompaction, ClusterId, MemberId, Version,
     boot::{BootConfig, BootError, StartMode, election_ticks, request_timeout_ms},

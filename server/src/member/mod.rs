@@ -16,6 +16,7 @@ mod limits;
 pub mod peers;
 mod requests;
 mod shared;
+pub mod stages;
 mod threads;
 
 pub use auth::{AuthConfig, Caller, TokenKind};
@@ -37,11 +38,7 @@ pub(crate) use requests::admission::AdmissionMetrics;
 pub use requests::reads::{RangeChunks, TxnResult};
 pub use requests::watch::WatchStream;
 
-use crate::{
-    failpoints::pass,
-    jwt::JwtProvider,
-    stages::{self, RequestStage},
-};
+use crate::{member::stages::RequestStage, process::failpoints::pass, security::jwt::JwtProvider};
 use auth::passwords::PasswordHasher;
 use cairn_core::{
     EntryId, LogIndex, RETRY_ELSEWHERE, Term,

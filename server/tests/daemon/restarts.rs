@@ -15,15 +15,15 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn::{
+    api::listen,
+    api::{ApiState, ListenerRole},
     config::{
         Config,
         raw::{Invocation, RawConfig},
     },
-    front::{ApiState, ListenerRole},
-    listen,
     log::Log,
     member::{Level, Member, Observer},
-    metrics::Metrics,
+    telemetry::metrics::Metrics,
 };
 use cairn_proto::{
     errors,

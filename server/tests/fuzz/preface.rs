@@ -5,7 +5,7 @@
 //! Holds     a connection always ends after the client has sent its last byte.
 //! Never     reaches a method: the answer to each request is the length of its path.
 
-use cairn::transport::{
+use cairn::net::transport::{
     body::ResponseBody, connection::ConnectionState, http1, http2, protocol, upload::IncomingBody,
 };
 use cairn_engine::fuzz::Target;

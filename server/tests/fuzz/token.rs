@@ -6,7 +6,7 @@
 
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use cairn::jwt::{JwtConfig, JwtProvider, SigningMethod};
+use cairn::security::jwt::{JwtConfig, JwtProvider, SigningMethod};
 use cairn_engine::fuzz::Target;
 use std::sync::LazyLock;
 

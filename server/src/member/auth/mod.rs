@@ -13,7 +13,7 @@
 pub(super) mod passwords;
 
 use super::{Member, RpcError};
-use crate::jwt::{JwtConfig, JwtProvider, KeyError};
+use crate::security::jwt::{JwtConfig, JwtProvider, KeyError};
 use bytes::Bytes;
 use cairn_core::{
     Command,

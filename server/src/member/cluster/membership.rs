@@ -8,6 +8,7 @@
 //! Never     adds or removes a member on its own.
 
 use crate::{
+    member::stages::Stopwatch,
     member::{
         Caller, Member, RpcError,
         auth::wall_s,
@@ -16,8 +17,7 @@ use crate::{
         requests::maintenance::record,
         shared::{ReplicaMessage, ReplyTo},
     },
-    stages::Stopwatch,
-    urls::{check_announced, printed},
+    net::urls::{check_announced, printed},
 };
 use ::http::StatusCode;
 use cairn_core::{

@@ -17,7 +17,7 @@ use super::{
         FrameError, FrameReader, Hello, MessageBatch, PROTOCOLS, RESEND, SNAPSHOT, TALK, Welcome, body, frame,
     },
 };
-use crate::transport::upload::IncomingBody;
+use crate::net::transport::upload::IncomingBody;
 use crate::{
     member::{
         Member,
@@ -25,7 +25,7 @@ use crate::{
         config::MemberConfig,
         shared::{ReplicaMessage, SharedState},
     },
-    transport::body::ResponseBody,
+    net::transport::body::ResponseBody,
 };
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
@@ -209,7 +209,7 @@ async fn receive_batches(
         };
         let MessageBatch { messages } = MessageBatch::read(bytes)?;
         #[cfg(feature = "failpoints")]
-        let messages = crate::failpoints::without_heartbeats(messages);
+        let messages = crate::process::failpoints::without_heartbeats(messages);
         if let Some(m) = messages.iter().find(|m| m.from != hello.from || m.to != hello.to) {
             return Err(FrameError::OfAnother { from: m.from, to: m.to });
         }

@@ -7,14 +7,14 @@
 //! Never     looks at the data, or tries again.
 
 use crate::{
-    stream::{MaybeTlsStream, RawSocket},
-    tls::{
+    net::stream::{MaybeTlsStream, RawSocket},
+    net::urls::{PeerUrl, parse_peer},
+    security::tls::{
         DialTls,
         dial::dial,
         gather::BatchingTlsStream,
         handshake_error::{HandshakeError, HandshakeSide, of_tls},
     },
-    urls::{PeerUrl, parse_peer},
 };
 use cairn_client::race;
 use std::{

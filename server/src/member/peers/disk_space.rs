@@ -11,7 +11,7 @@ use super::{
     hashes::PeerAddress,
     http::{self, reply},
 };
-use crate::{member::Member, transport::body::ResponseBody};
+use crate::{member::Member, net::transport::body::ResponseBody};
 use ::http::{Method, Response, StatusCode};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};

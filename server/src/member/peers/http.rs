@@ -6,7 +6,7 @@
 //! Never     tries again.
 
 use super::dialer::{ConnectError, PeerDialer, PeerSocket};
-use crate::transport::body::ResponseBody;
+use crate::net::transport::body::ResponseBody;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};

@@ -6,11 +6,11 @@
 //! Never     measures the time of a lease.
 
 use super::http::reply;
-use crate::transport::upload::IncomingBody;
+use crate::net::transport::upload::IncomingBody;
 use crate::{
-    failpoints::pass,
     member::{Caller, Member, RpcError},
-    transport::body::ResponseBody,
+    net::transport::body::ResponseBody,
+    process::failpoints::pass,
 };
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use cairn_proto::{errors, etcdserverpb as pb, leasepb};

@@ -11,10 +11,10 @@ use super::{
     hashes::HashKind,
     http::{self, PeerResponse, reply},
 };
-use crate::transport::upload::IncomingBody;
+use crate::net::transport::upload::IncomingBody;
 use crate::{
     member::{Caller, Member},
-    transport::body::ResponseBody,
+    net::transport::body::ResponseBody,
 };
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use bytes::Bytes;

@@ -34,8 +34,8 @@ use super::{
     Member,
     shared::{ReplicaMessage, SharedState},
 };
-use crate::transport::body::ResponseBody;
-use crate::transport::upload::IncomingBody;
+use crate::net::transport::body::ResponseBody;
+use crate::net::transport::upload::IncomingBody;
 use ::http::{Request, Response};
 use cairn_core::replica::{
     Input,

@@ -13,7 +13,7 @@
 use super::{accept::PeerRejection, address_limiter::AddressLimiter, members::fetch_members, wire::Hello};
 use crate::{
     member::{Level, shared::SharedState},
-    transport::buckets,
+    net::transport::buckets,
 };
 use ::http::StatusCode;
 use cairn_core::state::members::Members;

@@ -11,7 +11,7 @@
 use super::{dialer::PeerDialer, members::fetch_members};
 use crate::{
     member::{Level, shared::SharedState},
-    tls::settings::ServerTrust,
+    security::tls::settings::ServerTrust,
 };
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};

@@ -19,7 +19,7 @@ use super::{
     snapshot::{self, IncomingSnapshot},
     wire::{FrameReader, Hello, RESEND, SNAPSHOT, Welcome, frame},
 };
-use crate::transport::upload::IncomingBody;
+use crate::net::transport::upload::IncomingBody;
 use crate::{
     member::{
         Level, Member,
@@ -27,7 +27,7 @@ use crate::{
         disk::datadir::DataDir,
         shared::{CheckpointMessage, SharedState},
     },
-    transport::body::ResponseBody,
+    net::transport::body::ResponseBody,
 };
 use ::http::{Request, Response, StatusCode};
 use cairn_core::{

@@ -16,14 +16,14 @@ use super::{
     stats::InFlightGuard,
     wire::{FrameError, FrameReader, Hello, SNAPSHOT, SnapshotPosition, Welcome, frame, raw_frame},
 };
-use crate::transport::upload::IncomingBody;
+use crate::net::transport::upload::IncomingBody;
 use crate::{
     member::{
         Level,
         config::PeerTime,
         shared::{ReplicaMessage, SharedState},
     },
-    transport::body::ResponseBody,
+    net::transport::body::ResponseBody,
 };
 use ::http::{Response, StatusCode};
 use cairn_core::{boot::draw, replica::Input};

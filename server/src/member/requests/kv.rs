@@ -11,12 +11,12 @@ use super::{
     reads::{RangeChunks, ReadCost},
 };
 use crate::{
+    member::stages::Stopwatch,
     member::{
         Member, RpcError,
         config::RequestKind,
         shared::{LocalProposal, ReplyTo},
     },
-    stages::Stopwatch,
 };
 use bytes::Bytes;
 use cairn_core::{

@@ -7,8 +7,8 @@
 //! Never     measures time: the lessor does.
 
 use crate::{
-    failpoints::pass,
     member::{Member, RpcError},
+    process::failpoints::pass,
 };
 use bytes::Bytes;
 use cairn_core::{

@@ -9,8 +9,8 @@
 //! Never     writes, or decides who may read.
 
 use crate::{
+    member::stages::{self, RequestStage},
     member::{Member, RpcError, auth::AuthContext},
-    stages::{self, RequestStage},
 };
 use bytes::Bytes;
 use cairn_core::auth::needs;

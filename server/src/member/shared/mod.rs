@@ -28,7 +28,7 @@ use super::{
     peers::{PeerIdentity, Peers},
     requests::{admission::AdmissionQueue, hashing::HashScheduler, scans::ScanScheduler},
 };
-use crate::jwt::JwtProvider;
+use crate::security::jwt::JwtProvider;
 use cairn_core::{
     ClusterId, Command, MemberId,
     auth::cell::AuthCell,

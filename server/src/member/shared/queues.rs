@@ -6,7 +6,7 @@
 //! Never     handles a message.
 
 use super::inbox::Inbox;
-use crate::stages::Stopwatch;
+use crate::member::stages::Stopwatch;
 use cairn_core::{
     EntryId, RpcError,
     admission::Permit,

@@ -6,7 +6,7 @@
 //!           reads at least that view.
 //! Never     decides anything.
 
-use crate::stages::RecentSyncs;
+use crate::member::stages::RecentSyncs;
 use std::{
     collections::BTreeMap,
     sync::{

@@ -8,13 +8,13 @@
 //!           gathered.
 
 use crate::{
+    member::stages::RequestStage,
     member::{
         config::EndReason,
         shared::{
             LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, SharedState, StateMessage,
         },
     },
-    stages::RequestStage,
 };
 use cairn_core::{
     EntryId, LogIndex, RETRY_ELSEWHERE, Term,

@@ -9,6 +9,7 @@
 
 use super::backlog::{OverlayBacklog, headroom, wait_for_overlay};
 use crate::{
+    member::stages::RequestStage,
     member::{
         auth::cancel_reason,
         config::Level,
@@ -16,7 +17,6 @@ use crate::{
             CheckpointMessage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage, wake_all,
         },
     },
-    stages::RequestStage,
 };
 use cairn_core::{
     Command, EntryId, LogIndex, RpcError, Term,

@@ -1,0 +1,269 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The election service: the leader is the oldest key under a name, and its value is the leader's (ELECT rules).
+//!
+//! Owns      when a candidate becomes leader, and what observers see.
+//! Holds     a candidate never wins if its key was removed while it waited.
+//! Never     keeps state: the candidates are keys in the store, where every client can see them.
+
+use super::{
+    message::RequestStream,
+    status::RpcStatus,
+    wait_queue::{
+        QueueEntry, created_at, decode_pair, end_of_prefix, ensure_lease, first_created, first_key, get,
+        key_of, op, pair_at_index, prefix_of,
+    },
+};
+use crate::{
+    api::ApiState,
+    member::{Member, WatchStream},
+};
+use bytes::Bytes;
+use cairn_proto::{
+    errors,
+    etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion},
+    mvccpb::{Event, event::EventType},
+    serve::{LeaderResponse, TxnResponse},
+    v3electionpb::{
+        CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, ProclaimRequest, ProclaimResponse,
+        ResignRequest, ResignResponse,
+    },
+};
+use futures_util::{Stream, stream};
+use prost::Message as _;
+use std::collections::VecDeque;
+use tokio::task::JoinSet;
+
+pub async fn campaign(
+    api: &ApiState,
+    member: &Member,
+    request: CampaignRequest,
+) -> Result<CampaignResponse, RpcStatus> {
+    win(api, member, request).await.map_err(RpcStatus::without_code)
+}
+
+async fn win(
+    api: &ApiState,
+    member: &Member,
+    request: CampaignRequest,
+) -> Result<CampaignResponse, RpcStatus> {
+    let lease = ensure_lease(member, request.lease).await?;
+    let prefix = prefix_of(&request.name);
+    let key = key_of(&prefix, lease);
+    let value = request.value;
+    let txn = pb::TxnRequest {
+        compare: vec![created_at(&key, 0)],
+        success: vec![put(&key, &value, lease)],
+        failure: vec![op(Request::RequestRange(get(&key)))],
+    };
+    let (mut entry, response) = QueueEntry::enqueue(member, prefix, key.clone(), txn).await?;
+    let leader = LeaderKey { name: request.name, key, rev: entry.created, lease };
+    // The candidate already has a key, perhaps with another value (ELECT-3).
+    if !response.succeeded && pair_at_index(&response, 0).is_none_or(|own| own.value != value) {
+        replace_value(member, &leader, value).await?;
+    }
+    let header = response.header;
+    drop(response);
+    entry.wait_until_first(api, request.lease != 0).await?;
+    match entry.reread().await? {
+        // The header comes from the first transaction (ELECT-2).
+        (Some(_), _) => Ok(CampaignResponse { header, leader: Some(leader) }),
+        (None, _) => Err(errors::SESSION_EXPIRED.into()),
+    }
+}
+
+fn put(key: &Bytes, value: &Bytes, lease: i64) -> pb::RequestOp {
+    let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..pb::PutRequest::default() };
+    op(Request::RequestPut(put))
+}
+
+/// Replaces a leader's value, if it still leads (ELECT-5).
+async fn replace_value(member: &Member, leader: &LeaderKey, value: Bytes) -> Result<TxnResponse, RpcStatus> {
+    let txn = pb::TxnRequest {
+        compare: vec![created_at(&leader.key, leader.rev)],
+        success: vec![put(&leader.key, &value, leader.lease)],
+        failure: Vec::new(),
+    };
+    let response = member.txn(txn).await?;
+    if response.succeeded { Ok(response) } else { Err(errors::ELECTION_NOT_LEADER.into()) }
+}
+
+pub async fn proclaim(member: &Member, request: ProclaimRequest) -> Result<ProclaimResponse, RpcStatus> {
+    let proclaimed = async {
+        let mut leader = request.leader.ok_or(errors::MISSING_LEADER_KEY)?;
+        leader.lease = ensure_lease(member, leader.lease).await?;
+        replace_value(member, &leader, request.value).await
+    };
+    match proclaimed.await {
+        Ok(response) => Ok(ProclaimResponse { header: response.header }),
+        Err(status) => Err(status.without_code()),
+    }
+}
+
+/// Gives up the leadership. A caller that no longer leads succeeds too (ELECT-6).
+pub async fn resign(member: &Member, request: ResignRequest) -> Result<ResignResponse, RpcStatus> {
+    let leader = request.leader.ok_or(errors::MISSING_LEADER_KEY)?;
+    let delete = pb::DeleteRangeRequest { key: leader.key.clone(), ..pb::DeleteRangeRequest::default() };
+    let txn = pb::TxnRequest {
+        compare: vec![created_at(&leader.key, leader.rev)],
+        success: vec![op(Request::RequestDeleteRange(delete))],
+        failure: Vec::new(),
+    };
+    match member.txn(txn).await {
+        Ok(response) => Ok(ResignResponse { header: response.header }),
+        Err(error) => Err(RpcStatus::from(error).without_code()),
+    }
+}
+
+pub async fn leader(member: &Member, request: LeaderRequest) -> Result<LeaderResponse, RpcStatus> {
+    let range = member.range(first_created(&prefix_of(&request.name))).await;
+    let range = range.map_err(|error| RpcStatus::from(error).without_code())?;
+    match range.kvs.into_iter().next() {
+        Some(kv) => Ok(LeaderResponse { header: range.header, kv }),
+        None => Err(errors::ELECTION_NO_LEADER.into()),
+    }
+}
+
+/// Streams the current leader and each change (ELECT-9 to ELECT-11).
+pub async fn observe(
+    member: &Member,
+    mut messages: RequestStream<LeaderRequest>,
+) -> Result<impl Stream<Item = Result<LeaderResponse, RpcStatus>> + use<>, RpcStatus> {
+    let request = messages.only().await?;
+    let observer = LeaderObserver {
+        member: member.clone(),
+        prefix: prefix_of(&request.name),
+        state: ObserverState::Nobody,
+        ready: VecDeque::new(),
+    };
+    Ok(stream::unfold(Some(observer), |observer| async move {
+        let mut observer = observer?;
+        match observer.next().await {
+            Ok(response) => Some((Ok(response), Some(observer))),
+            Err(status) => Some((Err(status.without_code()), None)),
+        }
+    }))
+}
+
+struct LeaderObserver {
+    member: Member,
+    prefix: Bytes,
+    state: ObserverState,
+    ready: VecDeque<LeaderResponse>,
+}
+
+enum ObserverState {
+    /// Look up the leader next.
+    Nobody,
+    /// No candidate exists: the first put under the prefix will be the next leader.
+    Candidates(WatchStream),
+    /// Follows the values of one leader, until its key is removed.
+    Leader(WatchStream),
+}
+
+impl LeaderObserver {
+    async fn next(&mut self) -> Result<LeaderResponse, RpcStatus> {
+        loop {
+            if let Some(response) = self.ready.pop_front() {
+                return Ok(response);
+            }
+            match &self.state {
+                ObserverState::Nobody => self.find_leader().await?,
+                ObserverState::Candidates(watch) => {
+                    let Some((header, events)) = next_events(watch).await? else {
+                        self.state = ObserverState::Nobody;
+                        continue;
+                    };
+                    let first_put = events.into_iter().find(|event| event.r#type() == EventType::Put);
+                    if let Some(kv) = first_put.and_then(|event| event.kv) {
+                        self.follow(header, kv).await;
+                    }
+                }
+                ObserverState::Leader(watch) => {
+                    let Some((header, events)) = next_events(watch).await? else {
+                        self.state = ObserverState::Nobody;
+                        continue;
+                    };
+                    for event in events {
+                        let Some(kv) = event.kv.clone().filter(|_| event.r#type() == EventType::Put) else {
+                            self.state = ObserverState::Nobody;
+                            break;
+                        };
+                        self.ready.push_back(leader_response(header, &kv));
+                    }
+                }
+            }
+        }
+    }
+
+    async fn find_leader(&mut self) -> Result<(), RpcStatus> {
+        // A paused stream is not polled, and must not keep a turn for long reads. The set ends its task when dropped.
+        let (member, request, mut read) = (self.member.clone(), first_key(&self.prefix), JoinSet::new());
+        read.spawn(async move { member.range(request).await });
+        let range = read.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)??;
+        let header = range.header.unwrap_or_default();
+        match range.kvs.first().and_then(decode_pair) {
+            Some(kv) => {
+                // The answer keeps the header of this read, and the watch begins right after its revision.
+                let watch = open_watch(&self.member, kv.key.clone(), Bytes::new(), header.revision + 1).await;
+                let Some(kv) = self.pair_at(&kv.key, header.revision).await? else { return Ok(()) };
+                self.ready.push_back(LeaderResponse { header: Some(header), kv });
+                self.state = ObserverState::Leader(watch);
+            }
+            None => {
+                let end = end_of_prefix(&self.prefix);
+                let watch = open_watch(&self.member, self.prefix.clone(), end, header.revision).await;
+                self.state = ObserverState::Candidates(watch);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the leader's value. That happens here and not in the task, so that a paused stream holds no value.
+    /// Returns `None` if the revision was compacted meanwhile.
+    async fn pair_at(&self, key: &Bytes, revision: i64) -> Result<Option<Bytes>, RpcStatus> {
+        let request = pb::RangeRequest { revision, serializable: true, ..get(key) };
+        match self.member.range(request).await.map_err(RpcStatus::from) {
+            Ok(range) => Ok(range.kvs.into_iter().next()),
+            Err(status) if status.message == errors::COMPACTED.text => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Reports a new leader, and watches its key from then on.
+    async fn follow(&mut self, header: pb::ResponseHeader, kv: cairn_proto::mvccpb::KeyValue) {
+        self.ready.push_back(leader_response(header, &kv));
+        let watch = open_watch(&self.member, kv.key, Bytes::new(), kv.mod_revision + 1).await;
+        self.state = ObserverState::Leader(watch);
+    }
+}
+
+/// Makes a response. Its header has the revision of the change (ELECT-10).
+fn leader_response(header: pb::ResponseHeader, kv: &cairn_proto::mvccpb::KeyValue) -> LeaderResponse {
+    let header = pb::ResponseHeader { revision: kv.mod_revision, ..header };
+    LeaderResponse { header: Some(header), kv: kv.encode_to_vec().into() }
+}
+
+async fn open_watch(member: &Member, key: Bytes, range_end: Bytes, start_revision: i64) -> WatchStream {
+    let stream = member.watch_stream();
+    let create =
+        pb::WatchCreateRequest { key, range_end, start_revision, ..pb::WatchCreateRequest::default() };
+    stream.request(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await;
+    stream
+}
+
+/// Returns the next events of a watch, or `None` if its history was compacted.
+async fn next_events(watch: &WatchStream) -> Result<Option<(pb::ResponseHeader, Vec<Event>)>, RpcStatus> {
+    loop {
+        let response = watch.next().await.ok_or(errors::STOPPED)?;
+        if response.compact_revision != 0 {
+            return Ok(None);
+        }
+        if response.canceled {
+            return Err(errors::LOST_WATCHER.into());
+        }
+        if !response.events.is_empty() {
+            let events = response.events.iter().filter_map(|bytes| Event::decode(bytes.clone()).ok());
+            return Ok(Some((response.header.unwrap_or_default(), events.collect())));
+        }
+    }
+}

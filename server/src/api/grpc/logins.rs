@@ -1,0 +1,237 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The queue in which the logins of an address wait before their passwords are compared.
+//!
+//! Owns      how fast one address may guess, and how many of its logins may run at once.
+//! Holds     1. an attempt counts before its password is compared, so a caller that disconnects early has still used
+//!              it. If the password was right, the attempt is given back. So only wrong guesses slow an address down;
+//!           2. an address gets at most as many places as are still free, so that the next address also gets one;
+//!           3. the number of remembered addresses is bounded.
+//! Never     looks at a name or a password.
+
+use super::auth::FAILURES_BURST;
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::api_grpc_logins::*;
+
+/// At most this many logins run at once. A single address gets at most half of them.
+const PERMITS: usize = 2048;
+/// At most this many addresses are counted.
+const ADDRESSES_MAX: usize = 4096;
+
+/// The logins of all addresses.
+pub struct LoginLimiter {
+    /// After the burst, this many wrong passwords are compared in a second; 0 sets no limit.
+    rate: u32,
+    taken: AtomicUsize,
+    by_address: Mutex<HashMap<Box<str>, Arc<AddressLogins>>>,
+}
+
+#[derive(Default)]
+struct AddressLogins {
+    taken: AtomicUsize,
+    bucket: Mutex<AttemptBucket>,
+    /// The login that waits for the bucket holds this lock. The others wait for the lock, in order.
+    first: tokio::sync::Mutex<()>,
+    refunded: Notify,
+}
+
+/// The attempts that count. Each drains after a while, or is given back.
+#[derive(Default)]
+struct AttemptBucket {
+    held: f64,
+    since: Option<Instant>,
+}
+
+impl AttemptBucket {
+    fn drain(&mut self, now: Instant, rate: u32) {
+        let passed = self.since.replace(now).map_or(0.0, |since| now.duration_since(since).as_secs_f64());
+        self.held = (self.held - passed * f64::from(rate)).max(0.0);
+    }
+
+    /// Counts an attempt and returns zero, if the bucket has room. Otherwise returns how long to wait before the next
+    /// try.
+    fn take(&mut self, now: Instant, rate: u32) -> Duration {
+        self.drain(now, rate);
+        let over = self.held + 1.0 - f64::from(FAILURES_BURST);
+        // A difference below one thousandth is a rounding error.
+        if over < 1e-3 {
+            self.held += 1.0;
+            return Duration::ZERO;
+        }
+        Duration::from_secs_f64(over / f64::from(rate))
+    }
+
+    fn refund(&mut self) {
+        self.held = (self.held - 1.0).max(0.0);
+    }
+}
+
+/// An active login. Dropping it frees its place, but its attempt still counts.
+pub struct LoginPermit<'a> {
+    logins: &'a LoginLimiter,
+    address: Arc<AddressLogins>,
+}
+
+impl Drop for LoginPermit<'_> {
+    fn drop(&mut self) {
+        self.address.taken.fetch_sub(1, Relaxed);
+        self.logins.taken.fetch_sub(1, Relaxed);
+    }
+}
+
+impl LoginLimiter {
+    pub fn new(rate: u32) -> LoginLimiter {
+        LoginLimiter { rate, taken: AtomicUsize::new(0), by_address: Mutex::default() }
+    }
+
+    /// Gives a login a place. Returns `None` if its address has its share, or if no place is free.
+    pub fn begin(&self, remote: &str) -> Option<LoginPermit<'_>> {
+        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let address = address(remote);
+        if by_address.len() >= ADDRESSES_MAX && !by_address.contains_key(address) {
+            self.forget(&mut by_address);
+        }
+        let address = by_address.entry(address.into()).or_default().clone();
+        // This lock keeps other logins from taking a place meanwhile.
+        let free = PERMITS.saturating_sub(self.taken.load(Relaxed));
+        if address.taken.load(Relaxed) >= free {
+            return None;
+        }
+        address.taken.fetch_add(1, Relaxed);
+        self.taken.fetch_add(1, Relaxed);
+        Some(LoginPermit { logins: self, address })
+    }
+
+    /// Makes room for a new address: forgets those without counted attempts. If that is not enough, forgets all
+    /// without an active login.
+    fn forget(&self, by_address: &mut HashMap<Box<str>, Arc<AddressLogins>>) {
+        let now = Instant::now();
+        by_address.retain(|_, address| {
+            let mut bucket = address.bucket();
+            bucket.drain(now, self.rate);
+            bucket.held > 0.0 || address.taken.load(Relaxed) > 0
+        });
+        if by_address.len() >= ADDRESSES_MAX {
+            by_address.retain(|_, address| address.taken.load(Relaxed) > 0);
+        }
+    }
+}
+
+impl AddressLogins {
+    fn bucket(&self) -> MutexGuard<'_, AttemptBucket> {
+        self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LoginPermit<'_> {
+    /// Waits until the password may be compared. From then on the attempt counts.
+    pub async fn wait_for_attempt(&self) {
+        let rate = self.logins.rate;
+        if rate == 0 {
+            return;
+        }
+        let _first = self.address.first.lock().await;
+        loop {
+            let refunded = self.address.refunded.notified();
+            let wait = self.address.bucket().take(Instant::now(), rate);
+            if wait.is_zero() {
+                return;
+            }
+            tokio::select! {
+                () = sleep(wait) => {}
+                () = refunded => {}
+            }
+        }
+    }
+
+    /// Takes the attempt back, because the password was right or was never compared.
+    pub fn refund(&self) {
+        self.address.bucket().refund();
+        self.address.refunded.notify_one();
+    }
+}
+
+/// Returns the address without its port, because the port changes with each connection.
+fn address(remote: &str) -> &str {
+    remote.rsplit_once(':').map_or(remote, |(address, _)| address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::join_all;
+    use tokio::time::timeout;
+
+    const RATE: u32 = 10;
+
+    /// Starts `calls` logins from one address at once, each with a wrong password and a caller that leaves after
+    /// `timeout_after`. Returns how many passwords were compared.
+    async fn guess(logins: &LoginLimiter, calls: usize, timeout_after: Duration) -> usize {
+        let one = async |_| {
+            let login = logins.begin("10.0.0.1:1").expect("a place");
+            usize::from(timeout(timeout_after, login.wait_for_attempt()).await.is_ok())
+        };
+        join_all((0..calls).map(one)).await.into_iter().sum()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn as_many_guesses_are_compared_however_many_come_at_once_and_hang_up() {
+        for calls in [100, 1000] {
+            let logins = LoginLimiter::new(RATE);
+            assert_eq!(guess(&logins, calls, Duration::from_millis(50)).await, 50, "the burst");
+            assert_eq!(guess(&logins, calls, Duration::from_secs(2)).await, 20, "ten a second");
+            assert_eq!(logins.taken.load(Relaxed), 0, "no place stays taken");
+        }
+        assert_eq!(guess(&LoginLimiter::new(0), 1000, Duration::ZERO).await, 1000, "no bound");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn right_passwords_of_one_address_do_not_wait_for_each_other() {
+        let logins = LoginLimiter::new(RATE);
+        let begin = Instant::now();
+        let one = async |_| {
+            let login = logins.begin("10.0.0.1:1").expect("a place");
+            login.wait_for_attempt().await;
+            tokio::task::yield_now().await;
+            login.refund();
+        };
+        join_all((0..1000).map(one)).await;
+        assert_eq!(begin.elapsed(), Duration::ZERO);
+    }
+
+    #[test]
+    fn an_address_takes_as_many_permits_as_it_leaves_free() {
+        let logins = LoginLimiter::new(RATE);
+        let take = |remote: &str| std::iter::from_fn(|| logins.begin(remote)).collect::<Vec<_>>();
+        let first = take("10.0.0.1:1");
+        assert_eq!(first.len(), PERMITS / 2);
+        assert!(logins.begin("10.0.0.1:2").is_none(), "another port is the same address");
+        assert_eq!(take("10.0.0.2:1").len(), PERMITS / 4);
+        drop(first);
+        assert_eq!(take("10.0.0.3:1").len(), PERMITS / 2, "those of the second are free again too");
+    }
+
+    #[test]
+    fn addresses_beyond_a_bound_are_not_remembered() {
+        let logins = LoginLimiter::new(RATE);
+        let held = logins.begin("held:1").expect("a place");
+        for address in 0..2 * ADDRESSES_MAX {
+            let login = logins.begin(&format!("h{address}:1")).expect("a place");
+            assert!(login.address.bucket().take(Instant::now(), RATE).is_zero());
+        }
+        assert!(logins.by_address.lock().expect("one thread").len() <= ADDRESSES_MAX);
+        assert!(Arc::ptr_eq(&held.address, &logins.begin("held:2").expect("a place").address));
+    }
+}

@@ -1,0 +1,298 @@
+// SPDX-License-Identifier: Apache-2.0
+//! gRPC calls: how one begins, and what unary calls and streams share.
+//!
+//! Owns      the checks before a call, and the account that pays for it. The routes are written by hand instead of using
+//!           tonic's generated servers, because etcd's clients compare the texts for unknown paths, versions and
+//!           deadlines.
+//! Holds     a refused call never reaches the member.
+//! Never     holds a lock across an await, or more of a response than the client reads.
+
+pub mod auth;
+mod dispatch;
+mod election;
+mod health;
+mod kv;
+mod large_response;
+#[cfg(test)]
+mod leaderless_tests;
+mod lease;
+mod lock;
+pub mod logins;
+mod maintenance;
+mod metadata;
+pub mod recorder;
+#[expect(deprecated, reason = "released")]
+pub use maintenance::effective_quota;
+pub mod message;
+pub(super) mod pieces;
+mod prev_kv;
+mod reader;
+mod routes;
+mod slow_log;
+pub mod status;
+mod stopping;
+mod stream_metrics;
+mod streams;
+mod unary;
+mod wait_queue;
+mod watch;
+mod watcher_memory;
+mod writer;
+
+pub(super) use metadata::CallMetadata;
+pub(crate) use reader::{MessageCost, PrepaidMemory};
+pub use unary::UnaryResponse;
+
+use super::{ApiState, RemoteClient};
+use crate::{
+    config::MESSAGE_OVERHEAD_BYTES,
+    member::Member,
+    memory::Account,
+    net::transport::{
+        body::ResponseBody, reply::ServiceResponse, response_memory::Room, upload::IncomingBody,
+    },
+};
+use cairn_proto::{errors, methods::MethodKind};
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use message::MessageEncoding;
+use recorder::CallRecorder;
+use routes::{GrpcRoute, Rpc};
+use status::{INTERNAL, RpcStatus, UNIMPLEMENTED};
+use std::{future::ready, sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::api_grpc::*;
+
+/// A refused call may take this long to send its first frame.
+const FIRST_FRAME_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// An active call.
+pub struct GrpcCall {
+    api: Arc<ApiState>,
+    member: Member,
+    /// The client's memory, and whether the maker of the request has reserved that of its messages.
+    room: Room,
+    is_prepaid: bool,
+    route: &'static GrpcRoute,
+    /// The compression of the request's messages, and of the response's.
+    request_encoding: MessageEncoding,
+    encoding: MessageEncoding,
+    deadline: Option<Instant>,
+    requires_leader: bool,
+    remote: RemoteClient,
+    #[cfg(feature = "traces")]
+    span: Option<Box<crate::telemetry::traces::CallSpan>>,
+}
+
+/// Serves a call that comes as a `Request`. One that names no account in its extensions gets a new one.
+pub fn serve(
+    api: Arc<ApiState>,
+    remote: RemoteClient,
+    request: Request<impl Into<IncomingBody>>,
+) -> BoxFuture<'static, Response<ResponseBody>> {
+    let (mut head, body) = request.into_parts();
+    if head.method != Method::POST {
+        return Box::pin(ready(not_post(&head.method)));
+    }
+    let account = head.extensions.remove().unwrap_or_else(|| api.open_account(&remote));
+    let call =
+        begin(api, remote, account, head.uri.path().as_bytes(), &CallMetadata::from_headers(&head.headers));
+    let is_prepaid = head.extensions.get::<PrepaidMemory>().is_some();
+    respond(call.map(|call| GrpcCall { is_prepaid, ..call }), body.into())
+}
+
+/// Returns what the messages of a method cost, for the maker of a [`PrepaidMemory`] request.
+pub(crate) fn message_cost(api: &ApiState, path: &str) -> Option<MessageCost> {
+    routes::find(path).map(|route| MessageCost::new(route.rpc, api.config.max_txn_ops))
+}
+
+/// Returns the account that pays for a request with these headers.
+pub(crate) fn account_of_caller(api: &ApiState, account: Account, metadata: &HeaderMap) -> Account {
+    match api.member() {
+        Some(member) => for_caller(account, &member.called_by(auth::caller(metadata, None))),
+        None => account,
+    }
+}
+
+fn for_caller(account: Account, member: &Member) -> Account {
+    match member.caller_name() {
+        Some(user) => account.for_user(user),
+        None => account,
+    }
+}
+
+fn respond(
+    call: Result<GrpcCall, RpcStatus>,
+    upload: IncomingBody,
+) -> BoxFuture<'static, Response<ResponseBody>> {
+    Box::pin(async move { run(&call, upload).await.into_response() })
+}
+
+/// Begins the call that the headers ask for.
+pub(super) fn begin(
+    api: Arc<ApiState>,
+    remote: RemoteClient,
+    account: Account,
+    path: &[u8],
+    metadata: &CallMetadata<'_>,
+) -> Result<GrpcCall, RpcStatus> {
+    let route = str::from_utf8(path).ok().and_then(routes::find);
+    GrpcCall::begin(
+        api,
+        remote,
+        account,
+        route.ok_or_else(|| unknown_path_error(&String::from_utf8_lossy(path)))?,
+        metadata,
+    )
+}
+
+/// Serves a call, or refuses one that could not begin.
+pub(super) async fn run(call: &Result<GrpcCall, RpcStatus>, upload: IncomingBody) -> ServiceResponse {
+    let reply = match call {
+        Ok(call) if call.is_too_late() => {
+            wait_for_first_frame(upload).await;
+            Err(cairn_core::RETRY_ELSEWHERE.into())
+        }
+        Ok(call) if call.route.method.kind == MethodKind::Unary => call.unary(upload).await,
+        Ok(call) => call.dispatch_stream(upload).await.map(|body| call.reply(body)),
+        Err(status) => {
+            wait_for_first_frame(upload).await;
+            Err(status.clone())
+        }
+    };
+    reply.unwrap_or_else(|status| stopping::failure_response(call.as_ref().ok(), status).into())
+}
+
+/// Lets a refused call send the frame that follows its headers. Some clients lose an answer that comes before that.
+async fn wait_for_first_frame(mut upload: IncomingBody) {
+    // The client may send no frame. Then this gives up after the time limit.
+    drop(timeout(FIRST_FRAME_TIMEOUT, upload.frame()).await);
+}
+
+fn not_post(method: &Method) -> Response<ResponseBody> {
+    let text = format!("Received a HEADERS frame with :method {:?} which should be POST", method.as_str());
+    let mut response = RpcStatus::new(INTERNAL, text).response();
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    response
+}
+
+/// Refuses a request that is not gRPC, on a listener that only serves gRPC.
+pub fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
+    let content_type =
+        request.headers().get(header::CONTENT_TYPE).map_or("", |value| value.to_str().unwrap_or("?"));
+    let mut response =
+        RpcStatus::new(INTERNAL, format!("invalid gRPC request content-type {content_type:?}")).response();
+    *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+    response
+}
+
+/// Refuses a path without a method, in the words of grpc-go.
+fn unknown_path_error(path: &str) -> RpcStatus {
+    let parts = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
+    let text = match parts {
+        None => format!("malformed method name: {path:?}"),
+        Some((service, method)) if routes::service_exists(service) => errors::unknown_method(method, service),
+        Some((service, _)) => errors::unknown_service(service),
+    };
+    RpcStatus::new(UNIMPLEMENTED, text)
+}
+
+impl GrpcCall {
+    fn begin(
+        api: Arc<ApiState>,
+        remote: RemoteClient,
+        account: Account,
+        route: &'static GrpcRoute,
+        metadata: &CallMetadata<'_>,
+    ) -> Result<GrpcCall, RpcStatus> {
+        let client_version = metadata
+            .client_version
+            .map(str::from_utf8)
+            .transpose()
+            .map_err(|_| errors::INVALID_CLIENT_API_VERSION)?;
+        api.metrics.grpc.client_request(route.method.kind == MethodKind::Unary, client_version);
+        let encoding = MessageEncoding::from_header(metadata.encoding)?;
+        let deadline = metadata.timeout()?.map(|timeout| Instant::now() + timeout);
+        let member = api
+            .member()
+            .ok_or(errors::STOPPED)?
+            .called_by(auth::caller_from_metadata(metadata, remote.user.as_ref()));
+        // A learner serves only these calls, and only ranges that need no quorum (LR-2).
+        if member.is_learner() && !matches!(route.rpc, Rpc::Status | Rpc::Range | Rpc::Snapshot) {
+            return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
+        }
+        let requires_leader = metadata.has_leader == Some(b"true");
+        if requires_leader && member.lacks_leader() {
+            return Err(errors::NO_LEADER.into());
+        }
+        let account = for_caller(account, &member);
+        Ok(GrpcCall {
+            #[cfg(feature = "traces")]
+            span: api
+                .tracer
+                .as_ref()
+                .and_then(|tracer| tracer.begin(route.method, metadata.traceparent, &remote.address)),
+            api,
+            member: member.for_client(account.client_id()),
+            room: Room::new(account),
+            is_prepaid: false,
+            route,
+            request_encoding: encoding,
+            encoding: if metadata.accepts_gzip() { encoding } else { MessageEncoding::Identity },
+            deadline,
+            requires_leader,
+            remote,
+        })
+    }
+
+    /// Counts the beginning of the call.
+    fn start_recorder(&self) -> CallRecorder {
+        let recorder = CallRecorder::begin(self.api.metrics.clone(), self.route.index);
+        #[cfg(feature = "traces")]
+        let recorder = recorder.with_span(self.span.clone());
+        recorder
+    }
+
+    /// Checks the permission that the table of methods requires for every request. Only needed if authentication is
+    /// on.
+    async fn check_permission(&self) -> Result<(), RpcStatus> {
+        if !self.member.auth_enabled() {
+            return Ok(());
+        }
+        Ok(Box::pin(self.member.check_method(self.route.method.permission)).await?)
+    }
+
+    fn message_bytes_max(&self) -> usize {
+        self.api.config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+    }
+
+    /// Adds the headers to a body of messages.
+    fn reply(&self, body: ResponseBody) -> ServiceResponse {
+        if self.encoding == MessageEncoding::Identity {
+            return ServiceResponse::Messages(body);
+        }
+        let mut response = ServiceResponse::Messages(body).into_response();
+        response.headers_mut().insert("grpc-encoding", HeaderValue::from_static("gzip"));
+        response.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_paths_get_the_texts_of_grpc_go() {
+        for (path, text) in [
+            ("/x.Y/Z", "unknown service x.Y"),
+            ("/etcdserverpb.KV/Frob", "unknown method Frob for service etcdserverpb.KV"),
+            ("//etcdserverpb.KV/Range", "unknown service /etcdserverpb.KV"),
+            ("/Range", "malformed method name: \"/Range\""),
+        ] {
+            assert_eq!(unknown_path_error(path), RpcStatus::new(UNIMPLEMENTED, text), "{path}");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The log line for a slow call (LG-7).
+//!
+//! Owns      the parts of a request that are logged: keys, cut if they are long, and sizes.
+//! Holds     1. no value, password or token is ever logged;
+//!           2. for a refused caller, only its address and the method are logged.
+//! Never     costs a call more than copies of a few pointers.
+
+use super::{GrpcCall, status::RpcStatus};
+use crate::{
+    log::{self, LogLevel, Value},
+    member::stages::StageTimes,
+    value::format_duration,
+};
+use bytes::Bytes;
+use cairn_proto::{errors, etcdserverpb as pb, health, v3electionpb, v3lockpb};
+
+/// The parts of a request that can be logged.
+#[derive(Clone, Debug, Default)]
+pub struct RequestSummary {
+    pub key: Bytes,
+    pub range_end: Bytes,
+    pub request_bytes: usize,
+    pub value_bytes: Option<usize>,
+    /// The number of compares, and of operations in the longer branch.
+    pub ops: Option<(usize, usize)>,
+}
+
+/// Requests that can describe themselves for the log.
+pub trait Summarize: prost::Message {
+    fn summary(&self) -> RequestSummary {
+        RequestSummary::default()
+    }
+}
+
+impl Summarize for pb::RangeRequest {
+    fn summary(&self) -> RequestSummary {
+        RequestSummary {
+            key: self.key.clone(),
+            range_end: self.range_end.clone(),
+            ..RequestSummary::default()
+        }
+    }
+}
+
+impl Summarize for pb::PutRequest {
+    fn summary(&self) -> RequestSummary {
+        RequestSummary {
+            key: self.key.clone(),
+            value_bytes: Some(self.value.len()),
+            ..RequestSummary::default()
+        }
+    }
+}
+
+impl Summarize for pb::DeleteRangeRequest {
+    fn summary(&self) -> RequestSummary {
+        RequestSummary {
+            key: self.key.clone(),
+            range_end: self.range_end.clone(),
+            ..RequestSummary::default()
+        }
+    }
+}
+
+impl Summarize for pb::TxnRequest {
+    fn summary(&self) -> RequestSummary {
+        let ops = (self.compare.len(), self.success.len().max(self.failure.len()));
+        let first_op = || match self.success.iter().chain(&self.failure).next()?.request.as_ref()? {
+            pb::request_op::Request::RequestRange(range) => Some(range.summary()),
+            pb::request_op::Request::RequestPut(put) => Some(put.summary()),
+            pb::request_op::Request::RequestDeleteRange(delete) => Some(delete.summary()),
+            pb::request_op::Request::RequestTxn(txn) => Some(txn.summary()),
+        };
+        RequestSummary { ops: Some(ops), ..first_op().unwrap_or_default() }
+    }
+}
+
+macro_rules! undescribed {
+    ($($request:ty),* $(,)?) => { $(impl Summarize for $request {})* };
+}
+
+undescribed!(
+    cairn_core::limits::ChangeRequest,
+    cairn_core::limits::ListRequest,
+    cairn_core::mirror::StepRequest,
+    pb::CompactionRequest,
+    pb::LeaseGrantRequest,
+    pb::LeaseRevokeRequest,
+    pb::LeaseTimeToLiveRequest,
+    pb::LeaseLeasesRequest,
+    pb::MemberListRequest,
+    pb::MemberAddRequest,
+    pb::MemberRemoveRequest,
+    pb::MemberUpdateRequest,
+    pb::MemberPromoteRequest,
+    pb::AlarmRequest,
+    pb::StatusRequest,
+    pb::DefragmentRequest,
+    pb::MoveLeaderRequest,
+    pb::DowngradeRequest,
+    pb::HashRequest,
+    pb::HashKvRequest,
+    pb::AuthStatusRequest,
+    pb::AuthenticateRequest,
+    pb::AuthEnableRequest,
+    pb::AuthDisableRequest,
+    pb::AuthUserAddRequest,
+    pb::AuthUserGetRequest,
+    pb::AuthUserListRequest,
+    pb::AuthUserDeleteRequest,
+    pb::AuthUserChangePasswordRequest,
+    pb::AuthUserGrantRoleRequest,
+    pb::AuthUserRevokeRoleRequest,
+    pb::AuthRoleAddRequest,
+    pb::AuthRoleGetRequest,
+    pb::AuthRoleListRequest,
+    pb::AuthRoleDeleteRequest,
+    pb::AuthRoleGrantPermissionRequest,
+    pb::AuthRoleRevokePermissionRequest,
+    v3lockpb::LockRequest,
+    v3lockpb::UnlockRequest,
+    v3electionpb::CampaignRequest,
+    v3electionpb::ProclaimRequest,
+    v3electionpb::LeaderRequest,
+    v3electionpb::ResignRequest,
+    health::HealthCheckRequest,
+    health::HealthListRequest,
+);
+
+impl RequestSummary {
+    /// Returns the text for the log.
+    fn content(&self) -> String {
+        let mut parts = Vec::new();
+        if !self.key.is_empty() {
+            parts.push(format!("key:{}", log::key(&self.key)));
+        }
+        if !self.range_end.is_empty() {
+            parts.push(format!("range_end:{}", log::key(&self.range_end)));
+        }
+        parts.extend(self.value_bytes.map(|bytes| format!("value_size:{bytes}")));
+        parts.extend(self.ops.map(|(compares, ops)| format!("compares:{compares} ops:{ops}")));
+        parts.join(" ")
+    }
+}
+
+/// Logs the call if it was slow, or if the log is at debug level. `spent` is the time since its message was
+/// complete. `failed` is the error, if it failed.
+pub fn record(
+    call: &GrpcCall,
+    spent: StageTimes,
+    summary: &RequestSummary,
+    failed: Option<&RpcStatus>,
+    response_bytes: impl FnOnce() -> usize,
+) {
+    let took = spent.total();
+    let slow_after = call.api.config.warn_unary;
+    let slow = !slow_after.is_zero() && took > slow_after;
+    let level = if slow { LogLevel::Warn } else { LogLevel::Debug };
+    let log = &call.api.log;
+    if !log.enabled(level) {
+        return;
+    }
+    let began = std::time::SystemTime::now() - took;
+    let is_denied = failed.is_some_and(|status| {
+        status.code == errors::PERMISSION_DENIED.code || !call.member.is_caller_known()
+    });
+    let content = if is_denied { String::new() } else { summary.content() };
+    let stages: Vec<_> =
+        spent.iter().map(|(stage, time)| format!("{}:{}", stage.name(), format_duration(time))).collect();
+    let fields = [
+        ("start time", Value::from(log::timestamp(began))),
+        ("time spent", format_duration(took).into()),
+        ("stage", spent.longest().name().into()),
+        ("stages", stages.join(" ").into()),
+        ("remote", (*call.remote.address).into()),
+        ("response type", call.route.method.path.into()),
+        ("request size", summary.request_bytes.into()),
+        ("response size", response_bytes().into()),
+        ("request content", content.into()),
+    ];
+    let log_line = if slow { log::Log::warn } else { log::Log::debug };
+    log_line(log, "request stats", &fields);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule: LG-7
+    #[test]
+    fn the_line_of_a_slow_call_is_as_short_for_a_key_of_two_megabytes_as_for_one_of_a_kilobyte() {
+        let content = |len: usize| {
+            let key = Bytes::from(vec![7; len]);
+            RequestSummary {
+                range_end: key.clone(),
+                key,
+                value_bytes: Some(len),
+                ..RequestSummary::default()
+            }
+            .content()
+        };
+        assert_eq!(content(2), r#"key:"\u{7}\u{7}" range_end:"\u{7}\u{7}" value_size:2"#);
+        let [small, large] = [1 << 10, 2 << 20].map(|len| content(len).len());
+        assert!(small < 3000 && large < small + 20, "{small} and {large} bytes");
+    }
+}

@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What each call gets from a member that stops, installs a snapshot or repairs itself.
+//!
+//! etcd's Go client repeats any unary call after [`RETRY_ELSEWHERE`]. After `server stopped` it repeats only some
+//! reads, and resumes a watch.
+//!
+//! Owns      the choice between the two, which follows from the table of methods.
+//! Holds     only a call that was not executed, or that does no harm if it is executed twice, gets
+//!           [`RETRY_ELSEWHERE`].
+//! Never     decides whether a write was proposed: the member's refusal says that.
+
+use super::{
+    GrpcCall,
+    routes::{AuthRpc, Rpc},
+    status::RpcStatus,
+};
+use crate::net::transport::{body::ResponseBody, reply::RefuseStream};
+use cairn_core::RETRY_ELSEWHERE;
+use cairn_proto::{
+    errors::{self, WireError},
+    methods::{ExecutionPath, MethodKind},
+};
+use http::Response;
+
+impl RpcStatus {
+    /// Returns whether the end of the member caused this status.
+    pub(super) fn is_caused_by_stop(&self) -> bool {
+        self.message == errors::STOPPED.text || self.message == RETRY_ELSEWHERE.text
+    }
+}
+
+impl GrpcCall {
+    /// Returns whether the call must go to another member without beginning here.
+    pub(super) fn is_too_late(&self) -> bool {
+        match self.route.rpc {
+            // These say themselves that the member does not serve.
+            Rpc::HealthCheck | Rpc::HealthList => false,
+            // The stop would end these at once.
+            Rpc::Watch
+            | Rpc::LeaseKeepAlive
+            | Rpc::Observe
+            | Rpc::HealthWatch
+            | Rpc::Lock
+            | Rpc::Campaign => self.is_stopping(),
+            Rpc::Auth(AuthRpc::Authenticate) => self.is_stopping(),
+            _ => self.member.has_ended(),
+        }
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        *self.api.stopping.borrow() || self.member.has_ended()
+    }
+
+    /// Returns the status of a call that failed, in the words that let its client go on if the stop is the cause.
+    pub(super) fn repeatable_if_safe(&self, status: RpcStatus) -> RpcStatus {
+        if !status.is_caused_by_stop() {
+            return status;
+        }
+        // A second Lock or Campaign finds the key of the first.
+        let is_harmless = matches!(
+            self.route.method.route,
+            ExecutionPath::Local
+                | ExecutionPath::LocalOrReadIndex
+                | ExecutionPath::ReadIndex
+                | ExecutionPath::ReadIndexOrLocal
+                | ExecutionPath::Leader
+                | ExecutionPath::Composed
+        );
+        if is_harmless { RETRY_ELSEWHERE.into() } else { status }
+    }
+
+    /// Returns the error with which the stop ends an open stream. `None` for a stream that ends by itself, and may
+    /// finish like a unary call.
+    pub(super) fn stream_error_at_stop(&self) -> Option<WireError> {
+        match self.route.rpc {
+            Rpc::RangeStream | Rpc::Snapshot => None,
+            // `KeepAliveOnce` gives up after an error whose text it knows.
+            Rpc::LeaseKeepAlive => Some(RETRY_ELSEWHERE),
+            _ => Some(errors::STOPPED),
+        }
+    }
+}
+
+/// Returns the response to a call that failed before its first message. etcd's Go client repeats a server stream such
+/// as RangeStream after no status. gRPC itself repeats it once if HTTP/2 refuses the stream.
+pub(super) fn failure_response(call: Option<&GrpcCall>, status: RpcStatus) -> Response<ResponseBody> {
+    let is_refused = status.is_caused_by_stop()
+        && call.is_some_and(|call| call.route.method.kind == MethodKind::ServerStream);
+    let mut response = status.response();
+    if is_refused {
+        response.extensions_mut().insert(RefuseStream);
+    }
+    response
+}

@@ -1,0 +1,164 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Calls whose response has many messages.
+//!
+//! Owns      the events that end a stream from outside.
+//! Holds     a stream ends when its deadline passes, and an endless one when the process stops. If it requires a
+//!           leader, it also ends after three election timeouts without one.
+//! Never     knows a service.
+
+use super::{
+    GrpcCall,
+    message::{MeteredCodec, RequestStream},
+    recorder::CallRecorder,
+    routes::Rpc,
+    status::RpcStatus,
+    writer::{MessageWriter, WriterSettings},
+};
+use crate::{
+    api::wait_until_true,
+    member::paced,
+    net::transport::{
+        body::{ResponseBody, WhenUnread},
+        upload::IncomingBody,
+    },
+};
+use cairn_proto::errors;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
+use prost::Message;
+use std::{
+    sync::{Arc, OnceLock},
+    task::{Poll, ready},
+};
+use tokio::{
+    sync::watch as channel,
+    time::{Instant, sleep_until},
+};
+
+/// A stream that always has a message ready looks for its end after this many.
+const MESSAGES_PER_END_CHECK: u32 = 16;
+
+impl GrpcCall {
+    /// Serves a stream. `open` gets the messages of the request and returns those of the response.
+    pub(super) fn stream<'a, Q, M, S, F>(
+        &'a self,
+        upload: IncomingBody,
+        when_unread: WhenUnread,
+        open: impl FnOnce(RequestStream<Q>) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<ResponseBody, RpcStatus>>
+    where
+        Q: Message + Default + 'static,
+        M: Message + 'static,
+        S: Stream<Item = Result<M, RpcStatus>> + Send + 'static,
+        F: Future<Output = Result<S, RpcStatus>> + Send + 'a,
+    {
+        Box::pin(async move {
+            let (recorder, metrics, method) = (self.start_recorder(), &self.api.metrics, self.route.index);
+            let request_memory = Arc::new(OnceLock::new());
+            let mut end = StreamEnd {
+                stopping: self.api.stopping(),
+                error_at_stop: self.stream_error_at_stop(),
+                leaderless: self.requires_leader.then(|| self.api.leaderless()),
+                deadline: self.deadline,
+            };
+            let opened = async {
+                let rate = self.member.wait_for_rate(self.route.method, 0, self.deadline).await?;
+                self.check_permission().await?;
+                let codec = MeteredCodec::new(metrics.clone(), method);
+                let messages = RequestStream::from_reader(self.reader(upload), codec, request_memory.clone());
+                open(messages).await.map(|inner| paced(rate, inner))
+            };
+            // The request may never be complete.
+            let opened = tokio::select! {
+                opened = opened => opened,
+                status = end.wait() => Err(status),
+            };
+            match opened {
+                Ok(inner) => {
+                    let messages = bounded(inner, end, recorder).inspect(move |_| {
+                        let _lives_with_the_stream = &request_memory;
+                    });
+                    let (room, encoding, metrics) = (self.room.clone(), self.encoding, metrics.clone());
+                    let settings = WriterSettings {
+                        room,
+                        when_unread,
+                        owns_messages: self.route.rpc != Rpc::Watch,
+                        encoding,
+                        metrics,
+                        method,
+                    };
+                    let body = tonic::body::Body::new(MessageWriter::new(messages.boxed(), settings));
+                    Ok(ResponseBody::from(body).when_unread(when_unread))
+                }
+                Err(status) => {
+                    recorder.finish(status.code);
+                    Err(status)
+                }
+            }
+        })
+    }
+}
+
+/// Passes on the stream until it or `end` ends it, and then counts the call.
+pub fn bounded<M>(
+    inner: impl Stream<Item = Result<M, RpcStatus>>,
+    mut end: StreamEnd,
+    recorder: CallRecorder,
+) -> impl Stream<Item = Result<M, tonic::Status>> {
+    // One wait for the whole stream. A new one for each message would take locks that all streams share.
+    let mut open = Some((Box::pin(inner), Box::pin(async move { end.wait().await }), recorder));
+    let mut in_a_row = 0;
+    stream::poll_fn(move |context| {
+        let Some((inner, end, _)) = &mut open else { return Poll::Ready(None) };
+        let before = std::mem::take(&mut in_a_row);
+        let item = match if before == 0 { end.poll_unpin(context) } else { Poll::Pending } {
+            Poll::Ready(status) => Some(Err(status)),
+            Poll::Pending => match inner.poll_next_unpin(context) {
+                Poll::Ready(item) => item,
+                Poll::Pending if before == 0 => return Poll::Pending,
+                Poll::Pending => Some(Err(ready!(end.poll_unpin(context)))),
+            },
+        };
+        let failure = match item {
+            Some(Ok(message)) => {
+                in_a_row = (before + 1) % MESSAGES_PER_END_CHECK;
+                return Poll::Ready(Some(Ok(message)));
+            }
+            last => last.and_then(Result::err),
+        };
+        if let Some((.., recorder)) = open.take() {
+            recorder.finish(failure.as_ref().map_or(0, |status| status.code));
+        }
+        Poll::Ready(failure.map(|status| Err(status.into())))
+    })
+}
+
+/// The events that end a stream from outside.
+pub struct StreamEnd {
+    pub stopping: channel::Receiver<bool>,
+    /// `None` if the stream may finish while the process stops.
+    pub error_at_stop: Option<errors::WireError>,
+    pub leaderless: Option<channel::Receiver<bool>>,
+    pub deadline: Option<Instant>,
+}
+
+impl StreamEnd {
+    async fn wait(&mut self) -> RpcStatus {
+        let leaderless = async {
+            match &mut self.leaderless {
+                Some(leaderless) => wait_until_true(leaderless).await,
+                None => std::future::pending().await,
+            }
+        };
+        let deadline = async {
+            match self.deadline {
+                Some(deadline) => sleep_until(deadline).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            Some(error) = wait_until_true(&mut self.stopping).map(|()| self.error_at_stop) => error.into(),
+            () = leaderless => errors::NO_LEADER.into(),
+            () = deadline => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
+        }
+    }
+}

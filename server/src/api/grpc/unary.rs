@@ -1,0 +1,335 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Calls with one request and one response.
+//!
+//! Owns      the way of such a call: its message, its deadline, its stopwatch, and the form of its reply.
+//! Holds     1. a small request that arrived whole and uncompressed is decoded in place. `reader` collects any other;
+//!           2. a request keeps its reservation until it is done, and a large response leaves only with one;
+//!           3. this code exists once, and not once for each method.
+//! Never     knows a service.
+
+use super::{
+    GrpcCall,
+    large_response::LargeResponse,
+    message::{HEAD_BYTES, MessageEncoding, decode_error},
+    pieces::PieceBody,
+    reader,
+    recorder::CallRecorder,
+    routes::{AuthRpc, Rpc},
+    slow_log::{self, RequestSummary, Summarize},
+    status::{RESOURCE_EXHAUSTED, RpcStatus},
+    writer::compress,
+};
+use crate::{
+    member::stages::{self, RequestStage, Stopwatch},
+    net::transport::{
+        body::ResponseBody,
+        reply::{ServiceResponse, one_message},
+        response_memory::{FREE_BYTES, ResponseShare},
+        upload::IncomingBody,
+    },
+};
+use bytes::{Buf as _, BufMut as _, Bytes};
+use cairn_core::validate::TXN_TOTAL_FACTOR;
+use cairn_proto::{errors, etcdserverpb::TxnRequest, methods::ExecutionPath, txn};
+use futures_util::FutureExt as _;
+use prost::{
+    Message,
+    encoding::{DecodeContext, decode_key, skip_field},
+};
+use std::pin::{Pin, pin};
+use tokio::time::{Instant, timeout_at};
+
+/// A larger request of a caller without the permission is not decoded. It could take many times its size.
+const DENIED_BYTES_MAX: usize = 16 << 10;
+/// A request with more fields is not decoded, for the same reason. Transactions have a bound of their own.
+const FIELDS_MAX: usize = 4096;
+
+/// The message that answers a call.
+pub enum UnaryResponse<M> {
+    Whole(M),
+    /// A whole message with its share of the room for responses.
+    Sharing(M, ResponseShare),
+    /// A large message, made in pieces as the client reads it.
+    Pieces(LargeResponse),
+}
+
+/// An answer whose message is encoded, with its header.
+pub(super) type FramedResponse = UnaryResponse<Bytes>;
+
+impl<M: Message> UnaryResponse<M> {
+    pub(super) fn with(message: M, share: Option<ResponseShare>) -> UnaryResponse<M> {
+        match share {
+            Some(share) => UnaryResponse::Sharing(message, share),
+            None => UnaryResponse::Whole(message),
+        }
+    }
+
+    pub(super) fn framed(self) -> Result<FramedResponse, RpcStatus> {
+        Ok(match self {
+            UnaryResponse::Whole(message) => UnaryResponse::Whole(frame(&message)?),
+            UnaryResponse::Sharing(message, share) => UnaryResponse::Sharing(frame(&message)?, share),
+            UnaryResponse::Pieces(large) => UnaryResponse::Pieces(large),
+        })
+    }
+}
+
+impl FramedResponse {
+    /// Gives a whole message a share of its size.
+    fn covered_by(self, share: ResponseShare) -> FramedResponse {
+        let UnaryResponse::Whole(framed) = self else { return self };
+        let share = share.resized(framed.len());
+        UnaryResponse::Sharing(framed, share)
+    }
+
+    fn message_bytes(&self) -> usize {
+        match self {
+            UnaryResponse::Whole(framed) | UnaryResponse::Sharing(framed, _) => framed.len() - HEAD_BYTES,
+            UnaryResponse::Pieces(large) => large.len(),
+        }
+    }
+}
+
+fn frame(message: &impl Message) -> Result<Bytes, RpcStatus> {
+    let len = message.encoded_len();
+    let head = super::message::frame_header(len as u64)?;
+    let mut framed = Vec::with_capacity(HEAD_BYTES + len);
+    framed.put_slice(&head);
+    message.encode_raw(&mut framed);
+    Ok(framed.into())
+}
+
+/// Encodes a response that is one whole message.
+pub(super) fn encode_response(message: impl Message) -> Result<FramedResponse, RpcStatus> {
+    frame(&message).map(UnaryResponse::Whole)
+}
+
+/// The request of a call. A handler gets it only if the caller may make the call.
+pub(super) struct UnaryRequest {
+    message: Bytes,
+    permission: Result<(), RpcStatus>,
+    /// What the log may say about it, once it is decoded.
+    summary: Option<RequestSummary>,
+}
+
+impl UnaryRequest {
+    /// As in etcd, a message that cannot be decoded is reported before a missing permission, unless it is large.
+    pub fn decode<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
+        if has_too_many_fields(&self.message) {
+            self.permission.clone()?;
+            return Err(RpcStatus::new(
+                RESOURCE_EXHAUSTED,
+                format!("etcdserver: request has more than {FIELDS_MAX} fields"),
+            ));
+        }
+        self.decode_counted()
+    }
+
+    fn decode_counted<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
+        let request_bytes = self.message.len();
+        if request_bytes > DENIED_BYTES_MAX {
+            self.permission.clone()?;
+        }
+        let request =
+            Q::decode(&mut std::mem::take(&mut self.message)).map_err(|error| decode_error(&error))?;
+        self.summary = Some(RequestSummary { request_bytes, ..request.summary() });
+        self.permission.clone().map(|()| request)
+    }
+
+    /// Decodes a transaction, unless it has more parts than `--max-txn-ops` allows on all levels together.
+    pub fn decode_txn(&mut self, ops_max: usize) -> Result<TxnRequest, RpcStatus> {
+        if txn::has_too_many_parts(&self.message, ops_max.saturating_mul(TXN_TOTAL_FACTOR)) {
+            self.permission.clone()?;
+            return Err(errors::TOO_MANY_OPS.into());
+        }
+        self.decode_counted()
+    }
+}
+
+/// Counts the fields of a message, up to the first malformed one.
+fn has_too_many_fields(mut message: &[u8]) -> bool {
+    let message_len = message.len();
+    let skip_one = |_| {
+        let (field, wire_type) = decode_key(&mut message)?;
+        skip_field(wire_type, field, &mut message, DecodeContext::default())
+    };
+    // A field takes at least two bytes.
+    message_len > 2 * FIELDS_MAX && (0..=FIELDS_MAX).try_for_each(skip_one).is_ok()
+}
+
+impl GrpcCall {
+    pub(super) async fn unary(&self, upload: IncomingBody) -> Result<ServiceResponse, RpcStatus> {
+        let mut recorder = self.start_recorder();
+        match self.run_timed(upload, &mut recorder).await {
+            Ok(response) => self.reply_with(response, recorder),
+            Err(status) => {
+                let status = self.repeatable_if_safe(status);
+                recorder.finish(status.code);
+                Err(status)
+            }
+        }
+    }
+
+    /// Returns the answer, or an error once the deadline has passed. Reports where the time went.
+    async fn run_timed(
+        &self,
+        mut upload: IncomingBody,
+        recorder: &mut CallRecorder,
+    ) -> Result<FramedResponse, RpcStatus> {
+        let since = Instant::from_std(recorder.since);
+        let (message, mut reservation, arrived) = match upload
+            .whole()
+            .and_then(|body| self.only_message(body))
+        {
+            Some(message) if reader::is_free(self.message_cost(), message.len()) => (message, None, since),
+            Some(message) => {
+                let reserved =
+                    reader::reserve(self.room.account(), self.message_cost(), message.len()).map(Ok);
+                (message, self.with_deadline(since, pin!(reserved)).await?, since)
+            }
+            None => {
+                let mut reader = self.reader(upload);
+                let (message, reservation) = self.with_deadline(since, pin!(reader.only())).await?;
+                // The time begins afterwards, because the server is not responsible for a client that sends slowly.
+                (message, reservation, Instant::now())
+            }
+        };
+        if let (Some(reservation), Some(cost)) = (&mut reservation, self.message_cost()) {
+            reservation.resize(cost.for_message(&message));
+        }
+        self.api.metrics.grpc.received(self.route.index);
+        self.api.metrics.client_received_bytes.add(message.len() as u64);
+        let stopwatch = Stopwatch::start(arrived.into_std());
+        let mut request = UnaryRequest { message, permission: Ok(()), summary: None };
+        let result = self.with_deadline(since, pin!(self.execute(&mut request, &stopwatch))).await;
+        if let Some(summary) = &request.summary {
+            let spent = stopwatch.stop(Instant::now().into_std());
+            recorder.record_stages(spent, self.route.rpc);
+            let bytes = || result.as_ref().map_or(0, FramedResponse::message_bytes);
+            slow_log::record(self, spent, summary, result.as_ref().err(), bytes);
+        }
+        result
+    }
+
+    /// Takes the message from a body that is exactly one message, uncompressed and not too large.
+    fn only_message(&self, body: &mut Bytes) -> Option<Bytes> {
+        let (&[0, a, b, c, d], message) = body.split_first_chunk::<HEAD_BYTES>()? else { return None };
+        let len = u32::from_be_bytes([a, b, c, d]) as usize;
+        (len == message.len() && len <= self.message_bytes_max()).then(|| {
+            body.advance(HEAD_BYTES);
+            std::mem::take(body)
+        })
+    }
+
+    async fn execute(
+        &self,
+        request: &mut UnaryRequest,
+        stopwatch: &Stopwatch,
+    ) -> Result<FramedResponse, RpcStatus> {
+        let rate = self.member.wait_for_rate(self.route.method, request.message.len(), self.deadline).await?;
+        request.permission = self.check_permission().await;
+        let response = self.dispatch_within_budget(request, stopwatch).await?;
+        if let Some(rate) = rate {
+            rate.charge(response.message_bytes());
+        }
+        Ok(response)
+    }
+
+    async fn dispatch_within_budget(
+        &self,
+        request: &mut UnaryRequest,
+        stopwatch: &Stopwatch,
+    ) -> Result<FramedResponse, RpcStatus> {
+        let repeatable = self.is_read_only().then(|| request.message.clone());
+        let response = stages::CURRENT.scope(stopwatch.clone(), pin!(self.dispatch(request))).await?;
+        stopwatch.enter(RequestStage::Send, Instant::now().into_std());
+        let len = match response {
+            UnaryResponse::Whole(framed) if framed.len() > FREE_BYTES => {
+                match self.room.try_take(framed.len()) {
+                    Some(share) => return Ok(UnaryResponse::Sharing(framed, share)),
+                    None if repeatable.is_some() => framed.len(),
+                    None => return Ok(UnaryResponse::Whole(framed).covered_by(self.room.charge(0))),
+                }
+            }
+            UnaryResponse::Sharing(framed, share) => {
+                return Ok(UnaryResponse::Whole(framed).covered_by(share));
+            }
+            response => return Ok(response),
+        };
+        // A response that finds no memory is dropped, and made again once it has a reservation.
+        request.message = repeatable.unwrap_or_default();
+        Box::pin(async {
+            let share = self.room.take(len).await;
+            Ok(self.dispatch(request).await?.covered_by(share))
+        })
+        .await
+    }
+
+    /// Returns true if the call changes nothing, and the size of its response is known only once that is made.
+    fn is_read_only(&self) -> bool {
+        use AuthRpc::{RoleGet, RoleList, UserGet, UserList};
+        match (self.route.rpc, self.route.method.route) {
+            (Rpc::Auth(rpc), _) => matches!(rpc, UserGet | UserList | RoleGet | RoleList),
+            (_, route) => matches!(
+                route,
+                ExecutionPath::Local
+                    | ExecutionPath::LocalOrReadIndex
+                    | ExecutionPath::ReadIndex
+                    | ExecutionPath::Leader
+            ),
+        }
+    }
+
+    async fn with_deadline<T>(
+        &self,
+        since: Instant,
+        execute: Pin<&mut impl Future<Output = Result<T, RpcStatus>>>,
+    ) -> Result<T, RpcStatus> {
+        match self.deadline {
+            None => execute.await,
+            Some(deadline) => {
+                timeout_at(deadline, execute).await.unwrap_or_else(|_| Err(self.deadline_error(since)))
+            }
+        }
+    }
+
+    /// Returns the error for a missed deadline. A proposal may still take effect later, so its error has other words
+    /// (RT-9).
+    fn deadline_error(&self, since: Instant) -> RpcStatus {
+        match self.route.method.route {
+            ExecutionPath::Raft | ExecutionPath::ConfChange => {
+                self.member.timeout_error(since.into_std()).into()
+            }
+            _ => errors::CONTEXT_DEADLINE_EXCEEDED.into(),
+        }
+    }
+
+    fn reply_with(
+        &self,
+        response: FramedResponse,
+        recorder: CallRecorder,
+    ) -> Result<ServiceResponse, RpcStatus> {
+        self.api.metrics.grpc.sent(self.route.index);
+        self.api.metrics.client_sent_bytes.add(response.message_bytes() as u64);
+        let (framed, share) = match response {
+            UnaryResponse::Whole(framed) => (framed, None),
+            UnaryResponse::Sharing(framed, share) => (framed, Some(share)),
+            UnaryResponse::Pieces(large) => {
+                let pieces = tonic::body::Body::new(PieceBody::new(large.into_pieces(), recorder));
+                return Ok(self.reply(ResponseBody::from(pieces).impatient()));
+            }
+        };
+        recorder.finish(0);
+        let body =
+            match self.encoding {
+                MessageEncoding::Identity if share.is_none() => return Ok(ServiceResponse::Message(framed)),
+                MessageEncoding::Identity => one_message(framed),
+                MessageEncoding::Gzip => {
+                    let compressed = compress(framed.slice(HEAD_BYTES..), self.encoding);
+                    one_message(compressed.map_err(|status| {
+                        RpcStatus::new(status.code() as u32, status.message().to_owned())
+                    })?)
+                }
+            };
+        Ok(self.reply(body.sharing(share)))
+    }
+}

@@ -1,0 +1,271 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The queue that locks and elections share: keys under one prefix, each with a lease.
+//!
+//! Owns      a caller's place in such a queue: taking it, waiting for the older ones, leaving it.
+//! Holds     1. a caller that leaves while it waits leaves no key behind (LOCK-7, ELECT-4);
+//!           2. a caller never gets a place whose key was removed;
+//!           3. a caller with its own lease keeps its place if the member stops, and finds it through another one.
+//! Never     polls while it waits: it watches the key before its own.
+
+use super::status::RpcStatus;
+use crate::{
+    api::{ApiState, wait_until_true},
+    member::Member,
+};
+use bytes::Bytes;
+use cairn_proto::{
+    errors,
+    etcdserverpb::{
+        self as pb, Compare,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        range_request::{SortOrder, SortTarget},
+        request_op::Request,
+        watch_create_request::FilterType,
+        watch_request::RequestUnion,
+    },
+    mvccpb::KeyValue,
+    serve::{TxnResponse, response_op::Response},
+};
+use prost::Message as _;
+use tokio::sync::oneshot;
+
+/// The TTL of the lease for a caller that brings none. The lease is never renewed (LOCK-3).
+const SESSION_TTL_S: i64 = 60;
+
+/// Returns the caller's lease, or grants a new one.
+pub async fn ensure_lease(member: &Member, lease: i64) -> Result<i64, RpcStatus> {
+    if lease != 0 {
+        return Ok(lease);
+    }
+    let grant = pb::LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 };
+    Ok(member.lease_grant(grant).await?.id)
+}
+
+/// Returns the prefix of all keys in a queue.
+pub fn prefix_of(name: &[u8]) -> Bytes {
+    [name, b"/"].concat().into()
+}
+
+/// Returns the name, a slash, and the lease in hex, with a minus if it is negative (LOCK-2).
+pub fn key_of(prefix: &[u8], lease: i64) -> Bytes {
+    let sign = if lease < 0 { "-" } else { "" };
+    [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
+}
+
+/// Returns the first key after all keys that begin with `prefix` (KV-5).
+pub fn end_of_prefix(prefix: &[u8]) -> Bytes {
+    let mut end = prefix.to_vec();
+    while let Some(last) = end.pop() {
+        if last < 0xff {
+            end.push(last + 1);
+            return end.into();
+        }
+    }
+    Bytes::from_static(b"\0")
+}
+
+/// Asks for the pair with the lowest create revision under the prefix. That is the owner.
+pub fn first_created(prefix: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: prefix.clone(),
+        range_end: end_of_prefix(prefix),
+        limit: 1,
+        sort_order: SortOrder::Ascend.into(),
+        sort_target: SortTarget::Create.into(),
+        ..pb::RangeRequest::default()
+    }
+}
+
+/// Asks for the owner without its value. A call that waits must not keep a value of another client.
+pub fn first_key(prefix: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest { keys_only: true, ..first_created(prefix) }
+}
+
+/// Compares the key's create revision. 0 means that the key does not exist.
+pub fn created_at(key: &Bytes, revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Create.into(),
+        key: key.clone(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+        ..Compare::default()
+    }
+}
+
+pub fn op(request: Request) -> pb::RequestOp {
+    pb::RequestOp { request: Some(request) }
+}
+
+pub fn get(key: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() }
+}
+
+/// Returns the first pair of the range at this place in a transaction's response.
+pub fn pair_at_index(response: &TxnResponse, index: usize) -> Option<KeyValue> {
+    match response.responses.get(index)?.response.as_ref()? {
+        Response::ResponseRange(range) => decode_pair(range.kvs.first()?),
+        _ => None,
+    }
+}
+
+/// Decodes a stored pair. The store encoded it itself.
+pub fn decode_pair(bytes: &Bytes) -> Option<KeyValue> {
+    KeyValue::decode(bytes.clone()).ok()
+}
+
+/// A key in a queue, and the revision that created it.
+pub struct QueueEntry {
+    member: Member,
+    prefix: Bytes,
+    pub key: Bytes,
+    pub created: i64,
+    /// True if dropping this must remove the key from the queue.
+    waiting: bool,
+}
+
+impl QueueEntry {
+    /// Takes a place in the queue. The transaction puts the key if it does not exist, and otherwise reads it as its
+    /// first operation. If the caller leaves meanwhile, a key that the transaction created is removed again.
+    pub async fn enqueue(
+        member: &Member,
+        prefix: Bytes,
+        key: Bytes,
+        txn: pb::TxnRequest,
+    ) -> Result<(QueueEntry, TxnResponse), RpcStatus> {
+        let (sender, receiver) = oneshot::channel();
+        let (owned, owned_key) = (member.clone(), key.clone());
+        tokio::spawn(async move {
+            let result = owned.txn(txn).await;
+            if let Err(Ok(response)) = sender.send(result)
+                && response.succeeded
+            {
+                leave(owned, owned_key, revision_of(&response)).await;
+            }
+        });
+        // The task always answers, unless the process is ending.
+        let response = receiver.await.map_err(|_| RpcStatus::from(errors::STOPPED))??;
+        let created = if response.succeeded {
+            revision_of(&response)
+        } else {
+            pair_at_index(&response, 0).ok_or(errors::LOST_WATCHER)?.create_revision
+        };
+        Ok((QueueEntry { member: member.clone(), prefix, key, created, waiting: false }, response))
+    }
+
+    /// Waits until every older key of the queue is gone, or the process stops.
+    pub async fn wait_until_first(
+        &mut self,
+        api: &ApiState,
+        is_callers_lease: bool,
+    ) -> Result<(), RpcStatus> {
+        self.waiting = true;
+        let mut stopping = api.stopping();
+        let waited = tokio::select! {
+            waited = self.wait_for_older() => waited,
+            () = wait_until_true(&mut stopping) => Err(errors::STOPPED.into()),
+        };
+        let is_stop = waited.as_ref().is_err_and(RpcStatus::is_caused_by_stop);
+        if is_stop && !is_callers_lease {
+            // The caller's next attempt gets a new lease, and would wait behind this key.
+            leave(self.member.clone(), self.key.clone(), self.created).await;
+        }
+        self.waiting = waited.is_err() && !is_stop;
+        waited
+    }
+
+    async fn wait_for_older(&self) -> Result<(), RpcStatus> {
+        loop {
+            let before = pb::RangeRequest {
+                sort_order: SortOrder::Descend.into(),
+                max_create_revision: self.created - 1,
+                ..first_key(&self.prefix)
+            };
+            let response = self.member.range(before).await?;
+            let Some(predecessor) = response.kvs.first().and_then(decode_pair) else {
+                return Ok(());
+            };
+            let revision = response.header.map_or(0, |header| header.revision);
+            wait_for_delete(&self.member, predecessor.key, revision).await?;
+        }
+    }
+
+    /// Reads the caller's own key again. Returns `None` if it was removed during the wait.
+    pub async fn reread(&self) -> Result<(Option<KeyValue>, Option<pb::ResponseHeader>), RpcStatus> {
+        let response = self.member.range(get(&self.key)).await?;
+        let own =
+            response.kvs.first().and_then(decode_pair).filter(|own| own.create_revision == self.created);
+        Ok((own, response.header))
+    }
+}
+
+impl Drop for QueueEntry {
+    fn drop(&mut self) {
+        // Without a runtime the process is ending. The key then ends with its lease.
+        if self.waiting
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(leave(self.member.clone(), std::mem::take(&mut self.key), self.created));
+        }
+    }
+}
+
+fn revision_of(response: &TxnResponse) -> i64 {
+    response.header.map_or(0, |header| header.revision)
+}
+
+/// Removes the key from its queue, unless another caller has created it again.
+async fn leave(member: Member, key: Bytes, created: i64) {
+    let delete = pb::DeleteRangeRequest { key: key.clone(), ..pb::DeleteRangeRequest::default() };
+    let txn = pb::TxnRequest {
+        compare: vec![created_at(&key, created)],
+        success: vec![op(Request::RequestDeleteRange(delete))],
+        failure: Vec::new(),
+    };
+    // No caller waits for the result. If the key cannot be deleted now, it ends with its lease.
+    drop(member.txn(txn).await);
+}
+
+/// Waits until a key is deleted after `revision`. Also returns if that history was compacted, because the caller
+/// reads the queue again in any case.
+async fn wait_for_delete(member: &Member, key: Bytes, revision: i64) -> Result<(), RpcStatus> {
+    let stream = member.watch_stream();
+    let create = pb::WatchCreateRequest {
+        key,
+        start_revision: revision,
+        filters: vec![FilterType::Noput.into()],
+        ..pb::WatchCreateRequest::default()
+    };
+    stream.request(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await;
+    loop {
+        let response = stream.next().await.ok_or(errors::STOPPED)?;
+        if !response.events.is_empty() || response.compact_revision != 0 {
+            return Ok(());
+        }
+        if response.canceled {
+            return Err(errors::LOST_WATCHER.into());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule: LOCK-2
+    // rule: LOCK-12
+    #[test]
+    fn keys_are_the_name_and_the_lease_in_hex() {
+        for (name, lease, key) in [("neg", -9, "neg/-9"), ("a", 0x1234abcd, "a/1234abcd"), ("", 1, "/1")] {
+            assert_eq!(key_of(&prefix_of(name.as_bytes()), lease), key);
+        }
+        assert_eq!(key_of(b"/", i64::MIN), "/-8000000000000000");
+    }
+
+    // rule: KV-5
+    #[test]
+    fn a_prefix_ends_before_the_next_one() {
+        assert_eq!(end_of_prefix(b"a/"), "a0");
+        assert_eq!(end_of_prefix(b"a\xff"), "b");
+        assert_eq!(end_of_prefix(b"\xff\xff"), "\0");
+    }
+}

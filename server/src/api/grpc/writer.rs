@@ -1,0 +1,206 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The body of every gRPC stream: encodes its messages within the client's share of the memory.
+//!
+//! Owns      the batches in which messages leave, their reservations, and the trailers.
+//! Holds     1. a large message is encoded only after it has a reservation, and a batch keeps its own until it is sent;
+//!           2. while its connection has used up its share, a stream makes no message. So only one message of a
+//!              connection waits for memory, and that is a watch's, whose events other streams usually share;
+//!           3. each batch has a buffer of its own, so an idle stream keeps nothing of a large one.
+//! Never     knows a service.
+
+use super::message::{BATCH_BYTES, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
+use crate::{
+    memory::{MemoryPool, Reservation},
+    net::transport::{
+        body::WhenUnread,
+        reply,
+        response_memory::{FREE_BYTES, Room},
+    },
+    telemetry::metrics::Metrics,
+};
+use bytes::Bytes;
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use http::HeaderMap;
+use http_body::Frame;
+use http_body_util::BodyExt as _;
+use prost::Message;
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+use tonic::{Status, codec::EncodeBody};
+
+pub(super) struct MessageWriter<M> {
+    /// `None` after the last message.
+    messages: Option<BoxStream<'static, Result<M, Status>>>,
+    /// Why the messages ended. `None` after the trailers are sent.
+    outcome: Option<Result<(), Box<Status>>>,
+    /// A message that was too large for the last batch.
+    large: Option<Box<M>>,
+    reserving: Option<BoxFuture<'static, Reservation>>,
+    /// True from the first poll for a message until it comes.
+    is_making: bool,
+    settings: WriterSettings,
+}
+
+pub(super) struct WriterSettings {
+    pub room: Room,
+    pub when_unread: WhenUnread,
+    /// The stream reads or copies its messages, so it makes one only while the share allows a large one.
+    pub owns_messages: bool,
+    pub encoding: MessageEncoding,
+    pub metrics: Arc<Metrics>,
+    /// The method, as an index into `methods::served`.
+    pub method: usize,
+}
+
+impl<M: Message + 'static> MessageWriter<M> {
+    pub fn new(
+        messages: BoxStream<'static, Result<M, Status>>,
+        settings: WriterSettings,
+    ) -> MessageWriter<M> {
+        let (messages, outcome) = (Some(messages), Some(Ok(())));
+        MessageWriter { messages, outcome, large: None, reserving: None, is_making: false, settings }
+    }
+
+    /// Returns true if the stream must not be polled while its connection has used up its share. A stream that ends
+    /// when it is not read may hold a reservation while it makes a message, so it must be allowed to finish that.
+    fn may_pause(&self) -> bool {
+        match self.settings.when_unread {
+            WhenUnread::Pause => true,
+            WhenUnread::End => !self.is_making,
+            WhenUnread::Wait => false,
+        }
+    }
+
+    /// Waits until the next batch may be made. Returns its reservation, if it had to ask for one.
+    fn poll_permission(&mut self, context: &mut Context<'_>) -> Poll<Option<Reservation>> {
+        if self.reserving.is_none() {
+            let room = &self.settings.room;
+            if let Some(message) = &self.large {
+                let (account, bytes) = (room.account().clone(), message.encoded_len());
+                self.reserving =
+                    Some(async move { account.reserve(MemoryPool::Responses, bytes).await }.boxed());
+            } else if self.messages.is_some()
+                && self.may_pause()
+                && (room.is_congested()
+                    || self.settings.owns_messages && !room.account().allows_large(MemoryPool::Responses))
+            {
+                let account = room.account().clone();
+                self.reserving =
+                    Some(async move { account.reserve_unknown(MemoryPool::Responses).await }.boxed());
+            }
+        }
+        let Some(reserving) = &mut self.reserving else { return Poll::Ready(None) };
+        let reservation = ready!(reserving.as_mut().poll(context));
+        self.reserving = None;
+        Poll::Ready(Some(reservation))
+    }
+
+    /// Encodes the messages that are ready. Leaves a large one for later, unless it is the first and `is_reserved`.
+    fn fill(&mut self, context: &mut Context<'_>, is_reserved: bool) -> Vec<u8> {
+        let mut batch = Vec::new();
+        while batch.len() < BATCH_BYTES
+            && let Some(message) =
+                self.large.take().map(|large| *large).or_else(|| self.ready_message(context))
+        {
+            let len = message.encoded_len();
+            // A stream that ends when it is not read has had the memory while it made the message.
+            let is_covered = is_reserved && batch.is_empty() || self.settings.when_unread == WhenUnread::End;
+            if len > BATCH_BYTES && !is_covered {
+                self.large = Some(Box::new(message));
+                break;
+            }
+            if let Err(status) = self.encode(&message, len, &mut batch) {
+                self.end(Err(status));
+            }
+        }
+        batch
+    }
+
+    fn ready_message(&mut self, context: &mut Context<'_>) -> Option<M> {
+        let polled = self.messages.as_mut()?.poll_next_unpin(context);
+        self.is_making = polled.is_pending();
+        match polled {
+            Poll::Ready(Some(Ok(message))) => return Some(message),
+            Poll::Ready(end) => self.end(end.transpose().map(drop)),
+            Poll::Pending => {}
+        }
+        None
+    }
+
+    fn end(&mut self, outcome: Result<(), Status>) {
+        (self.messages, self.outcome) = (None, Some(outcome.map_err(Box::new)));
+    }
+
+    fn encode(&self, message: &M, len: usize, batch: &mut Vec<u8>) -> Result<(), Status> {
+        let WriterSettings { encoding, metrics, method, .. } = &self.settings;
+        let head = frame_header(len as u64)?;
+        if *encoding == MessageEncoding::Identity {
+            batch.reserve(HEAD_BYTES + len);
+            batch.extend_from_slice(&head);
+            message.encode_raw(batch);
+        } else {
+            batch.extend_from_slice(&compress(message.encode_to_vec().into(), *encoding)?);
+        }
+        metrics.grpc.sent(*method);
+        metrics.client_sent_bytes.add(len as u64);
+        Ok(())
+    }
+
+    fn counted(&self, batch: Vec<u8>, reservation: Option<Reservation>) -> Bytes {
+        if batch.len() <= FREE_BYTES {
+            return batch.into();
+        }
+        let mut reservation =
+            reservation.unwrap_or_else(|| self.settings.room.account().charge(MemoryPool::Responses, 0));
+        reservation.resize(batch.len());
+        reservation.attach(batch)
+    }
+}
+
+/// Lets tonic compress a message. Returns it with its header.
+pub(super) fn compress(message: Bytes, encoding: MessageEncoding) -> Result<Bytes, Status> {
+    let messages = stream::iter([Ok(message)]);
+    let body = EncodeBody::new_server(RawCodec, messages, encoding.compression(), Default::default(), None);
+    let frame = pin!(body).frame().now_or_never().flatten().expect("the message is ready")?;
+    frame.into_data().map_err(|_| Status::internal("grpc: cannot compress the response"))
+}
+
+impl<M: Message + 'static> http_body::Body for MessageWriter<M> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            let reservation = ready!(self.poll_permission(context));
+            let batch = self.fill(context, reservation.is_some());
+            if !batch.is_empty() {
+                return Poll::Ready(Some(Ok(Frame::data(self.counted(batch, reservation)))));
+            }
+            if self.large.is_none() {
+                break;
+            }
+        }
+        if self.messages.is_some() {
+            return Poll::Pending;
+        }
+        Poll::Ready(self.outcome.take().map(|outcome| {
+            let Err(status) = outcome else { return Ok(reply::success()) };
+            let mut trailers = HeaderMap::new();
+            status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.outcome.is_none()
+    }
+}

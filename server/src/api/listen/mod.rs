@@ -1,0 +1,604 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Listeners: bound before the member starts, and served after.
+//!
+//! Owns      the sockets, the limit on connections, the choice between plain and TLS, and the settings of HTTP/2.
+//! Holds     1. an address in use is found before the data directory is touched;
+//!           2. a socket file is never removed while a process still answers on it.
+//! Never     reads a request.
+
+#[expect(deprecated, reason = "it implements deprecated items")]
+mod released;
+#[expect(deprecated, reason = "released")]
+pub use released::builder;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::api_listen::*;
+/// The budget under the names of release 0.1.0.
+#[expect(deprecated, reason = "released")]
+pub mod budget {
+    pub use super::released::{Budget, Turn};
+    pub use cairn_http2::budget::{FrameCost as Came, ListenerDebt as Shared};
+}
+/// The limits on frames under the names of release 0.1.0.
+#[expect(deprecated, reason = "released")]
+pub mod meter {
+    pub use super::released::Meter;
+    pub use cairn_http2::PingPolicy as Pings;
+}
+
+use crate::api::{ApiState, ListenerRole, RemoteClient, wait_until_true};
+use crate::log::LogThrottle;
+use crate::net::stream::{MaybeTlsStream, RawSocket};
+use crate::net::transport::connection::ConnectionState;
+use crate::net::transport::response_memory::Room;
+use crate::net::transport::slow_reader::until_abandoned;
+use crate::net::transport::{http1, http2, protocol};
+use crate::net::urls::{ListenAddress, ListenHost, ListenUrl};
+use crate::security::tls::accept;
+use crate::security::tls::accept::HANDSHAKE_LIMIT;
+use crate::security::tls::gather::BatchingTlsStream;
+use crate::{api::Router, config::Config};
+use cairn_http2::budget::ListenerDebt;
+use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
+use rustix::{io::Errno, net::sockopt};
+use std::{
+    fs, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::unix::{fs::FileTypeExt as _, net::UnixStream as StdUnixStream},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream},
+    runtime::Handle,
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+
+/// The same as Go's listeners have.
+const BACKLOG: u32 = 4096;
+const KEEPALIVE: Duration = Duration::from_secs(30);
+/// The kernel keeps about this much that it has not sent yet. With its own limit, megabytes of a list could lie before
+/// the next event of a watch.
+const KERNEL_UNSENT_BYTES: u32 = 256 << 10;
+/// A member may send this many pings in ten seconds. It normally sends one every two seconds, and more on the
+/// separate connection for a snapshot.
+const PEER_PINGS_MAX: u32 = 100;
+/// A new connection waits at most this long because of earlier abusive connections from its address.
+const ABUSE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The first byte of a TLS connection.
+const TLS_HANDSHAKE: u8 = 22;
+/// A full listener logs a line at most this often.
+const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a failed accept. The usual cause is that the process has no free file descriptor.
+pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// One bound socket.
+pub struct Listener {
+    pub role: ListenerRole,
+    /// The address in log lines: host and port, or the path of the socket.
+    pub address: String,
+    socket: ListenSocket,
+    protection: ListenerSecurity,
+    /// The summed debt of its connections.
+    debts: Arc<ListenerDebt>,
+}
+
+/// Whether connections of a listener use TLS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ListenerSecurity {
+    Plain,
+    Tls,
+    /// The first byte decides: the address has both an `http` and an `https` URL (TL-4).
+    Either,
+}
+
+enum ListenSocket {
+    Tcp(TcpListener),
+    Unix { listener: UnixListener, _file: UnixFile },
+}
+
+/// The file of a socket, removed when this is dropped.
+struct UnixFile(PathBuf);
+
+impl Drop for UnixFile {
+    fn drop(&mut self) {
+        // If this fails, the file is already gone or belongs to another process. Both are harmless.
+        drop(fs::remove_file(&self.0));
+    }
+}
+
+/// An address that cannot be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ListenError(String);
+
+/// Binds every listener of the configuration, peers first.
+pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
+    let client =
+        if config.listen_client_http.is_empty() { ListenerRole::Client } else { ListenerRole::ClientGrpc };
+    let groups = [
+        (ListenerRole::Peer, &config.listen_peer),
+        (ListenerRole::Metrics, &config.listen_metrics),
+        (client, &config.listen_client),
+        (ListenerRole::ClientHttp, &config.listen_client_http),
+    ];
+    let mut listeners = Vec::new();
+    for (role, urls) in groups {
+        let mut bound: Vec<(&ListenUrl, usize)> = Vec::new();
+        for url in urls {
+            let same = |(other, _): &&(&ListenUrl, usize)| is_one_socket(&url.place, &other.place);
+            match bound.iter().find(same) {
+                Some((other, at)) if other.secure != url.secure => {
+                    let listener: &mut Listener = &mut listeners[*at];
+                    listener.protection = ListenerSecurity::Either;
+                }
+                _ => {
+                    listeners.push(bind(role, url, config.reuse_port)?);
+                    bound.push((url, listeners.len() - 1));
+                }
+            }
+        }
+    }
+    Ok(listeners)
+}
+
+/// Returns true if two URLs with a fixed port share one socket. All addresses of IPv4 and all of IPv6 are the same
+/// socket.
+fn is_one_socket(a: &ListenAddress, b: &ListenAddress) -> bool {
+    let is_any = |host: &ListenHost| matches!(host, ListenHost::Address(ip) if ip.is_unspecified());
+    match (a, b) {
+        (ListenAddress::Tcp { host: a, port }, ListenAddress::Tcp { host: b, port: other }) => {
+            *port != 0 && port == other && (a == b || is_any(a) && is_any(b))
+        }
+        _ => false,
+    }
+}
+
+fn bind(role: ListenerRole, url: &ListenUrl, reuse_port: bool) -> Result<Listener, ListenError> {
+    let protection = if url.secure { ListenerSecurity::Tls } else { ListenerSecurity::Plain };
+    match &url.place {
+        ListenAddress::Tcp { host, port } => {
+            let address = match host {
+                ListenHost::Address(ip) => *ip,
+                ListenHost::Localhost => localhost(),
+            };
+            let address = SocketAddr::new(address, *port);
+            let listener = bind_tcp(address, reuse_port).map_err(|error| {
+                let cause = match error.kind() {
+                    io::ErrorKind::AddrInUse => "address already in use".to_owned(),
+                    _ => error.to_string(),
+                };
+                ListenError(format!(
+                    "listen tcp {address}: bind: {cause}: stop the program that listens there, or change the URL {url}"
+                ))
+            })?;
+            let address = listener.local_addr().unwrap_or(address).to_string();
+            Ok(Listener {
+                role,
+                address,
+                socket: ListenSocket::Tcp(listener),
+                protection,
+                debts: Arc::default(),
+            })
+        }
+        ListenAddress::Unix(path) => {
+            let listener = bind_unix(path)
+                .map_err(|error| ListenError(format!("listen unix {}: bind: {error}", path.display())))?;
+            let file = UnixFile(path.clone());
+            Ok(Listener {
+                role,
+                address: path.display().to_string(),
+                socket: ListenSocket::Unix { listener, _file: file },
+                protection,
+                debts: Arc::default(),
+            })
+        }
+    }
+}
+
+/// Resolves `localhost` as Go does: to the IPv4 loopback address if the machine has one.
+fn localhost() -> IpAddr {
+    let v4 = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    let usable = std::net::UdpSocket::bind((v4, 0)).is_ok();
+    if usable { v4 } else { IpAddr::V6(Ipv6Addr::LOCALHOST) }
+}
+
+/// Binds a TCP address. "All addresses" of IPv4 or IPv6 means those of both.
+fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+    if !address.ip().is_unspecified() {
+        return bind_one(address, reuse_port);
+    }
+    let any = |ip: IpAddr| SocketAddr::new(ip, address.port());
+    match bind_one(any(Ipv6Addr::UNSPECIFIED.into()), reuse_port) {
+        // The machine has no IPv6.
+        Err(error) if error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error()) => {
+            bind_one(any(Ipv4Addr::UNSPECIFIED.into()), reuse_port)
+        }
+        bound => bound,
+    }
+}
+
+fn bind_one(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        // The system's default depends on a kernel setting.
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(reuse_port)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Binds a Unix socket. Removes an old socket file without a process, and no other file.
+fn bind_unix(path: &Path) -> io::Result<UnixListener> {
+    if let Ok(found) = fs::symlink_metadata(path) {
+        if !found.file_type().is_socket() {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path is a file and not a socket"));
+        }
+        if StdUnixStream::connect(path).is_ok() {
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, "address already in use"));
+        }
+        fs::remove_file(path)?;
+    }
+    UnixListener::bind(path)
+}
+
+impl Listener {
+    pub fn protection(&self) -> ListenerSecurity {
+        self.protection
+    }
+
+    /// Accepts connections until `closing`. Then waits for them to end until `closed`, and ends the rest.
+    pub async fn serve(
+        self,
+        api: Arc<ApiState>,
+        workers: Arc<[Handle]>,
+        connections_max: usize,
+        mut closing: watch::Receiver<bool>,
+    ) {
+        let mut connections = JoinSet::new();
+        let mut next_worker = 0;
+        let mut full = LogThrottle::new(FULL_WARNING_INTERVAL);
+        loop {
+            // Removes finished connections first, so that only live ones count.
+            while connections.try_join_next().is_some() {}
+            if connections.len() >= connections_max && full.is_due(Instant::now()) {
+                let fields = [
+                    ("address", self.address.as_str().into()),
+                    ("connections", connections.len().into()),
+                    ("advice", "raise the limit of open files (ulimit -n)".into()),
+                ];
+                api.log.warn("the listener is full: new connections wait", &fields);
+            }
+            let accepted = tokio::select! {
+                biased;
+                () = wait_until_true(&mut closing) => break,
+                Some(_) = connections.join_next(), if connections.len() >= connections_max => continue,
+                accepted = self.accept(), if connections.len() < connections_max => accepted,
+            };
+            let connection = match accepted {
+                Ok(connection) => connection,
+                Err(error) => {
+                    api.log.warn(
+                        "cannot accept a connection",
+                        &[("address", self.address.as_str().into()), ("error", error.to_string().into())],
+                    );
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    continue;
+                }
+            };
+            let worker = &workers[next_worker % workers.len()];
+            next_worker += 1;
+            let (api, closing, begins) = (api.clone(), closing.clone(), (self.role, self.protection));
+            let debts = (self.role != ListenerRole::Peer).then(|| self.debts.clone());
+            connections.spawn_on(async move { connection.serve(api, begins, debts, closing).await }, worker);
+        }
+        drop(self.socket);
+        while connections.join_next().await.is_some() {}
+    }
+
+    async fn accept(&self) -> io::Result<AcceptedSocket> {
+        match &self.socket {
+            ListenSocket::Tcp(listener) => {
+                let (stream, remote) = listener.accept().await?;
+                // A socket for both families shows an IPv4 client as `::ffff:10.0.0.1`.
+                let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+                Ok(AcceptedSocket::Tcp(stream.into_std()?, remote.to_string().into()))
+            }
+            ListenSocket::Unix { listener, .. } => {
+                let (stream, _) = listener.accept().await?;
+                Ok(AcceptedSocket::Unix(stream.into_std()?, "@".into()))
+            }
+        }
+    }
+}
+
+/// A connection on its way to the worker thread that will serve it.
+enum AcceptedSocket {
+    Tcp(std::net::TcpStream, Arc<str>),
+    Unix(StdUnixStream, Arc<str>),
+}
+
+impl AcceptedSocket {
+    async fn serve(
+        self,
+        api: Arc<ApiState>,
+        (role, protection): (ListenerRole, ListenerSecurity),
+        debts: Option<Arc<ListenerDebt>>,
+        mut closing: watch::Receiver<bool>,
+    ) {
+        let prepared = match self {
+            AcceptedSocket::Tcp(stream, remote) => prepare_tcp(&stream)
+                .and_then(|()| TcpStream::from_std(stream))
+                .map(|stream| (RawSocket::Tcp(stream), remote)),
+            AcceptedSocket::Unix(stream, remote) => {
+                UnixStream::from_std(stream).map(|stream| (RawSocket::Unix(stream), remote))
+            }
+        };
+        let (socket, address) = match prepared {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                return api.log.debug("cannot serve a connection", &[("error", error.to_string().into())]);
+            }
+        };
+        let wait = if role == ListenerRole::Peer {
+            Duration::ZERO
+        } else {
+            api.abuses.owed(&address, Instant::now())
+        };
+        let begun = async {
+            sleep(wait.min(ABUSE_WAIT_MAX)).await;
+            negotiate(socket, address, &api, role, protection).await
+        };
+        let begun = tokio::select! {
+            begun = begun => begun,
+            () = wait_until_true(&mut closing) => return,
+        };
+        if let Some((stream, remote)) = begun {
+            serve_stream(stream, remote, api, role, debts, closing).await;
+        }
+    }
+}
+
+/// Waits for the first byte, and does the TLS handshake if the connection needs one. Returns `None` if that fails or
+/// takes too long; a log line says why.
+async fn negotiate(
+    socket: RawSocket,
+    address: Arc<str>,
+    api: &ApiState,
+    role: ListenerRole,
+    protection: ListenerSecurity,
+) -> Option<(MaybeTlsStream, RemoteClient)> {
+    let Ok(first) = timeout(HANDSHAKE_LIMIT, socket.first_byte()).await else {
+        api.log.debug("a connection said nothing in time", &[("remote", (*address).into())]);
+        return None;
+    };
+    let first = first.ok().flatten()?;
+    let plain = match protection {
+        ListenerSecurity::Plain => true,
+        ListenerSecurity::Tls => false,
+        ListenerSecurity::Either => first != TLS_HANDSHAKE,
+    };
+    if plain {
+        return Some((MaybeTlsStream::Plain(socket), RemoteClient { address, user: None, secure: false }));
+    }
+    let tls = api.tls_of(role).expect("a secure listener has what it shows");
+    let checked = match role {
+        ListenerRole::Metrics if !api.config.client_skip_address => socket.peer_address(),
+        ListenerRole::Peer if !api.config.peer_skip_address => socket.peer_address(),
+        _ => None,
+    };
+    match accept::accept(tls, socket, checked).await {
+        Ok(accepted) => Some((
+            MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
+            RemoteClient { address, user: accepted.user, secure: true },
+        )),
+        Err(refused) => {
+            refused.log(&api.log, role == ListenerRole::Peer, &address);
+            None
+        }
+    }
+}
+
+pub(crate) fn prepare_tcp(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
+    sockopt::set_tcp_nodelay(stream, true)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE)?;
+    // Some sandboxes lack this option. The connection works without it.
+    drop(socket2::SockRef::from(stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES));
+    Ok(())
+}
+
+async fn serve_stream(
+    stream: MaybeTlsStream,
+    remote: RemoteClient,
+    api: Arc<ApiState>,
+    role: ListenerRole,
+    debts: Option<Arc<ListenerDebt>>,
+    closing: watch::Receiver<bool>,
+) {
+    let traffic = Arc::new(match role {
+        ListenerRole::Peer => ConnectionState::default(),
+        _ => ConnectionState::with_account(api.open_account(&remote)),
+    });
+    if stream.shows_certificate() {
+        traffic.certify();
+    }
+    let router = Router { front: api.clone(), role, remote: remote.clone(), connection: traffic.clone() };
+    let result = serve_http(stream, router, debts, closing).await;
+    traffic.run_sequel().await;
+    if role != ListenerRole::Peer && traffic.was_abused(result.is_err()) {
+        let now = Instant::now();
+        // No connection waits longer than `ABUSE_WAIT_MAX`, so further abuse need not be counted.
+        if api.abuses.owed(&remote.address, now) < ABUSE_WAIT_MAX {
+            api.abuses.count(&remote.address, now);
+        }
+    }
+    if let Err(error) = result {
+        api.log.debug(
+            "a connection ended early",
+            &[("remote", (*remote.address).into()), ("error", error.to_string().into())],
+        );
+    }
+}
+
+async fn serve_http(
+    mut stream: MaybeTlsStream,
+    router: Router,
+    debts: Option<Arc<ListenerDebt>>,
+    mut closing: watch::Receiver<bool>,
+) -> io::Result<()> {
+    let first = tokio::select! {
+        first = protocol::first_bytes(&mut stream) => first?,
+        () = wait_until_true(&mut closing) => return Ok(()),
+    };
+    let closing = Box::pin(async move { wait_until_true(&mut closing).await });
+    let traffic = router.connection.clone();
+    let response_budget = traffic
+        .account()
+        .map_or_else(|| router.front.room.clone(), |account| Room::new(account.clone()).into());
+    if first == PREFACE || router.role == ListenerRole::ClientGrpc {
+        let server = http2::Http2Server {
+            settings: settings(&router.front.config, router.role, router.remote.secure),
+            debts,
+            room: response_budget,
+        };
+        let handler = |head: &RequestHead, upload| router.route_http2(head, upload);
+        return server.serve(stream, &first, &traffic, handler, closing).await;
+    }
+    let handler = Box::new(move |request| router.clone().route(request));
+    let served = Box::pin(http1::serve(stream, first, traffic, handler, closing));
+    until_abandoned(served, response_budget).await.unwrap_or(Ok(()))
+}
+
+fn settings(config: &Config, role: ListenerRole, is_secure: bool) -> Settings {
+    Settings {
+        streams_max: config.max_concurrent_streams,
+        pings: match role {
+            ListenerRole::Peer => PingPolicy::Counted(PEER_PINGS_MAX),
+            // etcd serves these through Go's HTTP server, which has no policy for pings. The budget slows a flood.
+            ListenerRole::Client | ListenerRole::ClientHttp | ListenerRole::Metrics if is_secure => {
+                PingPolicy::Counted(u32::MAX)
+            }
+            _ => PingPolicy::Apart(config.ping_min),
+        },
+        keep_alive: config.ping_interval.map(|after| KeepAlive { after, timeout: config.ping_timeout }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        config::{
+            LogConfig, LogOutput,
+            raw::{Invocation, RawConfig},
+        },
+        log::{Log, LogLevel},
+        telemetry::metrics::Metrics,
+    };
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn a_stale_socket_file_is_replaced_and_nothing_else_is() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("s:1");
+        // A closed listener leaves its file, as a killed process does.
+        drop(std::os::unix::net::UnixListener::bind(&path).expect("bound"));
+        let live = bind_unix(&path).expect("the stale file is replaced");
+        assert_eq!(bind_unix(&path).expect_err("someone answers").kind(), io::ErrorKind::AddrInUse);
+        drop(live);
+        let file = dir.path().join("f");
+        fs::write(&file, "data").expect("written");
+        assert!(bind_unix(&file).is_err());
+        assert_eq!(fs::read(&file).expect("still there"), b"data");
+    }
+
+    #[tokio::test]
+    async fn a_listener_that_is_full_says_so_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("log");
+        let outputs = vec![LogOutput::File(file.clone())];
+        let log = Log::open(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
+        let Ok(Invocation::Serve(given)) = RawConfig::read(&[], std::iter::empty()) else {
+            panic!("no flags")
+        };
+        let (config, _) = Config::new(&given).expect("the defaults are served");
+        let api = Arc::new(ApiState::new(config, log, Arc::new(Metrics::new(false))));
+        let url = crate::net::urls::parse_listen("http://127.0.0.1:0").expect("a URL");
+        let listener = bind(ListenerRole::Client, &url, false).expect("a port");
+        let address = listener.address.clone();
+        let closing = watch::Sender::new(false);
+        let served = tokio::spawn(listener.serve(api, [Handle::current()].into(), 2, closing.subscribe()));
+        let lines = || {
+            let text = fs::read_to_string(&file).expect("the log is there");
+            text.lines().filter(|line| line.contains("the listener is full")).count()
+        };
+        let mut connections = Vec::new();
+        for _ in 0..2 {
+            assert_eq!(lines(), 0, "there is room");
+            connections.push(TcpStream::connect(&address).await.expect("it listens"));
+        }
+        let full = async {
+            while lines() == 0 {
+                tokio::task::yield_now().await
+            }
+        };
+        timeout(Duration::from_secs(60), full).await.expect("it says so");
+        // One connection ends and another one begins, so the listener is full again.
+        drop(connections.pop());
+        let mut other = TcpStream::connect(&address).await.expect("it listens");
+        other.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("sent");
+        other.read_exact(&mut [0; 9]).await.expect("served");
+        assert_eq!(lines(), 1);
+        drop((connections, other));
+        closing.send_replace(true);
+        served.await.expect("it ends");
+    }
+
+    #[tokio::test]
+    async fn all_addresses_are_those_of_both_families() {
+        for text in ["http://0.0.0.0:0", "http://[::]:0"] {
+            let url = crate::net::urls::parse_listen(text).expect("a URL");
+            let listener = bind(ListenerRole::Client, &url, false).expect("bound");
+            let port = listener.address.rsplit_once(':').expect("a port").1.parse().expect("a number");
+            std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("by IPv4");
+            let accepted = listener.accept().await.expect("a connection");
+            assert!(
+                matches!(&accepted, AcceptedSocket::Tcp(_, remote) if remote.starts_with("127.0.0.1:")),
+                "{text}"
+            );
+            if std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
+                std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("by IPv6");
+            }
+        }
+        let place = |text| crate::net::urls::parse_listen(text).expect("a URL").place;
+        for (a, b, one) in [
+            ("http://0.0.0.0:1", "https://[::]:1", true),
+            ("http://127.0.0.1:1", "https://127.0.0.1:1", true),
+            ("http://0.0.0.0:1", "http://127.0.0.1:1", false),
+            ("http://0.0.0.0:0", "http://0.0.0.0:0", false),
+            ("unix://a", "unix://a", false),
+        ] {
+            assert_eq!(is_one_socket(&place(a), &place(b)), one, "{a} {b}");
+        }
+    }
+
+    // rule: SD-11
+    #[tokio::test]
+    async fn a_port_in_use_is_told_with_its_address() {
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let port = taken.local_addr().expect("bound").port();
+        let url = crate::net::urls::parse_listen(&format!("http://127.0.0.1:{port}")).expect("a URL");
+        let error = bind(ListenerRole::Client, &url, false).err().expect("in use").to_string();
+        assert!(
+            error.contains(&format!("listen tcp 127.0.0.1:{port}: bind: address already in use")),
+            "{error}"
+        );
+    }
+}

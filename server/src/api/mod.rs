@@ -1,0 +1,276 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The front door: the state that all listeners share.
+//!
+//! Owns      [`ApiState`], the state for serving requests.
+//! Holds     no request reaches the member before it is ready. Liveness checks and metrics already work before.
+//! Never     binds a socket.
+
+pub mod body;
+pub mod grpc;
+pub mod listen;
+mod router;
+pub mod web;
+
+use crate::config::Config;
+use crate::log::Log;
+use crate::member::Member;
+use crate::member::peers::repair::StoreReceiver;
+use crate::memory::{Account, MemoryBudget, default_budget_bytes};
+use crate::net::transport::buckets::AbuseLimiter;
+use crate::net::transport::response_memory::Room;
+pub use crate::net::transport::{buckets, connection};
+use crate::security::tls::ListenerTls;
+use crate::telemetry::metrics::Metrics;
+use grpc::logins::LoginLimiter;
+pub use router::{Router, serve};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::sync::watch;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::api::*;
+
+/// How many abusive connections of one address have no consequence, and how many are forgotten in a second.
+const ABUSES_BURST: u32 = 8;
+const ABUSES_FORGIVEN_S: u32 = 4;
+
+/// The protocols that a listener serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ListenerRole {
+    /// gRPC and plain HTTP on one port.
+    Client,
+    /// Only gRPC: the plain HTTP paths have listeners of their own.
+    ClientGrpc,
+    ClientHttp,
+    Metrics,
+    Peer,
+}
+
+impl ListenerRole {
+    pub fn serves_grpc(self) -> bool {
+        matches!(self, ListenerRole::Client | ListenerRole::ClientGrpc)
+    }
+
+    pub fn serves_client_http(self) -> bool {
+        matches!(self, ListenerRole::Client | ListenerRole::ClientHttp)
+    }
+
+    /// Returns the name for the log line `serving client traffic`.
+    pub fn traffic(self) -> &'static str {
+        match self {
+            ListenerRole::Client => "grpc+http",
+            ListenerRole::ClientGrpc => "grpc",
+            ListenerRole::ClientHttp | ListenerRole::Metrics | ListenerRole::Peer => "http",
+        }
+    }
+}
+
+/// The other end of a connection.
+#[derive(Clone, Debug)]
+pub struct RemoteClient {
+    pub address: Arc<str>,
+    /// The user that its certificate names (AU-31).
+    pub user: Option<Arc<str>>,
+    /// True for a connection over TLS.
+    pub secure: bool,
+}
+
+/// The TLS settings of the secure listeners.
+#[derive(Default)]
+pub struct TlsByRole {
+    pub client: Option<Arc<ListenerTls>>,
+    pub peer: Option<Arc<ListenerTls>>,
+}
+
+/// The state for serving requests.
+pub struct ApiState {
+    pub config: Config,
+    tls: TlsByRole,
+    pub log: Log,
+    pub metrics: Arc<Metrics>,
+    #[cfg(feature = "traces")]
+    tracer: Option<crate::telemetry::traces::Tracer>,
+    /// The active logins, and the limit on how fast an address may guess.
+    pub logins: LoginLimiter,
+    /// Counts abusive connections by address.
+    pub abuses: AbuseLimiter,
+    budget: Arc<MemoryBudget>,
+    /// The budget's pool for responses, without the share of a client.
+    pub room: Arc<Room>,
+    http_calls: web::HttpCallLimiter,
+    /// The member, set once its peers may talk to it.
+    running: OnceLock<Member>,
+    member: OnceLock<Member>,
+    /// Answers peers while the member receives another store.
+    store_receiver: OnceLock<Arc<StoreReceiver>>,
+    /// True once the process is stopping: streams end, and waiting calls give up.
+    stopping: watch::Sender<bool>,
+    /// True if no leader has been known for three election timeouts (LIMIT-12).
+    leaderless: watch::Sender<bool>,
+    /// The reasons why the gRPC health service reports NOT_SERVING, as bits of [`UnhealthyReason`].
+    unhealthy: Mutex<u8>,
+    healthy: watch::Sender<bool>,
+}
+
+/// A reason why the member should not get requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum UnhealthyReason {
+    Starting = 1,
+    Defragmenting = 2,
+    /// A write to the log hangs.
+    HungWrite = 4,
+    Stopping = 8,
+    /// The disk has no room for writes.
+    NoRoom = 16,
+}
+
+impl ApiState {
+    /// With traces on, this must be called on a runtime, which then sends the spans.
+    pub fn new(config: Config, log: Log, metrics: Arc<Metrics>) -> ApiState {
+        let budget = MemoryBudget::new(default_budget_bytes());
+        ApiState {
+            logins: LoginLimiter::new(config.auth_failures_s),
+            abuses: AbuseLimiter::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
+            room: Arc::new(Room::new(Account::unlimited(&budget))),
+            budget,
+            #[cfg(feature = "traces")]
+            tracer: config
+                .traces
+                .as_ref()
+                .map(|traces| crate::telemetry::traces::Tracer::start(traces, log.clone())),
+            http_calls: web::HttpCallLimiter::new(config.max_concurrent_streams as usize),
+            config,
+            tls: TlsByRole::default(),
+            log,
+            metrics,
+            running: OnceLock::new(),
+            member: OnceLock::new(),
+            store_receiver: OnceLock::new(),
+            stopping: watch::Sender::new(false),
+            leaderless: watch::Sender::new(false),
+            unhealthy: Mutex::new(UnhealthyReason::Starting as u8),
+            healthy: watch::Sender::new(false),
+        }
+    }
+
+    /// Sets the size of the memory budget.
+    #[must_use]
+    pub(crate) fn with_budget(self, bytes: usize) -> ApiState {
+        let budget = MemoryBudget::new(bytes);
+        ApiState { room: Arc::new(Room::new(Account::unlimited(&budget))), budget, ..self }
+    }
+
+    pub(crate) fn budget(&self) -> &MemoryBudget {
+        &self.budget
+    }
+
+    /// Opens the account of a new connection.
+    pub(crate) fn open_account(&self, remote: &RemoteClient) -> Account {
+        Account::new(&self.budget, buckets::address(&remote.address))
+    }
+
+    /// Returns the account of a connection. One that another program runs gets a new account for each request.
+    pub(crate) fn account_of(
+        &self,
+        connection: &connection::ConnectionState,
+        remote: &RemoteClient,
+    ) -> Account {
+        connection.account().cloned().unwrap_or_else(|| self.open_account(remote))
+    }
+
+    /// Waits until the spans of all finished calls are sent.
+    pub(crate) async fn flush_traces(&self) {
+        #[cfg(feature = "traces")]
+        if let Some(tracer) = &self.tracer {
+            tracer.flush().await;
+        }
+    }
+
+    /// Lets peers talk to the member, which now runs.
+    pub fn admit_peers(&self, member: Member) {
+        assert!(self.running.set(member).is_ok(), "a member begins to run once");
+    }
+
+    /// Sets the object that answers peers while the member receives another store.
+    pub fn take_store(&self, store_receiver: Arc<StoreReceiver>) {
+        assert!(self.store_receiver.set(store_receiver).is_ok(), "a process gets one store at most");
+    }
+
+    /// Returns the member once it runs.
+    pub fn running(&self) -> Option<&Member> {
+        self.running.get()
+    }
+
+    /// Adds the TLS settings of the secure listeners.
+    #[must_use]
+    pub fn with_tls(self, tls: TlsByRole) -> ApiState {
+        ApiState { tls, ..self }
+    }
+
+    /// Returns the TLS settings of a listener.
+    pub fn tls_of(&self, role: ListenerRole) -> Option<&Arc<ListenerTls>> {
+        if role == ListenerRole::Peer { self.tls.peer.as_ref() } else { self.tls.client.as_ref() }
+    }
+
+    /// Lets requests reach the member, which is now ready.
+    pub fn open(&self, member: Member) {
+        assert!(self.member.set(member).is_ok(), "a member becomes ready once");
+        self.set_unhealthy(UnhealthyReason::Starting, false);
+    }
+
+    /// Returns the member once it is ready.
+    pub fn member(&self) -> Option<&Member> {
+        self.member.get()
+    }
+
+    /// Ends all streams and all calls that wait without a limit.
+    pub fn stop(&self) {
+        self.stopping.send_replace(true);
+        self.set_unhealthy(UnhealthyReason::Stopping, true);
+    }
+
+    pub fn stopping(&self) -> watch::Receiver<bool> {
+        self.stopping.subscribe()
+    }
+
+    pub fn leaderless(&self) -> watch::Receiver<bool> {
+        self.leaderless.subscribe()
+    }
+
+    pub fn set_leaderless(&self, leaderless: bool) {
+        self.leaderless.send_if_modified(|now| std::mem::replace(now, leaderless) != leaderless);
+    }
+
+    pub fn healthy(&self) -> watch::Receiver<bool> {
+        self.healthy.subscribe()
+    }
+
+    /// Sets or clears a reason. A single reason is enough to make the member unhealthy.
+    pub fn set_unhealthy(&self, reason: UnhealthyReason, is_set: bool) {
+        let mut reasons = self.unhealthy.lock().expect("nothing fails under this lock");
+        *reasons = if is_set { *reasons | reason as u8 } else { *reasons & !(reason as u8) };
+        let healthy = *reasons == 0;
+        self.healthy.send_if_modified(|now| std::mem::replace(now, healthy) != healthy);
+    }
+}
+
+/// Waits until a switch is on or its sender is gone.
+pub async fn wait_until_true(switch: &mut watch::Receiver<bool>) {
+    // The result borrows the switch, so it must be dropped before the caller's next await.
+    drop(switch.wait_for(|on| *on).await);
+}
+
+/// After this many checks in a row without a leader, streams that require one end (LIMIT-12).
+const LEADERLESS_CHECKS: u32 = 3;
+
+/// Checks once in each election timeout whether a leader is known, and counts the failures in a row (LIMIT-12).
+pub(crate) async fn watch_leader(api: Arc<ApiState>, has_leader: impl Fn() -> bool) {
+    let mut interval = tokio::time::interval(Duration::from_millis(api.config.election_ms));
+    let mut leaderless = 0;
+    loop {
+        interval.tick().await;
+        leaderless = if has_leader() { 0 } else { leaderless + 1 };
+        api.set_leaderless(leaderless >= LEADERLESS_CHECKS);
+    }
+}

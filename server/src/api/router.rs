@@ -1,0 +1,143 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Sends each request of a connection to the code that answers it.
+//!
+//! Owns      the split between gRPC, the paths of peers, and plain HTTP.
+//! Holds     a listener serves only what its role allows, over either version of HTTP.
+//! Never     reads a body.
+
+use super::{ApiState, ListenerRole, RemoteClient, grpc, web};
+use crate::{
+    member::peers,
+    net::transport::{
+        body::ResponseBody, connection::ConnectionState, http2::adapt, reply::ServiceResponse,
+        upload::IncomingBody,
+    },
+};
+use cairn_http2::RequestHead;
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Either},
+};
+use http::{HeaderValue, Request, Response, header::CONTENT_TYPE};
+use hyper::body::Incoming;
+use std::{future::ready, sync::Arc};
+use tower::service_fn;
+
+/// What the requests of one connection have in common.
+#[derive(Clone)]
+pub struct Router {
+    pub front: Arc<ApiState>,
+    pub role: ListenerRole,
+    pub remote: RemoteClient,
+    pub connection: Arc<ConnectionState>,
+}
+
+impl Router {
+    /// Answers a request of HTTP/2. A gRPC call begins straight from its headers.
+    #[inline]
+    pub fn route_http2(
+        &self,
+        head: &RequestHead,
+        upload: IncomingBody,
+    ) -> impl Future<Output = ServiceResponse> + Send + use<> {
+        let target = if self.role.serves_grpc() && head.is_grpc_call() {
+            let metadata = head.fields().collect();
+            let account = self.front.account_of(&self.connection, &self.remote);
+            Either::Left((
+                grpc::begin(self.front.clone(), self.remote.clone(), account, head.path(), &metadata),
+                upload,
+            ))
+        } else {
+            let router = self.clone();
+            Either::Right(adapt(
+                service_fn(move |request| router.clone().route(request).map(Ok)),
+                head,
+                upload,
+            ))
+        };
+        // The future of a call is large. Made in here, it is made in its place and never copied.
+        async move {
+            match target {
+                Either::Left((call, upload)) => grpc::run(&call, upload).await,
+                Either::Right(adapted) => adapted.await,
+            }
+        }
+    }
+
+    /// Answers any request.
+    pub fn route(self, mut request: Request<IncomingBody>) -> BoxFuture<'static, Response<ResponseBody>> {
+        let Router { front: api, role, remote, connection } = self;
+        let is_grpc = is_grpc(request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes));
+        if !is_grpc {
+            web::decode_path(&api, &mut request);
+        }
+        if role == ListenerRole::Peer && peers::is_ours(request.uri().path()) {
+            Box::pin(
+                async move { route_peer(&api, &remote.address, connection.is_certified(), request).await },
+            )
+        } else if role.serves_grpc() && is_grpc {
+            request.extensions_mut().insert(api.account_of(&connection, &remote));
+            grpc::serve(api, remote, request)
+        } else if role == ListenerRole::ClientGrpc {
+            Box::pin(ready(grpc::not_grpc(&request)))
+        } else if role.serves_client_http()
+            && let Some(http_api) = web::api::HttpApi::for_request(&api, &request)
+        {
+            Box::pin(http_api.serve(api, remote, connection, request))
+        } else {
+            if let Some(account) = connection.account() {
+                request.extensions_mut().insert(account.clone());
+            }
+            Box::pin(async move { web::serve_connection(&api, role, remote.secure, request).await })
+        }
+    }
+}
+
+/// Serves one request, for a program that runs its connections with hyper.
+pub fn serve(
+    api: Arc<ApiState>,
+    role: ListenerRole,
+    remote: RemoteClient,
+    connection: &Arc<ConnectionState>,
+    request: Request<Incoming>,
+) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
+    let (active, router) =
+        (connection.begin(), Router { front: api, role, remote, connection: connection.clone() });
+    router.route(request.map(IncomingBody::from)).map(|response| response.map(|body| body.counted(active)))
+}
+
+async fn route_peer(
+    api: &ApiState,
+    address: &str,
+    is_certified: bool,
+    request: Request<IncomingBody>,
+) -> Response<ResponseBody> {
+    match (api.running(), api.store_receiver.get()) {
+        (Some(member), _) => peers::serve_from(member, address, is_certified, request).await,
+        (None, Some(receiver)) => receiver.serve(request).await,
+        (None, None) => web::starting(),
+    }
+}
+
+fn is_grpc(content_type: Option<&[u8]>) -> bool {
+    matches!(
+        content_type.and_then(|value| value.strip_prefix(b"application/grpc")),
+        Some([] | [b'+' | b';', ..])
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each request that waits takes this much, and a connection may have 32,768.
+    #[test]
+    fn the_future_of_a_request_is_small() {
+        fn size_of_result<F>(_: fn(&Router, &RequestHead, IncomingBody) -> F) -> usize {
+            size_of::<F>()
+        }
+        let bytes = size_of_result(Router::route_http2);
+        println!("{bytes} bytes");
+        assert!(bytes + (1 << 10) <= crate::net::transport::http2::STREAM_BYTES);
+    }
+}

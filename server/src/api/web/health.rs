@@ -1,0 +1,188 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `/health`, `/livez` and `/readyz`.
+//!
+//! Owns      the checks, and the texts of their failures.
+//! Holds     they also answer while the member starts, with a failure.
+//! Never     fails for lack of permission: the checks run with root's rights (HT-4).
+
+use super::{NOSNIFF, TEXT, error, text_response};
+pub use crate::telemetry::health::HealthCheck;
+use crate::{
+    api::ApiState,
+    member::{Caller, Member},
+    net::transport::body::ResponseBody,
+    telemetry::health::{self, HealthProbe},
+};
+use bytes::Bytes;
+use cairn_proto::etcdserverpb::{AlarmType, RangeRequest};
+use http::{Response, StatusCode, header};
+use std::time::Duration;
+use tokio::time::timeout;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::api_web_health::*;
+
+/// The checks that etcd has too.
+pub const CHECKS: [HealthCheck; 5] = *health::CHECKS.first_chunk().expect("they come first");
+
+pub const STARTING: &str = "the member is starting";
+
+/// Answers `/health` (HT-2).
+pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBody> {
+    let reason = match api.member() {
+        None => Some("RAFT NO LEADER".to_owned()),
+        Some(member) => health_reason(api, member, query.unwrap_or("")).await,
+    };
+    match reason {
+        None => {
+            api.metrics.health_good.add(1);
+            text_response(StatusCode::OK, TEXT, "{\"health\":\"true\",\"reason\":\"\"}")
+        }
+        Some(reason) => {
+            api.metrics.health_bad.add(1);
+            api.log.warn("serving /health false", &[("reason", reason.as_str().into())]);
+            let reason = serde_json::Value::from(reason);
+            error(StatusCode::SERVICE_UNAVAILABLE, &format!("{{\"health\":\"false\",\"reason\":{reason}}}"))
+        }
+    }
+}
+
+async fn health_reason(api: &ApiState, member: &Member, query: &str) -> Option<String> {
+    let serializable = values(query, "serializable").next().as_deref() == Some("true");
+    let excluded: Vec<String> = values(query, "exclude").collect();
+    let status = member.status();
+    let excludes = |name: &str| excluded.iter().any(|excluded| excluded == name);
+    if status.shortage.is_some() && !excludes("NOSPACE") {
+        return Some("ALARM NOSPACE".into());
+    }
+    for alarm in &status.alarms {
+        let name = match alarm.alarm() {
+            AlarmType::Nospace => "NOSPACE",
+            AlarmType::Corrupt => "CORRUPT",
+            AlarmType::None => "UNKNOWN",
+        };
+        if !excludes(name) {
+            return Some(format!("ALARM {name}"));
+        }
+    }
+    if !serializable && status.leader == 0 {
+        return Some("RAFT NO LEADER".into());
+    }
+    let limit = Duration::from_millis(5_000 + 2 * api.config.election_ms);
+    match timeout(limit, read(member, serializable)).await {
+        Ok(Ok(())) => None,
+        Ok(Err(text)) => Some(format!("RANGE ERROR:{text}")),
+        Err(_) => Some("RANGE ERROR:context deadline exceeded".into()),
+    }
+}
+
+/// Reads at most one key, without its value.
+async fn read(member: &Member, serializable: bool) -> Result<(), String> {
+    let zero = Bytes::from_static(b"\0");
+    let request = RangeRequest {
+        key: zero.clone(),
+        range_end: zero,
+        limit: 1,
+        keys_only: true,
+        serializable,
+        ..RangeRequest::default()
+    };
+    // A health check needs no login (AU-22).
+    let itself = member.called_by(Caller::Itself);
+    itself.range(request).await.map(drop).map_err(|error| error.text.to_owned())
+}
+
+/// Returns true for `/livez`, `/readyz`, and each of their single checks.
+pub fn is_check(path: &str) -> bool {
+    path == "/livez" || path == "/readyz" || health::CHECKS.iter().any(|check| path_of(check) == path)
+}
+
+fn path_of(check: &HealthCheck) -> String {
+    format!("/{}/{}", check.kind, check.name)
+}
+
+/// Answers `/livez`, `/readyz` and their single checks (HT-3).
+pub async fn checks(api: &ApiState, path: &str, query: Option<&str>) -> Response<ResponseBody> {
+    let query = query.unwrap_or("");
+    let verbose = values(query, "verbose").next().is_some();
+    let kind = &path[1..];
+    let root = !kind.contains('/');
+    let excluded: Vec<String> = if root { values(query, "exclude").collect() } else { Vec::new() };
+    let mut lines = String::new();
+    let mut failed = false;
+    for (check, metrics) in health::CHECKS.iter().zip(&api.metrics.checks) {
+        let is_requested = if root { check.kind == kind } else { path_of(check) == path };
+        if !is_requested || excluded.iter().any(|excluded| excluded == check.name) {
+            continue;
+        }
+        let result = match api.member() {
+            Some(member) => probe(member, check.probe).await,
+            None => Err(STARTING.into()),
+        };
+        if root && check.probe == HealthProbe::DiskSpace && result.is_ok() {
+            continue;
+        }
+        metrics.ran(result.is_ok());
+        match result {
+            Ok(()) => lines += &format!("[+]{} ok\n", check.name),
+            Err(reason) => {
+                failed = true;
+                lines += &format!("[-]{} failed: {reason}\n", check.name);
+            }
+        }
+    }
+    if failed {
+        return error(StatusCode::SERVICE_UNAVAILABLE, &lines);
+    }
+    let body = if verbose { lines + "ok\n" } else { "ok\n".into() };
+    let mut response = text_response(StatusCode::OK, TEXT, body);
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+    response
+}
+
+async fn probe(member: &Member, probe: HealthProbe) -> Result<(), String> {
+    match probe {
+        HealthProbe::SerializableRead => read(member, true).await,
+        HealthProbe::LinearizableRead => {
+            // A single member can serve this read without its disk, even if the disk hangs. So a hanging write fails
+            // the check.
+            let hung = member.hung_write().borrow().as_ref().map(ToString::to_string);
+            if let Some(hung) = hung { Err(hung) } else { read(member, false).await }
+        }
+        HealthProbe::NonLearner if member.status().is_learner => Err("not supported for learner".into()),
+        HealthProbe::Corruption if member.status().alarms.iter().any(|a| a.alarm() == AlarmType::Corrupt) => {
+            Err("alarm activated: CORRUPT".into())
+        }
+        HealthProbe::DiskSpace => match &*member.shortage().borrow() {
+            Some(shortage) => Err(format!("{shortage}: writes are refused")),
+            None => Ok(()),
+        },
+        HealthProbe::NonLearner | HealthProbe::Corruption => Ok(()),
+    }
+}
+
+/// Returns the values of a query parameter in order. A parameter without a value gives an empty text.
+fn values<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = String> + 'a {
+    query.split('&').filter_map(move |pair| {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        (key == name).then(|| value.to_owned())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // rule: HT-3
+    #[test]
+    fn checks_have_paths_of_their_own() {
+        for path in ["/livez", "/readyz", "/readyz/linearizable_read", "/livez/serializable_read"] {
+            assert!(is_check(path), "{path}");
+        }
+        for path in ["/livez/", "/livez/linearizable_read", "/readyz/frob", "/healthz"] {
+            assert!(!is_check(path), "{path}");
+        }
+        assert_eq!(values("exclude=a&verbose&exclude=b", "exclude").collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(values("exclude=a&verbose", "verbose").collect::<Vec<_>>(), [""]);
+    }
+}

@@ -1,0 +1,270 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A gRPC call that an HTTP request makes inside the process.
+//!
+//! Owns      the headers that reach the call, and the reading of its frames and its status.
+//! Holds     1. the call takes the same way as one from the network: same rights, limits and metrics;
+//!           2. only a token names its user, never a certificate (AU-32, S03);
+//!           3. the connection's account pays for the call, and each request comes with its reservation;
+//!           4. a call without a time limit ends when its client stops sending, because that client may be gone.
+//! Never     opens a connection.
+
+use super::{call_limiter::CallPermit, requests::PaidRequest, text::CountedText, upload::reserve};
+use crate::{
+    api::{
+        ApiState, RemoteClient,
+        grpc::{self, MessageCost, PrepaidMemory},
+    },
+    memory::{Account, MemoryPool, Reservation},
+    net::transport::{
+        body::{ResponseBody, WhenUnread},
+        buckets,
+        connection::ConnectionState,
+        response_memory::FREE_BYTES,
+        upload::IncomingBody,
+    },
+};
+use bytes::Bytes;
+use cairn_json::HEAD_BYTES;
+use cairn_proto::methods::{self, MethodKind};
+use futures_util::{Stream, StreamExt as _, stream};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use prost::Message;
+use std::{
+    sync::Arc,
+    task::{Poll, ready},
+};
+use tonic::{Code, Status};
+
+/// The headers that a call reads, each with its name in HTTP first. Of two for one name the later one wins.
+const METADATA: [(&str, &str); 8] = [
+    ("grpc-metadata-authorization", "authorization"),
+    ("authorization", "authorization"),
+    ("grpc-metadata-token", "token"),
+    ("grpc-metadata-hasleader", "hasleader"),
+    ("grpc-metadata-client-api-version", "client-api-version"),
+    ("grpc-timeout", "grpc-timeout"),
+    ("grpc-metadata-traceparent", "traceparent"),
+    ("traceparent", "traceparent"),
+];
+
+/// The calls that wait for other clients, without a time limit.
+const OPEN_ENDED: [&str; 4] = [
+    "/etcdserverpb.Watch/Watch",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+    "/v3lockpb.Lock/Lock",
+];
+
+/// The client that makes calls.
+pub struct LocalClient {
+    pub api: Arc<ApiState>,
+    remote: RemoteClient,
+    connection: Arc<ConnectionState>,
+    metadata: HeaderMap,
+    account: Account,
+}
+
+/// The answer of a call.
+pub struct LocalResponse {
+    body: ResponseBody,
+    account: Account,
+    /// The rest of the last frames, and the beginning of the next message with its memory.
+    unread: Bytes,
+    partial: (Vec<u8>, Reservation),
+    /// The memory of a stream's only request, because the stream may keep parts of it.
+    _request_memory: Option<Reservation>,
+    /// The client's connection, if the call is open-ended.
+    watched: Option<Arc<ConnectionState>>,
+    _permit: CallPermit,
+}
+
+impl LocalClient {
+    pub fn new(
+        api: Arc<ApiState>,
+        remote: RemoteClient,
+        connection: Arc<ConnectionState>,
+        headers: &HeaderMap,
+    ) -> LocalClient {
+        let mut metadata = HeaderMap::new();
+        for (outer, inner) in METADATA {
+            if let Some(value) = headers.get(outer) {
+                metadata.insert(inner, value.clone());
+            }
+        }
+        let account = grpc::account_of_caller(&api, api.account_of(&connection, &remote), &metadata);
+        LocalClient { api, remote: RemoteClient { user: None, ..remote }, connection, metadata, account }
+    }
+
+    /// Names the user, unless a header has done so.
+    pub fn set_default_token(&mut self, token: HeaderValue) {
+        self.metadata.entry(header::AUTHORIZATION).or_insert(token);
+        self.account = grpc::account_of_caller(&self.api, self.account.clone(), &self.metadata);
+    }
+
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    pub fn message_cost(&self, method: &str) -> MessageCost {
+        grpc::message_cost(&self.api, method).expect("plain HTTP calls only methods that are served")
+    }
+
+    pub fn check_timeout(&self) -> Result<(), Status> {
+        grpc::CallMetadata::from_headers(&self.metadata).timeout().map(drop).map_err(|_| {
+            let value = String::from_utf8_lossy(self.metadata["grpc-timeout"].as_bytes());
+            Status::invalid_argument(format!("invalid grpc-timeout: {value}"))
+        })
+    }
+
+    /// Makes a call with one request.
+    pub async fn call(&self, method: &'static str, request: PaidRequest) -> Result<LocalResponse, Status> {
+        let kind = methods::find(method).map(|method| method.kind);
+        if kind == Some(MethodKind::BidiStream) {
+            return self.stream(method, stream::iter([request])).await;
+        }
+        let (frame, reservation) = request.into_parts();
+        let reply = self.begin(method, frame.into(), OPEN_ENDED.contains(&method)).await?;
+        Ok(LocalResponse {
+            _request_memory: (kind != Some(MethodKind::Unary)).then_some(reservation),
+            ..reply
+        })
+    }
+
+    /// Makes a call with many requests. Each keeps its reservation until the call asks for the next one.
+    pub async fn stream(
+        &self,
+        method: &'static str,
+        requests: impl Stream<Item = PaidRequest> + Send + 'static,
+    ) -> Result<LocalResponse, Status> {
+        let (mut requests, mut last) = (requests.fuse().boxed(), None);
+        let frames = stream::poll_fn(move |context| {
+            drop(last.take());
+            let (frame, reservation) =
+                ready!(requests.poll_next_unpin(context)).map(PaidRequest::into_parts).unzip();
+            last = reservation;
+            Poll::Ready(frame.map(|frame| Ok::<_, Status>(Frame::data(frame))))
+        });
+        self.begin(method, tonic::body::Body::new(StreamBody::new(frames)).into(), true).await
+    }
+
+    async fn begin(
+        &self,
+        method: &'static str,
+        frames: IncomingBody,
+        is_endless: bool,
+    ) -> Result<LocalResponse, Status> {
+        let watched = OPEN_ENDED.contains(&method).then(|| self.connection.clone());
+        let permit = self.api.http_calls.acquire(buckets::address(&self.remote.address), is_endless);
+        let permit = unless_half_closed(watched.as_deref(), permit).await??;
+        let mut request = Request::new(frames);
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = Uri::from_static(method);
+        *request.headers_mut() = self.metadata.clone();
+        request.extensions_mut().insert(self.account.clone());
+        request.extensions_mut().insert(PrepaidMemory);
+        let response = grpc::serve(self.api.clone(), self.remote.clone(), request);
+        let (head, body) = unless_half_closed(watched.as_deref(), response).await?.into_parts();
+        status_in(&head.headers)?;
+        Ok(LocalResponse {
+            body,
+            account: self.account.clone(),
+            unread: Bytes::new(),
+            partial: (Vec::new(), self.account.charge(MemoryPool::Responses, 0)),
+            _request_memory: None,
+            watched,
+            _permit: permit,
+        })
+    }
+
+    /// Makes a call with a message that was made from the head of a request. The caller must hold no reservation.
+    pub async fn send(&self, method: &'static str, message: impl Message) -> Result<LocalResponse, Status> {
+        let cost = self.message_cost(method);
+        let reservation = reserve(&self.account, cost.for_len(message.encoded_len())).await;
+        self.call(method, PaidRequest::encode(message, cost, reservation)).await
+    }
+
+    /// Makes a call whose answer is one message of a bounded size.
+    pub async fn unary<M: Message + Default>(
+        &self,
+        method: &'static str,
+        message: impl Message,
+    ) -> Result<M, Status> {
+        self.send(method, message).await?.only().await
+    }
+}
+
+impl LocalResponse {
+    /// Returns what a response that is made from this answer does while its client does not read.
+    pub fn when_unread(&self) -> WhenUnread {
+        self.body.policy_of_copy()
+    }
+
+    /// Returns the next bytes of frames, or `None` after a good end. The last ones must have been dropped or handed
+    /// to the client. The future may be dropped without losing any.
+    pub async fn bytes(&mut self) -> Result<Option<Bytes>, Status> {
+        let frame = unless_half_closed(self.watched.as_deref(), self.body.frame()).await?;
+        match frame.transpose()?.map(Frame::into_data) {
+            Some(Ok(bytes)) => Ok(Some(bytes)),
+            Some(Err(frame)) => frame.trailers_ref().map_or(Ok(()), status_in).map(|()| None),
+            None => Ok(None),
+        }
+    }
+
+    /// Counts text that was made from this answer.
+    pub fn text(&self, text: impl Into<Bytes>) -> CountedText {
+        CountedText::new(&self.account, text)
+    }
+
+    /// Returns the only message of an answer.
+    pub async fn only<M: Message + Default>(mut self) -> Result<M, Status> {
+        let message = self.message().await?;
+        self.bytes().await?;
+        message.ok_or_else(|| Status::internal("the call gave no answer"))
+    }
+
+    /// Returns a copy of the next message. The caller makes its text before it waits for anything else.
+    pub async fn message<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
+        loop {
+            let (partial, memory) = &mut self.partial;
+            let len = partial.first_chunk().map_or(0, |&[_, a, b, c, d]| u32::from_be_bytes([a, b, c, d]));
+            let missing = HEAD_BYTES + len as usize - partial.len();
+            if missing == 0 {
+                memory.resize(0);
+                let frame = Bytes::from(std::mem::take(partial));
+                return M::decode(frame.slice(HEAD_BYTES..)).map(Some).map_err(internal);
+            }
+            if self.unread.is_empty() {
+                let Some(bytes) = self.bytes().await? else { return Ok(None) };
+                self.unread = bytes;
+                continue;
+            }
+            partial.extend_from_slice(&self.unread.split_to(missing.min(self.unread.len())));
+            if partial.len() > FREE_BYTES {
+                memory.resize(partial.len());
+            }
+        }
+    }
+}
+
+/// Gives up, as etcd does, if the work has to wait and the client of this connection has stopped sending.
+async fn unless_half_closed<T>(
+    connection: Option<&ConnectionState>,
+    work: impl Future<Output = T>,
+) -> Result<T, Status> {
+    let Some(connection) = connection else { return Ok(work.await) };
+    tokio::select! {
+        biased;
+        result = work => Ok(result),
+        () = connection.until_half_closed() => Err(Status::cancelled("context canceled")),
+    }
+}
+
+fn status_in(headers: &HeaderMap) -> Result<(), Status> {
+    Status::from_header_map(headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
+}
+
+pub fn internal(error: impl ToString) -> Status {
+    Status::internal(error.to_string())
+}

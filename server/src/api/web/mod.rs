@@ -1,0 +1,315 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The plain HTTP paths of the client, metrics and peer listeners.
+//!
+//! Owns      the paths of each listener (`tests/rules/http.md`), the host check, CORS, and the form of errors.
+//! Holds     1. paths must match exactly once they are decoded, and the checks before the client's paths cover
+//!              all of them;
+//!           2. a short body is read to its end before the response, because a client that is still sending may lose
+//!              the response.
+//! Never     interprets the body of a request: the paths behind `api` do.
+
+pub(super) mod api;
+mod call_limiter;
+mod frames;
+mod gateway;
+pub mod health;
+mod local_call;
+mod log_level;
+mod plain;
+mod requests;
+mod text;
+mod upload;
+mod websocket;
+
+pub(super) use call_limiter::HttpCallLimiter;
+
+use super::{ApiState, ListenerRole};
+use crate::telemetry::metrics::{render_clients, render_limits};
+use crate::{
+    ETCD_VERSION, log,
+    member::peers::members::{CLUSTER_ID, MEMBERS, records},
+    memory::Account,
+    net::transport::{body::ResponseBody, path},
+};
+use cairn_core::Version;
+use cairn_proto::etcdserverpb::MemberListRequest;
+use health::STARTING;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const JSON_UTF8: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
+const METRICS: HeaderValue =
+    HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
+const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves one request of a connection, with or without TLS, after reading its body.
+pub async fn serve_connection<B: http_body::Body + Unpin>(
+    api: &ApiState,
+    role: ListenerRole,
+    secure: bool,
+    request: Request<B>,
+) -> Response<ResponseBody> {
+    let (head, body) = request.into_parts();
+    upload::discard(body).await;
+    serve_counted(api, role, secure, Request::from_parts(head, ())).await
+}
+
+/// Serves one request without TLS, and ignores its body.
+pub async fn serve<B>(api: &ApiState, role: ListenerRole, request: Request<B>) -> Response<ResponseBody> {
+    serve_counted(api, role, false, request).await
+}
+
+/// Decodes the path of a request, unless it names a plain value. Those decode their keys themselves.
+pub(super) fn decode_path<B>(api: &ApiState, request: &mut Request<B>) {
+    if let Some(uri) = path::decoded(request.uri()).filter(|uri| plain::key_in(api, uri.path()).is_none()) {
+        *request.uri_mut() = uri;
+    }
+}
+
+/// Answers within the account in the request's extensions. The requests of members have none.
+async fn serve_counted<B>(
+    api: &ApiState,
+    role: ListenerRole,
+    secure: bool,
+    mut request: Request<B>,
+) -> Response<ResponseBody> {
+    let Some(account) = request.extensions_mut().remove::<Account>() else {
+        return page(api, role, secure, request).await;
+    };
+    let path = request.uri().path();
+    if path != "/health" && !health::is_check(path) {
+        text::wait_for_page(&account).await;
+    }
+    text::counted(&account, page(api, role, secure, request).await).await
+}
+
+async fn page<B>(
+    api: &ApiState,
+    role: ListenerRole,
+    secure: bool,
+    request: Request<B>,
+) -> Response<ResponseBody> {
+    if !role.serves_client_http() {
+        return route(api, role, &request).await;
+    }
+    if !secure && let Some(rejection) = check_host(api, &request) {
+        return rejection;
+    }
+    let is_preflight = request.method() == Method::OPTIONS;
+    let mut response =
+        if is_preflight { Response::new(ResponseBody::empty()) } else { route(api, role, &request).await };
+    // A granted preflight lets a page send any request, also a gRPC call over HTTP/2.
+    if !is_preflight || api.config.cors_given {
+        add_cors(api, request.headers().get(header::ORIGIN), &mut response);
+    }
+    response
+}
+
+async fn route<B>(api: &ApiState, role: ListenerRole, request: &Request<B>) -> Response<ResponseBody> {
+    let client = role.serves_client_http();
+    let (health, version, peer) = (
+        client || role == ListenerRole::Metrics,
+        client || role == ListenerRole::Peer,
+        role == ListenerRole::Peer,
+    );
+    let path = request.uri().path();
+    // The clean path of a plain value could name another key.
+    if let Some(clean) = path::cleaned(path).filter(|clean| plain::key_in(api, clean).is_none()) {
+        return path::redirect(request.uri(), &clean);
+    }
+    match path {
+        "/health" if health => match only_get(request) {
+            Some(rejection) => rejection,
+            None => health::health(api, request.uri().query()).await,
+        },
+        _ if health && health::is_check(path) => match only_get(request) {
+            Some(rejection) => rejection,
+            None => health::checks(api, path, request.uri().query()).await,
+        },
+        "/metrics" if health => {
+            let status = api.member().map(|member| member.status());
+            let clients = render_clients(api.budget(), api.member().map(|member| member.admission_metrics()));
+            let limits =
+                render_limits(&api.member().map(|member| member.limit_statuses()).unwrap_or_default());
+            text_response(
+                StatusCode::OK,
+                METRICS,
+                api.metrics.render(&api.config, status.as_ref()) + &clients + &limits,
+            )
+        }
+        "/version" if version => only_get(request).unwrap_or_else(|| version_of(api)),
+        "/debug/vars" if client => match only_get(request) {
+            Some(rejection) => rejection,
+            None => variables(api).await,
+        },
+        MEMBERS if peer => match only_get(request) {
+            Some(rejection) => rejection,
+            None => members(api).await,
+        },
+        "/downgrade/enabled" if peer => match only_get(request) {
+            Some(rejection) => rejection,
+            None => downgrade_enabled(api).await,
+        },
+        _ => not_found(),
+    }
+}
+
+/// Returns the error for a wrong method, or `None` for a GET.
+fn only_get<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
+    (request.method() != Method::GET).then(|| wrong_method("GET"))
+}
+
+fn wrong_method(allowed: &'static str) -> Response<ResponseBody> {
+    let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
+    response
+}
+
+/// Answers `/version` (VE-1, HT-7).
+fn version_of(api: &ApiState) -> Response<ResponseBody> {
+    let status = api.running().map(|member| member.status());
+    let format_version =
+        |version: Option<Version>, none: &str| version.map_or(none.to_owned(), |v| v.to_string());
+    let body = format!(
+        "{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{}\",\"storage\":\"{}\"}}",
+        format_version(status.as_ref().and_then(|status| status.cluster_version), "not_decided"),
+        format_version(status.as_ref().and_then(|status| status.storage_version), "unknown"),
+    );
+    text_response(StatusCode::OK, JSON, body)
+}
+
+/// Returns those of etcd's variables that Cairn has too.
+async fn variables(api: &ApiState) -> Response<ResponseBody> {
+    let mut variables = json!({
+        "cmdline": [std::env::args().next().unwrap_or_default()],
+        "file_descriptor_limit": crate::telemetry::metrics::descriptor_limit(),
+    });
+    if let Some(member) = api.member() {
+        // The replica answers in its next turn. If it stops or hangs, the page shows `null`.
+        let matched = timeout(PROGRESS_TIMEOUT, member.progress()).await.ok().and_then(Result::ok);
+        let entry = |(id, index): (u64, u64)| (format!("{id:x}"), json!({ "match": index }));
+        let progress = matched.map(|all| all.into_iter().map(entry).collect::<serde_json::Map<_, _>>());
+        let status = member.status();
+        variables["raft.status"] = json!({
+            "id": status.member_id.to_string(),
+            "term": status.raft_term,
+            "vote": status.member_id.to_string(),
+            "commit": status.committed_index,
+            "lead": format!("{:x}", status.leader),
+            "raftState": if status.is_leader { "StateLeader" } else { "StateFollower" },
+            "applied": status.applied_index,
+            "progress": progress,
+            "leadtransferee": "0",
+        });
+    }
+    text_response(StatusCode::OK, JSON_UTF8, format!("{variables:#}\n"))
+}
+
+/// Answers peers while the member does not run yet.
+pub fn starting() -> Response<ResponseBody> {
+    error(StatusCode::SERVICE_UNAVAILABLE, STARTING)
+}
+
+/// Answers with the members of the cluster, in the order of their ids (CL-15).
+async fn members(api: &ApiState) -> Response<ResponseBody> {
+    let Some(member) = api.running() else { return starting() };
+    let list = match member.member_list(MemberListRequest { linearizable: false }).await {
+        Ok(list) => list.members,
+        Err(failure) => return error(StatusCode::INTERNAL_SERVER_ERROR, failure.text),
+    };
+    let mut response = text_response(StatusCode::OK, JSON, format!("{}\n", records(list)));
+    add_cluster_id(&mut response, member.cluster_id());
+    response
+}
+
+async fn downgrade_enabled(api: &ApiState) -> Response<ResponseBody> {
+    let Some(member) = api.running() else { return starting() };
+    let mut response = match member.linearize().await {
+        Ok(()) => {
+            let enabled = if member.is_downgraded() { "true" } else { "false" };
+            text_response(StatusCode::OK, HeaderValue::from_static("text/plain"), enabled)
+        }
+        Err(failure) => {
+            error(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed linearized read: {failure}"))
+        }
+    };
+    add_cluster_id(&mut response, member.cluster_id());
+    response
+}
+
+fn add_cluster_id(response: &mut Response<ResponseBody>, id: cairn_core::ClusterId) {
+    let value = HeaderValue::from_str(&id.to_string()).expect("hex digits");
+    response.headers_mut().insert(CLUSTER_ID, value);
+}
+
+/// Refuses a request without TLS if its `Host`, without the port, is not in the list (HT-6).
+fn check_host<B>(api: &ApiState, request: &Request<B>) -> Option<Response<ResponseBody>> {
+    let host = host_of(request);
+    let bare = match host.strip_prefix('[') {
+        Some(v6) => v6.split(']').next().unwrap_or(""),
+        None => host.rsplit_once(':').map_or(host, |(bare, _)| bare),
+    };
+    (!api.config.hosts.allows(bare)).then(|| {
+        api.log.warn("rejecting HTTP request from untrusted host", &[("host", log::sent(host).into())]);
+        let text = format!(
+            "\netcd received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of \
+             the following options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname \
+             you want to use to the whitelist in settings.\n  - e.g. etcd --host-whitelist {bare:?}\n"
+        );
+        error(StatusCode::MISDIRECTED_REQUEST, &text)
+    })
+}
+
+fn host_of<B>(request: &Request<B>) -> &str {
+    match request.headers().get(header::HOST) {
+        Some(host) => host.to_str().unwrap_or(""),
+        None => request.uri().authority().map_or("", |authority| authority.as_str()),
+    }
+}
+
+fn add_cors(api: &ApiState, origin: Option<&HeaderValue>, response: &mut Response<ResponseBody>) {
+    let origin = match &api.config.cors {
+        crate::config::AllowList::Any => HeaderValue::from_static("*"),
+        list => match origin {
+            Some(origin) if origin.to_str().is_ok_and(|origin| list.allows(origin)) => origin.clone(),
+            _ => return,
+        },
+    };
+    let headers = response.headers_mut();
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
+    );
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        HeaderValue::from_static("accept, content-type, authorization"),
+    );
+}
+
+fn text_response(
+    status: StatusCode,
+    content_type: HeaderValue,
+    body: impl Into<bytes::Bytes>,
+) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::plain(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    response
+}
+
+/// Makes an error as Go's `http.Error` does: the text and a newline.
+fn error(status: StatusCode, text: &str) -> Response<ResponseBody> {
+    let mut response = text_response(status, TEXT, format!("{text}\n"));
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, NOSNIFF);
+    response
+}
+
+fn not_found() -> Response<ResponseBody> {
+    error(StatusCode::NOT_FOUND, "404 page not found")
+}

@@ -1,0 +1,463 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `cairn cert`: makes certificates for operators without a certificate authority.
+//!
+//! Owns      the command line of `init`, `issue`, `rotate` and `revoke`, and their output.
+//! Holds     a failed command prints to standard error what failed, where, and what to do. Its status is 1, or 2 if
+//!           the command line is wrong.
+//! Never     contacts a member: a running member notices itself that its files have changed.
+
+mod authority;
+mod revoked;
+
+use crate::security::tls::load::TlsError;
+use authority::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
+use rustls::pki_types::ServerName;
+use serde_json::json;
+use std::{
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::commands_cert::*;
+
+const USAGE: &str = "\
+Usage: cairn cert init   [--dir=certs] [--name=NAME] [--days=3650]
+       cairn cert issue  server|peer|client NAME [--hosts=LIST] [--dir=certs] [--days=365]
+       cairn cert rotate [--within=30] [--dir=certs] [--days=365]
+       cairn cert revoke NAME... [--dir=certs]
+
+init    makes an authority: ca.pem, which everyone trusts, and ca.key, which stays where it is
+issue   makes NAME.pem and NAME.key. server and peer need the hosts that they are called by, names and
+        addresses without a port; the NAME of a client is that of its user (--client-cert-auth).
+        A certificate ends with its authority at the latest
+rotate  renews every certificate that ends within the given days, with the same name and hosts;
+        members that run take it up by themselves
+revoke  adds the certificates of these names to the list ca.crl, with those that were rotated since. Start members with
+        --client-crl-file=certs/ca.crl and --peer-crl-file=certs/ca.crl: they read it again when it changes. A name
+        whose certificate is revoked can be issued again
+--json  prints lines of JSON instead of a table
+
+Start a member with --cert-file=certs/NAME.pem --key-file=certs/NAME.key --trusted-ca-file=certs/ca.pem, and one of a
+cluster with --peer-cert-file, --peer-key-file and --peer-trusted-ca-file too, of a certificate for peers. The peer port,
+where a caller may do everything, refuses certificates that are for clients alone. To limit it to your members, give all
+members peer certificates of one NAME, and --peer-cert-allowed-cn=NAME.
+";
+
+const CUT: &str = "made: ends with its authority";
+
+/// The result of a command.
+#[derive(Debug)]
+pub enum CertOutcome {
+    /// The command succeeded, with this output.
+    Done(String),
+    /// The command failed, for this reason.
+    Failed(String),
+    Usage(String),
+}
+
+/// Runs the command. `arguments` are those after `cert`.
+pub fn run(arguments: &[String]) -> CertOutcome {
+    match CertOptions::read(arguments) {
+        Ok(None) => CertOutcome::Done(USAGE.into()),
+        Ok(Some(options)) => match execute(&options) {
+            Ok(text) => CertOutcome::Done(text),
+            Err(error) => CertOutcome::Failed(format!("cairn cert: {error}")),
+        },
+        Err(error) => CertOutcome::Usage(format!("cairn cert: {error}\n{USAGE}")),
+    }
+}
+
+enum CertCommand {
+    Init { name: String },
+    Issue { purpose: CertificatePurpose, name: String, hosts: Vec<String> },
+    Rotate { within: u32 },
+    Revoke { names: Vec<String> },
+}
+
+struct CertOptions {
+    command: CertCommand,
+    dir: PathBuf,
+    days: u32,
+    json: bool,
+}
+
+impl CertOptions {
+    /// Returns `None` if the arguments ask for help.
+    fn read(arguments: &[String]) -> Result<Option<CertOptions>, String> {
+        let (mut words, mut flags) = (Vec::new(), Vec::new());
+        let mut rest = arguments.iter();
+        while let Some(argument) = rest.next() {
+            let Some(flag) = argument.strip_prefix("--") else {
+                words.push(argument.as_str());
+                continue;
+            };
+            match (flag, flag.split_once('=')) {
+                ("help", _) => return Ok(None),
+                ("json", _) => flags.push(("json", "")),
+                (_, Some((name, value))) => flags.push((name, value)),
+                (name, None) => flags.push((name, rest.next().ok_or(format!("--{name} needs a value"))?)),
+            }
+        }
+        let mut take = |name: &str| {
+            let at = flags.iter().rposition(|(known, _)| *known == name)?;
+            let value = flags[at].1.to_owned();
+            flags.retain(|(known, _)| *known != name);
+            Some(value)
+        };
+        let days = |value: Option<String>, name: &str, default: u32| match value {
+            None => Ok(default),
+            Some(text) => match text.strip_suffix('d').unwrap_or(&text).parse() {
+                Ok(days @ 1..=36_500) => Ok(days),
+                _ => Err(format!("--{name} must be days from 1 to 36500, not {text:?}")),
+            },
+        };
+        let dir = take("dir").unwrap_or_else(|| "certs".into()).into();
+        let json = take("json").is_some();
+        let (command, days) = match words.as_slice() {
+            [] | ["help"] => return Ok(None),
+            ["init"] => {
+                let name = take("name").unwrap_or_else(|| "Cairn authority".into());
+                (CertCommand::Init { name }, days(take("days"), "days", 3650)?)
+            }
+            ["issue", purpose, name] => {
+                let purpose = CertificatePurpose::named(purpose)
+                    .ok_or(format!("a certificate is for a server, a peer or a client, not {purpose:?}"))?;
+                let hosts = crate::value::parse_list(&take("hosts").unwrap_or_default());
+                if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
+                    return Err(format!(
+                        "--hosts takes names and addresses, not {host:?}{}",
+                        host_advice(host)
+                    ));
+                }
+                if purpose != CertificatePurpose::Client && hosts.is_empty() {
+                    return Err(format!(
+                        "a {} needs --hosts: the names and addresses that callers use",
+                        purpose.name()
+                    ));
+                }
+                if !is_name(name) {
+                    return Err(format!("{name:?} cannot be the name of a certificate and its files"));
+                }
+                let command = CertCommand::Issue { purpose, name: (*name).to_owned(), hosts };
+                (command, days(take("days"), "days", 365)?)
+            }
+            ["rotate"] => {
+                let within = days(take("within"), "within", 30)?;
+                (CertCommand::Rotate { within }, days(take("days"), "days", 365)?)
+            }
+            ["revoke", names @ ..] => {
+                if names.is_empty() {
+                    return Err("revoke needs the names of certificates".into());
+                }
+                if let Some(name) = names.iter().find(|name| !is_name(name)) {
+                    return Err(format!("{name:?} cannot be the name of a certificate and its files"));
+                }
+                (CertCommand::Revoke { names: names.iter().map(|name| (*name).to_owned()).collect() }, 0)
+            }
+            other => return Err(format!("{:?} is no command", other.join(" "))),
+        };
+        match flags.first() {
+            Some((name, _)) => Err(format!("--{name} is not a flag of this command")),
+            None => Ok(Some(CertOptions { command, dir, days, json })),
+        }
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && name != "ca" && !name.contains(['/', '\0'])
+}
+
+/// Returns true if a caller can match this entry of a certificate: an address, a name, or `*.` and a name.
+fn is_host(host: &str) -> bool {
+    match host.strip_prefix("*.") {
+        _ if host.ends_with('.') => false,
+        Some(domain) => matches!(ServerName::try_from(domain), Ok(ServerName::DnsName(_))),
+        None => ServerName::try_from(host).is_ok(),
+    }
+}
+
+/// Names the host within a URL or an address with a port.
+fn host_advice(text: &str) -> String {
+    let uri = text.parse::<http::Uri>().ok();
+    let host = uri.as_ref().and_then(http::Uri::host).map(|host| host.trim_matches(['[', ']', '.']));
+    host.filter(|host| is_host(host)).map(|host| format!(": write {host}")).unwrap_or_default()
+}
+
+fn execute(options: &CertOptions) -> Result<String, TlsError> {
+    let CertOptions { command, dir, days, json } = options;
+    match command {
+        CertCommand::Init { name } => {
+            let authority = CertificateAuthority::init(dir, name, *days)?;
+            print(dir, authority.list()?, |_| "made", *json)
+        }
+        CertCommand::Issue { purpose, name, hosts } => {
+            let authority = CertificateAuthority::open(dir)?;
+            authority.issue(name, *purpose, hosts, *days)?;
+            let mut made = authority.list()?;
+            made.retain(|found| found.name == *name);
+            let done =
+                |found: &StoredCertificate| if is_cut(&authority, found, *days) { CUT } else { "made" };
+            print(dir, made, done, *json)
+        }
+        CertCommand::Rotate { within } => {
+            let authority = CertificateAuthority::open(dir)?;
+            let mut fresh = Vec::new();
+            for found in authority.list()? {
+                let is_due = found.ours && !found.revoked && found.days() < i64::from(*within);
+                if let Some(purpose) = found.purpose.filter(|_| is_due && !authority.limits(&found)) {
+                    authority.rotate(&found, purpose, *days)?;
+                    fresh.push(found.name);
+                }
+            }
+            let done = |found: &StoredCertificate| match found {
+                _ if fresh.contains(&found.name) && is_cut(&authority, found, *days) => CUT,
+                _ if fresh.contains(&found.name) => "made anew",
+                _ if found.revoked => "left: revoked",
+                _ if found.name != "ca" && !found.ours => "left: of another authority",
+                _ if found.days() < i64::from(*within) => "ends soon: cairn cert init in another directory",
+                _ => "left",
+            };
+            print(dir, authority.list()?, done, *json)
+        }
+        CertCommand::Revoke { names } => {
+            let mut authority = CertificateAuthority::open(dir)?;
+            authority.revoke(names)?;
+            let mut all = authority.list()?;
+            all.retain(|found| names.contains(&found.name));
+            print(dir, all, |_| "revoked", *json)
+        }
+    }
+}
+
+/// Returns true if the end of the authority has made a new certificate shorter than `days`.
+fn is_cut(authority: &CertificateAuthority, found: &StoredCertificate, days: u32) -> bool {
+    authority.limits(found) && found.days() < i64::from(days)
+}
+
+/// Prints a line for each certificate.
+fn print(
+    dir: &Path,
+    all: Vec<StoredCertificate>,
+    done: impl Fn(&StoredCertificate) -> &'static str,
+    as_json: bool,
+) -> Result<String, TlsError> {
+    let purpose = |found: &StoredCertificate| found.purpose.map_or("authority", CertificatePurpose::name);
+    let mut out = String::new();
+    if as_json {
+        for found in &all {
+            let (cert, key) = paths(dir, &found.name);
+            let line = json!({
+                "name": found.name, "for": purpose(found), "common_name": found.facts.common_name,
+                "hosts": found.hosts(), "days": found.days(), "cert": cert.display().to_string(),
+                "key": key.display().to_string(), "done": done(found),
+            });
+            out.push_str(&format!("{line}\n"));
+        }
+        return Ok(out);
+    }
+    let rows: Vec<[String; 5]> = std::iter::once(["FILE", "FOR", "DAYS", "DONE", "HOSTS"].map(str::to_owned))
+        .chain(all.iter().map(|found| {
+            let file = paths(dir, &found.name).0.display().to_string();
+            let hosts = found.hosts().join(",");
+            [file, purpose(found).into(), found.days().to_string(), done(found).into(), hosts]
+        }))
+        .collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
+    for [file, purpose, days, done, hosts] in &rows {
+        let line = format!(
+            "{file:<0$}  {purpose:<1$}  {days:>2$}  {done:<3$}  {hosts}",
+            width(0),
+            width(1),
+            width(2),
+            width(3)
+        );
+        writeln!(out, "{}", line.trim_end()).expect("a string takes all");
+    }
+    Ok(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::{Expect, expect};
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    fn cert(line: &str) -> CertOutcome {
+        run(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    fn check(line: &str, dir: &Path, expected: Expect) {
+        let CertOutcome::Done(text) = cert(&format!("{line} --dir={}", dir.display())) else {
+            panic!("{line} is not done")
+        };
+        // The width of the columns depends on the path of the directory.
+        let text = text.replace(&dir.display().to_string(), "certs");
+        let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n");
+        expected.assert_eq(&lines.collect::<String>());
+    }
+
+    #[test]
+    fn an_authority_issues_and_rotates() {
+        let home = tempfile::tempdir().expect("a directory");
+        let dir = home.path().join("certs");
+        check(
+            "init",
+            &dir,
+            expect![[r#"
+                FILE FOR DAYS DONE HOSTS
+                certs/ca.pem authority 3650 made
+            "#]],
+        );
+        check(
+            "issue server m1 --hosts=localhost,127.0.0.1 --days=10",
+            &dir,
+            expect![[r#"
+                FILE FOR DAYS DONE HOSTS
+                certs/m1.pem server 10 made localhost,127.0.0.1
+            "#]],
+        );
+        check(
+            "issue client alice",
+            &dir,
+            expect![[r#"
+                FILE FOR DAYS DONE HOSTS
+                certs/alice.pem client 365 made
+            "#]],
+        );
+        let before = fs::read(dir.join("m1.pem")).expect("there");
+        check(
+            "rotate",
+            &dir,
+            expect![[r#"
+                FILE FOR DAYS DONE HOSTS
+                certs/alice.pem client 365 left
+                certs/m1.pem server 365 made anew localhost,127.0.0.1
+                certs/ca.pem authority 3650 left
+            "#]],
+        );
+        assert_ne!(fs::read(dir.join("m1.pem")).expect("there"), before);
+        for name in ["ca", "m1", "alice"] {
+            let mode = fs::metadata(dir.join(format!("{name}.key"))).expect("there").permissions().mode();
+            assert_eq!(mode & 0o777, 0o600, "{name}");
+        }
+        assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o777, 0o700);
+        let CertOutcome::Done(lines) = cert(&format!("rotate --json --dir={}", dir.display())) else {
+            panic!("rotated")
+        };
+        let first: serde_json::Value =
+            serde_json::from_str(lines.lines().next().expect("a line")).expect("JSON");
+        assert_eq!((&first["name"], &first["done"]), (&"alice".into(), &"left".into()));
+    }
+
+    /// Counts the revoked certificates in a directory's list, which `--client-crl-file` reads.
+    fn revoked(dir: &Path) -> usize {
+        crate::security::tls::x509::revoked(&fs::read(dir.join("ca.crl")).expect("there"))
+            .expect("a list")
+            .len()
+    }
+
+    #[test]
+    fn what_is_revoked_is_in_the_list_with_those_that_were_rotated_and_is_issued_anew() {
+        let home = tempfile::tempdir().expect("a directory");
+        let dir = home.path().join("certs");
+        let done = |line: &str| match cert(&format!("{line} --dir={}", dir.display())) {
+            CertOutcome::Done(text) => text,
+            other => panic!("{line}: {other:?}"),
+        };
+        done("init");
+        assert_eq!(revoked(&dir), 0, "members can be started with it");
+        for name in ["alice", "bob", "carol"] {
+            done(&format!("issue client {name} --days=10"));
+        }
+        done("rotate");
+        check(
+            "revoke alice bob",
+            &dir,
+            expect![[r#"
+                FILE FOR DAYS DONE HOSTS
+                certs/alice.pem client 365 revoked
+                certs/bob.pem client 365 revoked
+            "#]],
+        );
+        assert_eq!(revoked(&dir), 4, "two of each");
+        assert!(done("rotate --within=400").contains("left: revoked"));
+        done("issue client alice");
+        assert_eq!(revoked(&dir), 4);
+        done("revoke alice");
+        assert_eq!(revoked(&dir), 5, "what was revoked stays so");
+        assert!(done("rotate --within=400 --json").contains("\"name\":\"carol\""));
+    }
+
+    #[test]
+    fn no_key_is_written_where_others_may_change_files() {
+        let home = tempfile::tempdir().expect("a directory");
+        let dir = home.path().display().to_string();
+        let open =
+            |mode| fs::set_permissions(home.path(), fs::Permissions::from_mode(mode)).expect("changed");
+        for (mode, line, is_done) in [
+            (0o777, "init", false),
+            (0o775, "init", false),
+            (0o755, "init", true),
+            // A directory that its group can change still works if it already has an authority.
+            (0o775, "issue client alice", true),
+            (0o777, "issue client bob", false),
+            (0o1777, "rotate", false),
+        ] {
+            open(mode);
+            let outcome = cert(&format!("{line} --dir={dir}"));
+            assert_eq!(matches!(outcome, CertOutcome::Done(_)), is_done, "{mode:o} {line}: {outcome:?}");
+        }
+    }
+
+    #[test]
+    fn an_authority_that_an_editor_saved_issues_as_before() {
+        let home = tempfile::tempdir().expect("a directory");
+        let dir = home.path().display().to_string();
+        assert!(matches!(cert(&format!("init --dir={dir}")), CertOutcome::Done(_)));
+        let read = |name: &str| fs::read_to_string(home.path().join(name)).expect("there");
+        fs::write(home.path().join("ca.pem"), format!("\u{feff}{}", read("ca.pem"))).expect("written");
+        let key = format!("\u{feff}{}", read("ca.key"));
+        let key: Vec<u8> = key.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(home.path().join("ca.key"), key).expect("written");
+        assert!(matches!(cert(&format!("issue client alice --dir={dir}")), CertOutcome::Done(_)));
+    }
+
+    #[test]
+    fn nothing_is_written_over_and_what_is_wrong_is_said() {
+        let home = tempfile::tempdir().expect("a directory");
+        let dir = home.path().display().to_string();
+        let failed = |line: &str| match cert(&format!("{line} --dir={dir}")) {
+            CertOutcome::Failed(error) => error,
+            other => panic!("{line}: {other:?}"),
+        };
+        assert!(failed("issue client alice").contains("ca.pem: No such file"));
+        assert!(matches!(cert(&format!("init --dir={dir}")), CertOutcome::Done(_)));
+        assert!(failed("init").contains("ca.pem already exists and was not changed"));
+        assert!(matches!(cert(&format!("issue client alice --dir={dir}")), CertOutcome::Done(_)));
+        assert!(failed("issue server alice --hosts=a").contains("alice.pem already exists"));
+        assert!(failed("revoke alice bob").contains("bob.pem: No such file"));
+        assert_eq!(revoked(home.path()), 0, "all or none");
+        for (line, error) in [
+            ("frob", "\"frob\" is no command"),
+            ("issue", "\"issue\" is no command"),
+            ("issue gateway x", "not \"gateway\""),
+            ("issue server x", "a server needs --hosts"),
+            ("issue client ca", "\"ca\" cannot be the name"),
+            ("issue client a/b", "\"a/b\" cannot be the name"),
+            ("init --days=0", "--days must be days from 1 to 36500, not \"0\""),
+            ("init --hosts=a", "--hosts is not a flag of this command"),
+            ("init --days", "--days needs a value"),
+            ("revoke", "revoke needs the names"),
+            ("revoke ca", "\"ca\" cannot be the name"),
+        ] {
+            match cert(line) {
+                CertOutcome::Usage(text) => assert!(text.contains(error), "{line}: {text}"),
+                other => panic!("{line}: {other:?}"),
+            }
+        }
+        for line in ["", "help", "rotate --help"] {
+            assert!(matches!(cert(line), CertOutcome::Done(text) if text == USAGE), "{line}");
+        }
+    }
+}

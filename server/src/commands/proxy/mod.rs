@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The commands `cairn gateway start` and `cairn grpc-proxy start` (SD-12).
+//!
+//! Owns      their process: log, sockets, the limit on connections, signals, exit statuses.
+//! Holds     a proxy says that it is ready only after its endpoints were checked.
+//! Never     looks at a call: `cairn-proxy` does.
+
+mod endpoints;
+mod flags;
+mod grpc;
+mod metered;
+
+use crate::{
+    api::listen,
+    daemon::failure::report_failure,
+    log::{Field, Log},
+    member::peers::dialer::PeerDialer,
+    memory::{Account, MemoryBudget, default_budget_bytes},
+    process::exit::{DaemonExit, ExitStatus},
+    process::rlimits,
+    process::signals,
+    process::systemd,
+    telemetry::metrics,
+};
+use cairn_proxy::{MemberConnection, MemoryShare, ProxyHost, tcp::TcpGateway};
+use flags::ProxyCommand;
+use futures_util::future::BoxFuture;
+use std::{net::SocketAddr, sync::Arc};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    runtime::Builder,
+    sync::Semaphore,
+};
+
+/// Open files that are not for clients. Each client may take two of the others.
+const DESCRIPTORS_RESERVED: u64 = 64;
+
+/// Why a proxy does not start.
+struct ProxyStartError(ExitStatus, String);
+
+fn refused(error: impl ToString) -> ProxyStartError {
+    ProxyStartError(ExitStatus::Refused, error.to_string())
+}
+
+/// Runs the command that the first argument names.
+pub fn run(arguments: &[String]) -> DaemonExit {
+    let command = match flags::read(arguments) {
+        Ok(command) => command,
+        Err(error) => {
+            // The reader may have closed the output.
+            drop(error.print());
+            return DaemonExit::Status(if error.use_stderr() { ExitStatus::Usage } else { ExitStatus::Done });
+        }
+    };
+    let log = Log::fallback();
+    if let Err(error) = rlimits::disable_core_dumps().and(rlimits::raise_open_files()) {
+        log.warn(
+            "cannot set the limits of core dumps and open files",
+            &[("error", error.to_string().into())],
+        );
+    }
+    run_until_signal(command, &log)
+        .unwrap_or_else(|ProxyStartError(status, text)| report_failure(&log, status, &text))
+}
+
+fn run_until_signal(command: ProxyCommand, log: &Log) -> Result<DaemonExit, ProxyStartError> {
+    let broken =
+        |error: std::io::Error| ProxyStartError(ExitStatus::Failed, format!("cannot start: {error}"));
+    let runtime = Builder::new_multi_thread().enable_all().build().map_err(broken)?;
+    match command {
+        ProxyCommand::Gateway(flags) => runtime.block_on(start_gateway(&flags, log))?,
+        ProxyCommand::GrpcProxy(flags) => runtime.block_on(grpc::start(&flags, log))?,
+    }
+    let signalled = signals::install().map_err(broken)?;
+    systemd::notify_ready(log);
+    let signal = signalled.blocking_recv().expect("the thread for signals runs as long as the process");
+    log.info("received signal; shutting down", &[("signal", signal.name().into())]);
+    runtime.shutdown_background();
+    Ok(DaemonExit::Signal(signal))
+}
+
+async fn start_gateway(flags: &flags::GatewayFlags, log: &Log) -> Result<(), ProxyStartError> {
+    let (listener, address) = bind(&flags.common.listen_addr).await?;
+    let tls = flags.trusted_ca_file.as_deref().map(endpoints::trust_file);
+    let tls = tls.map(|trust| endpoints::dial(trust, None, log)).transpose()?;
+    let mut targets = endpoints::find(&flags.common, address, tls.as_ref(), "--trusted-ca-file", log).await?;
+    if let (Some(tls), None) = (&tls, &flags.common.discovery_srv) {
+        targets = endpoints::retain_verified(targets, tls, None, log).await?;
+    }
+    let urls: Vec<String> = targets.iter().map(|target| target.url.clone()).collect();
+    // The client makes the handshake, so the gateway itself dials without TLS.
+    targets.iter_mut().for_each(|target| target.url = endpoints::without_tls(&target.url));
+    // The gateway only copies bytes, so it never asks the budget.
+    let budget = MemoryBudget::new(default_budget_bytes());
+    let host = Arc::new(DaemonHost { dialer: PeerDialer::default(), log: log.clone(), budget });
+    let gateway = Arc::new(TcpGateway::new(targets, flags.retry_delay, host));
+    tokio::spawn(accept(listener, log.clone(), move |client, _| {
+        let gateway = gateway.clone();
+        async move { gateway.serve(client).await }
+    }));
+    log.info(
+        "ready to proxy client requests",
+        &[("address", address.to_string().into()), ("endpoints", urls.into())],
+    );
+    Ok(())
+}
+
+async fn bind(address: &str) -> Result<(TcpListener, SocketAddr), ProxyStartError> {
+    let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
+    let bound =
+        TcpListener::bind(whole).await.and_then(|listener| listener.local_addr().map(|at| (listener, at)));
+    bound.map_err(|error| {
+        ProxyStartError(
+            ExitStatus::Listen,
+            format!("listen tcp {address}: {error}: give a free HOST:PORT of this machine"),
+        )
+    })
+}
+
+async fn accept<F>(listener: TcpListener, log: Log, serve: impl Fn(TcpStream, SocketAddr) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let spare = metrics::descriptor_limit().unwrap_or(u64::MAX).saturating_sub(DESCRIPTORS_RESERVED);
+    let permits = Arc::new(Semaphore::new((spare as usize / 2).clamp(1, Semaphore::MAX_PERMITS)));
+    while let Ok(permit) = permits.clone().acquire_owned().await {
+        match listener.accept().await.and_then(|accepted| listen::prepare_tcp(&accepted.0).map(|()| accepted))
+        {
+            Ok((stream, remote)) => {
+                let served = serve(stream, remote);
+                tokio::spawn(async move {
+                    served.await;
+                    drop(permit);
+                });
+            }
+            Err(error) => {
+                log.warn("cannot accept a connection", &[("error", error.to_string().into())]);
+                tokio::time::sleep(listen::ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+/// The daemon's connections, log and memory, for a proxy.
+struct DaemonHost {
+    dialer: PeerDialer,
+    log: Log,
+    budget: Arc<MemoryBudget>,
+}
+
+impl DaemonHost {
+    async fn dial(
+        &self,
+        url: &str,
+        address: Option<SocketAddr>,
+        protocol: &str,
+    ) -> Result<MemberConnection, String> {
+        if let Some(dial) = &self.dialer.tls {
+            tokio::task::block_in_place(|| grpc::check_nameless(dial))?;
+        }
+        let connection = self.dialer.connect_at(url, address, protocol).await.map_err(endpoints::explain)?;
+        Ok((Box::new(connection.stream), connection.authority))
+    }
+}
+
+impl ProxyHost for DaemonHost {
+    fn connect<'a>(
+        &'a self,
+        url: &'a str,
+        protocol: &'a str,
+    ) -> BoxFuture<'a, Result<MemberConnection, String>> {
+        Box::pin(self.dial(url, None, protocol))
+    }
+
+    fn connect_at<'a>(
+        &'a self,
+        url: &'a str,
+        address: SocketAddr,
+        protocol: &'a str,
+    ) -> BoxFuture<'a, Result<MemberConnection, String>> {
+        Box::pin(self.dial(url, Some(address), protocol))
+    }
+
+    /// Shared watches count as one more client, so that no client pays for another that is slow.
+    fn shared_memory(&self) -> Arc<dyn MemoryShare> {
+        metered::ClientMemory::new(Account::new(&self.budget, "shared watches"), None)
+    }
+
+    fn info(&self, message: &str, fields: &[Field<'_>]) {
+        self.log.info(message, fields);
+    }
+
+    fn warn(&self, message: &str, fields: &[Field<'_>]) {
+        self.log.warn(message, fields);
+    }
+}

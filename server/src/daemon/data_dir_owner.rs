@@ -1,0 +1,151 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Checks that a data directory belongs to the member that starts in it.
+//!
+//! Owns      the refusal of another member's data, and the repair of one mistake: a member that was added to a
+//!           running cluster was first started with the state `new`.
+//! Holds     1. data that anyone wrote is never removed. A directory is only replaced if it has no key, lease, user
+//!              or change of members, and if a running cluster waits for this member;
+//!           2. a member in its own directory asks no other member, unless it has only just begun.
+//! Never     refuses a member because of a changed name, address or token (BO-1).
+
+use crate::{
+    config::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url},
+    daemon::bootstrap::has_run,
+    log::Log,
+    member::{
+        ClusterId, Member, MemberId,
+        peers::{dialer::PeerDialer, members::fetch_members},
+    },
+};
+use cairn_core::{
+    data_dir_owner::{DataDirOwner, OwnerClaim, is_abandoned, name_of},
+    state::members::peer_urls_of,
+};
+use cairn_engine::io::{StdVfs, Vfs};
+use cairn_proto::{etcdserverpb as pb, membershippb};
+use std::{path::Path, sync::Arc, time::Duration};
+
+/// Each listed member may take this long to answer.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the configuration to start with. If the directory was emptied, it has the listed members.
+///
+/// # Errors
+/// One line that says whose data the directory has, and what to do.
+pub async fn check_owner(config: Config, dialer: &PeerDialer, log: &Log) -> Result<Config, String> {
+    let dir = config.data_dir.join("member");
+    let wal_dir = config.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
+    if is_abandoned(&StdVfs, &dir).map_err(|error| error.to_string())? {
+        return discard_data(config, log);
+    }
+    if !config.has_member() {
+        return Ok(config);
+    }
+    let claim = claim(&config);
+    let inspect = {
+        let claim = claim.clone();
+        move || inspect_data(&dir, &wal_dir, &claim)
+    };
+    let found = tokio::task::spawn_blocking(inspect).await.expect("looking at files does not panic");
+    // If the data are damaged or not a member's, the start itself reports that.
+    let Ok(Some(found)) = found else { return Ok(config) };
+    if let Some((own, claimed)) = found.other_than(&claim) {
+        return Err(describe_other_owner(&config, own, claimed));
+    }
+    if config.found_cluster || config.force_new_cluster || is_at_home(&config, &found) {
+        return Ok(config);
+    }
+    match find_waiting_cluster(&config, &found, dialer).await {
+        None => Ok(config),
+        Some((url, cluster, _)) if found.is_used => Err(format!(
+            "{} holds data of cluster {}, and {url} is a member of cluster {cluster}, to which this member was added: \
+             move the directory away to join that cluster, or start without --initial-cluster to keep these data",
+            config.data_dir.display(),
+            found.cluster_id.unwrap_or(ClusterId(0)),
+        )),
+        Some((url, _, member)) if !member.name.is_empty() => Err(has_run(&config, MemberId(member.id), &url)),
+        Some(_) => discard_data(config, log),
+    }
+}
+
+/// Returns the name and URLs that the flags give this member, without defaults.
+fn claim(config: &Config) -> OwnerClaim {
+    let name = Some(config.name.clone()).filter(|name| name != DEFAULT_NAME).unwrap_or_default();
+    let is_explicit = |url: &&String| *url != DEFAULT_PEER_URL;
+    OwnerClaim { name, peer_urls: config.advertise_peer.iter().filter(is_explicit).cloned().collect() }
+}
+
+/// Looks at the data. Reads the log only if the store does not know this member, or is empty.
+fn inspect_data(
+    dir: &Path,
+    wal_dir: &Path,
+    claim: &OwnerClaim,
+) -> Result<Option<DataDirOwner>, cairn_engine::Error> {
+    let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
+    let mut found = DataDirOwner::inspect(&vfs, dir, wal_dir)?;
+    if let Some(found) = found.as_mut().filter(|found| !found.is_used || !found.is_of(claim)) {
+        found.read_log(&*vfs, wal_dir)?;
+    }
+    Ok(found)
+}
+
+fn describe_other_owner(
+    config: &Config,
+    own: &membershippb::Member,
+    claimed: &membershippb::Member,
+) -> String {
+    let describe = |member: &membershippb::Member| {
+        let (name, urls) = (name_of(member), peer_urls_of(member).join(","));
+        let name = if name.is_empty() { "without a name" } else { name };
+        format!("member {name} ({}, {urls})", MemberId(member.id))
+    };
+    format!(
+        "{} holds the data of {}, and this is {}: name the data directory of {} with --data-dir; if that is lost, remove \
+         the member and add it again with an empty directory",
+        config.data_dir.display(),
+        describe(own),
+        describe(claimed),
+        config.name
+    )
+}
+
+/// Returns true if these data are in use and list one of the other members in `--initial-cluster`, or if the flag
+/// lists no others.
+fn is_at_home(config: &Config, found: &DataDirOwner) -> bool {
+    let known = |url: &String| found.members.iter().any(|member| peer_urls_of(member).contains(url));
+    config.others_named.is_empty() || found.is_used && config.others_named.iter().any(known)
+}
+
+/// Looks for a running cluster that has this member's URLs, and that is not the cluster of these data. Returns the
+/// URL that answered, the cluster's id, and the member's record.
+async fn find_waiting_cluster(
+    config: &Config,
+    found: &DataDirOwner,
+    dialer: &PeerDialer,
+) -> Option<(String, ClusterId, pb::Member)> {
+    let own = |member: &pb::Member| {
+        member.peer_urls.iter().any(|url| config.advertise_peer.iter().any(|own| same_url(own, url)))
+    };
+    for url in &config.others_named {
+        let Ok((members, cluster)) = fetch_members(dialer, url, MEMBER_TIMEOUT).await else { continue };
+        if found.cluster_id == Some(ClusterId(cluster)) {
+            return None;
+        }
+        if let Some(member) = members.into_iter().find(own) {
+            return Some((url.clone(), ClusterId(cluster), member));
+        }
+    }
+    None
+}
+
+/// Empties the directory, which holds only the start by mistake.
+fn discard_data(config: Config, log: &Log) -> Result<Config, String> {
+    Member::clear_data_dir(&config.member).map_err(|error| error.to_string())?;
+    let fields = [("data-dir", config.data_dir.display().to_string().into())];
+    let message = "the data directory held nothing but a start of this member as one of a new cluster; it joins the \
+                   cluster to which it was added";
+    log.warn(message, &fields);
+    let initial_cluster =
+        check_members(&config, &config.initial_cluster_given).map_err(|error| error.to_string())?;
+    Ok(Config { initial_cluster, ..config })
+}

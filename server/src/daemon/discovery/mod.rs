@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds the other members of a new cluster, through DNS or through another cluster that keeps a registry.
+//!
+//! Owns      the choice between the two, and the check of the members found.
+//! Holds     1. a member that has data does not ask (BO-1);
+//!           2. the members found are checked as if the operator had listed them: this member is among them, and it
+//!              can dial all of them.
+//! Never     begins a cluster: `bootstrap` does.
+
+pub mod service;
+pub mod srv;
+
+pub use crate::config::discovery::DiscoveryMethod;
+use crate::{
+    config::{Config, ConfigError, check_members},
+    log::Log,
+};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::daemon_discovery::*;
+
+/// Why the members cannot be found, or cannot begin a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum DiscoveryError {
+    #[error("{0}")]
+    Srv(#[from] srv::SrvError),
+    #[error("{0}")]
+    Service(#[from] service::ServiceError),
+    #[error("{0}")]
+    Members(#[from] ConfigError),
+}
+
+/// Returns the same configuration with the members found.
+///
+/// # Errors
+/// One line that says why no cluster can begin with them.
+pub async fn complete(mut config: Config, log: &Log) -> Result<Config, DiscoveryError> {
+    let Some(discovery) = &config.discovery else { return Ok(config) };
+    if config.has_member() {
+        let message = "discovery token is ignored since cluster already initialized; valid logs are found";
+        log.warn(message, &[("data-dir", config.data_dir.display().to_string().into())]);
+        return Ok(config);
+    }
+    let (members, cluster_token) = match discovery {
+        DiscoveryMethod::Srv(domain) => {
+            (srv::find(&config, domain, log).await?, config.cluster_token.clone())
+        }
+        // The token also keeps clusters apart (DI-3).
+        DiscoveryMethod::Service(service) => {
+            (service::join(&config, service, log).await?, service.token.clone())
+        }
+    };
+    config.cluster_token = cluster_token;
+    let initial_cluster = check_members(&config, &members)?;
+    Ok(Config { initial_cluster, ..config })
+}

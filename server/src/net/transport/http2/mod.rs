@@ -1,0 +1,271 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The task of an HTTP/2 connection: moves bytes between a socket and `cairn-http2`, and runs the requests.
+//!
+//! Owns      the socket, the clock, and the turn: read what is there, work on each stream that is ready, and write
+//!           all answers with one call.
+//! Holds     1. a turn is short. After it the thread looks at its other sockets;
+//!           2. an idle connection has no buffer for reading.
+//! Never     parses a frame, or knows what a request means.
+
+mod adapter;
+mod flow;
+mod ready;
+mod streams;
+#[cfg(test)]
+mod tests;
+
+pub use adapter::adapt;
+#[cfg(test)]
+pub(crate) use flow::STREAM_BYTES;
+
+use super::{
+    connection::ConnectionState, reply::ServiceResponse, response_memory::Room, slow_reader::CHECK_INTERVAL,
+    upload::IncomingBody,
+};
+use cairn_http2::{
+    Connection, ErrorCode, InputAction, RequestHead, Settings, budget::ListenerDebt,
+    limits::FIRST_WINDOW_BYTES,
+};
+use flow::FlowController;
+use futures_util::future::BoxFuture;
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    io,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+use streams::StreamSet;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
+    task::yield_now,
+    time::{Instant, Sleep, sleep, timeout},
+};
+
+#[doc(hidden)]
+pub use crate::compat::aliases::net_transport_http2::*;
+
+/// A turn stops reading after this many bytes.
+const READ_BYTES: usize = 64 << 10;
+/// A turn begins work on no further stream after this time.
+const TURN_TIME_MAX: Duration = Duration::from_micros(500);
+/// After its last frame, the server reads on until the client closes or is silent for `LINGER_SILENCE`, within the two
+/// other bounds. Bytes that arrive at a closed socket reset it, and the client may then lose the last frames.
+const LINGER_SILENCE: Duration = Duration::from_millis(250);
+const LINGER: Duration = Duration::from_secs(2);
+const LINGER_BYTES: u64 = 64 << 10;
+
+thread_local! {
+    static READ: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
+/// What the connections of one listener share.
+#[derive(Clone)]
+pub struct Http2Server {
+    pub settings: Settings,
+    /// `None` for connections between members, which have no budget.
+    pub debts: Option<Arc<ListenerDebt>>,
+    /// The room of the connection's client. A default one puts no limit on what the client sends.
+    pub room: Arc<Room>,
+}
+
+impl Http2Server {
+    /// Serves requests until the client leaves, or until `closing` and the end of all streams. `first` has the bytes
+    /// that were already read.
+    ///
+    /// # Errors
+    /// If the socket fails, or the client breaks a rule.
+    pub async fn serve<F: Future<Output = ServiceResponse>>(
+        &self,
+        socket: impl AsyncRead + AsyncWrite + Unpin,
+        first: &[u8],
+        traffic: &ConnectionState,
+        handler: impl FnMut(&RequestHead, IncomingBody) -> F,
+        closing: BoxFuture<'static, ()>,
+    ) -> io::Result<()> {
+        let (now, account) = (Instant::now(), self.room.account());
+        let flow = account.is_limited().then(|| FlowController::new(account, now));
+        let machine = match flow {
+            Some(_) => {
+                Connection::with_window(self.settings, self.debts.clone(), now.into_std(), FIRST_WINDOW_BYTES)
+            }
+            None => Connection::new(self.settings, self.debts.clone(), now.into_std()),
+        };
+        let mut task = ConnectionTask {
+            socket,
+            machine,
+            streams: StreamSet::new(handler, flow.is_some()),
+            flow,
+            room: &self.room,
+            closing: Some(closing),
+            timer: Box::pin(sleep(CHECK_INTERVAL)),
+            next_check: None,
+        };
+        let ended = match task.receive(first) {
+            Ok(()) => poll_fn(|context| task.poll(context)).await,
+            Err(end) => end,
+        };
+        let ConnectionTask { socket, machine, streams, flow, .. } = task;
+        drop((streams, flow));
+        if machine.has_answered() {
+            traffic.answered_with_message();
+        }
+        // The client may be gone, or may not read.
+        drop(timeout(LINGER, close(socket, machine.output())).await);
+        match ended {
+            CloseReason::Closed => Ok(()),
+            // Many clients leave without closing TLS properly. Frames have lengths, so nothing was cut off unseen.
+            CloseReason::Socket(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            CloseReason::Socket(error) => Err(error),
+            CloseReason::Refused(error) => {
+                if error.code == ErrorCode::EnhanceYourCalm {
+                    traffic.condemn();
+                }
+                Err(io::Error::other(error))
+            }
+        }
+    }
+}
+
+async fn close(mut socket: impl AsyncRead + AsyncWrite + Unpin, last: &[u8]) -> io::Result<()> {
+    socket.write_all(last).await?;
+    socket.shutdown().await?;
+    let (mut rest, mut dropped) = (socket.take(LINGER_BYTES), vec![0; 4 << 10]);
+    while timeout(LINGER_SILENCE, rest.read(&mut dropped)).await?? > 0 {}
+    Ok(())
+}
+
+enum CloseReason {
+    Closed,
+    Socket(io::Error),
+    Refused(cairn_http2::ConnectionError),
+}
+
+struct ConnectionTask<'s, S, H, F> {
+    socket: S,
+    machine: Connection,
+    streams: StreamSet<H, F>,
+    /// `None` for a connection between members.
+    flow: Option<FlowController>,
+    room: &'s Room,
+    closing: Option<BoxFuture<'static, ()>>,
+    timer: Pin<Box<Sleep>>,
+    /// When to look for streams whose client reads nothing.
+    next_check: Option<Instant>,
+}
+
+impl<S, H, F> ConnectionTask<'_, S, H, F>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    H: FnMut(&RequestHead, IncomingBody) -> F,
+    F: Future<Output = ServiceResponse>,
+{
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<CloseReason> {
+        match self.turn(context) {
+            Err(end) => return Poll::Ready(end),
+            Ok(false) if self.streams.sleep(context.waker()) => {}
+            // This wakes the task after the thread has looked at its sockets. A plain wake-up would come before.
+            Ok(_) => assert!(pin!(yield_now()).poll(context).is_pending()),
+        }
+        Poll::Pending
+    }
+
+    /// Returns true if work is left for which nothing else will wake the task.
+    fn turn(&mut self, context: &mut Context<'_>) -> Result<bool, CloseReason> {
+        let now = Instant::now();
+        self.streams.wake_up();
+        self.machine.tick(now.into_std());
+        if self.closing.take_if(|closing| closing.as_mut().poll(context).is_ready()).is_some() {
+            self.machine.shut_down();
+        }
+        if !self.machine.output().is_empty() {
+            // The streams may have used up tokio's budget for the last turn, so that its write was put off.
+            self.write(context).map_err(CloseReason::Socket)?;
+        }
+        let waits_for_bytes = self.read(context)?;
+        self.machine.expire().map_err(CloseReason::Refused)?;
+        self.refuse_excess_streams(now);
+        self.streams.run(&mut self.machine, now + TURN_TIME_MAX);
+        if self.next_check.take_if(|check| *check <= now).is_some() {
+            self.streams.end_unread(&mut self.machine, self.room);
+        }
+        if let Some(flow) = &mut self.flow {
+            flow.adjust(&mut self.machine, now);
+        }
+        if self.machine.unsent_bytes() > 0 {
+            self.next_check.get_or_insert(now + CHECK_INTERVAL);
+        }
+        self.write(context).map_err(CloseReason::Socket)?;
+        if self.machine.is_finished() {
+            return Err(CloseReason::Closed);
+        }
+        let (can_read, pause) = match self.machine.next_input() {
+            InputAction::Read => (!waits_for_bytes, None),
+            InputAction::Yield => (true, None),
+            InputAction::WaitUntil(time) => (false, Some(time.into())),
+            InputAction::Write => (false, None),
+        };
+        Ok(can_read || self.machine.can_fill() || self.is_timer_due(context, now, pause))
+    }
+
+    /// Refuses the newest streams that have not begun, until the others have memory.
+    fn refuse_excess_streams(&mut self, now: Instant) {
+        let Some(flow) = &mut self.flow else { return };
+        while !flow.covers_streams(&self.machine) && self.streams.refuse_newest(&mut self.machine) {
+            flow.refused_stream(&mut self.machine, now);
+        }
+    }
+
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
+        self.machine.receive(bytes, &mut |id, event| self.streams.on(id, event)).map_err(CloseReason::Refused)
+    }
+
+    /// Returns true if the socket is empty, and will wake the task.
+    fn read(&mut self, context: &mut Context<'_>) -> Result<bool, CloseReason> {
+        self.receive(&[])?;
+        READ.with_borrow_mut(|bytes| {
+            let mut total = 0;
+            while total < READ_BYTES && self.machine.next_input() == InputAction::Read {
+                let mut buffer = ReadBuf::new(bytes);
+                match Pin::new(&mut self.socket)
+                    .poll_read(context, &mut buffer)
+                    .map_err(CloseReason::Socket)?
+                {
+                    Poll::Pending => return Ok(true),
+                    Poll::Ready(()) if buffer.filled().is_empty() => return Err(CloseReason::Closed),
+                    Poll::Ready(()) => self.receive(buffer.filled())?,
+                }
+                total += buffer.filled().len();
+            }
+            Ok(false)
+        })
+    }
+
+    /// Writes until the output is empty, or until the socket will wake the task.
+    fn write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while !self.machine.output().is_empty() {
+            match Pin::new(&mut self.socket).poll_write(context, self.machine.output())? {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(len) => self.machine.wrote(len),
+            }
+        }
+        // Each turn flushes, so one that is not complete continues in the next.
+        let _flushed = Pin::new(&mut self.socket).poll_flush(context)?;
+        Ok(())
+    }
+
+    /// Makes sure that the timer wakes the task in time. Returns true if that time has come.
+    fn is_timer_due(&mut self, context: &mut Context<'_>, now: Instant, pause: Option<Instant>) -> bool {
+        let flow = self.flow.as_ref().and_then(FlowController::deadline);
+        let times = [self.machine.deadline().map(Instant::from), self.next_check, pause, flow];
+        let Some(due) = times.into_iter().flatten().min() else { return false };
+        // Each read moves the time of the next ping. An early wake-up costs less than moving the timer each time.
+        if due < self.timer.deadline() || self.timer.deadline() <= now {
+            self.timer.as_mut().reset(due);
+        }
+        self.timer.as_mut().poll(context).is_ready()
+    }
+}

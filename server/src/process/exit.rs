@@ -1,0 +1,79 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The exit statuses of the process.
+//!
+//! Owns      the statuses and their meanings, as `--help` and docs/operating.md list them, and the other ways in
+//!           which a run ends.
+//! Never     ends the process.
+
+use crate::process::signals::StopSignal;
+use cairn_engine::io::SIGBUS_EXIT_CODE;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::process_exit::*;
+
+/// Why the process ended without a signal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum ExitStatus {
+    Done = 0,
+    Refused = 1,
+    Usage = 2,
+    DataInUse = 3,
+    DataUnreadable = 4,
+    DataForeign = 5,
+    DataDamaged = 6,
+    DiskFull = 7,
+    Listen = 8,
+    Descriptors = 9,
+    Failed = 10,
+    /// Set by a signal handler, which ends the process at once.
+    PageGone = SIGBUS_EXIT_CODE as u8,
+}
+
+impl ExitStatus {
+    pub const ALL: [ExitStatus; 12] = [
+        ExitStatus::Done,
+        ExitStatus::Refused,
+        ExitStatus::Usage,
+        ExitStatus::DataInUse,
+        ExitStatus::DataUnreadable,
+        ExitStatus::DataForeign,
+        ExitStatus::DataDamaged,
+        ExitStatus::DiskFull,
+        ExitStatus::Listen,
+        ExitStatus::Descriptors,
+        ExitStatus::Failed,
+        ExitStatus::PageGone,
+    ];
+
+    pub const fn meaning(self) -> &'static str {
+        match self {
+            ExitStatus::Done => "--help, --version, or a clean end",
+            ExitStatus::Refused => "a configuration that cannot be served; the text names the flag",
+            ExitStatus::Usage => "a flag that does not exist or cannot be read",
+            ExitStatus::DataInUse => "the data directory is in use by another process",
+            ExitStatus::DataUnreadable => "the data directory cannot be made, read or written",
+            ExitStatus::DataForeign => "the data directory was made by etcd, or by a newer Cairn",
+            ExitStatus::DataDamaged => {
+                "a file in the data directory is damaged, or its data differ from the peers' data; the text says which"
+            }
+            ExitStatus::DiskFull => "no space is left for the data directory",
+            ExitStatus::Listen => "an address to listen on cannot be bound",
+            ExitStatus::Descriptors => "the limit of open files is too low",
+            ExitStatus::Failed => "the member stopped after a failure, such as a write that the disk refused",
+            ExitStatus::PageGone => {
+                "a page of the store that was there is gone: the disk failed, or the file was cut from outside"
+            }
+        }
+    }
+}
+
+/// How a run of the daemon ended.
+pub enum DaemonExit {
+    /// The daemon ended without a signal, and logged why.
+    Status(ExitStatus),
+    /// A signal ended it, and the process should end by the same signal.
+    Signal(StopSignal),
+    /// A snapshot has replaced the store, so the process should start again with the same arguments.
+    Again,
+}

@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a member reports about itself, apart from the log.
+//!
+//! Owns      metrics, traces and health checks.
+//! Never     changes a member.
+
+pub mod cert_expiry;
+pub(crate) mod health;
+pub mod metrics;
+pub(crate) mod observer;
+#[cfg(feature = "traces")]
+pub(crate) mod traces;
