@@ -21,6 +21,7 @@ use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
+use sync_wrapper::SyncWrapper;
 use tokio::time::timeout;
 use tonic::codec::CompressionEncoding;
 use tonic::{
@@ -207,7 +208,8 @@ pub struct RequestStream<Q>(MessageSource<Q>);
 
 enum MessageSource<Q> {
     Reader {
-        reader: Box<MessageReader>,
+        /// The wrapper keeps [`RequestStream`] `Sync`, although the body of a request is not.
+        reader: SyncWrapper<Box<MessageReader>>,
         codec: MeteredCodec<Q, ()>,
         decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
         /// Gets the reservation of the only message, because the response may keep parts of that message.
@@ -232,7 +234,7 @@ impl<Q> RequestStream<Q> {
         Q: Message + Default,
     {
         RequestStream(MessageSource::Reader {
-            reader: Box::new(reader),
+            reader: SyncWrapper::new(Box::new(reader)),
             codec,
             decode: |message| Q::decode(message),
             request_memory,
@@ -243,7 +245,7 @@ impl<Q> RequestStream<Q> {
     pub async fn next(&mut self) -> Result<Option<Q>, RpcStatus> {
         match &mut self.0 {
             MessageSource::Reader { reader, codec, decode, .. } => {
-                reader.next().await?.map(|message| codec.decode_with(*decode, message)).transpose()
+                reader.get_mut().next().await?.map(|message| codec.decode_with(*decode, message)).transpose()
             }
             MessageSource::Tonic(stream, bytes_max) => {
                 stream.message().await.map_err(|status| translate_tonic_error(&status, *bytes_max))
@@ -254,7 +256,7 @@ impl<Q> RequestStream<Q> {
     /// Returns the only message of a call, once the request has ended.
     pub async fn only(&mut self) -> Result<Q, RpcStatus> {
         if let MessageSource::Reader { reader, codec, decode, request_memory } = &mut self.0 {
-            let (message, reservation) = reader.only().await?;
+            let (message, reservation) = reader.get_mut().only().await?;
             if let Some(reservation) = reservation {
                 request_memory.get_or_init(|| reservation);
             }
