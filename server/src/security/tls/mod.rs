@@ -24,7 +24,7 @@ pub mod settings;
 mod table;
 
 #[deprecated(note = "use `cairn::expiry`")]
-pub use crate::telemetry::cert_expiry;
+pub use crate::telemetry::cert_expiry as expiry;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::security_tls::*;
