@@ -178,7 +178,7 @@ fn about_lines(about: &RunInfo<'_>) -> Vec<String> {
     let mut lines = vec![
         format!("{}; {}; commit {}; {:.0} minutes.", about.date, about.machine, about.commit, about.minutes),
         format!(
-            "{} revisions a round, values of {} that do not compress, {} rounds that count.",
+            "{} revisions a round, values of {} that do not compress, at least {} rounds.",
             settings.keys(),
             bytes(settings.value_bytes),
             settings.rounds()
