@@ -39,8 +39,12 @@ async fn after_the_page(program: Program) -> Server {
     let lines = examples(PAGE);
     assert!(lines.len() >= 9);
     for text in lines {
-        let (line, response) = text.split_once('\n').unwrap_or((text, ""));
-        assert_eq!(typed(&server, line).trim_end(), response, "$ {line}");
+        let (line, expected) = text.split_once('\n').unwrap_or((text, ""));
+        let output = typed(&server, line);
+        match expected.strip_prefix("...") {
+            Some(end) => assert!(output.trim_end().ends_with(end), "$ {line}\n{output}"),
+            None => assert_eq!(output.trim_end(), expected, "$ {line}"),
+        }
     }
     server
 }
@@ -111,32 +115,16 @@ async fn a_context_keeps_no_password_and_does_not_count_beside_other_endpoints()
 }
 
 #[tokio::test]
-async fn the_readme_the_tutorial_and_the_page_hold_in_one_shell() {
-    let server = Server::start(Program::cairn()).await;
-    let (mut script, mut wanted) =
-        (format!("exec 2>/dev/null; {LINK}; export ETCDCTL_ENDPOINTS=localhost:2379\n"), vec![]);
-    let first_pages =
-        [include_str!("../../README.md"), include_str!("../../docs/tutorial.md")].map(examples).concat();
-    // The page makes a context for the same server.
-    for text in [first_pages, vec!["unset ETCDCTL_ENDPOINTS"], examples(PAGE)].concat() {
-        let mut lines = text.lines();
-        script += &format!("{}\n", lines.next().expect("a line to type"));
-        wanted.extend(lines);
-    }
-    assert_eq!(typed(&server, &script).lines().collect::<Vec<_>>(), wanted);
-}
-
-#[tokio::test]
 async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
     let (staging, other) = (Server::start(Program::cairn()).await, Server::start(Program::cairn()).await);
     let elsewhere = format!("ETCDCTL_ENDPOINTS={}", other.url());
     typed(&staging, "cairnctl ctx set staging --endpoints localhost:2379");
     typed(&staging, &format!("{elsewhere} cairnctl put k there; cairnctl --context staging put k here"));
-    let output =
+    let said =
         typed(&staging, &format!("{elsewhere} ETCDCTL_CERT=prod.pem cairnctl --context staging del k"));
-    assert_eq!(output, "1\nNote: --context staging overrules ETCDCTL_ENDPOINTS, ETCDCTL_CERT\n");
-    let output = typed(&staging, &format!("{elsewhere} ETCDCTL_CONTEXT=staging cairnctl del k"));
-    assert!(output.contains("both name a cluster"), "{output}");
+    assert_eq!(said, "1\nNote: --context staging overrules ETCDCTL_ENDPOINTS, ETCDCTL_CERT\n");
+    let said = typed(&staging, &format!("{elsewhere} ETCDCTL_CONTEXT=staging cairnctl del k"));
+    assert!(said.contains("both name a cluster"), "{said}");
     assert_eq!(typed(&staging, &format!("{elsewhere} cairnctl get k")), "k\nthere\n");
 
     typed(&staging, "cairnctl ctx set staging --merge --user ann");
@@ -144,13 +132,13 @@ async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
         [("", "***"), ("ETCDCTL_USER=ann", "***"), ("ETCDCTL_USER=root", ""), (elsewhere.as_str(), "")]
     {
         // The command ends at its missing argument, before it would ask for a password.
-        let output = typed(
+        let said = typed(
             &staging,
             &format!("{variables} ETCDCTL_PASSWORD=p cairnctl --context staging --debug history"),
         );
         assert!(
-            output.contains("_USER=ann\n") && output.contains(&format!("_PASSWORD={password}\n")),
-            "{variables}: {output}"
+            said.contains("_USER=ann\n") && said.contains(&format!("_PASSWORD={password}\n")),
+            "{variables}: {said}"
         );
     }
 }
@@ -159,12 +147,12 @@ async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
 async fn contexts_tell_of_dropped_settings_and_of_a_current_one_that_is_missing() {
     let server = Server::start(Program::cairn()).await;
     let set = "cairnctl ctx set prod --endpoints localhost:2379";
-    let output = typed(&server, &format!("{set} --cacert /ca.pem; {set} --merge; cairnctl ctx list -w json"));
-    assert!(output.contains("/ca.pem") && !output.contains("Warning"), "{output}");
+    let said = typed(&server, &format!("{set} --cacert /ca.pem; {set} --merge; cairnctl ctx list -w json"));
+    assert!(said.contains("/ca.pem") && !said.contains("Warning"), "{said}");
     assert!(typed(&server, set).ends_with("would have kept:\n  --cacert=/ca.pem\n"));
-    let output =
+    let said =
         typed(&server, r#"echo '{"current": "gone"}' >~/.config/cairn/contexts.json; cairnctl ctx list"#);
-    assert!(output.contains("no context \"gone\", but it is current"), "{output}");
+    assert!(said.contains("no context \"gone\", but it is current"), "{said}");
 }
 
 #[tokio::test]
@@ -212,8 +200,8 @@ async fn a_terminal_gets_names_and_lines_of_80_columns() {
         ("history large", "…\"00104\" (5.0 kB) -> …\"00105\" (5.0 kB)\r\n5 earlier changes are left out"),
         ("diff 20 0", "\"large\""),
     ] {
-        let output = typed(&server, &format!("NO_COLOR=1 script -qc 'cairnctl {line}' /dev/null"));
-        assert!(output.contains(wanted) && output.lines().all(|line| line.chars().count() <= 80), "{output}");
+        let said = typed(&server, &format!("NO_COLOR=1 script -qc 'cairnctl {line}' /dev/null"));
+        assert!(said.contains(wanted) && said.lines().all(|line| line.chars().count() <= 80), "{said}");
     }
     assert!(typed(&server, "cairnctl history large").len() > 1_000_000, "a pipe gets every value");
 }
@@ -242,10 +230,10 @@ async fn characters_that_a_reader_cannot_see_are_printed_as_escapes() {
     for line in
         ["get '' --prefix --tree", "get '' --prefix -w fields", "diff 1 0", &history, "role list -w yaml"]
     {
-        let output = run(line);
+        let said = run(line);
         assert!(
-            output.contains(escaped) && output.replace('ä', "").chars().all(|c| !name.contains(c)),
-            "{line}: {output:?}"
+            said.contains(escaped) && said.replace('ä', "").chars().all(|c| !name.contains(c)),
+            "{line}: {said:?}"
         );
     }
 }

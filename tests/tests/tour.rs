@@ -1,93 +1,59 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Types every command line of the README and the pages under `docs/` with the programs of the release archive. Its
-//! output must match the page.
+//! Types the `console` blocks of the manual into one shell, with the programs of the release archive.
 //!
-//! Holds     1. all lines of the page run in their order, against one server;
-//!           2. they run in the directory where the server was started: its data is in `default.etcd`;
-//!           3. the ports of other members on the page are replaced by free ones, in commands and in outputs.
-//! Never     changes the output of a line before the comparison.
+//! Owns      the shell, the waiting, and the ways in which an output may differ from its page.
+//! Holds     1. a line `...` on a page stands for any lines, and `...` inside a line for any text;
+//!           2. an id on a page stands for the id that the server first prints in its place, also in later commands;
+//!           3. free ports replace those of a page, in commands and in outputs;
+//!           4. a command runs once. Only on a page that starts members is it repeated until its output matches;
+//!           5. the first server has its data in `default.etcd` of the shell's directory.
+//! Never     leaves a process of the shell running.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::symlink;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::tools;
-use rustix::process::{Pid, Signal, kill_process};
+use regex::{Captures, Regex};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tempfile::TempDir;
 
-/// In the order in which a newcomer reads them: each goes on with the data of the one before.
-const PAGES: [&str; 6] = [
-    include_str!("../../README.md"),
-    include_str!("../../docs/tutorial.md"),
-    include_str!("../../docs/cluster.md"),
-    include_str!("../../docs/security-setup.md"),
-    include_str!("../../docs/operating.md"),
-    include_str!("../../docs/files.md"),
+/// The pages that share one server, in a newcomer's order. Each has at least this many commands.
+const GUIDES: &[(&str, usize)] = &[
+    ("README.md", 2),
+    ("docs/tutorial.md", 28),
+    ("docs/cairnctl.md", 13),
+    ("docs/cluster.md", 16),
+    ("docs/security-setup.md", 26),
+    ("docs/files.md", 9),
 ];
 
-/// Brings a new server to the revision at which the tutorial leaves it.
-const TO_REVISION_10: &str =
-    "```console\n$ for n in {2..10}; do cairnctl --endpoints localhost:2379 put k $n; done >/dev/null\n```";
+/// This page begins with a new server.
+const LIMITS: &[(&str, usize)] = &[("docs/limits.md", 15)];
 
-/// Time limit for each line, in seconds.
-const LINE_S: &str = "30";
+/// The time for one command, with all its repetitions.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A line of the page and the output below it.
-struct Line {
-    typed: String,
-    response: String,
-}
+/// The shell and its jobs end after this many seconds, even if the test is killed.
+const SHELL_LIFE_S: &str = "600";
 
-fn tour(pages: &[&str]) -> Vec<Line> {
-    let mut lines: Vec<Line> = Vec::new();
-    for block in pages.iter().flat_map(|page| page.split("```console\n").skip(1)) {
-        let block = block.split("```").next().expect("a first part");
-        for text in block.lines() {
-            match text.strip_prefix("$ ") {
-                Some(typed) => lines.push(Line { typed: typed.to_owned(), response: String::new() }),
-                None => {
-                    let line = lines.last_mut().expect("a block begins with a line to type");
-                    line.response += text;
-                    line.response += "\n";
-                }
-            }
-        }
-    }
-    lines
-}
-
-/// Returns a function that replaces the page's ports by free ones, except those of the first member. The page has
-/// four members without TLS, and three with it.
-fn others() -> impl Fn(&str) -> String {
-    let named = |(member, of): (u16, u16)| [format!("{member}{of}379"), format!("{member}{of}380")];
-    let all = (1..=4).map(|member| (member, 2)).chain((1..=3).map(|member| (member, 3)));
-    let pairs: Vec<([String; 2], [u16; 2])> =
-        all.map(|member| (named(member), free_ports().into())).collect();
-    move |text| {
-        let all = pairs.iter().flat_map(|(named, free)| named.iter().zip(free));
-        all.fold(text.to_owned(), |text, (named, free)| text.replace(named, &free.to_string()))
-    }
-}
-
-/// The members that lines of the page start. Each line stores the process id in a file. Dropping this value ends the
-/// members that still run.
-struct Members<'a>(&'a Path);
-
-impl Drop for Members<'_> {
-    fn drop(&mut self) {
-        for member in ["m1", "m2", "m3", "m4", "s1", "s2", "s3"] {
-            let pid = std::fs::read_to_string(self.0.join(format!("{member}.pid"))).ok();
-            let Some(pid) = pid.and_then(|pid| Pid::from_raw(pid.trim().parse().ok()?)) else { continue };
-            // Another process may have this id by now. The working directory shows whether it is ours.
-            let runs_in = std::fs::read_link(format!("/proc/{}/cwd", pid.as_raw_nonzero()));
-            if runs_in.is_ok_and(|dir| dir == self.0) {
-                let _gone = kill_process(pid, Signal::KILL);
-            }
-        }
-    }
-}
+/// The id of a lease, a member or a cluster. etcdctl pads a short one with spaces.
+static ID: LazyLock<Regex> = LazyLock::new(|| regex(r" *\b([0-9a-f]{15,16})\b"));
+static ADDRESS: LazyLock<Regex> = LazyLock::new(|| regex(r"127\.0\.0\.1:\d+|localhost:2379"));
+/// Bash prints this line beside any later command, once it notices that a job has ended.
+static JOB_NOTICE: LazyLock<Regex> =
+    LazyLock::new(|| regex(r"(?m)^bash: line \d+: +\d+ (Killed|Terminated) .*\n"));
 
 #[tokio::test]
-async fn every_line_of_the_tour_answers_as_the_page_says() {
+async fn every_command_of_the_guides_prints_what_its_page_says() {
     let Some(etcd) = tools::etcd() else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let archive = tools::release(dir.path()).archive().expect("the archive is made");
@@ -95,44 +61,175 @@ async fn every_line_of_the_tour_answers_as_the_page_says() {
         Command::new("tar").current_dir(&dir).args(["--strip-components=1", "-xf"]).arg(archive).status();
     assert!(unpacked.expect("tar runs").success());
     let bin = dir.path().join("bin");
-    type_pages(&[TO_REVISION_10, include_str!("../../docs/cairnctl.md")], 9, &bin).await;
-    type_pages(&[include_str!("../../docs/limits.md")], 9, &bin).await;
-    type_pages(&PAGES, 53, &bin).await;
+    type_pages(LIMITS, &bin).await;
+    type_pages(GUIDES, &bin).await;
 
     // The pages also hold for etcd's own client.
-    std::fs::remove_file(bin.join("etcdctl")).expect("the archive has this link");
-    std::os::unix::fs::symlink(etcd.etcdctl, bin.join("etcdctl")).expect("a link");
-    type_pages(&PAGES, 53, &bin).await;
+    fs::remove_file(bin.join("etcdctl")).expect("the archive has this link");
+    symlink(etcd.etcdctl, bin.join("etcdctl")).expect("a link");
+    type_pages(GUIDES, &bin).await;
 }
 
-async fn type_pages(pages: &[&str], lines_min: usize, bin: &Path) {
+async fn type_pages(pages: &[(&str, usize)], bin: &Path) {
     let server = Server::start(Program { path: bin.join("cairn"), ..Program::cairn() }).await;
-    let lines = tour(pages);
-    assert!(lines.len() >= lines_min, "the tour has shrunk to {} lines", lines.len());
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("a path"));
-    let here = tempfile::tempdir().expect("a temporary directory");
-    std::os::unix::fs::symlink(server.data_dir(), here.path().join("default.etcd")).expect("a link");
-    let _members = Members(here.path());
-    let others = others();
-    // A page that names its endpoint gets no variable for it.
-    let names_endpoint = lines[0].typed.contains("localhost:2379");
-    let ports = |text: &str| {
-        if names_endpoint { text.replace("localhost:2379", &server.url()) } else { others(text) }
-    };
-    for line in &lines {
-        let line = Line { typed: ports(&line.typed), response: ports(&line.response) };
-        let output = Command::new("timeout")
-            .args([LINE_S, "bash", "-c", &line.typed])
-            .env("PATH", &path)
-            .current_dir(&here)
-            .env("XDG_CONFIG_HOME", here.path())
-            .envs((!names_endpoint).then(|| ("ETCDCTL_ENDPOINTS", server.url())))
-            .stdin(Stdio::null())
-            .stderr(Stdio::piped())
-            .output()
-            .expect("bash runs");
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(String::from_utf8_lossy(&output.stdout), line.response, "$ {}\n{errors}", line.typed);
+    let mut shell = Shell::start(bin, &server);
+    let mut addresses = BTreeMap::from([("localhost:2379".to_owned(), server.url())]);
+    for &(name, steps_min) in pages {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
+        let page = fs::read_to_string(path).expect("the page is there");
+        let page = ADDRESS.replace_all(&page, |address: &Captures<'_>| {
+            let free = || format!("127.0.0.1:{}", free_ports().0);
+            addresses.entry(address[0].to_owned()).or_insert_with(free).clone()
+        });
+        let steps = parse_steps(&page);
+        assert!(steps.len() >= steps_min, "{name} has shrunk to {} commands", steps.len());
+
+        // The variable stands in for the default endpoint. etcdctl refuses it beside the flag.
+        if steps.iter().any(|step| step.command.contains("--endpoints")) {
+            shell.send("unset ETCDCTL_ENDPOINTS");
+        } else {
+            shell.send(&format!("export ETCDCTL_ENDPOINTS={}", server.url()));
+        }
+        let starts_members = steps.iter().any(|step| step.command.starts_with("cairn --"));
+        for step in &steps {
+            shell.check_step(step, starts_members).await;
+        }
     }
-    println!("{} lines typed", lines.len());
+}
+
+/// A command of a page, what the reader types into it, and what it prints.
+#[derive(Default)]
+struct Step {
+    command: String,
+    input: String,
+    output: String,
+}
+
+fn parse_steps(page: &str) -> Vec<Step> {
+    let blocks = page.split("```console").skip(1).filter_map(|block| block.split("\n```").next());
+    blocks.flat_map(|block| block.split("\n$ ").skip(1)).map(parse_step).collect()
+}
+
+fn parse_step(text: &str) -> Step {
+    let mut step = Step::default();
+    let mut prompted = false;
+    for line in text.lines() {
+        let part = if step.command.is_empty() || step.command.ends_with("\\\n") {
+            &mut step.command
+        } else if prompted {
+            // The reader answers a prompt with lines, and ends them with an empty one.
+            prompted = !line.is_empty();
+            &mut step.input
+        } else {
+            prompted = step.command.contains("--interactive") && line.ends_with(':');
+            &mut step.output
+        };
+        *part += line;
+        *part += "\n";
+    }
+    step
+}
+
+/// One bash, which keeps its variables and jobs from command to command.
+struct Shell {
+    /// The process `timeout`, which leads the process group. Bash is its child.
+    leader: Child,
+    dir: TempDir,
+    runs: usize,
+    /// The server's id for each id of the pages.
+    ids: BTreeMap<String, String>,
+}
+
+impl Shell {
+    fn start(bin: &Path, server: &Server) -> Shell {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        symlink(server.data_dir(), dir.path().join("default.etcd")).expect("a link");
+        let leader = Command::new("timeout")
+            .args(["--signal=KILL", SHELL_LIFE_S, "bash"])
+            .env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH").expect("a path")))
+            .env("XDG_CONFIG_HOME", dir.path())
+            .current_dir(&dir)
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .expect("bash runs");
+        Shell { leader, dir, runs: 0, ids: BTreeMap::new() }
+    }
+
+    fn send(&mut self, line: &str) {
+        writeln!(self.leader.stdin.as_mut().expect("a pipe"), "{line}").expect("bash reads");
+    }
+
+    /// Types a step, and waits until its output matches the page.
+    async fn check_step(&mut self, step: &Step, may_repeat: bool) {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let in_background = step.command.ends_with("&\n");
+        self.begin_run(step);
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let done = self.dir.path().join(format!(".done-{}", self.runs)).exists();
+            let output = fs::read_to_string(self.dir.path().join(format!(".output-{}", self.runs)));
+            let output = output.unwrap_or_default();
+            if done && self.match_output(step, &JOB_NOTICE.replace_all(&output, "")) {
+                return;
+            }
+            let may_still_match = (!done || in_background || may_repeat) && Instant::now() < deadline;
+            assert!(may_still_match, "$ {}printed:\n{output}\nThe page says:\n{}", step.command, step.output);
+            if done && !in_background {
+                self.begin_run(step);
+            }
+        }
+    }
+
+    /// Each run has a file of its own, because a job keeps writing to the file with which it began.
+    fn begin_run(&mut self, step: &Step) {
+        self.runs += 1;
+        let command =
+            self.ids.iter().fold(step.command.clone(), |text, (page, real)| text.replace(page, real));
+        fs::write(self.dir.path().join(".input"), &step.input).expect("the input is written");
+        self.send(&format!("{{ {command}}} <.input >.output-{0} 2>&1; : >.done-{0}", self.runs));
+    }
+
+    /// Returns whether the output matches the page. If it does, remembers the ids in it.
+    fn match_output(&mut self, step: &Step, output: &str) -> bool {
+        let [expected, output] = [step.output.as_str(), output].map(|text| {
+            let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
+            if step.command.contains("member list") {
+                // The list is in the order of the ids, which depend on the ports.
+                lines.sort_by_key(|line| line.split(", ").nth(2));
+            }
+            lines.concat()
+        });
+        let Some(found) = output_pattern(&expected).captures(&output) else { return false };
+        let mut ids = self.ids.clone();
+        let consistent =
+            ID.captures_iter(&expected).zip(found.iter().skip(1).flatten()).all(|(page, real)| {
+                *ids.entry(page[1].to_owned()).or_insert_with(|| real.as_str().to_owned()) == real.as_str()
+            });
+        if consistent {
+            self.ids = ids;
+        }
+        consistent
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        if kill_process_group(Pid::from_child(&self.leader), Signal::KILL).is_ok() {
+            self.leader.wait().expect("the shell has ended");
+        }
+    }
+}
+
+/// Turns an output of a page into a pattern with one group for each id.
+fn output_pattern(expected: &str) -> Regex {
+    let line_pattern = |line: &str| match line {
+        "..." => r"(?:.*\n)*".to_owned(),
+        _ => ID.replace_all(&regex::escape(line), " *([0-9a-f]+)").replace(r"\.\.\.", ".*") + r"\n",
+    };
+    regex(&format!("^{}$", expected.lines().map(line_pattern).collect::<String>()))
+}
+
+fn regex(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("a valid pattern")
 }
