@@ -120,11 +120,11 @@ async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
     let elsewhere = format!("ETCDCTL_ENDPOINTS={}", other.url());
     typed(&staging, "cairnctl ctx set staging --endpoints localhost:2379");
     typed(&staging, &format!("{elsewhere} cairnctl put k there; cairnctl --context staging put k here"));
-    let said =
+    let output =
         typed(&staging, &format!("{elsewhere} ETCDCTL_CERT=prod.pem cairnctl --context staging del k"));
-    assert_eq!(said, "1\nNote: --context staging overrules ETCDCTL_ENDPOINTS, ETCDCTL_CERT\n");
-    let said = typed(&staging, &format!("{elsewhere} ETCDCTL_CONTEXT=staging cairnctl del k"));
-    assert!(said.contains("both name a cluster"), "{said}");
+    assert_eq!(output, "1\nNote: --context staging overrules ETCDCTL_ENDPOINTS, ETCDCTL_CERT\n");
+    let output = typed(&staging, &format!("{elsewhere} ETCDCTL_CONTEXT=staging cairnctl del k"));
+    assert!(output.contains("both name a cluster"), "{output}");
     assert_eq!(typed(&staging, &format!("{elsewhere} cairnctl get k")), "k\nthere\n");
 
     typed(&staging, "cairnctl ctx set staging --merge --user ann");
@@ -132,13 +132,13 @@ async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
         [("", "***"), ("ETCDCTL_USER=ann", "***"), ("ETCDCTL_USER=root", ""), (elsewhere.as_str(), "")]
     {
         // The command ends at its missing argument, before it would ask for a password.
-        let said = typed(
+        let output = typed(
             &staging,
             &format!("{variables} ETCDCTL_PASSWORD=p cairnctl --context staging --debug history"),
         );
         assert!(
-            said.contains("_USER=ann\n") && said.contains(&format!("_PASSWORD={password}\n")),
-            "{variables}: {said}"
+            output.contains("_USER=ann\n") && output.contains(&format!("_PASSWORD={password}\n")),
+            "{variables}: {output}"
         );
     }
 }
@@ -147,12 +147,12 @@ async fn no_variable_leads_a_named_context_to_another_cluster_or_user() {
 async fn contexts_tell_of_dropped_settings_and_of_a_current_one_that_is_missing() {
     let server = Server::start(Program::cairn()).await;
     let set = "cairnctl ctx set prod --endpoints localhost:2379";
-    let said = typed(&server, &format!("{set} --cacert /ca.pem; {set} --merge; cairnctl ctx list -w json"));
-    assert!(said.contains("/ca.pem") && !said.contains("Warning"), "{said}");
+    let output = typed(&server, &format!("{set} --cacert /ca.pem; {set} --merge; cairnctl ctx list -w json"));
+    assert!(output.contains("/ca.pem") && !output.contains("Warning"), "{output}");
     assert!(typed(&server, set).ends_with("would have kept:\n  --cacert=/ca.pem\n"));
-    let said =
+    let output =
         typed(&server, r#"echo '{"current": "gone"}' >~/.config/cairn/contexts.json; cairnctl ctx list"#);
-    assert!(said.contains("no context \"gone\", but it is current"), "{said}");
+    assert!(output.contains("no context \"gone\", but it is current"), "{output}");
 }
 
 #[tokio::test]
@@ -200,8 +200,8 @@ async fn a_terminal_gets_names_and_lines_of_80_columns() {
         ("history large", "…\"00104\" (5.0 kB) -> …\"00105\" (5.0 kB)\r\n5 earlier changes are left out"),
         ("diff 20 0", "\"large\""),
     ] {
-        let said = typed(&server, &format!("NO_COLOR=1 script -qc 'cairnctl {line}' /dev/null"));
-        assert!(said.contains(wanted) && said.lines().all(|line| line.chars().count() <= 80), "{said}");
+        let output = typed(&server, &format!("NO_COLOR=1 script -qc 'cairnctl {line}' /dev/null"));
+        assert!(output.contains(wanted) && output.lines().all(|line| line.chars().count() <= 80), "{output}");
     }
     assert!(typed(&server, "cairnctl history large").len() > 1_000_000, "a pipe gets every value");
 }
@@ -230,10 +230,10 @@ async fn characters_that_a_reader_cannot_see_are_printed_as_escapes() {
     for line in
         ["get '' --prefix --tree", "get '' --prefix -w fields", "diff 1 0", &history, "role list -w yaml"]
     {
-        let said = run(line);
+        let output = run(line);
         assert!(
-            said.contains(escaped) && said.replace('ä', "").chars().all(|c| !name.contains(c)),
-            "{line}: {said:?}"
+            output.contains(escaped) && output.replace('ä', "").chars().all(|c| !name.contains(c)),
+            "{line}: {output:?}"
         );
     }
 }
