@@ -29,6 +29,14 @@ pub fn seed() -> u64 {
     seed
 }
 
+/// A random test may run this many times its usual seeds until each rare case has occurred.
+const SEEDS_TIMES_MAX: usize = 10;
+
+/// Returns consecutive seeds for a test that usually needs `usual` of them. The test stops once it has met every case.
+pub fn seeds(usual: usize) -> impl Iterator<Item = u64> {
+    (seed()..).take(usual * SEEDS_TIMES_MAX)
+}
+
 /// Prints a figure of the scorecard. Returns whether it reaches its floor.
 pub fn score(name: &str, value: usize, floor: usize) -> bool {
     let ok = value >= floor;

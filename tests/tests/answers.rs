@@ -33,9 +33,8 @@ const MET: &[errors::WireError] = &[
 async fn cairn_gives_the_same_answers_as_etcd() {
     let Some(etcd) = tools::etcd() else { return };
     let requests = scale::count(20_000, 100_000);
-    let (first, mut summary, mut known) =
-        (scale::seed(), Summary::default(), KnownDifferences::of_etcd_3_5_1());
-    for seed in (first..).take(requests / OF_A_SEED) {
+    let (mut summary, mut known) = (Summary::default(), KnownDifferences::of_etcd_3_5_1());
+    for seed in scale::seeds(requests / OF_A_SEED) {
         let (reference, cairn) =
             (Server::start(Program::etcd(&etcd)).await, Server::start(Program::cairn()).await);
         known.fresh_stores();
@@ -44,6 +43,11 @@ async fn cairn_gives_the_same_answers_as_etcd() {
                 .await;
         if let Err(mismatch) = outcome {
             panic!("{summary}{mismatch}");
+        }
+        let all_met =
+            find_unmet(&summary).is_none() && known.occurrences().iter().all(|(.., times)| *times > 0);
+        if summary.requests >= requests && all_met {
+            break;
         }
     }
     println!("{summary}");
@@ -59,17 +63,22 @@ async fn cairn_gives_the_same_answers_as_etcd() {
 #[tokio::test]
 async fn etcd_gives_the_same_answers_as_etcd() {
     let Some(etcd) = tools::etcd() else { return };
-    let seed = scale::seed();
-    let (one, two) = (Server::start(Program::etcd(&etcd)).await, Server::start(Program::etcd(&etcd)).await);
-    let (one, two) = (one.client().await, two.client().await);
     let mut summary = Summary::default();
-    let outcome = run(seed, OF_A_SEED, &one, &two, &mut KnownDifferences::nothing(), &mut summary).await;
-    if let Err(mismatch) = outcome {
-        panic!("{summary}{mismatch}");
+    for (seed, runs) in scale::seeds(1).zip(1..) {
+        let (one, two) =
+            (Server::start(Program::etcd(&etcd)).await, Server::start(Program::etcd(&etcd)).await);
+        let (one, two) = (one.client().await, two.client().await);
+        let outcome = run(seed, OF_A_SEED, &one, &two, &mut KnownDifferences::nothing(), &mut summary).await;
+        if let Err(mismatch) = outcome {
+            panic!("{summary}{mismatch}");
+        }
+        assert_eq!(summary.requests, runs * OF_A_SEED);
+        if find_unmet(&summary).is_none() {
+            break;
+        }
     }
     println!("{summary}");
     assert_met(&summary);
-    assert_eq!(summary.requests, OF_A_SEED);
 }
 
 /// A server that answers like 3.5.1 where the rules say otherwise must fail the comparison.
@@ -85,9 +94,12 @@ async fn etcd_3_5_1_is_not_taken_for_a_server_of_these_rules() {
     assert!(outcome.is_err(), "no listed difference came up in {OF_A_SEED} requests");
 }
 
+/// Returns a refusal that has not occurred yet.
+fn find_unmet(summary: &Summary) -> Option<&'static errors::WireError> {
+    MET.iter()
+        .find(|error| !summary.refusals.keys().any(|f| f.text == error.text && f.code as u32 == error.code))
+}
+
 fn assert_met(summary: &Summary) {
-    for error in MET {
-        let met = summary.refusals.keys().any(|f| f.text == error.text && f.code as u32 == error.code);
-        assert!(met, "no request was refused with {error:?}\n{summary}");
-    }
+    assert_eq!(find_unmet(summary), None, "no request was refused with this error\n{summary}");
 }

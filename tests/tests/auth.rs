@@ -39,7 +39,7 @@ async fn cairn_refuses_as_etcd_does() {
     let Some(reference) = tools::etcd() else { return };
     let requests = scale::count(5_000, 50_000);
     let (mut summary, mut differences) = (Summary::default(), Differences::default());
-    for seed in (scale::seed()..).take(requests / OF_A_SEED) {
+    for seed in scale::seeds(requests / OF_A_SEED) {
         let theirs = Server::start(etcd(&reference)).await;
         // Failed logins are part of the sequence, so they must not be delayed.
         let cairn = Program::cairn().arg("--bcrypt-cost=4").arg("--auth-failure-rate=0");
@@ -49,6 +49,10 @@ async fn cairn_refuses_as_etcd_does() {
             run(seed, OF_A_SEED, &mut theirs, &mut ours, &mut differences, &mut summary).await
         {
             panic!("{summary}{mismatch}");
+        }
+        let all_met = find_unmet(&summary).is_none() && differences.occurrences().all(|(_, times)| times > 0);
+        if summary.requests >= requests && all_met {
+            break;
         }
     }
     println!("{summary}");
@@ -64,20 +68,28 @@ async fn cairn_refuses_as_etcd_does() {
 #[tokio::test]
 async fn etcd_refuses_as_etcd_does() {
     let Some(reference) = tools::etcd() else { return };
-    let (one, two) = (Server::start(etcd(&reference)).await, Server::start(etcd(&reference)).await);
-    let (mut one, mut two) = (Side::new(one.client().await), Side::new(two.client().await));
     let (mut summary, mut differences) = (Summary::default(), Differences::default());
-    let outcome = run(scale::seed(), OF_A_SEED, &mut one, &mut two, &mut differences, &mut summary).await;
-    if let Err(mismatch) = outcome {
-        panic!("{summary}{mismatch}");
+    for seed in scale::seeds(1) {
+        let (one, two) = (Server::start(etcd(&reference)).await, Server::start(etcd(&reference)).await);
+        let (mut one, mut two) = (Side::new(one.client().await), Side::new(two.client().await));
+        if let Err(mismatch) = run(seed, OF_A_SEED, &mut one, &mut two, &mut differences, &mut summary).await
+        {
+            panic!("{summary}{mismatch}");
+        }
+        if find_unmet(&summary).is_none() {
+            break;
+        }
     }
     assert!(differences.occurrences().all(|(_, times)| times == 0), "{differences:?}");
     assert_met(&summary);
 }
 
+/// Returns a refusal that has not occurred yet.
+fn find_unmet(summary: &Summary) -> Option<&'static errors::WireError> {
+    MET.iter()
+        .find(|error| !summary.refusals.keys().any(|f| f.text == error.text && f.code as u32 == error.code))
+}
+
 fn assert_met(summary: &Summary) {
-    for error in MET {
-        let met = summary.refusals.keys().any(|f| f.text == error.text && f.code as u32 == error.code);
-        assert!(met, "no request was refused with {error:?}\n{summary}");
-    }
+    assert_eq!(find_unmet(summary), None, "no request was refused with this error\n{summary}");
 }

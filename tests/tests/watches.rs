@@ -221,7 +221,7 @@ async fn write(side: &mut Side, write: &Write) -> i64 {
     header.expect("a header").revision
 }
 
-#[derive(Default)]
+#[derive(Default, Debug)]
 struct Counts {
     events: usize,
     created: usize,
@@ -394,13 +394,12 @@ async fn two_hundred_watchers_see_the_same_on_both_servers() {
     }
 
     // The watchers are random, so continue until each count is reached, within limits.
-    while counts.events < goal || counts.resumed < RESUMED || counts.cut < CUT {
-        assert!(
-            counts.events < goal * 3,
-            "{} resumed and {} cut in so many events",
-            counts.resumed,
-            counts.cut
-        );
+    while counts.events < goal
+        || counts.resumed < RESUMED
+        || counts.cut < CUT
+        || counts.tombstone_at_compaction == 0
+    {
+        assert!(counts.events < goal * 3, "too few cases in so many events: {counts:?}");
         for _ in 0..random.random_range(20..60) {
             let next = random_write(&mut random);
             let (left, right) = (write(&mut sides[0], &next).await, write(&mut sides[1], &next).await);
@@ -448,9 +447,21 @@ async fn two_hundred_watchers_see_the_same_on_both_servers() {
                 assert!(more.is_empty(), "{} sent {:?} more than it owed: {more:?}", side.name, gone.asked);
             }
         }
+        // A random watcher seldom begins at a compacted tombstone, so the first new one aims at it.
+        let mut aims = counts.tombstone_at_compaction == 0 && compacted > 0;
         while watchers.len() < WATCHERS {
             next_id += 1;
-            let asked = random_watcher(&mut random, next_id, now, compacted);
+            let asked = if std::mem::take(&mut aims) {
+                let range_end = Bytes::from_static(b"\0");
+                WatchCreateRequest {
+                    range_end,
+                    start_revision: compacted,
+                    watch_id: next_id,
+                    ..Default::default()
+                }
+            } else {
+                random_watcher(&mut random, next_id, now, compacted)
+            };
             let stream = random.random_range(0..STREAMS);
             watchers.extend(create(&mut sides, stream, asked, now, compacted, &history, &mut counts).await);
         }
