@@ -15,29 +15,29 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::compare::{cpus, warning};
-use crate::load::{self, Failures, Load, Measured, Span};
-use crate::members::Members;
+use crate::load::{self, FailureCounts, Load, LoadResult, Span};
+use crate::members::Cluster;
 use crate::process;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::report::Head;
-use crate::request::{Operation, Shape};
-use crate::server::Spec;
+use crate::request::{DataShape, Operation};
+use crate::server::ServerSpec;
 use crate::single::{Others, print_failures};
-use crate::table::{Goal, Table, Target, ms, or_dash, short, whole};
+use crate::table::{Goal, GoalBound, TextTable, as_millis, format_or_dash, format_short, format_whole};
 
 const MEMBERS: usize = 3;
-const TARGET_MIB: Target = Target::AtMost(64.0);
+const TARGET_MIB: GoalBound = GoalBound::AtMost(64.0);
 /// Size of the values that the follower misses. They are large, so that most of the time goes into bytes.
 const FILL_VALUE_BYTES: usize = 16 << 10;
 const SAMPLE: Duration = Duration::from_millis(20);
 const PAGE_BYTES: u64 = 4096;
 
 pub struct Plan {
-    pub server: Spec,
+    pub server: ServerSpec,
     /// Bytes of keys and values that the follower misses.
     pub missed_bytes: u64,
     /// The keys and values of the load that runs meanwhile.
-    pub shape: Shape,
+    pub shape: DataShape,
     pub in_flight: usize,
     pub connections: usize,
     pub warmup: Duration,
@@ -49,18 +49,18 @@ pub struct Plan {
 
 /// The figures of one window: before the return, or during it.
 struct Side {
-    puts: Measured,
+    puts: LoadResult,
     /// The largest anonymous memory of the leader: memory that belongs to no file.
     anonymous: u64,
 }
 
 impl Side {
     fn quantile_ms(&self, q: f64) -> Option<f64> {
-        Some(ms(self.puts.series.get(&Operation::Put)?.quantile(q)))
+        Some(as_millis(self.puts.series.get(&Operation::Put)?.quantile(q)))
     }
 
     fn anonymous_mib(&self) -> f64 {
-        mib(self.anonymous)
+        as_mib(self.anonymous)
     }
 }
 
@@ -82,12 +82,12 @@ const FIGURES: [(&str, Figure); 5] = [
 /// If a member cannot be started or reached, the cluster stalls, or the follower does not return.
 pub async fn run(plan: &Plan) -> Result<bool, String> {
     let cpus = cpus(plan.pinned)?;
-    let mut progress = Progress::new();
-    let (mut failures, mut others) = (Failures::default(), Others::default());
+    let mut progress = ProgressLine::new();
+    let (mut failures, mut others) = (FailureCounts::default(), Others::default());
     progress.stage("start");
     // The quota must have room for the missed data and for the puts of the load.
     let quota = [format!("--quota-backend-bytes={}", (plan.missed_bytes * 4).max(8 << 30))];
-    let mut members = Members::start(&plan.server, &plan.dir, MEMBERS, &quota, cpus).await?;
+    let mut members = Cluster::start(&plan.server, &plan.dir, MEMBERS, &quota, cpus).await?;
     let leader = members.leader().await?;
     let follower = (leader + 1) % MEMBERS;
     members.kill(follower)?;
@@ -106,8 +106,11 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
         pids: members.pids(),
     };
     let entry_bytes = (plan.shape.key_bytes + FILL_VALUE_BYTES) as u64;
-    let fill =
-        Shape { keys: plan.missed_bytes.div_ceil(entry_bytes), value_bytes: FILL_VALUE_BYTES, ..plan.shape };
+    let fill = DataShape {
+        keys: plan.missed_bytes.div_ceil(entry_bytes),
+        value_bytes: FILL_VALUE_BYTES,
+        ..plan.shape
+    };
     let fill = Load { shape: fill, span: Span::EachKeyOnce, ..before.clone() };
     progress.stage("fill: ");
     failures.merge(&load::run(&fill, &mut progress).await?.failures);
@@ -121,7 +124,7 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
     let during = Load { span: Span::Until(Arc::clone(&done)), ..before };
     let come_back = async {
         let begin = Instant::now();
-        let came = match members.start_again(follower) {
+        let came = match members.restart(follower) {
             Ok(server) => server.ready().await.map(|_| begin.elapsed()),
             Err(error) => Err(error),
         };
@@ -146,14 +149,14 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
     } else {
         println!(
             "{MEMBERS} members, one misses {} MiB, {} puts in flight, {} keys, values of {} bytes{}",
-            whole(mib(plan.missed_bytes)),
+            format_whole(as_mib(plan.missed_bytes)),
             plan.in_flight,
-            whole(plan.shape.keys as f64),
+            format_whole(plan.shape.keys as f64),
             plan.shape.value_bytes,
             warning(&plan.dir)
         );
-        let rate = mib(plan.missed_bytes) / took.as_secs_f64();
-        println!("caught up after {:.1} s, {} MiB/s", took.as_secs_f64(), short(rate));
+        let rate = as_mib(plan.missed_bytes) / took.as_secs_f64();
+        println!("caught up after {:.1} s, {} MiB/s", took.as_secs_f64(), format_short(rate));
         if !stayed {
             println!("WARNING: the leader changed: its memory is that of a follower");
         }
@@ -164,7 +167,7 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
     Ok(failures.count == 0 && stayed && goals.iter().all(|goal| goal.met().is_some()))
 }
 
-fn mib(bytes: u64) -> f64 {
+fn as_mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
@@ -173,7 +176,7 @@ pub async fn beside<T>(pid: u32, work: impl Future<Output = T>) -> Result<(T, u6
     tokio::pin!(work);
     let mut most = 0;
     loop {
-        most = most.max(process::memory(pid)?.anonymous);
+        most = most.max(process::memory_usage(pid)?.anonymous);
         tokio::select! {
             done = &mut work => return Ok((done, most)),
             () = tokio::time::sleep(SAMPLE) => {}
@@ -185,15 +188,20 @@ pub async fn beside<T>(pid: u32, work: impl Future<Output = T>) -> Result<(T, u6
 /// zero would look like a missing figure.
 fn goal(sides: &[Side; 2]) -> Goal {
     let grown = sides[1].anonymous.saturating_sub(sides[0].anonymous).max(PAGE_BYTES);
-    Goal { name: "catch-up.memory-mib".to_owned(), value: Some(mib(grown)), target: TARGET_MIB }
+    Goal { name: "catch-up.memory-mib".to_owned(), value: Some(as_mib(grown)), target: TARGET_MIB }
 }
 
 fn table(sides: &[Side; 2]) -> String {
-    let mut table = Table::new(1, &["figure", "before", "during", "ratio"]);
+    let mut table = TextTable::new(1, &["figure", "before", "during", "ratio"]);
     for (name, figure) in FIGURES {
         let [before, during] = [figure(&sides[0]), figure(&sides[1])];
         let ratio = before.zip(during).map(|(before, during)| during / before).filter(|r| r.is_finite());
-        table.row(vec![name.to_owned(), or_dash(before), or_dash(during), or_dash(ratio)]);
+        table.row(vec![
+            name.to_owned(),
+            format_or_dash(before),
+            format_or_dash(during),
+            format_or_dash(ratio),
+        ]);
     }
     table.to_string()
 }
@@ -203,7 +211,7 @@ fn json(
     sides: &[Side; 2],
     took: Duration,
     goals: &[Goal],
-    failures: &Failures,
+    failures: &FailureCounts,
     others: Others,
 ) -> Value {
     let side = |side: &Side| {
@@ -229,19 +237,19 @@ fn json(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::histogram::Histogram;
+    use crate::histogram::LatencyHistogram;
     use expect_test::expect;
     use std::collections::BTreeMap;
 
     fn side(puts_ms: &[u64], anonymous: u64) -> Side {
-        let mut puts = Histogram::default();
-        puts_ms.iter().for_each(|ms| puts.record(Duration::from_millis(*ms)));
-        let puts = Measured {
+        let mut puts = LatencyHistogram::default();
+        puts_ms.iter().for_each(|as_millis| puts.record(Duration::from_millis(*as_millis)));
+        let puts = LoadResult {
             series: BTreeMap::from([(Operation::Put, puts)]),
             elapsed: Duration::from_secs(1),
             server_cpu: None,
             client_cpu: Duration::ZERO,
-            failures: Failures::default(),
+            failures: FailureCounts::default(),
             unsent: 0,
             others: None,
         };

@@ -50,7 +50,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// If the certificate cannot be trusted.
-    pub fn trusting(self, certificate: CertificateDer<'static>) -> Result<Endpoint, String> {
+    pub fn with_tls(self, certificate: CertificateDer<'static>) -> Result<Endpoint, String> {
         let mut roots = RootCertStore::empty();
         roots.add(certificate).map_err(|e| format!("{self}: {e}"))?;
         let suites = [
@@ -135,7 +135,7 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CallError::Status { code, message } => write!(f, "grpc-status {code}: {message}"),
-            CallError::Lost(why) => write!(f, "connection lost: {why}"),
+            CallError::Lost(error) => write!(f, "connection lost: {error}"),
         }
     }
 }
@@ -160,52 +160,53 @@ impl Connection {
     }
 
     /// Returns a caller of the method at `path`. Any number of callers can work at the same time.
-    pub fn caller(&self, path: &'static str) -> Caller {
+    pub fn caller(&self, path: &'static str) -> RpcCaller {
         let mut head = self.connection.request(PathAndQuery::from_static(path));
         head.headers_mut().extend(self.token.clone().map(|token| (AUTHORIZATION, token)));
-        Caller { send: self.connection.sender(), head }
+        RpcCaller { send: self.connection.sender(), head }
     }
 }
 
-pub struct Caller {
+pub struct RpcCaller {
     send: SendRequest<Bytes>,
     head: Request<()>,
 }
 
-impl Caller {
+impl RpcCaller {
     /// Begins a call with its first frames. `last` says that no other follows.
     async fn begin(
         &mut self,
         frames: Bytes,
         last: bool,
     ) -> Result<(SendStream<Bytes>, ResponseFuture), CallError> {
-        poll_fn(|cx| self.send.poll_ready(cx)).await.map_err(lost)?;
-        let (response, mut body) = self.send.send_request(self.head.clone(), false).map_err(lost)?;
-        body.send_data(frames, last).map_err(lost)?;
+        poll_fn(|cx| self.send.poll_ready(cx)).await.map_err(connection_lost)?;
+        let (response, mut body) =
+            self.send.send_request(self.head.clone(), false).map_err(connection_lost)?;
+        body.send_data(frames, last).map_err(connection_lost)?;
         Ok((body, response))
     }
 
     /// Opens a stream with its first frames. `last` says that no other follows.
-    pub async fn stream(&mut self, frames: Bytes, last: bool) -> Result<Stream, CallError> {
+    pub async fn stream(&mut self, frames: Bytes, last: bool) -> Result<RpcStream, CallError> {
         let (send, response) = self.begin(frames, last).await?;
-        Ok(Stream { send, body: accepted(response).await?, unread: BytesMut::new() })
+        Ok(RpcStream { send, body: accepted_body(response).await?, unread: BytesMut::new() })
     }
 
     /// Sends one frame and waits for the whole answer.
     pub async fn call(&mut self, frame: Bytes) -> Result<Bytes, CallError> {
         let (_, response) = self.begin(frame, true).await?;
-        let mut body = accepted(response).await?;
-        let mut answer = Bytes::new();
+        let mut body = accepted_body(response).await?;
+        let mut response = Bytes::new();
         while let Some(chunk) = next_chunk(&mut body).await? {
-            answer = if answer.is_empty() { chunk } else { join(answer, &chunk) };
+            response = if response.is_empty() { chunk } else { join(response, &chunk) };
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends one frame and discards the answer. Reports the size of each piece as it arrives, and returns their sum.
     pub async fn count_bytes(&mut self, frame: Bytes, arrived: impl Fn(u64)) -> Result<u64, CallError> {
         let (_, response) = self.begin(frame, true).await?;
-        let (mut body, mut bytes) = (accepted(response).await?, 0);
+        let (mut body, mut bytes) = (accepted_body(response).await?, 0);
         while let Some(chunk) = next_chunk(&mut body).await? {
             arrived(chunk.len() as u64);
             bytes += chunk.len() as u64;
@@ -215,15 +216,15 @@ impl Caller {
 }
 
 /// A call with many answers. Dropping it cancels the call.
-pub struct Stream {
+pub struct RpcStream {
     send: SendStream<Bytes>,
     body: RecvStream,
     unread: BytesMut,
 }
 
-impl Stream {
+impl RpcStream {
     pub fn send(&mut self, frames: Bytes) -> Result<(), CallError> {
-        self.send.send_data(frames, false).map_err(lost)
+        self.send.send_data(frames, false).map_err(connection_lost)
     }
 
     /// Returns the next message without its gRPC head, or `None` after the last one.
@@ -253,8 +254,8 @@ impl From<CallError> for String {
 }
 
 /// Returns the body of a response, unless its headers refuse the call.
-async fn accepted(response: ResponseFuture) -> Result<RecvStream, CallError> {
-    let (head, body) = response.await.map_err(lost)?.into_parts();
+async fn accepted_body(response: ResponseFuture) -> Result<RecvStream, CallError> {
+    let (head, body) = response.await.map_err(connection_lost)?.into_parts();
     if head.headers.contains_key("grpc-status") || !head.status.is_success() {
         return Err(status(&head.headers, head.status));
     }
@@ -264,11 +265,11 @@ async fn accepted(response: ResponseFuture) -> Result<RecvStream, CallError> {
 /// Returns the next bytes of a body, or `None` once it has ended with grpc-status 0.
 async fn next_chunk(body: &mut RecvStream) -> Result<Option<Bytes>, CallError> {
     if let Some(chunk) = body.data().await {
-        let chunk = chunk.map_err(lost)?;
-        body.flow_control().release_capacity(chunk.len()).map_err(lost)?;
+        let chunk = chunk.map_err(connection_lost)?;
+        body.flow_control().release_capacity(chunk.len()).map_err(connection_lost)?;
         return Ok(Some(chunk));
     }
-    let trailers = body.trailers().await.map_err(lost)?.unwrap_or_default();
+    let trailers = body.trailers().await.map_err(connection_lost)?.unwrap_or_default();
     match trailers.get("grpc-status") {
         Some(code) if code == "0" => Ok(None),
         _ => Err(status(&trailers, http::StatusCode::OK)),
@@ -276,12 +277,12 @@ async fn next_chunk(body: &mut RecvStream) -> Result<Option<Bytes>, CallError> {
 }
 
 fn join(begin: Bytes, more: &[u8]) -> Bytes {
-    let mut whole = begin.try_into_mut().unwrap_or_else(|shared| BytesMut::from(shared.as_ref()));
-    whole.extend_from_slice(more);
-    whole.freeze()
+    let mut joined = begin.try_into_mut().unwrap_or_else(|shared| BytesMut::from(shared.as_ref()));
+    joined.extend_from_slice(more);
+    joined.freeze()
 }
 
-fn lost(error: h2::Error) -> CallError {
+fn connection_lost(error: h2::Error) -> CallError {
     CallError::Lost(error.to_string())
 }
 
@@ -315,7 +316,7 @@ mod tests {
 
     #[test]
     fn an_answer_in_many_pieces_is_joined() {
-        let whole = join(join(Bytes::from_static(b"ab"), b"c"), b"de");
-        assert_eq!(whole, "abcde");
+        let joined = join(join(Bytes::from_static(b"ab"), b"c"), b"de");
+        assert_eq!(joined, "abcde");
     }
 }

@@ -14,16 +14,16 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::compare::{cpus, warning};
-use crate::load::{self, Failures, Load, Span};
-use crate::members::{ELECTION, HEARTBEAT, Members};
-use crate::outage::Crowd;
-use crate::progress::Progress;
+use crate::failover::FailoverClients;
+use crate::load::{self, FailureCounts, Load, Span};
+use crate::members::{Cluster, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL};
+use crate::progress::ProgressLine;
 use crate::report::Head;
-use crate::request::{Operation, Shape};
+use crate::request::{DataShape, Operation};
 use crate::round::{FIGURES, Figure, P99_MS, PER_SECOND, Round, Rounds};
-use crate::server::{Cpus, Spec};
+use crate::server::{CpuLayout, ServerSpec};
 use crate::single::{Others, print_failures};
-use crate::table::{Goal, Median, Table, Target, ms, or_dash, short};
+use crate::table::{Goal, GoalBound, RoundSummary, TextTable, as_millis, format_or_dash, format_short};
 
 const MEMBERS: usize = 3;
 /// How long clients write before the leader is taken away.
@@ -35,12 +35,12 @@ const GOES_ON: Duration = Duration::from_millis(100);
 const TICK: Duration = Duration::from_millis(20);
 
 pub struct Plan {
-    pub sides: [Spec; 2],
+    pub sides: [ServerSpec; 2],
     pub rounds: usize,
     pub strikes: usize,
     pub clients: usize,
     pub connections: usize,
-    pub shape: Shape,
+    pub shape: DataShape,
     pub warmup: Duration,
     pub length: Duration,
     /// How long to look for a gap after a strike.
@@ -76,8 +76,8 @@ struct Side {
 }
 
 impl Side {
-    fn gap(&self, strike: usize) -> Option<Median> {
-        Median::of(&self.gaps[strike])
+    fn gap(&self, strike: usize) -> Option<RoundSummary> {
+        RoundSummary::new(&self.gaps[strike])
     }
 }
 
@@ -89,13 +89,13 @@ impl Side {
 pub async fn run(plan: &Plan) -> Result<bool, String> {
     let cpus = cpus(plan.pinned)?;
     let mut sides = [Side::default(), Side::default()];
-    let mut progress = Progress::new();
-    let (mut failures, mut others) = (Failures::default(), Others::default());
+    let mut progress = ProgressLine::new();
+    let (mut failures, mut others) = (FailureCounts::default(), Others::default());
     for round in 1..=plan.rounds {
         for (side, spec) in sides.iter_mut().zip(&plan.sides) {
             let stage = format!("round {round} of {}, {}", plan.rounds, spec.name);
             progress.stage(format!("{stage}, start"));
-            let mut members = Members::start(spec, &plan.dir, MEMBERS, &[], cpus).await?;
+            let mut members = Cluster::start(spec, &plan.dir, MEMBERS, &[], cpus).await?;
             progress.stage(format!("{stage}, put: "));
             let measured = load::run(&puts(plan, &members), &mut progress).await?;
             failures.merge(&measured.failures);
@@ -104,7 +104,7 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
             for number in 1..=plan.strikes {
                 for (at, strike) in STRIKES.into_iter().enumerate() {
                     progress.stage(format!("{stage}, {} {number} of {}", strike.name(), plan.strikes));
-                    side.gaps[at].push(ms(gap(plan, &mut members, strike).await?));
+                    side.gaps[at].push(as_millis(gap(plan, &mut members, strike).await?));
                 }
             }
             members.end()?;
@@ -123,7 +123,7 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
     Ok(failures.count == 0 && goals.iter().all(|goal| goal.met().is_some()))
 }
 
-fn puts(plan: &Plan, members: &Members) -> Load {
+fn puts(plan: &Plan, members: &Cluster) -> Load {
     Load {
         endpoints: members.endpoints(),
         connections: plan.connections,
@@ -137,25 +137,25 @@ fn puts(plan: &Plan, members: &Members) -> Load {
 }
 
 /// Takes the leader away while clients write, then brings it back. Returns how long no write was acknowledged.
-async fn gap(plan: &Plan, members: &mut Members, strike: Strike) -> Result<Duration, String> {
+async fn gap(plan: &Plan, members: &mut Cluster, strike: Strike) -> Result<Duration, String> {
     members.ready().await?;
     let leader = members.leader().await?;
-    let crowd = Crowd::start(&members.endpoints(), plan.clients, &plan.shape);
+    let writers = FailoverClients::start(&members.endpoints(), plan.clients, &plan.shape);
     tokio::time::sleep(SETTLE).await;
-    if crowd.acknowledged() == 0 {
+    if writers.acknowledged() == 0 {
         return Err(format!(
             "no write was acknowledged in {} s before the leader was lost",
             SETTLE.as_secs()
         ));
     }
-    crowd.strike();
+    writers.reset_gap();
     match strike {
         Strike::Kill => members.kill(leader)?,
         Strike::Stop => members.pause(leader)?,
     }
     let begin = Instant::now();
-    while begin.elapsed() < plan.after || crowd.silence() > GOES_ON {
-        if crowd.silence() > GAP_MAX {
+    while begin.elapsed() < plan.after || writers.silence() > GOES_ON {
+        if writers.silence() > GAP_MAX {
             return Err(format!(
                 "no write was acknowledged {} s after the leader was lost",
                 GAP_MAX.as_secs()
@@ -163,24 +163,24 @@ async fn gap(plan: &Plan, members: &mut Members, strike: Strike) -> Result<Durat
         }
         tokio::time::sleep(TICK).await;
     }
-    let gap = crowd.gap();
-    drop(crowd);
+    let gap = writers.gap();
+    drop(writers);
     match strike {
         Strike::Kill => {
-            members.start_again(leader)?.ready().await?;
+            members.restart(leader)?.ready().await?;
         }
         Strike::Stop => members.resume(leader)?,
     }
     Ok(gap)
 }
 
-fn setting(plan: &Plan, cpus: Cpus) -> String {
+fn setting(plan: &Plan, cpus: CpuLayout) -> String {
     format!(
         "rounds: {}, {MEMBERS} members, election {} ms, heartbeat {} ms, {} clients over {} connections, {} s of puts, \
          {} keys of {} bytes, values of {} bytes, {} of each strike a round; {cpus}{}",
         plan.rounds,
-        ELECTION.as_millis(),
-        HEARTBEAT.as_millis(),
+        ELECTION_TIMEOUT.as_millis(),
+        HEARTBEAT_INTERVAL.as_millis(),
         plan.clients,
         plan.connections,
         plan.length.as_secs_f64(),
@@ -217,11 +217,11 @@ const NAMES: [&str; FIGURES.len() + 4] = [
 
 fn table(plan: &Plan, sides: &[Side; 2]) -> String {
     let [left, right] = &plan.sides;
-    let mut table = Table::new(1, &["figure", &left.name, &right.name, "ratio"]);
+    let mut table = TextTable::new(1, &["figure", &left.name, &right.name, "ratio"]);
     for (name, (left, right)) in NAMES.iter().zip(figures(&sides[0]).into_iter().zip(figures(&sides[1]))) {
         let ratio = left.zip(right).map(|(left, right)| right / left).filter(|ratio| ratio.is_finite());
-        let ratio = ratio.map_or_else(|| "-".to_owned(), short);
-        table.row(vec![(*name).to_owned(), or_dash(left), or_dash(right), ratio]);
+        let ratio = ratio.map_or_else(|| "-".to_owned(), format_short);
+        table.row(vec![(*name).to_owned(), format_or_dash(left), format_or_dash(right), ratio]);
     }
     table.to_string()
 }
@@ -235,23 +235,23 @@ fn goals(sides: &[Side; 2]) -> Vec<Goal> {
     };
     let of_gaps = |(at, strike): (usize, Strike)| {
         let gaps = right.gap(at).zip(left.gap(at));
-        let goal = |name: &str, of: fn(Median) -> f64| Goal {
+        let goal = |name: &str, of: fn(RoundSummary) -> f64| Goal {
             name: format!("cluster.{}.{name}", strike.name()),
             value: gaps.map(|(right, left)| of(right) / of(left)),
-            target: Target::AtMost(1.0),
+            target: GoalBound::AtMost(1.0),
         };
         [goal("gap", |gap| gap.median), goal("gap-max", |gap| gap.max)]
     };
     let mut goals = vec![
-        of_puts("throughput", PER_SECOND, Target::AtLeast(3.0)),
-        of_puts("p99", P99_MS, Target::AtMost(0.333)),
+        of_puts("throughput", PER_SECOND, GoalBound::AtLeast(3.0)),
+        of_puts("p99", P99_MS, GoalBound::AtMost(0.333)),
     ];
     goals.extend(STRIKES.into_iter().enumerate().flat_map(of_gaps));
     goals
 }
 
-fn json(plan: &Plan, sides: &[Side; 2], goals: &[Goal], failures: &Failures, others: Others) -> Value {
-    let side = |spec: &Spec, side: &Side| {
+fn json(plan: &Plan, sides: &[Side; 2], goals: &[Goal], failures: &FailureCounts, others: Others) -> Value {
+    let side = |spec: &ServerSpec, side: &Side| {
         json!({
             "server": spec.name,
             "put": side.puts.json(),
@@ -310,14 +310,14 @@ mod tests {
 
     #[test]
     fn the_table_has_each_figure_of_both_servers() {
-        let spec = |name: &str| Spec::parse(name).expect("it is one word");
+        let spec = |name: &str| ServerSpec::parse(name).expect("it is one word");
         let plan = Plan {
             sides: [spec("etcd"), spec("cairn")],
             rounds: 1,
             strikes: 3,
             clients: 64,
             connections: 64,
-            shape: Shape { keys: 1000, key_bytes: 32, value_bytes: 256, limit: 0 },
+            shape: DataShape { keys: 1000, key_bytes: 32, value_bytes: 256, limit: 0 },
             warmup: Duration::ZERO,
             length: Duration::from_secs(5),
             after: Duration::from_secs(5),

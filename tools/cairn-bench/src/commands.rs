@@ -426,7 +426,7 @@ enum Wanted {
     Guards(guards::Plan),
     Cluster(cluster::Plan),
     CatchUp(catch_up::Plan),
-    Matrix(matrix::Plan),
+    Matrix(matrix::MatrixPlan),
 }
 
 /// Runs the tool. `words` are the arguments after its name.

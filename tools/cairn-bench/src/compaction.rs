@@ -14,22 +14,22 @@ use serde_json::{Value, json};
 
 use crate::client::{CallError, Connection};
 use crate::compare::{cpus, warning};
-use crate::histogram::Histogram;
-use crate::load::{self, Failures, Load, Measured, Span};
-use crate::progress::Progress;
-use crate::reply;
+use crate::histogram::LatencyHistogram;
+use crate::load::{self, FailureCounts, Load, LoadResult, Span};
+use crate::progress::ProgressLine;
 use crate::report::Head;
-use crate::request::{COMPACT_PATH, Operation, Shape, Template, compaction};
-use crate::server::{Place, Server, Spec};
+use crate::request::{COMPACT_PATH, DataShape, Operation, RequestTemplate, compaction};
+use crate::response;
+use crate::server::{Place, Server, ServerSpec};
 use crate::single::{Others, print_failures};
-use crate::table::{Goal, Median, Table, Target, ms, short, whole};
+use crate::table::{Goal, GoalBound, RoundSummary, TextTable, as_millis, format_short, format_whole};
 
 /// Largest ratio to the figure without a compaction.
-const TARGET: Target = Target::AtMost(1.5);
+const TARGET: GoalBound = GoalBound::AtMost(1.5);
 
 pub struct Plan {
-    pub server: Spec,
-    pub shape: Shape,
+    pub server: ServerSpec,
+    pub shape: DataShape,
     /// Number of revisions that later puts have superseded when the compaction starts.
     pub revisions: u64,
     pub in_flight: usize,
@@ -45,18 +45,18 @@ pub struct Plan {
 /// The windows of one kind, over all rounds.
 #[derive(Default)]
 struct Side {
-    puts: Histogram,
+    puts: LatencyHistogram,
     per_second: Vec<f64>,
 }
 
 impl Side {
-    fn add(&mut self, measured: &Measured) {
+    fn add(&mut self, measured: &LoadResult) {
         measured.series.values().for_each(|series| self.puts.merge(series));
         self.per_second.push(measured.per_second());
     }
 
     fn per_second(&self) -> f64 {
-        Median::of(&self.per_second).map_or(f64::NAN, |median| median.median)
+        RoundSummary::new(&self.per_second).map_or(f64::NAN, |median| median.median)
     }
 }
 
@@ -69,10 +69,10 @@ struct Row {
 
 const ROWS: [Row; 5] = [
     Row { name: "puts/s", figure: Side::per_second, goal: None },
-    Row { name: "p50 ms", figure: |side| ms(side.puts.quantile(0.5)), goal: None },
-    Row { name: "p99 ms", figure: |side| ms(side.puts.quantile(0.99)), goal: Some("compaction.p99") },
-    Row { name: "p99.9 ms", figure: |side| ms(side.puts.quantile(0.999)), goal: None },
-    Row { name: "longest ms", figure: |side| ms(side.puts.max()), goal: Some("compaction.longest") },
+    Row { name: "p50 ms", figure: |side| as_millis(side.puts.quantile(0.5)), goal: None },
+    Row { name: "p99 ms", figure: |side| as_millis(side.puts.quantile(0.99)), goal: Some("compaction.p99") },
+    Row { name: "p99.9 ms", figure: |side| as_millis(side.puts.quantile(0.999)), goal: None },
+    Row { name: "longest ms", figure: |side| as_millis(side.puts.max()), goal: Some("compaction.longest") },
 ];
 
 /// Measures and prints. Returns true if all requests were answered, each compaction finished in its window, and each
@@ -82,8 +82,8 @@ const ROWS: [Row; 5] = [
 /// If the server cannot be started, reached or stopped, if it stalls, or if it refuses to compact.
 pub async fn run(plan: &Plan) -> Result<bool, String> {
     let cpus = cpus(plan.pinned)?;
-    let mut progress = Progress::new();
-    let mut failures = Failures::default();
+    let mut progress = ProgressLine::new();
+    let mut failures = FailureCounts::default();
     let mut others = Others::default();
     let place = Place::new(&plan.dir)?;
     progress.stage("start");
@@ -126,9 +126,9 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
     } else {
         println!(
             "{} revisions superseded, {} puts in flight, {} keys, values of {} bytes, {} rounds of two windows of {} s{}",
-            whole(plan.revisions as f64),
+            format_whole(plan.revisions as f64),
             plan.in_flight,
-            whole(plan.shape.keys as f64),
+            format_whole(plan.shape.keys as f64),
             plan.shape.value_bytes,
             plan.rounds,
             plan.length.as_secs_f64(),
@@ -151,8 +151,8 @@ async fn fill(
     plan: &Plan,
     window: &Load,
     stage: &str,
-    progress: &mut Progress,
-    failures: &mut Failures,
+    progress: &mut ProgressLine,
+    failures: &mut FailureCounts,
 ) -> Result<(), String> {
     let passes = plan.revisions.div_ceil(plan.shape.keys) + 1;
     for pass in 1..=passes {
@@ -169,14 +169,14 @@ async fn compact(plan: &Plan, place: &Place) -> Result<Duration, String> {
     tokio::time::sleep(plan.warmup).await;
     let connection = Connection::open(&place.endpoint()).await?;
     let said = |error: CallError| format!("compaction: {error}");
-    let wrong = |wrong: reply::Wrong| format!("compaction: {}", wrong.0);
-    let count = Template::new(Operation::Count, &plan.shape).frame(0);
+    let invalid = |invalid: response::InvalidResponse| format!("compaction: {}", invalid.0);
+    let count = RequestTemplate::new(Operation::Count, &plan.shape).frame(0);
     let body = connection.caller(Operation::Count.path()).call(count).await.map_err(said)?;
-    let revision = reply::read_range(&body).map_err(wrong)?.revision;
+    let revision = response::read_range(&body).map_err(invalid)?.revision;
     let begin = Instant::now();
     let body = connection.caller(COMPACT_PATH).call(compaction(revision)).await.map_err(said)?;
     // The answer has only a header, like the answer to a put without a previous pair.
-    reply::check(Operation::Put, &body).map_err(wrong)?;
+    response::check(Operation::Put, &body).map_err(invalid)?;
     Ok(begin.elapsed())
 }
 
@@ -194,10 +194,10 @@ fn goals(sides: &[Side; 2]) -> Vec<Goal> {
 }
 
 fn table(sides: &[Side; 2]) -> String {
-    let mut table = Table::new(1, &["figure", "without", "with", "ratio"]);
+    let mut table = TextTable::new(1, &["figure", "without", "with", "ratio"]);
     for row in &ROWS {
-        let cell = |side: &Side| short((row.figure)(side));
-        let ratio = ratio(row, sides).map_or_else(|| "-".to_owned(), short);
+        let cell = |side: &Side| format_short((row.figure)(side));
+        let ratio = ratio(row, sides).map_or_else(|| "-".to_owned(), format_short);
         table.row(vec![row.name.to_owned(), cell(&sides[0]), cell(&sides[1]), ratio]);
     }
     table.to_string()
@@ -208,16 +208,16 @@ fn json(
     sides: &[Side; 2],
     took: &[Duration],
     goals: &[Goal],
-    failures: &Failures,
+    failures: &FailureCounts,
     others: Others,
 ) -> Value {
     let side = |side: &Side| {
         json!({
             "puts_per_second": side.per_second(),
-            "p50_ms": ms(side.puts.quantile(0.5)),
-            "p99_ms": ms(side.puts.quantile(0.99)),
-            "p999_ms": ms(side.puts.quantile(0.999)),
-            "longest_ms": ms(side.puts.max()),
+            "p50_ms": as_millis(side.puts.quantile(0.5)),
+            "p99_ms": as_millis(side.puts.quantile(0.99)),
+            "p999_ms": as_millis(side.puts.quantile(0.999)),
+            "longest_ms": as_millis(side.puts.max()),
             "puts": side.puts.count(),
         })
     };
@@ -227,7 +227,7 @@ fn json(
         "in_flight": plan.in_flight,
         "rounds": plan.rounds,
         "seconds": plan.length.as_secs_f64(),
-        "compaction_ms": took.iter().map(|took| ms(*took)).collect::<Vec<_>>(),
+        "compaction_ms": took.iter().map(|took| as_millis(*took)).collect::<Vec<_>>(),
         "without": side(&sides[0]),
         "with": side(&sides[1]),
     }))
@@ -240,7 +240,7 @@ mod tests {
 
     fn side(puts_ms: &[u64]) -> Side {
         let mut side = Side { per_second: vec![puts_ms.len() as f64], ..Side::default() };
-        puts_ms.iter().for_each(|ms| side.puts.record(Duration::from_millis(*ms)));
+        puts_ms.iter().for_each(|as_millis| side.puts.record(Duration::from_millis(*as_millis)));
         side
     }
 

@@ -14,22 +14,22 @@ use std::time::Duration;
 use rustix::fs::statfs;
 use serde_json::{Value, json};
 
-use crate::load::{self, Failures, Load, Span};
+use crate::load::{self, FailureCounts, Load, Span};
 use crate::process;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::report::Head;
-use crate::request::{Operation, Shape};
+use crate::request::{DataShape, Operation};
 use crate::round::{FIGURES, Figure, PER_SECOND, Round, Rounds, SERVER_US};
-use crate::server::{Cpus, Place, Server, Spec};
+use crate::server::{CpuLayout, Place, Server, ServerSpec};
 use crate::single::{Others, print_failures};
-use crate::table::{Goal, Table, Target, or_dash};
+use crate::table::{Goal, GoalBound, TextTable, format_or_dash};
 
 pub struct Plan {
-    pub sides: [Spec; 2],
+    pub sides: [ServerSpec; 2],
     pub rounds: usize,
     pub in_flight: Vec<usize>,
     pub connections: usize,
-    pub shape: Shape,
+    pub shape: DataShape,
     pub warmup: Duration,
     pub length: Duration,
     pub pinned: bool,
@@ -41,10 +41,10 @@ const WORKLOADS: [Operation; 4] =
     [Operation::Get, Operation::GetSerializable, Operation::Put, Operation::Txn];
 
 /// For each workload with a goal: the figure, and the target for its ratio of right to left.
-const GOALS: [(Operation, &str, Target); 3] = [
-    (Operation::Put, "throughput", Target::AtLeast(2.0)),
-    (Operation::Put, "cpu", Target::AtMost(0.5)),
-    (Operation::Get, "cpu", Target::AtMost(0.7)),
+const GOALS: [(Operation, &str, GoalBound); 3] = [
+    (Operation::Put, "throughput", GoalBound::AtLeast(2.0)),
+    (Operation::Put, "cpu", GoalBound::AtMost(0.5)),
+    (Operation::Get, "cpu", GoalBound::AtMost(0.7)),
 ];
 
 /// One workload at one number of requests in flight, with the rounds of both sides.
@@ -67,7 +67,7 @@ impl Cell {
 /// If a server cannot be started, reached or stopped, or if it stalls.
 pub async fn run(plan: &Plan) -> Result<bool, String> {
     let cpus = cpus(plan.pinned)?;
-    let mut progress = Progress::new();
+    let mut progress = ProgressLine::new();
     let mut cells: Vec<Cell> = WORKLOADS
         .iter()
         .flat_map(|&operation| {
@@ -78,7 +78,7 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
             })
         })
         .collect();
-    let mut failures = Failures::default();
+    let mut failures = FailureCounts::default();
     let mut others = Others::default();
     for round in 0..plan.rounds {
         for (side, spec) in plan.sides.iter().enumerate() {
@@ -134,13 +134,13 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
 ///
 /// # Errors
 /// If `--pinned` is given on a machine with one CPU.
-pub fn cpus(pinned: bool) -> Result<Cpus, String> {
+pub fn cpus(pinned: bool) -> Result<CpuLayout, String> {
     if !pinned {
-        return Ok(Cpus::Shared);
+        return Ok(CpuLayout::Shared);
     }
-    let (server, client) = process::two_cpus()?;
-    process::pin(client)?;
-    Ok(Cpus::Pinned { server, client })
+    let (server, client) = process::two_allowed_cpus()?;
+    process::pin_to_cpu(client)?;
+    Ok(CpuLayout::Pinned { server, client })
 }
 
 fn goals(cells: &[Cell]) -> Vec<Goal> {
@@ -158,7 +158,7 @@ fn goals(cells: &[Cell]) -> Vec<Goal> {
 }
 
 /// Describes the conditions of the measurement.
-fn setting(plan: &Plan, cpus: Cpus) -> String {
+fn setting(plan: &Plan, cpus: CpuLayout) -> String {
     format!(
         "rounds: {}, {} s a workload each, {} keys of {} bytes, values of {} bytes, {} connections; {cpus}{}",
         plan.rounds,
@@ -195,7 +195,7 @@ fn table(plan: &Plan, cells: &[Cell]) -> String {
         "client µs",
         "client %",
     ];
-    let mut table = Table::new(2, &head);
+    let mut table = TextTable::new(2, &head);
     for cell in cells {
         for (side, spec) in plan.sides.iter().enumerate() {
             let mut row =
@@ -204,13 +204,13 @@ fn table(plan: &Plan, cells: &[Cell]) -> String {
             table.row(row);
         }
         let mut row = vec![String::new(), "ratio".to_owned(), String::new()];
-        row.extend(FIGURES.map(|(_, figure)| or_dash(cell.ratio(figure))));
+        row.extend(FIGURES.map(|(_, figure)| format_or_dash(cell.ratio(figure))));
         table.row(row);
     }
     table.to_string()
 }
 
-fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &Failures, others: Others) -> Value {
+fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &FailureCounts, others: Others) -> Value {
     let cell = |cell: &Cell| {
         let ratios = FIGURES.iter().map(|(name, figure)| ((*name).to_owned(), json!(cell.ratio(*figure))));
         json!({
@@ -257,13 +257,13 @@ mod tests {
     }
 
     fn plan() -> Plan {
-        let spec = |name: &str| Spec::parse(name).expect("it is one word");
+        let spec = |name: &str| ServerSpec::parse(name).expect("it is one word");
         Plan {
             sides: [spec("etcd"), spec("cairn")],
             rounds: 3,
             in_flight: vec![64],
             connections: 8,
-            shape: Shape { keys: 1000, key_bytes: 32, value_bytes: 256, limit: 0 },
+            shape: DataShape { keys: 1000, key_bytes: 32, value_bytes: 256, limit: 0 },
             warmup: Duration::ZERO,
             length: Duration::from_secs(5),
             pinned: false,
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn json_holds_every_round() {
         let cells = cells(Some(20.0));
-        let value = json(&plan(), &cells, &goals(&cells), &Failures::default(), Others::default());
+        let value = json(&plan(), &cells, &goals(&cells), &FailureCounts::default(), Others::default());
         assert_eq!(
             value["cells"][0]["left"]["requests_per_second"]["rounds"].as_array().map(Vec::len),
             Some(3)

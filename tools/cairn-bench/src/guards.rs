@@ -13,27 +13,27 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use crate::access::{self, Certificate};
 use crate::compare::{cpus, warning};
-use crate::load::{self, Failures, Load, Span};
-use crate::progress::Progress;
+use crate::credentials::{self, ServerCertificate};
+use crate::load::{self, FailureCounts, Load, Span};
+use crate::progress::ProgressLine;
 use crate::report::Head;
-use crate::request::{Operation, Shape};
+use crate::request::{DataShape, Operation};
 use crate::round::{PER_SECOND, Round, Rounds, SERVER_US};
-use crate::server::{Cpus, Place, Server, Spec};
+use crate::server::{CpuLayout, Place, Server, ServerSpec};
 use crate::single::{Others, print_failures};
-use crate::table::{Goal, Table, Target};
+use crate::table::{Goal, GoalBound, TextTable};
 
 /// A loss of at most 15 %.
-const TARGET: Target = Target::AtLeast(0.85);
+const TARGET: GoalBound = GoalBound::AtLeast(0.85);
 
 pub struct Plan {
-    pub sides: [Spec; 2],
+    pub sides: [ServerSpec; 2],
     pub rounds: usize,
     pub in_flight: usize,
     pub connections: usize,
     /// The keys and values of the puts. A list returns the first [`Plan::pairs`] of these keys.
-    pub shape: Shape,
+    pub shape: DataShape,
     pub pairs: u64,
     pub warmup: Duration,
     pub length: Duration,
@@ -85,11 +85,14 @@ impl Cell {
 /// If a server cannot be started, reached or stopped, if it stalls, or if it refuses to make users.
 pub async fn run(plan: &Plan) -> Result<bool, String> {
     let cpus = cpus(plan.pinned)?;
-    let certificate = Certificate::new()?;
+    let certificate = ServerCertificate::new()?;
     let cell = |operation| [0, 1].map(|side| Cell { operation, side, rounds: Default::default() });
     let mut cells: Vec<Cell> = WORKLOADS.into_iter().flat_map(cell).collect();
-    let mut tally =
-        Tally { progress: Progress::new(), failures: Failures::default(), others: Others::default() };
+    let mut tally = Tally {
+        progress: ProgressLine::new(),
+        failures: FailureCounts::default(),
+        others: Others::default(),
+    };
     for round in 1..=plan.rounds {
         for (side, spec) in plan.sides.iter().enumerate() {
             for (at, guard) in GUARDS.into_iter().enumerate() {
@@ -130,13 +133,13 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
 
 /// Progress, failures and other CPU use of the whole run.
 struct Tally {
-    progress: Progress,
-    failures: Failures,
+    progress: ProgressLine,
+    failures: FailureCounts,
     others: Others,
 }
 
 impl Tally {
-    async fn load(&mut self, stage: String, load: &Load) -> Result<load::Measured, String> {
+    async fn load(&mut self, stage: String, load: &Load) -> Result<load::LoadResult, String> {
         self.progress.stage(stage);
         let measured = load::run(load, &mut self.progress).await?;
         self.failures.merge(&measured.failures);
@@ -148,23 +151,23 @@ impl Tally {
 /// Runs one server with one guard from start to end. Returns a round of each workload.
 async fn measure(
     plan: &Plan,
-    spec: &Spec,
+    spec: &ServerSpec,
     guard: Guard,
-    certificate: &Certificate,
-    cpus: Cpus,
+    certificate: &ServerCertificate,
+    cpus: CpuLayout,
     stage: &str,
     tally: &mut Tally,
 ) -> Result<Vec<(Operation, Round)>, String> {
     tally.progress.stage(format!("{stage}, start"));
     let mut place = Place::new(&plan.dir)?;
     if guard == Guard::Tls {
-        place.secure(certificate)?;
+        place.enable_tls(certificate)?;
     }
     let mut server = Server::start(spec, &place, cpus)?;
     server.ready().await?;
     let endpoint = match guard {
         Guard::Plain | Guard::Tls => place.endpoint(),
-        Guard::Auth => access::log_in(place.endpoint()).await?,
+        Guard::Auth => credentials::log_in(place.endpoint()).await?,
     };
     let mut windows = Vec::new();
     for operation in WORKLOADS {
@@ -174,7 +177,7 @@ async fn measure(
             connections: plan.connections,
             in_flight: plan.in_flight,
             mix: vec![(Operation::Put, 1)],
-            shape: Shape { keys, ..plan.shape },
+            shape: DataShape { keys, ..plan.shape },
             span: Span::EachKeyOnce,
             rate: None,
             pids: vec![server.pid()],
@@ -224,7 +227,7 @@ fn table(plan: &Plan, cells: &[Cell]) -> String {
         "loss %",
         "CPU loss %",
     ];
-    let mut table = Table::new(3, &head);
+    let mut table = TextTable::new(3, &head);
     for cell in cells {
         for (at, guard) in GUARDS.into_iter().enumerate() {
             let names = [cell.operation.name(), &plan.sides[cell.side].name, guard.name()];
@@ -240,7 +243,7 @@ fn table(plan: &Plan, cells: &[Cell]) -> String {
     table.to_string()
 }
 
-fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &Failures, others: Others) -> Value {
+fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &FailureCounts, others: Others) -> Value {
     let cell = |cell: &Cell| {
         let guards = GUARDS.into_iter().enumerate().map(|(at, guard)| {
             let kept = cell.kept(at).map(|(what, kept)| (what.to_owned(), json!(kept)));
@@ -302,13 +305,13 @@ mod tests {
 
     #[test]
     fn the_table_shows_what_each_server_loses_behind_each_guard() {
-        let spec = |name: &str| Spec::parse(name).expect("it is one word");
+        let spec = |name: &str| ServerSpec::parse(name).expect("it is one word");
         let plan = Plan {
             sides: [spec("etcd"), spec("cairn")],
             rounds: 1,
             in_flight: 64,
             connections: 8,
-            shape: Shape { keys: 1000, key_bytes: 32, value_bytes: 256, limit: 0 },
+            shape: DataShape { keys: 1000, key_bytes: 32, value_bytes: 256, limit: 0 },
             pairs: 500,
             warmup: Duration::ZERO,
             length: Duration::from_secs(5),

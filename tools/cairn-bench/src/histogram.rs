@@ -17,19 +17,19 @@ const VALUE_BITS: u32 = 40;
 const BUCKETS: usize = ((VALUE_BITS - PRECISION_BITS + 1) as usize) << PRECISION_BITS;
 
 #[derive(Clone, Debug)]
-pub struct Histogram {
+pub struct LatencyHistogram {
     buckets: Box<[u64]>,
     count: u64,
     max_ns: u64,
 }
 
-impl Default for Histogram {
-    fn default() -> Histogram {
-        Histogram { buckets: vec![0; BUCKETS].into_boxed_slice(), count: 0, max_ns: 0 }
+impl Default for LatencyHistogram {
+    fn default() -> LatencyHistogram {
+        LatencyHistogram { buckets: vec![0; BUCKETS].into_boxed_slice(), count: 0, max_ns: 0 }
     }
 }
 
-impl Histogram {
+impl LatencyHistogram {
     pub fn record(&mut self, value: Duration) {
         let ns = u64::try_from(value.as_nanos()).unwrap_or(u64::MAX);
         self.buckets[bucket(ns)] += 1;
@@ -37,7 +37,7 @@ impl Histogram {
         self.max_ns = self.max_ns.max(ns);
     }
 
-    pub fn merge(&mut self, other: &Histogram) {
+    pub fn merge(&mut self, other: &LatencyHistogram) {
         for (count, more) in self.buckets.iter_mut().zip(&other.buckets) {
             *count += more;
         }
@@ -93,8 +93,8 @@ fn highest(index: usize) -> u64 {
 mod tests {
     use super::*;
 
-    fn of(values: impl IntoIterator<Item = u64>) -> Histogram {
-        let mut histogram = Histogram::default();
+    fn of(values: impl IntoIterator<Item = u64>) -> LatencyHistogram {
+        let mut histogram = LatencyHistogram::default();
         for ns in values {
             histogram.record(Duration::from_nanos(ns));
         }
@@ -118,8 +118,8 @@ mod tests {
     fn a_quantile_is_at_most_one_part_in_64_too_high() {
         let histogram = of((1..=1000).map(|n| n * 1_000));
         for (q, exact) in [(0.5, 500_000), (0.9, 900_000), (0.99, 990_000), (0.999, 999_000)] {
-            let told = histogram.quantile(q).as_nanos() as u64;
-            assert!((exact..=exact + exact / 64).contains(&told), "{q}: {told} for {exact}");
+            let reported = histogram.quantile(q).as_nanos() as u64;
+            assert!((exact..=exact + exact / 64).contains(&reported), "{q}: {reported} for {exact}");
         }
         assert_eq!(histogram.quantile(1.0), histogram.max());
         assert_eq!(histogram.count(), 1000);

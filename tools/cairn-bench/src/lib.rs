@@ -8,26 +8,26 @@
 
 pub mod commands;
 
-mod access;
 mod args;
 mod catch_up;
 mod client;
 mod cluster;
 mod compaction;
 mod compare;
+mod credentials;
+mod failover;
 mod guards;
 mod histogram;
 mod load;
 mod matrix;
 mod members;
-mod outage;
-mod pace;
+mod pacer;
 mod plans;
 mod process;
 mod progress;
-mod reply;
 mod report;
 mod request;
+mod response;
 mod round;
 mod scale;
 mod server;

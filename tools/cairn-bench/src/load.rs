@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use crate::client::{CallError, Caller, Connection, Endpoint};
-use crate::histogram::Histogram;
-use crate::pace::Pace;
-use crate::process::{self, Machine};
-use crate::progress::Progress;
-use crate::reply;
-use crate::request::{Operation, Shape, Template, scatter};
-use crate::table::whole;
+use crate::client::{CallError, Connection, Endpoint, RpcCaller};
+use crate::histogram::LatencyHistogram;
+use crate::pacer::Pacer;
+use crate::process::{self, MachineTimes};
+use crate::progress::ProgressLine;
+use crate::request::{DataShape, Operation, RequestTemplate, scatter};
+use crate::response;
+use crate::table::format_whole;
 
 /// A server has stalled if it answers nothing for this long.
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ pub struct Load {
     pub in_flight: usize,
     /// The operations, each with the weight by which it is drawn.
     pub mix: Vec<(Operation, u32)>,
-    pub shape: Shape,
+    pub shape: DataShape,
     pub span: Span,
     /// Requests a second. `None` sends the next request as soon as one is answered.
     pub rate: Option<f64>,
@@ -59,12 +59,12 @@ pub struct Load {
 }
 
 #[derive(Debug)]
-pub struct Measured {
-    pub series: BTreeMap<Operation, Histogram>,
+pub struct LoadResult {
+    pub series: BTreeMap<Operation, LatencyHistogram>,
     pub elapsed: Duration,
     pub server_cpu: Option<Duration>,
     pub client_cpu: Duration,
-    pub failures: Failures,
+    pub failures: FailureCounts,
     /// Requests that were due by the rate but not sent when the window ended.
     pub unsent: u64,
     /// The share of the machine's CPUs that neither server nor client used. `None` if the server's share is not
@@ -72,9 +72,9 @@ pub struct Measured {
     pub others: Option<f64>,
 }
 
-impl Measured {
+impl LoadResult {
     pub fn answered(&self) -> u64 {
-        self.series.values().map(Histogram::count).sum()
+        self.series.values().map(LatencyHistogram::count).sum()
     }
 
     pub fn per_second(&self) -> f64 {
@@ -98,19 +98,19 @@ impl Measured {
 
 /// Requests that failed, by reason.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Failures {
+pub struct FailureCounts {
     pub count: u64,
     pub reasons: BTreeMap<String, u64>,
 }
 
-impl Failures {
+impl FailureCounts {
     fn add(&mut self, reason: String) {
         self.count += 1;
         let full = self.reasons.len() >= REASONS_MAX && !self.reasons.contains_key(&reason);
         *self.reasons.entry(if full { "other reasons".to_owned() } else { reason }).or_default() += 1;
     }
 
-    pub fn merge(&mut self, other: &Failures) {
+    pub fn merge(&mut self, other: &FailureCounts) {
         self.count += other.count;
         for (reason, count) in &other.reasons {
             *self.reasons.entry(reason.clone()).or_default() += count;
@@ -120,8 +120,8 @@ impl Failures {
 
 #[derive(Default)]
 struct Recorder {
-    series: BTreeMap<Operation, Histogram>,
-    failures: Failures,
+    series: BTreeMap<Operation, LatencyHistogram>,
+    failures: FailureCounts,
 }
 
 /// The state that all workers share. They run in one thread, so no worker ever waits for a lock.
@@ -133,7 +133,7 @@ struct Shared {
     /// The next key for [`Span::EachKeyOnce`].
     sequence: Option<AtomicU64>,
     keys: u64,
-    pace: Option<Pace>,
+    pacer: Option<Pacer>,
 }
 
 impl Shared {
@@ -154,13 +154,13 @@ impl Shared {
 
     fn end(&self) -> u64 {
         self.ended.store(true, Ordering::Relaxed);
-        self.pace.as_ref().map_or(0, Pace::end)
+        self.pacer.as_ref().map_or(0, Pacer::end)
     }
 }
 
 struct Worker {
-    callers: Vec<(Caller, u32)>,
-    templates: Arc<Vec<Template>>,
+    callers: Vec<(RpcCaller, u32)>,
+    templates: Arc<Vec<RequestTemplate>>,
     weights: u32,
     /// State of the random number generator.
     random: u64,
@@ -171,8 +171,8 @@ impl Worker {
     async fn run(mut self) {
         let mut begin = Instant::now();
         while !self.shared.ended.load(Ordering::Relaxed) {
-            if let Some(pace) = &self.shared.pace {
-                let Some(due) = pace.next().await else { return };
+            if let Some(pacer) = &self.shared.pacer {
+                let Some(due) = pacer.next().await else { return };
                 begin = due;
             }
             let Some(index) = self.key() else { return };
@@ -180,12 +180,12 @@ impl Worker {
             let template = &self.templates[which];
             let operation = template.operation();
             let frame = template.frame(index);
-            let answer = self.callers[which].0.call(frame).await;
+            let response = self.callers[which].0.call(frame).await;
             let now = Instant::now();
-            match answer {
-                Ok(body) => match reply::check(operation, &body) {
+            match response {
+                Ok(body) => match response::check(operation, &body) {
                     Ok(_) => self.shared.record(operation, now - begin),
-                    Err(wrong) => self.shared.fail(wrong.0.to_owned()),
+                    Err(invalid) => self.shared.fail(invalid.0.to_owned()),
                 },
                 Err(error) => {
                     self.shared.fail(error.to_string());
@@ -230,13 +230,13 @@ impl Worker {
 /// # Errors
 /// If no connection opens, the server's CPU time cannot be read, or the server stalls. Failed requests are no error:
 /// they are counted.
-pub async fn run(load: &Load, progress: &mut Progress) -> Result<Measured, String> {
+pub async fn run(load: &Load, progress: &mut ProgressLine) -> Result<LoadResult, String> {
     let mut connections = Vec::new();
     for endpoint in load.endpoints.iter().cycle().take(load.connections.min(load.in_flight)) {
         connections.push(Connection::open(endpoint).await?);
     }
-    let templates: Vec<Template> =
-        load.mix.iter().map(|(operation, _)| Template::new(*operation, &load.shape)).collect();
+    let templates: Vec<RequestTemplate> =
+        load.mix.iter().map(|(operation, _)| RequestTemplate::new(*operation, &load.shape)).collect();
     let templates = Arc::new(templates);
     let shared = Arc::new(Shared {
         recorder: Mutex::default(),
@@ -244,7 +244,7 @@ pub async fn run(load: &Load, progress: &mut Progress) -> Result<Measured, Strin
         done: AtomicU64::new(0),
         sequence: matches!(load.span, Span::EachKeyOnce).then(AtomicU64::default),
         keys: load.shape.keys,
-        pace: load.rate.map(Pace::start).transpose()?,
+        pacer: load.rate.map(Pacer::start).transpose()?,
     });
     let mut workers = JoinSet::new();
     for (number, connection) in (0..load.in_flight).zip(connections.iter().cycle()) {
@@ -266,11 +266,11 @@ struct Control<'a> {
     load: &'a Load,
     shared: &'a Shared,
     workers: &'a mut JoinSet<()>,
-    progress: &'a mut Progress,
+    progress: &'a mut ProgressLine,
 }
 
 impl Control<'_> {
-    async fn run(&mut self) -> Result<Measured, String> {
+    async fn run(&mut self) -> Result<LoadResult, String> {
         let load = self.load;
         match &load.span {
             Span::EachKeyOnce => {
@@ -279,7 +279,7 @@ impl Control<'_> {
                 Ok(self.measured(counters, 0))
             }
             Span::Window { warmup, length } => {
-                let mut early = Failures::default();
+                let mut early = FailureCounts::default();
                 if !warmup.is_zero() {
                     self.watch(Instant::now(), &End::After(*warmup)).await?;
                     early = self.shared.take().failures;
@@ -293,7 +293,7 @@ impl Control<'_> {
     }
 
     /// Counts from now to the end, then ends the workers.
-    async fn count(&mut self, end: &End) -> Result<Measured, String> {
+    async fn count(&mut self, end: &End) -> Result<LoadResult, String> {
         let counters = Counters::read(&self.load.pids)?;
         self.watch(counters.at, end).await?;
         let unsent = self.shared.end();
@@ -303,7 +303,7 @@ impl Control<'_> {
         Ok(measured)
     }
 
-    fn measured(&self, begin: Counters, unsent: u64) -> Measured {
+    fn measured(&self, begin: Counters, unsent: u64) -> LoadResult {
         // A server that has ended has no CPU time. Its requests are counted as failures.
         let end = Counters {
             server: servers_cpu_time(&self.load.pids).ok().flatten(),
@@ -313,7 +313,7 @@ impl Control<'_> {
         let client_cpu = end.client - begin.client;
         let others = end.machine.zip(begin.machine).zip(server_cpu);
         let recorder = self.shared.take();
-        Measured {
+        LoadResult {
             series: recorder.series,
             elapsed: end.at - begin.at,
             server_cpu,
@@ -367,15 +367,15 @@ impl Control<'_> {
             self.progress.note(&match end {
                 End::After(length) => {
                     let (passed, length) = (passed.as_secs_f64(), length.as_secs_f64());
-                    format!("{passed:.0} of {length:.0} s, {} req/s", whole(rate))
+                    format!("{passed:.0} of {length:.0} s, {} req/s", format_whole(rate))
                 }
-                End::Once(_) => format!("{:.0} s, {} req/s", passed.as_secs_f64(), whole(rate)),
+                End::Once(_) => format!("{:.0} s, {} req/s", passed.as_secs_f64(), format_whole(rate)),
                 End::Workers => {
                     format!(
                         "{} of {}, {} req/s",
-                        whole(done as f64),
-                        whole(self.shared.keys as f64),
-                        whole(rate)
+                        format_whole(done as f64),
+                        format_whole(self.shared.keys as f64),
+                        format_whole(rate)
                     )
                 }
             });
@@ -414,7 +414,7 @@ struct Counters {
     at: Instant,
     server: Option<Duration>,
     client: Duration,
-    machine: Option<Machine>,
+    machine: Option<MachineTimes>,
 }
 
 impl Counters {
@@ -423,7 +423,7 @@ impl Counters {
     }
 
     fn read_without_server() -> Counters {
-        let (client, machine) = (process::own_cpu_time(), Machine::read());
+        let (client, machine) = (process::own_cpu_time(), MachineTimes::read());
         Counters { server: None, client, machine, at: Instant::now() }
     }
 }
@@ -438,7 +438,7 @@ mod tests {
 
     #[test]
     fn failures_are_counted_by_reason_and_the_reasons_are_bounded() {
-        let mut failures = Failures::default();
+        let mut failures = FailureCounts::default();
         for n in 0..20 {
             failures.add(format!("reason {}", n % 12));
         }

@@ -13,49 +13,49 @@ use cairn_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use prost::Message;
 
 use crate::client::{Connection, Endpoint};
-use crate::reply;
-use crate::request::frame_of;
-use crate::server::{Cpus, Place, Server, Spec};
+use crate::request::encode_frame;
+use crate::response;
+use crate::server::{CpuLayout, Place, Server, ServerSpec};
 
-pub const ELECTION: Duration = Duration::from_secs(1);
-pub const HEARTBEAT: Duration = Duration::from_millis(100);
+pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const STATUS_PATH: &str = "/etcdserverpb.Maintenance/Status";
 /// How long the members may take to agree on a leader after a change.
-const AGREE_MAX: Duration = Duration::from_secs(60);
-const ANSWER_MAX: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(20);
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub struct Members {
-    spec: Spec,
-    cpus: Cpus,
+pub struct Cluster {
+    spec: ServerSpec,
+    cpus: CpuLayout,
     places: Vec<Place>,
     /// `None` while the member is down.
     servers: Vec<Option<Server>>,
 }
 
-impl Members {
+impl Cluster {
     /// Starts `count` members in empty directories, and waits until all answer.
     ///
     /// # Errors
     /// If a member cannot be started, ends, or stays silent.
     pub async fn start(
-        spec: &Spec,
+        spec: &ServerSpec,
         parent: &Path,
         count: usize,
         flags: &[String],
-        cpus: Cpus,
-    ) -> Result<Members, String> {
+        cpus: CpuLayout,
+    ) -> Result<Cluster, String> {
         let mut places = Place::of_members(parent, count)?;
         let timeouts = [
-            format!("--election-timeout={}", ELECTION.as_millis()),
-            format!("--heartbeat-interval={}", HEARTBEAT.as_millis()),
+            format!("--election-timeout={}", ELECTION_TIMEOUT.as_millis()),
+            format!("--heartbeat-interval={}", HEARTBEAT_INTERVAL.as_millis()),
         ];
         for place in &mut places {
-            place.give(timeouts.iter().chain(flags).cloned());
+            place.add_flags(timeouts.iter().chain(flags).cloned());
         }
         let servers = places.iter().map(|place| Server::start(spec, place, cpus).map(Some));
         let servers = servers.collect::<Result<Vec<_>, _>>()?;
-        let mut members = Members { spec: spec.clone(), cpus, places, servers };
+        let mut members = Cluster { spec: spec.clone(), cpus, places, servers };
         members.ready().await?;
         Ok(members)
     }
@@ -92,23 +92,27 @@ impl Members {
     /// If they do not agree in time.
     pub async fn leader(&self) -> Result<usize, String> {
         let begin = Instant::now();
-        while begin.elapsed() < AGREE_MAX {
-            if let Some(leader) = self.agreed().await {
+        while begin.elapsed() < ELECTION_WAIT_MAX {
+            if let Some(leader) = self.agreed_leader().await {
                 return Ok(leader);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("{}: no leader that all agree on after {} s", self.spec.name, AGREE_MAX.as_secs()))
+        Err(format!(
+            "{}: no leader that all agree on after {} s",
+            self.spec.name,
+            ELECTION_WAIT_MAX.as_secs()
+        ))
     }
 
-    async fn agreed(&self) -> Option<usize> {
+    async fn agreed_leader(&self) -> Option<usize> {
         let mut leader = None;
         let mut named = None;
         for (at, place) in self.places.iter().enumerate() {
             if self.servers[at].is_none() {
                 continue;
             }
-            let status = tokio::time::timeout(ANSWER_MAX, status(&place.endpoint())).await.ok()??;
+            let status = tokio::time::timeout(STATUS_TIMEOUT, status(&place.endpoint())).await.ok()??;
             if status.leader == 0 || *named.get_or_insert(status.leader) != status.leader {
                 return None;
             }
@@ -131,7 +135,7 @@ impl Members {
     ///
     /// # Errors
     /// If it cannot be started.
-    pub fn start_again(&mut self, member: usize) -> Result<&mut Server, String> {
+    pub fn restart(&mut self, member: usize) -> Result<&mut Server, String> {
         let server = Server::start(&self.spec, &self.places[member], self.cpus)?;
         Ok(self.servers[member].insert(server))
     }
@@ -171,6 +175,6 @@ impl Members {
 
 pub async fn status(endpoint: &Endpoint) -> Option<StatusResponse> {
     let connection = Connection::open(endpoint).await.ok()?;
-    let answer = connection.caller(STATUS_PATH).call(frame_of(&StatusRequest {})).await.ok()?;
-    StatusResponse::decode(reply::message(&answer).ok()?).ok()
+    let response = connection.caller(STATUS_PATH).call(encode_frame(&StatusRequest {})).await.ok()?;
+    StatusResponse::decode(response::message(&response).ok()?).ok()
 }

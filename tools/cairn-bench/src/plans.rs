@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::args::{Args, Usage};
 use crate::client::Endpoint;
-use crate::request::{KEY_BYTES_MAX, KEY_BYTES_MIN, Operation, Shape};
-use crate::server::Spec;
+use crate::request::{DataShape, KEY_BYTES_MAX, KEY_BYTES_MIN, Operation};
+use crate::server::ServerSpec;
 use crate::{catch_up, cluster, compaction, compare, guards, matrix, scale, single};
 
 const CONNECTIONS_MAX: usize = 10_000;
@@ -19,8 +19,8 @@ const IN_FLIGHT_MAX: usize = 100_000;
 const SECONDS_MAX: f64 = 24.0 * 3600.0;
 const SECONDS_MIN: f64 = 0.1;
 
-fn shape(args: &Args, limit: i64) -> Result<Shape, Usage> {
-    Ok(Shape {
+fn shape(args: &Args, limit: i64) -> Result<DataShape, Usage> {
+    Ok(DataShape {
         keys: args.number("keys", 1..=1 << 40)?,
         key_bytes: args.number("key-bytes", KEY_BYTES_MIN..=KEY_BYTES_MAX)?,
         value_bytes: args.number("value-bytes", 0..=64 << 20)?,
@@ -64,12 +64,12 @@ pub fn single(name: &str, args: &Args) -> Result<single::Plan, Usage> {
     })
 }
 
-fn spec(args: &Args, name: &str) -> Result<Spec, Usage> {
-    Spec::parse(args.required(name)?).map_err(|e| Usage(format!("--{name}: {e}")))
+fn spec(args: &Args, name: &str) -> Result<ServerSpec, Usage> {
+    ServerSpec::parse(args.required(name)?).map_err(|e| Usage(format!("--{name}: {e}")))
 }
 
 /// Returns both servers, with different names.
-pub fn sides(args: &Args) -> Result<[Spec; 2], Usage> {
+pub fn sides(args: &Args) -> Result<[ServerSpec; 2], Usage> {
     let (mut left, mut right) = (spec(args, "left")?, spec(args, "right")?);
     if left.name == right.name {
         left.name += " (left)";
@@ -175,9 +175,9 @@ pub fn catch_up(args: &Args) -> Result<catch_up::Plan, Usage> {
     })
 }
 
-pub fn matrix(args: &Args) -> Result<matrix::Plan, Usage> {
-    use matrix::{FloodPlan, Form, Size};
-    let size = one_of(args, [("quick", Size::Quick), ("full", Size::Full)])?.unwrap_or(Size::Usual);
+pub fn matrix(args: &Args) -> Result<matrix::MatrixPlan, Usage> {
+    use matrix::{FloodPlan, OutputFormat, RunSize};
+    let size = one_of(args, [("quick", RunSize::Quick), ("full", RunSize::Full)])?.unwrap_or(RunSize::Usual);
     let server = spec(args, "server")?;
     let mut other = args.is_given("vs").then(|| spec(args, "vs")).transpose()?;
     if let Some(other) = other.as_mut().filter(|other| other.name == server.name) {
@@ -191,7 +191,7 @@ pub fn matrix(args: &Args) -> Result<matrix::Plan, Usage> {
         length: Duration::from_secs_f64(flood_seconds),
         store_mib: args.number_or("flood-mib", 1..=32 << 10, size.pick(4, 256, 4096))?,
     };
-    Ok(matrix::Plan {
+    Ok(matrix::MatrixPlan {
         sides: other.into_iter().chain([server]).collect(),
         workloads: matrix::select(args.text("only")).map_err(Usage)?,
         size,
@@ -201,7 +201,8 @@ pub fn matrix(args: &Args) -> Result<matrix::Plan, Usage> {
         floods,
         pinned: args.is_given("pinned"),
         dir: dir(args),
-        form: one_of(args, [("json", Form::Json), ("markdown", Form::Markdown)])?.unwrap_or(Form::Text),
+        format: one_of(args, [("json", OutputFormat::Json), ("markdown", OutputFormat::Markdown)])?
+            .unwrap_or(OutputFormat::Text),
         html: args.text("html").map(PathBuf::from),
     })
 }

@@ -65,31 +65,31 @@ pub fn own_cpu_time() -> Duration {
 
 /// The CPU time that all processes of this machine have used, and the total available, in the same unit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Machine {
+pub struct MachineTimes {
     busy: u64,
     total: u64,
 }
 
-impl Machine {
+impl MachineTimes {
     /// Reads the times. Returns `None` if the kernel does not report them.
-    pub fn read() -> Option<Machine> {
-        Machine::of(&fs::read_to_string("/proc/stat").ok()?)
+    pub fn read() -> Option<MachineTimes> {
+        MachineTimes::of(&fs::read_to_string("/proc/stat").ok()?)
     }
 
     /// Parses the line `cpu`: user, nice, system, idle, iowait, irq, softirq, steal. The time of guests is part of
     /// user.
-    fn of(stat: &str) -> Option<Machine> {
+    fn of(stat: &str) -> Option<MachineTimes> {
         const IDLE: [usize; 2] = [3, 4];
         let times = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace().take(8);
         let times: Vec<u64> = times.map(|field| field.parse().ok()).collect::<Option<_>>()?;
         let total = times.iter().sum();
         let idle: u64 = IDLE.iter().map(|&at| times.get(at)).sum::<Option<_>>()?;
-        Some(Machine { busy: total - idle, total })
+        Some(MachineTimes { busy: total - idle, total })
     }
 
     /// Returns the share of all CPUs that other processes have used since `begin`. `known` is the time that server
     /// and client used.
-    pub fn others_since(self, begin: Machine, known: Duration) -> f64 {
+    pub fn others_since(self, begin: MachineTimes, known: Duration) -> f64 {
         let ticks = |seconds: f64| seconds * rustix::param::clock_ticks_per_second() as f64;
         let others = self.busy.saturating_sub(begin.busy) as f64 - ticks(known.as_secs_f64());
         (others / self.total.saturating_sub(begin.total).max(1) as f64).clamp(0.0, 1.0)
@@ -98,7 +98,7 @@ impl Machine {
 
 /// Memory of a process that is in RAM, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Memory {
+pub struct MemoryUsage {
     /// Heap and stacks: memory that belongs to no file.
     pub anonymous: u64,
     /// Includes the pages of mapped files.
@@ -109,11 +109,11 @@ pub struct Memory {
 ///
 /// # Errors
 /// If the process does not exist, or cannot be read.
-pub fn memory(pid: u32) -> Result<Memory, String> {
+pub fn memory_usage(pid: u32) -> Result<MemoryUsage, String> {
     let path = format!("/proc/{pid}/status");
     let status = fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
     let bytes = |name| kibibytes(&status, name).ok_or_else(|| format!("{path}: no {name}"));
-    Ok(Memory { anonymous: bytes("RssAnon")?, resident: bytes("VmRSS")? })
+    Ok(MemoryUsage { anonymous: bytes("RssAnon")?, resident: bytes("VmRSS")? })
 }
 
 fn kibibytes(status: &str, name: &str) -> Option<u64> {
@@ -122,7 +122,7 @@ fn kibibytes(status: &str, name: &str) -> Option<u64> {
 }
 
 /// Returns the process of this machine that listens on a TCP port, if it is visible.
-pub fn listener(port: u16) -> Option<u32> {
+pub fn find_listener(port: u16) -> Option<u32> {
     let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
         .iter()
         .filter_map(|path| fs::read_to_string(path).ok())
@@ -163,7 +163,7 @@ fn listening(table: &str, port: u16) -> Vec<String> {
 ///
 /// # Errors
 /// If it may only use one.
-pub fn two_cpus() -> Result<(usize, usize), String> {
+pub fn two_allowed_cpus() -> Result<(usize, usize), String> {
     let allowed = sched_getaffinity(None).map_err(|e| format!("sched_getaffinity: {e}"))?;
     let mut cpus = (0..CpuSet::MAX_CPU).filter(|&cpu| allowed.is_set(cpu));
     match (cpus.next(), cpus.next()) {
@@ -176,7 +176,7 @@ pub fn two_cpus() -> Result<(usize, usize), String> {
 ///
 /// # Errors
 /// If the kernel refuses.
-pub fn pin(cpu: usize) -> Result<(), String> {
+pub fn pin_to_cpu(cpu: usize) -> Result<(), String> {
     let mut set = CpuSet::new();
     set.set(cpu);
     sched_setaffinity(None, &set).map_err(|e| format!("cannot run on CPU {cpu}: {e}"))
@@ -198,14 +198,14 @@ mod tests {
     #[test]
     fn what_others_used_is_what_was_busy_without_what_is_known() {
         let stat = |busy: u64, idle: u64| format!("cpu  {busy} 0 10 {idle} 5 0 0 0 7 0\ncpu0 1 2\n");
-        let machine = |busy, idle| Machine::of(&stat(busy, idle)).expect("it is well formed");
+        let machine = |busy, idle| MachineTimes::of(&stat(busy, idle)).expect("it is well formed");
         let ticks = rustix::param::clock_ticks_per_second();
         let share = machine(6 * ticks, 14 * ticks).others_since(machine(0, 0), Duration::from_secs(1));
         assert!((share - 0.25).abs() < 1e-9, "5 of 20 s: {share}");
         assert_eq!(machine(1, 1).others_since(machine(0, 0), Duration::from_secs(9)), 0.0);
-        assert_eq!(Machine::of("cpu  1 2 3"), None);
-        assert_eq!(Machine::of(""), None);
-        assert!(Machine::read().is_some());
+        assert_eq!(MachineTimes::of("cpu  1 2 3"), None);
+        assert_eq!(MachineTimes::of(""), None);
+        assert!(MachineTimes::read().is_some());
     }
 
     #[test]
@@ -220,11 +220,14 @@ mod tests {
     fn this_process_is_found_by_its_port_and_can_be_read() {
         let socket = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let port = socket.local_addr().expect("it is bound").port();
-        assert_eq!(listener(port), Some(std::process::id()));
+        assert_eq!(find_listener(port), Some(std::process::id()));
         drop(socket);
-        assert_eq!(listener(port), None);
-        let memory = memory(std::process::id()).expect("it runs");
-        assert!(0 < memory.anonymous && memory.anonymous < memory.resident, "{memory:?}");
+        assert_eq!(find_listener(port), None);
+        let memory_usage = memory_usage(std::process::id()).expect("it runs");
+        assert!(
+            0 < memory_usage.anonymous && memory_usage.anonymous < memory_usage.resident,
+            "{memory_usage:?}"
+        );
         cpu_time(std::process::id()).expect("it runs");
         assert!(own_cpu_time() > Duration::ZERO);
     }

@@ -6,15 +6,15 @@
 
 use std::io::{IsTerminal, Write, stderr};
 
-pub struct Progress {
+pub struct ProgressLine {
     terminal: bool,
     prefix: String,
     shown: bool,
 }
 
-impl Progress {
-    pub fn new() -> Progress {
-        Progress { terminal: stderr().is_terminal(), prefix: String::new(), shown: false }
+impl ProgressLine {
+    pub fn new() -> ProgressLine {
+        ProgressLine { terminal: stderr().is_terminal(), prefix: String::new(), shown: false }
     }
 
     /// Sets the text before each following note.
@@ -38,13 +38,13 @@ impl Progress {
     }
 }
 
-impl Default for Progress {
-    fn default() -> Progress {
-        Progress::new()
+impl Default for ProgressLine {
+    fn default() -> ProgressLine {
+        ProgressLine::new()
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.clear();
     }

@@ -7,18 +7,18 @@
 
 use serde_json::{Value, json};
 
-use crate::load::Failures;
-use crate::request::Shape;
+use crate::load::FailureCounts;
+use crate::request::DataShape;
 use crate::single::Others;
 use crate::table::Goal;
 
 /// The conditions of a run, and its verdicts.
 pub struct Head<'a> {
-    pub shape: &'a Shape,
+    pub shape: &'a DataShape,
     pub pinned: bool,
     pub goals: &'a [Goal],
     pub others: Others,
-    pub failures: &'a Failures,
+    pub failures: &'a FailureCounts,
 }
 
 impl Head<'_> {
@@ -42,7 +42,7 @@ fn goals_json(goals: &[Goal]) -> Vec<Value> {
             "name": goal.name,
             "value": goal.value,
             "target": goal.target(),
-            "verdict": goal.verdict(),
+            "verdict": goal.status_word(),
         })
     };
     goals.iter().map(goal).collect()

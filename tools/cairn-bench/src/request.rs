@@ -68,7 +68,7 @@ impl Operation {
         }
     }
 
-    fn encode(self, key: Bytes, shape: &Shape) -> Vec<u8> {
+    fn encode(self, key: Bytes, shape: &DataShape) -> Vec<u8> {
         let put = || PutRequest { key: key.clone(), value: value(shape.value_bytes), ..Default::default() };
         let get = || RangeRequest { key: key.clone(), ..Default::default() };
         let all = || RangeRequest {
@@ -113,7 +113,7 @@ impl Operation {
 
 /// The sizes of keys, values and answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shape {
+pub struct DataShape {
     /// Number of keys.
     pub keys: u64,
     pub key_bytes: usize,
@@ -123,18 +123,18 @@ pub struct Shape {
 }
 
 /// The frame of one operation. The key is patched into it.
-pub struct Template {
+pub struct RequestTemplate {
     operation: Operation,
     frame: Vec<u8>,
     key_bytes: usize,
     key_at: Vec<usize>,
 }
 
-impl Template {
-    pub fn new(operation: Operation, shape: &Shape) -> Template {
+impl RequestTemplate {
+    pub fn new(operation: Operation, shape: &DataShape) -> RequestTemplate {
         // Only this key gives a run of 0xff: values are printable, and tags are small.
         let placeholder = vec![0xff; shape.key_bytes];
-        let frame = framed(&operation.encode(Bytes::from(placeholder.clone()), shape));
+        let frame = add_grpc_head(&operation.encode(Bytes::from(placeholder.clone()), shape));
         let mut key_at = Vec::new();
         let mut at = GRPC_HEAD_BYTES;
         while at + placeholder.len() <= frame.len() {
@@ -146,7 +146,7 @@ impl Template {
             }
         }
         assert_eq!(key_at.len(), operation.keys(), "keys found in a {} request", operation.name());
-        Template { operation, frame, key_bytes: shape.key_bytes, key_at }
+        RequestTemplate { operation, frame, key_bytes: shape.key_bytes, key_at }
     }
 
     pub fn operation(&self) -> Operation {
@@ -170,15 +170,15 @@ impl Template {
 /// unreadable.
 pub fn compaction(revision: u64) -> Bytes {
     let revision = i64::try_from(revision).expect("revisions are below 2^63");
-    frame_of(&CompactionRequest { revision, physical: true })
+    encode_frame(&CompactionRequest { revision, physical: true })
 }
 
 /// Returns the frame of a message.
-pub fn frame_of(message: &impl Message) -> Bytes {
-    framed(&message.encode_to_vec()).into()
+pub fn encode_frame(message: &impl Message) -> Bytes {
+    add_grpc_head(&message.encode_to_vec()).into()
 }
 
-fn framed(message: &[u8]) -> Vec<u8> {
+fn add_grpc_head(message: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(GRPC_HEAD_BYTES + message.len());
     frame.push(0);
     frame.extend_from_slice(&u32::try_from(message.len()).expect("a request fits in 4 GiB").to_be_bytes());
@@ -233,10 +233,10 @@ mod tests {
     use expect_test::expect;
     use std::collections::HashSet;
 
-    const SHAPE: Shape = Shape { keys: 10, key_bytes: 24, value_bytes: 4, limit: 500 };
+    const SHAPE: DataShape = DataShape { keys: 10, key_bytes: 24, value_bytes: 4, limit: 500 };
 
     fn dump(operation: Operation) -> String {
-        let frame = Template::new(operation, &SHAPE).frame(1);
+        let frame = RequestTemplate::new(operation, &SHAPE).frame(1);
         frame.escape_ascii().to_string()
     }
 
@@ -266,8 +266,8 @@ mod tests {
     #[test]
     fn a_patched_frame_decodes_to_the_request_for_that_key() {
         for (index, key_bytes) in [(0, 23), (7, 32), (u64::MAX, 300)] {
-            let shape = Shape { key_bytes, value_bytes: 256, ..SHAPE };
-            let frame = Template::new(Operation::Txn, &shape).frame(index);
+            let shape = DataShape { key_bytes, value_bytes: 256, ..SHAPE };
+            let frame = RequestTemplate::new(Operation::Txn, &shape).frame(index);
             let txn = TxnRequest::decode(&frame[GRPC_HEAD_BYTES..]).expect("it was encoded here");
             let mut key = vec![0; key_bytes];
             write_key(index, &mut key);

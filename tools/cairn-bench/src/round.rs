@@ -7,9 +7,9 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::load::Measured;
+use crate::load::LoadResult;
 use crate::request::Operation;
-use crate::table::{Median, ms};
+use crate::table::{RoundSummary, as_millis};
 
 pub struct Round {
     pub per_second: f64,
@@ -21,8 +21,8 @@ pub struct Round {
 }
 
 impl Round {
-    pub fn of(operation: Operation, measured: &Measured) -> Round {
-        let quantile = |q| Some(ms(measured.series.get(&operation)?.quantile(q)));
+    pub fn of(operation: Operation, measured: &LoadResult) -> Round {
+        let quantile = |q| Some(as_millis(measured.series.get(&operation)?.quantile(q)));
         Round {
             per_second: measured.per_second(),
             p50_ms: quantile(0.5),
@@ -59,9 +59,9 @@ impl Rounds {
     }
 
     /// Returns the median of a figure. `None` if a round lacks it, or no round exists.
-    pub fn median(&self, figure: Figure) -> Option<Median> {
+    pub fn median(&self, figure: Figure) -> Option<RoundSummary> {
         let figures: Option<Vec<f64>> = self.0.iter().map(figure).collect();
-        Median::of(&figures?)
+        RoundSummary::new(&figures?)
     }
 
     /// Returns the ratio of this median to that of `other`.
@@ -72,7 +72,9 @@ impl Rounds {
 
     /// Returns the cells of a table row: the median of each figure, with its spread.
     pub fn cells(&self) -> [String; FIGURES.len()] {
-        FIGURES.map(|(_, figure)| self.median(figure).map_or_else(|| "-".to_owned(), Median::with_spread))
+        FIGURES.map(|(_, figure)| {
+            self.median(figure).map_or_else(|| "-".to_owned(), RoundSummary::format_with_spread)
+        })
     }
 
     pub fn json(&self) -> Value {

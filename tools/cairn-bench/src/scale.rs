@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 
 use crate::client::Connection;
 use crate::compare::{cpus, warning};
-use crate::load::{self, Failures, Load, Span};
+use crate::load::{self, FailureCounts, Load, Span};
 use crate::process;
-use crate::progress::Progress;
-use crate::reply;
+use crate::progress::ProgressLine;
 use crate::report::Head;
-use crate::request::{Operation, Shape, Template};
-use crate::server::{Cpus, Place, Server, Spec};
+use crate::request::{DataShape, Operation, RequestTemplate};
+use crate::response;
+use crate::server::{CpuLayout, Place, Server, ServerSpec};
 use crate::single::{Others, print_failures};
-use crate::table::{Goal, Median, Table, Target, ms, short};
+use crate::table::{Goal, GoalBound, RoundSummary, TextTable, as_millis, format_short};
 
 /// Pairs in a page.
 pub const PAGE_PAIRS: i64 = 500;
@@ -37,8 +37,8 @@ const LIGHT_LENGTH: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(200);
 
 pub struct Plan {
-    pub sides: [Spec; 2],
-    pub shape: Shape,
+    pub sides: [ServerSpec; 2],
+    pub shape: DataShape,
     pub idle: Duration,
     pub restarts: usize,
     pub length: Duration,
@@ -56,14 +56,14 @@ struct Figures {
     file_mib: f64,
     count_ms: f64,
     page_ms: f64,
-    restart_ms: Median,
+    restart_ms: RoundSummary,
 }
 
 /// A figure, its name, and the goal for its ratio of right to left.
 struct Row {
     name: &'static str,
     figure: fn(&Figures) -> f64,
-    goal: Option<(&'static str, Target)>,
+    goal: Option<(&'static str, GoalBound)>,
 }
 
 const ROWS: [Row; 7] = [
@@ -71,24 +71,24 @@ const ROWS: [Row; 7] = [
     Row {
         name: "anonymous memory, MiB",
         figure: |f| f.anonymous_mib,
-        goal: Some(("memory", Target::AtMost(0.25))),
+        goal: Some(("memory", GoalBound::AtMost(0.25))),
     },
     Row { name: "resident memory, MiB", figure: |f| f.resident_mib, goal: None },
-    Row { name: "data file, MiB", figure: |f| f.file_mib, goal: Some(("file", Target::AtMost(1.4))) },
+    Row { name: "data file, MiB", figure: |f| f.file_mib, goal: Some(("file", GoalBound::AtMost(1.4))) },
     Row {
         name: "count of all keys, p50 ms",
         figure: |f| f.count_ms,
-        goal: Some(("count", Target::AtMost(0.01))),
+        goal: Some(("count", GoalBound::AtMost(0.01))),
     },
     Row {
         name: "page of 500 keys, p50 ms",
         figure: |f| f.page_ms,
-        goal: Some(("page", Target::AtMost(0.1))),
+        goal: Some(("page", GoalBound::AtMost(0.1))),
     },
     Row {
         name: "restart after kill -9, ms",
         figure: |f| f.restart_ms.median,
-        goal: Some(("restart", Target::AtMost(0.1))),
+        goal: Some(("restart", GoalBound::AtMost(0.1))),
     },
 ];
 
@@ -98,8 +98,8 @@ const ROWS: [Row; 7] = [
 /// If a server cannot be started, reached or stopped, if it stalls, or if it lost keys.
 pub async fn run(plan: &Plan) -> Result<bool, String> {
     let cpus = cpus(plan.pinned)?;
-    let mut progress = Progress::new();
-    let mut failures = Failures::default();
+    let mut progress = ProgressLine::new();
+    let mut failures = FailureCounts::default();
     let mut others = Others::default();
     let [left, right] = &plan.sides;
     let sides = [
@@ -129,10 +129,10 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
 
 async fn measure(
     plan: &Plan,
-    spec: &Spec,
-    cpus: Cpus,
-    progress: &mut Progress,
-    failures: &mut Failures,
+    spec: &ServerSpec,
+    cpus: CpuLayout,
+    progress: &mut ProgressLine,
+    failures: &mut FailureCounts,
     others: &mut Others,
 ) -> Result<Figures, String> {
     let name = &spec.name;
@@ -157,7 +157,7 @@ async fn measure(
 
     progress.stage(format!("{name}, idle: "));
     idle(plan.idle, progress).await;
-    let memory = process::memory(server.pid())?;
+    let memory = process::memory_usage(server.pid())?;
     let file_bytes = place.data_file_bytes()?;
 
     let mut alone = async |operation: Operation| {
@@ -175,7 +175,7 @@ async fn measure(
             others.note(&measured);
             let series = measured.series.get(&operation).filter(|series| series.count() >= ANSWERS_MIN);
             if let Some(series) = series {
-                return Ok::<f64, String>(ms(series.quantile(0.5)));
+                return Ok::<f64, String>(as_millis(series.quantile(0.5)));
             }
             length *= 2;
             if length > plan.length * LENGTHS_MAX {
@@ -191,7 +191,7 @@ async fn measure(
         progress.stage(format!("{name}, restart {restart} of {}: ", plan.restarts));
         kill_under_load(server, &load, progress).await?;
         server = Server::start(spec, &place, cpus)?;
-        restarts.push(ms(server.ready().await?));
+        restarts.push(as_millis(server.ready().await?));
         let count = count(&place, &plan.shape).await?;
         if count != plan.shape.keys {
             return Err(format!("{name} holds {count} of {} keys after kill -9", plan.shape.keys));
@@ -201,20 +201,20 @@ async fn measure(
     server.stop().await?;
     Ok(Figures {
         load_per_second: loaded.per_second(),
-        anonymous_mib: mib(memory.anonymous),
-        resident_mib: mib(memory.resident),
-        file_mib: mib(file_bytes),
+        anonymous_mib: as_mib(memory.anonymous),
+        resident_mib: as_mib(memory.resident),
+        file_mib: as_mib(file_bytes),
         count_ms,
         page_ms,
-        restart_ms: Median::of(&restarts).expect("there is at least one restart"),
+        restart_ms: RoundSummary::new(&restarts).expect("there is at least one restart"),
     })
 }
 
-fn mib(bytes: u64) -> f64 {
+fn as_mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-async fn idle(length: Duration, progress: &mut Progress) {
+async fn idle(length: Duration, progress: &mut ProgressLine) {
     let begin = Instant::now();
     while begin.elapsed() < length {
         progress.note(&format!("{} of {} s", begin.elapsed().as_secs(), length.as_secs()));
@@ -223,7 +223,7 @@ async fn idle(length: Duration, progress: &mut Progress) {
 }
 
 /// Kills the server during puts. The answers to these puts do not matter.
-async fn kill_under_load(server: Server, load: &Load, progress: &mut Progress) -> Result<(), String> {
+async fn kill_under_load(server: Server, load: &Load, progress: &mut ProgressLine) -> Result<(), String> {
     let light = Load {
         in_flight: 16,
         span: Span::Window { warmup: Duration::ZERO, length: LIGHT_LENGTH * 2 },
@@ -245,12 +245,14 @@ async fn kill_under_load(server: Server, load: &Load, progress: &mut Progress) -
 }
 
 /// Returns the number of keys in a server.
-async fn count(place: &Place, shape: &Shape) -> Result<u64, String> {
+async fn count(place: &Place, shape: &DataShape) -> Result<u64, String> {
     let connection = Connection::open(&place.endpoint()).await?;
-    let frame = Template::new(Operation::Count, shape).frame(0);
-    let answer = connection.caller(Operation::Count.path()).call(frame).await;
-    let body = answer.map_err(|e| format!("count after a restart: {e}"))?;
-    reply::read_range(&body).map(|answer| answer.count).map_err(|e| format!("count after a restart: {}", e.0))
+    let frame = RequestTemplate::new(Operation::Count, shape).frame(0);
+    let response = connection.caller(Operation::Count.path()).call(frame).await;
+    let body = response.map_err(|e| format!("count after a restart: {e}"))?;
+    response::read_range(&body)
+        .map(|response| response.count)
+        .map_err(|e| format!("count after a restart: {}", e.0))
 }
 
 fn ratio(row: &Row, sides: &[Figures; 2]) -> Option<f64> {
@@ -268,17 +270,23 @@ fn goals(sides: &[Figures; 2]) -> Vec<Goal> {
 
 fn table(plan: &Plan, sides: &[Figures; 2]) -> String {
     let [left, right] = &plan.sides;
-    let mut table = Table::new(1, &["figure", &left.name, &right.name, "ratio"]);
+    let mut table = TextTable::new(1, &["figure", &left.name, &right.name, "ratio"]);
     for row in &ROWS {
-        let cell = |side: &Figures| short((row.figure)(side));
-        let ratio = ratio(row, sides).map_or_else(|| "-".to_owned(), short);
+        let cell = |side: &Figures| format_short((row.figure)(side));
+        let ratio = ratio(row, sides).map_or_else(|| "-".to_owned(), format_short);
         table.row(vec![row.name.to_owned(), cell(&sides[0]), cell(&sides[1]), ratio]);
     }
     table.to_string()
 }
 
-fn json(plan: &Plan, sides: &[Figures; 2], goals: &[Goal], failures: &Failures, others: Others) -> Value {
-    let side = |spec: &Spec, f: &Figures| {
+fn json(
+    plan: &Plan,
+    sides: &[Figures; 2],
+    goals: &[Goal],
+    failures: &FailureCounts,
+    others: Others,
+) -> Value {
+    let side = |spec: &ServerSpec, f: &Figures| {
         json!({
             "server": spec.name,
             "load_per_second": f.load_per_second,
@@ -311,7 +319,7 @@ mod tests {
             file_mib: 250.0 * factor,
             count_ms: 120.0 * factor,
             page_ms: 100.0 * factor,
-            restart_ms: Median { median: 2500.0 * factor, min: 1.0, max: 3000.0 },
+            restart_ms: RoundSummary { median: 2500.0 * factor, min: 1.0, max: 3000.0 },
         }
     }
 
@@ -329,15 +337,15 @@ mod tests {
             restart 0.100 <=0.1 ok"#]]
         .assert_eq(&lines(0.1));
         let unknown = goals(&[figures(f64::NAN), figures(1.0)]);
-        assert!(unknown.iter().all(|goal| goal.met().is_none() && goal.verdict() == "miss"));
+        assert!(unknown.iter().all(|goal| goal.met().is_none() && goal.status_word() == "miss"));
     }
 
     #[test]
     fn the_table_has_both_servers_and_their_ratio() {
-        let spec = |name: &str| Spec::parse(name).expect("it is one word");
+        let spec = |name: &str| ServerSpec::parse(name).expect("it is one word");
         let plan = Plan {
             sides: [spec("etcd"), spec("cairn")],
-            shape: Shape { keys: 1, key_bytes: 64, value_bytes: 64, limit: PAGE_PAIRS },
+            shape: DataShape { keys: 1, key_bytes: 64, value_bytes: 64, limit: PAGE_PAIRS },
             idle: Duration::ZERO,
             restarts: 3,
             length: Duration::ZERO,

@@ -19,34 +19,34 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::access::Certificate;
 use crate::client::{Connection, Endpoint};
+use crate::credentials::ServerCertificate;
 use crate::process;
-use crate::reply;
-use crate::request::{Operation, Shape, Template, scatter};
+use crate::request::{DataShape, Operation, RequestTemplate, scatter};
+use crate::response;
 
 /// How long to wait for the first answer.
-const READY_MAX: Duration = Duration::from_secs(300);
-const STOP_MAX: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-const POLL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Number of bytes shown from the end of a server's log when it fails.
 const LOG_TAIL_BYTES: u64 = 2000;
 
 /// A server from the command line: a program with arguments. The tool adds etcd's flags for its place.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Spec {
+pub struct ServerSpec {
     pub name: String,
     words: Vec<String>,
 }
 
-impl Spec {
+impl ServerSpec {
     /// Splits `[NAME=]PROGRAM ARGUMENTS…` at spaces. Quotes keep spaces in a word.
     ///
     /// # Errors
     /// If the program is missing or a quote is not closed.
-    pub fn parse(text: &str) -> Result<Spec, String> {
+    pub fn parse(text: &str) -> Result<ServerSpec, String> {
         let mut words = split(text)?;
         let program = words.first_mut().ok_or("no program is named")?;
         let named = program.split_once('=').filter(|(name, _)| !name.is_empty() && !name.contains('/'));
@@ -64,7 +64,7 @@ impl Spec {
         if words[0].is_empty() {
             return Err(format!("no program in {text:?}"));
         }
-        Ok(Spec { name, words })
+        Ok(ServerSpec { name, words })
     }
 }
 
@@ -141,7 +141,7 @@ impl Place {
     }
 
     /// Adds flags for all further starts.
-    pub fn give(&mut self, flags: impl IntoIterator<Item = String>) {
+    pub fn add_flags(&mut self, flags: impl IntoIterator<Item = String>) {
         self.flags.extend(flags);
     }
 
@@ -149,9 +149,9 @@ impl Place {
     ///
     /// # Errors
     /// If the certificate cannot be trusted.
-    pub fn secure(&mut self, certificate: &Certificate) -> Result<(), String> {
-        self.give(certificate.flags());
-        self.endpoint = Endpoint::local(self.endpoint.port()).trusting(certificate.der())?;
+    pub fn enable_tls(&mut self, certificate: &ServerCertificate) -> Result<(), String> {
+        self.add_flags(certificate.flags());
+        self.endpoint = Endpoint::local(self.endpoint.port()).with_tls(certificate.der())?;
         Ok(())
     }
 
@@ -216,16 +216,18 @@ fn free_ports(count: usize) -> Result<Vec<u16>, String> {
 
 /// The CPUs of the server and of this process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Cpus {
+pub enum CpuLayout {
     Shared,
     Pinned { server: usize, client: usize },
 }
 
-impl fmt::Display for Cpus {
+impl fmt::Display for CpuLayout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Cpus::Shared => f.write_str("server and client share all CPUs"),
-            Cpus::Pinned { server, client } => write!(f, "server on CPU {server}, client on CPU {client}"),
+            CpuLayout::Shared => f.write_str("server and client share all CPUs"),
+            CpuLayout::Pinned { server, client } => {
+                write!(f, "server on CPU {server}, client on CPU {client}")
+            }
         }
     }
 }
@@ -243,7 +245,7 @@ impl Server {
     ///
     /// # Errors
     /// If the program cannot be started.
-    pub fn start(spec: &Spec, place: &Place, cpus: Cpus) -> Result<Server, String> {
+    pub fn start(spec: &ServerSpec, place: &Place, cpus: CpuLayout) -> Result<Server, String> {
         let log = place.log();
         let output = File::options().create(true).append(true).open(&log);
         let output = output.map_err(|e| format!("{}: {e}", log.display()))?;
@@ -263,13 +265,13 @@ impl Server {
             .stdout(output)
             .stderr(errors);
         // A child process starts on the CPU of the thread that starts it.
-        if let Cpus::Pinned { server, .. } = cpus {
-            process::pin(server)?;
+        if let CpuLayout::Pinned { server, .. } = cpus {
+            process::pin_to_cpu(server)?;
         }
         let started = Instant::now();
         let child = command.spawn().map_err(|e| format!("{}: {e}", spec.words[0]));
-        if let Cpus::Pinned { client, .. } = cpus {
-            process::pin(client)?;
+        if let CpuLayout::Pinned { client, .. } = cpus {
+            process::pin_to_cpu(client)?;
         }
         Ok(Server { child: child?, started, log, name: spec.name.clone(), endpoint: place.endpoint() })
     }
@@ -283,15 +285,15 @@ impl Server {
     /// # Errors
     /// If the server ends or does not answer in time. The text has the end of its log.
     pub async fn ready(&mut self) -> Result<Duration, String> {
-        let shape = Shape { keys: 1, key_bytes: 32, value_bytes: 0, limit: 0 };
-        let frame = Template::new(Operation::Get, &shape).frame(0);
+        let shape = DataShape { keys: 1, key_bytes: 32, value_bytes: 0, limit: 0 };
+        let frame = RequestTemplate::new(Operation::Get, &shape).frame(0);
         let begin = Instant::now();
         loop {
             if let Ok(connection) = Connection::open(&self.endpoint).await {
                 let mut caller = connection.caller(Operation::Get.path());
-                let answer = tokio::time::timeout(Duration::from_secs(1), caller.call(frame.clone())).await;
-                if let Ok(Ok(body)) = answer
-                    && reply::read_range(&body).is_ok()
+                let response = tokio::time::timeout(Duration::from_secs(1), caller.call(frame.clone())).await;
+                if let Ok(Ok(body)) = response
+                    && response::read_range(&body).is_ok()
                 {
                     return Ok(self.started.elapsed());
                 }
@@ -299,11 +301,11 @@ impl Server {
             if let Some(status) = self.exited()? {
                 return Err(format!("{} ended before it was ready ({status}){}", self.name, self.log_tail()));
             }
-            if begin.elapsed() > READY_MAX {
-                let waited = READY_MAX.as_secs();
+            if begin.elapsed() > READY_TIMEOUT {
+                let waited = READY_TIMEOUT.as_secs();
                 return Err(format!("{} is not ready after {waited} s{}", self.name, self.log_tail()));
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -317,13 +319,13 @@ impl Server {
         }
         self.signal(Signal::TERM)?;
         let asked = Instant::now();
-        while asked.elapsed() < STOP_MAX {
+        while asked.elapsed() < STOP_TIMEOUT {
             if self.exited()?.is_some() {
                 return Ok(());
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("{} did not end in {} s after SIGTERM", self.name, STOP_MAX.as_secs()))
+        Err(format!("{} did not end in {} s after SIGTERM", self.name, STOP_TIMEOUT.as_secs()))
     }
 
     /// Ends the server as a crash would.
@@ -395,13 +397,13 @@ mod tests {
 
     #[test]
     fn a_server_is_a_program_with_arguments_and_perhaps_a_name() {
-        let spec = |text: &str| Spec::parse(text).map(|s| (s.name, s.words.join("|")));
+        let spec = |text: &str| ServerSpec::parse(text).map(|s| (s.name, s.words.join("|")));
         let ok = |name: &str, words: &str| Ok((name.to_owned(), words.to_owned()));
         assert_eq!(spec("/usr/bin/etcd --a 1"), ok("etcd", "/usr/bin/etcd|--a|1"));
         assert_eq!(spec("old='/a b/etcd' --x=y"), ok("old", "/a b/etcd|--x=y"));
         assert_eq!(spec("etcd  \"--a b\" ''"), ok("etcd", "etcd|--a b|"));
-        for wrong in ["", "  ", "'etcd", "name=", "''"] {
-            assert!(spec(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "  ", "'etcd", "name=", "''"] {
+            assert!(spec(invalid).is_err(), "{invalid:?}");
         }
     }
 
@@ -412,8 +414,9 @@ mod tests {
     #[tokio::test]
     async fn a_server_that_ends_at_once_is_told_with_its_log() {
         let place = place();
-        let spec = Spec::parse("broken=sh -c 'echo no such option; exit 3'").expect("it is well formed");
-        let mut server = Server::start(&spec, &place, Cpus::Shared).expect("sh runs");
+        let spec =
+            ServerSpec::parse("broken=sh -c 'echo no such option; exit 3'").expect("it is well formed");
+        let mut server = Server::start(&spec, &place, CpuLayout::Shared).expect("sh runs");
         let error = server.ready().await.expect_err("it never listens");
         assert!(
             error.contains("broken ended before it was ready") && error.contains("no such option"),
@@ -424,8 +427,8 @@ mod tests {
     #[test]
     fn a_dropped_server_is_ended_and_its_place_removed() {
         let place = place();
-        let spec = Spec::parse("sh -c 'exec sleep 600'").expect("it is well formed");
-        let server = Server::start(&spec, &place, Cpus::Shared).expect("sh runs");
+        let spec = ServerSpec::parse("sh -c 'exec sleep 600'").expect("it is well formed");
+        let server = Server::start(&spec, &place, CpuLayout::Shared).expect("sh runs");
         let (pid, dir) = (server.pid(), place.dir.path().to_owned());
         assert!(process::cpu_time(pid).is_ok());
         drop(server);
@@ -437,8 +440,9 @@ mod tests {
 
     #[test]
     fn a_missing_program_is_named() {
-        let spec = Spec::parse("/nonexistent/etcd").expect("it is well formed");
-        let error = Server::start(&spec, &place(), Cpus::Shared).err().expect("there is no such program");
+        let spec = ServerSpec::parse("/nonexistent/etcd").expect("it is well formed");
+        let error =
+            Server::start(&spec, &place(), CpuLayout::Shared).err().expect("there is no such program");
         assert!(error.contains("/nonexistent/etcd"), "{error}");
     }
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::client::Endpoint;
-use crate::histogram::Histogram;
-use crate::load::{self, Failures, Load, Measured, Span};
+use crate::histogram::LatencyHistogram;
+use crate::load::{self, FailureCounts, Load, LoadResult, Span};
 use crate::process;
-use crate::progress::Progress;
-use crate::request::{Operation, Shape};
-use crate::table::{Table, ms, or_dash, short, whole};
+use crate::progress::ProgressLine;
+use crate::request::{DataShape, Operation};
+use crate::table::{TextTable, as_millis, format_or_dash, format_short, format_whole};
 
 pub struct Plan {
     pub name: String,
@@ -23,7 +23,7 @@ pub struct Plan {
     pub connections: usize,
     pub in_flight: usize,
     pub mix: Vec<(Operation, u32)>,
-    pub shape: Shape,
+    pub shape: DataShape,
     pub warmup: Duration,
     pub length: Duration,
     pub rate: Option<f64>,
@@ -37,7 +37,7 @@ pub struct Plan {
 /// # Errors
 /// If the server cannot be reached, or stalls.
 pub async fn run(plan: &Plan) -> Result<bool, String> {
-    let mut progress = Progress::new();
+    let mut progress = ProgressLine::new();
     let load = Load {
         endpoints: plan.endpoints.clone(),
         connections: plan.connections,
@@ -46,9 +46,13 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
         shape: plan.shape,
         span: Span::Window { warmup: plan.warmup, length: plan.length },
         rate: plan.rate,
-        pids: plan.pid.or_else(|| process::listener(plan.endpoints.first()?.port())).into_iter().collect(),
+        pids: plan
+            .pid
+            .or_else(|| process::find_listener(plan.endpoints.first()?.port()))
+            .into_iter()
+            .collect(),
     };
-    let mut failures = Failures::default();
+    let mut failures = FailureCounts::default();
     if plan.load {
         progress.stage("load: ");
         let each =
@@ -71,9 +75,9 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
 }
 
 /// Prints why requests failed, one reason on each line.
-pub fn print_failures(failures: &Failures) {
+pub fn print_failures(failures: &FailureCounts) {
     for (reason, count) in &failures.reasons {
-        println!("failed {}: {reason}", whole(*count as f64));
+        println!("failed {}: {reason}", format_whole(*count as f64));
     }
 }
 
@@ -88,7 +92,7 @@ impl Others {
     /// Above this share, figures in wall-clock time cannot be trusted.
     const DISTURB: f64 = 0.1;
 
-    pub fn note(&mut self, measured: &Measured) {
+    pub fn note(&mut self, measured: &LoadResult) {
         self.most = [self.most, measured.others].into_iter().flatten().reduce(f64::max);
     }
 }
@@ -109,41 +113,42 @@ impl fmt::Display for Others {
 
 const QUANTILES: [(&str, f64); 4] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999)];
 
-fn text(plan: &Plan, measured: &Measured) -> String {
+fn text(plan: &Plan, measured: &LoadResult) -> String {
     let mut head = vec!["workload", "in flight", "req/s"];
     head.extend(["p50 ms", "p90 ms", "p99 ms", "p99.9 ms", "max ms", "server µs", "client µs", "failed"]);
-    let mut table = Table::new(1, &head);
-    let mut row = |name: &str, histogram: &Histogram, all: Option<&Measured>| {
+    let mut table = TextTable::new(1, &head);
+    let mut row = |name: &str, histogram: &LatencyHistogram, all: Option<&LoadResult>| {
         let per_second = histogram.count() as f64 / measured.elapsed.as_secs_f64();
-        let mut cells = vec![name.to_owned(), plan.in_flight.to_string(), whole(per_second)];
-        cells.extend(QUANTILES.map(|(_, q)| short(ms(histogram.quantile(q)))));
-        cells.push(short(ms(histogram.max())));
-        cells.push(or_dash(all.and_then(Measured::server_cpu_us)));
-        cells.push(or_dash(all.and_then(Measured::client_cpu_us)));
-        cells.push(all.map_or_else(|| "-".to_owned(), |all| whole(all.failures.count as f64)));
+        let mut cells = vec![name.to_owned(), plan.in_flight.to_string(), format_whole(per_second)];
+        cells.extend(QUANTILES.map(|(_, q)| format_short(as_millis(histogram.quantile(q)))));
+        cells.push(format_short(as_millis(histogram.max())));
+        cells.push(format_or_dash(all.and_then(LoadResult::server_cpu_us)));
+        cells.push(format_or_dash(all.and_then(LoadResult::client_cpu_us)));
+        cells.push(all.map_or_else(|| "-".to_owned(), |all| format_whole(all.failures.count as f64)));
         table.row(cells);
     };
     match measured.series.iter().collect::<Vec<_>>().as_slice() {
-        [] => row(&plan.name, &Histogram::default(), Some(measured)),
+        [] => row(&plan.name, &LatencyHistogram::default(), Some(measured)),
         [(_, only)] => row(&plan.name, only, Some(measured)),
         // CPU time and failures are only known for all operations together.
         several => {
             for (operation, histogram) in several {
                 row(operation.name(), histogram, None);
             }
-            let mut all = Histogram::default();
+            let mut all = LatencyHistogram::default();
             several.iter().for_each(|(_, histogram)| all.merge(histogram));
             row(&plan.name, &all, Some(measured));
         }
     }
     let mut text = table.to_string();
     if measured.unsent > 0 {
-        text += &format!("{} requests were due by --rate and not sent\n", whole(measured.unsent as f64));
+        text +=
+            &format!("{} requests were due by --rate and not sent\n", format_whole(measured.unsent as f64));
     }
     text
 }
 
-fn json(plan: &Plan, load: &Load, measured: &Measured, failures: &Failures) -> Value {
+fn json(plan: &Plan, load: &Load, measured: &LoadResult, failures: &FailureCounts) -> Value {
     let seconds = measured.elapsed.as_secs_f64();
     let series: serde_json::Map<String, Value> = measured
         .series
@@ -173,14 +178,14 @@ fn json(plan: &Plan, load: &Load, measured: &Measured, failures: &Failures) -> V
     })
 }
 
-fn series_json(histogram: &Histogram, seconds: f64) -> Value {
+fn series_json(histogram: &LatencyHistogram, seconds: f64) -> Value {
     let mut object = serde_json::Map::new();
     object.insert("answered".into(), histogram.count().into());
     object.insert("requests_per_second".into(), (histogram.count() as f64 / seconds).into());
     for (name, q) in QUANTILES {
-        object.insert(format!("{name}_ms"), ms(histogram.quantile(q)).into());
+        object.insert(format!("{name}_ms"), as_millis(histogram.quantile(q)).into());
     }
-    object.insert("max_ms".into(), ms(histogram.max()).into());
+    object.insert("max_ms".into(), as_millis(histogram.max()).into());
     Value::Object(object)
 }
 
@@ -190,8 +195,8 @@ mod tests {
     use expect_test::expect;
     use std::collections::BTreeMap;
 
-    fn measured(operations: &[Operation]) -> (Plan, Measured) {
-        let mut histogram = Histogram::default();
+    fn measured(operations: &[Operation]) -> (Plan, LoadResult) {
+        let mut histogram = LatencyHistogram::default();
         for n in 1..=1000 {
             histogram.record(Duration::from_micros(n));
         }
@@ -201,7 +206,7 @@ mod tests {
             connections: 8,
             in_flight: 64,
             mix: vec![],
-            shape: Shape { keys: 1, key_bytes: 32, value_bytes: 256, limit: 0 },
+            shape: DataShape { keys: 1, key_bytes: 32, value_bytes: 256, limit: 0 },
             warmup: Duration::ZERO,
             length: Duration::ZERO,
             rate: None,
@@ -209,7 +214,7 @@ mod tests {
             pid: None,
             json: false,
         };
-        let measured = Measured {
+        let measured = LoadResult {
             series: operations
                 .iter()
                 .map(|&operation| (operation, histogram.clone()))
@@ -217,7 +222,7 @@ mod tests {
             elapsed: Duration::from_secs(2),
             server_cpu: Some(Duration::from_millis(40)),
             client_cpu: Duration::from_millis(10),
-            failures: Failures { count: 3, reasons: BTreeMap::new() },
+            failures: FailureCounts { count: 3, reasons: BTreeMap::new() },
             unsent: 1234,
             others: Some(0.5),
         };

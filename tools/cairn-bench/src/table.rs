@@ -8,14 +8,14 @@ use std::fmt;
 use std::time::Duration;
 
 /// A table. Its first columns are words, aligned to the left; the others are numbers, aligned to the right.
-pub struct Table {
+pub struct TextTable {
     words: usize,
     rows: Vec<Vec<String>>,
 }
 
-impl Table {
-    pub fn new(words: usize, head: &[&str]) -> Table {
-        Table { words, rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()] }
+impl TextTable {
+    pub fn new(words: usize, head: &[&str]) -> TextTable {
+        TextTable { words, rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()] }
     }
 
     pub fn row(&mut self, cells: Vec<String>) {
@@ -31,7 +31,7 @@ impl Table {
     }
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for TextTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width =
             |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
@@ -53,7 +53,7 @@ impl fmt::Display for Table {
 }
 
 /// Formats a whole number with commas: `1,234,567`.
-pub fn whole(number: f64) -> String {
+pub fn format_whole(number: f64) -> String {
     let digits = format!("{:.0}", number.max(0.0));
     let mut text = String::new();
     for (at, digit) in digits.chars().enumerate() {
@@ -66,9 +66,9 @@ pub fn whole(number: f64) -> String {
 }
 
 /// Formats a number with about three significant digits, without an exponent.
-pub fn short(number: f64) -> String {
+pub fn format_short(number: f64) -> String {
     match number.abs() {
-        n if n >= 1000.0 => whole(number),
+        n if n >= 1000.0 => format_whole(number),
         n if n >= 100.0 => format!("{number:.0}"),
         n if n >= 10.0 => format!("{number:.1}"),
         n if n >= 1.0 => format!("{number:.2}"),
@@ -77,25 +77,25 @@ pub fn short(number: f64) -> String {
     }
 }
 
-pub fn ms(duration: Duration) -> f64 {
+pub fn as_millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-pub fn or_dash(number: Option<f64>) -> String {
-    number.map_or_else(|| "-".to_owned(), short)
+pub fn format_or_dash(number: Option<f64>) -> String {
+    number.map_or_else(|| "-".to_owned(), format_short)
 }
 
 /// The median of some numbers, with the lowest and the highest.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Median {
+pub struct RoundSummary {
     pub median: f64,
     pub min: f64,
     pub max: f64,
 }
 
-impl Median {
+impl RoundSummary {
     /// Returns the median. `None` for an empty list.
-    pub fn of(numbers: &[f64]) -> Option<Median> {
+    pub fn new(numbers: &[f64]) -> Option<RoundSummary> {
         let mut sorted = numbers.to_vec();
         sorted.sort_by(f64::total_cmp);
         let (&min, &max) = (sorted.first()?, sorted.last()?);
@@ -105,21 +105,21 @@ impl Median {
         } else {
             sorted[half]
         };
-        Some(Median { median, min, max })
+        Some(RoundSummary { median, min, max })
     }
 
     /// Formats the median with the largest deviation from it, if the numbers differ: `18,234 ±3%`.
-    pub fn with_spread(self) -> String {
+    pub fn format_with_spread(self) -> String {
         if self.min == self.max || self.median <= 0.0 {
-            return short(self.median);
+            return format_short(self.median);
         }
         let spread = (self.max - self.median).max(self.median - self.min) / self.median * 100.0;
-        format!("{} ±{spread:.0}%", short(self.median))
+        format!("{} ±{spread:.0}%", format_short(self.median))
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Target {
+pub enum GoalBound {
     AtLeast(f64),
     AtMost(f64),
 }
@@ -130,7 +130,7 @@ pub struct Goal {
     pub name: String,
     /// `None` if it could not be measured.
     pub value: Option<f64>,
-    pub target: Target,
+    pub target: GoalBound,
 }
 
 impl Goal {
@@ -138,12 +138,12 @@ impl Goal {
     pub fn met(&self) -> Option<bool> {
         let value = self.value.filter(|v| v.is_finite() && *v > 0.0)?;
         Some(match self.target {
-            Target::AtLeast(least) => value >= least,
-            Target::AtMost(most) => value <= most,
+            GoalBound::AtLeast(least) => value >= least,
+            GoalBound::AtMost(most) => value <= most,
         })
     }
 
-    pub fn verdict(&self) -> &'static str {
+    pub fn status_word(&self) -> &'static str {
         match self.met() {
             Some(true) => "ok",
             Some(false) | None => "miss",
@@ -152,16 +152,16 @@ impl Goal {
 
     pub fn target(&self) -> String {
         match self.target {
-            Target::AtLeast(least) => format!(">={least}"),
-            Target::AtMost(most) => format!("<={most}"),
+            GoalBound::AtLeast(least) => format!(">={least}"),
+            GoalBound::AtMost(most) => format!("<={most}"),
         }
     }
 }
 
 impl fmt::Display for Goal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = self.value.map_or_else(|| "unknown".to_owned(), short);
-        write!(f, "{} {value} {} {}", self.name, self.target(), self.verdict())
+        let value = self.value.map_or_else(|| "unknown".to_owned(), format_short);
+        write!(f, "{} {value} {} {}", self.name, self.target(), self.status_word())
     }
 }
 
@@ -172,10 +172,10 @@ mod tests {
 
     #[test]
     fn words_stand_left_and_numbers_right() {
-        let mut table = Table::new(1, &["work", "req/s", "p50 ms"]);
-        table.row(vec!["put".into(), whole(18_234.4), short(0.4821)]);
-        table.row(vec!["get-serializable".into(), whole(1_000_000.0), short(12.349)]);
-        table.row(vec!["µ".into(), whole(7.0), or_dash(None)]);
+        let mut table = TextTable::new(1, &["work", "req/s", "p50 ms"]);
+        table.row(vec!["put".into(), format_whole(18_234.4), format_short(0.4821)]);
+        table.row(vec!["get-serializable".into(), format_whole(1_000_000.0), format_short(12.349)]);
+        table.row(vec!["µ".into(), format_whole(7.0), format_or_dash(None)]);
         expect![[r#"
             work                  req/s  p50 ms
             put                  18,234   0.482
@@ -187,23 +187,26 @@ mod tests {
 
     #[test]
     fn a_median_is_the_middle_and_knows_its_spread() {
-        assert_eq!(Median::of(&[]), None);
-        assert_eq!(Median::of(&[3.0, 1.0, 2.0]), Some(Median { median: 2.0, min: 1.0, max: 3.0 }));
-        let four = Median::of(&[4.0, 1.0, 2.0, 3.0]).expect("there are four");
+        assert_eq!(RoundSummary::new(&[]), None);
+        assert_eq!(
+            RoundSummary::new(&[3.0, 1.0, 2.0]),
+            Some(RoundSummary { median: 2.0, min: 1.0, max: 3.0 })
+        );
+        let four = RoundSummary::new(&[4.0, 1.0, 2.0, 3.0]).expect("there are four");
         assert_eq!(four.median, 2.5);
-        assert_eq!(four.with_spread(), "2.50 ±60%");
-        assert_eq!(Median::of(&[7.0]).map(Median::with_spread).as_deref(), Some("7.00"));
+        assert_eq!(four.format_with_spread(), "2.50 ±60%");
+        assert_eq!(RoundSummary::new(&[7.0]).map(RoundSummary::format_with_spread).as_deref(), Some("7.00"));
     }
 
     #[test]
     fn a_goal_is_met_missed_or_without_a_figure() {
         let goal = |value, target| Goal { name: "put.cpu".into(), value, target }.to_string();
         let lines = [
-            goal(Some(2.0), Target::AtLeast(2.0)),
-            goal(Some(0.51), Target::AtMost(0.5)),
-            goal(Some(0.0012), Target::AtMost(0.01)),
-            goal(None, Target::AtMost(0.5)),
-            goal(Some(f64::NAN), Target::AtMost(0.5)),
+            goal(Some(2.0), GoalBound::AtLeast(2.0)),
+            goal(Some(0.51), GoalBound::AtMost(0.5)),
+            goal(Some(0.0012), GoalBound::AtMost(0.01)),
+            goal(None, GoalBound::AtMost(0.5)),
+            goal(Some(f64::NAN), GoalBound::AtMost(0.5)),
         ];
         expect![[r#"
             put.cpu 2.00 >=2 ok

@@ -8,56 +8,56 @@
 use std::time::Duration;
 
 use super::catalog::Metric;
-use super::drive::{Done, Figures, Target};
-use super::requests::{CLIENTS, SMALL, beside_puts, load, shape, window};
-use super::turn::{QUOTA, Turn, with_growth};
-use crate::members::Members;
-use crate::outage::Crowd;
+use super::drive::{Done, LoadTarget, Metrics};
+use super::group_run::{GroupRun, QUOTA_FLAG, with_memory_growth};
+use super::requests::{CLIENTS, SMALL_SHAPE, during_puts, load, shape, window};
+use crate::failover::FailoverClients;
+use crate::members::Cluster;
 use crate::request::Operation;
-use crate::table::ms;
+use crate::table::as_millis;
 
 const MEMBERS: usize = 3;
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub async fn cluster(turn: &mut Turn<'_>) -> Done {
-    let mut members =
-        Members::start(turn.spec, &turn.plan.dir, MEMBERS, &[QUOTA.to_owned()], turn.cpus).await?;
-    let leader = members.leader().await?;
-    let mut target = turn.target(members.endpoints(), members.pids()).await;
+pub async fn cluster(run: &mut GroupRun<'_>) -> Done {
+    let mut cluster =
+        Cluster::start(run.spec, &run.plan.dir, MEMBERS, &[QUOTA_FLAG.to_owned()], run.cpus).await?;
+    let leader = cluster.leader().await?;
+    let mut target = run.target(cluster.endpoints(), cluster.pids()).await;
     target.endpoints.rotate_left(leader);
     target.pids.rotate_left(leader);
     for (name, clients) in [("cluster-put-1", 1), ("cluster-put-64", CLIENTS), ("cluster-put-1000", 1000)] {
-        turn.measure(name, window(&target, Operation::Put, SMALL, clients)).await;
+        run.measure(name, window(&target, Operation::Put, SMALL_SHAPE, clients)).await;
     }
     target.endpoints.pop();
     target.pids.pop();
-    let (last, missed) = ((leader + MEMBERS - 1) % MEMBERS, turn.plan.size.pick(1000, 10_000, 2_000_000));
-    turn.measure("follower-catchup", catch_up(&mut members, last, &target, missed)).await;
-    turn.measure("leader-kill", gap(&mut members)).await;
-    members.end()
+    let (last, missed) = ((leader + MEMBERS - 1) % MEMBERS, run.plan.size.pick(1000, 10_000, 2_000_000));
+    run.measure("follower-catchup", catch_up(&mut cluster, last, &target, missed)).await;
+    run.measure("leader-kill", gap(&mut cluster)).await;
+    cluster.end()
 }
 
 /// Lets a follower miss `missed` puts of 1 KB to the `others`.
-async fn catch_up(members: &mut Members, follower: usize, others: &Target, missed: u64) -> Done<Figures> {
-    members.kill(follower)?;
+async fn catch_up(cluster: &mut Cluster, follower: usize, others: &LoadTarget, missed: u64) -> Done<Metrics> {
+    cluster.kill(follower)?;
     load(others, shape(missed, 32, 1 << 10)).await?;
-    let back = async { Ok(vec![(Metric::Time, ms(members.start_again(follower)?.ready().await?))]) };
-    with_growth(others, beside_puts(others, SMALL, CLIENTS, back)).await
+    let back = async { Ok(vec![(Metric::Time, as_millis(cluster.restart(follower)?.ready().await?))]) };
+    with_memory_growth(others, during_puts(others, SMALL_SHAPE, CLIENTS, back)).await
 }
 
-async fn gap(members: &mut Members) -> Done<Figures> {
-    let leader = members.leader().await?;
-    let crowd = Crowd::start(&members.endpoints(), CLIENTS, &SMALL);
+async fn gap(cluster: &mut Cluster) -> Done<Metrics> {
+    let leader = cluster.leader().await?;
+    let writers = FailoverClients::start(&cluster.endpoints(), CLIENTS, &SMALL_SHAPE);
     // Each client may still get one answer that the old leader has committed.
     let writes_go_on = async || {
-        let wanted = crowd.acknowledged() + 2 * CLIENTS as u64;
-        while crowd.acknowledged() < wanted {
-            tokio::time::sleep(POLL).await;
+        let wanted = writers.acknowledged() + 2 * CLIENTS as u64;
+        while writers.acknowledged() < wanted {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     writes_go_on().await;
-    crowd.strike();
-    members.kill(leader)?;
+    writers.reset_gap();
+    cluster.kill(leader)?;
     writes_go_on().await;
-    Ok(vec![(Metric::Time, ms(crowd.gap()))])
+    Ok(vec![(Metric::Time, as_millis(writers.gap()))])
 }

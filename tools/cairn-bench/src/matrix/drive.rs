@@ -16,26 +16,26 @@ use prost::Message;
 use tokio::task::unconstrained;
 
 use super::catalog::Metric;
-use crate::client::{Caller, Connection, Endpoint, Stream};
-use crate::histogram::Histogram;
+use crate::client::{Connection, Endpoint, RpcCaller, RpcStream};
+use crate::histogram::LatencyHistogram;
 use crate::process;
-use crate::reply::{self, Answer};
-use crate::request::{Operation, Template, frame_of};
-use crate::table::ms;
+use crate::request::{Operation, RequestTemplate, encode_frame};
+use crate::response::{self, KvSummary};
+use crate::table::as_millis;
 
 /// The usual number of connections: three for 64 clients, and no more than this.
 const CONNECTIONS_MAX: usize = 16;
 /// The warm-up is this part of a window.
-const WARMUP_PART: u32 = 6;
+const WARMUP_DIVISOR: u32 = 6;
 /// How far the two clocks of a process may differ because one of them is coarse.
-const CLOCKS_DIFFER: Duration = Duration::from_millis(20);
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(20);
 
 pub type Done<T = ()> = Result<T, String>;
-pub type Figures = Vec<(Metric, f64)>;
+pub type Metrics = Vec<(Metric, f64)>;
 
 /// The running members of a server.
 #[derive(Clone)]
-pub struct Target {
+pub struct LoadTarget {
     pub endpoints: Vec<Endpoint>,
     pub pids: Vec<u32>,
     /// The length of a window.
@@ -46,46 +46,56 @@ pub struct Target {
 
 /// When clients begin no further step. Each of them makes at least one, except with `Steps`.
 #[derive(Clone, Copy)]
-pub enum Until<'a> {
+pub enum StopCondition<'a> {
     /// After a warm-up and a window.
     Window,
     Steps(u64),
-    Holds(&'a dyn Fn() -> bool),
+    When(&'a dyn Fn() -> bool),
 }
 
 /// What the clients of one measurement saw.
 #[derive(Default)]
-pub struct Tally {
-    pub puts: Histogram,
+pub struct Measurement {
+    pub puts: LatencyHistogram,
     /// The latencies of all other calls.
-    pub others: Histogram,
+    pub others: LatencyHistogram,
     pub bytes: u64,
     pub steps: u64,
-    pub cost: Cost,
+    pub usage: ResourceUsage,
 }
 
-impl Tally {
-    pub fn figures(&self) -> Figures {
+impl Measurement {
+    pub fn metrics(&self) -> Metrics {
         let calls = if self.others.count() > 0 { &self.others } else { &self.puts };
-        let own = [(Metric::P50, ms(calls.quantile(0.5))), (Metric::P99, ms(calls.quantile(0.99)))];
-        [self.cost.of(self.steps), self.of_puts(), own.into(), vec![self.cost.speed(self.bytes)]].concat()
+        let own =
+            [(Metric::P50, as_millis(calls.quantile(0.5))), (Metric::P99, as_millis(calls.quantile(0.99)))];
+        [
+            self.usage.rate_metrics(self.steps),
+            self.put_metrics(),
+            own.into(),
+            vec![self.usage.speed(self.bytes)],
+        ]
+        .concat()
     }
 
-    pub fn of_puts(&self) -> Figures {
-        vec![(Metric::PutP99, ms(self.puts.quantile(0.99))), (Metric::PutMax, ms(self.puts.max()))]
+    pub fn put_metrics(&self) -> Metrics {
+        vec![
+            (Metric::PutP99, as_millis(self.puts.quantile(0.99))),
+            (Metric::PutMax, as_millis(self.puts.max())),
+        ]
     }
 }
 
 /// The time of some work, and the server's CPU time meanwhile.
 #[derive(Clone, Copy, Default)]
-pub struct Cost {
+pub struct ResourceUsage {
     pub elapsed: Duration,
     cpu: Duration,
 }
 
-impl Cost {
+impl ResourceUsage {
     /// Returns the figures of work that handled `items`.
-    pub fn of(self, items: u64) -> Figures {
+    pub fn rate_metrics(self, items: u64) -> Metrics {
         let (items, seconds) = (items as f64, self.elapsed.as_secs_f64());
         vec![(Metric::Rate, items / seconds), (Metric::Cpu, self.cpu.as_secs_f64() * 1e6 / items)]
     }
@@ -96,16 +106,16 @@ impl Cost {
 }
 
 /// One client, with one request at a time.
-pub struct Client<'a> {
+pub struct LoadClient<'a> {
     pub number: u64,
     pub connection: &'a Connection,
     /// A stream that a workload keeps from step to step.
-    pub stream: Option<Stream>,
-    pub tally: &'a RefCell<Tally>,
-    callers: Vec<(&'static str, Caller)>,
+    pub stream: Option<RpcStream>,
+    pub measurement: &'a RefCell<Measurement>,
+    callers: Vec<(&'static str, RpcCaller)>,
 }
 
-impl Client<'_> {
+impl LoadClient<'_> {
     /// Makes a call, and records its latency and the size of its answer.
     pub async fn call(&mut self, path: &'static str, frame: Bytes) -> Done<Bytes> {
         let at = self.callers.iter().position(|(known, _)| *known == path).unwrap_or_else(|| {
@@ -114,23 +124,24 @@ impl Client<'_> {
         });
         let begin = Instant::now();
         let body = self.callers[at].1.call(frame).await?;
-        let tally = &mut *self.tally.borrow_mut();
-        let series = if path == Operation::Put.path() { &mut tally.puts } else { &mut tally.others };
+        let measurement = &mut *self.measurement.borrow_mut();
+        let series =
+            if path == Operation::Put.path() { &mut measurement.puts } else { &mut measurement.others };
         series.record(begin.elapsed());
-        tally.bytes += body.len() as u64;
+        measurement.bytes += body.len() as u64;
         Ok(body)
     }
 
     /// Sends a request for the key of `index`, and checks the answer.
-    pub async fn send(&mut self, template: &Template, index: u64) -> Done<Answer> {
+    pub async fn send(&mut self, template: &RequestTemplate, index: u64) -> Done<KvSummary> {
         let body = self.call(template.operation().path(), template.frame(index)).await?;
-        Ok(reply::check(template.operation(), &body)?)
+        Ok(response::check(template.operation(), &body)?)
     }
 }
 
 /// Decodes the body of an answer.
-pub fn decoded<M: Message + Default>(body: &[u8]) -> Done<M> {
-    M::decode(reply::message(body)?).map_err(|e| e.to_string())
+pub fn decode_response<M: Message + Default>(body: &[u8]) -> Done<M> {
+    M::decode(response::message(body)?).map_err(|e| e.to_string())
 }
 
 /// Runs some works side by side until all have ended, or one fails.
@@ -140,9 +151,9 @@ pub async fn all<'a>(works: impl Iterator<Item = impl Future<Output = Done> + 'a
     unconstrained(works.try_collect()).await
 }
 
-impl Target {
-    pub fn over(&self, connections: Option<usize>) -> Target {
-        Target { connections, ..self.clone() }
+impl LoadTarget {
+    pub fn with_connections(&self, connections: Option<usize>) -> LoadTarget {
+        LoadTarget { connections, ..self.clone() }
     }
 
     /// Opens connections to the members in turn.
@@ -155,54 +166,59 @@ impl Target {
     }
 
     /// Makes one call.
-    pub async fn ask(&self, path: &'static str, request: &impl Message) -> Done<Bytes> {
-        Ok(self.connect(1).await?[0].caller(path).call(frame_of(request)).await?)
+    pub async fn call(&self, path: &'static str, request: &impl Message) -> Done<Bytes> {
+        Ok(self.connect(1).await?[0].caller(path).call(encode_frame(request)).await?)
     }
 
     /// Lets `clients` repeat `step`, which gets the number of the steps that began before it.
     pub async fn drive(
         &self,
         clients: usize,
-        until: Until<'_>,
-        step: impl AsyncFn(&mut Client<'_>, u64) -> Done,
-    ) -> Done<Tally> {
+        stop: StopCondition<'_>,
+        step: impl AsyncFn(&mut LoadClient<'_>, u64) -> Done,
+    ) -> Done<Measurement> {
         let usual = (3 * clients).div_ceil(64).min(CONNECTIONS_MAX);
         let connections = self.connect(self.connections.unwrap_or(usual)).await?;
-        let (tally, next) = (&RefCell::default(), &Cell::new(0));
-        let client =
-            |(number, connection)| Client { number, connection, stream: None, tally, callers: Vec::new() };
+        let (measurement, next) = (&RefCell::default(), &Cell::new(0));
+        let client = |(number, connection)| LoadClient {
+            number,
+            connection,
+            stream: None,
+            measurement,
+            callers: Vec::new(),
+        };
         let mut clients: Vec<_> = (0..clients as u64).zip(connections.iter().cycle()).map(client).collect();
-        let warmup = matches!(until, Until::Window).then_some(self.length / WARMUP_PART);
-        let mut measured = Tally::default();
+        let warmup = matches!(stop, StopCondition::Window).then_some(self.length / WARMUP_DIVISOR);
+        let mut measured = Measurement::default();
         for length in warmup.into_iter().chain([self.length]) {
             let (begin, first, step) = (Instant::now(), next.get(), &step);
-            let goes_on = &|begun: bool| match until {
-                Until::Window => !begun || begin.elapsed() < length,
-                Until::Steps(steps) => next.get() < steps,
-                Until::Holds(ended) => !begun || !ended(),
+            let continues = &|started: bool| match stop {
+                StopCondition::Window => !started || begin.elapsed() < length,
+                StopCondition::Steps(steps) => next.get() < steps,
+                StopCondition::When(finished) => !started || !finished(),
             };
             let works = clients.iter_mut().map(|client| async move {
-                let mut begun = false;
-                while goes_on(std::mem::replace(&mut begun, true)) {
+                let mut started = false;
+                while continues(std::mem::replace(&mut started, true)) {
                     step(client, next.replace(next.get() + 1)).await?;
                 }
                 Ok(())
             });
-            let ((), cost) = self.timed(all(works)).await?;
-            measured = Tally { steps: next.get() - first, cost, ..tally.take() };
+            let ((), usage) = self.measure_usage(all(works)).await?;
+            measured = Measurement { steps: next.get() - first, usage, ..measurement.take() };
         }
         Ok(measured)
     }
 
     /// Does some work, and returns its cost too.
-    pub async fn timed<T>(&self, work: impl Future<Output = Done<T>>) -> Done<(T, Cost)> {
+    pub async fn measure_usage<T>(&self, work: impl Future<Output = Done<T>>) -> Done<(T, ResourceUsage)> {
         let (before, begin) = (self.cpu_times()?, Instant::now());
         let done = work.await?;
         let (elapsed, after) = (begin.elapsed(), self.cpu_times()?);
         let [coarse, exact] = [0, 1].map(|clock| after[clock].saturating_sub(before[clock]));
         // The exact clock forgets the threads that have ended.
-        let agree = !exact.is_zero() && coarse.abs_diff(exact) <= CLOCKS_DIFFER * self.pids.len() as u32;
-        Ok((done, Cost { elapsed, cpu: if agree { exact } else { coarse } }))
+        let agree = !exact.is_zero() && coarse.abs_diff(exact) <= CLOCK_TOLERANCE * self.pids.len() as u32;
+        Ok((done, ResourceUsage { elapsed, cpu: if agree { exact } else { coarse } }))
     }
 
     fn cpu_times(&self) -> Done<[Duration; 2]> {

@@ -5,8 +5,8 @@
 //! Holds     the bars of a figure share one scale that begins at zero.
 //! Never     loads a script, a font or a picture.
 
-use super::report::{Report, Row};
-use crate::table::{Median, or_dash, short};
+use super::report::{MatrixReport, ReportRow};
+use crate::table::{RoundSummary, format_or_dash, format_short};
 
 const BAR_PX: f64 = 280.0;
 const LINE_PX: usize = 17;
@@ -21,14 +21,14 @@ svg { display: block; font-size: 12px; fill: currentColor }
 rect { fill: #999 } g:last-child rect { fill: #3b82d6 } circle { opacity: .6 }
 ";
 
-pub fn page(report: &Report<'_>) -> String {
-    let title = escaped(&report.servers.join(" and "));
+pub fn page(report: &MatrixReport<'_>) -> String {
+    let title = escape_html(&report.servers.join(" and "));
     let mut page = format!(
         "<!doctype html>\n<html lang=en>\n<meta charset=utf-8>\n<title>{title}</title>\n<style>{STYLE}</style>\n\
          <h1>{title}</h1>\n<ul>\n"
     );
     for line in report.setting.iter().chain(&report.failures).chain([&report.summary()]) {
-        page += &format!("<li>{}\n", escaped(line));
+        page += &format!("<li>{}\n", escape_html(line));
     }
     page += "<li>A bar is a median, and a dot is a round.\n</ul>\n";
     for rows in report.rows.chunk_by(|a, b| a.workload.group == b.workload.group) {
@@ -40,37 +40,41 @@ pub fn page(report: &Report<'_>) -> String {
     page
 }
 
-fn line(row: &Row<'_>, servers: &[&str]) -> String {
+fn line(row: &ReportRow<'_>, servers: &[&str]) -> String {
     format!(
         "<tr><td>{}<small>{}</small><td>{}<small>{} is better</small><td>{}<td>{}<td>{}<td>{}\n",
         row.workload.name,
-        row.workload.what.replace('`', ""),
-        row.figure(),
+        row.workload.description.replace('`', ""),
+        row.label(),
         if row.metric.more_is_better() { "more" } else { "less" },
         plot(row, servers),
-        or_dash(row.ratio()),
-        row.goal(),
-        row.verdict()
+        format_or_dash(row.ratio()),
+        row.goal_text(),
+        row.status()
     )
 }
 
-fn plot(row: &Row<'_>, servers: &[&str]) -> String {
+fn plot(row: &ReportRow<'_>, servers: &[&str]) -> String {
     let most = row.rounds.concat().into_iter().fold(f64::MIN_POSITIVE, f64::max);
     let x = |value: f64| (value / most * BAR_PX).round();
     let mut plot = format!("<svg width='420' height='{}'>", LINE_PX * servers.len());
     for (at, (rounds, server)) in row.rounds.iter().zip(servers).enumerate() {
         plot += &format!("<g transform='translate(2 {})'>", at * LINE_PX);
-        if let Some(Median { median, max, .. }) = row.summarize(rounds) {
+        if let Some(RoundSummary { median, max, .. }) = row.summarize(rounds) {
             plot += &format!("<rect width='{}' height='14'/>", x(median));
             plot.extend(rounds.iter().map(|round| format!("<circle cx='{}' cy='7' r='2'/>", x(*round))));
-            plot +=
-                &format!("<text x='{}' y='11'>{} {}</text>", x(max) + 6.0, short(median), escaped(server));
+            plot += &format!(
+                "<text x='{}' y='11'>{} {}</text>",
+                x(max) + 6.0,
+                format_short(median),
+                escape_html(server)
+            );
         }
         plot += "</g>";
     }
     plot + "</svg>"
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }

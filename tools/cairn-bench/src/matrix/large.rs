@@ -14,15 +14,15 @@ use cairn_proto::etcdserverpb::{
 use prost::Message;
 
 use super::catalog::Metric;
-use super::drive::{Done, Figures, Target, Until};
-use super::lists::{everything, expect, ranges};
-use super::requests::{CLIENTS, beside_puts, load, repeat, shape, window};
-use super::turn::{Single, Turn, mib, with_growth};
-use super::watches::{Watchers, prefix};
+use super::drive::{Done, LoadTarget, Metrics, StopCondition};
+use super::group_run::{GroupRun, Single, as_mib, with_memory_growth};
+use super::lists::{check_count, full_range, measure_ranges};
+use super::requests::{CLIENTS, during_puts, load, repeat, shape, window};
+use super::watches::{WatcherSet, watch_prefix};
 use crate::process;
-use crate::reply::{self, Answer};
-use crate::request::{COMPACT_PATH, Operation, Shape, Template, frame_of};
-use crate::table::ms;
+use crate::request::{COMPACT_PATH, DataShape, Operation, RequestTemplate, encode_frame};
+use crate::response::{self, KvSummary};
+use crate::table::as_millis;
 
 const READERS: usize = 8;
 const LATE_WATCHERS: u64 = 20;
@@ -31,129 +31,143 @@ const PAGES_MAX: Duration = Duration::from_secs(120);
 /// The most pairs that are replaced before the compaction.
 const GARBAGE_MAX: u64 = 1_000_000;
 
-pub async fn large(turn: &mut Turn<'_>) -> Done {
-    let single = turn.start().await?;
-    let (target, keys, size) = (&single.target, turn.plan.keys, turn.plan.size);
+pub async fn large(run: &mut GroupRun<'_>) -> Done {
+    let single = run.start().await?;
+    let (target, keys, size) = (&single.target, run.plan.keys, run.plan.size);
     let pairs = shape(keys, 64, 64);
-    turn.prepare(load(target, pairs)).await?;
-    turn.measure("memory", at_rest(&single, Duration::from_secs(size.pick(0, 1, 120)))).await;
-    turn.measure("count", ranges(target, count_request(), keys, READERS)).await;
-    turn.measure("page", window(target, Operation::Range, pairs, READERS)).await;
-    let keys_only = RangeRequest { keys_only: true, limit: 100_000, ..everything() };
-    turn.measure("keys-only", ranges(target, keys_only, keys, READERS)).await;
-    turn.measure("all-pages", with_growth(target, all_pages(target, pairs))).await;
-    turn.measure("snapshot", with_growth(target, beside_puts(target, pairs, CLIENTS, snapshot(target))))
-        .await;
-    let missed = Shape { keys: size.pick(500, 10_000, 500_000).min(keys), ..pairs };
-    turn.measure("watch-catchup", catch_up(target, missed)).await;
-    if turn.wants(&["compact", "defrag"]) {
-        turn.prepare(load(target, Shape { keys: (keys / 2).min(GARBAGE_MAX), ..pairs })).await?;
-        let revision = turn.prepare(count(target)).await?.revision as i64;
-        let compaction = upkeep(target, pairs, COMPACT_PATH, CompactionRequest { revision, physical: true });
-        let figures = turn.prepare(compaction).await?;
-        turn.record("compact", &figures);
+    run.prepare(load(target, pairs)).await?;
+    run.measure("memory", measure_idle_store(&single, Duration::from_secs(size.pick(0, 1, 120)))).await;
+    run.measure("count", measure_ranges(target, count_request(), keys, READERS)).await;
+    run.measure("page", window(target, Operation::Range, pairs, READERS)).await;
+    let keys_only = RangeRequest { keys_only: true, limit: 100_000, ..full_range() };
+    run.measure("keys-only", measure_ranges(target, keys_only, keys, READERS)).await;
+    run.measure("all-pages", with_memory_growth(target, all_pages(target, pairs))).await;
+    run.measure(
+        "snapshot",
+        with_memory_growth(target, during_puts(target, pairs, CLIENTS, snapshot(target))),
+    )
+    .await;
+    let missed = DataShape { keys: size.pick(500, 10_000, 500_000).min(keys), ..pairs };
+    run.measure("watch-catchup", catch_up(target, missed)).await;
+    if run.includes(&["compact", "defrag"]) {
+        run.prepare(load(target, DataShape { keys: (keys / 2).min(GARBAGE_MAX), ..pairs })).await?;
+        let revision = run.prepare(count(target)).await?.revision as i64;
+        let compaction =
+            time_maintenance(target, pairs, COMPACT_PATH, CompactionRequest { revision, physical: true });
+        let metrics = run.prepare(compaction).await?;
+        run.record("compact", &metrics);
         let path = "/etcdserverpb.Maintenance/Defragment";
-        turn.measure("defrag", upkeep(target, pairs, path, DefragmentRequest {})).await;
+        run.measure("defrag", time_maintenance(target, pairs, path, DefragmentRequest {})).await;
     }
-    restarts(turn, single, pairs).await
+    restarts(run, single, pairs).await
 }
 
-pub async fn disk(turn: &mut Turn<'_>) -> Done {
+pub async fn disk(run: &mut GroupRun<'_>) -> Done {
     for (name, puts, value_bytes) in [
         ("disk-new", 0, 0),
         ("disk-puts", 300_000, 64),
         ("disk-10k", 30_000, 10 << 10),
         ("disk-1m", 300, 1 << 20),
     ] {
-        if turn.wants(&[name]) {
-            let pairs = shape(turn.plan.size.pick(puts / 100, puts, puts), 32, value_bytes);
-            let single = turn.start().await?;
-            turn.measure(name, size_after(&single, pairs)).await;
+        if run.includes(&[name]) {
+            let pairs = shape(run.plan.size.pick(puts / 100, puts, puts), 32, value_bytes);
+            let single = run.start().await?;
+            run.measure(name, size_after(&single, pairs)).await;
         }
     }
     Ok(())
 }
 
-async fn size_after(single: &Single, pairs: Shape) -> Done<Figures> {
+async fn size_after(single: &Single, pairs: DataShape) -> Done<Metrics> {
     if pairs.keys > 0 {
-        let (put, until) = (Template::new(Operation::Put, &pairs), Until::Steps(pairs.keys));
-        single.target.drive(CLIENTS, until, async |client, n| client.send(&put, n).await.map(drop)).await?;
+        let (put, stop) = (RequestTemplate::new(Operation::Put, &pairs), StopCondition::Steps(pairs.keys));
+        single.target.drive(CLIENTS, stop, async |client, n| client.send(&put, n).await.map(drop)).await?;
     }
     // A server may still prepare files.
     tokio::time::sleep(single.target.length).await;
-    Ok(vec![(Metric::Disk, mib(single.place.data_bytes()))])
+    Ok(vec![(Metric::Disk, as_mib(single.place.data_bytes()))])
 }
 
 fn count_request() -> RangeRequest {
-    RangeRequest { count_only: true, ..everything() }
+    RangeRequest { count_only: true, ..full_range() }
 }
 
-async fn count(target: &Target) -> Done<Answer> {
-    Ok(reply::read_range(&target.ask(Operation::Count.path(), &count_request()).await?)?)
+async fn count(target: &LoadTarget) -> Done<KvSummary> {
+    Ok(response::read_range(&target.call(Operation::Count.path(), &count_request()).await?)?)
 }
 
-async fn at_rest(single: &Single, idle: Duration) -> Done<Figures> {
+async fn measure_idle_store(single: &Single, idle: Duration) -> Done<Metrics> {
     tokio::time::sleep(idle).await;
-    let (memory, file) = (process::memory(single.server.pid())?, single.place.data_file_bytes()?);
+    let (memory, file) = (process::memory_usage(single.server.pid())?, single.place.data_file_bytes()?);
     Ok(vec![
-        (Metric::Memory, mib(memory.anonymous)),
-        (Metric::Resident, mib(memory.resident)),
-        (Metric::Disk, mib(file)),
+        (Metric::Memory, as_mib(memory.anonymous)),
+        (Metric::Resident, as_mib(memory.resident)),
+        (Metric::Disk, as_mib(file)),
     ])
 }
 
 /// Lists as Kubernetes does: each page begins after the last key of the one before.
-async fn all_pages(target: &Target, pairs: Shape) -> Done<Figures> {
+async fn all_pages(target: &LoadTarget, pairs: DataShape) -> Done<Metrics> {
     let (connections, revision) = (target.connect(1).await?, count(target).await?.revision as i64);
     let mut caller = connections[0].caller(Operation::Range.path());
-    let mut page = RangeRequest { limit: pairs.limit, revision, ..everything() };
+    let mut page = RangeRequest { limit: pairs.limit, revision, ..full_range() };
     let (begin, mut seen) = (Instant::now(), 0);
     while seen < pairs.keys && begin.elapsed() < PAGES_MAX {
-        let body = caller.call(frame_of(&page)).await?;
-        let (found, last) = reply::last_field(reply::message(&body)?, 2)?;
-        expect("pairs", found, (pairs.keys - seen).min(pairs.limit as u64))?;
-        page.key = [reply::last_field(last, 1)?.1, b"\0"].concat().into();
+        let body = caller.call(encode_frame(&page)).await?;
+        let (found, last) = response::last_field(response::message(&body)?, 2)?;
+        check_count("pairs", found, (pairs.keys - seen).min(pairs.limit as u64))?;
+        page.key = [response::last_field(last, 1)?.1, b"\0"].concat().into();
         seen += found;
     }
     Ok(vec![(Metric::Rate, seen as f64 / begin.elapsed().as_secs_f64())])
 }
 
-async fn snapshot(target: &Target) -> Done<Figures> {
+async fn snapshot(target: &LoadTarget) -> Done<Metrics> {
     let connections = target.connect(1).await?;
-    let saved = target.timed(async {
+    let saved = target.measure_usage(async {
         let mut caller = connections[0].caller("/etcdserverpb.Maintenance/Snapshot");
-        let (mut stream, mut bytes) = (caller.stream(frame_of(&SnapshotRequest {}), true).await?, 0);
+        let (mut stream, mut bytes) = (caller.stream(encode_frame(&SnapshotRequest {}), true).await?, 0);
         while let Some(message) = stream.next().await? {
             bytes += message.len() as u64;
         }
         Ok(bytes)
     });
-    saved.await.map(|(bytes, cost)| vec![cost.speed(bytes)])
+    saved.await.map(|(bytes, usage)| vec![usage.speed(bytes)])
 }
 
-async fn catch_up(target: &Target, missed: Shape) -> Done<Figures> {
+async fn catch_up(target: &LoadTarget, missed: DataShape) -> Done<Metrics> {
     let start_revision = count(target).await?.revision as i64 + 1;
     load(target, missed).await?;
-    let received = target.timed(async {
-        let create = |_| WatchCreateRequest { start_revision, ..prefix() };
-        Watchers::open(target, LATE_WATCHERS, LATE_WATCHERS as usize, &create)
+    let received = target.measure_usage(async {
+        let create = |_| WatchCreateRequest { start_revision, ..watch_prefix() };
+        WatcherSet::open(target, LATE_WATCHERS, LATE_WATCHERS as usize, &create)
             .await?
             .receive(missed.keys)
             .await
     });
-    beside_puts(target, missed, CLIENTS, async { Ok(received.await?.1.of(LATE_WATCHERS * missed.keys)) })
-        .await
+    during_puts(target, missed, CLIENTS, async {
+        Ok(received.await?.1.rate_metrics(LATE_WATCHERS * missed.keys))
+    })
+    .await
 }
 
 /// Times one request beside writers.
-async fn upkeep(target: &Target, pairs: Shape, path: &'static str, request: impl Message) -> Done<Figures> {
-    let asked = target.timed(target.ask(path, &request));
-    beside_puts(target, pairs, CLIENTS, async { Ok(vec![(Metric::Time, ms(asked.await?.1.elapsed))]) }).await
+async fn time_maintenance(
+    target: &LoadTarget,
+    pairs: DataShape,
+    path: &'static str,
+    request: impl Message,
+) -> Done<Metrics> {
+    let timed_call = target.measure_usage(target.call(path, &request));
+    during_puts(target, pairs, CLIENTS, async {
+        Ok(vec![(Metric::Time, as_millis(timed_call.await?.1.elapsed))])
+    })
+    .await
 }
 
-async fn restarts(turn: &mut Turn<'_>, mut single: Single, pairs: Shape) -> Done {
+async fn restarts(run: &mut GroupRun<'_>, mut single: Single, pairs: DataShape) -> Done {
     for (name, kills) in [("restart-kill", true), ("restart", false)] {
-        if !turn.wants(&[name]) {
+        if !run.includes(&[name]) {
             continue;
         }
         let Single { server, place, target } = single;
@@ -163,16 +177,16 @@ async fn restarts(turn: &mut Turn<'_>, mut single: Single, pairs: Shape) -> Done
                 server.kill()
             };
             tokio::select! {
-                Err(why) = repeat(&target, Operation::Put, pairs, CLIENTS, Until::Steps(u64::MAX)) => return Err(why),
+                Err(error) = repeat(&target, Operation::Put, pairs, CLIENTS, StopCondition::Steps(u64::MAX)) => return Err(error),
                 killed = kill => killed?,
             }
         } else {
             server.stop().await?;
         }
-        let took;
-        (single, took) = turn.start_in(place).await?;
-        expect("keys after a restart", turn.prepare(count(&single.target)).await?.count, pairs.keys)?;
-        turn.record(name, &[(Metric::Time, ms(took))]);
+        let elapsed;
+        (single, elapsed) = run.start_in(place).await?;
+        check_count("keys after a restart", run.prepare(count(&single.target)).await?.count, pairs.keys)?;
+        run.record(name, &[(Metric::Time, as_millis(elapsed))]);
     }
     Ok(())
 }

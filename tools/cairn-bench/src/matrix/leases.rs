@@ -17,98 +17,103 @@ use cairn_proto::etcdserverpb::{
 use prost::Message as _;
 
 use super::catalog::Metric;
-use super::drive::{Done, Figures, Target, Until, decoded};
-use super::requests::{CLIENTS, SMALL, beside_puts, put_all};
-use super::turn::Turn;
-use super::watches::{Watchers, prefix};
-use crate::client::Stream;
-use crate::reply;
-use crate::request::{frame_of, key, value};
+use super::drive::{Done, LoadTarget, Metrics, StopCondition, decode_response};
+use super::group_run::GroupRun;
+use super::requests::{CLIENTS, SMALL_SHAPE, during_puts, put_in_batches};
+use super::watches::{WatcherSet, watch_prefix};
+use crate::client::RpcStream;
+use crate::request::{encode_frame, key, value};
+use crate::response;
 
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-const LASTING: LeaseGrantRequest = LeaseGrantRequest { id: 0, ttl: 1_000_000 };
+const LONG_LEASE: LeaseGrantRequest = LeaseGrantRequest { id: 0, ttl: 1_000_000 };
 /// If leases end before all have their key, a new server gets leases of twice the time, at most this often.
 const DOUBLINGS_MAX: u32 = 4;
 /// The ends of leases are counted for at least this long, unless all have ended.
 const COUNTED_MIN: Duration = Duration::from_millis(900);
 
-pub async fn leases(turn: &mut Turn<'_>) -> Done {
-    if turn.wants(&["lease-expire"]) {
-        expire(turn).await?;
+pub async fn leases(run: &mut GroupRun<'_>) -> Done {
+    if run.includes(&["lease-expire"]) {
+        expire(run).await?;
     }
-    let single = turn.start().await?;
+    let single = run.start().await?;
     for (name, clients) in [("lease-grant", CLIENTS), ("lease-grant-1000", 1000)] {
-        turn.measure(name, grants(&single.target, clients)).await;
+        run.measure(name, grants(&single.target, clients)).await;
     }
     for (name, clients) in [("keepalive", CLIENTS), ("keepalive-1000", 1000)] {
-        turn.measure(name, renewals(&single.target, clients)).await;
+        run.measure(name, renewals(&single.target, clients)).await;
     }
     Ok(())
 }
 
-async fn grants(target: &Target, clients: usize) -> Done<Figures> {
-    let frame = frame_of(&LASTING);
-    let granted = target
-        .drive(clients, Until::Window, async |client, _| client.call(GRANT, frame.clone()).await.map(drop));
-    Ok(granted.await?.figures())
+async fn grants(target: &LoadTarget, clients: usize) -> Done<Metrics> {
+    let frame = encode_frame(&LONG_LEASE);
+    let granted = target.drive(clients, StopCondition::Window, async |client, _| {
+        client.call(GRANT, frame.clone()).await.map(drop)
+    });
+    Ok(granted.await?.metrics())
 }
 
-async fn renewals(target: &Target, clients: usize) -> Done<Figures> {
+async fn renewals(target: &LoadTarget, clients: usize) -> Done<Metrics> {
     let ids = vec![Cell::new(0); clients];
-    let renewed = target.drive(clients, Until::Window, async |client, _| {
+    let renewed = target.drive(clients, StopCondition::Window, async |client, _| {
         let id = &ids[client.number as usize];
         if let Some(stream) = &mut client.stream {
-            stream.send(renewal(id.get()))?;
+            stream.send(renewal_frame(id.get()))?;
             return renewed(stream).await;
         }
-        id.set(decoded::<LeaseGrantResponse>(&client.call(GRANT, frame_of(&LASTING)).await?)?.id);
-        let stream = client.connection.caller(KEEP_ALIVE).stream(renewal(id.get()), false).await?;
+        id.set(
+            decode_response::<LeaseGrantResponse>(&client.call(GRANT, encode_frame(&LONG_LEASE)).await?)?.id,
+        );
+        let stream = client.connection.caller(KEEP_ALIVE).stream(renewal_frame(id.get()), false).await?;
         renewed(client.stream.insert(stream)).await
     });
-    Ok(renewed.await?.figures())
+    Ok(renewed.await?.metrics())
 }
 
-fn renewal(id: i64) -> Bytes {
-    frame_of(&LeaseKeepAliveRequest { id })
+fn renewal_frame(id: i64) -> Bytes {
+    encode_frame(&LeaseKeepAliveRequest { id })
 }
 
-async fn renewed(stream: &mut Stream) -> Done {
-    let answer = LeaseKeepAliveResponse::decode(stream.message().await?).map_err(|e| e.to_string())?;
-    if answer.ttl > 0 { Ok(()) } else { Err("a lease ended before its renewal".to_owned()) }
+async fn renewed(stream: &mut RpcStream) -> Done {
+    let response = LeaseKeepAliveResponse::decode(stream.message().await?).map_err(|e| e.to_string())?;
+    if response.ttl > 0 { Ok(()) } else { Err("a lease ended before its renewal".to_owned()) }
 }
 
-async fn expire(turn: &mut Turn<'_>) -> Done {
-    let (count, ttl_s) = turn.plan.size.pick((2000, 2), (10_000, 2), (100_000, 20));
+async fn expire(run: &mut GroupRun<'_>) -> Done {
+    let (count, ttl_s) = run.plan.size.pick((2000, 2), (10_000, 2), (100_000, 20));
     let mut doublings = 0;
     loop {
-        let single = turn.start().await?;
-        match turn.prepare(ending_together(&single.target, count, ttl_s << doublings)).await {
+        let single = run.start().await?;
+        match run.prepare(grant_expiring_leases(&single.target, count, ttl_s << doublings)).await {
             Ok(mut watchers) => {
-                turn.measure("lease-expire", ends(&single.target, &mut watchers.streams[0], count)).await;
+                run.measure("lease-expire", measure_expiry(&single.target, &mut watchers.streams[0], count))
+                    .await;
                 return Ok(());
             }
-            Err(why) if doublings == DOUBLINGS_MAX => return Err(why),
+            Err(error) if doublings == DOUBLINGS_MAX => return Err(error),
             Err(_) => doublings += 1,
         }
     }
 }
 
 /// Makes leases with a key each. Returns a watcher of the deletions.
-async fn ending_together(target: &Target, count: u64, ttl: i64) -> Done<Watchers> {
-    let deletions = |_| WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..prefix() };
-    let made = target.drive(4 * CLIENTS, Until::Steps(count), async |client, n| {
-        client.call(GRANT, frame_of(&LeaseGrantRequest { id: n as i64 + 1, ttl })).await.map(drop)
+async fn grant_expiring_leases(target: &LoadTarget, count: u64, ttl: i64) -> Done<WatcherSet> {
+    let deletions = |_| WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..watch_prefix() };
+    let granted = target.drive(4 * CLIENTS, StopCondition::Steps(count), async |client, n| {
+        client.call(GRANT, encode_frame(&LeaseGrantRequest { id: n as i64 + 1, ttl })).await.map(drop)
     });
-    made.await?;
+    granted.await?;
     // The puts beside the measurement have other keys.
-    let key = |n| key(SMALL.keys + n, SMALL.key_bytes);
+    let key = |n| key(SMALL_SHAPE.keys + n, SMALL_SHAPE.key_bytes);
     let put = |n| PutRequest { key: key(n), value: value(32), lease: n as i64 + 1, ..Default::default() };
-    put_all(target, count, &put).await?;
-    let (watchers, connections) = (Watchers::open(target, 1, 1, &deletions).await?, target.connect(1).await?);
+    put_in_batches(target, count, &put).await?;
+    let (watchers, connections) =
+        (WatcherSet::open(target, 1, 1, &deletions).await?, target.connect(1).await?);
     let mut stream = connections[0]
         .caller(KEEP_ALIVE)
-        .stream((1..=count as i64).flat_map(renewal).collect(), false)
+        .stream((1..=count as i64).flat_map(renewal_frame).collect(), false)
         .await?;
     for _ in 0..count {
         renewed(&mut stream).await?;
@@ -117,8 +122,8 @@ async fn ending_together(target: &Target, count: u64, ttl: i64) -> Done<Watchers
 }
 
 /// Counts the deletions after the first message with some, beside one writer.
-async fn ends(target: &Target, stream: &mut Stream, count: u64) -> Done<Figures> {
-    let mut next = async || Done::Ok(reply::watched(&stream.message().await?)?.events as u64);
+async fn measure_expiry(target: &LoadTarget, stream: &mut RpcStream, count: u64) -> Done<Metrics> {
+    let mut next = async || Done::Ok(response::read_watch(&stream.message().await?)?.events as u64);
     let (first, begin) = (next().await?, Instant::now());
     let rest = async {
         let mut ended = 0;
@@ -127,5 +132,5 @@ async fn ends(target: &Target, stream: &mut Stream, count: u64) -> Done<Figures>
         }
         Ok(vec![(Metric::Rate, ended as f64 / begin.elapsed().as_secs_f64())])
     };
-    beside_puts(target, SMALL, 1, rest).await
+    during_puts(target, SMALL_SHAPE, 1, rest).await
 }

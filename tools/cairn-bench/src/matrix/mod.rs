@@ -10,8 +10,9 @@
 mod catalog;
 mod clusters;
 mod drive;
+mod flood_client;
 mod floods;
-mod greedy;
+mod group_run;
 mod html;
 mod large;
 mod leases;
@@ -20,26 +21,25 @@ mod plan;
 mod report;
 mod requests;
 mod steady;
-mod turn;
 mod watches;
 
 use std::fs;
 use std::time::Instant;
 
 use crate::compare::cpus;
-use crate::progress::Progress;
-use crate::table::Table;
-use catalog::Group;
+use crate::progress::ProgressLine;
+use crate::table::TextTable;
+use catalog::WorkloadGroup;
 pub use catalog::select;
-pub use plan::{FloodPlan, Form, Plan, Size};
-use report::Report;
-use turn::{Results, Turn};
+use group_run::{GroupRun, ServerResults};
+pub use plan::{FloodPlan, MatrixPlan, OutputFormat, RunSize};
+use report::MatrixReport;
 
 /// Returns the table of the plan's workloads.
-pub fn list(plan: &Plan) -> String {
-    let mut table = Table::new(3, &["group", "workload", "what"]);
+pub fn list(plan: &MatrixPlan) -> String {
+    let mut table = TextTable::new(3, &["group", "workload", "what"]);
     for workload in &plan.workloads {
-        table.row([workload.group.name(), workload.name, workload.what].map(str::to_owned).into());
+        table.row([workload.group.name(), workload.name, workload.description].map(str::to_owned).into());
     }
     table.to_string()
 }
@@ -48,12 +48,12 @@ pub fn list(plan: &Plan) -> String {
 ///
 /// # Errors
 /// If a server does not start at all, or the page cannot be written.
-pub async fn run(plan: &Plan) -> Result<bool, String> {
-    let (cpus, begin, mut progress) = (cpus(plan.pinned)?, Instant::now(), Progress::new());
+pub async fn run(plan: &MatrixPlan) -> Result<bool, String> {
+    let (cpus, begin, mut progress) = (cpus(plan.pinned)?, Instant::now(), ProgressLine::new());
     // A path that cannot be written must not cost a whole run.
     write_page(plan, "")?;
-    let mut sides: Vec<Results> = plan.sides.iter().map(|_| Results::default()).collect();
-    let mut groups: Vec<Group> = plan.workloads.iter().map(|workload| workload.group).collect();
+    let mut sides: Vec<ServerResults> = plan.sides.iter().map(|_| ServerResults::default()).collect();
+    let mut groups: Vec<WorkloadGroup> = plan.workloads.iter().map(|workload| workload.group).collect();
     groups.dedup();
     for round in 1..=plan.rounds {
         for group in groups.iter().filter(|group| round <= plan.rounds_of(**group)) {
@@ -64,43 +64,43 @@ pub async fn run(plan: &Plan) -> Result<bool, String> {
                     group.name(),
                     spec.name
                 ));
-                let turn = &mut Turn { plan, spec, cpus, results, progress: &mut progress };
-                match measure(*group, turn).await {
+                let run = &mut GroupRun { plan, spec, cpus, results, progress: &mut progress };
+                match measure(*group, run).await {
                     Ok(()) => {}
-                    Err(why) if results.version.is_none() => return Err(why),
-                    Err(why) => results.fail(group.name(), &why),
+                    Err(error) if results.version.is_none() => return Err(error),
+                    Err(error) => results.fail(group.name(), &error),
                 }
             }
         }
     }
     progress.clear();
-    let report = Report::new(plan, cpus, &sides, begin.elapsed());
-    match plan.form {
-        Form::Text => print!("{}", report.text()),
-        Form::Markdown => print!("{}", report.markdown()),
-        Form::Json => println!("{:#}", report.json()),
+    let report = MatrixReport::new(plan, cpus, &sides, begin.elapsed());
+    match plan.format {
+        OutputFormat::Text => print!("{}", report.text()),
+        OutputFormat::Markdown => print!("{}", report.markdown()),
+        OutputFormat::Json => println!("{:#}", report.json()),
     }
     write_page(plan, &html::page(&report))?;
     Ok(report.failures.is_empty())
 }
 
-async fn measure(group: Group, turn: &mut Turn<'_>) -> Result<(), String> {
+async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>) -> Result<(), String> {
     match group {
-        Group::Writes => requests::writes(turn).await,
-        Group::Reads => requests::reads(turn).await,
-        Group::Lists => lists::lists(turn).await,
-        Group::Guards => lists::guards(turn).await,
-        Group::Watches => watches::watches(turn).await,
-        Group::Leases => leases::leases(turn).await,
-        Group::Large => large::large(turn).await,
-        Group::Disk => large::disk(turn).await,
-        Group::Cluster => clusters::cluster(turn).await,
-        Group::Floods => floods::single(turn).await,
-        Group::ClusterFloods => floods::cluster(turn).await,
+        WorkloadGroup::Writes => requests::writes(run).await,
+        WorkloadGroup::Reads => requests::reads(run).await,
+        WorkloadGroup::Lists => lists::lists(run).await,
+        WorkloadGroup::Guards => lists::guards(run).await,
+        WorkloadGroup::Watches => watches::watches(run).await,
+        WorkloadGroup::Leases => leases::leases(run).await,
+        WorkloadGroup::Large => large::large(run).await,
+        WorkloadGroup::Disk => large::disk(run).await,
+        WorkloadGroup::Cluster => clusters::cluster(run).await,
+        WorkloadGroup::Floods => floods::floods(run).await,
+        WorkloadGroup::ClusterFloods => floods::cluster_floods(run).await,
     }
 }
 
-fn write_page(plan: &Plan, page: &str) -> Result<(), String> {
+fn write_page(plan: &MatrixPlan, page: &str) -> Result<(), String> {
     let Some(path) = &plan.html else { return Ok(()) };
     fs::write(path, page).map_err(|e| format!("--html {}: {e}", path.display()))
 }

@@ -7,14 +7,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::catalog::{Group, Workload};
-use crate::server::Spec;
+use super::catalog::{Workload, WorkloadGroup};
+use crate::server::ServerSpec;
 
-pub struct Plan {
+pub struct MatrixPlan {
     /// One or two servers. The last one is judged.
-    pub sides: Vec<Spec>,
+    pub sides: Vec<ServerSpec>,
     pub workloads: Vec<&'static Workload>,
-    pub size: Size,
+    pub size: RunSize,
     pub rounds: usize,
     /// The length of a window.
     pub length: Duration,
@@ -23,15 +23,15 @@ pub struct Plan {
     pub floods: FloodPlan,
     pub pinned: bool,
     pub dir: PathBuf,
-    pub form: Form,
+    pub format: OutputFormat,
     pub html: Option<PathBuf>,
 }
 
-impl Plan {
-    pub fn rounds_of(&self, group: Group) -> usize {
+impl MatrixPlan {
+    pub fn rounds_of(&self, group: WorkloadGroup) -> usize {
         match group {
             // Sizes on disk hardly vary, and take long to reach.
-            Group::Disk => 1,
+            WorkloadGroup::Disk => 1,
             _ if group.has_floods() => self.floods.rounds,
             _ => self.rounds,
         }
@@ -49,24 +49,24 @@ pub struct FloodPlan {
 }
 
 #[derive(Clone, Copy)]
-pub enum Size {
+pub enum RunSize {
     Quick,
     Usual,
     Full,
 }
 
-impl Size {
+impl RunSize {
     pub fn pick<T>(self, quick: T, usual: T, full: T) -> T {
         match self {
-            Size::Quick => quick,
-            Size::Usual => usual,
-            Size::Full => full,
+            RunSize::Quick => quick,
+            RunSize::Usual => usual,
+            RunSize::Full => full,
         }
     }
 }
 
 #[derive(Clone, Copy)]
-pub enum Form {
+pub enum OutputFormat {
     Text,
     Markdown,
     Json,

@@ -9,33 +9,33 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::catalog::{Aim, Metric, Workload};
-use super::plan::Plan;
-use super::turn::Results;
+use super::catalog::{Metric, MetricGoal, Workload};
+use super::group_run::ServerResults;
+use super::plan::MatrixPlan;
 use crate::compare::warning;
 use crate::process::describe_machine;
-use crate::server::Cpus;
-use crate::table::{Median, Table, or_dash, whole};
+use crate::server::CpuLayout;
+use crate::table::{RoundSummary, TextTable, format_or_dash, format_whole};
 
-pub struct Report<'a> {
+pub struct MatrixReport<'a> {
     pub servers: Vec<&'a str>,
     /// Machine, date and method, as sentences.
     pub setting: Vec<String>,
-    pub rows: Vec<Row<'a>>,
+    pub rows: Vec<ReportRow<'a>>,
     pub failures: Vec<String>,
 }
 
 /// One figure of one workload.
-pub struct Row<'a> {
+pub struct ReportRow<'a> {
     pub workload: &'static Workload,
     pub metric: Metric,
-    aim: Aim,
+    goal: MetricGoal,
     /// The rounds of each server.
     pub rounds: Vec<&'a [f64]>,
 }
 
-impl Row<'_> {
-    pub fn figure(&self) -> String {
+impl ReportRow<'_> {
+    pub fn label(&self) -> String {
         match self.metric.names() {
             [_, name, ""] => name.to_owned(),
             [_, name, unit] => format!("{name}, {unit}"),
@@ -47,9 +47,9 @@ impl Row<'_> {
     }
 
     /// Returns the figure that stands for the rounds of one server.
-    pub fn summarize(&self, rounds: &[f64]) -> Option<Median> {
-        let all = Median::of(rounds)?;
-        Some(if self.metric.takes_worst_round() { Median { median: all.max, ..all } } else { all })
+    pub fn summarize(&self, rounds: &[f64]) -> Option<RoundSummary> {
+        let all = RoundSummary::new(rounds)?;
+        Some(if self.metric.takes_worst_round() { RoundSummary { median: all.max, ..all } } else { all })
     }
 
     pub fn ratio(&self) -> Option<f64> {
@@ -57,48 +57,55 @@ impl Row<'_> {
         Some(own? / other?).filter(|ratio| ratio.is_finite())
     }
 
-    pub fn goal(&self) -> String {
-        match self.aim {
-            Aim::Shown => String::new(),
-            Aim::Ratio(ratio) => format!("{} {ratio}", if self.metric.more_is_better() { '≥' } else { '≤' }),
-            Aim::Limit(most) => format!("≤ {most} {}", self.metric.names()[2]).trim_end().to_owned(),
+    pub fn goal_text(&self) -> String {
+        match self.goal {
+            MetricGoal::NoGoal => String::new(),
+            MetricGoal::Ratio(ratio) => {
+                format!("{} {ratio}", if self.metric.more_is_better() { '≥' } else { '≤' })
+            }
+            MetricGoal::Limit(most) => format!("≤ {most} {}", self.metric.names()[2]).trim_end().to_owned(),
         }
     }
 
-    fn reaches(&self, value: f64, bound: f64) -> bool {
+    fn satisfies(&self, value: f64, bound: f64) -> bool {
         if self.metric.more_is_better() { value >= bound } else { value <= bound }
     }
 
     /// Returns `None` without a goal, or without the figures to judge it.
     fn met(&self) -> Option<bool> {
-        match self.aim {
-            Aim::Shown => None,
-            Aim::Ratio(bound) => Some(self.reaches(self.ratio()?, bound)),
-            Aim::Limit(most) => Some(self.medians().pop()?? <= most),
+        match self.goal {
+            MetricGoal::NoGoal => None,
+            MetricGoal::Ratio(bound) => Some(self.satisfies(self.ratio()?, bound)),
+            MetricGoal::Limit(most) => Some(self.medians().pop()?? <= most),
         }
     }
 
     fn is_behind(&self) -> bool {
-        matches!(self.medians()[..], [Some(other), Some(own)] if !self.reaches(own, other))
+        matches!(self.medians()[..], [Some(other), Some(own)] if !self.satisfies(own, other))
     }
 
-    pub fn verdict(&self) -> String {
+    pub fn status(&self) -> String {
         let words =
             [self.met().map(|met| if met { "ok" } else { "miss" }), self.is_behind().then_some("behind")];
         words.into_iter().flatten().collect::<Vec<_>>().join(", ")
     }
 }
 
-impl<'a> Report<'a> {
-    pub fn new(plan: &'a Plan, cpus: Cpus, sides: &'a [Results], took: Duration) -> Report<'a> {
+impl<'a> MatrixReport<'a> {
+    pub fn new(
+        plan: &'a MatrixPlan,
+        cpus: CpuLayout,
+        sides: &'a [ServerResults],
+        elapsed: Duration,
+    ) -> MatrixReport<'a> {
         let servers: Vec<&str> = plan.sides.iter().map(|spec| spec.name.as_str()).collect();
         let (mut rows, mut failures, mut versions) = (Vec::new(), Vec::new(), Vec::new());
         for &workload in &plan.workloads {
-            for &(metric, aim) in workload.figures {
+            for &(metric, goal) in workload.metrics {
                 let rounds = sides
                     .iter()
                     .map(|side| side.rounds.get(&(workload.name, metric)).map_or(&[][..], Vec::as_slice));
-                rows.push(Row { workload, metric, aim, rounds: rounds.collect() });
+                rows.push(ReportRow { workload, metric, goal, rounds: rounds.collect() });
             }
         }
         for (name, side) in servers.iter().zip(sides) {
@@ -110,7 +117,7 @@ impl<'a> Report<'a> {
                 "{}; {}; {} s in all.",
                 jiff::Timestamp::now().strftime("%F"),
                 describe_machine(),
-                took.as_secs()
+                elapsed.as_secs()
             ),
             format!("{}; {cpus}.", versions.join("; ")),
             format!(
@@ -118,7 +125,7 @@ impl<'a> Report<'a> {
                 plan.rounds,
                 plan.length.as_secs_f64(),
                 plan.size.pick("quick", "usual", "full"),
-                whole(plan.keys as f64)
+                format_whole(plan.keys as f64)
             ),
         ];
         if plan.workloads.iter().any(|workload| workload.group.has_floods()) {
@@ -126,19 +133,20 @@ impl<'a> Report<'a> {
                 "Rounds of floods: {}. Windows of {} s, a store of {} MiB.",
                 plan.floods.rounds,
                 plan.floods.length.as_secs_f64(),
-                whole(plan.floods.store_mib as f64)
+                format_whole(plan.floods.store_mib as f64)
             ));
         }
         for (name, side) in servers.iter().zip(sides) {
             setting.extend(side.notes.iter().map(|note| format!("{name} in {note}")));
         }
         setting.extend(warning(&plan.dir).strip_prefix('\n').map(str::to_owned));
-        Report { servers, setting, rows, failures }
+        MatrixReport { servers, setting, rows, failures }
     }
 
     pub fn summary(&self) -> String {
-        let judged: Vec<bool> = self.rows.iter().filter_map(Row::met).collect();
-        let met = format!("Goals met: {} of {}.", judged.iter().filter(|met| **met).count(), judged.len());
+        let outcomes: Vec<bool> = self.rows.iter().filter_map(ReportRow::met).collect();
+        let met =
+            format!("Goals met: {} of {}.", outcomes.iter().filter(|met| **met).count(), outcomes.len());
         let mut behind: Vec<_> =
             self.rows.iter().filter(|row| row.is_behind()).map(|row| row.workload.name).collect();
         behind.dedup();
@@ -150,20 +158,18 @@ impl<'a> Report<'a> {
         }
     }
 
-    fn table(&self, title: fn(&Workload) -> String) -> Table {
-        let mut table = Table::new(
+    fn table(&self, title: fn(&Workload) -> String) -> TextTable {
+        let mut table = TextTable::new(
             2,
             &[&["workload", "figure"], &self.servers[..], &["ratio", "goal", "verdict"]].concat(),
         );
         for row in &self.rows {
-            let first = row.metric == row.workload.figures[0].0;
-            let mut cells = vec![if first { title(row.workload) } else { String::new() }, row.figure()];
-            cells.extend(
-                row.rounds
-                    .iter()
-                    .map(|rounds| row.summarize(rounds).map_or("-".to_owned(), Median::with_spread)),
-            );
-            cells.extend([or_dash(row.ratio()), row.goal(), row.verdict()]);
+            let first = row.metric == row.workload.metrics[0].0;
+            let mut cells = vec![if first { title(row.workload) } else { String::new() }, row.label()];
+            cells.extend(row.rounds.iter().map(|rounds| {
+                row.summarize(rounds).map_or("-".to_owned(), RoundSummary::format_with_spread)
+            }));
+            cells.extend([format_or_dash(row.ratio()), row.goal_text(), row.status()]);
             table.row(cells);
         }
         table
@@ -175,7 +181,8 @@ impl<'a> Report<'a> {
     }
 
     pub fn markdown(&self) -> String {
-        let table = self.table(|workload| format!("`{}`: {}", workload.name, workload.what)).markdown();
+        let table =
+            self.table(|workload| format!("`{}`: {}", workload.name, workload.description)).markdown();
         format!(
             "{}{}- {}\n\n{table}",
             lines("- ", &self.setting),
@@ -185,7 +192,7 @@ impl<'a> Report<'a> {
     }
 
     pub fn json(&self) -> Value {
-        let row = |row: &Row<'_>| {
+        let row = |row: &ReportRow<'_>| {
             json!({
                 "group": row.workload.group.name(),
                 "workload": row.workload.name,
@@ -193,7 +200,7 @@ impl<'a> Report<'a> {
                 "rounds": row.rounds,
                 "medians": row.medians(),
                 "ratio": row.ratio(),
-                "goal": row.goal(),
+                "goal": row.goal_text(),
                 "met": row.met(),
                 "behind": row.is_behind(),
             })
@@ -216,23 +223,28 @@ mod tests {
     #[test]
     fn one_election_in_any_round_misses_the_goal() {
         let workload = select(Some("flood-all")).expect("it exists")[0];
-        let (metric, aim) = workload.figures[1];
-        let row = Row { workload, metric, aim, rounds: vec![&[0.0, 1.0, 0.0]] };
-        assert_eq!([row.figure(), row.goal(), row.verdict()], ["elections", "≤ 0", "miss"]);
+        let (metric, goal) = workload.metrics[1];
+        let row = ReportRow { workload, metric, goal, rounds: vec![&[0.0, 1.0, 0.0]] };
+        assert_eq!([row.label(), row.goal_text(), row.status()], ["elections", "≤ 0", "miss"]);
     }
 
     #[test]
     fn a_row_is_judged_by_its_medians_and_says_when_the_server_is_behind() {
         let workloads = select(Some("put-64,list-8")).expect("both exist");
-        let figures =
-            workloads.iter().flat_map(|&workload| workload.figures.iter().map(move |f| (workload, *f)));
+        let metrics =
+            workloads.iter().flat_map(|&workload| workload.metrics.iter().map(move |f| (workload, *f)));
         let rounds: [[&[f64]; 2]; 4] =
             [[&[10.0], &[20.0, 30.0, 33.0]], [&[8.0], &[9.0]], [&[], &[5.0]], [&[0.0], &[2.0]]];
-        let row =
-            |((workload, (metric, aim)), rounds)| Row { workload, metric, aim, rounds: Vec::from(rounds) };
-        let rows = figures.zip(rounds).map(row).collect();
+        let row = |((workload, (metric, goal)), rounds)| ReportRow {
+            workload,
+            metric,
+            goal,
+            rounds: Vec::from(rounds),
+        };
+        let rows = metrics.zip(rounds).map(row).collect();
         let failures = vec!["a failed in list-8: refused".to_owned()];
-        let report = Report { servers: vec!["a", "b"], setting: vec!["Today.".to_owned()], rows, failures };
+        let report =
+            MatrixReport { servers: vec!["a", "b"], setting: vec!["Today.".to_owned()], rows, failures };
         expect![[r#"
             Today.
 

@@ -15,23 +15,23 @@ use cairn_proto::etcdserverpb::{
 };
 use futures_util::FutureExt as _;
 
-use super::drive::{Done, Figures, Tally, Target, Until};
-use super::turn::Turn;
-use crate::reply;
-use crate::request::{Operation, Shape, Template, frame_of, key, scatter, value};
+use super::drive::{Done, LoadTarget, Measurement, Metrics, StopCondition};
+use super::group_run::GroupRun;
+use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, key, scatter, value};
+use crate::response;
 
 pub const CLIENTS: usize = 64;
-pub const SMALL: Shape = shape(100_000, 32, 256);
+pub const SMALL_SHAPE: DataShape = shape(100_000, 32, 256);
 /// The puts in one transaction of a load.
-const LOADED_TOGETHER: u64 = 100;
+const LOAD_BATCH_PUTS: u64 = 100;
 const LOADERS: usize = 4;
 
-pub const fn shape(keys: u64, key_bytes: usize, value_bytes: usize) -> Shape {
-    Shape { keys, key_bytes, value_bytes, limit: 500 }
+pub const fn shape(keys: u64, key_bytes: usize, value_bytes: usize) -> DataShape {
+    DataShape { keys, key_bytes, value_bytes, limit: 500 }
 }
 
-pub async fn writes(turn: &mut Turn<'_>) -> Done {
-    let single = turn.start().await?;
+pub async fn writes(run: &mut GroupRun<'_>) -> Done {
+    let single = run.start().await?;
     let target = &single.target;
     for (name, clients, connections) in [
         ("put-1", 1, None),
@@ -40,21 +40,25 @@ pub async fn writes(turn: &mut Turn<'_>) -> Done {
         ("put-1-conn", CLIENTS, Some(1)),
         ("put-256-conns", 256, Some(256)),
     ] {
-        turn.measure(name, window(&target.over(connections), Operation::Put, SMALL, clients)).await;
+        run.measure(
+            name,
+            window(&target.with_connections(connections), Operation::Put, SMALL_SHAPE, clients),
+        )
+        .await;
     }
-    turn.measure("delete-heavy", deletions(target)).await;
-    turn.measure("txn-cas", updates(target, turn.plan.size.pick(2, 16, 1600))).await;
+    run.measure("delete-heavy", deletions(target)).await;
+    run.measure("txn-cas", updates(target, run.plan.size.pick(2, 16, 1600))).await;
     for (name, bytes) in [("put-1k", 1 << 10), ("put-10k", 10 << 10)] {
-        turn.measure(name, window(target, Operation::Put, shape(SMALL.keys, 48, bytes), CLIENTS)).await;
+        run.measure(name, window(target, Operation::Put, shape(SMALL_SHAPE.keys, 48, bytes), CLIENTS)).await;
     }
     Ok(())
 }
 
-pub async fn reads(turn: &mut Turn<'_>) -> Done {
+pub async fn reads(run: &mut GroupRun<'_>) -> Done {
     use Operation::{Get, GetSerializable};
-    let single = turn.start().await?;
-    let (target, shape) = (&single.target, shape(turn.plan.size.pick(1000, 10_000, 1_000_000), 32, 1 << 10));
-    turn.prepare(load(target, shape)).await?;
+    let single = run.start().await?;
+    let (target, shape) = (&single.target, shape(run.plan.size.pick(1000, 10_000, 1_000_000), 32, 1 << 10));
+    run.prepare(load(target, shape)).await?;
     for (name, operation, clients, connections) in [
         ("get-1", Get, 1, None),
         ("get-64", Get, CLIENTS, None),
@@ -65,27 +69,27 @@ pub async fn reads(turn: &mut Turn<'_>) -> Done {
         ("get-ser-64", GetSerializable, CLIENTS, None),
         ("get-ser-1000", GetSerializable, 1000, None),
     ] {
-        turn.measure(name, window(&target.over(connections), operation, shape, clients)).await;
+        run.measure(name, window(&target.with_connections(connections), operation, shape, clients)).await;
     }
-    turn.measure("mixed", mixed(target, Shape { value_bytes: 512, ..shape })).await;
+    run.measure("mixed", mixed(target, DataShape { value_bytes: 512, ..shape })).await;
     Ok(())
 }
 
 /// Puts each key once, in transactions.
-pub async fn load(target: &Target, shape: Shape) -> Done {
+pub async fn load(target: &LoadTarget, shape: DataShape) -> Done {
     let value = value(shape.value_bytes);
     let put = |n| PutRequest { key: key(n, shape.key_bytes), value: value.clone(), ..Default::default() };
-    put_all(target, shape.keys, &put).await
+    put_in_batches(target, shape.keys, &put).await
 }
 
 /// Makes `count` puts, in transactions.
-pub async fn put_all(target: &Target, count: u64, put: &dyn Fn(u64) -> PutRequest) -> Done {
-    let until = Until::Steps(count.div_ceil(LOADED_TOGETHER));
-    let loaded = target.drive(LOADERS, until, async |client, n| {
-        let keys = n * LOADED_TOGETHER..count.min((n + 1) * LOADED_TOGETHER);
+pub async fn put_in_batches(target: &LoadTarget, count: u64, put: &dyn Fn(u64) -> PutRequest) -> Done {
+    let stop = StopCondition::Steps(count.div_ceil(LOAD_BATCH_PUTS));
+    let loaded = target.drive(LOADERS, stop, async |client, n| {
+        let keys = n * LOAD_BATCH_PUTS..count.min((n + 1) * LOAD_BATCH_PUTS);
         let success = keys.map(|n| op(Request::RequestPut(put(n)))).collect();
         client
-            .call(Operation::Txn.path(), frame_of(&TxnRequest { success, ..Default::default() }))
+            .call(Operation::Txn.path(), encode_frame(&TxnRequest { success, ..Default::default() }))
             .await
             .map(drop)
     });
@@ -93,38 +97,45 @@ pub async fn put_all(target: &Target, count: u64, put: &dyn Fn(u64) -> PutReques
 }
 
 /// Measures one operation on random keys.
-pub async fn window(target: &Target, operation: Operation, shape: Shape, clients: usize) -> Done<Figures> {
-    Ok(repeat(target, operation, shape, clients, Until::Window).await?.figures())
+pub async fn window(
+    target: &LoadTarget,
+    operation: Operation,
+    shape: DataShape,
+    clients: usize,
+) -> Done<Metrics> {
+    Ok(repeat(target, operation, shape, clients, StopCondition::Window).await?.metrics())
 }
 
 /// Repeats one operation on random keys.
 pub async fn repeat(
-    target: &Target,
+    target: &LoadTarget,
     operation: Operation,
-    shape: Shape,
+    shape: DataShape,
     clients: usize,
-    until: Until<'_>,
-) -> Done<Tally> {
-    let template = Template::new(operation, &shape);
+    stop: StopCondition<'_>,
+) -> Done<Measurement> {
+    let template = RequestTemplate::new(operation, &shape);
     target
-        .drive(clients, until, async |client, n| {
+        .drive(clients, stop, async |client, n| {
             client.send(&template, scatter(n) % shape.keys).await.map(drop)
         })
         .await
 }
 
 /// Does some work while clients put, and adds the latencies of their puts to its figures.
-pub async fn beside_puts(
-    target: &Target,
-    shape: Shape,
+pub async fn during_puts(
+    target: &LoadTarget,
+    shape: DataShape,
     clients: usize,
-    work: impl Future<Output = Done<Figures>>,
-) -> Done<Figures> {
+    work: impl Future<Output = Done<Metrics>>,
+) -> Done<Metrics> {
     let done = Cell::new(false);
-    let (ended, work) = (|| done.get(), work.boxed_local().inspect(|_| done.set(true)));
-    let (puts, figures) =
-        tokio::try_join!(repeat(target, Operation::Put, shape, clients, Until::Holds(&ended)), work)?;
-    Ok([figures, puts.of_puts()].concat())
+    let (finished, work) = (|| done.get(), work.boxed_local().inspect(|_| done.set(true)));
+    let (puts, metrics) = tokio::try_join!(
+        repeat(target, Operation::Put, shape, clients, StopCondition::When(&finished)),
+        work
+    )?;
+    Ok([metrics, puts.put_metrics()].concat())
 }
 
 /// Returns an update as kube-apiserver sends it: a put if the key still has this mod revision, and a get otherwise.
@@ -147,36 +158,37 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-async fn deletions(target: &Target) -> Done<Figures> {
-    let put = Template::new(Operation::Put, &SMALL);
-    let pairs = target.drive(CLIENTS, Until::Window, async |client, n| {
+async fn deletions(target: &LoadTarget) -> Done<Metrics> {
+    let put = RequestTemplate::new(Operation::Put, &SMALL_SHAPE);
+    let pairs = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         client.send(&put, n).await?;
-        let delete = DeleteRangeRequest { key: key(n, SMALL.key_bytes), ..Default::default() };
-        client.call("/etcdserverpb.KV/DeleteRange", frame_of(&delete)).await.map(drop)
+        let delete = DeleteRangeRequest { key: key(n, SMALL_SHAPE.key_bytes), ..Default::default() };
+        client.call("/etcdserverpb.KV/DeleteRange", encode_frame(&delete)).await.map(drop)
     });
-    pairs.await.map(|pairs| pairs.cost.of(2 * pairs.steps))
+    pairs.await.map(|pairs| pairs.usage.rate_metrics(2 * pairs.steps))
 }
 
 /// Each client has its own keys, and puts one if it still has the revision that the client knows.
-async fn updates(target: &Target, keys_each: u64) -> Done<Figures> {
+async fn updates(target: &LoadTarget, keys_each: u64) -> Done<Metrics> {
     let (revisions, value) = (vec![Cell::new(0); CLIENTS * keys_each as usize], value(1 << 10));
-    let updated = target.drive(CLIENTS, Until::Window, async |client, n| {
+    let updated = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         let index = client.number * keys_each + scatter(n) % keys_each;
         let (key, known) = (key(index, 64), &revisions[index as usize]);
         let txn = update_request(key, value.clone(), known.get());
-        let body = client.call(Operation::Txn.path(), frame_of(&txn)).await?;
-        known.set(reply::check(Operation::Txn, &body)?.revision as i64);
+        let body = client.call(Operation::Txn.path(), encode_frame(&txn)).await?;
+        known.set(response::check(Operation::Txn, &body)?.revision as i64);
         Ok(())
     });
-    Ok(updated.await?.figures())
+    Ok(updated.await?.metrics())
 }
 
-async fn mixed(target: &Target, shape: Shape) -> Done<Figures> {
-    let [put, get] = [Operation::Put, Operation::Get].map(|operation| Template::new(operation, &shape));
-    let mixed = target.drive(CLIENTS, Until::Window, async |client, n| {
+async fn mixed(target: &LoadTarget, shape: DataShape) -> Done<Metrics> {
+    let [put, get] =
+        [Operation::Put, Operation::Get].map(|operation| RequestTemplate::new(operation, &shape));
+    let mixed = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         // The logarithm of the rank is spread evenly, so the share of a key falls as one over its rank.
         let rank = (shape.keys as f64).powf(scatter(n) as f64 / u64::MAX as f64) as u64;
         client.send(if n % 9 == 0 { &put } else { &get }, rank - 1).await.map(drop)
     });
-    Ok(mixed.await?.figures())
+    Ok(mixed.await?.metrics())
 }

@@ -16,27 +16,28 @@ use cairn_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, TxnResp
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::catalog::Metric;
-use super::drive::{Done, Figures, Target, decoded};
-use super::lists::expect;
-use super::requests::{put_all, update_request};
+use super::drive::{Done, LoadTarget, Metrics, decode_response};
+use super::lists::check_count;
+use super::requests::{put_in_batches, update_request};
 use crate::client::{Connection, Endpoint};
-use crate::histogram::Histogram;
-use crate::pace::Pace;
-use crate::reply;
-use crate::request::{Operation, frame_of, scatter, value};
-use crate::table::ms;
-use Kind::{Get, LeaseUpdate, PodUpdate};
+use crate::histogram::LatencyHistogram;
+use crate::pacer::Pacer;
+use crate::request::{Operation, encode_frame, scatter, value};
+use crate::response;
+use crate::table::as_millis;
+use RequestKind::{Get, LeaseUpdate, PodUpdate};
 
 const PER_SECOND: f64 = 1400.0;
 /// The requests repeat in this order: 1,000 small updates, 200 large ones and 200 gets a second.
-const CYCLE: [Kind; 7] = [LeaseUpdate, LeaseUpdate, PodUpdate, LeaseUpdate, LeaseUpdate, Get, LeaseUpdate];
+const CYCLE: [RequestKind; 7] =
+    [LeaseUpdate, LeaseUpdate, PodUpdate, LeaseUpdate, LeaseUpdate, Get, LeaseUpdate];
 /// A kubelet waits this long for the update of its lease.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A compare fails only if an earlier update of its key was late or lost its answer.
 const ATTEMPTS_MAX: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     LeaseUpdate,
     PodUpdate,
     Get,
@@ -44,22 +45,22 @@ enum Kind {
 
 /// The pairs under `/registry/NAME/`.
 #[derive(Clone, Copy)]
-pub struct Resource {
+pub struct KubeResource {
     pub name: &'static str,
     pub keys: u64,
     pub value_bytes: usize,
 }
 
-impl Resource {
+impl KubeResource {
     /// Returns the size of all values.
     pub fn bytes(self) -> u64 {
         self.keys * self.value_bytes as u64
     }
 
-    pub async fn load(self, target: &Target) -> Done {
+    pub async fn load(self, target: &LoadTarget) -> Done {
         let value = value(self.value_bytes);
         let put = |n| PutRequest { key: self.key(n), value: value.clone(), ..Default::default() };
-        put_all(target, self.keys, &put).await
+        put_in_batches(target, self.keys, &put).await
     }
 
     pub fn list_request(self) -> RangeRequest {
@@ -78,42 +79,43 @@ impl Resource {
 }
 
 /// What the client knows of a resource.
-struct Cache {
-    resource: Resource,
+struct ResourceCache {
+    resource: KubeResource,
     value: Bytes,
     /// The mod revision of each key, by its index.
     revisions: Vec<Cell<i64>>,
-    begun: Cell<u64>,
+    started: Cell<u64>,
     acknowledged: Cell<u64>,
 }
 
-impl Cache {
-    async fn read(target: &Target, resource: Resource) -> Done<Cache> {
+impl ResourceCache {
+    async fn read(target: &LoadTarget, resource: KubeResource) -> Done<ResourceCache> {
         let request = RangeRequest { keys_only: true, ..resource.list_request() };
-        let pairs = decoded::<RangeResponse>(&target.ask(Operation::List.path(), &request).await?)?.kvs;
-        expect(resource.name, pairs.len() as u64, resource.keys)?;
+        let pairs =
+            decode_response::<RangeResponse>(&target.call(Operation::List.path(), &request).await?)?.kvs;
+        check_count(resource.name, pairs.len() as u64, resource.keys)?;
         let revision = |index| {
             let found = pairs.binary_search_by_key(&&resource.key(index), |pair| &pair.key);
             let at = found.map_err(|_| format!("the list of {} lacks a key", resource.name))?;
             Ok(Cell::new(pairs[at].mod_revision))
         };
-        Ok(Cache {
+        Ok(ResourceCache {
             resource,
             value: value(resource.value_bytes),
             revisions: (0..resource.keys).map(revision).collect::<Done<_>>()?,
-            begun: Cell::new(0),
+            started: Cell::new(0),
             acknowledged: Cell::new(0),
         })
     }
 
     /// Updates the next key. Like kube-apiserver, it tries again with the revision that a failed compare returns.
     async fn update(&self, connection: &Connection) -> Done {
-        let index = self.begun.replace(self.begun.get() + 1) % self.resource.keys;
+        let index = self.started.replace(self.started.get() + 1) % self.resource.keys;
         let (key, known) = (self.resource.key(index), &self.revisions[index as usize]);
         let mut caller = connection.caller(Operation::Txn.path());
         for _ in 0..ATTEMPTS_MAX {
             let request = update_request(key.clone(), self.value.clone(), known.get());
-            let response: TxnResponse = decoded(&caller.call(frame_of(&request)).await?)?;
+            let response: TxnResponse = decode_response(&caller.call(encode_frame(&request)).await?)?;
             if response.succeeded {
                 known.set(response.header.ok_or("an update has no header")?.revision);
                 self.acknowledged.set(self.acknowledged.get() + 1);
@@ -129,26 +131,26 @@ impl Cache {
         Err(format!("an update failed its compare {ATTEMPTS_MAX} times"))
     }
 
-    async fn get(&self, connection: &Connection, turn: u64) -> Done {
-        let key = self.resource.key(scatter(turn) % self.resource.keys);
-        let frame = frame_of(&RangeRequest { key, ..Default::default() });
+    async fn get(&self, connection: &Connection, index: u64) -> Done {
+        let key = self.resource.key(scatter(index) % self.resource.keys);
+        let frame = encode_frame(&RangeRequest { key, ..Default::default() });
         let body = connection.caller(Operation::Get.path()).call(frame).await?;
-        reply::check(Operation::Get, &body)?;
+        response::check(Operation::Get, &body)?;
         Ok(())
     }
 }
 
 /// The steady client, ready to run.
-pub struct Steady {
+pub struct SteadyClient {
     endpoint: Endpoint,
-    leases: Cache,
-    pods: Cache,
+    leases: ResourceCache,
+    pods: ResourceCache,
 }
 
 #[derive(Default)]
-pub struct Outcome {
-    /// The latencies in the window, by [`Kind`].
-    latencies: [Histogram; 3],
+pub struct SteadyStats {
+    /// The latencies in the window, by [`RequestKind`].
+    latencies: [LatencyHistogram; 3],
     /// The requests that failed or timed out, in the warm-up too.
     failures: u64,
     pub first_error: Option<String>,
@@ -156,9 +158,9 @@ pub struct Outcome {
     pub updates: [u64; 2],
 }
 
-impl Outcome {
-    pub fn figures(&self) -> Figures {
-        let p99 = |kind: Kind| ms(self.latencies[kind as usize].quantile(0.99));
+impl SteadyStats {
+    pub fn metrics(&self) -> Metrics {
+        let p99 = |kind: RequestKind| as_millis(self.latencies[kind as usize].quantile(0.99));
         vec![
             (Metric::UpdateP99, p99(LeaseUpdate)),
             (Metric::GetP99, p99(Get)),
@@ -167,23 +169,24 @@ impl Outcome {
     }
 }
 
-impl Steady {
+impl SteadyClient {
     /// Reads the revisions of the leases and of the pods.
-    pub async fn prepare(target: &Target, [leases, pods]: [Resource; 2]) -> Done<Steady> {
-        let (leases, pods) = (Cache::read(target, leases).await?, Cache::read(target, pods).await?);
-        Ok(Steady { endpoint: target.endpoints[0].clone(), leases, pods })
+    pub async fn prepare(target: &LoadTarget, [leases, pods]: [KubeResource; 2]) -> Done<SteadyClient> {
+        let (leases, pods) =
+            (ResourceCache::read(target, leases).await?, ResourceCache::read(target, pods).await?);
+        Ok(SteadyClient { endpoint: target.endpoints[0].clone(), leases, pods })
     }
 
-    pub async fn run(self, warmup: Duration, length: Duration) -> Done<Outcome> {
+    pub async fn run(self, warmup: Duration, length: Duration) -> Done<SteadyStats> {
         let connection = Connection::open(&self.endpoint).await?;
         let [first, end] = [warmup, warmup + length].map(|time| (time.as_secs_f64() * PER_SECOND) as u64);
-        let send = async |kind, turn| match kind {
+        let send = async |kind, index| match kind {
             LeaseUpdate => self.leases.update(&connection).await,
             PodUpdate => self.pods.update(&connection).await,
-            Get => self.pods.get(&connection, turn).await,
+            Get => self.pods.get(&connection, index).await,
         };
-        let outcome = send_on_schedule(first..end, TIMEOUT, send).await?;
-        Ok(Outcome { updates: [&self.leases, &self.pods].map(|cache| cache.acknowledged.get()), ..outcome })
+        let stats = send_on_schedule(first..end, TIMEOUT, send).await?;
+        Ok(SteadyStats { updates: [&self.leases, &self.pods].map(|cache| cache.acknowledged.get()), ..stats })
     }
 }
 
@@ -192,32 +195,32 @@ impl Steady {
 async fn send_on_schedule(
     measured: Range<u64>,
     timeout: Duration,
-    send: impl AsyncFn(Kind, u64) -> Done,
-) -> Done<Outcome> {
-    let request = async |turn: u64, due: Instant| {
-        let kind = CYCLE[turn as usize % CYCLE.len()];
-        let answer = tokio::time::timeout_at((due + timeout).into(), send(kind, turn)).await;
-        (turn, kind, due.elapsed(), answer.unwrap_or_else(|_| Err(format!("no answer in {timeout:?}"))))
+    send: impl AsyncFn(RequestKind, u64) -> Done,
+) -> Done<SteadyStats> {
+    let request = async |index: u64, due: Instant| {
+        let kind = CYCLE[index as usize % CYCLE.len()];
+        let response = tokio::time::timeout_at((due + timeout).into(), send(kind, index)).await;
+        (index, kind, due.elapsed(), response.unwrap_or_else(|_| Err(format!("no answer in {timeout:?}"))))
     };
-    let (pace, mut waiting) = (Pace::start(PER_SECOND)?, FuturesUnordered::new());
-    let (mut outcome, mut next) = (Outcome::default(), 0);
+    let (pacer, mut waiting) = (Pacer::start(PER_SECOND)?, FuturesUnordered::new());
+    let (mut stats, mut next) = (SteadyStats::default(), 0);
     loop {
         tokio::select! {
-            Some(due) = pace.next(), if next < measured.end => {
+            Some(due) = pacer.next(), if next < measured.end => {
                 waiting.push(request(next, due));
                 next += 1;
             }
-            Some((turn, kind, mut latency, answer)) = waiting.next() => {
-                if let Err(why) = answer {
-                    outcome.failures += 1;
-                    outcome.first_error.get_or_insert(why);
+            Some((index, kind, mut latency, response)) = waiting.next() => {
+                if let Err(error) = response {
+                    stats.failures += 1;
+                    stats.first_error.get_or_insert(error);
                     latency = latency.max(timeout);
                 }
-                if measured.contains(&turn) {
-                    outcome.latencies[kind as usize].record(latency);
+                if measured.contains(&index) {
+                    stats.latencies[kind as usize].record(latency);
                 }
             }
-            else => return Ok(outcome),
+            else => return Ok(stats),
         }
     }
 }
@@ -228,8 +231,8 @@ mod tests {
     use std::future::pending;
     use tokio::sync::Barrier;
 
-    fn counts(outcome: &Outcome) -> [u64; 3] {
-        outcome.latencies.each_ref().map(Histogram::count)
+    fn counts(stats: &SteadyStats) -> [u64; 3] {
+        stats.latencies.each_ref().map(LatencyHistogram::count)
     }
 
     #[tokio::test]
@@ -239,9 +242,9 @@ mod tests {
             all_sent.wait().await;
             Ok(())
         };
-        let outcome = send_on_schedule(7..77, Duration::from_secs(60), send).await.expect("it runs");
-        assert_eq!((counts(&outcome), outcome.failures), ([50, 10, 10], 0));
-        let longest = outcome.latencies[LeaseUpdate as usize].max();
+        let stats = send_on_schedule(7..77, Duration::from_secs(60), send).await.expect("it runs");
+        assert_eq!((counts(&stats), stats.failures), ([50, 10, 10], 0));
+        let longest = stats.latencies[LeaseUpdate as usize].max();
         assert!(longest.as_secs_f64() > 68.0 / PER_SECOND, "request 7 waited for request 76: {longest:?}");
     }
 
@@ -253,11 +256,11 @@ mod tests {
             Get => pending().await,
             PodUpdate => Ok(()),
         };
-        let outcome = send_on_schedule(0..14, timeout, send).await.expect("it runs");
-        assert_eq!((counts(&outcome), outcome.failures), ([10, 2, 2], 12));
-        assert_eq!(outcome.first_error.as_deref(), Some("refused"));
+        let stats = send_on_schedule(0..14, timeout, send).await.expect("it runs");
+        assert_eq!((counts(&stats), stats.failures), ([10, 2, 2], 12));
+        assert_eq!(stats.first_error.as_deref(), Some("refused"));
         for kind in [LeaseUpdate, Get] {
-            assert!(outcome.latencies[kind as usize].quantile(0.0) >= timeout);
+            assert!(stats.latencies[kind as usize].quantile(0.0) >= timeout);
         }
     }
 }

@@ -15,64 +15,66 @@ use tokio::sync::watch;
 
 use super::catalog::Metric;
 use super::drive::{Done, all};
-use super::requests::{SMALL, shape};
-use super::steady::Resource;
+use super::requests::{SMALL_SHAPE, shape};
+use super::steady::KubeResource;
 use crate::client::{CallError, Connection, Endpoint};
-use crate::request::{Operation, Shape, Template, frame_of, scatter};
+use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, scatter};
 
-const LARGE: Shape = shape(64, 48, 500_000);
+const LARGE_SHAPE: DataShape = shape(64, 48, 500_000);
 /// A refused request must not make the client spin.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long the last requests may take after the stop. Those that take longer count as failures.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Flood {
+pub enum FloodKind {
     Lists,
     SmallPuts,
     LargePuts,
 }
 
-impl Flood {
+impl FloodKind {
     fn in_flight(self) -> u64 {
         match self {
-            Flood::Lists => 4,
-            Flood::SmallPuts => 2000,
-            Flood::LargePuts => LARGE.keys,
+            FloodKind::Lists => 4,
+            FloodKind::SmallPuts => 2000,
+            FloodKind::LargePuts => LARGE_SHAPE.keys,
         }
     }
 }
 
-pub struct Flooder {
-    pub flood: Flood,
+pub struct FloodClient {
+    pub flood: FloodKind,
     pub endpoint: Endpoint,
-    pub listed: Resource,
+    pub listed: KubeResource,
     /// The rate counts what arrives in this time.
     pub window: Range<Instant>,
     /// No request begins once this is true.
     pub stopped: watch::Receiver<bool>,
 }
 
-pub struct Outcome {
+pub struct FloodStats {
     pub rate: (Metric, f64),
     pub failures: u64,
     pub first_error: Option<String>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct FloodCounters {
     /// The puts, or the bytes of lists, that were answered within the window.
     served: Cell<u64>,
-    begun: Cell<u64>,
+    started: Cell<u64>,
     succeeded: Cell<u64>,
     first_error: OnceCell<String>,
 }
 
-impl Flooder {
-    pub async fn run(self) -> Done<Outcome> {
-        let (connection, counts) = (Connection::open(&self.endpoint).await?, Counts::default());
-        let template =
-            Template::new(Operation::Put, if self.flood == Flood::LargePuts { &LARGE } else { &SMALL });
+impl FloodClient {
+    pub async fn run(self) -> Done<FloodStats> {
+        let (connection, counts) = (Connection::open(&self.endpoint).await?, FloodCounters::default());
+        let template = RequestTemplate::new(
+            Operation::Put,
+            if self.flood == FloodKind::LargePuts { &LARGE_SHAPE } else { &SMALL_SHAPE },
+        );
         let requests = (0..self.flood.in_flight()).map(|n| self.repeat(&connection, &template, n, &counts));
         let drain_limit = async {
             // If the sender is gone, the flood has been cancelled.
@@ -80,26 +82,32 @@ impl Flooder {
             tokio::time::sleep(DRAIN_MAX).await;
         };
         tokio::select! {
-            ended = all(requests) => ended?,
+            finished = all(requests) => finished?,
             () = drain_limit => {
                 counts.first_error.get_or_init(|| format!("no answer in {} s", DRAIN_MAX.as_secs()));
             }
         }
         let per_second = counts.served.get() as f64 / (self.window.end - self.window.start).as_secs_f64();
         let rate = match self.flood {
-            Flood::Lists => (Metric::FloodLists, per_second / 1e6),
-            Flood::SmallPuts => (Metric::FloodPuts, per_second),
-            Flood::LargePuts => (Metric::FloodLarge, per_second * LARGE.value_bytes as f64 / 1e6),
+            FloodKind::Lists => (Metric::FloodLists, per_second / 1e6),
+            FloodKind::SmallPuts => (Metric::FloodPuts, per_second),
+            FloodKind::LargePuts => (Metric::FloodLarge, per_second * LARGE_SHAPE.value_bytes as f64 / 1e6),
         };
-        let failures = counts.begun.get() - counts.succeeded.get();
-        Ok(Outcome { rate, failures, first_error: counts.first_error.into_inner() })
+        let failures = counts.started.get() - counts.succeeded.get();
+        Ok(FloodStats { rate, failures, first_error: counts.first_error.into_inner() })
     }
 
     /// Sends one request at a time until the stop.
-    async fn repeat(&self, connection: &Connection, put: &Template, number: u64, counts: &Counts) -> Done {
+    async fn repeat(
+        &self,
+        connection: &Connection,
+        put: &RequestTemplate,
+        number: u64,
+        counts: &FloodCounters,
+    ) -> Done {
         let (operation, mut frame) = match self.flood {
-            Flood::Lists => (Operation::List, frame_of(&self.listed.list_request())),
-            Flood::SmallPuts | Flood::LargePuts => (Operation::Put, put.frame(number)),
+            FloodKind::Lists => (Operation::List, encode_frame(&self.listed.list_request())),
+            FloodKind::SmallPuts | FloodKind::LargePuts => (Operation::Put, put.frame(number)),
         };
         let mut caller = connection.caller(operation.path());
         let add = |served: u64| {
@@ -108,13 +116,13 @@ impl Flooder {
             }
         };
         while !*self.stopped.borrow() {
-            let index = counts.begun.replace(counts.begun.get() + 1);
-            if self.flood == Flood::SmallPuts {
-                frame = put.frame(scatter(index) % SMALL.keys);
+            let index = counts.started.replace(counts.started.get() + 1);
+            if self.flood == FloodKind::SmallPuts {
+                frame = put.frame(scatter(index) % SMALL_SHAPE.keys);
             }
-            let is_list = self.flood == Flood::Lists;
-            let answer = caller.count_bytes(frame.clone(), |bytes| add(if is_list { bytes } else { 0 }));
-            match answer.await {
+            let is_list = self.flood == FloodKind::Lists;
+            let response = caller.count_bytes(frame.clone(), |bytes| add(if is_list { bytes } else { 0 }));
+            match response.await {
                 Ok(bytes) if is_list && bytes < self.listed.bytes() => {
                     return Err(format!("a list had {bytes} bytes, not {} or more", self.listed.bytes()));
                 }
@@ -122,8 +130,8 @@ impl Flooder {
                     add(u64::from(!is_list));
                     counts.succeeded.set(counts.succeeded.get() + 1);
                 }
-                Err(refused @ CallError::Status { .. }) => {
-                    counts.first_error.get_or_init(|| refused.to_string());
+                Err(rejected @ CallError::Status { .. }) => {
+                    counts.first_error.get_or_init(|| rejected.to_string());
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(lost @ CallError::Lost(_)) => return Err(format!("the flood: {lost}")),

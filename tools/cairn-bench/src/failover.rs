@@ -13,30 +13,30 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use crate::client::{Caller, Connection, Endpoint};
-use crate::reply;
-use crate::request::{Operation, Shape, Template, scatter};
+use crate::client::{Connection, Endpoint, RpcCaller};
+use crate::request::{DataShape, Operation, RequestTemplate, scatter};
+use crate::response;
 
 /// Shortest and longest timeout of a client.
-const PATIENCE_MIN_MS: u64 = 200;
-const PATIENCE_MAX_MS: u64 = 600;
+const TIMEOUT_MIN_MS: u64 = 200;
+const TIMEOUT_MAX_MS: u64 = 600;
 /// Pause after a refusal, so that no client spins.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The times of acknowledged writes.
-struct Clock {
+struct AckClock {
     start: Instant,
     /// Nanoseconds from the start to the last acknowledged write.
     last_ns: AtomicU64,
-    /// The longest time between two acknowledged writes since [`Crowd::strike`].
+    /// The longest time between two acknowledged writes since [`FailoverClients::reset_gap`].
     longest_ns: AtomicU64,
     acknowledged: AtomicU64,
 }
 
-impl Clock {
-    fn new() -> Clock {
+impl AckClock {
+    fn new() -> AckClock {
         let zero = AtomicU64::default;
-        Clock { start: Instant::now(), last_ns: zero(), longest_ns: zero(), acknowledged: zero() }
+        AckClock { start: Instant::now(), last_ns: zero(), longest_ns: zero(), acknowledged: zero() }
     }
 
     fn now_ns(&self) -> u64 {
@@ -52,20 +52,20 @@ impl Clock {
 }
 
 /// Clients that work until this value is dropped.
-pub struct Crowd {
-    clock: Arc<Clock>,
+pub struct FailoverClients {
+    clock: Arc<AckClock>,
     /// Dropping this ends the clients.
     _clients: JoinSet<()>,
 }
 
-impl Crowd {
+impl FailoverClients {
     /// Starts the clients. They begin at the members in turn.
-    pub fn start(endpoints: &[Endpoint], clients: usize, shape: &Shape) -> Crowd {
-        let clock = Arc::new(Clock::new());
-        let template = Arc::new(Template::new(Operation::Put, shape));
+    pub fn start(endpoints: &[Endpoint], clients: usize, shape: &DataShape) -> FailoverClients {
+        let clock = Arc::new(AckClock::new());
+        let template = Arc::new(RequestTemplate::new(Operation::Put, shape));
         let mut tasks = JoinSet::new();
         for number in 0..clients {
-            let client = Client {
+            let client = FailoverClient {
                 endpoints: endpoints.to_vec(),
                 member: number % endpoints.len(),
                 template: Arc::clone(&template),
@@ -75,7 +75,7 @@ impl Crowd {
             };
             tasks.spawn(client.run());
         }
-        Crowd { clock, _clients: tasks }
+        FailoverClients { clock, _clients: tasks }
     }
 
     pub fn acknowledged(&self) -> u64 {
@@ -83,7 +83,7 @@ impl Crowd {
     }
 
     /// Starts looking for gaps.
-    pub fn strike(&self) {
+    pub fn reset_gap(&self) {
         self.clock.longest_ns.store(0, Ordering::Relaxed);
     }
 
@@ -99,43 +99,43 @@ impl Crowd {
     }
 }
 
-struct Client {
+struct FailoverClient {
     endpoints: Vec<Endpoint>,
     member: usize,
-    template: Arc<Template>,
+    template: Arc<RequestTemplate>,
     keys: u64,
     /// State of the random number generator.
     random: u64,
-    clock: Arc<Clock>,
+    clock: Arc<AckClock>,
 }
 
-impl Client {
+impl FailoverClient {
     async fn run(mut self) {
         let mut open = None;
         loop {
-            let patience = PATIENCE_MIN_MS + self.number() % (PATIENCE_MAX_MS - PATIENCE_MIN_MS);
+            let timeout_ms = TIMEOUT_MIN_MS + self.number() % (TIMEOUT_MAX_MS - TIMEOUT_MIN_MS);
             let key = self.number() % self.keys;
             let put = self.put(&mut open, key);
-            if let Ok(Some(())) = tokio::time::timeout(Duration::from_millis(patience), put).await {
+            if let Ok(Some(())) = tokio::time::timeout(Duration::from_millis(timeout_ms), put).await {
                 self.clock.acknowledge();
                 continue;
             }
             open = None;
             self.member = (self.member + 1) % self.endpoints.len();
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Puts one key. Returns `None` if the put was refused or lost.
-    async fn put(&self, open: &mut Option<(Connection, Caller)>, key: u64) -> Option<()> {
+    async fn put(&self, open: &mut Option<(Connection, RpcCaller)>, key: u64) -> Option<()> {
         if open.is_none() {
             let connection = Connection::open(&self.endpoints[self.member]).await.ok()?;
             let caller = connection.caller(Operation::Put.path());
             *open = Some((connection, caller));
         }
         let (_, caller) = open.as_mut()?;
-        let answer = caller.call(self.template.frame(key)).await.ok()?;
-        reply::check(Operation::Put, &answer).ok().map(drop)
+        let response = caller.call(self.template.frame(key)).await.ok()?;
+        response::check(Operation::Put, &response).ok().map(drop)
     }
 
     fn number(&mut self) -> u64 {
@@ -150,17 +150,17 @@ mod tests {
 
     #[test]
     fn a_gap_is_the_longest_silence_since_the_strike() {
-        let crowd = Crowd { clock: Arc::new(Clock::new()), _clients: JoinSet::new() };
-        crowd.clock.acknowledge();
+        let writers = FailoverClients { clock: Arc::new(AckClock::new()), _clients: JoinSet::new() };
+        writers.clock.acknowledge();
         let wait = Duration::from_millis(20);
         std::thread::sleep(wait);
-        crowd.clock.acknowledge();
-        assert!(crowd.gap() >= wait, "{:?}", crowd.gap());
-        crowd.strike();
-        let fresh = crowd.gap();
+        writers.clock.acknowledge();
+        assert!(writers.gap() >= wait, "{:?}", writers.gap());
+        writers.reset_gap();
+        let fresh = writers.gap();
         std::thread::sleep(wait);
-        assert!(crowd.gap() >= fresh + wait, "the silence that goes on counts");
-        crowd.clock.acknowledge();
-        assert!(crowd.gap() >= wait && crowd.acknowledged() == 3);
+        assert!(writers.gap() >= fresh + wait, "the silence that goes on counts");
+        writers.clock.acknowledge();
+        assert!(writers.gap() >= wait && writers.acknowledged() == 3);
     }
 }

@@ -12,23 +12,23 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 
 use super::catalog::Metric;
-use super::drive::{Done, Figures, Target};
-use super::plan::Plan;
+use super::drive::{Done, LoadTarget, Metrics};
+use super::plan::MatrixPlan;
 use crate::catch_up::beside;
 use crate::client::Endpoint;
 use crate::members::status;
 use crate::process;
-use crate::progress::Progress;
-use crate::server::{Cpus, Place, Server, Spec};
+use crate::progress::ProgressLine;
+use crate::server::{CpuLayout, Place, Server, ServerSpec};
 
 /// Room for the largest workloads.
-pub const QUOTA: &str = "--quota-backend-bytes=68719476736";
+pub const QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
 /// A server has stalled if a workload or a load takes this much more than two windows.
-const WORK_MAX: Duration = Duration::from_secs(1800);
+const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// All that was measured of one server.
 #[derive(Default)]
-pub struct Results {
+pub struct ServerResults {
     /// `None` until the server has answered.
     pub version: Option<String>,
     /// The rounds of each figure of each workload.
@@ -38,35 +38,35 @@ pub struct Results {
     pub notes: BTreeSet<String>,
 }
 
-impl Results {
-    pub fn fail(&mut self, what: &str, why: &str) {
-        self.failures.insert(format!("{what}: {why}"));
+impl ServerResults {
+    pub fn fail(&mut self, name: &str, error: &str) {
+        self.failures.insert(format!("{name}: {error}"));
     }
 }
 
-pub struct Turn<'a> {
-    pub plan: &'a Plan,
-    pub spec: &'a Spec,
-    pub cpus: Cpus,
-    pub results: &'a mut Results,
-    pub progress: &'a mut Progress,
+pub struct GroupRun<'a> {
+    pub plan: &'a MatrixPlan,
+    pub spec: &'a ServerSpec,
+    pub cpus: CpuLayout,
+    pub results: &'a mut ServerResults,
+    pub progress: &'a mut ProgressLine,
 }
 
 /// A single member. Dropping this ends it and removes its directory.
 pub struct Single {
     pub server: Server,
     pub place: Place,
-    pub target: Target,
+    pub target: LoadTarget,
 }
 
-impl Turn<'_> {
-    pub fn wants(&self, names: &[&str]) -> bool {
+impl GroupRun<'_> {
+    pub fn includes(&self, names: &[&str]) -> bool {
         self.plan.workloads.iter().any(|workload| names.contains(&workload.name))
     }
 
     pub fn place(&self) -> Done<Place> {
         let mut place = Place::new(&self.plan.dir)?;
-        place.give([QUOTA.to_owned()]);
+        place.add_flags([QUOTA_FLAG.to_owned()]);
         Ok(place)
     }
 
@@ -79,17 +79,17 @@ impl Turn<'_> {
     pub async fn start_in(&mut self, place: Place) -> Done<(Single, Duration)> {
         self.progress.note("start");
         let mut server = Server::start(self.spec, &place, self.cpus)?;
-        let took = server.ready().boxed_local().await?;
+        let elapsed = server.ready().boxed_local().await?;
         let target = self.target(vec![place.endpoint()], vec![server.pid()]).await;
-        Ok((Single { server, place, target }, took))
+        Ok((Single { server, place, target }, elapsed))
     }
 
-    pub async fn target(&mut self, endpoints: Vec<Endpoint>, pids: Vec<u32>) -> Target {
+    pub async fn target(&mut self, endpoints: Vec<Endpoint>, pids: Vec<u32>) -> LoadTarget {
         if self.results.version.is_none() {
             self.results.version =
                 Some(status(&endpoints[0]).boxed_local().await.unwrap_or_default().version);
         }
-        Target { endpoints, pids, length: self.plan.length, connections: None }
+        LoadTarget { endpoints, pids, length: self.plan.length, connections: None }
     }
 
     /// Does work that later workloads need.
@@ -98,35 +98,38 @@ impl Turn<'_> {
     }
 
     /// Runs a workload if the plan has it.
-    pub async fn measure(&mut self, name: &'static str, work: impl Future<Output = Done<Figures>>) {
-        if self.wants(&[name]) {
+    pub async fn measure(&mut self, name: &'static str, work: impl Future<Output = Done<Metrics>>) {
+        if self.includes(&[name]) {
             match self.bounded(name, work.boxed_local()).await {
-                Ok(figures) => self.record(name, &figures),
-                Err(why) => self.results.fail(name, &why),
+                Ok(metrics) => self.record(name, &metrics),
+                Err(error) => self.results.fail(name, &error),
             }
         }
     }
 
-    pub fn record(&mut self, name: &'static str, figures: &[(Metric, f64)]) {
-        for (metric, value) in figures {
+    pub fn record(&mut self, name: &'static str, metrics: &[(Metric, f64)]) {
+        for (metric, value) in metrics {
             self.results.rounds.entry((name, *metric)).or_default().push(*value);
         }
     }
 
     async fn bounded<T>(&mut self, name: &str, work: LocalBoxFuture<'_, Done<T>>) -> Done<T> {
         self.progress.note(name);
-        let limit = WORK_MAX + 2 * self.plan.length;
+        let limit = WORKLOAD_TIMEOUT + 2 * self.plan.length;
         tokio::time::timeout(limit, work).await.map_err(|_| format!("no end after {} s", limit.as_secs()))?
     }
 }
 
-pub fn mib(bytes: u64) -> f64 {
+pub fn as_mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
 /// Adds to the figures of some work how far the first member's anonymous memory rose meanwhile.
-pub async fn with_growth(target: &Target, work: impl Future<Output = Done<Figures>>) -> Done<Figures> {
-    let before = process::memory(target.pids[0])?.anonymous;
-    let (figures, most) = beside(target.pids[0], work.boxed_local()).await?;
-    Ok([figures?, vec![(Metric::Growth, mib(most.saturating_sub(before)))]].concat())
+pub async fn with_memory_growth(
+    target: &LoadTarget,
+    work: impl Future<Output = Done<Metrics>>,
+) -> Done<Metrics> {
+    let before = process::memory_usage(target.pids[0])?.anonymous;
+    let (metrics, most) = beside(target.pids[0], work.boxed_local()).await?;
+    Ok([metrics?, vec![(Metric::Growth, as_mib(most.saturating_sub(before)))]].concat())
 }

@@ -21,8 +21,8 @@ use rcgen::CertifiedKey;
 use rustls::pki_types::CertificateDer;
 
 use crate::client::{Connection, Endpoint};
-use crate::reply;
-use crate::request::{KEY_PREFIX, KEY_PREFIX_END, frame_of};
+use crate::request::{KEY_PREFIX, KEY_PREFIX_END, encode_frame};
+use crate::response;
 
 const USER: &str = "bench";
 const ROLE: &str = "bench";
@@ -31,21 +31,21 @@ const ROOT: &str = "root";
 const PASSWORD: &str = "of-the-bench-alone";
 
 /// A self-signed certificate for 127.0.0.1.
-pub struct Certificate {
+pub struct ServerCertificate {
     dir: tempfile::TempDir,
     der: CertificateDer<'static>,
 }
 
-impl Certificate {
+impl ServerCertificate {
     /// Makes the certificate and writes its files.
     ///
     /// # Errors
     /// If it cannot be made or written.
-    pub fn new() -> Result<Certificate, String> {
+    pub fn new() -> Result<ServerCertificate, String> {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]);
         let CertifiedKey { cert, signing_key } = made.map_err(|e| format!("a certificate: {e}"))?;
         let dir = tempfile::tempdir().map_err(|e| format!("a directory for a certificate: {e}"))?;
-        let certificate = Certificate { dir, der: cert.der().clone() };
+        let certificate = ServerCertificate { dir, der: cert.der().clone() };
         let files = [(certificate.path(), cert.pem()), (certificate.key_path(), signing_key.serialize_pem())];
         for (path, pem) in files {
             fs::write(&path, pem).map_err(|e| format!("{}: {e}", path.display()))?;
@@ -82,14 +82,19 @@ impl Certificate {
 pub async fn log_in(endpoint: Endpoint) -> Result<Endpoint, String> {
     let connection = Connection::open(&endpoint).await?;
     let call = async |method: &'static str, frame: Bytes| {
-        let answer = connection.caller(method).call(frame).await;
-        answer.map_err(|e| format!("{endpoint}{method}: {e}"))
+        let response = connection.caller(method).call(frame).await;
+        response.map_err(|e| format!("{endpoint}{method}: {e}"))
     };
     let user = |name: &str| {
-        frame_of(&AuthUserAddRequest { name: name.into(), password: PASSWORD.into(), ..Default::default() })
+        encode_frame(&AuthUserAddRequest {
+            name: name.into(),
+            password: PASSWORD.into(),
+            ..Default::default()
+        })
     };
-    let grant =
-        |user: &str, role: &str| frame_of(&AuthUserGrantRoleRequest { user: user.into(), role: role.into() });
+    let grant = |user: &str, role: &str| {
+        encode_frame(&AuthUserGrantRoleRequest { user: user.into(), role: role.into() })
+    };
     let permission = Permission {
         perm_type: permission::Type::Readwrite.into(),
         key: Bytes::from_static(KEY_PREFIX),
@@ -98,15 +103,15 @@ pub async fn log_in(endpoint: Endpoint) -> Result<Endpoint, String> {
     let allow = AuthRoleGrantPermissionRequest { name: ROLE.into(), perm: Some(permission) };
     call("/etcdserverpb.Auth/UserAdd", user(ROOT)).await?;
     call("/etcdserverpb.Auth/UserGrantRole", grant(ROOT, ROOT)).await?;
-    call("/etcdserverpb.Auth/RoleAdd", frame_of(&AuthRoleAddRequest { name: ROLE.into() })).await?;
-    call("/etcdserverpb.Auth/RoleGrantPermission", frame_of(&allow)).await?;
+    call("/etcdserverpb.Auth/RoleAdd", encode_frame(&AuthRoleAddRequest { name: ROLE.into() })).await?;
+    call("/etcdserverpb.Auth/RoleGrantPermission", encode_frame(&allow)).await?;
     call("/etcdserverpb.Auth/UserAdd", user(USER)).await?;
     call("/etcdserverpb.Auth/UserGrantRole", grant(USER, ROLE)).await?;
-    call("/etcdserverpb.Auth/AuthEnable", frame_of(&AuthEnableRequest {})).await?;
+    call("/etcdserverpb.Auth/AuthEnable", encode_frame(&AuthEnableRequest {})).await?;
     let log_in = AuthenticateRequest { name: USER.into(), password: PASSWORD.into() };
-    let answer = call("/etcdserverpb.Auth/Authenticate", frame_of(&log_in)).await?;
-    let message = reply::message(&answer).map_err(|e| format!("{endpoint}: log in: {}", e.0))?;
-    let answer = AuthenticateResponse::decode(message).map_err(|e| format!("{endpoint}: log in: {e}"))?;
+    let response = call("/etcdserverpb.Auth/Authenticate", encode_frame(&log_in)).await?;
+    let message = response::message(&response).map_err(|e| format!("{endpoint}: log in: {}", e.0))?;
+    let response = AuthenticateResponse::decode(message).map_err(|e| format!("{endpoint}: log in: {e}"))?;
     drop(connection);
-    endpoint.with_token(&answer.token)
+    endpoint.with_token(&response.token)
 }

@@ -17,9 +17,9 @@ use tokio::sync::Semaphore;
 const TICK_MIN: Duration = Duration::from_micros(200);
 const TICK_MAX: Duration = Duration::from_millis(50);
 
-pub struct Pace(Arc<Schedule>);
+pub struct Pacer(Arc<RateSchedule>);
 
-struct Schedule {
+struct RateSchedule {
     per_second: f64,
     start: Instant,
     due: Semaphore,
@@ -27,14 +27,14 @@ struct Schedule {
     released: AtomicU64,
 }
 
-impl Pace {
+impl Pacer {
     /// Starts the schedule in a thread of its own, which ends with this value. The runtime's timers round up to a
     /// millisecond, so they are too coarse.
     ///
     /// # Errors
     /// If no thread can be started.
-    pub fn start(per_second: f64) -> Result<Pace, String> {
-        let schedule = Arc::new(Schedule::new(per_second));
+    pub fn start(per_second: f64) -> Result<Pacer, String> {
+        let schedule = Arc::new(RateSchedule::new(per_second));
         let tick = Duration::from_secs_f64(1.0 / per_second).clamp(TICK_MIN, TICK_MAX);
         let clock = Arc::clone(&schedule);
         let run = move || {
@@ -47,10 +47,10 @@ impl Pace {
             .name("pace".into())
             .spawn(run)
             .map_err(|e| format!("the clock of --rate: {e}"))?;
-        Ok(Pace(schedule))
+        Ok(Pacer(schedule))
     }
 
-    /// Waits until the next request is due. Returns the time at which it was due, or `None` after [`Pace::end`].
+    /// Waits until the next request is due. Returns the time at which it was due, or `None` after [`Pacer::end`].
     pub async fn next(&self) -> Option<Instant> {
         self.0.next().await
     }
@@ -61,15 +61,15 @@ impl Pace {
     }
 }
 
-impl Drop for Pace {
+impl Drop for Pacer {
     fn drop(&mut self) {
         self.end();
     }
 }
 
-impl Schedule {
-    fn new(per_second: f64) -> Schedule {
-        Schedule {
+impl RateSchedule {
+    fn new(per_second: f64) -> RateSchedule {
+        RateSchedule {
             per_second,
             start: Instant::now(),
             due: Semaphore::new(0),
@@ -80,8 +80,8 @@ impl Schedule {
 
     async fn next(&self) -> Option<Instant> {
         self.due.acquire().await.ok()?.forget();
-        let turn = self.taken.fetch_add(1, Ordering::Relaxed);
-        Some(self.start + Duration::from_secs_f64(turn as f64 / self.per_second))
+        let index = self.taken.fetch_add(1, Ordering::Relaxed);
+        Some(self.start + Duration::from_secs_f64(index as f64 / self.per_second))
     }
 
     fn release(&self, elapsed: Duration) {
@@ -102,16 +102,16 @@ mod tests {
 
     #[tokio::test]
     async fn requests_are_due_in_order_and_what_is_late_is_timed_from_when_it_was_due() {
-        let pace = Schedule::new(1000.0);
-        pace.release(Duration::from_micros(2_500));
-        for turn in 0..3 {
-            let due = pace.next().await.expect("three are due: at 0, 1 and 2 ms");
-            assert_eq!(due, pace.start + Duration::from_millis(turn));
+        let pacer = RateSchedule::new(1000.0);
+        pacer.release(Duration::from_micros(2_500));
+        for index in 0..3 {
+            let due = pacer.next().await.expect("three are due: at 0, 1 and 2 ms");
+            assert_eq!(due, pacer.start + Duration::from_millis(index));
         }
-        pace.release(Duration::from_micros(2_900));
-        assert_eq!(pace.due.available_permits(), 0, "none is let go twice");
-        pace.release(Duration::from_millis(10));
-        assert_eq!(pace.end(), 8);
-        assert_eq!(pace.next().await, None);
+        pacer.release(Duration::from_micros(2_900));
+        assert_eq!(pacer.due.available_permits(), 0, "none is let go twice");
+        pacer.release(Duration::from_millis(10));
+        assert_eq!(pacer.end(), 8);
+        assert_eq!(pacer.next().await, None);
     }
 }
