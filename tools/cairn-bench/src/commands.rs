@@ -10,7 +10,8 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::{Args, Command, Flag, Usage};
-use crate::{catch_up, cluster, compaction, compare, guards, matrix, plans, scale, single};
+use crate::presets::{catch_up, cluster, compaction, compare, guards, scale, single};
+use crate::{matrix, plans};
 
 /// All requests were answered, and every goal has a figure (met or missed).
 pub const EXIT_OK: u8 = 0;

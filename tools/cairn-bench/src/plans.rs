@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use crate::args::{Args, Usage};
 use crate::client::Endpoint;
+use crate::matrix;
+use crate::presets::{catch_up, cluster, compaction, compare, guards, scale, single};
 use crate::request::{DataShape, KEY_BYTES_MAX, KEY_BYTES_MIN, Operation};
 use crate::server::ServerSpec;
-use crate::{catch_up, cluster, compaction, compare, guards, matrix, scale, single};
 
 const CONNECTIONS_MAX: usize = 10_000;
 const IN_FLIGHT_MAX: usize = 100_000;

@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use super::catalog::Metric;
-use super::drive::{Done, LoadTarget, Metrics};
 use super::group_run::{GroupRun, QUOTA_FLAG, with_memory_growth};
 use super::requests::{CLIENTS, SMALL_SHAPE, during_puts, load, shape, window};
+use crate::cluster::Cluster;
+use crate::driver::{Done, LoadTarget, Metrics};
 use crate::failover::FailoverClients;
-use crate::members::Cluster;
 use crate::request::Operation;
 use crate::table::as_millis;
 

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::catalog::Metric;
-use super::drive::{Done, all};
 use super::requests::{SMALL_SHAPE, shape};
 use super::steady::KubeResource;
 use crate::client::{CallError, Connection, Endpoint};
+use crate::driver::{Done, all};
 use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, scatter};
 
 const LARGE_SHAPE: DataShape = shape(64, 48, 500_000);

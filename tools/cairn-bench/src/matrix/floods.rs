@@ -17,14 +17,14 @@ use futures_util::future::try_join_all;
 use tokio::sync::{oneshot, watch};
 
 use super::catalog::Metric;
-use super::drive::{Done, LoadTarget, Metrics, all};
 use super::flood_client::{FloodClient, FloodKind};
 use super::group_run::{GroupRun, QUOTA_FLAG, as_mib};
 use super::plan::MatrixPlan;
 use super::steady::{KubeResource, SteadyClient};
 use super::watches::WatcherSet;
 use crate::client::Endpoint;
-use crate::members::{Cluster, status};
+use crate::cluster::{Cluster, status};
+use crate::driver::{Done, LoadTarget, Metrics, all};
 use crate::{process, response};
 use FloodKind::{LargePuts, Lists, SmallPuts};
 

@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 
 use super::catalog::Metric;
-use super::drive::{Done, LoadTarget, Metrics};
 use super::plan::MatrixPlan;
-use crate::catch_up::beside;
 use crate::client::Endpoint;
-use crate::members::status;
+use crate::cluster::status;
+use crate::driver::{Done, LoadTarget, Metrics};
+use crate::presets::catch_up::beside;
 use crate::process;
 use crate::progress::ProgressLine;
 use crate::server::{CpuLayout, Place, Server, ServerSpec};

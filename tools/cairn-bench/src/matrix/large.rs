@@ -14,11 +14,11 @@ use cairn_proto::etcdserverpb::{
 use prost::Message;
 
 use super::catalog::Metric;
-use super::drive::{Done, LoadTarget, Metrics, StopCondition};
 use super::group_run::{GroupRun, Single, as_mib, with_memory_growth};
 use super::lists::{check_count, full_range, measure_ranges};
 use super::requests::{CLIENTS, during_puts, load, repeat, shape, window};
 use super::watches::{WatcherSet, watch_prefix};
+use crate::driver::{Done, LoadTarget, Metrics, StopCondition};
 use crate::process;
 use crate::request::{COMPACT_PATH, DataShape, Operation, RequestTemplate, encode_frame};
 use crate::response::{self, KvSummary};

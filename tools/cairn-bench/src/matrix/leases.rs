@@ -17,11 +17,11 @@ use cairn_proto::etcdserverpb::{
 use prost::Message as _;
 
 use super::catalog::Metric;
-use super::drive::{Done, LoadTarget, Metrics, StopCondition, decode_response};
 use super::group_run::GroupRun;
 use super::requests::{CLIENTS, SMALL_SHAPE, during_puts, put_in_batches};
 use super::watches::{WatcherSet, watch_prefix};
 use crate::client::RpcStream;
+use crate::driver::{Done, LoadTarget, Metrics, StopCondition, decode_response};
 use crate::request::{encode_frame, key, value};
 use crate::response;
 

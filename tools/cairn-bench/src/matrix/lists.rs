@@ -11,11 +11,11 @@ use bytes::Bytes;
 use cairn_proto::etcdserverpb::RangeRequest;
 use futures_util::FutureExt as _;
 
-use super::drive::{Done, LoadTarget, Metrics, StopCondition};
 use super::group_run::{GroupRun, Single, with_memory_growth};
 use super::requests::{CLIENTS, SMALL_SHAPE, load, repeat, shape, window};
 use super::watches::{WatcherSet, watch_prefix};
 use crate::credentials::{ServerCertificate, log_in};
+use crate::driver::{Done, LoadTarget, Metrics, StopCondition};
 use crate::request::{DataShape, KEY_PREFIX, KEY_PREFIX_END, Operation, encode_frame};
 use crate::response;
 

@@ -7,9 +7,8 @@
 //!           2. a failure costs only the figures that depend on it.
 //! Never     knows what a workload does.
 
-mod catalog;
+pub mod catalog;
 mod clusters;
-mod drive;
 mod flood_client;
 mod floods;
 mod group_run;
@@ -26,7 +25,7 @@ mod watches;
 use std::fs;
 use std::time::Instant;
 
-use crate::compare::cpus;
+use crate::presets::compare::cpus;
 use crate::progress::ProgressLine;
 use crate::table::TextTable;
 use catalog::WorkloadGroup;

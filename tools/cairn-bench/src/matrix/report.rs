@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::catalog::{Metric, MetricGoal, Workload};
 use super::group_run::ServerResults;
 use super::plan::MatrixPlan;
-use crate::compare::warning;
+use crate::presets::compare::warning;
 use crate::process::describe_machine;
 use crate::server::CpuLayout;
 use crate::table::{RoundSummary, TextTable, format_or_dash, format_whole};

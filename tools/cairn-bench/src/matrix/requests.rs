@@ -15,8 +15,8 @@ use cairn_proto::etcdserverpb::{
 };
 use futures_util::FutureExt as _;
 
-use super::drive::{Done, LoadTarget, Measurement, Metrics, StopCondition};
 use super::group_run::GroupRun;
+use crate::driver::{Done, LoadTarget, Measurement, Metrics, StopCondition};
 use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, key, scatter, value};
 use crate::response;
 

@@ -16,10 +16,10 @@ use cairn_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, TxnResp
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::catalog::Metric;
-use super::drive::{Done, LoadTarget, Metrics, decode_response};
 use super::lists::check_count;
 use super::requests::{put_in_batches, update_request};
 use crate::client::{Connection, Endpoint};
+use crate::driver::{Done, LoadTarget, Metrics, decode_response};
 use crate::histogram::LatencyHistogram;
 use crate::pacer::Pacer;
 use crate::request::{Operation, encode_frame, scatter, value};

@@ -15,10 +15,10 @@ use cairn_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tokio::sync::Semaphore;
 
 use super::catalog::Metric;
-use super::drive::{Done, LoadTarget, Metrics, StopCondition, all};
 use super::group_run::GroupRun;
 use super::requests::{CLIENTS, load, shape};
 use crate::client::{Connection, RpcStream};
+use crate::driver::{Done, LoadTarget, Metrics, StopCondition, all};
 use crate::histogram::LatencyHistogram;
 use crate::request::{
     DataShape, KEY_PREFIX, KEY_PREFIX_END, Operation, RequestTemplate, encode_frame, key, scatter,

@@ -15,9 +15,9 @@ use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use prost::Message;
 use tokio::task::unconstrained;
 
-use super::catalog::Metric;
 use crate::client::{Connection, Endpoint, RpcCaller, RpcStream};
 use crate::histogram::LatencyHistogram;
+use crate::matrix::catalog::Metric;
 use crate::process;
 use crate::request::{Operation, RequestTemplate, encode_frame};
 use crate::response::{self, KvSummary};

@@ -15,13 +15,13 @@ use rustix::fs::statfs;
 use serde_json::{Value, json};
 
 use crate::load::{self, FailureCounts, Load, Span};
+use crate::presets::report::Head;
+use crate::presets::round::{FIGURES, Figure, PER_SECOND, Round, Rounds, SERVER_US};
+use crate::presets::single::{Others, print_failures};
 use crate::process;
 use crate::progress::ProgressLine;
-use crate::report::Head;
 use crate::request::{DataShape, Operation};
-use crate::round::{FIGURES, Figure, PER_SECOND, Round, Rounds, SERVER_US};
 use crate::server::{CpuLayout, Place, Server, ServerSpec};
-use crate::single::{Others, print_failures};
 use crate::table::{Goal, GoalBound, TextTable, format_or_dash};
 
 pub struct Plan {

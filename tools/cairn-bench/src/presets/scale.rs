@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::client::Connection;
-use crate::compare::{cpus, warning};
 use crate::load::{self, FailureCounts, Load, Span};
+use crate::presets::compare::{cpus, warning};
+use crate::presets::report::Head;
+use crate::presets::single::{Others, print_failures};
 use crate::process;
 use crate::progress::ProgressLine;
-use crate::report::Head;
 use crate::request::{DataShape, Operation, RequestTemplate};
 use crate::response;
 use crate::server::{CpuLayout, Place, Server, ServerSpec};
-use crate::single::{Others, print_failures};
 use crate::table::{Goal, GoalBound, RoundSummary, TextTable, as_millis, format_short};
 
 /// Pairs in a page.

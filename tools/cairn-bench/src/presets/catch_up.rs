@@ -14,15 +14,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::compare::{cpus, warning};
+use crate::cluster::Cluster;
 use crate::load::{self, FailureCounts, Load, LoadResult, Span};
-use crate::members::Cluster;
+use crate::presets::compare::{cpus, warning};
+use crate::presets::report::Head;
+use crate::presets::single::{Others, print_failures};
 use crate::process;
 use crate::progress::ProgressLine;
-use crate::report::Head;
 use crate::request::{DataShape, Operation};
 use crate::server::ServerSpec;
-use crate::single::{Others, print_failures};
 use crate::table::{Goal, GoalBound, TextTable, as_millis, format_or_dash, format_short, format_whole};
 
 const MEMBERS: usize = 3;

@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use crate::compare::{cpus, warning};
 use crate::credentials::{self, ServerCertificate};
 use crate::load::{self, FailureCounts, Load, Span};
+use crate::presets::compare::{cpus, warning};
+use crate::presets::report::Head;
+use crate::presets::round::{PER_SECOND, Round, Rounds, SERVER_US};
+use crate::presets::single::{Others, print_failures};
 use crate::progress::ProgressLine;
-use crate::report::Head;
 use crate::request::{DataShape, Operation};
-use crate::round::{PER_SECOND, Round, Rounds, SERVER_US};
 use crate::server::{CpuLayout, Place, Server, ServerSpec};
-use crate::single::{Others, print_failures};
 use crate::table::{Goal, GoalBound, TextTable};
 
 /// A loss of at most 15 %.

@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::client::{CallError, Connection};
-use crate::compare::{cpus, warning};
 use crate::histogram::LatencyHistogram;
 use crate::load::{self, FailureCounts, Load, LoadResult, Span};
+use crate::presets::compare::{cpus, warning};
+use crate::presets::report::Head;
+use crate::presets::single::{Others, print_failures};
 use crate::progress::ProgressLine;
-use crate::report::Head;
 use crate::request::{COMPACT_PATH, DataShape, Operation, RequestTemplate, compaction};
 use crate::response;
 use crate::server::{Place, Server, ServerSpec};
-use crate::single::{Others, print_failures};
 use crate::table::{Goal, GoalBound, RoundSummary, TextTable, as_millis, format_short, format_whole};
 
 /// Largest ratio to the figure without a compaction.

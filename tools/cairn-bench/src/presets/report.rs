@@ -8,8 +8,8 @@
 use serde_json::{Value, json};
 
 use crate::load::FailureCounts;
+use crate::presets::single::Others;
 use crate::request::DataShape;
-use crate::single::Others;
 use crate::table::Goal;
 
 /// The conditions of a run, and its verdicts.
