@@ -13,7 +13,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use cairn_client::{ConnectionOptions, Dialer, Io, open_socket};
+use cairn_client::{Dialer, Io, Options, open_socket};
 use futures_util::future::BoxFuture;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
@@ -25,6 +25,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
+use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::request::GRPC_HEAD_BYTES;
 
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -50,9 +51,9 @@ impl Endpoint {
     ///
     /// # Errors
     /// If the certificate cannot be trusted.
-    pub fn with_tls(self, certificate: CertificateDer<'static>) -> Result<Endpoint, String> {
+    pub fn with_tls(self, certificate: CertificateDer<'static>) -> Result<Endpoint> {
         let mut roots = RootCertStore::empty();
-        roots.add(certificate).map_err(|e| format!("{self}: {e}"))?;
+        roots.add(certificate).context(&self)?;
         let suites = [
             aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256,
             aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384,
@@ -63,7 +64,7 @@ impl Endpoint {
         let provider = CryptoProvider { cipher_suites: suites.to_vec(), ..aws_lc_rs::default_provider() };
         let versions =
             ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
-        let builder = versions.map_err(|e| format!("{self}: {e}"))?;
+        let builder = versions.context(&self)?;
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Endpoint { tls: Some(Arc::new(config)), ..self })
@@ -73,8 +74,8 @@ impl Endpoint {
     ///
     /// # Errors
     /// If a header cannot hold the token.
-    pub fn with_token(self, token: &str) -> Result<Endpoint, String> {
-        let token = HeaderValue::from_str(token).map_err(|e| format!("{self}: its token: {e}"))?;
+    pub fn with_token(self, token: &str) -> Result<Endpoint> {
+        let token = HeaderValue::from_str(token).context(format_args!("{self}: its token"))?;
         Ok(Endpoint { token: Some(token), ..self })
     }
 
@@ -103,16 +104,15 @@ impl Dialer for Endpoint {
 }
 
 impl FromStr for Endpoint {
-    type Err = String;
+    type Err = BenchError;
 
-    fn from_str(text: &str) -> Result<Endpoint, String> {
+    fn from_str(text: &str) -> Result<Endpoint> {
         let endpoint = cairn_client::Endpoint::new(text);
         if endpoint.uses_tls(false) {
-            return Err(format!("endpoint {text}: TLS is not spoken here; give an http:// one"));
+            return Err(BenchError::TlsEndpoint);
         }
-        let authority =
-            endpoint.authority().parse::<Authority>().map_err(|e| format!("endpoint {text}: {e}"))?;
-        let port = authority.port_u16().ok_or_else(|| format!("endpoint {text}: HOST:PORT is needed"))?;
+        let authority: Authority = endpoint.authority().parse().context("not an address")?;
+        let port = authority.port_u16().ok_or(BenchError::EndpointWithoutPort)?;
         Ok(Endpoint { authority: authority.to_string(), port, tls: None, token: None })
     }
 }
@@ -123,21 +123,14 @@ impl fmt::Display for Endpoint {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
-    /// The server answered with an error.
+    /// The server responded with an error.
+    #[error("grpc-status {code}: {message}")]
     Status { code: String, message: String },
     /// The connection can no longer be used.
+    #[error("connection lost: {0}")]
     Lost(String),
-}
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CallError::Status { code, message } => write!(f, "grpc-status {code}: {message}"),
-            CallError::Lost(error) => write!(f, "connection lost: {error}"),
-        }
-    }
 }
 
 /// One HTTP/2 connection. A task of its own drives it until this value is dropped.
@@ -147,16 +140,13 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn open(endpoint: &Endpoint) -> Result<Connection, String> {
-        let mut options = ConnectionOptions::default();
+    pub async fn open(endpoint: &Endpoint) -> Result<Connection> {
+        let mut options = Options::default();
         (options.stream_window_bytes, options.connection_window_bytes) = (WINDOW_BYTES, WINDOW_BYTES);
         options.frame_bytes_max = FRAME_BYTES_MAX;
         let url = cairn_client::Endpoint::new(&endpoint.to_string());
         let connection = cairn_client::Connection::open(&url, Arc::new(endpoint.clone()), options).await;
-        Ok(Connection {
-            connection: connection.map_err(|e| format!("{endpoint}: {e}"))?,
-            token: endpoint.token.clone(),
-        })
+        Ok(Connection { connection: connection.context(endpoint)?, token: endpoint.token.clone() })
     }
 
     /// Returns a caller of the method at `path`. Any number of callers can work at the same time.
@@ -247,12 +237,6 @@ impl RpcStream {
     }
 }
 
-impl From<CallError> for String {
-    fn from(error: CallError) -> String {
-        error.to_string()
-    }
-}
-
 /// Returns the body of a response, unless its headers refuse the call.
 async fn accepted_body(response: ResponseFuture) -> Result<RecvStream, CallError> {
     let (head, body) = response.await.map_err(connection_lost)?.into_parts();
@@ -308,7 +292,7 @@ mod tests {
             let endpoint: Endpoint = text.parse().expect("it is well formed");
             assert_eq!(endpoint.to_string(), Endpoint::local(2379).to_string(), "{text}");
         }
-        assert_eq!("http://[::1]:1".parse::<Endpoint>().map(|e| e.port()), Ok(1));
+        assert_eq!("http://[::1]:1".parse::<Endpoint>().map(|e| e.port()).ok(), Some(1));
         for text in ["https://h:1", "localhost", "", "http://a b:1", "h:x"] {
             assert!(text.parse::<Endpoint>().is_err(), "{text}");
         }

@@ -16,11 +16,11 @@ use cairn_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
 };
-use prost::Message;
 use rcgen::CertifiedKey;
 use rustls::pki_types::CertificateDer;
 
 use crate::client::{Connection, Endpoint};
+use crate::error::{ErrorContext as _, Result};
 use crate::request::{KEY_PREFIX, KEY_PREFIX_END, encode_frame};
 use crate::response;
 
@@ -41,14 +41,14 @@ impl ServerCertificate {
     ///
     /// # Errors
     /// If it cannot be made or written.
-    pub fn new() -> Result<ServerCertificate, String> {
+    pub fn new() -> Result<ServerCertificate> {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]);
-        let CertifiedKey { cert, signing_key } = made.map_err(|e| format!("a certificate: {e}"))?;
-        let dir = tempfile::tempdir().map_err(|e| format!("a directory for a certificate: {e}"))?;
+        let CertifiedKey { cert, signing_key } = made.context("a certificate")?;
+        let dir = tempfile::tempdir().context("a directory for a certificate")?;
         let certificate = ServerCertificate { dir, der: cert.der().clone() };
         let files = [(certificate.path(), cert.pem()), (certificate.key_path(), signing_key.serialize_pem())];
         for (path, pem) in files {
-            fs::write(&path, pem).map_err(|e| format!("{}: {e}", path.display()))?;
+            fs::write(&path, pem).context(path.display())?;
         }
         Ok(certificate)
     }
@@ -79,11 +79,11 @@ impl ServerCertificate {
 ///
 /// # Errors
 /// If the server cannot be reached, or refuses.
-pub async fn log_in(endpoint: Endpoint) -> Result<Endpoint, String> {
-    let connection = Connection::open(&endpoint).await?;
+pub async fn log_in(endpoint: &Endpoint) -> Result<Endpoint> {
+    let connection = Connection::open(endpoint).await?;
     let call = async |method: &'static str, frame: Bytes| {
         let response = connection.caller(method).call(frame).await;
-        response.map_err(|e| format!("{endpoint}{method}: {e}"))
+        response.context(format_args!("{endpoint}{method}"))
     };
     let user = |name: &str| {
         encode_frame(&AuthUserAddRequest {
@@ -110,8 +110,7 @@ pub async fn log_in(endpoint: Endpoint) -> Result<Endpoint, String> {
     call("/etcdserverpb.Auth/AuthEnable", encode_frame(&AuthEnableRequest {})).await?;
     let log_in = AuthenticateRequest { name: USER.into(), password: PASSWORD.into() };
     let response = call("/etcdserverpb.Auth/Authenticate", encode_frame(&log_in)).await?;
-    let message = response::message(&response).map_err(|e| format!("{endpoint}: log in: {}", e.0))?;
-    let response = AuthenticateResponse::decode(message).map_err(|e| format!("{endpoint}: log in: {e}"))?;
-    drop(connection);
-    endpoint.with_token(&response.token)
+    let response: AuthenticateResponse =
+        response::decode(&response).context(format_args!("{endpoint}: log in"))?;
+    endpoint.clone().with_token(&response.token)
 }

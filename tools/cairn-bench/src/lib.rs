@@ -8,17 +8,20 @@
 
 pub mod commands;
 
-mod args;
+mod cli;
 mod client;
 mod cluster;
+mod compat;
 mod credentials;
 mod driver;
+mod error;
 mod failover;
+mod flags;
 mod histogram;
 mod load;
 mod matrix;
+mod measurement;
 mod pacer;
-mod plans;
 mod presets;
 mod process;
 mod progress;

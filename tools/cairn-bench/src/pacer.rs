@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 
+use crate::error::{ErrorContext as _, Result};
+
 const TICK_MIN: Duration = Duration::from_micros(200);
 const TICK_MAX: Duration = Duration::from_millis(50);
 
@@ -33,7 +35,7 @@ impl Pacer {
     ///
     /// # Errors
     /// If no thread can be started.
-    pub fn start(per_second: f64) -> Result<Pacer, String> {
+    pub fn start(per_second: f64) -> Result<Pacer> {
         let schedule = Arc::new(RateSchedule::new(per_second));
         let tick = Duration::from_secs_f64(1.0 / per_second).clamp(TICK_MIN, TICK_MAX);
         let clock = Arc::clone(&schedule);
@@ -43,10 +45,7 @@ impl Pacer {
                 thread::sleep(tick);
             }
         };
-        thread::Builder::new()
-            .name("pace".into())
-            .spawn(run)
-            .map_err(|e| format!("the clock of --rate: {e}"))?;
+        thread::Builder::new().name("pace".into()).spawn(run).context("the clock of --rate")?;
         Ok(Pacer(schedule))
     }
 

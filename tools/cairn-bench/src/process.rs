@@ -12,14 +12,16 @@ use std::time::Duration;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::error::{BenchError, ErrorContext as _, Result};
+
 /// Returns the CPU time of a process so far: all threads, in user and kernel mode.
 ///
 /// # Errors
 /// If the process does not exist, or cannot be read.
-pub fn cpu_time(pid: u32) -> Result<Duration, String> {
+pub fn cpu_time(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
-    let stat = fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
-    let ticks = ticks(&stat).ok_or_else(|| format!("{path}: no CPU time in {stat:?}"))?;
+    let stat = fs::read_to_string(&path).context(&path)?;
+    let ticks = ticks(&stat).ok_or("no CPU time").context(&path)?;
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
@@ -109,10 +111,10 @@ pub struct MemoryUsage {
 ///
 /// # Errors
 /// If the process does not exist, or cannot be read.
-pub fn memory_usage(pid: u32) -> Result<MemoryUsage, String> {
+pub fn memory_usage(pid: u32) -> Result<MemoryUsage> {
     let path = format!("/proc/{pid}/status");
-    let status = fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
-    let bytes = |name| kibibytes(&status, name).ok_or_else(|| format!("{path}: no {name}"));
+    let status = fs::read_to_string(&path).context(&path)?;
+    let bytes = |name| kibibytes(&status, name).ok_or_else(|| format!("no {name}")).context(&path);
     Ok(MemoryUsage { anonymous: bytes("RssAnon")?, resident: bytes("VmRSS")? })
 }
 
@@ -163,12 +165,12 @@ fn listening(table: &str, port: u16) -> Vec<String> {
 ///
 /// # Errors
 /// If it may only use one.
-pub fn two_allowed_cpus() -> Result<(usize, usize), String> {
-    let allowed = sched_getaffinity(None).map_err(|e| format!("sched_getaffinity: {e}"))?;
+pub fn two_allowed_cpus() -> Result<(usize, usize)> {
+    let allowed = sched_getaffinity(None).context("sched_getaffinity")?;
     let mut cpus = (0..CpuSet::MAX_CPU).filter(|&cpu| allowed.is_set(cpu));
     match (cpus.next(), cpus.next()) {
         (Some(server), Some(client)) => Ok((server, client)),
-        _ => Err("--pinned needs two CPUs, and this process may use one".to_owned()),
+        _ => Err(BenchError::OneCpu),
     }
 }
 
@@ -176,10 +178,10 @@ pub fn two_allowed_cpus() -> Result<(usize, usize), String> {
 ///
 /// # Errors
 /// If the kernel refuses.
-pub fn pin_to_cpu(cpu: usize) -> Result<(), String> {
+pub fn pin_to_cpu(cpu: usize) -> Result {
     let mut set = CpuSet::new();
     set.set(cpu);
-    sched_setaffinity(None, &set).map_err(|e| format!("cannot run on CPU {cpu}: {e}"))
+    sched_setaffinity(None, &set).context(format_args!("cannot run on CPU {cpu}"))
 }
 
 #[cfg(test)]

@@ -1,51 +1,34 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Shows the current step in one line on a terminal.
 //!
-//! Owns      the last line of stderr during a run. Without a terminal it prints nothing.
-//! Holds     the line is erased before anything else is printed, at the latest when this value is dropped.
+//! Owns      the last line of stderr during a run.
+//! Holds     the line is erased by [`ProgressLine::clear`], or when the last clone is dropped.
+//! Never     prints without a terminal.
 
-use std::io::{IsTerminal, Write, stderr};
+use indicatif::{ProgressBar, ProgressStyle};
 
-pub struct ProgressLine {
-    terminal: bool,
-    prefix: String,
-    shown: bool,
-}
+#[derive(Clone)]
+pub struct ProgressLine(ProgressBar);
 
 impl ProgressLine {
     pub fn new() -> ProgressLine {
-        ProgressLine { terminal: stderr().is_terminal(), prefix: String::new(), shown: false }
+        let style = ProgressStyle::with_template("{prefix}{msg}").expect("the template is well formed");
+        ProgressLine(ProgressBar::no_length().with_style(style))
     }
 
     /// Sets the text before each following note.
-    pub fn stage(&mut self, prefix: impl Into<String>) {
-        self.prefix = prefix.into();
+    pub fn stage(&self, prefix: impl Into<String>) {
+        self.0.set_prefix(prefix.into());
         self.note("");
     }
 
-    pub fn note(&mut self, text: &str) {
-        if self.terminal {
-            // If the line cannot be shown, the measurement continues.
-            drop(write!(stderr(), "\r\x1b[K{}{text}", self.prefix));
-            self.shown = true;
-        }
+    pub fn note(&self, text: &str) {
+        self.0.set_message(text.to_owned());
+        // The bar skips updates that follow each other closely, and this one may stand for minutes.
+        self.0.force_draw();
     }
 
-    pub fn clear(&mut self) {
-        if std::mem::take(&mut self.shown) {
-            drop(write!(stderr(), "\r\x1b[K"));
-        }
-    }
-}
-
-impl Default for ProgressLine {
-    fn default() -> ProgressLine {
-        ProgressLine::new()
-    }
-}
-
-impl Drop for ProgressLine {
-    fn drop(&mut self) {
-        self.clear();
+    pub fn clear(&self) {
+        self.0.finish_and_clear();
     }
 }

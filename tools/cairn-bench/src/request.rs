@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{
-    CompactionRequest, Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
+    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
 use prost::Message;
 
@@ -71,11 +71,6 @@ impl Operation {
     fn encode(self, key: Bytes, shape: &DataShape) -> Vec<u8> {
         let put = || PutRequest { key: key.clone(), value: value(shape.value_bytes), ..Default::default() };
         let get = || RangeRequest { key: key.clone(), ..Default::default() };
-        let all = || RangeRequest {
-            key: Bytes::from_static(KEY_PREFIX),
-            range_end: Bytes::from_static(KEY_PREFIX_END),
-            ..Default::default()
-        };
         match self {
             Operation::Put => put().encode_to_vec(),
             Operation::Get => get().encode_to_vec(),
@@ -96,8 +91,8 @@ impl Operation {
                 RangeRequest { range_end: Bytes::from_static(KEY_PREFIX_END), limit: shape.limit, ..get() }
                     .encode_to_vec()
             }
-            Operation::List => all().encode_to_vec(),
-            Operation::Count => RangeRequest { count_only: true, ..all() }.encode_to_vec(),
+            Operation::List => full_range().encode_to_vec(),
+            Operation::Count => RangeRequest { count_only: true, ..full_range() }.encode_to_vec(),
         }
     }
 
@@ -120,6 +115,13 @@ pub struct DataShape {
     pub value_bytes: usize,
     /// Most pairs in an answer to [`Operation::Range`].
     pub limit: i64,
+}
+
+impl DataShape {
+    /// Returns a shape with pages of 500 pairs, as Kubernetes has them.
+    pub const fn new(keys: u64, key_bytes: usize, value_bytes: usize) -> DataShape {
+        DataShape { keys, key_bytes, value_bytes, limit: 500 }
+    }
 }
 
 /// The frame of one operation. The key is patched into it.
@@ -166,11 +168,10 @@ impl RequestTemplate {
     }
 }
 
-/// Returns the frame of a compaction. The server answers it once it has purged everything that the compaction made
-/// unreadable.
-pub fn compaction(revision: u64) -> Bytes {
-    let revision = i64::try_from(revision).expect("revisions are below 2^63");
-    encode_frame(&CompactionRequest { revision, physical: true })
+/// Returns the request for all keys of the bench.
+pub fn full_range() -> RangeRequest {
+    let [key, range_end] = [KEY_PREFIX, KEY_PREFIX_END].map(Bytes::from_static);
+    RangeRequest { key, range_end, ..Default::default() }
 }
 
 /// Returns the frame of a message.

@@ -5,10 +5,12 @@
 //! Holds     decoding works for all bytes: it returns an answer or a reason.
 //! Never     copies a key or a value.
 
+use crate::error::BenchError;
 use crate::request::{GRPC_HEAD_BYTES, Operation};
 
 /// Why a body is not a correct answer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct InvalidResponse(pub &'static str);
 
 /// The revision in the header of a KV answer, and its pairs and count.
@@ -39,6 +41,11 @@ pub fn check(operation: Operation, body: &[u8]) -> Result<KvSummary, InvalidResp
 /// Does the same as [`check`] for a range, but the range may be empty.
 pub fn read_range(body: &[u8]) -> Result<KvSummary, InvalidResponse> {
     read(Operation::Range, message(body)?)
+}
+
+/// Decodes the whole message of a response.
+pub fn decode<M: prost::Message + Default>(body: &[u8]) -> Result<M, BenchError> {
+    Ok(M::decode(message(body)?)?)
 }
 
 /// Returns the message of an answer, without the gRPC head.
@@ -121,12 +128,6 @@ pub fn last_field(message: &[u8], number: u64) -> Result<(u64, &[u8]), InvalidRe
     Ok(found)
 }
 
-impl From<InvalidResponse> for String {
-    fn from(invalid: InvalidResponse) -> String {
-        invalid.0.to_owned()
-    }
-}
-
 enum FieldValue<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
@@ -179,17 +180,9 @@ const TRUNCATED: InvalidResponse = InvalidResponse("the answer ends inside a fie
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::request::encode_frame;
     use cairn_proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
     use cairn_proto::mvccpb::KeyValue;
-    use prost::Message;
-
-    fn framed(message: &impl Message) -> Vec<u8> {
-        let bytes = message.encode_to_vec();
-        let mut frame = vec![0];
-        frame.extend((bytes.len() as u32).to_be_bytes());
-        frame.extend(bytes);
-        frame
-    }
 
     fn header(revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader { cluster_id: u64::MAX, member_id: 2, revision, raft_term: 4 })
@@ -202,30 +195,30 @@ mod tests {
 
     #[test]
     fn a_range_tells_its_pairs_and_its_count() {
-        let response = check(Operation::Range, &framed(&range(3)));
+        let response = check(Operation::Range, &encode_frame(&range(3)));
         assert_eq!(response, Ok(KvSummary { revision: 9, pairs: 3, count: 1_000_000 }));
-        assert_eq!(read_range(&framed(&range(0))).map(|a| a.pairs), Ok(0));
+        assert_eq!(read_range(&encode_frame(&range(0))).map(|a| a.pairs), Ok(0));
     }
 
     #[test]
     fn an_answer_without_what_was_asked_for_is_wrong() {
-        assert!(check(Operation::Get, &framed(&range(0))).is_err());
-        assert!(check(Operation::Get, &framed(&range(1))).is_ok());
-        assert!(check(Operation::Count, &framed(&RangeResponse { header: None, ..range(0) })).is_err());
-        let txn = |succeeded| framed(&TxnResponse { header: header(5), succeeded, responses: vec![] });
+        assert!(check(Operation::Get, &encode_frame(&range(0))).is_err());
+        assert!(check(Operation::Get, &encode_frame(&range(1))).is_ok());
+        assert!(check(Operation::Count, &encode_frame(&RangeResponse { header: None, ..range(0) })).is_err());
+        let txn = |succeeded| encode_frame(&TxnResponse { header: header(5), succeeded, responses: vec![] });
         assert!(check(Operation::Txn, &txn(true)).is_ok());
         assert!(check(Operation::Txn, &txn(false)).is_err());
     }
 
     #[test]
     fn every_cut_and_every_flipped_byte_gives_an_answer_or_a_reason() {
-        let format_whole = framed(&range(2));
+        let format_whole = encode_frame(&range(2));
         for len in 0..format_whole.len() {
             assert!(check(Operation::Range, &format_whole[..len]).is_err(), "cut to {len}");
         }
         let mut invalid = 0;
         for at in 0..format_whole.len() {
-            let mut bytes = format_whole.clone();
+            let mut bytes = format_whole.to_vec();
             bytes[at] ^= 0xff;
             invalid += usize::from(check(Operation::Range, &bytes).is_err());
         }

@@ -7,6 +7,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Serialize, Serializer};
+use serde_json::json;
+
 /// A table. Its first columns are words, aligned to the left; the others are numbers, aligned to the right.
 pub struct TextTable {
     words: usize,
@@ -81,12 +84,16 @@ pub fn as_millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
+pub fn as_mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
 pub fn format_or_dash(number: Option<f64>) -> String {
     number.map_or_else(|| "-".to_owned(), format_short)
 }
 
 /// The median of some numbers, with the lowest and the highest.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct RoundSummary {
     pub median: f64,
     pub min: f64,
@@ -130,31 +137,39 @@ pub struct Goal {
     pub name: String,
     /// `None` if it could not be measured.
     pub value: Option<f64>,
-    pub target: GoalBound,
+    pub bound: GoalBound,
 }
 
 impl Goal {
     /// Returns whether the target is met. `None` without a figure.
-    pub fn met(&self) -> Option<bool> {
+    pub fn is_met(&self) -> Option<bool> {
         let value = self.value.filter(|v| v.is_finite() && *v > 0.0)?;
-        Some(match self.target {
+        Some(match self.bound {
             GoalBound::AtLeast(least) => value >= least,
             GoalBound::AtMost(most) => value <= most,
         })
     }
 
     pub fn status_word(&self) -> &'static str {
-        match self.met() {
+        match self.is_met() {
             Some(true) => "ok",
             Some(false) | None => "miss",
         }
     }
 
     pub fn target(&self) -> String {
-        match self.target {
+        match self.bound {
             GoalBound::AtLeast(least) => format!(">={least}"),
             GoalBound::AtMost(most) => format!("<={most}"),
         }
+    }
+}
+
+impl Serialize for Goal {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (target, status) = (self.target(), self.status_word());
+        json!({ "name": self.name, "value": self.value, "target": target, "verdict": status })
+            .serialize(serializer)
     }
 }
 
@@ -200,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_goal_is_met_missed_or_without_a_figure() {
-        let goal = |value, target| Goal { name: "put.cpu".into(), value, target }.to_string();
+        let goal = |value, bound| Goal { name: "put.cpu".into(), value, bound }.to_string();
         let lines = [
             goal(Some(2.0), GoalBound::AtLeast(2.0)),
             goal(Some(0.51), GoalBound::AtMost(0.5)),

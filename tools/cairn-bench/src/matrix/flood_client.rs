@@ -13,14 +13,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use super::catalog::Metric;
-use super::requests::{SMALL_SHAPE, shape};
+use super::requests::SMALL_SHAPE;
 use super::steady::KubeResource;
 use crate::client::{CallError, Connection, Endpoint};
-use crate::driver::{Done, all};
+use crate::driver::run_all;
+use crate::error::{BenchError, ErrorContext as _, Result};
+use crate::measurement::Metric;
 use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, scatter};
 
-const LARGE_SHAPE: DataShape = shape(64, 48, 500_000);
+const LARGE_SHAPE: DataShape = DataShape::new(64, 48, 500_000);
 /// A refused request must not make the client spin.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long the last requests may take after the stop. Those that take longer count as failures.
@@ -69,7 +70,7 @@ struct FloodCounters {
 }
 
 impl FloodClient {
-    pub async fn run(self) -> Done<FloodStats> {
+    pub async fn run(self) -> Result<FloodStats> {
         let (connection, counts) = (Connection::open(&self.endpoint).await?, FloodCounters::default());
         let template = RequestTemplate::new(
             Operation::Put,
@@ -82,7 +83,7 @@ impl FloodClient {
             tokio::time::sleep(DRAIN_MAX).await;
         };
         tokio::select! {
-            finished = all(requests) => finished?,
+            finished = run_all(requests) => finished?,
             () = drain_limit => {
                 counts.first_error.get_or_init(|| format!("no answer in {} s", DRAIN_MAX.as_secs()));
             }
@@ -104,7 +105,7 @@ impl FloodClient {
         put: &RequestTemplate,
         number: u64,
         counts: &FloodCounters,
-    ) -> Done {
+    ) -> Result {
         let (operation, mut frame) = match self.flood {
             FloodKind::Lists => (Operation::List, encode_frame(&self.listed.list_request())),
             FloodKind::SmallPuts | FloodKind::LargePuts => (Operation::Put, put.frame(number)),
@@ -124,7 +125,7 @@ impl FloodClient {
             let response = caller.count_bytes(frame.clone(), |bytes| add(if is_list { bytes } else { 0 }));
             match response.await {
                 Ok(bytes) if is_list && bytes < self.listed.bytes() => {
-                    return Err(format!("a list had {bytes} bytes, not {} or more", self.listed.bytes()));
+                    return Err(BenchError::ShortList { found: bytes, expected: self.listed.bytes() });
                 }
                 Ok(_) => {
                     add(u64::from(!is_list));
@@ -134,7 +135,7 @@ impl FloodClient {
                     counts.first_error.get_or_init(|| rejected.to_string());
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                Err(lost @ CallError::Lost(_)) => return Err(format!("the flood: {lost}")),
+                Err(lost @ CallError::Lost(_)) => return Err(lost).context("the flood"),
             }
         }
         Ok(())

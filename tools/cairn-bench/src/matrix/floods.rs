@@ -16,16 +16,19 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use tokio::sync::{oneshot, watch};
 
-use super::catalog::Metric;
 use super::flood_client::{FloodClient, FloodKind};
-use super::group_run::{GroupRun, QUOTA_FLAG, as_mib};
+use super::group_run::GroupRun;
 use super::plan::MatrixPlan;
 use super::steady::{KubeResource, SteadyClient};
 use super::watches::WatcherSet;
 use crate::client::Endpoint;
-use crate::cluster::{Cluster, status};
-use crate::driver::{Done, LoadTarget, Metrics, all};
-use crate::{process, response};
+use crate::cluster::{Cluster, fetch_status};
+use crate::driver::{LoadTarget, run_all};
+use crate::error::{BenchError, ErrorContext as _, Result};
+use crate::load::with_peak_memory;
+use crate::measurement::{Metric, Metrics};
+use crate::response;
+use crate::table::as_mib;
 use FloodKind::{LargePuts, Lists, SmallPuts};
 
 const LEASE_BYTES: usize = 870;
@@ -51,7 +54,7 @@ type FloodRow = (&'static str, &'static [FloodKind], FloodRoute);
 
 const ALL: &[FloodKind] = &[Lists, SmallPuts, LargePuts];
 
-pub async fn floods(run: &mut GroupRun<'_>) -> Done {
+pub async fn floods(run: &mut GroupRun<'_>) -> Result {
     let rows: [FloodRow; 5] = [
         ("flood-none", &[], FloodRoute::Leader),
         ("flood-lists", &[Lists], FloodRoute::Leader),
@@ -62,7 +65,7 @@ pub async fn floods(run: &mut GroupRun<'_>) -> Done {
     measure_rows(run, 1, &rows).await
 }
 
-pub async fn cluster_floods(run: &mut GroupRun<'_>) -> Done {
+pub async fn cluster_floods(run: &mut GroupRun<'_>) -> Result {
     let rows: [FloodRow; 9] = [
         ("cluster-flood-none", &[], FloodRoute::Leader),
         ("leader-flood-lists", &[Lists], FloodRoute::Leader),
@@ -77,11 +80,10 @@ pub async fn cluster_floods(run: &mut GroupRun<'_>) -> Done {
     measure_rows(run, 3, &rows).await
 }
 
-async fn measure_rows(run: &mut GroupRun<'_>, count: usize, rows: &[FloodRow]) -> Done {
-    let plan = run.plan;
-    let mut cluster = Cluster::start(run.spec, &plan.dir, count, &[QUOTA_FLAG.to_owned()], run.cpus).await?;
-    let leader = cluster.endpoints().swap_remove(cluster.leader().await?);
-    let target = run.target(vec![leader], cluster.pids()).await;
+async fn measure_rows(run: &mut GroupRun<'_>, count: usize, rows: &[FloodRow]) -> Result {
+    let (plan, dir) = (run.plan, &run.launcher.dir);
+    let mut cluster = run.start_cluster(count).await?;
+    let target = run.target(&cluster.members[cluster.leader().await?]);
     for resource in resources(plan) {
         run.prepare(resource.load(&target)).await?;
     }
@@ -89,10 +91,10 @@ async fn measure_rows(run: &mut GroupRun<'_>, count: usize, rows: &[FloodRow]) -
     tokio::time::sleep(plan.floods.length / 2).await;
     for &(name, floods, route) in rows {
         let mut errors = Vec::new();
-        run.measure(name, measure_row(plan, &mut cluster, floods, route, &mut errors)).await;
+        run.measure(name, measure_row(plan, dir, &mut cluster, floods, route, &mut errors)).await;
         run.results.notes.extend(errors.iter().map(|error| format!("{name}: {error}")));
     }
-    cluster.end()
+    cluster.kill()
 }
 
 /// Returns the node leases, the pods, and the pairs that only give the store its size.
@@ -110,11 +112,12 @@ fn resources(plan: &MatrixPlan) -> [KubeResource; 3] {
 /// Measures one window. Adds the first error of each client to `errors`.
 async fn measure_row(
     plan: &MatrixPlan,
+    dir: &Path,
     cluster: &mut Cluster,
     floods: &[FloodKind],
     route: FloodRoute,
     errors: &mut Vec<String>,
-) -> Done<Metrics> {
+) -> Result<Metrics> {
     let (length, [leases, pods, _]) = (plan.floods.length, resources(plan));
     let warmup = length / WARMUP_DIVISOR;
     cluster.ready().await?;
@@ -127,9 +130,7 @@ async fn measure_row(
     };
     let target = LoadTarget {
         endpoints: vec![endpoints[leader].clone()],
-        pids: cluster.pids(),
-        length,
-        connections: None,
+        ..LoadTarget::new(&cluster.members, length)
     };
     let steady = SteadyClient::prepare(&target, [leases, pods]).await?;
     let create = |n| [leases, pods][n as usize % 2].watch_request();
@@ -157,7 +158,10 @@ async fn measure_row(
         let rates = floods.iter().map(|flood| flood.rate);
         Ok((steady.metrics().into_iter().chain(rates).chain([failures]).collect(), steady.updates))
     };
-    let (metrics, peak) = with_peak_memory(&target.pids, &plan.dir, with_watchers(watchers, clients)).await?;
+    let (metrics, peak) = tokio::select! {
+        error = guard_disk(dir) => return Err(error),
+        result = with_peak_memory(&target.pids, SAMPLE_INTERVAL, with_watchers(watchers, clients)) => result?,
+    };
 
     // An election that is still under way counts too.
     cluster.leader().await?;
@@ -166,11 +170,11 @@ async fn measure_row(
 }
 
 /// Returns the highest term of the members. Each election raises it, so each change of the leader does.
-async fn highest_term(endpoints: &[Endpoint]) -> Done<u64> {
+async fn highest_term(endpoints: &[Endpoint]) -> Result<u64> {
     let mut highest = 0;
     for endpoint in endpoints {
         let status =
-            status(endpoint).await.ok_or_else(|| format!("{endpoint} does not report its status"))?;
+            fetch_status(endpoint).await.ok_or_else(|| BenchError::NoStatus(endpoint.to_string()))?;
         highest = highest.max(status.raft_term);
     }
     Ok(highest)
@@ -178,35 +182,35 @@ async fn highest_term(endpoints: &[Endpoint]) -> Done<u64> {
 
 /// Does some work on a new thread with its own runtime. Dropping the future cancels the work.
 async fn on_thread<T: Send + 'static>(
-    name: &str,
-    work: impl AsyncFnOnce() -> Done<T> + Send + 'static,
-) -> Done<T> {
+    name: &'static str,
+    work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let (mut sender, receiver) = oneshot::channel();
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let outcome = runtime.map_err(|e| format!("a runtime: {e}")).and_then(|runtime| {
+        let outcome = runtime.context("a runtime").and_then(|runtime| {
             runtime.block_on(async {
                 tokio::select! {
                     outcome = work() => outcome,
-                    () = sender.closed() => Err("cancelled".to_owned()),
+                    () = sender.closed() => Err(BenchError::Interrupted),
                 }
             })
         });
         // Nobody waits for the outcome of cancelled work.
         drop(sender.send(outcome));
     };
-    thread::Builder::new().name(name.to_owned()).spawn(run).map_err(|e| format!("the thread {name}: {e}"))?;
-    receiver.await.map_err(|_| format!("the thread {name} panicked"))?
+    thread::Builder::new().name(name.to_owned()).spawn(run).context(format_args!("the thread {name}"))?;
+    receiver.await.map_err(|_| BenchError::ThreadPanicked(name))?
 }
 
 /// Reads the watchers during some work, which returns its number of updates of each resource. Then waits until each
 /// watcher has had an event for each update.
 async fn with_watchers(
     mut watchers: WatcherSet,
-    work: impl Future<Output = Done<(Metrics, [u64; 2])>>,
-) -> Done<Metrics> {
+    work: impl Future<Output = Result<(Metrics, [u64; 2])>>,
+) -> Result<Metrics> {
     let events = vec![Cell::new(0); watchers.streams.len()];
-    let readers = all(watchers.streams.iter_mut().zip(&events).map(|(stream, seen)| async move {
+    let readers = run_all(watchers.streams.iter_mut().zip(&events).map(|(stream, seen)| async move {
         loop {
             let message = stream.message().await?;
             seen.set(seen.get() + response::read_watch(&message)?.events as u64);
@@ -216,7 +220,7 @@ async fn with_watchers(
         let ((metrics, updates), finished) = (work.await?, Instant::now());
         while events.iter().zip(updates.iter().cycle()).any(|(seen, updates)| seen.get() < *updates) {
             if finished.elapsed() > DELIVERY_MAX {
-                return Err(format!("a watcher lacks events {} s after the load", DELIVERY_MAX.as_secs()));
+                return Err(BenchError::MissingEvents(DELIVERY_MAX));
             }
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
@@ -228,27 +232,14 @@ async fn with_watchers(
     }
 }
 
-/// Does some work, and also returns the most anonymous memory that one of the processes had meanwhile. Fails if the
-/// disk of `dir` runs short.
-async fn with_peak_memory<T>(
-    pids: &[u32],
-    dir: &Path,
-    work: impl Future<Output = Done<T>>,
-) -> Done<(T, u64)> {
-    let (mut work, mut peak) = (Box::pin(work), 0);
-    let mut samples = tokio::time::interval(SAMPLE_INTERVAL);
-    samples.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+/// Returns only when the disk of `dir` runs short, or cannot be read.
+async fn guard_disk(dir: &Path) -> BenchError {
     loop {
-        tokio::select! {
-            done = &mut work => return Ok((done?, peak)),
-            _ = samples.tick() => {}
+        match rustix::fs::statvfs(dir).context(dir.display()) {
+            Ok(disk) if disk.f_bavail.saturating_mul(disk.f_frsize) >= FREE_BYTES_MIN => {}
+            Ok(_) => return BenchError::DiskFull,
+            Err(error) => return error,
         }
-        for &pid in pids {
-            peak = peak.max(process::memory_usage(pid)?.anonymous);
-        }
-        let disk = rustix::fs::statvfs(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
-            return Err("the disk is almost full; lower --flood-seconds, or give another --dir".to_owned());
-        }
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }

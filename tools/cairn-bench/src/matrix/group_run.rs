@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use futures_util::future::{FutureExt as _, LocalBoxFuture};
 
-use super::catalog::Metric;
 use super::plan::MatrixPlan;
-use crate::client::Endpoint;
-use crate::cluster::status;
-use crate::driver::{Done, LoadTarget, Metrics};
-use crate::presets::catch_up::beside;
+use crate::cluster::{Cluster, fetch_status};
+use crate::credentials::ServerCertificate;
+use crate::driver::LoadTarget;
+use crate::error::{BenchError, Result};
+use crate::load::{MEMORY_INTERVAL, with_peak_memory};
+use crate::measurement::{Metric, MetricRounds, Metrics};
 use crate::process;
 use crate::progress::ProgressLine;
-use crate::server::{CpuLayout, Place, Server, ServerSpec};
+use crate::server::{Server, ServerLauncher, ServerSpec};
+use crate::table::as_mib;
 
-/// Room for the largest workloads.
-pub const QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
+/// A quota that holds the largest workloads.
+const QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
 /// A server has stalled if a workload or a load takes this much more than two windows.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -31,15 +33,15 @@ const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 pub struct ServerResults {
     /// `None` until the server has answered.
     pub version: Option<String>,
-    /// The rounds of each figure of each workload.
-    pub rounds: BTreeMap<(&'static str, Metric), Vec<f64>>,
+    /// The rounds of each workload.
+    pub rounds: BTreeMap<&'static str, MetricRounds>,
     pub failures: BTreeSet<String>,
     /// The causes of failed requests that a workload counts as a figure.
     pub notes: BTreeSet<String>,
 }
 
 impl ServerResults {
-    pub fn fail(&mut self, name: &str, error: &str) {
+    pub fn fail(&mut self, name: &str, error: &BenchError) {
         self.failures.insert(format!("{name}: {error}"));
     }
 }
@@ -47,16 +49,9 @@ impl ServerResults {
 pub struct GroupRun<'a> {
     pub plan: &'a MatrixPlan,
     pub spec: &'a ServerSpec,
-    pub cpus: CpuLayout,
+    pub launcher: &'a ServerLauncher,
     pub results: &'a mut ServerResults,
-    pub progress: &'a mut ProgressLine,
-}
-
-/// A single member. Dropping this ends it and removes its directory.
-pub struct Single {
-    pub server: Server,
-    pub place: Place,
-    pub target: LoadTarget,
+    pub progress: &'a ProgressLine,
 }
 
 impl GroupRun<'_> {
@@ -64,41 +59,44 @@ impl GroupRun<'_> {
         self.plan.workloads.iter().any(|workload| names.contains(&workload.name))
     }
 
-    pub fn place(&self) -> Done<Place> {
-        let mut place = Place::new(&self.plan.dir)?;
-        place.add_flags([QUOTA_FLAG.to_owned()]);
-        Ok(place)
+    /// Starts a single member in an empty directory. Dropping the member ends it.
+    pub async fn start(&mut self) -> Result<(Server, LoadTarget)> {
+        self.start_with(None).await
     }
 
-    /// Starts the server in an empty directory.
-    pub async fn start(&mut self) -> Done<Single> {
-        Ok(self.start_in(self.place()?).await?.0)
-    }
-
-    /// Starts the server. Also returns the time until its first answer.
-    pub async fn start_in(&mut self, place: Place) -> Done<(Single, Duration)> {
+    pub async fn start_with(&mut self, tls: Option<&ServerCertificate>) -> Result<(Server, LoadTarget)> {
         self.progress.note("start");
-        let mut server = Server::start(self.spec, &place, self.cpus)?;
-        let elapsed = server.ready().boxed_local().await?;
-        let target = self.target(vec![place.endpoint()], vec![server.pid()]).await;
-        Ok((Single { server, place, target }, elapsed))
+        let server = self.launcher.start(self.spec, &[QUOTA_FLAG], tls).boxed_local().await?;
+        self.fetch_version(&server).await;
+        let target = self.target(&server);
+        Ok((server, target))
     }
 
-    pub async fn target(&mut self, endpoints: Vec<Endpoint>, pids: Vec<u32>) -> LoadTarget {
+    pub async fn start_cluster(&mut self, members: usize) -> Result<Cluster> {
+        self.progress.note("start");
+        let cluster = Cluster::start(self.launcher, self.spec, members, &[QUOTA_FLAG]).boxed_local().await?;
+        self.fetch_version(&cluster.members[0]).await;
+        Ok(cluster)
+    }
+
+    pub fn target(&self, server: &Server) -> LoadTarget {
+        LoadTarget::new([server], self.plan.length)
+    }
+
+    async fn fetch_version(&mut self, server: &Server) {
         if self.results.version.is_none() {
             self.results.version =
-                Some(status(&endpoints[0]).boxed_local().await.unwrap_or_default().version);
+                Some(fetch_status(&server.endpoint).boxed_local().await.unwrap_or_default().version);
         }
-        LoadTarget { endpoints, pids, length: self.plan.length, connections: None }
     }
 
     /// Does work that later workloads need.
-    pub async fn prepare<T>(&mut self, work: impl Future<Output = Done<T>>) -> Done<T> {
+    pub async fn prepare<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.bounded("load", work.boxed_local()).await
     }
 
     /// Runs a workload if the plan has it.
-    pub async fn measure(&mut self, name: &'static str, work: impl Future<Output = Done<Metrics>>) {
+    pub async fn measure(&mut self, name: &'static str, work: impl Future<Output = Result<Metrics>>) {
         if self.includes(&[name]) {
             match self.bounded(name, work.boxed_local()).await {
                 Ok(metrics) => self.record(name, &metrics),
@@ -108,28 +106,22 @@ impl GroupRun<'_> {
     }
 
     pub fn record(&mut self, name: &'static str, metrics: &[(Metric, f64)]) {
-        for (metric, value) in metrics {
-            self.results.rounds.entry((name, *metric)).or_default().push(*value);
-        }
+        self.results.rounds.entry(name).or_default().push(metrics);
     }
 
-    async fn bounded<T>(&mut self, name: &str, work: LocalBoxFuture<'_, Done<T>>) -> Done<T> {
+    async fn bounded<T>(&mut self, name: &str, work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
         self.progress.note(name);
         let limit = WORKLOAD_TIMEOUT + 2 * self.plan.length;
-        tokio::time::timeout(limit, work).await.map_err(|_| format!("no end after {} s", limit.as_secs()))?
+        tokio::time::timeout(limit, work).await.map_err(|_| BenchError::WorkloadTimeout(limit))?
     }
-}
-
-pub fn as_mib(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
 }
 
 /// Adds to the figures of some work how far the first member's anonymous memory rose meanwhile.
 pub async fn with_memory_growth(
     target: &LoadTarget,
-    work: impl Future<Output = Done<Metrics>>,
-) -> Done<Metrics> {
+    work: impl Future<Output = Result<Metrics>>,
+) -> Result<Metrics> {
     let before = process::memory_usage(target.pids[0])?.anonymous;
-    let (metrics, most) = beside(target.pids[0], work.boxed_local()).await?;
-    Ok([metrics?, vec![(Metric::Growth, as_mib(most.saturating_sub(before)))]].concat())
+    let (metrics, most) = with_peak_memory(&target.pids[..1], MEMORY_INTERVAL, work.boxed_local()).await?;
+    Ok([metrics, vec![(Metric::Growth, as_mib(most.saturating_sub(before)))]].concat())
 }

@@ -60,7 +60,7 @@ fn plot(row: &ReportRow<'_>, servers: &[&str]) -> String {
     let mut plot = format!("<svg width='420' height='{}'>", LINE_PX * servers.len());
     for (at, (rounds, server)) in row.rounds.iter().zip(servers).enumerate() {
         plot += &format!("<g transform='translate(2 {})'>", at * LINE_PX);
-        if let Some(RoundSummary { median, max, .. }) = row.summarize(rounds) {
+        if let Some(RoundSummary { median, max, .. }) = row.metric.summarize(rounds) {
             plot += &format!("<rect width='{}' height='14'/>", x(median));
             plot.extend(rounds.iter().map(|round| format!("<circle cx='{}' cy='7' r='2'/>", x(*round))));
             plot += &format!(

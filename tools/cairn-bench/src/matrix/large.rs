@@ -13,16 +13,18 @@ use cairn_proto::etcdserverpb::{
 };
 use prost::Message;
 
-use super::catalog::Metric;
-use super::group_run::{GroupRun, Single, as_mib, with_memory_growth};
-use super::lists::{check_count, full_range, measure_ranges};
-use super::requests::{CLIENTS, during_puts, load, repeat, shape, window};
+use super::group_run::{GroupRun, with_memory_growth};
+use super::lists::{check_count, measure_ranges};
+use super::requests::{CLIENTS, during_puts, load_keys, window};
 use super::watches::{WatcherSet, watch_prefix};
-use crate::driver::{Done, LoadTarget, Metrics, StopCondition};
-use crate::process;
-use crate::request::{COMPACT_PATH, DataShape, Operation, RequestTemplate, encode_frame};
-use crate::response::{self, KvSummary};
-use crate::table::as_millis;
+use crate::driver::{LoadTarget, StopCondition};
+use crate::error::Result;
+use crate::load::{count_keys, measure_footprint, put_each_key, repeat};
+use crate::measurement::{Metric, Metrics};
+use crate::request::{COMPACT_PATH, DataShape, Operation, encode_frame, full_range};
+use crate::response;
+use crate::server::Server;
+use crate::table::{as_mib, as_millis};
 
 const READERS: usize = 8;
 const LATE_WATCHERS: u64 = 20;
@@ -31,13 +33,17 @@ const PAGES_MAX: Duration = Duration::from_secs(120);
 /// The most pairs that are replaced before the compaction.
 const GARBAGE_MAX: u64 = 1_000_000;
 
-pub async fn large(run: &mut GroupRun<'_>) -> Done {
-    let single = run.start().await?;
-    let (target, keys, size) = (&single.target, run.plan.keys, run.plan.size);
-    let pairs = shape(keys, 64, 64);
-    run.prepare(load(target, pairs)).await?;
-    run.measure("memory", measure_idle_store(&single, Duration::from_secs(size.pick(0, 1, 120)))).await;
-    run.measure("count", measure_ranges(target, count_request(), keys, READERS)).await;
+pub async fn large(run: &mut GroupRun<'_>) -> Result {
+    let (mut server, target) = run.start().await?;
+    let (target, keys, size) = (&target, run.plan.keys, run.plan.size);
+    let pairs = DataShape::new(keys, 64, 64);
+    run.prepare(load_keys(target, pairs)).await?;
+    run.measure("memory", measure_idle_store(&server, Duration::from_secs(size.pick(0, 1, 120)))).await;
+    run.measure(
+        "count",
+        measure_ranges(target, RangeRequest { count_only: true, ..full_range() }, keys, READERS),
+    )
+    .await;
     run.measure("page", window(target, Operation::Range, pairs, READERS)).await;
     let keys_only = RangeRequest { keys_only: true, limit: 100_000, ..full_range() };
     run.measure("keys-only", measure_ranges(target, keys_only, keys, READERS)).await;
@@ -50,8 +56,8 @@ pub async fn large(run: &mut GroupRun<'_>) -> Done {
     let missed = DataShape { keys: size.pick(500, 10_000, 500_000).min(keys), ..pairs };
     run.measure("watch-catchup", catch_up(target, missed)).await;
     if run.includes(&["compact", "defrag"]) {
-        run.prepare(load(target, DataShape { keys: (keys / 2).min(GARBAGE_MAX), ..pairs })).await?;
-        let revision = run.prepare(count(target)).await?.revision as i64;
+        run.prepare(load_keys(target, DataShape { keys: (keys / 2).min(GARBAGE_MAX), ..pairs })).await?;
+        let revision = run.prepare(count_keys(target)).await?.revision as i64;
         let compaction =
             time_maintenance(target, pairs, COMPACT_PATH, CompactionRequest { revision, physical: true });
         let metrics = run.prepare(compaction).await?;
@@ -59,10 +65,10 @@ pub async fn large(run: &mut GroupRun<'_>) -> Done {
         let path = "/etcdserverpb.Maintenance/Defragment";
         run.measure("defrag", time_maintenance(target, pairs, path, DefragmentRequest {})).await;
     }
-    restarts(run, single, pairs).await
+    restarts(run, &mut server, pairs).await
 }
 
-pub async fn disk(run: &mut GroupRun<'_>) -> Done {
+pub async fn disk(run: &mut GroupRun<'_>) -> Result {
     for (name, puts, value_bytes) in [
         ("disk-new", 0, 0),
         ("disk-puts", 300_000, 64),
@@ -70,45 +76,29 @@ pub async fn disk(run: &mut GroupRun<'_>) -> Done {
         ("disk-1m", 300, 1 << 20),
     ] {
         if run.includes(&[name]) {
-            let pairs = shape(run.plan.size.pick(puts / 100, puts, puts), 32, value_bytes);
-            let single = run.start().await?;
-            run.measure(name, size_after(&single, pairs)).await;
+            let pairs = DataShape::new(run.plan.size.pick(puts / 100, puts, puts), 32, value_bytes);
+            let (server, target) = run.start().await?;
+            run.measure(name, size_after(&server, &target, pairs)).await;
         }
     }
     Ok(())
 }
 
-async fn size_after(single: &Single, pairs: DataShape) -> Done<Metrics> {
-    if pairs.keys > 0 {
-        let (put, stop) = (RequestTemplate::new(Operation::Put, &pairs), StopCondition::Steps(pairs.keys));
-        single.target.drive(CLIENTS, stop, async |client, n| client.send(&put, n).await.map(drop)).await?;
-    }
+async fn size_after(server: &Server, target: &LoadTarget, pairs: DataShape) -> Result<Metrics> {
+    put_each_key(target, pairs, CLIENTS).await?;
     // A server may still prepare files.
-    tokio::time::sleep(single.target.length).await;
-    Ok(vec![(Metric::Disk, as_mib(single.place.data_bytes()))])
+    tokio::time::sleep(target.length).await;
+    Ok(vec![(Metric::Disk, as_mib(server.data_bytes()))])
 }
 
-fn count_request() -> RangeRequest {
-    RangeRequest { count_only: true, ..full_range() }
-}
-
-async fn count(target: &LoadTarget) -> Done<KvSummary> {
-    Ok(response::read_range(&target.call(Operation::Count.path(), &count_request()).await?)?)
-}
-
-async fn measure_idle_store(single: &Single, idle: Duration) -> Done<Metrics> {
+async fn measure_idle_store(server: &Server, idle: Duration) -> Result<Metrics> {
     tokio::time::sleep(idle).await;
-    let (memory, file) = (process::memory_usage(single.server.pid())?, single.place.data_file_bytes()?);
-    Ok(vec![
-        (Metric::Memory, as_mib(memory.anonymous)),
-        (Metric::Resident, as_mib(memory.resident)),
-        (Metric::Disk, as_mib(file)),
-    ])
+    measure_footprint(server)
 }
 
 /// Lists as Kubernetes does: each page begins after the last key of the one before.
-async fn all_pages(target: &LoadTarget, pairs: DataShape) -> Done<Metrics> {
-    let (connections, revision) = (target.connect(1).await?, count(target).await?.revision as i64);
+async fn all_pages(target: &LoadTarget, pairs: DataShape) -> Result<Metrics> {
+    let (connections, revision) = (target.connect(1).await?, count_keys(target).await?.revision as i64);
     let mut caller = connections[0].caller(Operation::Range.path());
     let mut page = RangeRequest { limit: pairs.limit, revision, ..full_range() };
     let (begin, mut seen) = (Instant::now(), 0);
@@ -122,7 +112,7 @@ async fn all_pages(target: &LoadTarget, pairs: DataShape) -> Done<Metrics> {
     Ok(vec![(Metric::Rate, seen as f64 / begin.elapsed().as_secs_f64())])
 }
 
-async fn snapshot(target: &LoadTarget) -> Done<Metrics> {
+async fn snapshot(target: &LoadTarget) -> Result<Metrics> {
     let connections = target.connect(1).await?;
     let saved = target.measure_usage(async {
         let mut caller = connections[0].caller("/etcdserverpb.Maintenance/Snapshot");
@@ -135,9 +125,9 @@ async fn snapshot(target: &LoadTarget) -> Done<Metrics> {
     saved.await.map(|(bytes, usage)| vec![usage.speed(bytes)])
 }
 
-async fn catch_up(target: &LoadTarget, missed: DataShape) -> Done<Metrics> {
-    let start_revision = count(target).await?.revision as i64 + 1;
-    load(target, missed).await?;
+async fn catch_up(target: &LoadTarget, missed: DataShape) -> Result<Metrics> {
+    let start_revision = count_keys(target).await?.revision as i64 + 1;
+    load_keys(target, missed).await?;
     let received = target.measure_usage(async {
         let create = |_| WatchCreateRequest { start_revision, ..watch_prefix() };
         WatcherSet::open(target, LATE_WATCHERS, LATE_WATCHERS as usize, &create)
@@ -157,7 +147,7 @@ async fn time_maintenance(
     pairs: DataShape,
     path: &'static str,
     request: impl Message,
-) -> Done<Metrics> {
+) -> Result<Metrics> {
     let timed_call = target.measure_usage(target.call(path, &request));
     during_puts(target, pairs, CLIENTS, async {
         Ok(vec![(Metric::Time, as_millis(timed_call.await?.1.elapsed))])
@@ -165,27 +155,27 @@ async fn time_maintenance(
     .await
 }
 
-async fn restarts(run: &mut GroupRun<'_>, mut single: Single, pairs: DataShape) -> Done {
+async fn restarts(run: &mut GroupRun<'_>, server: &mut Server, pairs: DataShape) -> Result {
     for (name, kills) in [("restart-kill", true), ("restart", false)] {
         if !run.includes(&[name]) {
             continue;
         }
-        let Single { server, place, target } = single;
+        let target = run.target(server);
         if kills {
             let kill = async {
                 tokio::time::sleep(target.length).await;
                 server.kill()
             };
+            let puts = repeat(&target, Operation::Put, pairs, CLIENTS, StopCondition::Steps(u64::MAX));
             tokio::select! {
-                Err(error) = repeat(&target, Operation::Put, pairs, CLIENTS, StopCondition::Steps(u64::MAX)) => return Err(error),
+                Err(error) = puts => return Err(error),
                 killed = kill => killed?,
             }
         } else {
             server.stop().await?;
         }
-        let elapsed;
-        (single, elapsed) = run.start_in(place).await?;
-        check_count("keys after a restart", run.prepare(count(&single.target)).await?.count, pairs.keys)?;
+        let elapsed = server.restart().await?;
+        check_count("keys after a restart", run.prepare(count_keys(&target)).await?.count, pairs.keys)?;
         run.record(name, &[(Metric::Time, as_millis(elapsed))]);
     }
     Ok(())

@@ -16,14 +16,15 @@ use cairn_proto::etcdserverpb::{
 };
 use prost::Message as _;
 
-use super::catalog::Metric;
 use super::group_run::GroupRun;
 use super::requests::{CLIENTS, SMALL_SHAPE, during_puts, put_in_batches};
 use super::watches::{WatcherSet, watch_prefix};
 use crate::client::RpcStream;
-use crate::driver::{Done, LoadTarget, Metrics, StopCondition, decode_response};
+use crate::driver::{LoadTarget, StopCondition};
+use crate::error::Result;
+use crate::measurement::{Metric, Metrics};
 use crate::request::{encode_frame, key, value};
-use crate::response;
+use crate::response::{self, InvalidResponse};
 
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -33,21 +34,21 @@ const DOUBLINGS_MAX: u32 = 4;
 /// The ends of leases are counted for at least this long, unless all have ended.
 const COUNTED_MIN: Duration = Duration::from_millis(900);
 
-pub async fn leases(run: &mut GroupRun<'_>) -> Done {
+pub async fn leases(run: &mut GroupRun<'_>) -> Result {
     if run.includes(&["lease-expire"]) {
         expire(run).await?;
     }
-    let single = run.start().await?;
+    let (_server, target) = run.start().await?;
     for (name, clients) in [("lease-grant", CLIENTS), ("lease-grant-1000", 1000)] {
-        run.measure(name, grants(&single.target, clients)).await;
+        run.measure(name, grants(&target, clients)).await;
     }
     for (name, clients) in [("keepalive", CLIENTS), ("keepalive-1000", 1000)] {
-        run.measure(name, renewals(&single.target, clients)).await;
+        run.measure(name, renewals(&target, clients)).await;
     }
     Ok(())
 }
 
-async fn grants(target: &LoadTarget, clients: usize) -> Done<Metrics> {
+async fn grants(target: &LoadTarget, clients: usize) -> Result<Metrics> {
     let frame = encode_frame(&LONG_LEASE);
     let granted = target.drive(clients, StopCondition::Window, async |client, _| {
         client.call(GRANT, frame.clone()).await.map(drop)
@@ -55,7 +56,7 @@ async fn grants(target: &LoadTarget, clients: usize) -> Done<Metrics> {
     Ok(granted.await?.metrics())
 }
 
-async fn renewals(target: &LoadTarget, clients: usize) -> Done<Metrics> {
+async fn renewals(target: &LoadTarget, clients: usize) -> Result<Metrics> {
     let ids = vec![Cell::new(0); clients];
     let renewed = target.drive(clients, StopCondition::Window, async |client, _| {
         let id = &ids[client.number as usize];
@@ -64,7 +65,7 @@ async fn renewals(target: &LoadTarget, clients: usize) -> Done<Metrics> {
             return renewed(stream).await;
         }
         id.set(
-            decode_response::<LeaseGrantResponse>(&client.call(GRANT, encode_frame(&LONG_LEASE)).await?)?.id,
+            response::decode::<LeaseGrantResponse>(&client.call(GRANT, encode_frame(&LONG_LEASE)).await?)?.id,
         );
         let stream = client.connection.caller(KEEP_ALIVE).stream(renewal_frame(id.get()), false).await?;
         renewed(client.stream.insert(stream)).await
@@ -76,20 +77,19 @@ fn renewal_frame(id: i64) -> Bytes {
     encode_frame(&LeaseKeepAliveRequest { id })
 }
 
-async fn renewed(stream: &mut RpcStream) -> Done {
-    let response = LeaseKeepAliveResponse::decode(stream.message().await?).map_err(|e| e.to_string())?;
-    if response.ttl > 0 { Ok(()) } else { Err("a lease ended before its renewal".to_owned()) }
+async fn renewed(stream: &mut RpcStream) -> Result {
+    let response = LeaseKeepAliveResponse::decode(stream.message().await?)?;
+    if response.ttl > 0 { Ok(()) } else { Err(InvalidResponse("a lease ended before its renewal").into()) }
 }
 
-async fn expire(run: &mut GroupRun<'_>) -> Done {
+async fn expire(run: &mut GroupRun<'_>) -> Result {
     let (count, ttl_s) = run.plan.size.pick((2000, 2), (10_000, 2), (100_000, 20));
     let mut doublings = 0;
     loop {
-        let single = run.start().await?;
-        match run.prepare(grant_expiring_leases(&single.target, count, ttl_s << doublings)).await {
+        let (_server, target) = run.start().await?;
+        match run.prepare(grant_expiring_leases(&target, count, ttl_s << doublings)).await {
             Ok(mut watchers) => {
-                run.measure("lease-expire", measure_expiry(&single.target, &mut watchers.streams[0], count))
-                    .await;
+                run.measure("lease-expire", measure_expiry(&target, &mut watchers.streams[0], count)).await;
                 return Ok(());
             }
             Err(error) if doublings == DOUBLINGS_MAX => return Err(error),
@@ -99,7 +99,7 @@ async fn expire(run: &mut GroupRun<'_>) -> Done {
 }
 
 /// Makes leases with a key each. Returns a watcher of the deletions.
-async fn grant_expiring_leases(target: &LoadTarget, count: u64, ttl: i64) -> Done<WatcherSet> {
+async fn grant_expiring_leases(target: &LoadTarget, count: u64, ttl: i64) -> Result<WatcherSet> {
     let deletions = |_| WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..watch_prefix() };
     let granted = target.drive(4 * CLIENTS, StopCondition::Steps(count), async |client, n| {
         client.call(GRANT, encode_frame(&LeaseGrantRequest { id: n as i64 + 1, ttl })).await.map(drop)
@@ -122,8 +122,8 @@ async fn grant_expiring_leases(target: &LoadTarget, count: u64, ttl: i64) -> Don
 }
 
 /// Counts the deletions after the first message with some, beside one writer.
-async fn measure_expiry(target: &LoadTarget, stream: &mut RpcStream, count: u64) -> Done<Metrics> {
-    let mut next = async || Done::Ok(response::read_watch(&stream.message().await?)?.events as u64);
+async fn measure_expiry(target: &LoadTarget, stream: &mut RpcStream, count: u64) -> Result<Metrics> {
+    let mut next = async || Result::<u64>::Ok(response::read_watch(&stream.message().await?)?.events as u64);
     let (first, begin) = (next().await?, Instant::now());
     let rest = async {
         let mut ended = 0;

@@ -7,7 +7,7 @@
 //!           2. a failure costs only the figures that depend on it.
 //! Never     knows what a workload does.
 
-pub mod catalog;
+mod catalog;
 mod clusters;
 mod flood_client;
 mod floods;
@@ -25,17 +25,17 @@ mod watches;
 use std::fs;
 use std::time::Instant;
 
-use crate::presets::compare::cpus;
+use crate::error::{ErrorContext as _, Result};
 use crate::progress::ProgressLine;
 use crate::table::TextTable;
 use catalog::WorkloadGroup;
-pub use catalog::select;
 use group_run::{GroupRun, ServerResults};
-pub use plan::{FloodPlan, MatrixPlan, OutputFormat, RunSize};
+pub use plan::MatrixArgs;
+use plan::MatrixPlan;
 use report::MatrixReport;
 
 /// Returns the table of the plan's workloads.
-pub fn list(plan: &MatrixPlan) -> String {
+fn list_workloads(plan: &MatrixPlan) -> String {
     let mut table = TextTable::new(3, &["group", "workload", "what"]);
     for workload in &plan.workloads {
         table.row([workload.group.name(), workload.name, workload.description].map(str::to_owned).into());
@@ -47,10 +47,15 @@ pub fn list(plan: &MatrixPlan) -> String {
 ///
 /// # Errors
 /// If a server does not start at all, or the page cannot be written.
-pub async fn run(plan: &MatrixPlan) -> Result<bool, String> {
-    let (cpus, begin, mut progress) = (cpus(plan.pinned)?, Instant::now(), ProgressLine::new());
+pub async fn run(args: &MatrixArgs) -> Result<bool> {
+    let plan = &MatrixPlan::from(args);
+    if args.list {
+        print!("{}", list_workloads(plan));
+        return Ok(true);
+    }
+    let (launcher, begin, progress) = (&args.run.launcher()?, Instant::now(), &ProgressLine::new());
     // A path that cannot be written must not cost a whole run.
-    write_page(plan, "")?;
+    write_page(args, "")?;
     let mut sides: Vec<ServerResults> = plan.sides.iter().map(|_| ServerResults::default()).collect();
     let mut groups: Vec<WorkloadGroup> = plan.workloads.iter().map(|workload| workload.group).collect();
     groups.dedup();
@@ -63,7 +68,7 @@ pub async fn run(plan: &MatrixPlan) -> Result<bool, String> {
                     group.name(),
                     spec.name
                 ));
-                let run = &mut GroupRun { plan, spec, cpus, results, progress: &mut progress };
+                let run = &mut GroupRun { plan, spec, launcher, results, progress };
                 match measure(*group, run).await {
                     Ok(()) => {}
                     Err(error) if results.version.is_none() => return Err(error),
@@ -73,17 +78,17 @@ pub async fn run(plan: &MatrixPlan) -> Result<bool, String> {
         }
     }
     progress.clear();
-    let report = MatrixReport::new(plan, cpus, &sides, begin.elapsed());
-    match plan.format {
-        OutputFormat::Text => print!("{}", report.text()),
-        OutputFormat::Markdown => print!("{}", report.markdown()),
-        OutputFormat::Json => println!("{:#}", report.json()),
+    let report = MatrixReport::new(plan, launcher, &sides, begin.elapsed());
+    if args.run.json {
+        println!("{:#}", report.json());
+    } else {
+        print!("{}", if args.markdown { report.markdown() } else { report.text() });
     }
-    write_page(plan, &html::page(&report))?;
+    write_page(args, &html::page(&report))?;
     Ok(report.failures.is_empty())
 }
 
-async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>) -> Result<(), String> {
+async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>) -> Result {
     match group {
         WorkloadGroup::Writes => requests::writes(run).await,
         WorkloadGroup::Reads => requests::reads(run).await,
@@ -99,7 +104,7 @@ async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>) -> Result<(), Str
     }
 }
 
-fn write_page(plan: &MatrixPlan, page: &str) -> Result<(), String> {
-    let Some(path) = &plan.html else { return Ok(()) };
-    fs::write(path, page).map_err(|e| format!("--html {}: {e}", path.display()))
+fn write_page(args: &MatrixArgs, page: &str) -> Result {
+    let Some(path) = &args.html else { return Ok(()) };
+    fs::write(path, page).context(format_args!("--html {}", path.display()))
 }

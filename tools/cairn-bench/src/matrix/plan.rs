@@ -1,19 +1,106 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a run of the matrix measures, and how it reports.
+//! The flags of the matrix, and the plan of a run that follows from them.
 //!
-//! Owns      the three sizes of a run.
-//! Never     knows the numbers of a size: each workload has its own.
+//! Owns      the three sizes of a run, and the defaults of each.
+//! Never     knows the sizes of a workload's data.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::catalog::{Workload, WorkloadGroup};
+use clap::Args;
+
+use super::catalog::{WORKLOADS, WorkloadGroup, Workloads, select};
+use crate::flags::{ROUNDS, RunArgs, WINDOW_MIN, seconds_from, within};
 use crate::server::ServerSpec;
 
+const NOTES: &str = "\
+Each group of workloads starts one server in an empty directory, and then the
+other. Figures are medians over rounds, ± the farthest round. The ratio is
+--server to --vs, and goals are for the ratio, unless they have a unit. A
+workload that fails is reported, and the run goes on.
+
+The groups `floods` and `cluster-floods` run once unless --rounds is given.
+Their failures, elections and peak memory are those of the worst round.
+
+With its defaults a run takes about 13 minutes. --quick and --full change them.";
+
+#[derive(Args)]
+#[command(after_help = NOTES)]
+pub struct MatrixArgs {
+    /// The server to compare with (default: none)
+    #[arg(long, value_name = "CMD")]
+    vs: Option<ServerSpec>,
+    /// The server under test
+    #[arg(long, value_name = "CMD", default_value = "cairn")]
+    server: ServerSpec,
+    /// Only these groups and workloads: NAME[,NAME…]
+    #[arg(long, value_name = "NAMES", value_parser = select)]
+    only: Option<Workloads>,
+    /// Print the groups and workloads, and measure nothing
+    #[arg(long)]
+    pub list: bool,
+    /// One round of small sizes: too short to judge
+    #[arg(long, conflicts_with = "full")]
+    quick: bool,
+    /// Large sizes and windows of 10 s: hours
+    #[arg(long)]
+    full: bool,
+    /// Measurements of each server, in turn (default: 5)
+    #[arg(long, value_name = "N", value_parser = within(ROUNDS))]
+    rounds: Option<usize>,
+    /// Length of a measured window (default: 0.25)
+    #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
+    seconds: Option<Duration>,
+    /// Keys of the group `large` (default: 100000)
+    #[arg(long, value_name = "N", value_parser = within(1000..=1_u64 << 32))]
+    keys: Option<u64>,
+    /// Length of a window with floods (default: 10)
+    #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
+    flood_seconds: Option<Duration>,
+    /// Size of the store under the floods (default: 256)
+    #[arg(long, value_name = "N", value_parser = within(1..=32_u64 << 10))]
+    flood_mib: Option<u64>,
+    #[command(flatten)]
+    pub run: RunArgs,
+    /// Print the table as Markdown
+    #[arg(long, conflicts_with = "json")]
+    pub markdown: bool,
+    /// Also write one page with plots
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
+}
+
+impl From<&MatrixArgs> for MatrixPlan {
+    fn from(args: &MatrixArgs) -> MatrixPlan {
+        let size = match (args.quick, args.full) {
+            (true, _) => RunSize::Quick,
+            (_, true) => RunSize::Full,
+            _ => RunSize::Usual,
+        };
+        let mut other = args.vs.clone();
+        if let Some(other) = other.as_mut().filter(|other| other.name == args.server.name) {
+            other.name += " (vs)";
+        }
+        MatrixPlan {
+            sides: other.into_iter().chain([args.server.clone()]).collect(),
+            workloads: args.only.clone().unwrap_or_else(|| WORKLOADS.iter().collect()),
+            size,
+            rounds: args.rounds.unwrap_or(size.pick(1, 5, 5)),
+            length: args.seconds.unwrap_or(Duration::from_millis(size.pick(100, 250, 10_000))),
+            keys: args.keys.unwrap_or(size.pick(2000, 100_000, 1_000_000)),
+            floods: FloodPlan {
+                rounds: args.rounds.unwrap_or(1),
+                length: args.flood_seconds.unwrap_or(Duration::from_millis(size.pick(200, 10_000, 10_000))),
+                store_mib: args.flood_mib.unwrap_or(size.pick(4, 256, 4096)),
+            },
+        }
+    }
+}
+
 pub struct MatrixPlan {
-    /// One or two servers. The last one is judged.
+    /// One or two servers. The goals are for the last one.
     pub sides: Vec<ServerSpec>,
-    pub workloads: Vec<&'static Workload>,
+    pub workloads: Workloads,
     pub size: RunSize,
     pub rounds: usize,
     /// The length of a window.
@@ -21,10 +108,6 @@ pub struct MatrixPlan {
     /// The number of keys in the large store.
     pub keys: u64,
     pub floods: FloodPlan,
-    pub pinned: bool,
-    pub dir: PathBuf,
-    pub format: OutputFormat,
-    pub html: Option<PathBuf>,
 }
 
 impl MatrixPlan {
@@ -63,11 +146,4 @@ impl RunSize {
             RunSize::Full => full,
         }
     }
-}
-
-#[derive(Clone, Copy)]
-pub enum OutputFormat {
-    Text,
-    Markdown,
-    Json,
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::catalog::{Metric, MetricGoal, Workload};
+use super::catalog::{MetricGoal, Workload};
 use super::group_run::ServerResults;
 use super::plan::MatrixPlan;
-use crate::presets::compare::warning;
+use crate::measurement::Metric;
 use crate::process::describe_machine;
-use crate::server::CpuLayout;
+use crate::server::ServerLauncher;
 use crate::table::{RoundSummary, TextTable, format_or_dash, format_whole};
 
 pub struct MatrixReport<'a> {
@@ -43,13 +43,7 @@ impl ReportRow<'_> {
     }
 
     fn medians(&self) -> Vec<Option<f64>> {
-        self.rounds.iter().map(|rounds| Some(self.summarize(rounds)?.median)).collect()
-    }
-
-    /// Returns the figure that stands for the rounds of one server.
-    pub fn summarize(&self, rounds: &[f64]) -> Option<RoundSummary> {
-        let all = RoundSummary::new(rounds)?;
-        Some(if self.metric.takes_worst_round() { RoundSummary { median: all.max, ..all } } else { all })
+        self.rounds.iter().map(|rounds| Some(self.metric.summarize(rounds)?.median)).collect()
     }
 
     pub fn ratio(&self) -> Option<f64> {
@@ -94,7 +88,7 @@ impl ReportRow<'_> {
 impl<'a> MatrixReport<'a> {
     pub fn new(
         plan: &'a MatrixPlan,
-        cpus: CpuLayout,
+        launcher: &ServerLauncher,
         sides: &'a [ServerResults],
         elapsed: Duration,
     ) -> MatrixReport<'a> {
@@ -102,9 +96,9 @@ impl<'a> MatrixReport<'a> {
         let (mut rows, mut failures, mut versions) = (Vec::new(), Vec::new(), Vec::new());
         for &workload in &plan.workloads {
             for &(metric, goal) in workload.metrics {
-                let rounds = sides
-                    .iter()
-                    .map(|side| side.rounds.get(&(workload.name, metric)).map_or(&[][..], Vec::as_slice));
+                let rounds = sides.iter().map(|side| {
+                    side.rounds.get(workload.name).map_or(&[][..], |rounds| rounds.values(metric))
+                });
                 rows.push(ReportRow { workload, metric, goal, rounds: rounds.collect() });
             }
         }
@@ -119,7 +113,7 @@ impl<'a> MatrixReport<'a> {
                 describe_machine(),
                 elapsed.as_secs()
             ),
-            format!("{}; {cpus}.", versions.join("; ")),
+            format!("{}; {}.", versions.join("; "), launcher.cpus),
             format!(
                 "Rounds: {}. Windows of {} s, {} sizes, {} keys in the large store.",
                 plan.rounds,
@@ -139,7 +133,7 @@ impl<'a> MatrixReport<'a> {
         for (name, side) in servers.iter().zip(sides) {
             setting.extend(side.notes.iter().map(|note| format!("{name} in {note}")));
         }
-        setting.extend(warning(&plan.dir).strip_prefix('\n').map(str::to_owned));
+        setting.extend(launcher.tmpfs_warning().map(str::to_owned));
         MatrixReport { servers, setting, rows, failures }
     }
 
@@ -167,7 +161,7 @@ impl<'a> MatrixReport<'a> {
             let first = row.metric == row.workload.metrics[0].0;
             let mut cells = vec![if first { title(row.workload) } else { String::new() }, row.label()];
             cells.extend(row.rounds.iter().map(|rounds| {
-                row.summarize(rounds).map_or("-".to_owned(), RoundSummary::format_with_spread)
+                row.metric.summarize(rounds).map_or("-".to_owned(), RoundSummary::format_with_spread)
             }));
             cells.extend([format_or_dash(row.ratio()), row.goal_text(), row.status()]);
             table.row(cells);
@@ -217,12 +211,12 @@ fn lines(prefix: &str, lines: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::matrix::select;
+    use crate::matrix::catalog::select;
     use expect_test::expect;
 
     #[test]
     fn one_election_in_any_round_misses_the_goal() {
-        let workload = select(Some("flood-all")).expect("it exists")[0];
+        let workload = select("flood-all").expect("it exists")[0];
         let (metric, goal) = workload.metrics[1];
         let row = ReportRow { workload, metric, goal, rounds: vec![&[0.0, 1.0, 0.0]] };
         assert_eq!([row.label(), row.goal_text(), row.status()], ["elections", "≤ 0", "miss"]);
@@ -230,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_row_is_judged_by_its_medians_and_says_when_the_server_is_behind() {
-        let workloads = select(Some("put-64,list-8")).expect("both exist");
+        let workloads = select("put-64,list-8").expect("both exist");
         let metrics =
             workloads.iter().flat_map(|&workload| workload.metrics.iter().map(move |f| (workload, *f)));
         let rounds: [[&[f64]; 2]; 4] =

@@ -16,23 +16,21 @@ use cairn_proto::etcdserverpb::{
 use futures_util::FutureExt as _;
 
 use super::group_run::GroupRun;
-use crate::driver::{Done, LoadTarget, Measurement, Metrics, StopCondition};
+use crate::driver::{LoadTarget, StopCondition};
+use crate::error::Result;
+use crate::load::repeat;
+use crate::measurement::Metrics;
 use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, key, scatter, value};
 use crate::response;
 
 pub const CLIENTS: usize = 64;
-pub const SMALL_SHAPE: DataShape = shape(100_000, 32, 256);
+pub const SMALL_SHAPE: DataShape = DataShape::new(100_000, 32, 256);
 /// The puts in one transaction of a load.
 const LOAD_BATCH_PUTS: u64 = 100;
 const LOADERS: usize = 4;
 
-pub const fn shape(keys: u64, key_bytes: usize, value_bytes: usize) -> DataShape {
-    DataShape { keys, key_bytes, value_bytes, limit: 500 }
-}
-
-pub async fn writes(run: &mut GroupRun<'_>) -> Done {
-    let single = run.start().await?;
-    let target = &single.target;
+pub async fn writes(run: &mut GroupRun<'_>) -> Result {
+    let (_server, target) = &run.start().await?;
     for (name, clients, connections) in [
         ("put-1", 1, None),
         ("put-64", CLIENTS, None),
@@ -40,25 +38,26 @@ pub async fn writes(run: &mut GroupRun<'_>) -> Done {
         ("put-1-conn", CLIENTS, Some(1)),
         ("put-256-conns", 256, Some(256)),
     ] {
-        run.measure(
-            name,
-            window(&target.with_connections(connections), Operation::Put, SMALL_SHAPE, clients),
-        )
-        .await;
+        let target = target.with_connections(connections);
+        run.measure(name, window(&target, Operation::Put, SMALL_SHAPE, clients)).await;
     }
     run.measure("delete-heavy", deletions(target)).await;
     run.measure("txn-cas", updates(target, run.plan.size.pick(2, 16, 1600))).await;
     for (name, bytes) in [("put-1k", 1 << 10), ("put-10k", 10 << 10)] {
-        run.measure(name, window(target, Operation::Put, shape(SMALL_SHAPE.keys, 48, bytes), CLIENTS)).await;
+        run.measure(
+            name,
+            window(target, Operation::Put, DataShape::new(SMALL_SHAPE.keys, 48, bytes), CLIENTS),
+        )
+        .await;
     }
     Ok(())
 }
 
-pub async fn reads(run: &mut GroupRun<'_>) -> Done {
+pub async fn reads(run: &mut GroupRun<'_>) -> Result {
     use Operation::{Get, GetSerializable};
-    let single = run.start().await?;
-    let (target, shape) = (&single.target, shape(run.plan.size.pick(1000, 10_000, 1_000_000), 32, 1 << 10));
-    run.prepare(load(target, shape)).await?;
+    let (_server, target) = &run.start().await?;
+    let shape = DataShape::new(run.plan.size.pick(1000, 10_000, 1_000_000), 32, 1 << 10);
+    run.prepare(load_keys(target, shape)).await?;
     for (name, operation, clients, connections) in [
         ("get-1", Get, 1, None),
         ("get-64", Get, CLIENTS, None),
@@ -76,14 +75,14 @@ pub async fn reads(run: &mut GroupRun<'_>) -> Done {
 }
 
 /// Puts each key once, in transactions.
-pub async fn load(target: &LoadTarget, shape: DataShape) -> Done {
+pub async fn load_keys(target: &LoadTarget, shape: DataShape) -> Result {
     let value = value(shape.value_bytes);
     let put = |n| PutRequest { key: key(n, shape.key_bytes), value: value.clone(), ..Default::default() };
     put_in_batches(target, shape.keys, &put).await
 }
 
 /// Makes `count` puts, in transactions.
-pub async fn put_in_batches(target: &LoadTarget, count: u64, put: &dyn Fn(u64) -> PutRequest) -> Done {
+pub async fn put_in_batches(target: &LoadTarget, count: u64, put: &dyn Fn(u64) -> PutRequest) -> Result {
     let stop = StopCondition::Steps(count.div_ceil(LOAD_BATCH_PUTS));
     let loaded = target.drive(LOADERS, stop, async |client, n| {
         let keys = n * LOAD_BATCH_PUTS..count.min((n + 1) * LOAD_BATCH_PUTS);
@@ -102,24 +101,8 @@ pub async fn window(
     operation: Operation,
     shape: DataShape,
     clients: usize,
-) -> Done<Metrics> {
+) -> Result<Metrics> {
     Ok(repeat(target, operation, shape, clients, StopCondition::Window).await?.metrics())
-}
-
-/// Repeats one operation on random keys.
-pub async fn repeat(
-    target: &LoadTarget,
-    operation: Operation,
-    shape: DataShape,
-    clients: usize,
-    stop: StopCondition<'_>,
-) -> Done<Measurement> {
-    let template = RequestTemplate::new(operation, &shape);
-    target
-        .drive(clients, stop, async |client, n| {
-            client.send(&template, scatter(n) % shape.keys).await.map(drop)
-        })
-        .await
 }
 
 /// Does some work while clients put, and adds the latencies of their puts to its figures.
@@ -127,8 +110,8 @@ pub async fn during_puts(
     target: &LoadTarget,
     shape: DataShape,
     clients: usize,
-    work: impl Future<Output = Done<Metrics>>,
-) -> Done<Metrics> {
+    work: impl Future<Output = Result<Metrics>>,
+) -> Result<Metrics> {
     let done = Cell::new(false);
     let (finished, work) = (|| done.get(), work.boxed_local().inspect(|_| done.set(true)));
     let (puts, metrics) = tokio::try_join!(
@@ -158,7 +141,7 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-async fn deletions(target: &LoadTarget) -> Done<Metrics> {
+async fn deletions(target: &LoadTarget) -> Result<Metrics> {
     let put = RequestTemplate::new(Operation::Put, &SMALL_SHAPE);
     let pairs = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         client.send(&put, n).await?;
@@ -169,7 +152,7 @@ async fn deletions(target: &LoadTarget) -> Done<Metrics> {
 }
 
 /// Each client has its own keys, and puts one if it still has the revision that the client knows.
-async fn updates(target: &LoadTarget, keys_each: u64) -> Done<Metrics> {
+async fn updates(target: &LoadTarget, keys_each: u64) -> Result<Metrics> {
     let (revisions, value) = (vec![Cell::new(0); CLIENTS * keys_each as usize], value(1 << 10));
     let updated = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         let index = client.number * keys_each + scatter(n) % keys_each;
@@ -182,7 +165,7 @@ async fn updates(target: &LoadTarget, keys_each: u64) -> Done<Metrics> {
     Ok(updated.await?.metrics())
 }
 
-async fn mixed(target: &LoadTarget, shape: DataShape) -> Done<Metrics> {
+async fn mixed(target: &LoadTarget, shape: DataShape) -> Result<Metrics> {
     let [put, get] =
         [Operation::Put, Operation::Get].map(|operation| RequestTemplate::new(operation, &shape));
     let mixed = target.drive(CLIENTS, StopCondition::Window, async |client, n| {

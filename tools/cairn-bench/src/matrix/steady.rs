@@ -15,15 +15,16 @@ use cairn_proto::etcdserverpb::response_op::Response;
 use cairn_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, TxnResponse, WatchCreateRequest};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
-use super::catalog::Metric;
 use super::lists::check_count;
 use super::requests::{put_in_batches, update_request};
 use crate::client::{Connection, Endpoint};
-use crate::driver::{Done, LoadTarget, Metrics, decode_response};
+use crate::driver::LoadTarget;
+use crate::error::{BenchError, Result};
 use crate::histogram::LatencyHistogram;
+use crate::measurement::{Metric, Metrics};
 use crate::pacer::Pacer;
 use crate::request::{Operation, encode_frame, scatter, value};
-use crate::response;
+use crate::response::{self, InvalidResponse};
 use crate::table::as_millis;
 use RequestKind::{Get, LeaseUpdate, PodUpdate};
 
@@ -57,7 +58,7 @@ impl KubeResource {
         self.keys * self.value_bytes as u64
     }
 
-    pub async fn load(self, target: &LoadTarget) -> Done {
+    pub async fn load(self, target: &LoadTarget) -> Result {
         let value = value(self.value_bytes);
         let put = |n| PutRequest { key: self.key(n), value: value.clone(), ..Default::default() };
         put_in_batches(target, self.keys, &put).await
@@ -89,49 +90,49 @@ struct ResourceCache {
 }
 
 impl ResourceCache {
-    async fn read(target: &LoadTarget, resource: KubeResource) -> Done<ResourceCache> {
+    async fn read(target: &LoadTarget, resource: KubeResource) -> Result<ResourceCache> {
         let request = RangeRequest { keys_only: true, ..resource.list_request() };
         let pairs =
-            decode_response::<RangeResponse>(&target.call(Operation::List.path(), &request).await?)?.kvs;
+            response::decode::<RangeResponse>(&target.call(Operation::List.path(), &request).await?)?.kvs;
         check_count(resource.name, pairs.len() as u64, resource.keys)?;
         let revision = |index| {
             let found = pairs.binary_search_by_key(&&resource.key(index), |pair| &pair.key);
-            let at = found.map_err(|_| format!("the list of {} lacks a key", resource.name))?;
+            let at = found.map_err(|_| BenchError::MissingKey(resource.name))?;
             Ok(Cell::new(pairs[at].mod_revision))
         };
         Ok(ResourceCache {
             resource,
             value: value(resource.value_bytes),
-            revisions: (0..resource.keys).map(revision).collect::<Done<_>>()?,
+            revisions: (0..resource.keys).map(revision).collect::<Result<_>>()?,
             started: Cell::new(0),
             acknowledged: Cell::new(0),
         })
     }
 
     /// Updates the next key. Like kube-apiserver, it tries again with the revision that a failed compare returns.
-    async fn update(&self, connection: &Connection) -> Done {
+    async fn update(&self, connection: &Connection) -> Result {
         let index = self.started.replace(self.started.get() + 1) % self.resource.keys;
         let (key, known) = (self.resource.key(index), &self.revisions[index as usize]);
         let mut caller = connection.caller(Operation::Txn.path());
         for _ in 0..ATTEMPTS_MAX {
             let request = update_request(key.clone(), self.value.clone(), known.get());
-            let response: TxnResponse = decode_response(&caller.call(encode_frame(&request)).await?)?;
+            let response: TxnResponse = response::decode(&caller.call(encode_frame(&request)).await?)?;
             if response.succeeded {
-                known.set(response.header.ok_or("an update has no header")?.revision);
+                known.set(response.header.ok_or(InvalidResponse("an update has no header"))?.revision);
                 self.acknowledged.set(self.acknowledged.get() + 1);
                 return Ok(());
             }
             let Some(Response::ResponseRange(range)) =
                 response.responses.into_iter().find_map(|op| op.response)
             else {
-                return Err("a failed compare returned no range".to_owned());
+                return Err(InvalidResponse("a failed compare returned no range").into());
             };
-            known.set(range.kvs.first().ok_or("an update found no key")?.mod_revision);
+            known.set(range.kvs.first().ok_or(InvalidResponse("an update found no key"))?.mod_revision);
         }
-        Err(format!("an update failed its compare {ATTEMPTS_MAX} times"))
+        Err(BenchError::Conflicts(ATTEMPTS_MAX))
     }
 
-    async fn get(&self, connection: &Connection, index: u64) -> Done {
+    async fn get(&self, connection: &Connection, index: u64) -> Result {
         let key = self.resource.key(scatter(index) % self.resource.keys);
         let frame = encode_frame(&RangeRequest { key, ..Default::default() });
         let body = connection.caller(Operation::Get.path()).call(frame).await?;
@@ -171,13 +172,13 @@ impl SteadyStats {
 
 impl SteadyClient {
     /// Reads the revisions of the leases and of the pods.
-    pub async fn prepare(target: &LoadTarget, [leases, pods]: [KubeResource; 2]) -> Done<SteadyClient> {
+    pub async fn prepare(target: &LoadTarget, [leases, pods]: [KubeResource; 2]) -> Result<SteadyClient> {
         let (leases, pods) =
             (ResourceCache::read(target, leases).await?, ResourceCache::read(target, pods).await?);
         Ok(SteadyClient { endpoint: target.endpoints[0].clone(), leases, pods })
     }
 
-    pub async fn run(self, warmup: Duration, length: Duration) -> Done<SteadyStats> {
+    pub async fn run(self, warmup: Duration, length: Duration) -> Result<SteadyStats> {
         let connection = Connection::open(&self.endpoint).await?;
         let [first, end] = [warmup, warmup + length].map(|time| (time.as_secs_f64() * PER_SECOND) as u64);
         let send = async |kind, index| match kind {
@@ -195,12 +196,12 @@ impl SteadyClient {
 async fn send_on_schedule(
     measured: Range<u64>,
     timeout: Duration,
-    send: impl AsyncFn(RequestKind, u64) -> Done,
-) -> Done<SteadyStats> {
+    send: impl AsyncFn(RequestKind, u64) -> Result,
+) -> Result<SteadyStats> {
     let request = async |index: u64, due: Instant| {
         let kind = CYCLE[index as usize % CYCLE.len()];
         let response = tokio::time::timeout_at((due + timeout).into(), send(kind, index)).await;
-        (index, kind, due.elapsed(), response.unwrap_or_else(|_| Err(format!("no answer in {timeout:?}"))))
+        (index, kind, due.elapsed(), response.unwrap_or_else(|_| Err(BenchError::RequestTimeout(timeout))))
     };
     let (pacer, mut waiting) = (Pacer::start(PER_SECOND)?, FuturesUnordered::new());
     let (mut stats, mut next) = (SteadyStats::default(), 0);
@@ -213,7 +214,7 @@ async fn send_on_schedule(
             Some((index, kind, mut latency, response)) = waiting.next() => {
                 if let Err(error) = response {
                     stats.failures += 1;
-                    stats.first_error.get_or_insert(error);
+                    stats.first_error.get_or_insert_with(|| error.to_string());
                     latency = latency.max(timeout);
                 }
                 if measured.contains(&index) {
@@ -252,7 +253,7 @@ mod tests {
     async fn a_request_that_fails_or_never_returns_counts_as_the_timeout() {
         let timeout = Duration::from_millis(100);
         let send = async |kind, _| match kind {
-            LeaseUpdate => Err("refused".to_owned()),
+            LeaseUpdate => Err(InvalidResponse("refused").into()),
             Get => pending().await,
             PodUpdate => Ok(()),
         };

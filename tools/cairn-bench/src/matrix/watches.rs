@@ -11,27 +11,27 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::watch_request::RequestUnion;
-use cairn_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use cairn_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use tokio::sync::Semaphore;
 
-use super::catalog::Metric;
 use super::group_run::GroupRun;
-use super::requests::{CLIENTS, load, shape};
+use super::requests::{CLIENTS, load_keys};
 use crate::client::{Connection, RpcStream};
-use crate::driver::{Done, LoadTarget, Metrics, StopCondition, all};
+use crate::driver::{LoadTarget, StopCondition, run_all};
+use crate::error::Result;
 use crate::histogram::LatencyHistogram;
-use crate::request::{
-    DataShape, KEY_PREFIX, KEY_PREFIX_END, Operation, RequestTemplate, encode_frame, key, scatter,
-};
+use crate::measurement::{Metric, Metrics};
+use crate::process;
+use crate::request::{DataShape, Operation, RequestTemplate, encode_frame, full_range, key, scatter};
+use crate::response::{self, InvalidResponse};
 use crate::table::as_millis;
-use crate::{process, response};
 
 const PUTS_AHEAD: u32 = 128;
-const WATCHED_SHAPE: DataShape = shape(1000, 64, 512);
+const WATCHED_SHAPE: DataShape = DataShape::new(1000, 64, 512);
 
 /// Returns the request to watch all keys of the bench.
 pub fn watch_prefix() -> WatchCreateRequest {
-    let [key, range_end] = [KEY_PREFIX, KEY_PREFIX_END].map(Bytes::from_static);
+    let RangeRequest { key, range_end, .. } = full_range();
     WatchCreateRequest { key, range_end, ..Default::default() }
 }
 
@@ -39,15 +39,14 @@ fn one_key(index: u64) -> WatchCreateRequest {
     WatchCreateRequest { key: key(index, WATCHED_SHAPE.key_bytes), ..Default::default() }
 }
 
-pub async fn watches(run: &mut GroupRun<'_>) -> Done {
+pub async fn watches(run: &mut GroupRun<'_>) -> Result {
     if run.includes(&["watch-idle", "watch-spread"]) {
-        let (single, size) = (run.start().await?, run.plan.size);
-        run.measure("watch-idle", idle(&single.target, size.pick(2000, 100_000, 100_000))).await;
-        run.measure("watch-spread", spread(&single.target, size.pick(1000, 10_000, 10_000))).await;
+        let ((_server, target), size) = (run.start().await?, run.plan.size);
+        run.measure("watch-idle", idle(&target, size.pick(2000, 100_000, 100_000))).await;
+        run.measure("watch-spread", spread(&target, size.pick(1000, 10_000, 10_000))).await;
     }
-    let single = run.start().await?;
-    let target = &single.target;
-    run.prepare(load(target, WATCHED_SHAPE)).await?;
+    let (_server, target) = &run.start().await?;
+    run.prepare(load_keys(target, WATCHED_SHAPE)).await?;
     for (name, count, streams, prev_kv) in [
         ("watch-200", 200, 10, false),
         ("watch-200-prev", 200, 10, true),
@@ -65,14 +64,14 @@ pub async fn watches(run: &mut GroupRun<'_>) -> Done {
     Ok(())
 }
 
-async fn idle(target: &LoadTarget, count: u64) -> Done<Metrics> {
+async fn idle(target: &LoadTarget, count: u64) -> Result<Metrics> {
     let before = process::memory_usage(target.pids[0])?.anonymous;
     let _watchers = WatcherSet::open(target, count, 100, &one_key).await?;
     let grown = process::memory_usage(target.pids[0])?.anonymous.saturating_sub(before);
     Ok(vec![(Metric::Bytes, grown as f64 / count as f64)])
 }
 
-async fn spread(target: &LoadTarget, keys: u64) -> Done<Metrics> {
+async fn spread(target: &LoadTarget, keys: u64) -> Result<Metrics> {
     WatcherSet::open(target, keys, 100, &one_key)
         .await?
         .feed(target, DataShape { keys, ..WATCHED_SHAPE }, CLIENTS, 1)
@@ -92,7 +91,7 @@ impl WatcherSet {
         count: u64,
         streams: usize,
         create: &dyn Fn(u64) -> WatchCreateRequest,
-    ) -> Done<WatcherSet> {
+    ) -> Result<WatcherSet> {
         let frame =
             |n| encode_frame(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create(n))) });
         let (connections, mut opened) = (target.connect(streams).await?, Vec::new());
@@ -102,7 +101,7 @@ impl WatcherSet {
             let mut stream = caller.stream(frames.concat().into(), false).await?;
             for _ in &frames {
                 if !response::read_watch(&stream.message().await?)?.created {
-                    return Err("the server did not confirm a watcher".to_owned());
+                    return Err(InvalidResponse("the server did not confirm a watcher").into());
                 }
             }
             opened.push(stream);
@@ -111,7 +110,7 @@ impl WatcherSet {
     }
 
     /// Waits until each stream has had this many events.
-    pub async fn receive(&mut self, events: u64) -> Done {
+    pub async fn receive(&mut self, events: u64) -> Result {
         let works = self.streams.iter_mut().map(|stream| async move {
             let mut seen = 0;
             while seen < events {
@@ -119,7 +118,7 @@ impl WatcherSet {
             }
             Ok(())
         });
-        all(works).await
+        run_all(works).await
     }
 
     /// Lets `writers` put for a window. Each put makes `events_each` events, and its value ends with its time.
@@ -129,11 +128,11 @@ impl WatcherSet {
         shape: DataShape,
         writers: usize,
         events_each: u32,
-    ) -> Done<Metrics> {
+    ) -> Result<Metrics> {
         let (permits, begin) = (&Semaphore::new((PUTS_AHEAD * events_each) as usize), Instant::now());
         let take = async |events| permits.acquire_many(events).await.expect("it is never closed").forget();
         let delays = &RefCell::new(LatencyHistogram::default());
-        let readers = all(self.streams.iter_mut().map(|stream| read(stream, permits, begin, delays)));
+        let readers = run_all(self.streams.iter_mut().map(|stream| read(stream, permits, begin, delays)));
         let (put, finished) =
             (RequestTemplate::new(Operation::Put, &shape), || begin.elapsed() >= target.length);
         let puts = target.drive(writers, StopCondition::When(&finished), async |client, n| {
@@ -169,7 +168,7 @@ async fn read(
     permits: &Semaphore,
     begin: Instant,
     delays: &RefCell<LatencyHistogram>,
-) -> Done {
+) -> Result {
     loop {
         let message = stream.message().await?;
         let read_watch = response::read_watch(&message)?;

@@ -2,270 +2,161 @@
 //! Measures a follower that returns under load after it has missed much: how long it takes, what it costs the leader,
 //! and how it affects writers.
 //!
-//! Owns      the order of these measurements, and the goal for the leader's memory.
-//! Holds     1. the follower counts as behind until it has answered a linearizable read, so all of that time counts;
+//! Owns      the command `catch-up` and its goal.
+//! Holds     1. the follower counts as behind until it has served a linearizable read;
 //!           2. memory and latency are compared with those of the same load before, while the follower was down.
 //! Never     compares servers.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::cell::Cell;
+use std::time::Duration;
 
-use serde_json::{Value, json};
+use clap::Args;
+use futures_util::FutureExt as _;
+use serde_json::json;
 
-use crate::cluster::Cluster;
-use crate::load::{self, FailureCounts, Load, LoadResult, Span};
-use crate::presets::compare::{cpus, warning};
-use crate::presets::report::Head;
-use crate::presets::single::{Others, print_failures};
-use crate::process;
-use crate::progress::ProgressLine;
+use super::PresetRun;
+use super::report::{MetricLayout, PresetReport, json_object, ratio_table};
+use crate::cluster::{Cluster, MEMBERS};
+use crate::driver::StopCondition;
+use crate::error::Result;
+use crate::flags::{IN_FLIGHT, LoadArgs, RunArgs, WarmupArgs, default_to, within};
+use crate::load::{self, MEMORY_INTERVAL, with_peak_memory};
+use crate::measurement::Metric::{Longest, P50, P99, PeakMemory, Rate};
+use crate::measurement::MetricRounds;
 use crate::request::{DataShape, Operation};
 use crate::server::ServerSpec;
-use crate::table::{Goal, GoalBound, TextTable, as_millis, format_or_dash, format_short, format_whole};
+use crate::table::{Goal, GoalBound, as_mib, format_short, format_whole};
 
-const MEMBERS: usize = 3;
-const TARGET_MIB: GoalBound = GoalBound::AtMost(64.0);
+const NOTES: &str = "\
+Starts three members, kills a follower, and puts values of 16 KiB until it has
+missed enough. Measures puts to the other two, starts the follower again, and
+measures the same puts until it answers a linearizable read.
+
+Goal: the leader's anonymous memory (RssAnon) is at most 64 MiB above its
+highest before.";
+
 /// Size of the values that the follower misses. They are large, so that most of the time goes into bytes.
 const FILL_VALUE_BYTES: usize = 16 << 10;
-const SAMPLE: Duration = Duration::from_millis(20);
 const PAGE_BYTES: u64 = 4096;
 
-pub struct Plan {
-    pub server: ServerSpec,
-    /// Bytes of keys and values that the follower misses.
-    pub missed_bytes: u64,
-    /// The keys and values of the load that runs meanwhile.
-    pub shape: DataShape,
-    pub in_flight: usize,
-    pub connections: usize,
-    pub warmup: Duration,
-    pub length: Duration,
-    pub pinned: bool,
-    pub dir: PathBuf,
-    pub json: bool,
-}
-
-/// The figures of one window: before the return, or during it.
-struct Side {
-    puts: LoadResult,
-    /// The largest anonymous memory of the leader: memory that belongs to no file.
-    anonymous: u64,
-}
-
-impl Side {
-    fn quantile_ms(&self, q: f64) -> Option<f64> {
-        Some(as_millis(self.puts.series.get(&Operation::Put)?.quantile(q)))
-    }
-
-    fn anonymous_mib(&self) -> f64 {
-        as_mib(self.anonymous)
-    }
-}
-
-/// A figure to show for a window.
-type Figure = fn(&Side) -> Option<f64>;
-
-const FIGURES: [(&str, Figure); 5] = [
-    ("puts/s", |side| Some(side.puts.per_second())),
-    ("p50 ms", |side| side.quantile_ms(0.5)),
-    ("p99 ms", |side| side.quantile_ms(0.99)),
-    ("longest ms", |side| side.quantile_ms(1.0)),
-    ("leader's anonymous memory, MiB", |side| Some(side.anonymous_mib())),
+const SIDES: [&str; 2] = ["before", "during"];
+const ROWS: [MetricLayout; 5] = [
+    MetricLayout::new(Rate, "puts/s", "puts_per_second"),
+    MetricLayout::new(P50, "p50 ms", "p50_ms"),
+    MetricLayout::new(P99, "p99 ms", "p99_ms"),
+    MetricLayout::new(Longest, "longest ms", "longest_ms"),
+    MetricLayout::new(PeakMemory, "leader's anonymous memory, MiB", "leader_anonymous_mib"),
 ];
 
-/// Measures and prints. Returns true if all requests were answered, the leader stayed the same, and the goal has a
-/// figure.
-///
-/// # Errors
-/// If a member cannot be started or reached, the cluster stalls, or the follower does not return.
-pub async fn run(plan: &Plan) -> Result<bool, String> {
-    let cpus = cpus(plan.pinned)?;
-    let mut progress = ProgressLine::new();
-    let (mut failures, mut others) = (FailureCounts::default(), Others::default());
-    progress.stage("start");
-    // The quota must have room for the missed data and for the puts of the load.
-    let quota = [format!("--quota-backend-bytes={}", (plan.missed_bytes * 4).max(8 << 30))];
-    let mut members = Cluster::start(&plan.server, &plan.dir, MEMBERS, &quota, cpus).await?;
-    let leader = members.leader().await?;
-    let follower = (leader + 1) % MEMBERS;
-    members.kill(follower)?;
-    let leader_pid = members.pid(leader).ok_or("the leader is down")?;
+#[derive(Args)]
+#[command(after_help = NOTES, mut_arg("keys", default_to("10000")), mut_arg("seconds", default_to("20")))]
+pub struct CatchUpArgs {
+    /// The server under test
+    #[arg(long, value_name = "CMD", default_value = "cairn")]
+    server: ServerSpec,
+    /// MiB that the follower misses
+    #[arg(long, value_name = "N", default_value = "2048", value_parser = within(1..=1_u64 << 20))]
+    mib: u64,
+    /// Puts at once, in all
+    #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
+    in_flight: usize,
+    #[command(flatten)]
+    load: LoadArgs,
+    #[command(flatten)]
+    warmup: WarmupArgs,
+    #[command(flatten)]
+    run: RunArgs,
+}
 
-    let mut endpoints = members.endpoints();
-    endpoints.remove(follower);
-    let before = Load {
-        endpoints,
-        connections: plan.connections,
-        in_flight: plan.in_flight,
-        mix: vec![(Operation::Put, 1)],
-        shape: plan.shape,
-        span: Span::Window { warmup: plan.warmup, length: plan.length },
-        rate: None,
-        pids: members.pids(),
-    };
-    let entry_bytes = (plan.shape.key_bytes + FILL_VALUE_BYTES) as u64;
-    let fill = DataShape {
-        keys: plan.missed_bytes.div_ceil(entry_bytes),
-        value_bytes: FILL_VALUE_BYTES,
-        ..plan.shape
-    };
-    let fill = Load { shape: fill, span: Span::EachKeyOnce, ..before.clone() };
-    progress.stage("fill: ");
-    failures.merge(&load::run(&fill, &mut progress).await?.failures);
+pub async fn run(args: &CatchUpArgs) -> Result<bool> {
+    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.warmup.length));
+    let (missed_bytes, shape, clients) = (args.mib << 20, args.load.shape(), args.in_flight);
+    run.step("start");
+    // The quota must hold the missed data and the puts of the load.
+    let quota = format!("--quota-backend-bytes={}", (missed_bytes * 4).max(8 << 30));
+    let mut cluster = Cluster::start(&launcher, &args.server, MEMBERS, &[&quota]).await?;
+    let leader = cluster.leader().await?;
+    let (leader_pid, follower) = ([cluster.members[leader].pid()], (leader + 1) % MEMBERS);
+    cluster.members[follower].kill()?;
+    let target = run.target(&cluster.members);
+    let keys = missed_bytes.div_ceil((shape.key_bytes + FILL_VALUE_BYTES) as u64);
+    run.step("fill")
+        .fill(&target, DataShape { keys, value_bytes: FILL_VALUE_BYTES, ..shape }, clients)
+        .await?;
 
-    progress.stage("before: ");
-    let (measured, anonymous) = beside(leader_pid, load::run(&before, &mut progress)).await?;
-    let before_side = Side { puts: measured?, anonymous };
+    let puts = run.step("before").window(&target, Operation::Put, clients);
+    let before = with_peak_memory(&leader_pid, MEMORY_INTERVAL, puts).await?;
 
-    progress.stage("during: ");
-    let done = Arc::new(AtomicBool::new(false));
-    let during = Load { span: Span::Until(Arc::clone(&done)), ..before };
-    let come_back = async {
-        let begin = Instant::now();
-        let came = match members.restart(follower) {
-            Ok(server) => server.ready().await.map(|_| begin.elapsed()),
-            Err(error) => Err(error),
-        };
-        done.store(true, Ordering::Relaxed);
-        came
-    };
-    let both = async { tokio::join!(load::run(&during, &mut progress), come_back) };
-    let ((measured, took), anonymous) = beside(leader_pid, both).await?;
-    let took = took?;
-    let sides = [before_side, Side { puts: measured?, anonymous }];
-    for side in &sides {
-        failures.merge(&side.puts.failures);
-        others.note(&side.puts);
+    let done = Cell::new(false);
+    let (is_back, restart) = (|| done.get(), cluster.members[follower].restart().inspect(|_| done.set(true)));
+    let puts = run.step("during").measure(load::repeat(
+        &target,
+        Operation::Put,
+        shape,
+        clients,
+        StopCondition::When(&is_back),
+    ));
+    let both = async { tokio::try_join!(puts, restart) };
+    let ((puts, elapsed), peak) = with_peak_memory(&leader_pid, MEMORY_INTERVAL, both).await?;
+
+    run.step("end");
+    let same_leader = cluster.leader().await? == leader;
+    cluster.kill()?;
+    let goal = memory_goal(before.1, peak);
+    let sides = [before, (puts, peak)].map(|(puts, peak)| {
+        let mut rounds = MetricRounds::default();
+        rounds.push(&[puts.metrics(), vec![(PeakMemory, as_mib(peak))]].concat());
+        rounds
+    });
+    let mut report = to_report(args, &sides, elapsed, goal);
+    if !same_leader {
+        report.notes.push("WARNING: the leader changed: its memory is that of a follower".to_owned());
     }
-    progress.stage("end");
-    let stayed = members.leader().await? == leader;
-    members.end()?;
-    progress.clear();
-    let goals = [goal(&sides)];
-    if plan.json {
-        println!("{:#}", json(plan, &sides, took, &goals, &failures, others));
-    } else {
-        println!(
-            "{MEMBERS} members, one misses {} MiB, {} puts in flight, {} keys, values of {} bytes{}",
-            format_whole(as_mib(plan.missed_bytes)),
-            plan.in_flight,
-            format_whole(plan.shape.keys as f64),
-            plan.shape.value_bytes,
-            warning(&plan.dir)
-        );
-        let rate = as_mib(plan.missed_bytes) / took.as_secs_f64();
-        println!("caught up after {:.1} s, {} MiB/s", took.as_secs_f64(), format_short(rate));
-        if !stayed {
-            println!("WARNING: the leader changed: its memory is that of a follower");
-        }
-        print!("{others}{}", table(&sides));
-        print_failures(&failures);
-        goals.iter().for_each(|goal| println!("{goal}"));
+    Ok(run.finish(&args.run, &launcher, report) && same_leader)
+}
+
+/// The growth counts as at least one page, because a goal takes zero for a missing value.
+fn memory_goal(before_bytes: u64, during_bytes: u64) -> Goal {
+    let growth = as_mib(during_bytes.saturating_sub(before_bytes).max(PAGE_BYTES));
+    Goal { name: "catch-up.memory-mib".to_owned(), value: Some(growth), bound: GoalBound::AtMost(64.0) }
+}
+
+fn to_report(args: &CatchUpArgs, sides: &[MetricRounds; 2], elapsed: Duration, goal: Goal) -> PresetReport {
+    let CatchUpArgs { mib, in_flight, load: LoadArgs { keys, value_bytes, .. }, .. } = *args;
+    let seconds = elapsed.as_secs_f64();
+    PresetReport {
+        setting: format!(
+            "{MEMBERS} members, one misses {} MiB, {in_flight} puts in flight, {} keys, values of {value_bytes} bytes",
+            format_whole(mib as f64),
+            format_whole(keys as f64),
+        ),
+        notes: vec![format!("caught up after {seconds:.1} s, {} MiB/s", format_short(mib as f64 / seconds))],
+        table: ratio_table(&ROWS, &SIDES, sides),
+        goals: vec![goal],
+        json: json!({
+            "server": args.server.name,
+            "members": MEMBERS,
+            "missed_bytes": mib << 20,
+            "in_flight": in_flight,
+            "caught_up_s": seconds,
+            "before": json_object(&ROWS, |metric| sides[0].median(metric)),
+            "during": json_object(&ROWS, |metric| sides[1].median(metric)),
+        }),
     }
-    Ok(failures.count == 0 && stayed && goals.iter().all(|goal| goal.met().is_some()))
-}
-
-fn as_mib(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
-}
-
-/// Does `work`. Also returns the largest anonymous memory of the process meanwhile.
-pub async fn beside<T>(pid: u32, work: impl Future<Output = T>) -> Result<(T, u64), String> {
-    tokio::pin!(work);
-    let mut most = 0;
-    loop {
-        most = most.max(process::memory_usage(pid)?.anonymous);
-        tokio::select! {
-            done = &mut work => return Ok((done, most)),
-            () = tokio::time::sleep(SAMPLE) => {}
-        }
-    }
-}
-
-/// Returns how much more memory the leader used while it brought a follower up to date. At least one page, because
-/// zero would look like a missing figure.
-fn goal(sides: &[Side; 2]) -> Goal {
-    let grown = sides[1].anonymous.saturating_sub(sides[0].anonymous).max(PAGE_BYTES);
-    Goal { name: "catch-up.memory-mib".to_owned(), value: Some(as_mib(grown)), target: TARGET_MIB }
-}
-
-fn table(sides: &[Side; 2]) -> String {
-    let mut table = TextTable::new(1, &["figure", "before", "during", "ratio"]);
-    for (name, figure) in FIGURES {
-        let [before, during] = [figure(&sides[0]), figure(&sides[1])];
-        let ratio = before.zip(during).map(|(before, during)| during / before).filter(|r| r.is_finite());
-        table.row(vec![
-            name.to_owned(),
-            format_or_dash(before),
-            format_or_dash(during),
-            format_or_dash(ratio),
-        ]);
-    }
-    table.to_string()
-}
-
-fn json(
-    plan: &Plan,
-    sides: &[Side; 2],
-    took: Duration,
-    goals: &[Goal],
-    failures: &FailureCounts,
-    others: Others,
-) -> Value {
-    let side = |side: &Side| {
-        json!({
-            "puts_per_second": side.puts.per_second(),
-            "p50_ms": side.quantile_ms(0.5),
-            "p99_ms": side.quantile_ms(0.99),
-            "longest_ms": side.quantile_ms(1.0),
-            "leader_anonymous_mib": side.anonymous_mib(),
-        })
-    };
-    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
-        "server": plan.server.name,
-        "members": MEMBERS,
-        "missed_bytes": plan.missed_bytes,
-        "in_flight": plan.in_flight,
-        "caught_up_s": took.as_secs_f64(),
-        "before": side(&sides[0]),
-        "during": side(&sides[1]),
-    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::histogram::LatencyHistogram;
+    use crate::presets::report::{render, sample_puts};
     use expect_test::expect;
-    use std::collections::BTreeMap;
-
-    fn side(puts_ms: &[u64], anonymous: u64) -> Side {
-        let mut puts = LatencyHistogram::default();
-        puts_ms.iter().for_each(|as_millis| puts.record(Duration::from_millis(*as_millis)));
-        let puts = LoadResult {
-            series: BTreeMap::from([(Operation::Put, puts)]),
-            elapsed: Duration::from_secs(1),
-            server_cpu: None,
-            client_cpu: Duration::ZERO,
-            failures: FailureCounts::default(),
-            unsent: 0,
-            others: None,
-        };
-        Side { puts, anonymous }
-    }
 
     #[test]
-    fn the_leaders_memory_is_judged_by_what_it_had_more_than_before() {
-        let said = |before, during| goal(&[side(&[1], before), side(&[1], during)]).to_string();
-        expect!["catch-up.memory-mib 60.0 <=64 ok"].assert_eq(&said(100 << 20, 160 << 20));
-        expect!["catch-up.memory-mib 65.0 <=64 miss"].assert_eq(&said(100 << 20, 165 << 20));
-        expect!["catch-up.memory-mib 0.00391 <=64 ok"].assert_eq(&said(100 << 20, 90 << 20));
-    }
-
-    #[test]
-    fn the_table_has_both_windows_and_their_ratio() {
+    fn the_table_has_both_windows_and_the_goal_is_for_the_growth_of_the_leaders_memory() {
+        let mut sides = [sample_puts([2, 3]), sample_puts([4, 4, 4, 9])];
+        sides[0].push(&[(PeakMemory, 100.0)]);
+        sides[1].push(&[(PeakMemory, 150.0)]);
+        let goals = [160, 165, 90].map(|during| memory_goal(100 << 20, during << 20));
         expect![[r#"
             figure                          before  during  ratio
             puts/s                            2.00    4.00   2.00
@@ -273,14 +164,10 @@ mod tests {
             p99 ms                            3.00    9.00   3.00
             longest ms                        3.00    9.00   3.00
             leader's anonymous memory, MiB     100     150   1.50
+            catch-up.memory-mib 60.0 <=64 ok
+            catch-up.memory-mib 65.0 <=64 miss
+            catch-up.memory-mib 0.00391 <=64 ok
         "#]]
-        .assert_eq(&table(&[side(&[2, 3], 100 << 20), side(&[4, 4, 4, 9], 150 << 20)]));
-    }
-
-    #[tokio::test]
-    async fn memory_is_looked_at_while_a_work_goes_on() {
-        let (done, most) = beside(std::process::id(), async { 7 }).await.expect("this process runs");
-        assert!(done == 7 && most > 0);
-        assert!(beside(u32::MAX, std::future::pending::<()>()).await.is_err(), "there is no such process");
+        .assert_eq(&render(&ratio_table(&ROWS, &SIDES, &sides), &goals));
     }
 }

@@ -1,259 +1,166 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Measures how a compaction affects writers: the same puts with a compaction and without one, in turn.
 //!
-//! Owns      the order of these measurements, their ratios and goals.
-//! Holds     1. in each round a window without a compaction is followed by one of equal length with a compaction;
-//!           2. each compaction makes the same number of revisions unreadable, and starts once all of them exist;
-//!           3. if a compaction does not finish within its window, a warning says so, and the round still counts.
+//! Owns      the command `compaction` and its goals.
+//! Holds     1. each compaction makes the same number of revisions unreadable, and starts with its window;
+//!           2. if a compaction outlasts its window, a warning says so, and the round still counts.
 //! Never     compares servers: both sides are the same one.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use cairn_proto::etcdserverpb::CompactionRequest;
+use clap::Args;
+use serde_json::json;
 
-use crate::client::{CallError, Connection};
+use super::PresetRun;
+use super::report::{MetricLayout, PresetReport, json_object, ratio_goals, ratio_table};
+use crate::driver::{LoadTarget, StopCondition};
+use crate::error::{ErrorContext as _, Result};
+use crate::flags::{IN_FLIGHT, LoadArgs, ROUNDS, RunArgs, WarmupArgs, default_to, within};
 use crate::histogram::LatencyHistogram;
-use crate::load::{self, FailureCounts, Load, LoadResult, Span};
-use crate::presets::compare::{cpus, warning};
-use crate::presets::report::Head;
-use crate::presets::single::{Others, print_failures};
-use crate::progress::ProgressLine;
-use crate::request::{COMPACT_PATH, DataShape, Operation, RequestTemplate, compaction};
-use crate::response;
-use crate::server::{Place, Server, ServerSpec};
-use crate::table::{Goal, GoalBound, RoundSummary, TextTable, as_millis, format_short, format_whole};
+use crate::measurement::Metric::{Longest, P50, P99, P999, Rate};
+use crate::measurement::{MetricRounds, latency_metrics};
+use crate::request::{COMPACT_PATH, Operation};
+use crate::server::ServerSpec;
+use crate::table::GoalBound::AtMost;
+use crate::table::{as_millis, format_whole};
+use crate::{load, response};
 
-/// Largest ratio to the figure without a compaction.
-const TARGET: GoalBound = GoalBound::AtMost(1.5);
+const NOTES: &str = "\
+The server starts in an empty directory. A round puts each key until enough
+revisions are superseded, and measures puts of random keys. Then it measures
+them beside a physical compaction at the current revision.
 
-pub struct Plan {
-    pub server: ServerSpec,
-    pub shape: DataShape,
-    /// Number of revisions that later puts have superseded when the compaction starts.
-    pub revisions: u64,
-    pub in_flight: usize,
-    pub connections: usize,
-    pub rounds: usize,
-    pub warmup: Duration,
-    pub length: Duration,
-    pub pinned: bool,
-    pub dir: PathBuf,
-    pub json: bool,
-}
+Goals: p99 and the longest put are at most 1.5 times those without it.";
 
-/// The windows of one kind, over all rounds.
-#[derive(Default)]
-struct Side {
-    puts: LatencyHistogram,
-    per_second: Vec<f64>,
-}
-
-impl Side {
-    fn add(&mut self, measured: &LoadResult) {
-        measured.series.values().for_each(|series| self.puts.merge(series));
-        self.per_second.push(measured.per_second());
-    }
-
-    fn per_second(&self) -> f64 {
-        RoundSummary::new(&self.per_second).map_or(f64::NAN, |median| median.median)
-    }
-}
-
-/// A figure to show for each side. It is also judged if it has a goal name.
-struct Row {
-    name: &'static str,
-    figure: fn(&Side) -> f64,
-    goal: Option<&'static str>,
-}
-
-const ROWS: [Row; 5] = [
-    Row { name: "puts/s", figure: Side::per_second, goal: None },
-    Row { name: "p50 ms", figure: |side| as_millis(side.puts.quantile(0.5)), goal: None },
-    Row { name: "p99 ms", figure: |side| as_millis(side.puts.quantile(0.99)), goal: Some("compaction.p99") },
-    Row { name: "p99.9 ms", figure: |side| as_millis(side.puts.quantile(0.999)), goal: None },
-    Row { name: "longest ms", figure: |side| as_millis(side.puts.max()), goal: Some("compaction.longest") },
+const SIDES: [&str; 2] = ["without", "with"];
+const ROWS: [MetricLayout; 5] = [
+    MetricLayout::new(Rate, "puts/s", "puts_per_second"),
+    MetricLayout::new(P50, "p50 ms", "p50_ms"),
+    MetricLayout::new(P99, "p99 ms", "p99_ms").with_goal("compaction.p99", AtMost(1.5)),
+    MetricLayout::new(P999, "p99.9 ms", "p999_ms"),
+    MetricLayout::new(Longest, "longest ms", "longest_ms").with_goal("compaction.longest", AtMost(1.5)),
 ];
 
-/// Measures and prints. Returns true if all requests were answered, each compaction finished in its window, and each
-/// goal has a figure.
-///
-/// # Errors
-/// If the server cannot be started, reached or stopped, if it stalls, or if it refuses to compact.
-pub async fn run(plan: &Plan) -> Result<bool, String> {
-    let cpus = cpus(plan.pinned)?;
-    let mut progress = ProgressLine::new();
-    let mut failures = FailureCounts::default();
-    let mut others = Others::default();
-    let place = Place::new(&plan.dir)?;
-    progress.stage("start");
-    let mut server = Server::start(&plan.server, &place, cpus)?;
-    server.ready().await?;
-    let window = Load {
-        endpoints: vec![place.endpoint()],
-        connections: plan.connections,
-        in_flight: plan.in_flight,
-        mix: vec![(Operation::Put, 1)],
-        shape: plan.shape,
-        span: Span::Window { warmup: plan.warmup, length: plan.length },
-        rate: None,
-        pids: vec![server.pid()],
-    };
-    let mut sides = [Side::default(), Side::default()];
-    let mut took = Vec::new();
-    for round in 1..=plan.rounds {
-        let stage = format!("round {round} of {}", plan.rounds);
-        fill(plan, &window, &stage, &mut progress, &mut failures).await?;
-        progress.stage(format!("{stage}, without: "));
-        let without = load::run(&window, &mut progress).await?;
-        progress.stage(format!("{stage}, with: "));
-        let compaction = compact(plan, &place);
-        let (with, compacted) = tokio::join!(load::run(&window, &mut progress), compaction);
-        took.push(compacted?);
-        for (side, measured) in sides.iter_mut().zip([without, with?]) {
-            failures.merge(&measured.failures);
-            others.note(&measured);
-            side.add(&measured);
+#[derive(Args)]
+#[command(after_help = NOTES, mut_arg("seconds", default_to("20")))]
+pub struct CompactionArgs {
+    /// The server under test
+    #[arg(long, value_name = "CMD", default_value = "cairn")]
+    server: ServerSpec,
+    /// Revisions that a compaction drops
+    #[arg(long, value_name = "N", default_value = "1000000", value_parser = within(1..=1_u64 << 40))]
+    revisions: u64,
+    /// Pairs of windows, without and with
+    #[arg(long, value_name = "N", default_value = "3", value_parser = within(ROUNDS))]
+    rounds: usize,
+    /// Puts at once, in all
+    #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
+    in_flight: usize,
+    #[command(flatten)]
+    load: LoadArgs,
+    #[command(flatten)]
+    warmup: WarmupArgs,
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+pub async fn run(args: &CompactionArgs) -> Result<bool> {
+    // The warm-up is a load of its own here, so that no part of a compaction falls into it.
+    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, Duration::ZERO));
+    run.step("start");
+    let mut server = launcher.start(&args.server, &[], None).await?;
+    let (target, shape, clients) = (run.target([&server]), args.load.shape(), args.in_flight);
+    let warmup = LoadTarget { length: args.warmup.length, ..target.clone() };
+    let (mut sides, mut latencies) = <([MetricRounds; 2], [LatencyHistogram; 2])>::default();
+    let (passes, mut compactions) = (args.revisions.div_ceil(args.load.keys) + 1, Vec::new());
+    for round in 1..=args.rounds {
+        run.stage = format!("round {round} of {}, ", args.rounds);
+        for pass in 1..=passes {
+            run.step(format!("fill {pass} of {passes}")).fill(&target, shape, clients).await?;
+        }
+        for (side, name) in SIDES.into_iter().enumerate() {
+            run.step(name);
+            let warmup = load::repeat(&warmup, Operation::Put, shape, clients, StopCondition::Window);
+            run.prepare(warmup).await?;
+            let compaction =
+                async { if name == "with" { compact(&target).await.map(Some) } else { Ok(None) } };
+            let (puts, compaction) = tokio::join!(run.window(&target, Operation::Put, clients), compaction);
+            compactions.extend(compaction.context("compaction")?);
+            let puts = puts?;
+            sides[side].push(&puts.usage.rate_metrics(puts.steps));
+            latencies[side].merge(&puts.puts);
         }
     }
-    progress.stage("stop");
+    run.stage.clear();
+    run.step("stop");
     server.stop().await?;
-    progress.clear();
-    let goals = goals(&sides);
-    let in_time = took.iter().all(|took| *took <= plan.length);
-    if plan.json {
-        println!("{:#}", json(plan, &sides, &took, &goals, &failures, others));
-    } else {
-        println!(
-            "{} revisions superseded, {} puts in flight, {} keys, values of {} bytes, {} rounds of two windows of {} s{}",
-            format_whole(plan.revisions as f64),
-            plan.in_flight,
-            format_whole(plan.shape.keys as f64),
-            plan.shape.value_bytes,
-            plan.rounds,
-            plan.length.as_secs_f64(),
-            warning(&plan.dir)
-        );
-        let longest = took.iter().max().copied().unwrap_or_default();
-        println!("compaction: purged after {:.1} s at most", longest.as_secs_f64());
-        if !in_time {
-            println!("WARNING: a compaction went on after its window: give more --seconds");
-        }
-        print!("{others}{}", table(&sides));
-        print_failures(&failures);
-        goals.iter().for_each(|goal| println!("{goal}"));
+    sides.iter_mut().zip(&latencies).for_each(|(side, latencies)| side.push(&latency_metrics(latencies)));
+    let mut report = to_report(args, &sides, &latencies, &compactions);
+    let in_time = compactions.iter().all(|elapsed| *elapsed <= args.load.seconds);
+    if !in_time {
+        report.notes.push("WARNING: a compaction went on after its window: give more --seconds".to_owned());
     }
-    Ok(failures.count == 0 && in_time && goals.iter().all(|goal| goal.met().is_some()))
+    Ok(run.finish(&args.run, &launcher, report) && in_time)
 }
 
-/// Puts each key until the revisions of a round are superseded.
-async fn fill(
-    plan: &Plan,
-    window: &Load,
-    stage: &str,
-    progress: &mut ProgressLine,
-    failures: &mut FailureCounts,
-) -> Result<(), String> {
-    let passes = plan.revisions.div_ceil(plan.shape.keys) + 1;
-    for pass in 1..=passes {
-        progress.stage(format!("{stage}, fill {pass} of {passes}: "));
-        let each = Load { span: Span::EachKeyOnce, ..window.clone() };
-        failures.merge(&load::run(&each, progress).await?.failures);
-    }
-    Ok(())
-}
-
-/// Asks for a compaction at the current revision once the window has begun. Returns how long the server took to purge
-/// the revisions that the compaction made unreadable.
-async fn compact(plan: &Plan, place: &Place) -> Result<Duration, String> {
-    tokio::time::sleep(plan.warmup).await;
-    let connection = Connection::open(&place.endpoint()).await?;
-    let said = |error: CallError| format!("compaction: {error}");
-    let invalid = |invalid: response::InvalidResponse| format!("compaction: {}", invalid.0);
-    let count = RequestTemplate::new(Operation::Count, &plan.shape).frame(0);
-    let body = connection.caller(Operation::Count.path()).call(count).await.map_err(said)?;
-    let revision = response::read_range(&body).map_err(invalid)?.revision;
+/// Compacts at the current revision. Returns how long the server took to purge the older revisions.
+async fn compact(target: &LoadTarget) -> Result<Duration> {
+    let revision = load::count_keys(target).await?.revision as i64;
     let begin = Instant::now();
-    let body = connection.caller(COMPACT_PATH).call(compaction(revision)).await.map_err(said)?;
-    // The answer has only a header, like the answer to a put without a previous pair.
-    response::check(Operation::Put, &body).map_err(invalid)?;
+    let body = target.call(COMPACT_PATH, &CompactionRequest { revision, physical: true }).await?;
+    // The response has only a header, like that of a put.
+    response::check(Operation::Put, &body)?;
     Ok(begin.elapsed())
 }
 
-fn ratio(row: &Row, sides: &[Side; 2]) -> Option<f64> {
-    let ratio = (row.figure)(&sides[1]) / (row.figure)(&sides[0]);
-    ratio.is_finite().then_some(ratio)
-}
-
-fn goals(sides: &[Side; 2]) -> Vec<Goal> {
-    let goal = |row: &Row| {
-        let name = row.goal?.to_owned();
-        Some(Goal { name, value: ratio(row, sides), target: TARGET })
+fn to_report(
+    args: &CompactionArgs,
+    sides: &[MetricRounds; 2],
+    latencies: &[LatencyHistogram; 2],
+    compactions: &[Duration],
+) -> PresetReport {
+    let CompactionArgs { revisions, rounds, in_flight, load: LoadArgs { keys, value_bytes, .. }, .. } = *args;
+    let seconds = args.load.seconds.as_secs_f64();
+    let longest = compactions.iter().max().copied().unwrap_or_default();
+    let side_json = |side: usize| {
+        let mut object = json_object(&ROWS, |metric| sides[side].median(metric));
+        object["puts"] = latencies[side].count().into();
+        object
     };
-    ROWS.iter().filter_map(goal).collect()
-}
-
-fn table(sides: &[Side; 2]) -> String {
-    let mut table = TextTable::new(1, &["figure", "without", "with", "ratio"]);
-    for row in &ROWS {
-        let cell = |side: &Side| format_short((row.figure)(side));
-        let ratio = ratio(row, sides).map_or_else(|| "-".to_owned(), format_short);
-        table.row(vec![row.name.to_owned(), cell(&sides[0]), cell(&sides[1]), ratio]);
+    PresetReport {
+        setting: format!(
+            "{} revisions superseded, {in_flight} puts in flight, {} keys, values of {value_bytes} bytes, \
+             {rounds} rounds of two windows of {seconds} s",
+            format_whole(revisions as f64),
+            format_whole(keys as f64),
+        ),
+        notes: vec![format!("compaction: purged after {:.1} s at most", longest.as_secs_f64())],
+        table: ratio_table(&ROWS, &SIDES, sides),
+        goals: ratio_goals(&ROWS, sides),
+        json: json!({
+            "server": args.server.name,
+            "revisions": revisions,
+            "in_flight": in_flight,
+            "rounds": rounds,
+            "seconds": seconds,
+            "compaction_ms": compactions.iter().copied().map(as_millis).collect::<Vec<_>>(),
+            "without": side_json(0),
+            "with": side_json(1),
+        }),
     }
-    table.to_string()
-}
-
-fn json(
-    plan: &Plan,
-    sides: &[Side; 2],
-    took: &[Duration],
-    goals: &[Goal],
-    failures: &FailureCounts,
-    others: Others,
-) -> Value {
-    let side = |side: &Side| {
-        json!({
-            "puts_per_second": side.per_second(),
-            "p50_ms": as_millis(side.puts.quantile(0.5)),
-            "p99_ms": as_millis(side.puts.quantile(0.99)),
-            "p999_ms": as_millis(side.puts.quantile(0.999)),
-            "longest_ms": as_millis(side.puts.max()),
-            "puts": side.puts.count(),
-        })
-    };
-    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
-        "server": plan.server.name,
-        "revisions": plan.revisions,
-        "in_flight": plan.in_flight,
-        "rounds": plan.rounds,
-        "seconds": plan.length.as_secs_f64(),
-        "compaction_ms": took.iter().map(|took| as_millis(*took)).collect::<Vec<_>>(),
-        "without": side(&sides[0]),
-        "with": side(&sides[1]),
-    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::presets::report::{render, sample_puts};
     use expect_test::expect;
 
-    fn side(puts_ms: &[u64]) -> Side {
-        let mut side = Side { per_second: vec![puts_ms.len() as f64], ..Side::default() };
-        puts_ms.iter().for_each(|as_millis| side.puts.record(Duration::from_millis(*as_millis)));
-        side
-    }
-
     #[test]
-    fn what_a_compaction_adds_is_judged_by_p99_and_the_longest() {
-        let without: Vec<u64> = (1..=1000).map(|n| n / 100).collect();
-        let with: Vec<u64> = (1..=1000).map(|n| if n == 1000 { 40 } else { n / 80 }).collect();
-        let sides = [side(&without), side(&with)];
-        let lines: Vec<String> = goals(&sides).iter().map(ToString::to_string).collect();
-        expect![[r#"
-            compaction.p99 1.33 <=1.5 ok
-            compaction.longest 4.00 <=1.5 miss"#]]
-        .assert_eq(&lines.join("\n"));
+    fn p99_and_the_longest_put_have_goals_for_their_ratios() {
+        let without = sample_puts((1..=1000).map(|n| n / 100));
+        let sides = [without, sample_puts((1..=1000).map(|n| if n == 1000 { 40 } else { n / 80 }))];
         expect![[r#"
             figure      without   with  ratio
             puts/s        1,000  1,000   1.00
@@ -261,9 +168,11 @@ mod tests {
             p99 ms         9.04   12.1   1.33
             p99.9 ms       9.04   12.1   1.33
             longest ms     10.0   40.0   4.00
+            compaction.p99 1.33 <=1.5 ok
+            compaction.longest 4.00 <=1.5 miss
         "#]]
-        .assert_eq(&table(&sides));
-        let none = [Side::default(), Side::default()];
-        assert!(goals(&none).iter().all(|goal| goal.met().is_none()));
+        .assert_eq(&render(&ratio_table(&ROWS, &SIDES, &sides), &ratio_goals(&ROWS, &sides)));
+        let without_puts = ratio_goals(&ROWS, &[sample_puts([]), sample_puts([])]);
+        assert!(without_puts.iter().all(|goal| goal.is_met().is_none()));
     }
 }

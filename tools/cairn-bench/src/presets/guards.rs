@@ -1,324 +1,189 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Measures what a server loses by its guards: puts and lists without protection, under TLS, and with authentication,
-//! on two servers in turn.
+//! Measures what TLS and authentication cost each of two servers.
 //!
-//! Owns      the order of these measurements, the loss against a server's own plain figures, and the goals.
-//! Holds     1. one server runs at a time, and each window begins with an empty directory;
-//!           2. in each round every server runs with every guard, so changes on the machine affect all alike;
-//!           3. a server is only compared with itself; the other server shows what is usual.
+//! Owns      the command `guards` and its goals.
+//! Holds     1. in each round every server runs with every guard, so changes on the machine affect all alike;
+//!           2. a server is only compared with itself; the other server shows what is usual.
 //! Never     sets a goal for the left server.
 
-use std::path::PathBuf;
-use std::time::Duration;
+use clap::Args;
+use serde_json::{Value, json};
 
-use serde_json::{Map, Value, json};
-
-use crate::credentials::{self, ServerCertificate};
-use crate::load::{self, FailureCounts, Load, Span};
-use crate::presets::compare::{cpus, warning};
-use crate::presets::report::Head;
-use crate::presets::round::{PER_SECOND, Round, Rounds, SERVER_US};
-use crate::presets::single::{Others, print_failures};
-use crate::progress::ProgressLine;
+use super::PresetRun;
+use super::report::{PresetReport, WINDOW_COLUMNS, window_cells, window_json};
+use crate::credentials::{ServerCertificate, log_in};
+use crate::driver::StopCondition;
+use crate::error::Result;
+use crate::flags::{IN_FLIGHT, LoadArgs, ROUNDS, RunArgs, ServerPairArgs, WarmupArgs, default_to, within};
+use crate::load;
+use crate::measurement::{Metric, MetricRounds};
 use crate::request::{DataShape, Operation};
-use crate::server::{CpuLayout, Place, Server, ServerSpec};
+use crate::server::CpuLayout;
 use crate::table::{Goal, GoalBound, TextTable};
 
-/// A loss of at most 15 %.
-const TARGET: GoalBound = GoalBound::AtLeast(0.85);
+const NOTES: &str = "\
+A round starts each server three times in an empty directory: plain, with all
+clients under TLS, and with authentication and a user who may read and write
+the keys' prefix. Each time it measures lists of all pairs, and then puts.
+Loss is against the same server's plain median: of requests a second, and of
+those that one CPU could answer. The client pays for TLS too: where it shares
+the CPUs or client % is near 100, judge by CPU time.
 
-pub struct Plan {
-    pub sides: [ServerSpec; 2],
-    pub rounds: usize,
-    pub in_flight: usize,
-    pub connections: usize,
-    /// The keys and values of the puts. A list returns the first [`Plan::pairs`] of these keys.
-    pub shape: DataShape,
-    pub pairs: u64,
-    pub warmup: Duration,
-    pub length: Duration,
-    pub pinned: bool,
-    pub dir: PathBuf,
-    pub json: bool,
+Goals: the right server keeps at least 0.85 of both.";
+
+const GUARDS: [&str; 3] = ["plain", "tls", "auth"];
+
+#[derive(Args)]
+#[command(after_help = NOTES, mut_arg("keys", default_to("10000")), mut_arg("seconds", default_to("3")))]
+pub struct GuardsArgs {
+    #[command(flatten)]
+    servers: ServerPairArgs,
+    /// Starts with each guard, in turn
+    #[arg(long, value_name = "N", default_value = "5", value_parser = within(ROUNDS))]
+    rounds: usize,
+    /// Requests at once, in all
+    #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
+    in_flight: usize,
+    /// Pairs in a list
+    #[arg(long, value_name = "N", default_value = "500", value_parser = within(1..=1_000_000_u64))]
+    pairs: u64,
+    #[command(flatten)]
+    load: LoadArgs,
+    #[command(flatten)]
+    warmup: WarmupArgs,
+    #[command(flatten)]
+    run: RunArgs,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Guard {
-    Plain,
-    Tls,
-    Auth,
-}
-
-impl Guard {
-    fn name(self) -> &'static str {
-        match self {
-            Guard::Plain => "plain",
-            Guard::Tls => "tls",
-            Guard::Auth => "auth",
-        }
-    }
-}
-
-const GUARDS: [Guard; 3] = [Guard::Plain, Guard::Tls, Guard::Auth];
-/// Lists come first, because puts add keys.
-const WORKLOADS: [Operation; 2] = [Operation::List, Operation::Put];
-
-/// One workload on one server, with its rounds for each of [`GUARDS`].
-struct Cell {
+/// One operation on one server, with its rounds for each of [`GUARDS`].
+struct GuardsCase {
     operation: Operation,
     side: usize,
-    rounds: [Rounds; 3],
+    rounds: [MetricRounds; 3],
 }
 
-impl Cell {
-    /// Returns the share that remains with a guard: of the requests a second, and of the requests that one CPU can
-    /// answer.
-    fn kept(&self, guard: usize) -> [(&'static str, Option<f64>); 2] {
+impl GuardsCase {
+    /// Returns the share that remains with a guard: of the requests a second, and of those that one CPU can serve.
+    fn shares(&self, guard: usize) -> [(&'static str, Option<f64>); 2] {
         let [plain, guarded] = [&self.rounds[0], &self.rounds[guard]];
-        [("throughput", guarded.ratio_to(plain, PER_SECOND)), ("cpu", plain.ratio_to(guarded, SERVER_US))]
+        [("throughput", guarded.ratio_to(plain, Metric::Rate)), ("cpu", plain.ratio_to(guarded, Metric::Cpu))]
+    }
+
+    fn to_json(&self, names: &[String; 2]) -> Value {
+        let guards = GUARDS.into_iter().enumerate().map(|(guard, name)| {
+            let shares = Value::from_iter(self.shares(guard));
+            (name, json!({ "rounds": window_json(&self.rounds[guard]), "kept": shares }))
+        });
+        json!({ "workload": self.operation.name(), "server": names[self.side], "guards": guards.collect::<Value>() })
     }
 }
 
-/// Measures both servers and prints. Returns true if all requests were answered and each goal has a figure.
-///
-/// # Errors
-/// If a server cannot be started, reached or stopped, if it stalls, or if it refuses to make users.
-pub async fn run(plan: &Plan) -> Result<bool, String> {
-    let cpus = cpus(plan.pinned)?;
+pub async fn run(args: &GuardsArgs) -> Result<bool> {
+    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.warmup.length));
     let certificate = ServerCertificate::new()?;
-    let cell = |operation| [0, 1].map(|side| Cell { operation, side, rounds: Default::default() });
-    let mut cells: Vec<Cell> = WORKLOADS.into_iter().flat_map(cell).collect();
-    let mut tally = Tally {
-        progress: ProgressLine::new(),
-        failures: FailureCounts::default(),
-        others: Others::default(),
-    };
-    for round in 1..=plan.rounds {
-        for (side, spec) in plan.sides.iter().enumerate() {
-            for (at, guard) in GUARDS.into_iter().enumerate() {
-                let stage = format!("round {round} of {}, {} {}", plan.rounds, spec.name, guard.name());
-                let windows = measure(plan, spec, guard, &certificate, cpus, &stage, &mut tally).await?;
-                for (operation, round) in windows {
-                    let cell = cells.iter_mut().find(|cell| (cell.operation, cell.side) == (operation, side));
-                    cell.expect("each workload has a cell for each side").rounds[at].push(round);
+    let new_cases = |operation| [0, 1].map(|side| GuardsCase { operation, side, rounds: Default::default() });
+    // Lists come first, because puts add keys.
+    let mut cases: Vec<GuardsCase> =
+        [Operation::List, Operation::Put].into_iter().flat_map(new_cases).collect();
+    for round in 1..=args.rounds {
+        for (side, spec) in args.servers.specs().iter().enumerate() {
+            for (guard, guard_name) in GUARDS.into_iter().enumerate() {
+                run.stage = format!("round {round} of {}, {} {guard_name}, ", args.rounds, spec.name);
+                run.step("start");
+                let mut server =
+                    launcher.start(spec, &[], (guard_name == "tls").then_some(&certificate)).await?;
+                let mut target = run.target([&server]);
+                if guard_name == "auth" {
+                    target.endpoints = vec![log_in(&server.endpoint).await?];
                 }
+                for GuardsCase { operation, rounds, .. } in cases.iter_mut().filter(|case| case.side == side)
+                {
+                    let keys = if *operation == Operation::List { args.pairs } else { args.load.keys };
+                    let shape = DataShape { keys, ..args.load.shape() };
+                    run.step("load").fill(&target, shape, args.in_flight).await?;
+                    let window =
+                        load::repeat(&target, *operation, shape, args.in_flight, StopCondition::Window);
+                    let measurement = run.step(operation.name()).measure(window).await?;
+                    rounds[guard].push(&measurement.metrics());
+                }
+                run.step("stop");
+                server.stop().await?;
             }
         }
     }
-    let Tally { mut progress, failures, others } = tally;
-    progress.clear();
-    let goals = goals(&cells);
-    if plan.json {
-        println!("{:#}", json(plan, &cells, &goals, &failures, others));
-    } else {
-        println!(
-            "rounds: {}, {} s a window, {} in flight over {} connections, lists of {} pairs, {} keys of {} bytes, \
-             values of {} bytes; {cpus}{}",
-            plan.rounds,
-            plan.length.as_secs_f64(),
-            plan.in_flight,
-            plan.connections,
-            plan.pairs,
-            plan.shape.keys,
-            plan.shape.key_bytes,
-            plan.shape.value_bytes,
-            warning(&plan.dir)
-        );
-        print!("{others}{}", table(plan, &cells));
-        print_failures(&failures);
-        goals.iter().for_each(|goal| println!("{goal}"));
-    }
-    Ok(failures.count == 0 && goals.iter().all(|goal| goal.met().is_some()))
+    let report = to_report(args, launcher.cpus, &cases);
+    Ok(run.finish(&args.run, &launcher, report))
 }
 
-/// Progress, failures and other CPU use of the whole run.
-struct Tally {
-    progress: ProgressLine,
-    failures: FailureCounts,
-    others: Others,
-}
-
-impl Tally {
-    async fn load(&mut self, stage: String, load: &Load) -> Result<load::LoadResult, String> {
-        self.progress.stage(stage);
-        let measured = load::run(load, &mut self.progress).await?;
-        self.failures.merge(&measured.failures);
-        self.others.note(&measured);
-        Ok(measured)
+fn to_report(args: &GuardsArgs, cpus: CpuLayout, cases: &[GuardsCase]) -> PresetReport {
+    let GuardsArgs { rounds, in_flight, pairs, load: LoadArgs { connections, .. }, .. } = args;
+    let (names, seconds) = (args.servers.names(), args.load.seconds.as_secs_f64());
+    PresetReport {
+        setting: format!(
+            "rounds: {rounds}, {seconds} s a window, {in_flight} in flight over {connections} connections, \
+             lists of {pairs} pairs, {}; {cpus}",
+            args.load.describe_data()
+        ),
+        notes: Vec::new(),
+        table: to_table(&names, cases),
+        goals: goals(cases),
+        json: json!({
+            "left": names[0],
+            "right": names[1],
+            "rounds": rounds,
+            "seconds": seconds,
+            "in_flight": in_flight,
+            "connections": connections,
+            "pairs": pairs,
+            "cells": cases.iter().map(|case| case.to_json(&names)).collect::<Value>(),
+        }),
     }
 }
 
-/// Runs one server with one guard from start to end. Returns a round of each workload.
-async fn measure(
-    plan: &Plan,
-    spec: &ServerSpec,
-    guard: Guard,
-    certificate: &ServerCertificate,
-    cpus: CpuLayout,
-    stage: &str,
-    tally: &mut Tally,
-) -> Result<Vec<(Operation, Round)>, String> {
-    tally.progress.stage(format!("{stage}, start"));
-    let mut place = Place::new(&plan.dir)?;
-    if guard == Guard::Tls {
-        place.enable_tls(certificate)?;
-    }
-    let mut server = Server::start(spec, &place, cpus)?;
-    server.ready().await?;
-    let endpoint = match guard {
-        Guard::Plain | Guard::Tls => place.endpoint(),
-        Guard::Auth => credentials::log_in(place.endpoint()).await?,
-    };
-    let mut windows = Vec::new();
-    for operation in WORKLOADS {
-        let keys = if operation == Operation::List { plan.pairs } else { plan.shape.keys };
-        let each = Load {
-            endpoints: vec![endpoint.clone()],
-            connections: plan.connections,
-            in_flight: plan.in_flight,
-            mix: vec![(Operation::Put, 1)],
-            shape: DataShape { keys, ..plan.shape },
-            span: Span::EachKeyOnce,
-            rate: None,
-            pids: vec![server.pid()],
-        };
-        tally.load(format!("{stage}, load: "), &each).await?;
-        let window = Load {
-            mix: vec![(operation, 1)],
-            span: Span::Window { warmup: plan.warmup, length: plan.length },
-            ..each
-        };
-        let measured = tally.load(format!("{stage}, {}: ", operation.name()), &window).await?;
-        windows.push((operation, Round::of(operation, &measured)));
-    }
-    tally.progress.stage(format!("{stage}, stop"));
-    server.stop().await?;
-    Ok(windows)
-}
-
-/// Returns the goals. Only the right server has any.
-fn goals(cells: &[Cell]) -> Vec<Goal> {
-    let judged = cells.iter().filter(|cell| cell.side == 1);
-    let of_cell = |cell: &Cell| {
-        let guarded = GUARDS.into_iter().enumerate().skip(1);
-        let goals = guarded.flat_map(|(at, guard)| {
-            cell.kept(at).map(|(what, value)| Goal {
-                name: format!("{}.{}.{what}", cell.operation.name(), guard.name()),
-                value,
-                target: TARGET,
-            })
-        });
-        goals.collect::<Vec<_>>()
-    };
-    judged.flat_map(of_cell).collect()
-}
-
-fn table(plan: &Plan, cells: &[Cell]) -> String {
-    let head = [
-        "workload",
-        "server",
-        "guard",
-        "req/s",
-        "p50 ms",
-        "p99 ms",
-        "server µs",
-        "client µs",
-        "client %",
-        "loss %",
-        "CPU loss %",
-    ];
-    let mut table = TextTable::new(3, &head);
-    for cell in cells {
-        for (at, guard) in GUARDS.into_iter().enumerate() {
-            let names = [cell.operation.name(), &plan.sides[cell.side].name, guard.name()];
-            let mut row: Vec<String> = names.map(str::to_owned).into();
-            row.extend(cell.rounds[at].cells());
-            row.extend(cell.kept(at).map(|(_, kept)| match kept {
-                Some(kept) if at > 0 => format!("{:.1}", (1.0 - kept) * 100.0),
-                _ => "-".to_owned(),
+fn goals(cases: &[GuardsCase]) -> Vec<Goal> {
+    let mut goals = Vec::new();
+    for case in cases.iter().filter(|case| case.side == 1) {
+        for (guard, guard_name) in GUARDS.into_iter().enumerate().skip(1) {
+            goals.extend(case.shares(guard).map(|(name, value)| {
+                let name = format!("{}.{guard_name}.{name}", case.operation.name());
+                Goal { name, value, bound: GoalBound::AtLeast(0.85) }
             }));
-            table.row(row);
         }
     }
-    table.to_string()
+    goals
 }
 
-fn json(plan: &Plan, cells: &[Cell], goals: &[Goal], failures: &FailureCounts, others: Others) -> Value {
-    let cell = |cell: &Cell| {
-        let guards = GUARDS.into_iter().enumerate().map(|(at, guard)| {
-            let kept = cell.kept(at).map(|(what, kept)| (what.to_owned(), json!(kept)));
-            let value = json!({ "rounds": cell.rounds[at].json(), "kept": Map::from_iter(kept) });
-            (guard.name().to_owned(), value)
-        });
-        json!({
-            "workload": cell.operation.name(),
-            "server": plan.sides[cell.side].name,
-            "guards": guards.collect::<Map<_, _>>(),
-        })
-    };
-    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
-        "left": plan.sides[0].name,
-        "right": plan.sides[1].name,
-        "rounds": plan.rounds,
-        "seconds": plan.length.as_secs_f64(),
-        "in_flight": plan.in_flight,
-        "connections": plan.connections,
-        "pairs": plan.pairs,
-        "cells": cells.iter().map(cell).collect::<Vec<_>>(),
-    }))
+fn to_table(names: &[String; 2], cases: &[GuardsCase]) -> TextTable {
+    let labels = WINDOW_COLUMNS.map(|column| column.label);
+    let head = [&["workload", "server", "guard"], &labels[..], &["loss %", "CPU loss %"]].concat();
+    let mut table = TextTable::new(3, &head);
+    for case in cases {
+        for (guard, guard_name) in GUARDS.into_iter().enumerate() {
+            let head = [case.operation.name(), &names[case.side], guard_name].map(str::to_owned);
+            let losses = case.shares(guard).map(|(_, share)| match share {
+                Some(share) if guard > 0 => format!("{:.1}", (1.0 - share) * 100.0),
+                _ => "-".to_owned(),
+            });
+            table.row([&head[..], &window_cells(&case.rounds[guard]), &losses].concat());
+        }
+    }
+    table
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::presets::report::{render, sample_window};
     use expect_test::expect;
 
-    fn cells() -> Vec<Cell> {
-        let rounds = |per_second, server_us| {
-            Rounds::from(vec![Round {
-                per_second,
-                p50_ms: Some(1.5),
-                p99_ms: Some(4.0),
-                server_us,
-                client_us: Some(9.0),
-                client_busy: 0.5,
-            }])
-        };
-        let cell = |side, plain, tls, tls_us| Cell {
-            operation: Operation::Put,
-            side,
-            rounds: [rounds(plain, Some(20.0)), rounds(tls, tls_us), rounds(plain, Some(19.0))],
-        };
-        vec![cell(0, 10_000.0, 4_000.0, Some(60.0)), cell(1, 20_000.0, 18_000.0, Some(25.0))]
-    }
-
     #[test]
-    fn the_right_server_is_judged_by_what_it_keeps_of_its_own_plain_figures() {
-        let lines: Vec<String> = goals(&cells()).iter().map(ToString::to_string).collect();
-        expect![[r#"
-            put.tls.throughput 0.900 >=0.85 ok
-            put.tls.cpu 0.800 >=0.85 miss
-            put.auth.throughput 1.00 >=0.85 ok
-            put.auth.cpu 1.05 >=0.85 ok"#]]
-        .assert_eq(&lines.join("\n"));
-    }
-
-    #[test]
-    fn the_table_shows_what_each_server_loses_behind_each_guard() {
-        let spec = |name: &str| ServerSpec::parse(name).expect("it is one word");
-        let plan = Plan {
-            sides: [spec("etcd"), spec("cairn")],
-            rounds: 1,
-            in_flight: 64,
-            connections: 8,
-            shape: DataShape { keys: 1000, key_bytes: 32, value_bytes: 256, limit: 0 },
-            pairs: 500,
-            warmup: Duration::ZERO,
-            length: Duration::from_secs(5),
-            pinned: false,
-            dir: PathBuf::from("/nonexistent"),
-            json: false,
+    fn each_server_is_compared_with_its_own_plain_rounds_and_only_the_right_one_has_goals() {
+        let case = |side, plain: f64, tls, tls_us| {
+            let rounds = [(plain, 20.0), (tls, tls_us), (plain, 19.0)]
+                .map(|(rate, us)| sample_window(&[rate], us, 50.0));
+            GuardsCase { operation: Operation::Put, side, rounds }
         };
+        let cases = [case(0, 10_000.0, 4_000.0, 60.0), case(1, 20_000.0, 18_000.0, 25.0)];
         expect![[r#"
             workload  server  guard   req/s  p50 ms  p99 ms  server µs  client µs  client %  loss %  CPU loss %
             put       etcd    plain  10,000    1.50    4.00       20.0       9.00      50.0       -           -
@@ -327,7 +192,11 @@ mod tests {
             put       cairn   plain  20,000    1.50    4.00       20.0       9.00      50.0       -           -
             put       cairn   tls    18,000    1.50    4.00       25.0       9.00      50.0    10.0        20.0
             put       cairn   auth   20,000    1.50    4.00       19.0       9.00      50.0     0.0        -5.3
+            put.tls.throughput 0.900 >=0.85 ok
+            put.tls.cpu 0.800 >=0.85 miss
+            put.auth.throughput 1.00 >=0.85 ok
+            put.auth.cpu 1.05 >=0.85 ok
         "#]]
-        .assert_eq(&table(&plan, &cells()));
+        .assert_eq(&render(&to_table(&["etcd".into(), "cairn".into()], &cases), &goals(&cases)));
     }
 }

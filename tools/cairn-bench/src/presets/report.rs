@@ -1,49 +1,174 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What every comparison reports as JSON.
+//! Prints the result of a preset, as text or as JSON.
 //!
-//! Owns      the fields that all these reports have.
-//! Holds     such a field has the same name and meaning in every report.
-//! Never     measures or judges.
+//! Owns      the order of a report's parts, the fields that all reports have, and the two layouts of their tables.
+//! Holds     a value that could not be measured is shown as `-`, `unknown` or `null`, never as a number.
+//! Never     measures, or sets a goal.
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::load::FailureCounts;
-use crate::presets::single::Others;
-use crate::request::DataShape;
-use crate::table::Goal;
+use super::PresetRun;
+use crate::flags::RunArgs;
+use crate::measurement::{FailureCounts, Metric, MetricRounds};
+use crate::server::ServerLauncher;
+use crate::table::{Goal, GoalBound, RoundSummary, TextTable, format_or_dash, format_whole};
 
-/// The conditions of a run, and its verdicts.
-pub struct Head<'a> {
-    pub shape: &'a DataShape,
-    pub pinned: bool,
-    pub goals: &'a [Goal],
-    pub others: Others,
-    pub failures: &'a FailureCounts,
+pub struct PresetReport {
+    /// The conditions of the run, in one line.
+    pub setting: String,
+    /// Lines above the table.
+    pub notes: Vec<String>,
+    pub table: TextTable,
+    pub goals: Vec<Goal>,
+    /// The fields that only this command has.
+    pub json: Value,
 }
 
-impl Head<'_> {
-    /// Adds the common fields to the object with a command's own figures.
-    pub fn with(self, mut report: Value) -> Value {
-        report["keys"] = json!(self.shape.keys);
-        report["key_bytes"] = json!(self.shape.key_bytes);
-        report["value_bytes"] = json!(self.shape.value_bytes);
-        report["pinned"] = json!(self.pinned);
-        report["goals"] = json!(goals_json(self.goals));
-        report["others_busy"] = json!(self.others.most);
-        report["failed"] = json!(self.failures.count);
-        report["failures"] = json!(self.failures.reasons);
-        report
+#[derive(Serialize)]
+struct JsonReport<'a> {
+    keys: u64,
+    key_bytes: usize,
+    value_bytes: usize,
+    pinned: bool,
+    goals: &'a [Goal],
+    others_busy: Option<f64>,
+    #[serde(flatten)]
+    failures: &'a FailureCounts,
+    #[serde(flatten)]
+    details: &'a Value,
+}
+
+impl PresetRun<'_> {
+    /// Prints the report. Returns true if every request succeeded and every goal has a value.
+    pub(super) fn finish(self, args: &RunArgs, launcher: &ServerLauncher, report: PresetReport) -> bool {
+        self.progress.clear();
+        if args.json {
+            let report = JsonReport {
+                keys: self.load.keys,
+                key_bytes: self.load.key_bytes,
+                value_bytes: self.load.value_bytes,
+                pinned: args.pinned,
+                goals: &report.goals,
+                others_busy: self.others_busy,
+                failures: &self.failures,
+                details: &report.json,
+            };
+            println!("{:#}", json!(report));
+        } else {
+            println!("{}", report.setting);
+            launcher.tmpfs_warning().inspect(|warning| println!("{warning}"));
+            report.notes.iter().for_each(|note| println!("{note}"));
+            self.print_table(&report.table.to_string());
+            report.goals.iter().for_each(|goal| println!("{goal}"));
+        }
+        self.failures.count == 0 && report.goals.iter().all(|goal| goal.is_met().is_some())
+    }
+
+    /// Prints a table between the warning about other work and the reasons of failures.
+    pub(super) fn print_table(&self, table: &str) {
+        self.other_work_warning().inspect(|warning| println!("{warning}"));
+        print!("{table}");
+        for (reason, count) in &self.failures.reasons {
+            println!("failed {}: {reason}", format_whole(*count as f64));
+        }
     }
 }
 
-fn goals_json(goals: &[Goal]) -> Vec<Value> {
-    let goal = |goal: &Goal| {
+/// How a report shows a metric.
+pub struct MetricLayout {
+    pub metric: Metric,
+    pub label: &'static str,
+    pub json_key: &'static str,
+    /// The name and the bound of the goal for the ratio of two sides.
+    goal: Option<(&'static str, GoalBound)>,
+}
+
+impl MetricLayout {
+    pub const fn new(metric: Metric, label: &'static str, json_key: &'static str) -> MetricLayout {
+        MetricLayout { metric, label, json_key, goal: None }
+    }
+
+    pub const fn with_goal(self, name: &'static str, bound: GoalBound) -> MetricLayout {
+        MetricLayout { goal: Some((name, bound)), ..self }
+    }
+}
+
+/// The columns of a table that has a row for each window.
+pub const WINDOW_COLUMNS: [MetricLayout; 6] = [
+    MetricLayout::new(Metric::Rate, "req/s", "requests_per_second"),
+    MetricLayout::new(Metric::P50, "p50 ms", "p50_ms"),
+    MetricLayout::new(Metric::P99, "p99 ms", "p99_ms"),
+    MetricLayout::new(Metric::Cpu, "server µs", "server_cpu_us"),
+    MetricLayout::new(Metric::ClientCpu, "client µs", "client_cpu_us"),
+    MetricLayout::new(Metric::ClientBusy, "client %", "client_busy_percent"),
+];
+
+/// Returns the cells of [`WINDOW_COLUMNS`]: each median with its spread.
+pub fn window_cells(rounds: &MetricRounds) -> [String; 6] {
+    WINDOW_COLUMNS
+        .map(|column| rounds.summary(column.metric).map_or("-".to_owned(), RoundSummary::format_with_spread))
+}
+
+/// Returns the median, the extremes and all rounds of each of [`WINDOW_COLUMNS`].
+pub fn window_json(rounds: &MetricRounds) -> Value {
+    json_object(&WINDOW_COLUMNS, |metric| {
+        let summary = rounds.summary(metric);
         json!({
-            "name": goal.name,
-            "value": goal.value,
-            "target": goal.target(),
-            "verdict": goal.status_word(),
+            "median": summary.map(|summary| summary.median),
+            "min": summary.map(|summary| summary.min),
+            "max": summary.map(|summary| summary.max),
+            "rounds": rounds.values(metric),
         })
+    })
+}
+
+pub fn json_object<T: Into<Value>>(layouts: &[MetricLayout], value: impl Fn(Metric) -> T) -> Value {
+    layouts.iter().map(|layout| (layout.json_key, value(layout.metric))).collect()
+}
+
+/// Returns a table with a row for each metric: the medians of both sides, and the ratio of the second to the first.
+pub fn ratio_table(
+    rows: &[MetricLayout],
+    names: &[impl AsRef<str>; 2],
+    [left, right]: &[MetricRounds; 2],
+) -> TextTable {
+    let mut table = TextTable::new(1, &["figure", names[0].as_ref(), names[1].as_ref(), "ratio"]);
+    for &MetricLayout { metric, label, .. } in rows {
+        let values = [left.median(metric), right.median(metric), right.ratio_to(left, metric)];
+        table.row([label.to_owned()].into_iter().chain(values.map(format_or_dash)).collect());
+    }
+    table
+}
+
+pub fn ratio_goals(rows: &[MetricLayout], [left, right]: &[MetricRounds; 2]) -> Vec<Goal> {
+    let goal = |row: &MetricLayout| {
+        let (name, bound) = row.goal?;
+        Some(Goal { name: name.to_owned(), value: right.ratio_to(left, row.metric), bound })
     };
-    goals.iter().map(goal).collect()
+    rows.iter().filter_map(goal).collect()
+}
+
+/// Returns a table with its goals below it.
+#[cfg(test)]
+pub fn render(table: &TextTable, goals: &[Goal]) -> String {
+    goals.iter().fold(table.to_string(), |text, goal| format!("{text}{goal}\n"))
+}
+
+/// Returns the rounds of a window with these rates and this CPU time of the server.
+#[cfg(test)]
+pub fn sample_window(rates: &[f64], server_us: f64, client_busy: f64) -> MetricRounds {
+    let rounds = [rates, &[1.5], &[4.0], &[server_us], &[9.0], &[client_busy]];
+    MetricRounds::from_values(WINDOW_COLUMNS.map(|column| column.metric), &rounds)
+}
+
+/// Returns one round of one second with puts of these latencies.
+#[cfg(test)]
+pub fn sample_puts(latencies_ms: impl IntoIterator<Item = u64>) -> MetricRounds {
+    use std::time::Duration;
+    let (mut measurement, mut rounds) = <(crate::measurement::Measurement, MetricRounds)>::default();
+    latencies_ms.into_iter().for_each(|ms| measurement.puts.record(Duration::from_millis(ms)));
+    (measurement.steps, measurement.usage.elapsed) = (measurement.puts.count(), Duration::from_secs(1));
+    rounds.push(&measurement.metrics());
+    rounds
 }

@@ -1,369 +1,193 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Loads many keys into two servers, in turn, and measures their cost at rest and the time of a restart.
+//! Loads many keys into two servers, and measures their cost at rest and the time of a restart.
 //!
-//! Owns      the order of these measurements, their ratios and goals.
+//! Owns      the command `scale` and its goals.
 //! Holds     1. memory is read before anything but the load has run;
 //!           2. after each kill all loaded keys are counted: a restart that lost some is a failure.
 //! Never     runs both servers at once.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use clap::Args;
+use serde_json::json;
 
-use crate::client::Connection;
-use crate::load::{self, FailureCounts, Load, Span};
-use crate::presets::compare::{cpus, warning};
-use crate::presets::report::Head;
-use crate::presets::single::{Others, print_failures};
-use crate::process;
-use crate::progress::ProgressLine;
-use crate::request::{DataShape, Operation, RequestTemplate};
-use crate::response;
-use crate::server::{CpuLayout, Place, Server, ServerSpec};
-use crate::table::{Goal, GoalBound, RoundSummary, TextTable, as_millis, format_short};
+use super::PresetRun;
+use super::report::{MetricLayout, PresetReport, json_object, ratio_goals, ratio_table};
+use crate::driver::{LoadTarget, StopCondition};
+use crate::error::{BenchError, ErrorContext as _, Result};
+use crate::flags::{LoadArgs, RunArgs, ServerPairArgs, default_to, seconds_from, within};
+use crate::load;
+use crate::measurement::Metric::{self, CountP50, Disk, Memory, PageP50, Rate, Resident, Time};
+use crate::measurement::MetricRounds;
+use crate::request::Operation;
+use crate::server::{Server, ServerLauncher, ServerSpec};
+use crate::table::GoalBound::AtMost;
+use crate::table::as_millis;
 
-/// Pairs in a page.
-pub const PAGE_PAIRS: i64 = 500;
+const NOTES: &str = "\
+Each server starts in an empty directory. After the load and the idle time come
+memory (RssAnon), the data file (member/snap/db or member/engine.db), a count of
+all keys, and a page of 500. Then it gets kill -9 under 500 puts a second, and
+its restart is timed up to the first linearizable get.
+
+Goals, as shares of the left server's: memory a quarter, restart a tenth, file
+1.4 times, count a hundredth, page a tenth.";
+
 /// Requests in flight while the keys are loaded.
 const LOAD_IN_FLIGHT: usize = 256;
-/// The least number of answers for a median. For a slow server the time is doubled, up to this multiple of the given
-/// length.
-const ANSWERS_MIN: u64 = 5;
-const LENGTHS_MAX: u32 = 16;
-/// Requests a second while a server is killed.
+/// The least number of responses for a median. For a slow server the window doubles, at most this often.
+const RESPONSES_MIN: u64 = 5;
+const DOUBLINGS_MAX: u32 = 4;
+/// The load under which a server is killed, and for how long it runs before.
 const LIGHT_RATE: f64 = 500.0;
-const LIGHT_LENGTH: Duration = Duration::from_secs(2);
-const TICK: Duration = Duration::from_millis(200);
+const LIGHT_IN_FLIGHT: usize = 16;
+const KILL_DELAY: Duration = Duration::from_secs(2);
 
-pub struct Plan {
-    pub sides: [ServerSpec; 2],
-    pub shape: DataShape,
-    pub idle: Duration,
-    pub restarts: usize,
-    pub length: Duration,
-    pub connections: usize,
-    pub pinned: bool,
-    pub dir: PathBuf,
-    pub json: bool,
-}
-
-/// The figures of one server.
-struct Figures {
-    load_per_second: f64,
-    anonymous_mib: f64,
-    resident_mib: f64,
-    file_mib: f64,
-    count_ms: f64,
-    page_ms: f64,
-    restart_ms: RoundSummary,
-}
-
-/// A figure, its name, and the goal for its ratio of right to left.
-struct Row {
-    name: &'static str,
-    figure: fn(&Figures) -> f64,
-    goal: Option<(&'static str, GoalBound)>,
-}
-
-const ROWS: [Row; 7] = [
-    Row { name: "load, puts/s", figure: |f| f.load_per_second, goal: None },
-    Row {
-        name: "anonymous memory, MiB",
-        figure: |f| f.anonymous_mib,
-        goal: Some(("memory", GoalBound::AtMost(0.25))),
-    },
-    Row { name: "resident memory, MiB", figure: |f| f.resident_mib, goal: None },
-    Row { name: "data file, MiB", figure: |f| f.file_mib, goal: Some(("file", GoalBound::AtMost(1.4))) },
-    Row {
-        name: "count of all keys, p50 ms",
-        figure: |f| f.count_ms,
-        goal: Some(("count", GoalBound::AtMost(0.01))),
-    },
-    Row {
-        name: "page of 500 keys, p50 ms",
-        figure: |f| f.page_ms,
-        goal: Some(("page", GoalBound::AtMost(0.1))),
-    },
-    Row {
-        name: "restart after kill -9, ms",
-        figure: |f| f.restart_ms.median,
-        goal: Some(("restart", GoalBound::AtMost(0.1))),
-    },
+const ROWS: [MetricLayout; 7] = [
+    MetricLayout::new(Rate, "load, puts/s", "load_per_second"),
+    MetricLayout::new(Memory, "anonymous memory, MiB", "anonymous_mib").with_goal("memory", AtMost(0.25)),
+    MetricLayout::new(Resident, "resident memory, MiB", "resident_mib"),
+    MetricLayout::new(Disk, "data file, MiB", "file_mib").with_goal("file", AtMost(1.4)),
+    MetricLayout::new(CountP50, "count of all keys, p50 ms", "count_p50_ms").with_goal("count", AtMost(0.01)),
+    MetricLayout::new(PageP50, "page of 500 keys, p50 ms", "page_p50_ms").with_goal("page", AtMost(0.1)),
+    MetricLayout::new(Time, "restart after kill -9, ms", "restart_ms").with_goal("restart", AtMost(0.1)),
 ];
 
-/// Measures both servers and prints. Returns true if all requests were answered and each goal has a figure.
-///
-/// # Errors
-/// If a server cannot be started, reached or stopped, if it stalls, or if it lost keys.
-pub async fn run(plan: &Plan) -> Result<bool, String> {
-    let cpus = cpus(plan.pinned)?;
-    let mut progress = ProgressLine::new();
-    let mut failures = FailureCounts::default();
-    let mut others = Others::default();
-    let [left, right] = &plan.sides;
-    let sides = [
-        measure(plan, left, cpus, &mut progress, &mut failures, &mut others).await?,
-        measure(plan, right, cpus, &mut progress, &mut failures, &mut others).await?,
-    ];
-    progress.clear();
-    let goals = goals(&sides);
-    if plan.json {
-        println!("{:#}", json(plan, &sides, &goals, &failures, others));
-    } else {
-        println!(
-            "{} keys of {} bytes, values of {} bytes, memory after {} s idle, {} restarts{}",
-            plan.shape.keys,
-            plan.shape.key_bytes,
-            plan.shape.value_bytes,
-            plan.idle.as_secs_f64(),
-            plan.restarts,
-            warning(&plan.dir)
-        );
-        print!("{others}{}", table(plan, &sides));
-        print_failures(&failures);
-        goals.iter().for_each(|goal| println!("{goal}"));
-    }
-    Ok(failures.count == 0 && goals.iter().all(|goal| goal.met().is_some()))
+#[derive(Args)]
+#[command(after_help = NOTES, mut_arg("keys", default_to("1000000")), mut_arg("seconds", default_to("5")))]
+#[command(mut_arg("key_bytes", default_to("64")), mut_arg("value_bytes", default_to("64")))]
+pub struct ScaleArgs {
+    #[command(flatten)]
+    servers: ServerPairArgs,
+    /// Idle time before memory is read
+    #[arg(long, value_name = "S", default_value = "120", value_parser = seconds_from(0.0))]
+    idle: Duration,
+    /// Restarts after kill -9
+    #[arg(long, value_name = "N", default_value = "3", value_parser = within(1..=100_usize))]
+    restarts: usize,
+    #[command(flatten)]
+    load: LoadArgs,
+    #[command(flatten)]
+    run: RunArgs,
 }
 
-async fn measure(
-    plan: &Plan,
+pub async fn run(args: &ScaleArgs) -> Result<bool> {
+    let (launcher, mut run) = (args.run.launcher()?, PresetRun::new(&args.load, args.load.seconds / 5));
+    let mut sides = <[MetricRounds; 2]>::default();
+    for (side, spec) in sides.iter_mut().zip(&args.servers.specs()) {
+        *side = measure_server(args, &mut run, &launcher, spec).await?;
+    }
+    let (names, idle_s, restarts) = (args.servers.names(), args.idle.as_secs_f64(), args.restarts);
+    let side_json = |side: usize| {
+        let mut object = json_object(&ROWS, |metric| sides[side].median(metric));
+        object["server"] = json!(names[side]);
+        object["restart_ms"] = json!(sides[side].summary(Time));
+        object
+    };
+    let report = PresetReport {
+        setting: format!("{}, memory after {idle_s} s idle, {restarts} restarts", args.load.describe_data()),
+        notes: Vec::new(),
+        table: ratio_table(&ROWS, &names, &sides),
+        goals: ratio_goals(&ROWS, &sides),
+        json: json!({ "idle_s": idle_s, "restarts": restarts, "left": side_json(0), "right": side_json(1) }),
+    };
+    Ok(run.finish(&args.run, &launcher, report))
+}
+
+async fn measure_server(
+    args: &ScaleArgs,
+    run: &mut PresetRun<'_>,
+    launcher: &ServerLauncher,
     spec: &ServerSpec,
-    cpus: CpuLayout,
-    progress: &mut ProgressLine,
-    failures: &mut FailureCounts,
-    others: &mut Others,
-) -> Result<Figures, String> {
-    let name = &spec.name;
-    progress.stage(format!("{name}, start"));
-    let place = Place::new(&plan.dir)?;
-    let mut server = Server::start(spec, &place, cpus)?;
-    server.ready().await?;
-    let load = Load {
-        endpoints: vec![place.endpoint()],
-        connections: plan.connections,
-        in_flight: LOAD_IN_FLIGHT,
-        mix: vec![(Operation::Put, 1)],
-        shape: plan.shape,
-        span: Span::EachKeyOnce,
-        rate: None,
-        pids: vec![server.pid()],
-    };
-    progress.stage(format!("{name}, load: "));
-    let loaded = load::run(&load, progress).await?;
-    failures.merge(&loaded.failures);
-    others.note(&loaded);
+) -> Result<MetricRounds> {
+    let mut rounds = MetricRounds::default();
+    run.stage = format!("{}, ", spec.name);
+    run.step("start");
+    let mut server = launcher.start(spec, &[], None).await?;
+    let target = run.target([&server]);
+    let filled = run.step("load").fill(&target, args.load.shape(), LOAD_IN_FLIGHT).await?;
+    run.note_other_work(filled.usage.others_busy);
+    rounds.push(&filled.usage.rate_metrics(filled.steps));
 
-    progress.stage(format!("{name}, idle: "));
-    idle(plan.idle, progress).await;
-    let memory = process::memory_usage(server.pid())?;
-    let file_bytes = place.data_file_bytes()?;
-
-    let mut alone = async |operation: Operation| {
-        progress.stage(format!("{name}, {}: ", operation.name()));
-        let mut length = plan.length;
-        loop {
-            let load = Load {
-                in_flight: 1,
-                mix: vec![(operation, 1)],
-                span: Span::Window { warmup: plan.length / 5, length },
-                ..load.clone()
-            };
-            let measured = load::run(&load, progress).await?;
-            failures.merge(&measured.failures);
-            others.note(&measured);
-            let series = measured.series.get(&operation).filter(|series| series.count() >= ANSWERS_MIN);
-            if let Some(series) = series {
-                return Ok::<f64, String>(as_millis(series.quantile(0.5)));
-            }
-            length *= 2;
-            if length > plan.length * LENGTHS_MAX {
-                return Ok(f64::NAN);
-            }
-        }
-    };
-    let count_ms = alone(Operation::Count).await?;
-    let page_ms = alone(Operation::Range).await?;
-
-    let mut restarts = Vec::new();
-    for restart in 1..=plan.restarts {
-        progress.stage(format!("{name}, restart {restart} of {}: ", plan.restarts));
-        kill_under_load(server, &load, progress).await?;
-        server = Server::start(spec, &place, cpus)?;
-        restarts.push(as_millis(server.ready().await?));
-        let count = count(&place, &plan.shape).await?;
-        if count != plan.shape.keys {
-            return Err(format!("{name} holds {count} of {} keys after kill -9", plan.shape.keys));
-        }
-    }
-    progress.stage(format!("{name}, stop"));
-    server.stop().await?;
-    Ok(Figures {
-        load_per_second: loaded.per_second(),
-        anonymous_mib: as_mib(memory.anonymous),
-        resident_mib: as_mib(memory.resident),
-        file_mib: as_mib(file_bytes),
-        count_ms,
-        page_ms,
-        restart_ms: RoundSummary::new(&restarts).expect("there is at least one restart"),
-    })
-}
-
-fn as_mib(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
-}
-
-async fn idle(length: Duration, progress: &mut ProgressLine) {
+    run.step("idle");
     let begin = Instant::now();
-    while begin.elapsed() < length {
-        progress.note(&format!("{} of {} s", begin.elapsed().as_secs(), length.as_secs()));
-        tokio::time::sleep(TICK.min(length - begin.elapsed().min(length))).await;
+    while let Some(remaining) = args.idle.checked_sub(begin.elapsed()) {
+        run.progress.note(&format!("{} of {} s", begin.elapsed().as_secs(), args.idle.as_secs()));
+        tokio::time::sleep(remaining.min(Duration::from_secs(1))).await;
     }
+    rounds.push(&load::measure_footprint(&server)?);
+
+    for (metric, operation) in [(CountP50, Operation::Count), (PageP50, Operation::Range)] {
+        for doublings in 0..=DOUBLINGS_MAX {
+            let target = LoadTarget { length: target.length * (1 << doublings), ..target.clone() };
+            let measurement = run.step(operation.name()).window(&target, operation, 1).await?;
+            if measurement.steps >= RESPONSES_MIN {
+                rounds.push(measurement.value(Metric::P50).map(|p50| (metric, p50)).as_slice());
+                break;
+            }
+        }
+    }
+    for restart in 1..=args.restarts {
+        run.step(format!("restart {restart} of {}", args.restarts));
+        rounds.push(&[(Time, as_millis(crash_and_restart(&args.load, &mut server, &target).await?))]);
+    }
+    run.step("stop");
+    server.stop().await?;
+    Ok(rounds)
 }
 
-/// Kills the server during puts. The answers to these puts do not matter.
-async fn kill_under_load(server: Server, load: &Load, progress: &mut ProgressLine) -> Result<(), String> {
-    let light = Load {
-        in_flight: 16,
-        span: Span::Window { warmup: Duration::ZERO, length: LIGHT_LENGTH * 2 },
-        rate: Some(LIGHT_RATE),
-        pids: Vec::new(),
-        ..load.clone()
-    };
+/// Kills the server during puts, and checks that it has all keys afterwards. Returns the time of its restart.
+async fn crash_and_restart(args: &LoadArgs, server: &mut Server, target: &LoadTarget) -> Result<Duration> {
+    let (warmup, length, rate) = (Duration::ZERO, 2 * KILL_DELAY, Some(LIGHT_RATE));
+    let target = LoadTarget { warmup, length, rate, pids: Vec::new(), ..target.clone() };
+    let puts = load::repeat(&target, Operation::Put, args.shape(), LIGHT_IN_FLIGHT, StopCondition::Window);
     let kill = async {
-        tokio::time::sleep(LIGHT_LENGTH).await;
+        tokio::time::sleep(KILL_DELAY).await;
         server.kill()
     };
-    let (lost, killed) = tokio::join!(load::run(&light, progress), kill);
-    killed?;
-    let lost = lost?;
-    if lost.answered() == 0 || lost.failures.count == 0 {
-        return Err("the server was not killed under load".to_owned());
+    let (puts, ()) = tokio::try_join!(puts, kill)?;
+    if puts.steps == 0 || puts.failures.count == 0 {
+        return Err(BenchError::KilledWhileIdle);
     }
-    Ok(())
-}
-
-/// Returns the number of keys in a server.
-async fn count(place: &Place, shape: &DataShape) -> Result<u64, String> {
-    let connection = Connection::open(&place.endpoint()).await?;
-    let frame = RequestTemplate::new(Operation::Count, shape).frame(0);
-    let response = connection.caller(Operation::Count.path()).call(frame).await;
-    let body = response.map_err(|e| format!("count after a restart: {e}"))?;
-    response::read_range(&body)
-        .map(|response| response.count)
-        .map_err(|e| format!("count after a restart: {}", e.0))
-}
-
-fn ratio(row: &Row, sides: &[Figures; 2]) -> Option<f64> {
-    let ratio = (row.figure)(&sides[1]) / (row.figure)(&sides[0]);
-    ratio.is_finite().then_some(ratio)
-}
-
-fn goals(sides: &[Figures; 2]) -> Vec<Goal> {
-    let goal = |row: &Row| {
-        let (name, target) = row.goal?;
-        Some(Goal { name: name.to_owned(), value: ratio(row, sides), target })
-    };
-    ROWS.iter().filter_map(goal).collect()
-}
-
-fn table(plan: &Plan, sides: &[Figures; 2]) -> String {
-    let [left, right] = &plan.sides;
-    let mut table = TextTable::new(1, &["figure", &left.name, &right.name, "ratio"]);
-    for row in &ROWS {
-        let cell = |side: &Figures| format_short((row.figure)(side));
-        let ratio = ratio(row, sides).map_or_else(|| "-".to_owned(), format_short);
-        table.row(vec![row.name.to_owned(), cell(&sides[0]), cell(&sides[1]), ratio]);
+    let elapsed = server.restart().await?;
+    let found = load::count_keys(&target).await.context("count after a restart")?.count;
+    if found != args.keys {
+        return Err(BenchError::LostKeys { server: server.name.clone(), found, expected: args.keys });
     }
-    table.to_string()
-}
-
-fn json(
-    plan: &Plan,
-    sides: &[Figures; 2],
-    goals: &[Goal],
-    failures: &FailureCounts,
-    others: Others,
-) -> Value {
-    let side = |spec: &ServerSpec, f: &Figures| {
-        json!({
-            "server": spec.name,
-            "load_per_second": f.load_per_second,
-            "anonymous_mib": f.anonymous_mib,
-            "resident_mib": f.resident_mib,
-            "file_mib": f.file_mib,
-            "count_p50_ms": f.count_ms,
-            "page_p50_ms": f.page_ms,
-            "restart_ms": { "median": f.restart_ms.median, "min": f.restart_ms.min, "max": f.restart_ms.max },
-        })
-    };
-    Head { shape: &plan.shape, pinned: plan.pinned, goals, others, failures }.with(json!({
-        "idle_s": plan.idle.as_secs_f64(),
-        "restarts": plan.restarts,
-        "left": side(&plan.sides[0], &sides[0]),
-        "right": side(&plan.sides[1], &sides[1]),
-    }))
+    Ok(elapsed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::presets::report::render;
     use expect_test::expect;
 
-    fn figures(factor: f64) -> Figures {
-        Figures {
-            load_per_second: 15_000.0 / factor,
-            anonymous_mib: 400.0 * factor,
-            resident_mib: 900.0 * factor,
-            file_mib: 250.0 * factor,
-            count_ms: 120.0 * factor,
-            page_ms: 100.0 * factor,
-            restart_ms: RoundSummary { median: 2500.0 * factor, min: 1.0, max: 3000.0 },
-        }
+    fn side(factor: f64) -> MetricRounds {
+        let values = [15_000.0, 400.0, 900.0, 250.0, 120.0, 100.0, 2500.0].map(|value| [value * factor]);
+        MetricRounds::from_values(ROWS.map(|row| row.metric), &values.each_ref().map(|value| &value[..]))
     }
 
     #[test]
-    fn each_goal_is_judged_by_its_ratio() {
-        let lines = |factor| {
-            let sides = [figures(1.0), figures(factor)];
-            goals(&sides).iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
-        };
+    fn the_table_has_both_servers_and_each_goal_uses_their_ratio() {
+        let sides = [side(1.0), side(0.1)];
         expect![[r#"
+            figure                       etcd  cairn  ratio
+            load, puts/s               15,000  1,500  0.100
+            anonymous memory, MiB         400   40.0  0.100
+            resident memory, MiB          900   90.0  0.100
+            data file, MiB                250   25.0  0.100
+            count of all keys, p50 ms     120   12.0  0.100
+            page of 500 keys, p50 ms      100   10.0  0.100
+            restart after kill -9, ms   2,500    250  0.100
             memory 0.100 <=0.25 ok
             file 0.100 <=1.4 ok
             count 0.100 <=0.01 miss
             page 0.100 <=0.1 ok
-            restart 0.100 <=0.1 ok"#]]
-        .assert_eq(&lines(0.1));
-        let unknown = goals(&[figures(f64::NAN), figures(1.0)]);
-        assert!(unknown.iter().all(|goal| goal.met().is_none() && goal.status_word() == "miss"));
-    }
-
-    #[test]
-    fn the_table_has_both_servers_and_their_ratio() {
-        let spec = |name: &str| ServerSpec::parse(name).expect("it is one word");
-        let plan = Plan {
-            sides: [spec("etcd"), spec("cairn")],
-            shape: DataShape { keys: 1, key_bytes: 64, value_bytes: 64, limit: PAGE_PAIRS },
-            idle: Duration::ZERO,
-            restarts: 3,
-            length: Duration::ZERO,
-            connections: 8,
-            pinned: false,
-            dir: PathBuf::new(),
-            json: false,
-        };
-        expect![[r#"
-            figure                       etcd   cairn  ratio
-            load, puts/s               15,000  60,000   4.00
-            anonymous memory, MiB         400     100  0.250
-            resident memory, MiB          900     225  0.250
-            data file, MiB                250    62.5  0.250
-            count of all keys, p50 ms     120    30.0  0.250
-            page of 500 keys, p50 ms      100    25.0  0.250
-            restart after kill -9, ms   2,500     625  0.250
+            restart 0.100 <=0.1 ok
         "#]]
-        .assert_eq(&table(&plan, &[figures(1.0), figures(0.25)]));
+        .assert_eq(&render(&ratio_table(&ROWS, &["etcd", "cairn"], &sides), &ratio_goals(&ROWS, &sides)));
+        let unknown = ratio_goals(&ROWS, &[side(f64::NAN), side(1.0)]);
+        assert!(unknown.iter().all(|goal| goal.is_met().is_none() && goal.status_word() == "miss"));
     }
 }

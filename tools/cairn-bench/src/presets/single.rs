@@ -1,237 +1,215 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One workload against a server that already runs.
+//! One load against a server that already runs.
 //!
 //! Owns      the commands put, get, get-serializable, txn, range and mixed.
 //! Never     starts or ends a server.
 
-use std::fmt;
-use std::time::Duration;
-
+use clap::Args;
 use serde_json::{Value, json};
 
+use super::PresetRun;
 use crate::client::Endpoint;
+use crate::driver::{LoadTarget, StopCondition};
+use crate::error::Result;
+use crate::flags::{IN_FLIGHT, LoadArgs, WarmupArgs, within};
 use crate::histogram::LatencyHistogram;
-use crate::load::{self, FailureCounts, Load, LoadResult, Span};
-use crate::process;
-use crate::progress::ProgressLine;
+use crate::measurement::{Measurement, Metric};
 use crate::request::{DataShape, Operation};
 use crate::table::{TextTable, as_millis, format_or_dash, format_short, format_whole};
+use crate::{load, process};
 
-pub struct Plan {
-    pub name: String,
-    pub endpoints: Vec<Endpoint>,
-    pub connections: usize,
-    pub in_flight: usize,
-    pub mix: Vec<(Operation, u32)>,
-    pub shape: DataShape,
-    pub warmup: Duration,
-    pub length: Duration,
-    pub rate: Option<f64>,
-    pub load: bool,
-    pub pid: Option<u32>,
-    pub json: bool,
+const NOTES: &str = "\
+Connections go to the endpoints in turn. A key is /bench/, zeros, and up to 24
+random hexadecimal digits. Server and client µs are CPU time for one request.
+With --rate a request is timed from when it was due, so a stall counts for all
+that it delayed.";
+
+const QUANTILES: [(&str, f64); 5] =
+    [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
+
+/// The alias makes clap read the whole list as one value.
+type Endpoints = Vec<Endpoint>;
+
+#[derive(Args)]
+#[command(after_help = NOTES)]
+pub struct SingleArgs {
+    /// URL[,URL…]
+    #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379", value_parser = parse_endpoints)]
+    endpoint: Endpoints,
+    /// Requests at once, in all
+    #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
+    in_flight: usize,
+    /// Requests a second (default: no limit)
+    #[arg(long, value_name = "N", value_parser = within(0.01..=1e7_f64))]
+    rate: Option<f64>,
+    #[command(flatten)]
+    load: LoadArgs,
+    #[command(flatten)]
+    warmup: WarmupArgs,
+    /// Put each key once before
+    #[arg(long = "load")]
+    fill: bool,
+    /// The server's process (default: the one on the port)
+    #[arg(long)]
+    pid: Option<u32>,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
 }
 
-/// Measures and prints. Returns true if every request was answered.
-///
-/// # Errors
-/// If the server cannot be reached, or stalls.
-pub async fn run(plan: &Plan) -> Result<bool, String> {
-    let mut progress = ProgressLine::new();
-    let load = Load {
-        endpoints: plan.endpoints.clone(),
-        connections: plan.connections,
-        in_flight: plan.in_flight,
-        mix: plan.mix.clone(),
-        shape: plan.shape,
-        span: Span::Window { warmup: plan.warmup, length: plan.length },
-        rate: plan.rate,
-        pids: plan
-            .pid
-            .or_else(|| process::find_listener(plan.endpoints.first()?.port()))
-            .into_iter()
-            .collect(),
-    };
-    let mut failures = FailureCounts::default();
-    if plan.load {
-        progress.stage("load: ");
-        let each =
-            Load { mix: vec![(Operation::Put, 1)], span: Span::EachKeyOnce, rate: None, ..load.clone() };
-        failures.merge(&load::run(&each, &mut progress).await?.failures);
-    }
-    progress.stage(format!("{}: ", plan.name));
-    let measured = load::run(&load, &mut progress).await?;
-    progress.clear();
-    failures.merge(&measured.failures);
-    if plan.json {
-        println!("{:#}", json(plan, &load, &measured, &failures));
-    } else {
-        let mut others = Others::default();
-        others.note(&measured);
-        print!("{others}{}", text(plan, &measured));
-        print_failures(&failures);
-    }
-    Ok(failures.count == 0)
+fn parse_endpoints(text: &str) -> Result<Endpoints> {
+    text.trim_end_matches(',').split(',').map(str::parse).collect()
 }
 
-/// Prints why requests failed, one reason on each line.
-pub fn print_failures(failures: &FailureCounts) {
-    for (reason, count) in &failures.reasons {
-        println!("failed {}: {reason}", format_whole(*count as f64));
-    }
+#[derive(Clone, Copy)]
+pub enum SingleLoad {
+    Repeat(Operation),
+    Pages { limit: i64 },
+    Mix { reads_per_write: u64 },
 }
 
-/// The largest share of the machine's CPUs that other work took during a run.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct Others {
-    /// A share of all CPUs. `None` before the first measurement.
-    pub most: Option<f64>,
-}
-
-impl Others {
-    /// Above this share, figures in wall-clock time cannot be trusted.
-    const DISTURB: f64 = 0.1;
-
-    pub fn note(&mut self, measured: &LoadResult) {
-        self.most = [self.most, measured.others].into_iter().flatten().reduce(f64::max);
-    }
-}
-
-/// Prints a warning line, or nothing.
-impl fmt::Display for Others {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.most {
-            Some(share) if share > Others::DISTURB => writeln!(
-                f,
-                "WARNING: other work took up to {:.0} % of the CPUs: trust CPU time, not throughput and latency",
-                share * 100.0
-            ),
-            _ => Ok(()),
+impl SingleLoad {
+    /// Returns the operation of all requests, or that of the reads in a mix.
+    fn operation(self) -> Operation {
+        match self {
+            SingleLoad::Repeat(operation) => operation,
+            SingleLoad::Pages { .. } => Operation::Range,
+            SingleLoad::Mix { .. } => Operation::Get,
         }
     }
+
+    fn name(self) -> &'static str {
+        if matches!(self, SingleLoad::Mix { .. }) { "mixed" } else { self.operation().name() }
+    }
+
+    async fn run(self, target: &LoadTarget, shape: DataShape, clients: usize) -> Result<Measurement> {
+        let shape = match self {
+            SingleLoad::Repeat(_) => shape,
+            SingleLoad::Pages { limit } => DataShape { limit, ..shape },
+            SingleLoad::Mix { reads_per_write } => {
+                return load::mix(target, shape, clients, reads_per_write).await;
+            }
+        };
+        load::repeat(target, self.operation(), shape, clients, StopCondition::Window).await
+    }
+
+    /// Returns the latencies of each operation that has any.
+    fn series(self, measurement: &Measurement) -> Vec<(&'static str, &LatencyHistogram)> {
+        let series =
+            [(Operation::Put.name(), &measurement.puts), (self.operation().name(), &measurement.others)];
+        series.into_iter().filter(|(_, latencies)| latencies.count() > 0).collect()
+    }
 }
 
-const QUANTILES: [(&str, f64); 4] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999)];
+pub async fn run(args: &SingleArgs, load: SingleLoad) -> Result<bool> {
+    let mut run = PresetRun::new(&args.load, args.warmup.length);
+    let pid = args.pid.or_else(|| process::find_listener(args.endpoint.first()?.port()));
+    let mut target =
+        LoadTarget { endpoints: args.endpoint.clone(), pids: Vec::from_iter(pid), ..run.target([]) };
+    if args.fill {
+        run.step("load").fill(&target, args.load.shape(), args.in_flight).await?;
+    }
+    target.rate = args.rate;
+    let measurement =
+        run.step(load.name()).measure(load.run(&target, args.load.shape(), args.in_flight)).await?;
+    run.progress.clear();
+    if args.json {
+        println!("{:#}", to_json(args, load, &measurement, &run, pid));
+    } else {
+        run.print_table(&to_text(load, args.in_flight, &measurement));
+    }
+    Ok(run.failures.count == 0)
+}
 
-fn text(plan: &Plan, measured: &LoadResult) -> String {
+fn to_text(load: SingleLoad, in_flight: usize, measurement: &Measurement) -> String {
     let mut head = vec!["workload", "in flight", "req/s"];
     head.extend(["p50 ms", "p90 ms", "p99 ms", "p99.9 ms", "max ms", "server µs", "client µs", "failed"]);
     let mut table = TextTable::new(1, &head);
-    let mut row = |name: &str, histogram: &LatencyHistogram, all: Option<&LoadResult>| {
-        let per_second = histogram.count() as f64 / measured.elapsed.as_secs_f64();
-        let mut cells = vec![name.to_owned(), plan.in_flight.to_string(), format_whole(per_second)];
-        cells.extend(QUANTILES.map(|(_, q)| format_short(as_millis(histogram.quantile(q)))));
-        cells.push(format_short(as_millis(histogram.max())));
-        cells.push(format_or_dash(all.and_then(LoadResult::server_cpu_us)));
-        cells.push(format_or_dash(all.and_then(LoadResult::client_cpu_us)));
-        cells.push(all.map_or_else(|| "-".to_owned(), |all| format_whole(all.failures.count as f64)));
-        table.row(cells);
+    let mut add_row = |name: &str, latencies: &LatencyHistogram, totals: [String; 3]| {
+        let rate = latencies.count() as f64 / measurement.usage.elapsed.as_secs_f64();
+        let quantiles = QUANTILES.map(|(_, q)| format_short(as_millis(latencies.quantile(q))));
+        table.row(
+            [&[name.to_owned(), in_flight.to_string(), format_whole(rate)], &quantiles[..], &totals].concat(),
+        );
     };
-    match measured.series.iter().collect::<Vec<_>>().as_slice() {
-        [] => row(&plan.name, &LatencyHistogram::default(), Some(measured)),
-        [(_, only)] => row(&plan.name, only, Some(measured)),
-        // CPU time and failures are only known for all operations together.
-        several => {
-            for (operation, histogram) in several {
-                row(operation.name(), histogram, None);
-            }
-            let mut all = LatencyHistogram::default();
-            several.iter().for_each(|(_, histogram)| all.merge(histogram));
-            row(&plan.name, &all, Some(measured));
+    let (series, mut all) = (load.series(measurement), LatencyHistogram::default());
+    for (name, latencies) in &series {
+        all.merge(latencies);
+        if series.len() > 1 {
+            // CPU time and failures are only known for all operations together.
+            add_row(name, latencies, ["-"; 3].map(str::to_owned));
         }
     }
-    let mut text = table.to_string();
-    if measured.unsent > 0 {
-        text +=
-            &format!("{} requests were due by --rate and not sent\n", format_whole(measured.unsent as f64));
+    let [server, client] =
+        [Metric::Cpu, Metric::ClientCpu].map(|metric| format_or_dash(measurement.value(metric)));
+    add_row(load.name(), &all, [server, client, format_whole(measurement.failures.count as f64)]);
+    match measurement.unsent {
+        0 => table.to_string(),
+        unsent => {
+            format!("{table}{} requests were due by --rate and not sent\n", format_whole(unsent as f64))
+        }
     }
-    text
 }
 
-fn json(plan: &Plan, load: &Load, measured: &LoadResult, failures: &FailureCounts) -> Value {
-    let seconds = measured.elapsed.as_secs_f64();
-    let series: serde_json::Map<String, Value> = measured
-        .series
-        .iter()
-        .map(|(operation, histogram)| (operation.name().to_owned(), series_json(histogram, seconds)))
-        .collect();
+fn to_json(
+    args: &SingleArgs,
+    load: SingleLoad,
+    measurement: &Measurement,
+    run: &PresetRun<'_>,
+    pid: Option<u32>,
+) -> Value {
+    let seconds = measurement.usage.elapsed.as_secs_f64();
+    let operations = load.series(measurement).into_iter().map(|(name, latencies)| {
+        let count = latencies.count();
+        let mut object = json!({ "answered": count, "requests_per_second": count as f64 / seconds });
+        for (quantile, q) in QUANTILES {
+            object[format!("{quantile}_ms")] = as_millis(latencies.quantile(q)).into();
+        }
+        (name, object)
+    });
     json!({
-        "workload": plan.name,
-        "endpoints": plan.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "connections": plan.connections.min(plan.in_flight),
-        "in_flight": plan.in_flight,
-        "keys": plan.shape.keys,
-        "key_bytes": plan.shape.key_bytes,
-        "value_bytes": plan.shape.value_bytes,
-        "rate": plan.rate,
+        "workload": load.name(),
+        "endpoints": args.endpoint.iter().map(ToString::to_string).collect::<Value>(),
+        "connections": args.load.connections.min(args.in_flight),
+        "in_flight": args.in_flight,
+        "keys": args.load.keys,
+        "key_bytes": args.load.key_bytes,
+        "value_bytes": args.load.value_bytes,
+        "rate": args.rate,
         "seconds": seconds,
-        "answered": measured.answered(),
-        "requests_per_second": measured.per_second(),
-        "operations": series,
-        "server_pid": load.pids.first(),
-        "server_cpu_us": measured.server_cpu_us(),
-        "client_cpu_us": measured.client_cpu_us(),
-        "unsent": measured.unsent,
-        "others_busy": measured.others,
-        "failed": failures.count,
-        "failures": failures.reasons,
+        "answered": measurement.steps,
+        "requests_per_second": measurement.value(Metric::Rate),
+        "operations": operations.collect::<Value>(),
+        "server_pid": pid,
+        "server_cpu_us": measurement.value(Metric::Cpu),
+        "client_cpu_us": measurement.value(Metric::ClientCpu),
+        "unsent": measurement.unsent,
+        "others_busy": run.others_busy,
+        "failed": run.failures.count,
+        "failures": run.failures.reasons,
     })
-}
-
-fn series_json(histogram: &LatencyHistogram, seconds: f64) -> Value {
-    let mut object = serde_json::Map::new();
-    object.insert("answered".into(), histogram.count().into());
-    object.insert("requests_per_second".into(), (histogram.count() as f64 / seconds).into());
-    for (name, q) in QUANTILES {
-        object.insert(format!("{name}_ms"), as_millis(histogram.quantile(q)).into());
-    }
-    object.insert("max_ms".into(), as_millis(histogram.max()).into());
-    Value::Object(object)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use expect_test::expect;
-    use std::collections::BTreeMap;
+    use std::time::Duration;
 
-    fn measured(operations: &[Operation]) -> (Plan, LoadResult) {
-        let mut histogram = LatencyHistogram::default();
-        for n in 1..=1000 {
-            histogram.record(Duration::from_micros(n));
-        }
-        let plan = Plan {
-            name: "mixed".into(),
-            endpoints: vec![Endpoint::local(1)],
-            connections: 8,
-            in_flight: 64,
-            mix: vec![],
-            shape: DataShape { keys: 1, key_bytes: 32, value_bytes: 256, limit: 0 },
-            warmup: Duration::ZERO,
-            length: Duration::ZERO,
-            rate: None,
-            load: false,
-            pid: None,
-            json: false,
-        };
-        let measured = LoadResult {
-            series: operations
-                .iter()
-                .map(|&operation| (operation, histogram.clone()))
-                .collect::<BTreeMap<_, _>>(),
-            elapsed: Duration::from_secs(2),
-            server_cpu: Some(Duration::from_millis(40)),
-            client_cpu: Duration::from_millis(10),
-            failures: FailureCounts { count: 3, reasons: BTreeMap::new() },
-            unsent: 1234,
-            others: Some(0.5),
-        };
-        (plan, measured)
+    /// Returns the text of a mixed load with this many puts and as many gets.
+    fn mixed_text(each: u64) -> String {
+        let mut measurement = Measurement { steps: 2 * each, unsent: 1234, ..Default::default() };
+        (1..=each).for_each(|n| measurement.puts.record(Duration::from_micros(n)));
+        measurement.others.merge(&measurement.puts);
+        measurement.failures.count = 3;
+        measurement.usage.elapsed = Duration::from_secs(2);
+        measurement.usage.server_cpu = Some(Duration::from_millis(40));
+        measurement.usage.client_cpu = Duration::from_millis(10);
+        to_text(SingleLoad::Mix { reads_per_write: 1 }, 64, &measurement)
     }
 
     #[test]
     fn a_mixed_load_has_a_row_for_each_operation_and_one_for_all() {
-        let (plan, measured) = measured(&[Operation::Put, Operation::Get]);
         expect![[r#"
             workload  in flight  req/s  p50 ms  p90 ms  p99 ms  p99.9 ms  max ms  server µs  client µs  failed
             put              64    500   0.504   0.901   0.991     0.999    1.00          -          -       -
@@ -239,34 +217,16 @@ mod tests {
             mixed            64  1,000   0.504   0.901   0.991     0.999    1.00       20.0       5.00       3
             1,234 requests were due by --rate and not sent
         "#]]
-        .assert_eq(&text(&plan, &measured));
+        .assert_eq(&mixed_text(1000));
     }
 
     #[test]
-    fn other_work_on_the_machine_is_told_once_it_disturbs() {
-        let (_, mut measured) = measured(&[]);
-        let mut others = Others::default();
-        measured.others = None;
-        others.note(&measured);
-        assert_eq!(others.to_string(), "");
-        measured.others = Some(0.07);
-        others.note(&measured);
-        assert_eq!(others.to_string(), "");
-        measured.others = Some(0.61);
-        others.note(&measured);
-        measured.others = Some(0.2);
-        others.note(&measured);
-        assert!(others.to_string().starts_with("WARNING: other work took up to 61 % of the CPUs"));
-    }
-
-    #[test]
-    fn a_load_without_answers_still_has_a_row() {
-        let (plan, measured) = measured(&[]);
+    fn a_load_without_responses_still_has_a_row() {
         expect![[r#"
             workload  in flight  req/s  p50 ms  p90 ms  p99 ms  p99.9 ms  max ms  server µs  client µs  failed
             mixed            64      0   0.000   0.000   0.000     0.000   0.000          -          -       3
             1,234 requests were due by --rate and not sent
         "#]]
-        .assert_eq(&text(&plan, &measured));
+        .assert_eq(&mixed_text(0));
     }
 }

@@ -1,0 +1,236 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The commands of the tool.
+//!
+//! Owns      their names, and the way from a command to its module.
+//! Holds     all help fits in 80 columns.
+//! Never     measures.
+
+use clap::error::ErrorKind;
+use clap::{CommandFactory as _, Parser};
+
+use crate::error::Result;
+use crate::flags::within;
+use crate::matrix::{self, MatrixArgs};
+use crate::presets::catch_up::{self, CatchUpArgs};
+use crate::presets::cluster::{self, ClusterArgs};
+use crate::presets::compaction::{self, CompactionArgs};
+use crate::presets::compare::{self, CompareArgs};
+use crate::presets::guards::{self, GuardsArgs};
+use crate::presets::scale::{self, ScaleArgs};
+use crate::presets::single::{self, SingleArgs, SingleLoad};
+use crate::request::Operation;
+
+const NOTES: &str = "\
+The first six commands need a running server. The others start their own, from a
+CMD of the form [NAME=]PROGRAM ARGUMENTS.
+
+Examples:
+  cairn-bench put --endpoint 127.0.0.1:2379 --seconds 5
+  cairn-bench matrix --vs etcd --server cairn --only writes,reads
+
+Exit codes:
+  0   all went well
+  1   a request failed, or a goal has no figure
+  2   the measurement could not run
+  64  the command line is wrong";
+
+/// A load generator for any etcd v3 server
+#[derive(Parser)]
+#[command(name = "cairn-bench", version, after_help = NOTES, arg_required_else_help = false)]
+pub enum BenchCommand {
+    /// Puts of random keys
+    Put(SingleArgs),
+    /// Linearizable gets of random keys
+    Get(SingleArgs),
+    /// Serializable gets of random keys
+    GetSerializable(SingleArgs),
+    /// Transactions: put the key if it exists, else get it
+    Txn(SingleArgs),
+    /// Pages: the pairs from a random key on
+    Range {
+        /// Pairs in a response, at most
+        #[arg(long, value_name = "N", default_value = "500", value_parser = within(1..=1_000_000_i64))]
+        limit: i64,
+        #[command(flatten)]
+        args: SingleArgs,
+    },
+    /// Linearizable gets and puts, mixed
+    Mixed {
+        /// Gets for each put
+        #[arg(long, value_name = "N", default_value = "8", value_parser = within(1..=1_000_000_u64))]
+        reads_per_write: u64,
+        #[command(flatten)]
+        args: SingleArgs,
+    },
+    /// Two servers in turn: put, get, serializable get and txn
+    Compare(CompareArgs),
+    /// Two servers with many keys: memory, file, count, restart
+    Scale(ScaleArgs),
+    /// Puts with and without a large compaction beside them
+    Compaction(CompactionArgs),
+    /// What TLS and authentication cost each of two servers
+    Guards(GuardsArgs),
+    /// Three members: puts, and their gap when the leader is lost
+    Cluster(ClusterArgs),
+    /// A follower that missed much comes back under load
+    CatchUp(CatchUpArgs),
+    /// All workloads, on one server or on two in turn
+    Matrix(MatrixArgs),
+}
+
+impl BenchCommand {
+    /// Parses the arguments after the name of the tool. The error may be a request for help.
+    pub fn from_words(words: &[String]) -> Result<BenchCommand, clap::Error> {
+        BenchCommand::try_parse_from(["cairn-bench"].into_iter().chain(words.iter().map(String::as_str)))
+    }
+
+    /// Measures and prints. Returns true if every request succeeded and every goal has a value.
+    pub async fn run(self) -> Result<bool> {
+        let repeat = SingleLoad::Repeat;
+        match self {
+            Self::Put(args) => single::run(&args, repeat(Operation::Put)).await,
+            Self::Get(args) => single::run(&args, repeat(Operation::Get)).await,
+            Self::GetSerializable(args) => single::run(&args, repeat(Operation::GetSerializable)).await,
+            Self::Txn(args) => single::run(&args, repeat(Operation::Txn)).await,
+            Self::Range { limit, args } => single::run(&args, SingleLoad::Pages { limit }).await,
+            Self::Mixed { reads_per_write, args } => {
+                single::run(&args, SingleLoad::Mix { reads_per_write }).await
+            }
+            Self::Compare(args) => compare::run(&args).await,
+            Self::Scale(args) => scale::run(&args).await,
+            Self::Compaction(args) => compaction::run(&args).await,
+            Self::Guards(args) => guards::run(&args).await,
+            Self::Cluster(args) => cluster::run(&args).await,
+            Self::CatchUp(args) => catch_up::run(&args).await,
+            Self::Matrix(args) => matrix::run(&args).await,
+        }
+    }
+}
+
+/// Returns a mistake in the command line `words` as one line.
+pub fn describe_mistake(error: &clap::Error, words: &[String]) -> String {
+    let text = match error.kind() {
+        ErrorKind::MissingSubcommand => "a command is needed".to_owned(),
+        _ => error.to_string(),
+    };
+    let lines = text.trim_start_matches("error: ").lines().map(str::trim).filter(|line| !line.is_empty());
+    let causes: Vec<&str> =
+        lines.take_while(|line| !line.starts_with("Usage:") && !line.starts_with("For more")).collect();
+    let command = words.first().filter(|word| BenchCommand::command().find_subcommand(word).is_some());
+    let command = command.map(|command| format!(" {command}")).unwrap_or_default();
+    format!("{}; see cairn-bench{command} --help", causes.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+
+    fn parse(line: &str) -> String {
+        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        match BenchCommand::from_words(&words) {
+            Ok(_) => "runs".to_owned(),
+            Err(error) if error.use_stderr() => describe_mistake(&error, &words),
+            Err(help) => help.to_string(),
+        }
+    }
+
+    #[test]
+    fn each_mistake_on_the_command_line_is_one_line() {
+        let lines = "|putt|put x|put -k|put --kyes 3|put --limit 5|put --keys|put --keys 1 --keys 2|put --json=1\
+            |put --endpoint https://a:1|put --key-bytes 22|put --seconds 0|put --seconds NaN|put --rate 0\
+            |put --rate fast|range --limit 0|mixed --reads-per-write 0|get --pid x|compare --rounds 0\
+            |compare --left '|compare --in-flight 64,0|compare --in-flight 1,,2|scale --restarts many\
+            |scale --warmup 1|compaction --rounds 0|guards --in-flight 64,1000|cluster --strikes 0|catch-up --mib 0\
+            |matrix --only lists,putt|matrix --quick --full|matrix --json --markdown";
+        let table: Vec<String> = lines.split('|').map(|line| format!("{line:<27} {}", parse(line))).collect();
+        expect![[r#"
+                                        a command is needed; see cairn-bench --help
+            putt                        unrecognized subcommand 'putt'; tip: a similar subcommand exists: 'put'; see cairn-bench --help
+            put x                       unexpected argument 'x' found; see cairn-bench put --help
+            put -k                      unexpected argument '-k' found; see cairn-bench put --help
+            put --kyes 3                unexpected argument '--kyes' found; tip: a similar argument exists: '--keys'; see cairn-bench put --help
+            put --limit 5               unexpected argument '--limit' found; see cairn-bench put --help
+            put --keys                  a value is required for '--keys <N>' but none was supplied; see cairn-bench put --help
+            put --keys 1 --keys 2       the argument '--keys <N>' cannot be used multiple times; see cairn-bench put --help
+            put --json=1                unexpected value '1' for '--json' found; no more were expected; see cairn-bench put --help
+            put --endpoint https://a:1  invalid value 'https://a:1' for '--endpoint <URLS>': TLS is not spoken here; give an http:// endpoint; see cairn-bench put --help
+            put --key-bytes 22          invalid value '22' for '--key-bytes <N>': must be 23 to 65536; see cairn-bench put --help
+            put --seconds 0             invalid value '0' for '--seconds <S>': must be 0.1 to 86400; see cairn-bench put --help
+            put --seconds NaN           invalid value 'NaN' for '--seconds <S>': must be 0.1 to 86400; see cairn-bench put --help
+            put --rate 0                invalid value '0' for '--rate <N>': must be 0.01 to 10000000; see cairn-bench put --help
+            put --rate fast             invalid value 'fast' for '--rate <N>': not a number: invalid float literal; see cairn-bench put --help
+            range --limit 0             invalid value '0' for '--limit <N>': must be 1 to 1000000; see cairn-bench range --help
+            mixed --reads-per-write 0   invalid value '0' for '--reads-per-write <N>': must be 1 to 1000000; see cairn-bench mixed --help
+            get --pid x                 invalid value 'x' for '--pid <PID>': invalid digit found in string; see cairn-bench get --help
+            compare --rounds 0          invalid value '0' for '--rounds <N>': must be 1 to 1000; see cairn-bench compare --help
+            compare --left '            invalid value ''' for '--left <CMD>': a quote is open in "'"; see cairn-bench compare --help
+            compare --in-flight 64,0    invalid value '0' for '--in-flight <N>': must be 1 to 100000; see cairn-bench compare --help
+            compare --in-flight 1,,2    invalid value '' for '--in-flight <N>': not a number: cannot parse integer from empty string; see cairn-bench compare --help
+            scale --restarts many       invalid value 'many' for '--restarts <N>': not a number: invalid digit found in string; see cairn-bench scale --help
+            scale --warmup 1            unexpected argument '--warmup' found; see cairn-bench scale --help
+            compaction --rounds 0       invalid value '0' for '--rounds <N>': must be 1 to 1000; see cairn-bench compaction --help
+            guards --in-flight 64,1000  invalid value '64,1000' for '--in-flight <N>': not a number: invalid digit found in string; see cairn-bench guards --help
+            cluster --strikes 0         invalid value '0' for '--strikes <N>': must be 1 to 1000; see cairn-bench cluster --help
+            catch-up --mib 0            invalid value '0' for '--mib <N>': must be 1 to 1048576; see cairn-bench catch-up --help
+            matrix --only lists,putt    invalid value 'lists,putt' for '--only <NAMES>': no group or workload "putt" in cairn-bench matrix --list; see cairn-bench matrix --help
+            matrix --quick --full       the argument '--quick' cannot be used with '--full'; see cairn-bench matrix --help
+            matrix --json --markdown    the argument '--json' cannot be used with '--markdown'; see cairn-bench matrix --help"#]].assert_eq(&table.join("\n"));
+    }
+
+    #[test]
+    fn every_command_runs_with_its_defaults_and_explains_itself_within_80_columns() {
+        BenchCommand::command().debug_assert();
+        let mut help = parse("--help");
+        for command in BenchCommand::command().get_subcommands() {
+            assert_eq!(parse(command.get_name()), "runs", "{command}");
+            help += &parse(&format!("{command} --help"));
+        }
+        let long: Vec<&str> = help.lines().filter(|line| line.chars().count() > 80).collect();
+        assert_eq!(long, [""; 0]);
+    }
+
+    #[test]
+    fn flags_without_a_default_take_values() {
+        for line in [
+            "put --rate=2.5 --pid 7 --load --json --endpoint 127.0.0.1:1,127.0.0.1:2,",
+            "matrix --vs etcd --only lists,put-1 --rounds 2 --seconds 1 --keys 1000 --html page --dir .",
+            "matrix --flood-seconds 1 --flood-mib 8",
+        ] {
+            assert_eq!(parse(line), "runs", "{line}");
+        }
+    }
+
+    #[test]
+    fn help_shows_the_defaults_of_its_command() {
+        expect![[r#"
+            Two servers with many keys: memory, file, count, restart
+
+            Usage: cairn-bench scale [OPTIONS]
+
+            Options:
+                  --left <CMD>       The server to compare with [default: etcd]
+                  --right <CMD>      The server under test [default: cairn]
+                  --idle <S>         Idle time before memory is read [default: 120]
+                  --restarts <N>     Restarts after kill -9 [default: 3]
+                  --connections <N>  HTTP/2 connections, at most [default: 8]
+                  --keys <N>         Keys that requests choose from [default: 1000000]
+                  --key-bytes <N>    Length of a key [default: 64]
+                  --value-bytes <N>  Length of a value [default: 64]
+                  --seconds <S>      Length of a measured window [default: 5]
+                  --pinned           Run the server on one CPU and the client on another
+                  --dir <DIR>        Where servers keep their data (default: $TMPDIR)
+                  --json             Print one JSON object
+              -h, --help             Print help
+
+            Each server starts in an empty directory. After the load and the idle time come
+            memory (RssAnon), the data file (member/snap/db or member/engine.db), a count of
+            all keys, and a page of 500. Then it gets kill -9 under 500 puts a second, and
+            its restart is timed up to the first linearizable get.
+
+            Goals, as shares of the left server's: memory a quarter, restart a tenth, file
+            1.4 times, count a hundredth, page a tenth.
+        "#]]
+        .assert_eq(&parse("scale --help"));
+    }
+}

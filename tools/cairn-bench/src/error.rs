@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Why a measurement failed.
+//!
+//! Owns      the text of each failure.
+//! Never     chooses an exit code.
+
+use std::fmt::Display;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use crate::client::CallError;
+use crate::response::InvalidResponse;
+
+pub type Result<T = (), E = BenchError> = std::result::Result<T, E>;
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BenchError {
+    /// A call of the system or of a library failed. `subject` is the file, the server or the step.
+    #[error("{subject}: {source}")]
+    Context { subject: String, source: Cause },
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Response(#[from] InvalidResponse),
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+
+    #[error("must be {min} to {max}")]
+    OutOfRange { min: String, max: String },
+    #[error("TLS is not spoken here; give an http:// endpoint")]
+    TlsEndpoint,
+    #[error("HOST:PORT is needed")]
+    EndpointWithoutPort,
+    #[error("no program in {0:?}")]
+    NoProgram(String),
+    #[error("a quote is open in {0:?}")]
+    OpenQuote(String),
+    #[error("no group or workload {0:?} in cairn-bench matrix --list")]
+    UnknownWorkload(String),
+
+    #[error("interrupted")]
+    Interrupted,
+    #[error("terminated")]
+    Terminated,
+    #[error("the thread {0} panicked")]
+    ThreadPanicked(&'static str),
+    #[error("--pinned needs two CPUs, and this process may use one")]
+    OneCpu,
+    #[error("no {0} free ports on 127.0.0.1")]
+    NoPorts(usize),
+    #[error("the disk is almost full; lower --flood-seconds, or give another --dir")]
+    DiskFull,
+
+    #[error("{server} ended before it was ready ({status}){log}")]
+    ExitedAtStart { server: String, status: ExitStatus, log: String },
+    #[error("{server} ended while it was measured ({status}){log}")]
+    Exited { server: String, status: ExitStatus, log: String },
+    #[error("{server} is not ready after {} s{log}", timeout.as_secs())]
+    NotReady { server: String, timeout: Duration, log: String },
+    #[error("{server} did not end in {} s after SIGTERM", timeout.as_secs())]
+    StillRunning { server: String, timeout: Duration },
+    #[error("{server}: no leader that all agree on after {} s", timeout.as_secs())]
+    NoLeader { server: String, timeout: Duration },
+    #[error("{0} does not report its status")]
+    NoStatus(String),
+    #[error("none of {names} in {dir}")]
+    NoDataFile { names: String, dir: String },
+
+    #[error("no answer in {0:?}")]
+    RequestTimeout(Duration),
+    #[error("no end after {} s", .0.as_secs())]
+    WorkloadTimeout(Duration),
+    #[error("the server answered nothing for {} s", .0.as_secs())]
+    Stalled(Duration),
+    #[error("no write was acknowledged in {} s before the leader was lost", .0.as_secs())]
+    NoWritesBeforeFailover(Duration),
+    #[error("no write was acknowledged {} s after the leader was lost", .0.as_secs())]
+    NoWritesAfterFailover(Duration),
+    #[error("a watcher lacks events {} s after the load", .0.as_secs())]
+    MissingEvents(Duration),
+    #[error("the server was not killed under load")]
+    KilledWhileIdle,
+
+    #[error("the server gave {found} {unit}, not {expected}")]
+    WrongCount { unit: &'static str, found: u64, expected: u64 },
+    #[error("{server} holds {found} of {expected} keys after kill -9")]
+    LostKeys { server: String, found: u64, expected: u64 },
+    #[error("a list had {found} bytes, not {expected} or more")]
+    ShortList { found: u64, expected: u64 },
+    #[error("the list of {0} lacks a key")]
+    MissingKey(&'static str),
+    #[error("an update failed its compare {0} times")]
+    Conflicts(usize),
+}
+
+pub trait ErrorContext<T> {
+    /// Names the subject of an error.
+    fn context(self, subject: impl Display) -> Result<T>;
+}
+
+impl<T, E: Into<Cause>> ErrorContext<T> for Result<T, E> {
+    fn context(self, subject: impl Display) -> Result<T> {
+        self.map_err(|error| BenchError::Context { subject: subject.to_string(), source: error.into() })
+    }
+}

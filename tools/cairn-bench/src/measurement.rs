@@ -1,0 +1,257 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a load yields: latencies, CPU time and failures, and the metrics that follow from them.
+//!
+//! Owns      the metrics of all commands, and their values over several rounds.
+//! Holds     1. a value that could not be measured is NaN;
+//!           2. a metric that lacks its value in one round has no median, so a median always covers all rounds.
+//! Never     knows a goal.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::histogram::LatencyHistogram;
+use crate::table::{RoundSummary, as_millis};
+use Metric::*;
+
+/// Most distinct reasons of failures to keep. Further ones are counted together.
+const REASONS_MAX: usize = 8;
+
+/// A kind of value. Rates and CPU times count requests, or the events, leases or pairs that a workload is about.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Metric {
+    Rate,
+    Speed,
+    Batch,
+    Cpu,
+    P50,
+    P99,
+    PutP99,
+    PutMax,
+    Delivery,
+    Time,
+    Memory,
+    Resident,
+    Growth,
+    Bytes,
+    Disk,
+    UpdateP99,
+    GetP99,
+    FloodLists,
+    FloodPuts,
+    FloodLarge,
+    Failures,
+    FloodFailures,
+    Elections,
+    PeakMemory,
+    ClientCpu,
+    ClientBusy,
+    P999,
+    Longest,
+    CountP50,
+    PageP50,
+    KillGap,
+    KillGapMax,
+    StopGap,
+    StopGapMax,
+}
+
+impl Metric {
+    /// Returns the name in the matrix's JSON, the name for people, and the unit.
+    pub fn names(self) -> [&'static str; 3] {
+        match self {
+            Rate => ["per_second", "a second", ""],
+            Speed => ["mb_per_second", "speed", "MB/s"],
+            Batch => ["events_per_message", "events a message", ""],
+            Cpu => ["server_cpu_us", "server CPU", "µs"],
+            P50 => ["p50_ms", "p50", "ms"],
+            P99 => ["p99_ms", "p99", "ms"],
+            PutP99 => ["put_p99_ms", "p99 of puts", "ms"],
+            PutMax => ["put_max_ms", "longest put", "ms"],
+            Delivery => ["delivery_p99_ms", "p99 of delivery", "ms"],
+            Time => ["time_ms", "time", "ms"],
+            Memory => ["anonymous_mib", "anonymous memory", "MiB"],
+            Resident => ["resident_mib", "resident memory", "MiB"],
+            Growth => ["memory_growth_mib", "more memory", "MiB"],
+            Bytes => ["bytes_each", "memory for each", "B"],
+            Disk => ["disk_mib", "on disk", "MiB"],
+            UpdateP99 => ["update_p99_ms", "p99 of updates", "ms"],
+            GetP99 => ["get_p99_ms", "p99 of gets", "ms"],
+            FloodLists => ["flood_lists_mb_per_second", "lists", "MB/s"],
+            FloodPuts => ["flood_puts_per_second", "small puts a second", ""],
+            FloodLarge => ["flood_large_mb_per_second", "large puts", "MB/s"],
+            Failures => ["steady_failures", "steady failures", ""],
+            FloodFailures => ["flood_failures", "flood failures", ""],
+            Elections => ["elections", "elections", ""],
+            PeakMemory => ["peak_anonymous_mib", "peak memory", "MiB"],
+            ClientCpu => ["client_cpu_us", "client CPU", "µs"],
+            ClientBusy => ["client_busy_percent", "client", "%"],
+            P999 => ["p999_ms", "p99.9", "ms"],
+            Longest => ["longest_ms", "longest", "ms"],
+            CountP50 => ["count_p50_ms", "p50 of counts", "ms"],
+            PageP50 => ["page_p50_ms", "p50 of pages", "ms"],
+            KillGap | KillGapMax => ["kill_gap_ms", "gap after kill -9", "ms"],
+            StopGap | StopGapMax => ["stop_gap_ms", "gap after SIGSTOP", "ms"],
+        }
+    }
+
+    pub fn more_is_better(self) -> bool {
+        matches!(self, Rate | Speed | Batch | FloodLists | FloodPuts | FloodLarge)
+    }
+
+    /// Summarises the rounds of one server. Where a median would hide a rare event, the worst round takes its place.
+    pub fn summarize(self, rounds: &[f64]) -> Option<RoundSummary> {
+        let summary = RoundSummary::new(rounds)?;
+        let takes_worst =
+            matches!(self, Failures | FloodFailures | Elections | PeakMemory | KillGapMax | StopGapMax);
+        Some(if takes_worst { RoundSummary { median: summary.max, ..summary } } else { summary })
+    }
+}
+
+/// The values of one round.
+pub type Metrics = Vec<(Metric, f64)>;
+
+/// The values of all rounds of one workload on one server.
+#[derive(Clone, Default)]
+pub struct MetricRounds(BTreeMap<Metric, Vec<f64>>);
+
+impl MetricRounds {
+    pub fn push(&mut self, metrics: &[(Metric, f64)]) {
+        for (metric, value) in metrics {
+            self.0.entry(*metric).or_default().push(*value);
+        }
+    }
+
+    pub fn values(&self, metric: Metric) -> &[f64] {
+        self.0.get(&metric).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn summary(&self, metric: Metric) -> Option<RoundSummary> {
+        let values = self.values(metric);
+        metric.summarize(values).filter(|_| values.iter().all(|value| value.is_finite()))
+    }
+
+    pub fn median(&self, metric: Metric) -> Option<f64> {
+        Some(self.summary(metric)?.median)
+    }
+
+    /// Returns the ratio of this median to that of `other`.
+    pub fn ratio_to(&self, other: &MetricRounds, metric: Metric) -> Option<f64> {
+        Some(self.median(metric)? / other.median(metric)?).filter(|ratio| ratio.is_finite())
+    }
+
+    #[cfg(test)]
+    pub fn from_values(metrics: impl IntoIterator<Item = Metric>, rounds: &[&[f64]]) -> MetricRounds {
+        MetricRounds(metrics.into_iter().zip(rounds.iter().map(|values| values.to_vec())).collect())
+    }
+}
+
+/// What the clients of one load saw.
+#[derive(Default)]
+pub struct Measurement {
+    pub puts: LatencyHistogram,
+    /// The latencies of all other calls.
+    pub others: LatencyHistogram,
+    pub response_bytes: u64,
+    /// The steps that succeeded.
+    pub steps: u64,
+    pub failures: FailureCounts,
+    /// Requests that were due by the rate, but not sent when the window ended.
+    pub unsent: u64,
+    pub usage: ResourceUsage,
+}
+
+impl Measurement {
+    pub fn metrics(&self) -> Metrics {
+        let calls = if self.others.count() > 0 { &self.others } else { &self.puts };
+        let speed = vec![self.usage.speed(self.response_bytes)];
+        [self.usage.rate_metrics(self.steps), self.put_metrics(), latency_metrics(calls), speed].concat()
+    }
+
+    pub fn put_metrics(&self) -> Metrics {
+        vec![(PutP99, as_millis(self.puts.quantile(0.99))), (PutMax, as_millis(self.puts.max()))]
+    }
+
+    /// Returns one of [`Measurement::metrics`], if it could be measured.
+    pub fn value(&self, metric: Metric) -> Option<f64> {
+        self.metrics()
+            .into_iter()
+            .find(|(m, value)| *m == metric && value.is_finite())
+            .map(|(_, value)| value)
+    }
+}
+
+pub fn latency_metrics(latencies: &LatencyHistogram) -> Metrics {
+    let quantile = |q| if latencies.count() > 0 { as_millis(latencies.quantile(q)) } else { f64::NAN };
+    [(P50, 0.5), (P99, 0.99), (P999, 0.999), (Longest, 1.0)].map(|(metric, q)| (metric, quantile(q))).into()
+}
+
+/// The duration of some work, and the CPU time that was used meanwhile.
+#[derive(Clone, Copy, Default)]
+pub struct ResourceUsage {
+    pub elapsed: Duration,
+    /// Of all members. `None` if their processes are not known, or are gone.
+    pub server_cpu: Option<Duration>,
+    pub client_cpu: Duration,
+    /// The share of the machine's CPUs that neither server nor client used.
+    pub others_busy: Option<f64>,
+}
+
+impl ResourceUsage {
+    /// Returns the metrics of work that handled `items`.
+    pub fn rate_metrics(self, items: u64) -> Metrics {
+        let (items, seconds) = (items as f64, self.elapsed.as_secs_f64());
+        let micros_each = |cpu: Duration| cpu.as_secs_f64() * 1e6 / items;
+        vec![
+            (Rate, items / seconds),
+            (Cpu, self.server_cpu.map_or(f64::NAN, micros_each)),
+            (ClientCpu, micros_each(self.client_cpu)),
+            (ClientBusy, self.client_cpu.as_secs_f64() / seconds * 100.0),
+        ]
+    }
+
+    pub fn speed(self, bytes: u64) -> (Metric, f64) {
+        (Speed, bytes as f64 / 1e6 / self.elapsed.as_secs_f64())
+    }
+}
+
+/// Requests that failed, by reason.
+#[derive(Clone, Default, PartialEq, Eq, Debug, serde::Serialize)]
+pub struct FailureCounts {
+    #[serde(rename = "failed")]
+    pub count: u64,
+    #[serde(rename = "failures")]
+    pub reasons: BTreeMap<String, u64>,
+}
+
+impl FailureCounts {
+    pub fn add(&mut self, reason: String) {
+        self.count += 1;
+        let full = self.reasons.len() >= REASONS_MAX && !self.reasons.contains_key(&reason);
+        *self.reasons.entry(if full { "other reasons".to_owned() } else { reason }).or_default() += 1;
+    }
+
+    pub fn merge(&mut self, other: &FailureCounts) {
+        self.count += other.count;
+        for (reason, count) in &other.reasons {
+            *self.reasons.entry(reason.clone()).or_default() += count;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_are_counted_by_reason_and_the_reasons_are_bounded() {
+        let mut failures = FailureCounts::default();
+        for n in 0..20 {
+            failures.add(format!("reason {}", n % 12));
+        }
+        assert_eq!(failures.count, 20);
+        assert_eq!(failures.reasons.len(), REASONS_MAX + 1);
+        assert_eq!(failures.reasons.values().sum::<u64>(), 20);
+        assert_eq!(failures.reasons["reason 0"], 2);
+        assert_eq!(failures.reasons["other reasons"], 4);
+    }
+}
