@@ -5,57 +5,48 @@
 //! Owns      the reading of `/proc`.
 //! Never     starts or ends a process.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
+use procfs::net::TcpState;
+use procfs::process::{FDTarget, Process};
+use procfs::{CpuInfo, Current as _, CurrentSI as _, KernelStats, KernelVersion, Meminfo, ProcResult};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::error::{BenchError, ErrorContext as _, Result};
 
 /// Returns the CPU time of a process so far: all threads, in user and kernel mode.
-///
-/// # Errors
-/// If the process does not exist, or cannot be read.
 pub fn cpu_time(pid: u32) -> Result<Duration> {
-    let path = format!("/proc/{pid}/stat");
-    let stat = fs::read_to_string(&path).context(&path)?;
-    let ticks = ticks(&stat).ok_or("no CPU time").context(&path)?;
-    Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
-}
-
-/// Returns utime plus stime, the 14th and 15th field. The second field is the name in brackets, which may contain
-/// spaces.
-fn ticks(stat: &str) -> Option<u64> {
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+    let stat = open(pid).and_then(|process| process.stat()).context(format_args!("/proc/{pid}/stat"))?;
+    Ok(from_ticks(stat.utime + stat.stime))
 }
 
 /// Returns the CPU time of the threads that a process has now. It is exact, where [`cpu_time`] counts hundredths of a
 /// second.
 pub fn threads_cpu_time(pid: u32) -> Duration {
-    let of_thread = |thread: fs::DirEntry| {
-        let stat = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        stat.split(' ').next()?.parse().ok().map(Duration::from_nanos)
-    };
-    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).sum()
+    let threads = open(pid).and_then(|process| process.tasks()).into_iter().flatten().flatten();
+    Duration::from_nanos(
+        threads.flat_map(|thread| thread.schedstat()).map(|stat| stat.sum_exec_runtime).sum(),
+    )
+}
+
+fn open(pid: u32) -> ProcResult<Process> {
+    Process::new(pid.cast_signed())
+}
+
+fn from_ticks(ticks: u64) -> Duration {
+    Duration::from_secs_f64(ticks as f64 / procfs::ticks_per_second() as f64)
 }
 
 /// Describes the processors, the memory and the kernel in one line.
 pub fn describe_machine() -> String {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let (cpus, kernel) = (read("/proc/cpuinfo"), read("/proc/sys/kernel/osrelease"));
-    let model =
-        cpus.lines().find_map(|line| Some(line.strip_prefix("model name")?.split_once(':')?.1.trim()));
+    let cpus = CpuInfo::current().ok();
     format!(
         "{} x {}, {} GiB of memory, Linux {}",
-        cpus.lines().filter(|line| line.starts_with("processor")).count(),
-        model.unwrap_or(std::env::consts::ARCH),
-        kibibytes(&read("/proc/meminfo"), "MemTotal").unwrap_or_default().div_ceil(1 << 30),
-        kernel.trim().split(['-', '+']).next().unwrap_or_default(),
+        cpus.as_ref().map_or(0, CpuInfo::num_cores),
+        cpus.as_ref().and_then(|cpus| cpus.model_name(0)).unwrap_or(std::env::consts::ARCH),
+        Meminfo::current().map_or(0, |memory| memory.mem_total.div_ceil(1 << 30)),
+        KernelVersion::current().map(|v| format!("{}.{}.{}", v.major, v.minor, v.patch)).unwrap_or_default(),
     )
 }
 
@@ -65,36 +56,27 @@ pub fn own_cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
-/// The CPU time that all processes of this machine have used, and the total available, in the same unit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The CPU time that all processes of this machine have used, and the time in which its CPUs were idle.
+#[derive(Clone, Copy)]
 pub struct MachineTimes {
-    busy: u64,
-    total: u64,
+    busy: Duration,
+    idle: Duration,
 }
 
 impl MachineTimes {
-    /// Reads the times. Returns `None` if the kernel does not report them.
+    /// Returns `None` if the kernel does not report the times.
     pub fn read() -> Option<MachineTimes> {
-        MachineTimes::of(&fs::read_to_string("/proc/stat").ok()?)
-    }
-
-    /// Parses the line `cpu`: user, nice, system, idle, iowait, irq, softirq, steal. The time of guests is part of
-    /// user.
-    fn of(stat: &str) -> Option<MachineTimes> {
-        const IDLE: [usize; 2] = [3, 4];
-        let times = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace().take(8);
-        let times: Vec<u64> = times.map(|field| field.parse().ok()).collect::<Option<_>>()?;
-        let total = times.iter().sum();
-        let idle: u64 = IDLE.iter().map(|&at| times.get(at)).sum::<Option<_>>()?;
-        Some(MachineTimes { busy: total - idle, total })
+        let cpu = KernelStats::current().ok()?.total;
+        // The time of guests is part of `user`.
+        let busy = cpu.user + cpu.nice + cpu.system + cpu.irq? + cpu.softirq? + cpu.steal?;
+        Some(MachineTimes { busy: from_ticks(busy), idle: from_ticks(cpu.idle + cpu.iowait?) })
     }
 
     /// Returns the share of all CPUs that other processes have used since `begin`. `known` is the time that server
     /// and client used.
     pub fn others_since(self, begin: MachineTimes, known: Duration) -> f64 {
-        let ticks = |seconds: f64| seconds * rustix::param::clock_ticks_per_second() as f64;
-        let others = self.busy.saturating_sub(begin.busy) as f64 - ticks(known.as_secs_f64());
-        (others / self.total.saturating_sub(begin.total).max(1) as f64).clamp(0.0, 1.0)
+        let (busy, idle) = (self.busy.saturating_sub(begin.busy), self.idle.saturating_sub(begin.idle));
+        busy.saturating_sub(known).div_duration_f64((busy + idle).max(from_ticks(1)))
     }
 }
 
@@ -107,58 +89,24 @@ pub struct MemoryUsage {
     pub resident: u64,
 }
 
-/// Returns the memory of a process.
-///
-/// # Errors
-/// If the process does not exist, or cannot be read.
 pub fn memory_usage(pid: u32) -> Result<MemoryUsage> {
     let path = format!("/proc/{pid}/status");
-    let status = fs::read_to_string(&path).context(&path)?;
-    let bytes = |name| kibibytes(&status, name).ok_or_else(|| format!("no {name}")).context(&path);
-    Ok(MemoryUsage { anonymous: bytes("RssAnon")?, resident: bytes("VmRSS")? })
-}
-
-fn kibibytes(status: &str, name: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib << 10)
+    let status = open(pid).and_then(|process| process.status()).context(&path)?;
+    let (anonymous_kib, resident_kib) =
+        status.rssanon.zip(status.vmrss).ok_or("no RssAnon").context(&path)?;
+    Ok(MemoryUsage { anonymous: anonymous_kib << 10, resident: resident_kib << 10 })
 }
 
 /// Returns the process of this machine that listens on a TCP port, if it is visible.
 pub fn find_listener(port: u16) -> Option<u32> {
-    let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .iter()
-        .filter_map(|path| fs::read_to_string(path).ok())
-        .flat_map(|table| listening(&table, port))
-        .map(|inode| format!("socket:[{inode}]"))
-        .collect();
-    if inodes.is_empty() {
-        return None;
-    }
-    let holds = |pid: &u32| {
-        let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-        files
-            .filter_map(|file| fs::read_link(file.ok()?.path()).ok())
-            .any(|link| inodes.iter().any(|inode| link == Path::new(inode)))
+    let sockets = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
+    let listeners =
+        sockets.filter(|socket| socket.state == TcpState::Listen && socket.local_address.port() == port);
+    let targets: Vec<FDTarget> = listeners.map(|socket| FDTarget::Socket(socket.inode)).collect();
+    let listens = |process: &Process| {
+        process.fd().into_iter().flatten().flatten().any(|fd| targets.contains(&fd.target))
     };
-    fs::read_dir("/proc")
-        .ok()?
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
-        .find(holds)
-}
-
-/// Returns the inodes of the sockets that listen on a port, from a table of `/proc/net`.
-fn listening(table: &str, port: u16) -> Vec<String> {
-    const LISTEN: &str = "0A";
-    let port = format!(":{port:04X}");
-    table
-        .lines()
-        .skip(1)
-        .filter_map(|line| {
-            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-            let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
-            (local.ends_with(&port) && *state == LISTEN).then(|| (*inode).to_owned())
-        })
-        .collect()
+    Some(procfs::process::all_processes().ok()?.flatten().find(listens)?.pid.cast_unsigned())
 }
 
 /// Returns two CPUs that this process may use.
@@ -190,32 +138,13 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn the_name_of_a_process_may_hold_brackets_and_spaces() {
-        let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194560 1 0 0 0 130 25 0 0 20 0 9 0 1 2 3";
-        assert_eq!(ticks(stat), Some(155));
-        assert_eq!(ticks("7 (a) S 1"), None);
-        assert_eq!(ticks(""), None);
-    }
-
-    #[test]
     fn what_others_used_is_what_was_busy_without_what_is_known() {
-        let stat = |busy: u64, idle: u64| format!("cpu  {busy} 0 10 {idle} 5 0 0 0 7 0\ncpu0 1 2\n");
-        let machine = |busy, idle| MachineTimes::of(&stat(busy, idle)).expect("it is well formed");
-        let ticks = rustix::param::clock_ticks_per_second();
-        let share = machine(6 * ticks, 14 * ticks).others_since(machine(0, 0), Duration::from_secs(1));
-        assert!((share - 0.25).abs() < 1e-9, "5 of 20 s: {share}");
-        assert_eq!(machine(1, 1).others_since(machine(0, 0), Duration::from_secs(9)), 0.0);
-        assert_eq!(MachineTimes::of("cpu  1 2 3"), None);
-        assert_eq!(MachineTimes::of(""), None);
+        let seconds = Duration::from_secs;
+        let machine = |busy, idle| MachineTimes { busy: seconds(busy), idle: seconds(idle) };
+        assert_eq!(machine(7, 15).others_since(machine(1, 1), seconds(1)), 0.25, "5 of 20 s");
+        assert_eq!(machine(1, 1).others_since(machine(0, 0), seconds(9)), 0.0);
+        assert_eq!(machine(1, 1).others_since(machine(1, 1), seconds(0)), 0.0);
         assert!(MachineTimes::read().is_some());
-    }
-
-    #[test]
-    fn memory_is_read_in_bytes() {
-        let status = "Name:\tx\nVmRSS:\t    2048 kB\nRssAnon:\t     12 kB\nRssFile:\t 1 kB\n";
-        assert_eq!(kibibytes(status, "RssAnon"), Some(12 << 10));
-        assert_eq!(kibibytes(status, "VmRSS"), Some(2 << 20));
-        assert_eq!(kibibytes(status, "Vm"), None);
     }
 
     #[test]
@@ -225,12 +154,9 @@ mod tests {
         assert_eq!(find_listener(port), Some(std::process::id()));
         drop(socket);
         assert_eq!(find_listener(port), None);
-        let memory_usage = memory_usage(std::process::id()).expect("it runs");
-        assert!(
-            0 < memory_usage.anonymous && memory_usage.anonymous < memory_usage.resident,
-            "{memory_usage:?}"
-        );
+        let memory = memory_usage(std::process::id()).expect("it runs");
+        assert!(memory.anonymous > 64 << 10 && memory.anonymous < memory.resident, "{memory:?}");
         cpu_time(std::process::id()).expect("it runs");
-        assert!(own_cpu_time() > Duration::ZERO);
+        assert!(own_cpu_time() > Duration::ZERO && threads_cpu_time(std::process::id()) > Duration::ZERO);
     }
 }
