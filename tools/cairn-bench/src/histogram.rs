@@ -1,92 +1,55 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Latencies, counted in buckets whose width grows with the value.
+//! Latencies in an HDR histogram.
 //!
-//! Owns      the counts. Each doubling of the value has 64 buckets, so a value that is read back is at most 1/64 too
-//!           high.
-//! Holds     1. the count is the number of recorded values, and the maximum is exact;
-//!           2. a quantile is never below the value that it stands for, and never above the maximum.
+//! Owns      its precision: a value that is read back is at most 0.1 % too high.
+//! Holds     the count and the maximum are exact, and no quantile is above the maximum.
 //! Never     reads a clock.
 
 use std::time::Duration;
 
-/// Buckets for each doubling of the value, as a power of two.
-const PRECISION_BITS: u32 = 6;
-const PER_DOUBLING: u64 = 1 << PRECISION_BITS;
-/// 2^40 ns are 18 minutes. Longer values fall into the last bucket, and only the maximum shows them.
-const VALUE_BITS: u32 = 40;
-const BUCKETS: usize = ((VALUE_BITS - PRECISION_BITS + 1) as usize) << PRECISION_BITS;
+use hdrhistogram::Histogram;
 
-#[derive(Clone, Debug)]
+const SIGNIFICANT_DIGITS: u8 = 3;
+/// 18 minutes. Only the maximum shows a longer value.
+const TRACKED_NS_MAX: u64 = 1 << 40;
+
 pub struct LatencyHistogram {
-    buckets: Box<[u64]>,
-    count: u64,
-    max_ns: u64,
+    nanos: Histogram<u64>,
+    max: Duration,
 }
 
 impl Default for LatencyHistogram {
     fn default() -> LatencyHistogram {
-        LatencyHistogram { buckets: vec![0; BUCKETS].into_boxed_slice(), count: 0, max_ns: 0 }
+        let nanos =
+            Histogram::new_with_max(TRACKED_NS_MAX, SIGNIFICANT_DIGITS).expect("the bounds are valid");
+        LatencyHistogram { nanos, max: Duration::ZERO }
     }
 }
 
 impl LatencyHistogram {
-    pub fn record(&mut self, value: Duration) {
-        let ns = u64::try_from(value.as_nanos()).unwrap_or(u64::MAX);
-        self.buckets[bucket(ns)] += 1;
-        self.count += 1;
-        self.max_ns = self.max_ns.max(ns);
+    pub fn record(&mut self, latency: Duration) {
+        self.nanos.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        self.max = self.max.max(latency);
     }
 
     pub fn merge(&mut self, other: &LatencyHistogram) {
-        for (count, more) in self.buckets.iter_mut().zip(&other.buckets) {
-            *count += more;
-        }
-        self.count += other.count;
-        self.max_ns = self.max_ns.max(other.max_ns);
+        self.nanos.add(&other.nanos).expect("all histograms have the same bounds");
+        self.max = self.max.max(other.max);
     }
 
     pub fn count(&self) -> u64 {
-        self.count
+        self.nanos.len()
     }
 
     pub fn max(&self) -> Duration {
-        Duration::from_nanos(self.max_ns)
+        self.max
     }
 
     /// Returns the value that a share `q` of all values does not exceed. Zero if no value was recorded.
     pub fn quantile(&self, q: f64) -> Duration {
-        let rank = ((q.clamp(0.0, 1.0) * self.count as f64).ceil() as u64).max(1);
-        let mut seen = 0;
-        for (index, count) in self.buckets.iter().enumerate() {
-            seen += count;
-            if seen >= rank {
-                return Duration::from_nanos(highest(index).min(self.max_ns));
-            }
-        }
-        self.max()
+        // For 0 the library returns the lower end of a bucket, which may be below every value.
+        Duration::from_nanos(self.nanos.value_at_quantile(q.max(f64::MIN_POSITIVE))).min(self.max)
     }
-}
-
-/// Returns the bucket of a value. Values below `PER_DOUBLING` have a bucket each. For larger ones the top
-/// `PRECISION_BITS + 1` bits select the bucket.
-fn bucket(ns: u64) -> usize {
-    if ns < PER_DOUBLING {
-        return ns as usize;
-    }
-    let doubling = 63 - ns.leading_zeros() - PRECISION_BITS;
-    let index = (u64::from(doubling) << PRECISION_BITS) + (ns >> doubling);
-    (index as usize).min(BUCKETS - 1)
-}
-
-/// Returns the highest value of a bucket.
-fn highest(index: usize) -> u64 {
-    let index = index as u64;
-    if index < PER_DOUBLING {
-        return index;
-    }
-    let doubling = (index >> PRECISION_BITS) - 1;
-    let top = index - (doubling << PRECISION_BITS);
-    ((top + 1) << doubling) - 1
 }
 
 #[cfg(test)]
@@ -102,24 +65,11 @@ mod tests {
     }
 
     #[test]
-    fn buckets_follow_each_other_and_hold_what_falls_into_them() {
-        let mut previous = None;
-        for index in 0..BUCKETS {
-            let top = highest(index);
-            assert_eq!(bucket(top), index, "the top of bucket {index}");
-            if let Some(previous) = previous {
-                assert_eq!(bucket(previous + 1), index, "the bottom of bucket {index}");
-            }
-            previous = Some(top);
-        }
-    }
-
-    #[test]
-    fn a_quantile_is_at_most_one_part_in_64_too_high() {
+    fn a_quantile_is_at_most_one_part_in_1000_too_high() {
         let histogram = of((1..=1000).map(|n| n * 1_000));
         for (q, exact) in [(0.5, 500_000), (0.9, 900_000), (0.99, 990_000), (0.999, 999_000)] {
             let reported = histogram.quantile(q).as_nanos() as u64;
-            assert!((exact..=exact + exact / 64).contains(&reported), "{q}: {reported} for {exact}");
+            assert!((exact..=exact + exact / 1000).contains(&reported), "{q}: {reported} for {exact}");
         }
         assert_eq!(histogram.quantile(1.0), histogram.max());
         assert_eq!(histogram.count(), 1000);

@@ -160,7 +160,7 @@ mod tests {
         expect![[r#"
             figure                          before  during  ratio
             puts/s                            2.00    4.00   2.00
-            p50 ms                            2.02    4.03   2.00
+            p50 ms                            2.00    4.00   2.00
             p99 ms                            3.00    9.00   3.00
             longest ms                        3.00    9.00   3.00
             leader's anonymous memory, MiB     100     150   1.50

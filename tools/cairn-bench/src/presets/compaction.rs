@@ -164,9 +164,9 @@ mod tests {
         expect![[r#"
             figure      without   with  ratio
             puts/s        1,000  1,000   1.00
-            p50 ms         5.05   6.03   1.19
-            p99 ms         9.04   12.1   1.33
-            p99.9 ms       9.04   12.1   1.33
+            p50 ms         5.00   6.00   1.20
+            p99 ms         9.00   12.0   1.33
+            p99.9 ms       9.00   12.0   1.33
             longest ms     10.0   40.0   4.00
             compaction.p99 1.33 <=1.5 ok
             compaction.longest 4.00 <=1.5 miss

@@ -212,9 +212,9 @@ mod tests {
     fn a_mixed_load_has_a_row_for_each_operation_and_one_for_all() {
         expect![[r#"
             workload  in flight  req/s  p50 ms  p90 ms  p99 ms  p99.9 ms  max ms  server µs  client µs  failed
-            put              64    500   0.504   0.901   0.991     0.999    1.00          -          -       -
-            get              64    500   0.504   0.901   0.991     0.999    1.00          -          -       -
-            mixed            64  1,000   0.504   0.901   0.991     0.999    1.00       20.0       5.00       3
+            put              64    500   0.500   0.900   0.990     0.999    1.00          -          -       -
+            get              64    500   0.500   0.900   0.990     0.999    1.00          -          -       -
+            mixed            64  1,000   0.500   0.900   0.990     0.999    1.00       20.0       5.00       3
             1,234 requests were due by --rate and not sent
         "#]]
         .assert_eq(&mixed_text(1000));
