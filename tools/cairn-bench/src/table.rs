@@ -7,6 +7,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use comfy_table::presets::NOTHING;
+use comfy_table::{CellAlignment, Table};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
@@ -36,22 +38,14 @@ impl TextTable {
 
 impl fmt::Display for TextTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width =
-            |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
-        let widths: Vec<usize> = (0..self.rows[0].len()).map(width).collect();
-        for row in &self.rows {
-            let mut line = String::new();
-            for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-                let gap = if column == 0 { "" } else { "  " };
-                line += &if column < self.words {
-                    format!("{gap}{cell:<width$}")
-                } else {
-                    format!("{gap}{cell:>width$}")
-                };
-            }
-            writeln!(f, "{}", line.trim_end())?;
+        let mut table = Table::new();
+        table.load_style(NOTHING).add_rows(&self.rows);
+        for column in table.column_iter_mut() {
+            let alignment =
+                if column.index < self.words { CellAlignment::Left } else { CellAlignment::Right };
+            column.set_padding((0, 2)).set_cell_alignment(alignment);
         }
-        Ok(())
+        writeln!(f, "{}", table.trim_fmt())
     }
 }
 
