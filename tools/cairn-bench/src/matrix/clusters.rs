@@ -47,7 +47,7 @@ async fn catch_up(follower: &mut Server, others: &LoadTarget, missed: u64) -> Re
 
 async fn gap(cluster: &mut Cluster) -> Result<Metrics> {
     let leader = cluster.leader().await?;
-    let writers = FailoverClients::start(&cluster.endpoints(), CLIENTS, &SMALL_SHAPE);
+    let writers = FailoverClients::start(&cluster.endpoints(), CLIENTS, SMALL_SHAPE);
     // Each client may still get one answer that the old leader has committed.
     let writes_go_on = async || {
         let wanted = writers.acknowledged() + 2 * CLIENTS as u64;

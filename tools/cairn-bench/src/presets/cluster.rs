@@ -118,7 +118,7 @@ pub async fn run(args: &ClusterArgs) -> Result<bool> {
 async fn measure_gap(args: &ClusterArgs, cluster: &mut Cluster, signal: Signal) -> Result<Duration> {
     cluster.ready().await?;
     let leader = cluster.leader().await?;
-    let writers = FailoverClients::start(&cluster.endpoints(), args.clients, &args.load.shape());
+    let writers = FailoverClients::start(&cluster.endpoints(), args.clients, args.load.shape());
     let leader = &mut cluster.members[leader];
     tokio::time::sleep(SETTLE_TIME).await;
     if writers.acknowledged() == 0 {
