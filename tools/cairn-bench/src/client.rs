@@ -2,7 +2,7 @@
 //! A gRPC client with as little overhead as possible: calls and streams as raw frames, plain or under TLS.
 //!
 //! Owns      connections, their certificates and tokens, and the headers that all requests of a method share.
-//! Holds     a call returns the body of an answer whose grpc-status is 0, or says what went wrong.
+//! Holds     a call returns the body of a response whose grpc-status is 0, or says what went wrong.
 //! Never     encodes a message, measures, or tries again. So it takes only the connections of `cairn-client`.
 
 use std::fmt;
@@ -29,7 +29,7 @@ use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::request::GRPC_HEAD_BYTES;
 
 const WINDOW_BYTES: u32 = 16 << 20;
-/// Large, so that an answer of many pairs needs few frames.
+/// Large, so that a response of many pairs needs few frames.
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 
 /// The address of a server, `http://HOST:PORT` or `HOST:PORT`, and what a client needs to get in.
@@ -48,9 +48,6 @@ impl Endpoint {
 
     /// Returns the same endpoint under TLS. The server must present this certificate for 127.0.0.1. The cipher suites
     /// are offered in the order of Go clients, short keys first, and include TLS 1.2, the newest version of etcd 3.5.
-    ///
-    /// # Errors
-    /// If the certificate cannot be trusted.
     pub fn with_tls(self, certificate: CertificateDer<'static>) -> Result<Endpoint> {
         let mut roots = RootCertStore::empty();
         roots.add(certificate).context(&self)?;
@@ -71,9 +68,6 @@ impl Endpoint {
     }
 
     /// Returns the same endpoint with a token in each request.
-    ///
-    /// # Errors
-    /// If a header cannot hold the token.
     pub fn with_token(self, token: &str) -> Result<Endpoint> {
         let token = HeaderValue::from_str(token).context(format_args!("{self}: its token"))?;
         Ok(Endpoint { token: Some(token), ..self })
@@ -182,7 +176,7 @@ impl RpcCaller {
         Ok(RpcStream { send, body: accepted_body(response).await?, unread: BytesMut::new() })
     }
 
-    /// Sends one frame and waits for the whole answer.
+    /// Sends one frame and waits for the whole response.
     pub async fn call(&mut self, frame: Bytes) -> Result<Bytes, CallError> {
         let (_, response) = self.begin(frame, true).await?;
         let mut body = accepted_body(response).await?;
@@ -193,7 +187,7 @@ impl RpcCaller {
         Ok(response)
     }
 
-    /// Sends one frame and discards the answer. Reports the size of each piece as it arrives, and returns their sum.
+    /// Sends one frame and discards the response. Reports the size of each piece as it arrives, and returns their sum.
     pub async fn count_bytes(&mut self, frame: Bytes, arrived: impl Fn(u64)) -> Result<u64, CallError> {
         let (_, response) = self.begin(frame, true).await?;
         let (mut body, mut bytes) = (accepted_body(response).await?, 0);
@@ -205,7 +199,7 @@ impl RpcCaller {
     }
 }
 
-/// A call with many answers. Dropping it cancels the call.
+/// A call with many responses. Dropping it cancels the call.
 pub struct RpcStream {
     send: SendStream<Bytes>,
     body: RecvStream,
@@ -299,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_in_many_pieces_is_joined() {
+    fn a_response_in_many_pieces_is_joined() {
         let joined = join(join(Bytes::from_static(b"ab"), b"c"), b"de");
         assert_eq!(joined, "abcde");
     }

@@ -38,9 +38,6 @@ pub struct ServerCertificate {
 
 impl ServerCertificate {
     /// Makes the certificate and writes its files.
-    ///
-    /// # Errors
-    /// If it cannot be made or written.
     pub fn new() -> Result<ServerCertificate> {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]);
         let CertifiedKey { cert, signing_key } = made.context("a certificate")?;
@@ -76,9 +73,6 @@ impl ServerCertificate {
 }
 
 /// Turns authentication on, and logs in as the measuring user.
-///
-/// # Errors
-/// If the server cannot be reached, or refuses.
 pub async fn log_in(endpoint: &Endpoint) -> Result<Endpoint> {
     let connection = Connection::open(endpoint).await?;
     let call = async |method: &'static str, frame: Bytes| {

@@ -4,7 +4,7 @@
 //! Owns      the clients, each with one put at a time, and the clock of their acknowledgements.
 //! Holds     1. each put draws its own timeout. Over all clients a request then starts every few milliseconds, and no
 //!              timeout shows up as a gap;
-//!           2. an answer that arrives after its client has moved to the next member does not count.
+//!           2. a response that arrives after its client has moved to the next member does not count.
 //! Never     touches a member.
 
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,7 +19,7 @@ use crate::response;
 /// Shortest and longest timeout of a client.
 const TIMEOUT_MIN_MS: u64 = 200;
 const TIMEOUT_MAX_MS: u64 = 600;
-/// Pause after a refusal, so that no client spins.
+/// Pause after a failure, so that no client spins.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The times of acknowledged writes.

@@ -32,9 +32,6 @@ struct RateSchedule {
 impl Pacer {
     /// Starts the schedule in a thread of its own, which ends with this value. The runtime's timers round up to a
     /// millisecond, so they are too coarse.
-    ///
-    /// # Errors
-    /// If no thread can be started.
     pub fn start(per_second: f64) -> Result<Pacer> {
         let schedule = Arc::new(RateSchedule::new(per_second));
         let tick = Duration::from_secs_f64(1.0 / per_second).clamp(TICK_MIN, TICK_MAX);

@@ -110,9 +110,6 @@ pub fn find_listener(port: u16) -> Option<u32> {
 }
 
 /// Returns two CPUs that this process may use.
-///
-/// # Errors
-/// If it may only use one.
 pub fn two_allowed_cpus() -> Result<(usize, usize)> {
     let allowed = sched_getaffinity(None).context("sched_getaffinity")?;
     let mut cpus = (0..CpuSet::MAX_CPU).filter(|&cpu| allowed.is_set(cpu));
@@ -123,9 +120,6 @@ pub fn two_allowed_cpus() -> Result<(usize, usize)> {
 }
 
 /// Keeps this thread on one CPU, together with all threads and processes that it starts from now on.
-///
-/// # Errors
-/// If the kernel refuses.
 pub fn pin_to_cpu(cpu: usize) -> Result {
     let mut set = CpuSet::new();
     set.set(cpu);

@@ -106,14 +106,14 @@ impl Operation {
     }
 }
 
-/// The sizes of keys, values and answers.
+/// The sizes of keys, values and responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DataShape {
     /// Number of keys.
     pub keys: u64,
     pub key_bytes: usize,
     pub value_bytes: usize,
-    /// Most pairs in an answer to [`Operation::Range`].
+    /// Most pairs in a response to [`Operation::Range`].
     pub limit: i64,
 }
 

@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks answers without decoding whole messages.
+//! Checks responses without decoding whole messages.
 //!
-//! Owns      the form of a correct answer to each operation.
-//! Holds     decoding works for all bytes: it returns an answer or a reason.
+//! Owns      the form of a correct response to each operation.
+//! Holds     decoding works for all bytes: it returns a response or a reason.
 //! Never     copies a key or a value.
 
 use crate::error::BenchError;
 use crate::request::{GRPC_HEAD_BYTES, Operation};
 
-/// Why a body is not a correct answer.
+/// The reason why a body is not a correct response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidResponse(pub &'static str);
 
-/// The revision in the header of a KV answer, and its pairs and count.
+/// The revision in the header of a KV response, and its pairs and count.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KvSummary {
     pub revision: u64,
@@ -21,7 +21,7 @@ pub struct KvSummary {
     pub count: u64,
 }
 
-/// Checks the body of an answer: it must be one whole message with the result of the operation.
+/// Checks the body of a response: it must be one whole message with the result of the operation.
 pub fn check(operation: Operation, body: &[u8]) -> Result<KvSummary, InvalidResponse> {
     let response = read(operation, message(body)?)?;
     match operation {
@@ -48,7 +48,7 @@ pub fn decode<M: prost::Message + Default>(body: &[u8]) -> Result<M, BenchError>
     Ok(M::decode(message(body)?)?)
 }
 
-/// Returns the message of an answer, without the gRPC head.
+/// Returns the message of a response, without the gRPC head.
 pub fn message(body: &[u8]) -> Result<&[u8], InvalidResponse> {
     let (head, message) =
         body.split_at_checked(GRPC_HEAD_BYTES).ok_or(InvalidResponse("the answer has no message"))?;
@@ -194,14 +194,14 @@ mod tests {
     }
 
     #[test]
-    fn a_range_tells_its_pairs_and_its_count() {
+    fn a_range_has_its_pairs_and_its_count() {
         let response = check(Operation::Range, &encode_frame(&range(3)));
         assert_eq!(response, Ok(KvSummary { revision: 9, pairs: 3, count: 1_000_000 }));
         assert_eq!(read_range(&encode_frame(&range(0))).map(|a| a.pairs), Ok(0));
     }
 
     #[test]
-    fn an_answer_without_what_was_asked_for_is_wrong() {
+    fn a_response_without_the_requested_data_is_invalid() {
         assert!(check(Operation::Get, &encode_frame(&range(0))).is_err());
         assert!(check(Operation::Get, &encode_frame(&range(1))).is_ok());
         assert!(check(Operation::Count, &encode_frame(&RangeResponse { header: None, ..range(0) })).is_err());
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_flipped_byte_gives_an_answer_or_a_reason() {
+    fn every_cut_and_every_flipped_byte_gives_a_summary_or_a_reason() {
         let format_whole = encode_frame(&range(2));
         for len in 0..format_whole.len() {
             assert!(check(Operation::Range, &format_whole[..len]).is_err(), "cut to {len}");

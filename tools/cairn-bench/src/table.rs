@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_is_met_missed_or_without_a_figure() {
+    fn a_goal_is_met_missed_or_without_a_value() {
         let goal = |value, bound| Goal { name: "put.cpu".into(), value, bound }.to_string();
         let lines = [
             goal(Some(2.0), GoalBound::AtLeast(2.0)),

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The workloads of the matrix, their figures and their goals.
+//! The workloads of the matrix, their metrics and their goals.
 //!
 //! Owns      the names that `--only` and the reports use.
 //! Holds     the workloads of a group stand together.
@@ -48,14 +48,14 @@ impl WorkloadGroup {
     }
 }
 
-/// The goal of a figure.
+/// The goal of a metric.
 #[derive(Clone, Copy)]
 pub enum MetricGoal {
-    /// The figure has no goal.
+    /// The metric has no goal.
     NoGoal,
     /// This ratio to the other server, or a better one.
     Ratio(f64),
-    /// At most this much, in the figure's unit.
+    /// At most this much, in the metric's unit.
     Limit(f64),
 }
 
@@ -91,7 +91,7 @@ const ALL_FLOODS: &[(Metric, MetricGoal)] = &[
     (FloodFailures, NoGoal),
 ];
 
-/// Returns the figures of the steady load beside the flood that has this rate.
+/// Returns the metrics of the steady load beside the flood that has this rate.
 const fn flood_metrics(rate: Metric) -> [(Metric, MetricGoal); 6] {
     [
         (UpdateP99, Ratio(0.03)),

@@ -3,7 +3,7 @@
 //!
 //! Owns      the group `cluster`.
 //! Holds     the leader is the first member of a target, so a single client always talks to it.
-//! Never     judges a figure.
+//! Never     knows a goal.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ async fn catch_up(follower: &mut Server, others: &LoadTarget, missed: u64) -> Re
 async fn gap(cluster: &mut Cluster) -> Result<Metrics> {
     let leader = cluster.leader().await?;
     let writers = FailoverClients::start(&cluster.endpoints(), CLIENTS, SMALL_SHAPE);
-    // Each client may still get one answer that the old leader has committed.
+    // Each client may still get one response that the old leader has committed.
     let writes_go_on = async || {
         let wanted = writers.acknowledged() + 2 * CLIENTS as u64;
         while writers.acknowledged() < wanted {

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One server's turn in a group of workloads.
+//! The run of one group of workloads on one server.
 //!
-//! Owns      the start of the server, and the figures and failures of its workloads.
+//! Owns      the start of the server, and the metrics and failures of its workloads.
 //! Holds     1. a workload runs only if the plan has it, and for a bounded time;
-//!           2. a workload gives all its figures for a round, or a failure.
+//!           2. a workload gives all its metrics for a round, or a failure.
 //! Never     compares servers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub struct ServerResults {
     /// The rounds of each workload.
     pub rounds: BTreeMap<&'static str, MetricRounds>,
     pub failures: BTreeSet<String>,
-    /// The causes of failed requests that a workload counts as a figure.
+    /// The causes of failed requests that a workload counts as a metric.
     pub notes: BTreeSet<String>,
 }
 
@@ -116,7 +116,7 @@ impl GroupRun<'_> {
     }
 }
 
-/// Adds to the figures of some work how far the first member's anonymous memory rose meanwhile.
+/// Adds to the metrics of some work how far the first member's anonymous memory rose meanwhile.
 pub async fn with_memory_growth(
     target: &LoadTarget,
     work: impl Future<Output = Result<Metrics>>,

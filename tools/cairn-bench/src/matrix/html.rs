@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The result of the matrix as one page with plots.
 //!
-//! Owns      the page's layout: for each figure a bar for each server's median, with a dot for each round.
-//! Holds     the bars of a figure share one scale that begins at zero.
+//! Owns      the page's layout: for each metric a bar for each server's median, with a dot for each round.
+//! Holds     the bars of a metric share one scale that begins at zero.
 //! Never     loads a script, a font or a picture.
 
 use super::report::{MatrixReport, ReportRow};

@@ -4,7 +4,7 @@
 //! Owns      the groups `large` and `disk`.
 //! Holds     1. memory is read before anything but the load has run;
 //!           2. a store must have all its keys after each restart.
-//! Never     judges a figure.
+//! Never     knows a goal.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ use crate::table::{as_mib, as_millis};
 
 const READERS: usize = 8;
 const LATE_WATCHERS: u64 = 20;
-/// A walk over all pages ends after this time, and its figure is that of the pages so far.
+/// A walk over all pages ends after this time, and its rate is that of the pages so far.
 const PAGES_MAX: Duration = Duration::from_secs(120);
 /// The most pairs that are replaced before the compaction.
 const GARBAGE_MAX: u64 = 1_000_000;

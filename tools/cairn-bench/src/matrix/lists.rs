@@ -3,7 +3,7 @@
 //!
 //! Owns      the groups `lists` and `guards`.
 //! Holds     every list must have all its pairs.
-//! Never     judges a figure.
+//! Never     knows a goal.
 
 use std::cell::Cell;
 

@@ -4,7 +4,7 @@
 //! Owns      the order of rounds, groups and servers.
 //! Holds     1. one server runs at a time, and the two take turns within each group, so that a change on the machine
 //!              affects both;
-//!           2. a failure costs only the figures that depend on it.
+//!           2. a failure costs only the metrics that depend on it.
 //! Never     knows what a workload does.
 
 mod catalog;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The result of the matrix, as text, Markdown and JSON.
 //!
-//! Owns      medians, ratios and verdicts.
-//! Holds     a figure in which the judged server is behind says so, whatever its goal is.
+//! Owns      medians, ratios and whether goals are met.
+//! Holds     a metric in which the server under test is behind says so, whatever its goal is.
 //! Never     measures.
 
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub struct MatrixReport<'a> {
     pub failures: Vec<String>,
 }
 
-/// One figure of one workload.
+/// One metric of one workload.
 pub struct ReportRow<'a> {
     pub workload: &'static Workload,
     pub metric: Metric,
@@ -65,7 +65,7 @@ impl ReportRow<'_> {
         if self.metric.more_is_better() { value >= bound } else { value <= bound }
     }
 
-    /// Returns `None` without a goal, or without the figures to judge it.
+    /// Returns `None` without a goal, or without the metrics to judge it.
     fn met(&self) -> Option<bool> {
         match self.goal {
             MetricGoal::NoGoal => None,
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_judged_by_its_medians_and_says_when_the_server_is_behind() {
+    fn a_row_compares_medians_and_shows_when_the_server_is_behind() {
         let workloads = select("put-64,list-8").expect("both exist");
         let metrics =
             workloads.iter().flat_map(|&workload| workload.metrics.iter().map(move |f| (workload, *f)));

@@ -3,7 +3,7 @@
 //!
 //! Owns      the groups `writes` and `reads`.
 //! Holds     a get must find its pair, and an update must pass its compare.
-//! Never     judges a figure.
+//! Never     knows a goal.
 
 use std::cell::Cell;
 
@@ -105,7 +105,7 @@ pub async fn window(
     Ok(repeat(target, operation, shape, clients, StopCondition::Window).await?.metrics())
 }
 
-/// Does some work while clients put, and adds the latencies of their puts to its figures.
+/// Does some work while clients put, and adds the latencies of their puts to its metrics.
 pub async fn during_puts(
     target: &LoadTarget,
     shape: DataShape,

@@ -34,7 +34,7 @@ const CYCLE: [RequestKind; 7] =
     [LeaseUpdate, LeaseUpdate, PodUpdate, LeaseUpdate, LeaseUpdate, Get, LeaseUpdate];
 /// A kubelet waits this long for the update of its lease.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A compare fails only if an earlier update of its key was late or lost its answer.
+/// A compare fails only if an earlier update of its key was late or lost its response.
 const ATTEMPTS_MAX: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_request_waits_for_an_answer_and_its_latency_counts_from_when_it_was_due() {
+    async fn no_request_waits_for_a_response_and_its_latency_counts_from_when_it_was_due() {
         let all_sent = Barrier::new(77);
         let send = async |_, _| {
             all_sent.wait().await;

@@ -4,7 +4,7 @@
 //! Owns      the group `watches`, and the streams of any workload's watchers.
 //! Holds     1. a measurement ends only when every event has arrived, and its CPU time includes the puts;
 //!           2. writers are at most [`PUTS_AHEAD`] puts ahead of the watchers, so a slow server ends in time too.
-//! Never     judges a figure.
+//! Never     knows a goal.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -162,7 +162,7 @@ impl WatcherSet {
     }
 }
 
-/// Reads a stream until it fails. Gives room back for each event, and records the age of each message's first one.
+/// Reads a stream until it fails. Gives a permit back for each event, and records the age of each message's first one.
 async fn read(
     stream: &mut RpcStream,
     permits: &Semaphore,
