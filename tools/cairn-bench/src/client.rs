@@ -13,7 +13,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use cairn_client::{Dialer, Io, Options, open_socket};
+use cairn_client::{ConnectionOptions, Dialer, Io, open_socket};
 use futures_util::future::BoxFuture;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
@@ -135,7 +135,7 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(endpoint: &Endpoint) -> Result<Connection> {
-        let mut options = Options::default();
+        let mut options = ConnectionOptions::default();
         (options.stream_window_bytes, options.connection_window_bytes) = (WINDOW_BYTES, WINDOW_BYTES);
         options.frame_bytes_max = FRAME_BYTES_MAX;
         let url = cairn_client::Endpoint::new(&endpoint.to_string());
