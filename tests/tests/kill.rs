@@ -114,7 +114,11 @@ async fn nothing_acknowledged_is_lost_and_no_revision_is_given_twice_under_kill_
     let mut given: HashMap<i64, (String, u64)> = HashMap::new();
     let (mut checked, mut restarts) = (0, Vec::new());
 
-    for round in 0..rounds {
+    // Compactions decide how many reads a round can check, so a run may need further rounds.
+    for round in 0..rounds * 2 {
+        if round >= rounds && checked >= rounds * 800 {
+            break;
+        }
         let target = random.random_range(800..3000);
         let (acknowledged, reached) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
         let done = Arc::new(AtomicBool::new(false));
@@ -190,8 +194,8 @@ async fn nothing_acknowledged_is_lost_and_no_revision_is_given_twice_under_kill_
     restarts.sort();
     println!(
         "kill: restart to first read: median {:?}, longest {:?}",
-        restarts[rounds / 2],
-        restarts[rounds - 1]
+        restarts[restarts.len() / 2],
+        restarts[restarts.len() - 1]
     );
     let shown = [
         score("kill -9 rounds", restarts.len(), rounds),
