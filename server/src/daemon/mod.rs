@@ -59,6 +59,7 @@ pub fn run(config: Config, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
 
 /// Runs a member until it ends.
 pub fn run_with(config: Config, extra: &ExtraConfig, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
+    log.install();
     install_panic_hook(log.clone());
     if let Err(error) = install_sigbus_handler() {
         return report_failure(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}"));

@@ -7,7 +7,6 @@
 use super::{Field, LogLevel, Value, text};
 use std::{
     borrow::Cow,
-    panic::Location,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -57,10 +56,9 @@ pub fn console(
 }
 
 /// Returns `directory/file.rs:line`.
-pub fn caller(location: &Location<'_>) -> String {
-    let path = location.file();
+pub fn caller(path: &str, line: u32) -> String {
     let from = path.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
-    format!("{}:{}", &path[from..], location.line())
+    format!("{}:{line}", &path[from..])
 }
 
 /// Formats a time as `2024-03-05T11:22:33.123456Z`.
@@ -144,7 +142,7 @@ mod tests {
 
     #[test]
     fn the_caller_is_a_directory_a_file_and_a_line() {
-        let text = caller(Location::caller());
+        let text = caller(file!(), line!());
         let (path, line) = text.split_once(':').expect("a colon");
         assert_eq!(path, "log/line.rs");
         assert!(line.parse::<u32>().is_ok());

@@ -12,12 +12,14 @@ mod file;
 mod line;
 mod sampler;
 mod sink;
+mod subscriber;
 mod text;
 mod throttle;
 
 pub use config::{LogConfig, LogOutput, LogRotation};
 pub use line::timestamp;
 pub use serde_json::Value;
+pub(crate) use subscriber::json;
 pub use text::{key, sent};
 pub use throttle::LogThrottle;
 
@@ -117,6 +119,7 @@ impl Log {
 
     pub fn set_level(&self, level: LogLevel) {
         self.shared.level.store(level as u8, Relaxed);
+        tracing::callsite::rebuild_interest_cache();
     }
 
     /// Rotates the log's files from now on.
@@ -171,10 +174,14 @@ impl Log {
 
     /// Writes a line. The caller says which place in the code it comes from.
     pub fn write(&self, level: LogLevel, location: &Location<'_>, message: &str, fields: &[Field<'_>]) {
+        self.write_line(level, (location.file(), location.line()), message, fields);
+    }
+
+    fn write_line(&self, level: LogLevel, (file, number): (&str, u32), message: &str, fields: &[Field<'_>]) {
         if !self.enabled(level) {
             return;
         }
-        let caller = &line::caller(location);
+        let caller = &line::caller(file, number);
         let now = SystemTime::now();
         let text = if self.shared.console {
             line::console(now, level, caller, message, fields)

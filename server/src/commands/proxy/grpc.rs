@@ -86,7 +86,7 @@ pub async fn start(flags: &GrpcProxyFlags, log: &Log) -> Result<(), ProxyStartEr
         log.info("serving metrics", &[("address", address.to_string().into())]);
     }
     port.open(listener);
-    log.info("started gRPC proxy", &[("address", address.to_string().into()), ("endpoints", urls.into())]);
+    tracing::info!(%address, endpoints = crate::log::json(urls), "started gRPC proxy");
     Ok(())
 }
 

@@ -53,6 +53,7 @@ pub fn run(arguments: &[String]) -> DaemonExit {
         }
     };
     let log = Log::fallback();
+    log.install();
     if let Err(error) = rlimits::disable_core_dumps().and(rlimits::raise_open_files()) {
         log.warn(
             "cannot set the limits of core dumps and open files",
