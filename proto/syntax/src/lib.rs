@@ -6,11 +6,13 @@
 //! Never     knows which flag a value belongs to.
 
 mod duration;
+mod json_field;
 mod size;
 
 pub use duration::{
     DurationError, TimeUnits, format_duration, parse_duration_ns, parse_periods, parse_time_ns,
 };
+pub use json_field::JsonField;
 pub use size::parse_size;
 
 /// Parses as `strconv.ParseBool` does.

@@ -10,7 +10,7 @@ use crate::{
     DialSettings, ProxyHost, ProxyRegistration,
     codec::{self, RawDecoder, ResponseChunks, decode, head},
     feeds::SharedWatches,
-    members,
+    log, members,
     memory::{MemoryShare, UnlimitedMemory},
     namespace::{Namespace, edit},
     pages,
@@ -74,7 +74,7 @@ pub struct Proxy {
 
 impl Proxy {
     /// Makes a proxy, and starts its background tasks on the current runtime.
-    pub fn start(settings: ProxySettings, host: Arc<dyn ProxyHost>) -> Arc<Proxy> {
+    pub fn spawn(settings: ProxySettings, host: Arc<dyn ProxyHost>) -> Arc<Proxy> {
         let upstream = Arc::new(Upstream::new(host, settings.dialling, &settings.endpoints));
         let namespace = Namespace(settings.namespace.clone());
         if let Some(every) = settings.sync_every {
@@ -104,9 +104,12 @@ impl Proxy {
         let chunks = self.dispatch(method, request, memory).await;
         if self.settings.logs_calls {
             let code = chunks.as_ref().err().map_or(Code::Ok, Status::code);
-            self.upstream.host.info(
+            log!(
+                self.upstream.host,
+                info,
                 "passed on a call",
-                &[("method", method.path.into()), ("code", format!("{code:?}").into())],
+                method = method.path,
+                code = format!("{code:?}")
             );
         }
         chunks.map_or_else(Status::into_http, codec::response)

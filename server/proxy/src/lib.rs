@@ -26,6 +26,7 @@ pub use upstream::DialSettings;
 
 use futures_util::future::BoxFuture;
 use std::{
+    io,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -44,28 +45,39 @@ pub type MemberConnection = (Box<dyn Io>, String);
 
 /// What a proxy needs from the program around it.
 pub trait ProxyHost: Send + Sync {
-    /// Connects to a member. `protocol` is the name for the TLS handshake.
+    /// Connects to a member. If its name has several addresses, `address` is the one to use. `protocol` is the name
+    /// for the TLS handshake.
     fn connect<'a>(
         &'a self,
         url: &'a str,
+        address: Option<SocketAddr>,
         protocol: &'a str,
-    ) -> BoxFuture<'a, Result<MemberConnection, String>>;
-    /// Like [`ProxyHost::connect`], at one of several addresses that the member's name has.
-    fn connect_at<'a>(
-        &'a self,
-        url: &'a str,
-        _address: SocketAddr,
-        protocol: &'a str,
-    ) -> BoxFuture<'a, Result<MemberConnection, String>> {
-        self.connect(url, protocol)
-    }
+    ) -> BoxFuture<'a, io::Result<MemberConnection>>;
+
     /// Returns the memory for the events of watches that clients share.
     fn shared_memory(&self) -> Arc<dyn MemoryShare> {
         Arc::new(memory::UnlimitedMemory)
     }
-    fn info(&self, message: &str, fields: &[(&str, serde_json::Value)]);
-    fn warn(&self, message: &str, fields: &[(&str, serde_json::Value)]);
+
+    /// Returns the released host behind this one, which wants the lines of the log.
+    #[doc(hidden)]
+    #[expect(deprecated, reason = "it serves released programs")]
+    fn released_host(&self) -> Option<&dyn Host> {
+        None
+    }
 }
+
+/// Emits an event of `tracing`. A released host gets the same line through its own method.
+macro_rules! log {
+    ($host:expr, $level:ident, $message:literal, $($key:ident = $value:expr),+) => {{
+        tracing::$level!($($key = cairn_syntax::JsonField::wrap(serde_json::json!($value).to_string()),)+ $message);
+        #[expect(deprecated, reason = "it serves released programs")]
+        if let Some(host) = $host.released_host() {
+            host.$level($message, &[$((stringify!($key), $value.into())),+]);
+        }
+    }};
+}
+use log;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing fails under this lock")

@@ -6,6 +6,7 @@
 //! Never     changes the membership.
 
 use crate::{
+    log,
     namespace::{Namespace, end_of},
     upstream::Upstream,
 };
@@ -43,14 +44,15 @@ pub async fn sync(upstream: Arc<Upstream>, every: Duration) {
                 let urls: Vec<String> = urls.filter(|url| !needs_tls || is_secure(url)).collect();
                 if !urls.is_empty() && urls != upstream.urls() {
                     upstream.set_urls(&urls);
-                    upstream
-                        .host
-                        .info("took the endpoints from the list of members", &[("endpoints", urls.into())]);
+                    log!(
+                        upstream.host,
+                        info,
+                        "took the endpoints from the list of members",
+                        endpoints = &urls[..]
+                    );
                 }
             }
-            Err(status) => {
-                upstream.host.warn("cannot sync the endpoints", &[("error", status.message().into())])
-            }
+            Err(status) => log!(upstream.host, warn, "cannot sync the endpoints", error = status.message()),
         }
     }
 }
@@ -63,7 +65,7 @@ impl ProxyRegistration {
         namespace.add(&mut key);
         loop {
             let Err(status) = self.register(&upstream, key.clone(), *ttl_s).await;
-            upstream.host.warn("the proxy is not registered", &[("error", status.message().into())]);
+            log!(upstream.host, warn, "the proxy is not registered", error = status.message());
             sleep(REGISTER_PAUSE).await;
         }
     }
@@ -76,7 +78,7 @@ impl ProxyRegistration {
         let value = json!({"Op": 0, "Addr": self.url, "Metadata": json!({"name": self.name}).to_string()});
         let put = pb::PutRequest { key, value: value.to_string().into(), lease, ..Default::default() };
         upstream.own_call::<pb::PutResponse>("/etcdserverpb.KV/Put", put).await?;
-        upstream.host.info("registered session with lease", &[("addr", self.url.as_str().into())]);
+        log!(upstream.host, info, "registered session with lease", addr = &*self.url);
         loop {
             sleep(Duration::from_secs(ttl_s.into()) / RENEWALS_PER_TTL).await;
             let renew = pb::LeaseKeepAliveRequest { id: lease };

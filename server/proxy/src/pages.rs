@@ -73,7 +73,7 @@ async fn metrics_in_time(upstream: &Upstream, url: &str) -> Result<Response<Body
 }
 
 async fn metrics_of(upstream: &Upstream, url: &str) -> Option<Response<Body>> {
-    let (stream, authority) = upstream.host.connect(url, "http/1.1").await.ok()?;
+    let (stream, authority) = upstream.host.connect(url, None, "http/1.1").await.ok()?;
     let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
     tokio::spawn(connection);
     let request = Request::get("/metrics").header(header::HOST, authority).body(Body::empty()).ok()?;

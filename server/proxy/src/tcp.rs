@@ -5,8 +5,9 @@
 //! Holds     a client is only turned away after every member was tried, also members that failed before.
 //! Never     looks at the bytes, so TLS goes from the client to the member.
 
-use crate::{ProxyHost, lock, upstream::UPSTREAM_TIMEOUT};
+use crate::{ProxyHost, lock, log, upstream::UPSTREAM_TIMEOUT};
 use std::{
+    io,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -41,7 +42,11 @@ struct TargetState {
 
 impl TcpGateway {
     /// Makes a gateway. A target that fails is the last choice for `retry_delay`.
-    pub fn new(targets: Vec<GatewayTarget>, retry_delay: Duration, host: Arc<dyn ProxyHost>) -> TcpGateway {
+    pub fn with_host(
+        targets: Vec<GatewayTarget>,
+        retry_delay: Duration,
+        host: Arc<dyn ProxyHost>,
+    ) -> TcpGateway {
         TcpGateway {
             host,
             states: Mutex::new(vec![TargetState::default(); targets.len()]),
@@ -53,18 +58,17 @@ impl TcpGateway {
     pub async fn serve(&self, mut client: TcpStream) {
         for index in self.order() {
             let url = &self.targets[index].url;
-            let member = timeout(UPSTREAM_TIMEOUT, self.host.connect(url, "")).await;
-            let member = member.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+            let member = timeout(UPSTREAM_TIMEOUT, self.host.connect(url, None, "")).await;
+            let member = member.unwrap_or_else(|_| Err(io::Error::other("no answer in time")));
             let failed = member.is_err().then(Instant::now);
             let had_failed = std::mem::replace(&mut lock(&self.states)[index].failed, failed).is_some();
             match member {
                 // After an error both connections close. TCP cannot pass on the reason.
                 Ok((mut member, _)) => return drop(copy_bidirectional(&mut client, &mut member).await),
                 Err(_) if had_failed => {}
-                Err(error) => self.host.warn(
-                    "deactivated endpoint",
-                    &[("address", url.as_str().into()), ("error", error.into())],
-                ),
+                Err(error) => {
+                    log!(self.host, warn, "deactivated endpoint", address = &**url, error = error.to_string())
+                }
             }
         }
     }

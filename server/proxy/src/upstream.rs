@@ -10,6 +10,7 @@
 use crate::{
     ProxyHost,
     codec::{GRPC, decode, encode, head},
+    log,
     memory::{MemoryShare, STREAM_WINDOW_BYTES, UnlimitedMemory},
     responses::ResponseReader,
 };
@@ -142,18 +143,20 @@ impl Dialer for HostDialer {
         address: Option<SocketAddr>,
     ) -> BoxFuture<'a, io::Result<Box<dyn cairn_client::Io>>> {
         Box::pin(async move {
-            let connected = match address {
-                Some(address) => self.0.connect_at(endpoint.name(), address, "h2").await,
-                None => self.0.connect(endpoint.name(), "h2").await,
-            };
-            Ok(Box::new(connected.map_err(io::Error::other)?.0) as _)
+            let (stream, _) = self.0.connect(endpoint.name(), address, "h2").await?;
+            Ok(Box::new(stream) as _)
         })
     }
 
     fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
         if let EndpointEvent::Failed(cause) = event {
-            let fields = [("endpoint", endpoint.name().into()), ("error", cause.to_string().into())];
-            self.0.warn("cannot reach an endpoint", &fields);
+            log!(
+                self.0,
+                warn,
+                "cannot reach an endpoint",
+                endpoint = endpoint.name(),
+                error = cause.to_string()
+            );
         }
     }
 }

@@ -135,10 +135,7 @@ impl ApiState {
             room: Arc::new(Room::new(Account::unlimited(&budget))),
             budget,
             #[cfg(feature = "traces")]
-            tracer: config
-                .traces
-                .as_ref()
-                .map(|traces| crate::telemetry::traces::Tracer::start(traces, log.clone())),
+            tracer: config.traces.as_ref().map(crate::telemetry::traces::Tracer::start),
             http_calls: web::HttpCallLimiter::new(config.max_concurrent_streams as usize),
             config,
             tls: TlsByRole::default(),

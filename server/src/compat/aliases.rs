@@ -125,14 +125,17 @@ pub mod daemon {
 }
 
 pub mod daemon_discovery {
+    pub use crate::compat::log_handles::complete;
     #[deprecated = "use `DiscoveryMethod`"] pub use crate::daemon::discovery::DiscoveryMethod as Discovery;
 }
 
 pub mod daemon_discovery_service {
+    pub use crate::compat::log_handles::join;
     #[deprecated = "use `DiscoveryService`"] pub type Service = crate::daemon::discovery::service::DiscoveryService;
 }
 
 pub mod daemon_discovery_srv {
+    pub use crate::compat::log_handles::find;
     #[deprecated = "use `SrvDomain`"] pub type Domain = crate::daemon::discovery::srv::SrvDomain;
 }
 
@@ -322,6 +325,10 @@ pub mod security_tls_settings {
     #[deprecated = "use `ServerTrust`"] pub use crate::security::tls::settings::ServerTrust as Trust;
     #[deprecated = "use `SuiteSupport`"] pub use crate::security::tls::settings::SuiteSupport as Suite;
     #[deprecated = "use `TlsVersion`"] pub use crate::security::tls::settings::TlsVersion as Version;
+}
+
+pub mod telemetry_cert_expiry {
+    pub use crate::compat::log_handles::watch;
 }
 
 pub mod telemetry_metrics {

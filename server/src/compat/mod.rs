@@ -8,5 +8,6 @@
 
 #[rustfmt::skip]
 pub mod aliases;
+mod log_handles;
 #[rustfmt::skip]
 mod methods;

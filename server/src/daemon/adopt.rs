@@ -8,7 +8,7 @@
 //!           3. after a crash at any point, the next start converts again or completes the renames.
 //! Never     takes over a member with `--wal-dir`, because etcd's log occupies that directory.
 
-use crate::{log::Log, member::config::MemberConfig};
+use crate::member::config::MemberConfig;
 use cairn_core::{
     ClusterId,
     etcd::{
@@ -30,6 +30,7 @@ use std::{
     io::{self, BufReader},
     path::Path,
 };
+use tracing::info;
 
 const CONVERTING: &str = "member.converting";
 const ETCD_FILES: &str = "member.etcd";
@@ -39,14 +40,14 @@ const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
 const CHECKPOINTS: u32 = 4;
 
 /// Converts the data directory if a restore made it. Does nothing to any other directory.
-pub(super) fn convert_if_restored(config: &MemberConfig, log: &Log) -> Result<(), String> {
-    take_over(config, log).map_err(|error| {
+pub(super) fn convert_if_restored(config: &MemberConfig) -> Result<(), String> {
+    take_over(config).map_err(|error| {
         let dir = config.data_dir.display();
         format!("cannot convert {dir}, which etcdutl restored: {error}: use `cairnctl snapshot restore`")
     })
 }
 
-fn take_over(config: &MemberConfig, log: &Log) -> Result<(), Box<dyn Error>> {
+fn take_over(config: &MemberConfig) -> Result<(), Box<dyn Error>> {
     let dir = &config.data_dir;
     let (member, converting, etcd_files) = (dir.join("member"), dir.join(CONVERTING), dir.join(ETCD_FILES));
     let rename = |from: &Path, to: &Path| -> io::Result<()> {
@@ -59,10 +60,7 @@ fn take_over(config: &MemberConfig, log: &Log) -> Result<(), Box<dyn Error>> {
         if etcd_files.exists() {
             return Err(format!("{} is in the way", etcd_files.display()).into());
         }
-        log.info(
-            "converting a data directory that etcdutl restored",
-            &[("kept-as", etcd_files.display().to_string().into())],
-        );
+        info!("kept-as" = %etcd_files.display(), "converting a data directory that etcdutl restored");
         if converting.exists() {
             fs::remove_dir_all(&converting)?;
         }

@@ -11,7 +11,6 @@
 use crate::{
     config::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url},
     daemon::bootstrap::has_run,
-    log::Log,
     member::{
         ClusterId, Member, MemberId,
         peers::{dialer::PeerDialer, members::fetch_members},
@@ -24,6 +23,7 @@ use cairn_core::{
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_proto::{etcdserverpb as pb, membershippb};
 use std::{path::Path, sync::Arc, time::Duration};
+use tracing::warn;
 
 /// Each listed member may take this long to answer.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,11 +32,11 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// One line that says whose data the directory has, and what to do.
-pub async fn check_owner(config: Config, dialer: &PeerDialer, log: &Log) -> Result<Config, String> {
+pub async fn check_owner(config: Config, dialer: &PeerDialer) -> Result<Config, String> {
     let dir = config.data_dir.join("member");
     let wal_dir = config.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
     if is_abandoned(&StdVfs, &dir).map_err(|error| error.to_string())? {
-        return discard_data(config, log);
+        return discard_data(config);
     }
     if !config.has_member() {
         return Ok(config);
@@ -64,7 +64,7 @@ pub async fn check_owner(config: Config, dialer: &PeerDialer, log: &Log) -> Resu
             found.cluster_id.unwrap_or(ClusterId(0)),
         )),
         Some((url, _, member)) if !member.name.is_empty() => Err(has_run(&config, MemberId(member.id), &url)),
-        Some(_) => discard_data(config, log),
+        Some(_) => discard_data(config),
     }
 }
 
@@ -139,12 +139,11 @@ async fn find_waiting_cluster(
 }
 
 /// Empties the directory, which holds only the start by mistake.
-fn discard_data(config: Config, log: &Log) -> Result<Config, String> {
+fn discard_data(config: Config) -> Result<Config, String> {
     Member::clear_data_dir(&config.member).map_err(|error| error.to_string())?;
-    let fields = [("data-dir", config.data_dir.display().to_string().into())];
     let message = "the data directory held nothing but a start of this member as one of a new cluster; it joins the \
                    cluster to which it was added";
-    log.warn(message, &fields);
+    warn!("data-dir" = %config.data_dir.display(), "{message}");
     let initial_cluster =
         check_members(&config, &config.initial_cluster_given).map_err(|error| error.to_string())?;
     Ok(Config { initial_cluster, ..config })

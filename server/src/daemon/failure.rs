@@ -6,12 +6,13 @@
 //! Never     decides whether something failed.
 
 use crate::{
-    log::{Log, Value},
+    log::{Log, LogLevel, Value},
     member::{FailureKind, MemberFailure, StartError},
     process::exit::{DaemonExit, ExitStatus},
 };
 use cairn_core::{boot::BootError, force::ForceError, replica::log::LogError, state::FatalError};
 use cairn_engine::Error as EngineError;
+use std::panic::Location;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon_failure::*;
@@ -24,7 +25,12 @@ pub fn report_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
 
 /// Reports a refused configuration.
 pub fn report_bad_config(log: &Log, text: &str) -> DaemonExit {
-    log.warn("failed to verify flags", &fields(ExitStatus::Refused, text));
+    log.write(
+        LogLevel::Warn,
+        Location::caller(),
+        "failed to verify flags",
+        &fields(ExitStatus::Refused, text),
+    );
     DaemonExit::Status(ExitStatus::Refused)
 }
 

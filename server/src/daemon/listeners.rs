@@ -37,7 +37,7 @@ impl ListenerTasks {
     /// Starts the worker threads.
     pub fn new(api: Arc<ApiState>, connections_max: usize) -> ListenerTasks {
         let workers = thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let workers = (0..workers).map(|i| start_worker(i, api.log.clone())).collect();
+        let workers = (0..workers).map(|i| start_worker(i, &api.log)).collect();
         ListenerTasks {
             api,
             workers,
@@ -70,7 +70,7 @@ impl ListenerGroup {
 }
 
 /// Starts a thread with its own runtime, which lives as long as the process.
-fn start_worker(number: usize, log: Log) -> Handle {
+fn start_worker(number: usize, log: &Log) -> Handle {
     let runtime =
         Builder::new_current_thread().enable_all().build().expect("descriptors were counted at start");
     let handle = runtime.handle().clone();

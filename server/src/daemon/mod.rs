@@ -23,8 +23,8 @@ pub use stop::STOP_LIMIT;
 use crate::{
     api::ApiState,
     config::{Config, ExtraConfig, raw::ConfigWarning},
-    daemon::failure::report_failure,
-    log::{Log, LogOutput, Value},
+    daemon::failure::{report_failure, report_start_failure},
+    log::{Log, LogLevel, LogOutput},
     member::Member,
     process::exit::ExitStatus,
     process::rlimits,
@@ -34,14 +34,18 @@ use crate::{
 use cairn_engine::io::install_sigbus_handler;
 use listeners::ListenerTasks;
 use serve::StopCause;
+use start::StartAbort;
 use std::{panic::Location, sync::Arc};
 use tokio::{runtime::Builder, task::JoinSet};
+use tracing::warn;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon::*;
 
 /// A member needs this many files besides its connections (SD-9).
 const DESCRIPTORS_RESERVED: u64 = 150;
+/// The fields of warnings about the configuration that hold numbers.
+const NUMERIC_FIELDS: [&str; 3] = ["given-cost", "max-request-bytes", "quota-backend-bytes"];
 
 /// The daemon between its start and its stop.
 struct RunningDaemon {
@@ -71,16 +75,12 @@ pub fn run_with(config: Config, extra: &ExtraConfig, warnings: &[ConfigWarning],
             &format!("cannot rotate or reopen --log-outputs: {error}"),
         );
     }
-    for warning in warnings {
-        let fields = [(warning.field, Value::from(warning.value.as_str()))];
-        if warning.warning { log.warn(warning.message, &fields) } else { log.info(warning.message, &fields) }
-    }
+    warnings.iter().for_each(|warning| log_config_warning(&log, warning));
     if let Err(error) = rlimits::disable_core_dumps() {
-        let fields = [("error", Value::from(error.to_string()))];
-        log.warn("a crash may leave an image of the memory, with keys and tokens", &fields);
+        warn!(%error, "a crash may leave an image of the memory, with keys and tokens");
     }
     if let Err(error) = rlimits::raise_open_files() {
-        log.warn("cannot raise the limit of open files", &[("error", error.to_string().into())]);
+        warn!(%error, "cannot raise the limit of open files");
     }
     if config.memory_lock
         && let Err(error) = rlimits::lock_memory()
@@ -112,7 +112,8 @@ pub fn run_with(config: Config, extra: &ExtraConfig, warnings: &[ConfigWarning],
 async fn run_to_exit(config: Config, extra: &ExtraConfig, log: Log, connections_max: usize) -> DaemonExit {
     let (mut daemon, clients) = match start::start(config, extra, &log, connections_max).await {
         Ok(started) => started,
-        Err(end) => return end,
+        Err(StartAbort::Failed(status, text)) => return report_start_failure(&log, status, &text),
+        Err(StartAbort::Exit(exit)) => return exit,
     };
     daemon.member.set_watch_gathering(extra.gather_revisions);
     daemon.member.set_event_bytes_max(daemon.api.budget().event_bytes());
@@ -123,6 +124,14 @@ async fn run_to_exit(config: Config, extra: &ExtraConfig, log: Log, connections_
         Ok(StopCause::Member(ended)) => stop::exit_after_member(&log, daemon.member, &ended).await,
         Err(error) => report_failure(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}")),
     }
+}
+
+/// The key of its field is not known to the compiler, so `tracing` cannot carry it.
+fn log_config_warning(log: &Log, warning: &ConfigWarning) {
+    let level = if warning.warning { LogLevel::Warn } else { LogLevel::Info };
+    let number = warning.value.parse::<u64>().ok().filter(|_| NUMERIC_FIELDS.contains(&warning.field));
+    let value = number.map_or_else(|| warning.value.as_str().into(), Into::into);
+    log.write(level, Location::caller(), warning.message, &[(warning.field, value)]);
 }
 
 /// Starts the rotation, and lets SIGHUP reopen the files. Without files, SIGHUP ends the process as usual.
@@ -139,6 +148,6 @@ fn install_panic_hook(log: Log) {
     std::panic::set_hook(Box::new(move |info| {
         let text = info.payload_as_str().unwrap_or("a panic without a text");
         let location = info.location().unwrap_or_else(|| Location::caller());
-        log.write(crate::log::LogLevel::Panic, location, text, &[]);
+        log.write(LogLevel::Panic, location, text, &[]);
     }));
 }

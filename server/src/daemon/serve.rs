@@ -9,7 +9,6 @@ use super::RunningDaemon;
 use crate::{
     api::listen::{Listener, ListenerSecurity},
     api::{ApiState, UnhealthyReason, watch_leader},
-    log::Log,
     member::{DiskShortage, EndReason, HungWrite, Member},
     process::signals::{self, StopSignal},
     process::systemd,
@@ -17,6 +16,7 @@ use crate::{
 };
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::watch;
+use tracing::{info, warn};
 
 /// How often the number of open files is compared with its limit.
 const DESCRIPTORS_INTERVAL: Duration = Duration::from_secs(600);
@@ -32,42 +32,41 @@ pub(super) enum StopCause {
 /// Serves clients until a signal comes or the member ends. Fails if it cannot handle signals.
 pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) -> io::Result<StopCause> {
     let RunningDaemon { api, member, listeners, tasks } = daemon;
-    let log = &api.log;
     if let Err(error) = api.metrics.read_repair_time(&api.config.data_dir) {
-        log.warn("cannot read the time of the last repair", &[("error", error.to_string().into())]);
+        warn!(%error, "cannot read the time of the last repair");
     }
     api.open(member.clone());
     let signalled = signals::install()?;
     for client in &clients {
-        log_ready(log, client);
+        log_ready(client);
     }
     listeners.start(clients);
-    systemd::notify_ready(log);
+    systemd::notify_ready();
     let observed = member.clone();
     tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
-    tasks.spawn(watch_descriptors(log.clone()));
+    tasks.spawn(watch_descriptors());
     tasks.spawn(watch_log(api.clone(), member.hung_write()));
     tasks.spawn(watch_disk_space(api.clone(), member.shortage()));
     tasks.spawn(member.clone().monitor_disk_space());
-    tasks.spawn(watch_keys(log.clone(), member.clone()));
+    tasks.spawn(watch_keys(member.clone()));
     tasks.spawn(member.clone().compare_with_peers());
     tokio::select! {
         Ok(signal) = signalled => {
-            log.info("received signal; shutting down", &[("signal", signal.name().into())]);
+            info!(signal = signal.name(), "received signal; shutting down");
             Ok(StopCause::Signal(signal))
         }
         ended = member.ended() => Ok(StopCause::Member(ended)),
     }
 }
 
-fn log_ready(log: &Log, client: &Listener) {
-    log.info("ready to serve client requests", &[]);
-    let fields = [("traffic", client.role.traffic().into()), ("address", client.address.as_str().into())];
+fn log_ready(client: &Listener) {
+    info!("ready to serve client requests");
+    let (traffic, address) = (client.role.traffic(), &client.address);
     if client.protection() != ListenerSecurity::Plain {
-        log.info("serving client traffic securely", &fields);
+        info!(traffic, address, "serving client traffic securely");
     }
     if client.protection() != ListenerSecurity::Tls {
-        log.info("serving client traffic insecurely; this is strongly discouraged!", &fields);
+        info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
     }
 }
 
@@ -90,32 +89,31 @@ pub async fn watch_disk_space(api: Arc<ApiState>, mut shortage: watch::Receiver<
 }
 
 /// Loads the keys for tokens again when their files change.
-async fn watch_keys(log: Log, member: Member) {
+async fn watch_keys(member: Member) {
     let mut interval = tokio::time::interval(KEYS_INTERVAL);
     loop {
         interval.tick().await;
         let member = member.clone();
         match tokio::task::spawn_blocking(move || member.reload_keys()).await {
             Ok(Ok(false)) => {}
-            Ok(Ok(true)) => log.info("loaded changed keys of tokens", &[]),
-            Ok(Err(error)) => log.warn(
-                "cannot load changed keys of tokens; those loaded before stay in force",
-                &[("error", error.to_string().into())],
-            ),
+            Ok(Ok(true)) => info!("loaded changed keys of tokens"),
+            Ok(Err(error)) => {
+                warn!(%error, "cannot load changed keys of tokens; those loaded before stay in force")
+            }
             Err(_) => return,
         }
     }
 }
 
 /// Warns when most file descriptors are used (SD-9).
-async fn watch_descriptors(log: Log) {
+async fn watch_descriptors() {
     let mut interval = tokio::time::interval(DESCRIPTORS_INTERVAL);
     loop {
         interval.tick().await;
         if let (Some(limit), Some(used)) = (metrics::descriptor_limit(), metrics::descriptors_used())
             && used > limit / 5 * 4
         {
-            log.warn("80% of file descriptors are used", &[("used", used.into()), ("limit", limit.into())]);
+            warn!(used, limit, "80% of file descriptors are used");
         }
     }
 }

@@ -19,10 +19,11 @@ use crate::{
     daemon::bootstrap::{self, BootstrapPlan},
     daemon::data_dir_owner,
     daemon::discovery,
-    daemon::failure::{report_start_failure, status_of},
-    log::{Log, Value},
+    daemon::failure::status_of,
+    log::{Log, json},
     member::{Member, StartError, TokenKind, config::MemberConfig, peers::dialer::PeerDialer},
     memory,
+    net::urls::ListenUrl,
     process::exit::{DaemonExit, ExitStatus},
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
@@ -38,6 +39,24 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+/// Why a start does not lead to a running daemon.
+pub(super) enum StartAbort {
+    /// The log does not have this cause yet.
+    Failed(ExitStatus, String),
+    Exit(DaemonExit),
+}
+
+impl From<StartError> for StartAbort {
+    fn from(error: StartError) -> StartAbort {
+        StartAbort::Failed(status_of(&error), error.to_string())
+    }
+}
+
+fn refused(error: impl ToString) -> StartAbort {
+    StartAbort::Failed(ExitStatus::Refused, error.to_string())
+}
 
 /// Returns the running daemon, and its listeners for clients, which are bound and not served yet.
 pub(super) async fn start(
@@ -45,30 +64,24 @@ pub(super) async fn start(
     extra: &ExtraConfig,
     log: &Log,
     connections_max: usize,
-) -> Result<(RunningDaemon, Vec<Listener>), DaemonExit> {
-    let budget_bytes = memory::budget_bytes(extra.memory_budget_bytes)
-        .map_err(|error| report_start_failure(log, ExitStatus::Refused, &error.to_string()))?;
-    log_configuration(log, &config, budget_bytes);
+) -> Result<(RunningDaemon, Vec<Listener>), StartAbort> {
+    let budget_bytes = memory::budget_bytes(extra.memory_budget_bytes).map_err(refused)?;
+    log_configuration(&config, budget_bytes);
     let bound = listen::bind_all(&config)
-        .map_err(|error| report_start_failure(log, ExitStatus::Listen, &error.to_string()))?;
-    super::adopt::convert_if_restored(&config.member, log)
-        .map_err(|text| report_start_failure(log, ExitStatus::DataForeign, &text))?;
-    restrict_permissions(&config, log)?;
-    warn_of_leftover(&config, log);
-    let (secure, dialer) = open_tls(&config, log)?;
-    let refused = |text: String| report_start_failure(log, ExitStatus::Refused, &text);
-    let config = data_dir_owner::check_owner(config, &dialer, log).await.map_err(refused)?;
-    let config = discovery::complete(config, log).await.map_err(|error| refused(error.to_string()))?;
+        .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;
+    super::adopt::convert_if_restored(&config.member)
+        .map_err(|error| StartAbort::Failed(ExitStatus::DataForeign, error.to_string()))?;
+    restrict_permissions(&config)?;
+    warn_of_leftover(&config);
+    let (secure, dialer) = open_tls(&config).map_err(refused)?;
+    let config = data_dir_owner::check_owner(config, &dialer).await.map_err(refused)?;
+    let config = discovery::add_members(config).await.map_err(refused)?;
     let plan = bootstrap::plan(&config, &dialer).await.map_err(refused)?;
+
     let metrics = Arc::new(Metrics::new(config.metrics_extensive));
-    watch_certificates(&secure, &metrics, log);
+    watch_certificates(&secure, &metrics);
     if let Some(dial) = dialer.tls.as_ref().filter(|_| config.dials_with_another()) {
-        tokio::spawn(cert_expiry::watch(
-            dial.clone(),
-            CertificateRole::Dialled,
-            metrics.clone(),
-            log.clone(),
-        ));
+        tokio::spawn(cert_expiry::monitor(dial.clone(), CertificateRole::Dialled, metrics.clone()));
     }
     let api =
         Arc::new(ApiState::new(config, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes));
@@ -79,7 +92,7 @@ pub(super) async fn start(
     for listener in &early {
         let message =
             if listener.role == ListenerRole::Peer { "serving peer traffic" } else { "serving metrics" };
-        log.info(message, &[("address", listener.address.as_str().into())]);
+        info!(address = listener.address, "{message}");
     }
     listeners.start(early);
     let mut tasks = JoinSet::new();
@@ -93,24 +106,26 @@ async fn start_member(
     plan: BootstrapPlan,
     dialer: PeerDialer,
     tasks: &mut JoinSet<()>,
-) -> Result<Member, DaemonExit> {
+) -> Result<Member, StartAbort> {
     let (log, config, fresh) = (&api.log, &api.config, plan.fresh);
     let observer =
         MetricsObserver { log: log.clone(), metrics: api.metrics.clone(), warn_apply: config.warn_apply };
     if config.auth.tokens == TokenKind::Simple {
-        log.warn("simple token is not cryptographically signed", &[]);
+        warn!("simple token is not cryptographically signed");
     }
-    let member = open(api, plan, dialer, Arc::new(observer), log).await?;
+    let member = open(api, plan, dialer, Arc::new(observer)).await?;
     api.admit_peers(member.clone());
     let (advanced, wanted) = (member.clone(), config.tick_advance);
     tokio::spawn(async move { advanced.advance_ticks(wanted, fresh).await });
     tasks.spawn(member.clone().watch_versions());
     match member.publish_itself().await {
         Ok(()) => {}
-        Err(StartError::Again(error)) => return Err(exit_after_member(log, member, &error).await),
-        Err(error) => return Err(report_start_failure(log, status_of(&error), &error.to_string())),
+        Err(StartError::Again(reason)) => {
+            return Err(StartAbort::Exit(exit_after_member(log, member, &reason).await));
+        }
+        Err(error) => return Err(error.into()),
     }
-    defragment_if_worth_it(log, config, &member).await;
+    defragment_if_worth_it(config, &member).await;
     Ok(member)
 }
 
@@ -119,23 +134,20 @@ async fn open(
     plan: BootstrapPlan,
     dialer: PeerDialer,
     observer: Arc<MetricsObserver>,
-    log: &Log,
-) -> Result<Member, DaemonExit> {
+) -> Result<Member, StartAbort> {
     let config = &api.config;
-    let refused = |error: StartError| report_start_failure(log, status_of(&error), &error.to_string());
     let member = member_config(config, plan, dialer.clone());
     match Member::open(member.clone(), observer.clone()).await {
         // The member was joining a cluster, and stopped before it received anything from it.
         Err(StartError::Boot(BootError::FirstEntry(_))) if !config.found_cluster => {}
         Err(StartError::Boot(error)) if error.is_of_store() && !config.force_new_cluster => {
-            return Err(repair(api, &member, &error, &observer, log).await);
+            repair(api, &member, &error, &observer).await?;
+            return Err(StartAbort::Exit(DaemonExit::Again));
         }
-        opened => return opened.map_err(refused),
+        opened => return Ok(opened?),
     }
-    let plan = bootstrap::join(config, &dialer)
-        .await
-        .map_err(|text| report_start_failure(log, ExitStatus::Refused, &text))?;
-    Member::open(member_config(config, plan, dialer), observer).await.map_err(refused)
+    let plan = bootstrap::join(config, &dialer).await.map_err(refused)?;
+    Ok(Member::open(member_config(config, plan, dialer), observer).await?)
 }
 
 /// Completes the member's settings with what the start has found out.
@@ -159,39 +171,29 @@ fn seed() -> u64 {
     RandomState::new().hash_one((now.as_nanos(), std::process::id()))
 }
 
-/// Replaces a damaged store by a peer's, and then starts the process again. A single member has no peer to ask.
+/// Replaces a damaged store by a peer's. The process must then start again. A single member has no peer to ask.
 async fn repair(
     api: &ApiState,
     member: &MemberConfig,
     error: &BootError,
     observer: &MetricsObserver,
-    log: &Log,
-) -> DaemonExit {
+) -> Result<(), StartAbort> {
     let mut urls = member.named_peers.clone();
     urls.extend(Member::peer_urls_in_store(member));
     urls.sort_unstable();
     urls.dedup();
-    let refused = |error: &StartError| report_start_failure(log, status_of(error), &error.to_string());
     if urls.is_empty() {
-        return report_start_failure(log, ExitStatus::DataDamaged, &error.to_string());
+        return Err(StartAbort::Failed(ExitStatus::DataDamaged, error.to_string()));
     }
-    match Member::quarantine_store(member) {
-        Ok(moved_to) => log_quarantine(log, &moved_to, &error.to_string()),
-        Err(error) => return refused(&error),
-    }
-    match Member::repair(member, &urls, observer, |receiver| api.take_store(receiver)).await {
-        Ok(()) => {
-            log.info("the member starts anew from the store of a peer", &[]);
-            DaemonExit::Again
-        }
-        Err(error) => refused(&error),
-    }
+    log_quarantine(&Member::quarantine_store(member)?, &error.to_string());
+    Member::repair(member, &urls, observer, |receiver| api.take_store(receiver)).await?;
+    info!("the member starts anew from the store of a peer");
+    Ok(())
 }
 
 /// Warns about directories that other users can read (DD-1), and closes the directory `member` to them (S06).
-fn restrict_permissions(config: &Config, log: &Log) -> Result<(), DaemonExit> {
-    Member::check_owner(&config.member)
-        .map_err(|error| report_start_failure(log, status_of(&error), &error.to_string()))?;
+fn restrict_permissions(config: &Config) -> Result<(), StartAbort> {
+    Member::check_owner(&config.member)?;
     let wide = |dir: &Path| {
         fs::metadata(dir)
             .ok()
@@ -202,14 +204,7 @@ fn restrict_permissions(config: &Config, log: &Log) -> Result<(), DaemonExit> {
     let checked = [Some(&config.data_dir), Some(&member), config.wal_dir.as_ref()];
     for dir in checked.into_iter().flatten() {
         let Some(mode) = wide(dir) else { continue };
-        log.warn(
-            "check file permission",
-            &[
-                ("path", dir.display().to_string().into()),
-                ("mode", format!("{mode:04o}").into()),
-                ("expected", "0700".into()),
-            ],
-        );
+        warn!(path = %dir.display(), mode = format!("{mode:04o}"), expected = "0700", "check file permission");
     }
     if wide(&member).is_none() {
         return Ok(());
@@ -219,78 +214,71 @@ fn restrict_permissions(config: &Config, log: &Log) -> Result<(), DaemonExit> {
             "{} can be read by others, and that cannot be changed: {error}: give it to the user that runs this member",
             member.display()
         );
-        report_start_failure(log, ExitStatus::DataUnreadable, &text)
+        StartAbort::Failed(ExitStatus::DataUnreadable, text)
     })
 }
 
 /// Warns about an interrupted restore beside a member. Without a member, the start is refused.
-fn warn_of_leftover(config: &Config, log: &Log) {
+fn warn_of_leftover(config: &Config) {
     let partial = config.data_dir.join(UNFINISHED_DIR);
     if partial.exists() {
         let message = "an interrupted restore has left a directory; this member does not have its data";
-        log.warn(message, &[("path", partial.display().to_string().into())]);
+        warn!(path = %partial.display(), "{message}");
     }
 }
 
 /// Defragments the store at start if that frees enough space (DD-8).
-async fn defragment_if_worth_it(log: &Log, config: &Config, member: &Member) {
+async fn defragment_if_worth_it(config: &Config, member: &Member) {
     let status = member.status();
     let threshold = i64::try_from(config.defrag_threshold_mb.saturating_mul(1 << 20)).unwrap_or(i64::MAX);
     let free = status.db_size - status.db_size_in_use;
     if threshold == 0 {
         return;
     }
-    let fields = [
-        ("current-db-size-bytes", Value::from(status.db_size)),
-        ("current-db-size-in-use-bytes", status.db_size_in_use.into()),
-        ("bootstrap-defrag-threshold-bytes", threshold.into()),
-    ];
-    if free < threshold {
-        return log.info("Skipping defragmentation", &fields);
-    }
-    log.info("starting defragment", &fields);
-    match member.defragment().await {
-        Ok(()) => log.info("finished defragment", &[]),
-        Err(error) => log.warn("failed to defragment", &[("error", error.into())]),
+    let message = if free < threshold { "Skipping defragmentation" } else { "starting defragment" };
+    info!(
+        "current-db-size-bytes" = status.db_size,
+        "current-db-size-in-use-bytes" = status.db_size_in_use,
+        "bootstrap-defrag-threshold-bytes" = threshold,
+        "{message}"
+    );
+    if free >= threshold {
+        match member.defragment().await {
+            Ok(()) => info!("finished defragment"),
+            Err(error) => warn!(%error, "failed to defragment"),
+        }
     }
 }
 
 /// Logs the configuration in the line that tools look for at the start of a log (LG-6).
-fn log_configuration(log: &Log, config: &Config, budget_bytes: usize) {
-    let urls = |urls: &[crate::net::urls::ListenUrl]| -> Value {
-        urls.iter().map(|url| Value::from(url.text.as_str())).collect()
-    };
-    log.info(
-        "starting an etcd server",
-        &[
-            ("etcd-version", ETCD_VERSION.into()),
-            ("cairn-version", env!("CARGO_PKG_VERSION").into()),
-            ("go-os", "linux".into()),
-            ("go-arch", go_arch().into()),
-            ("name", config.name.as_str().into()),
-            ("data-dir", config.data_dir.display().to_string().into()),
-            (
-                "wal-dir",
-                config.wal_dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default().into(),
-            ),
-            ("heartbeat-interval", format_duration(Duration::from_millis(config.heartbeat_ms)).into()),
-            ("election-timeout", format_duration(Duration::from_millis(config.election_ms)).into()),
-            ("listen-peer-urls", urls(&config.listen_peer)),
-            ("listen-client-urls", urls(&config.listen_client)),
-            ("listen-client-http-urls", urls(&config.listen_client_http)),
-            ("listen-metrics-urls", urls(&config.listen_metrics)),
-            ("initial-advertise-peer-urls", config.advertise_peer.clone().into()),
-            ("advertise-client-urls", config.advertise_client.clone().into()),
-            ("initial-cluster-token", config.cluster_token.as_str().into()),
-            ("quota-backend-bytes", config.effective_quota().into()),
-            ("max-request-bytes", config.max_request_bytes.into()),
-            ("max-txn-ops", config.max_txn_ops.into()),
-            // The stage of etcd 3.7. The flag --v2-deprecation does not change it.
-            ("v2-deprecation", "write-only".into()),
-            ("memory-budget-bytes", budget_bytes.into()),
-            ("scrub-rate", config.scrub_bytes_s.into()),
-            ("max-concurrent-streams", config.max_concurrent_streams.into()),
-            ("lease-checkpoint", config.gates.lease_checkpoint.into()),
-        ],
+fn log_configuration(config: &Config, budget_bytes: usize) {
+    let urls = |urls: &[ListenUrl]| json(Vec::from_iter(urls.iter().map(ListenUrl::to_string)));
+    info!(
+        "etcd-version" = ETCD_VERSION,
+        "cairn-version" = env!("CARGO_PKG_VERSION"),
+        "go-os" = "linux",
+        "go-arch" = go_arch(),
+        "name" = config.name,
+        "data-dir" = %config.data_dir.display(),
+        "wal-dir" = %config.wal_dir.clone().unwrap_or_default().display(),
+        "heartbeat-interval" = format_duration(Duration::from_millis(config.heartbeat_ms)),
+        "election-timeout" = format_duration(Duration::from_millis(config.election_ms)),
+        "listen-peer-urls" = urls(&config.listen_peer),
+        "listen-client-urls" = urls(&config.listen_client),
+        "listen-client-http-urls" = urls(&config.listen_client_http),
+        "listen-metrics-urls" = urls(&config.listen_metrics),
+        "initial-advertise-peer-urls" = json(config.advertise_peer.clone()),
+        "advertise-client-urls" = json(config.advertise_client.clone()),
+        "initial-cluster-token" = config.cluster_token,
+        "quota-backend-bytes" = config.effective_quota(),
+        "max-request-bytes" = config.max_request_bytes,
+        "max-txn-ops" = config.max_txn_ops,
+        // The stage of etcd 3.7. The flag --v2-deprecation does not change it.
+        "v2-deprecation" = "write-only",
+        "memory-budget-bytes" = budget_bytes,
+        "scrub-rate" = config.scrub_bytes_s,
+        "max-concurrent-streams" = config.max_concurrent_streams,
+        "lease-checkpoint" = config.gates.lease_checkpoint,
+        "starting an etcd server"
     );
 }

@@ -16,6 +16,7 @@ use crate::{
 use futures_util::FutureExt as _;
 use std::{path::Path, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
+use tracing::{info, warn};
 
 /// The longest time from a signal to the end of the process.
 pub const STOP_LIMIT: Duration = Duration::from_secs(7);
@@ -33,12 +34,11 @@ const TRACES_LIMIT: Duration = PEERS_LIMIT;
 /// Stops the daemon (SD-3): active requests are answered, streams end, and the log is sealed, all within the limit.
 pub(super) async fn stop(daemon: &mut RunningDaemon) {
     let RunningDaemon { api, member, listeners, tasks } = daemon;
-    let log = &api.log;
     tasks.abort_all();
     let deadline = Instant::now() + STOP_LIMIT;
-    log.info("closing etcd server", &[("name", api.config.name.as_str().into())]);
+    info!(name = api.config.name, "closing etcd server");
     api.set_unhealthy(UnhealthyReason::Stopping, true);
-    let handed_over = hand_over(member, log, deadline - SEAL_LIMIT).shared();
+    let handed_over = hand_over(member, deadline - SEAL_LIMIT).shared();
     let clients = async {
         // After the limit, the hand-over goes on beside the end of the calls.
         timeout(HAND_OVER_LIMIT, handed_over.clone()).await.ok();
@@ -46,10 +46,10 @@ pub(super) async fn stop(daemon: &mut RunningDaemon) {
         timeout_at(deadline - SEAL_LIMIT, listeners.others.close()).await
     };
     if tokio::join!(handed_over.clone(), clients).1.is_err() {
-        log.warn("connections did not end in time and are closed", &[]);
+        warn!("connections did not end in time and are closed");
     }
     if timeout_at(deadline, member.stop_by(deadline.into_std())).await.is_err() {
-        log.warn("the log could not be sealed in time; the next start recovers from it", &[]);
+        warn!("the log could not be sealed in time; the next start recovers from it");
     }
     // The log has the warning about connections of clients already.
     let (_clients, peers, traces) = tokio::join!(
@@ -58,20 +58,20 @@ pub(super) async fn stop(daemon: &mut RunningDaemon) {
         timeout(TRACES_LIMIT, api.flush_traces())
     );
     if peers.is_err() {
-        log.info("connections of peers are closed", &[]);
+        info!("connections of peers are closed");
     }
     if traces.is_err() {
-        log.warn("the collector did not take the last spans in time: they are lost", &[]);
+        warn!("the collector did not take the last spans in time: they are lost");
     }
-    log.info("closed etcd server", &[("name", api.config.name.as_str().into())]);
+    info!(name = api.config.name, "closed etcd server");
 }
 
-async fn hand_over(member: &Member, log: &Log, deadline: Instant) {
+async fn hand_over(member: &Member, deadline: Instant) {
     match timeout_at(deadline, member.hand_over()).await {
         // The member has logged how.
         Ok(Ok(())) => {}
-        Ok(Err(error)) => log.info(error, &[]),
-        Err(_) => log.warn("leadership transfer failed", &[("error", "it took too long".into())]),
+        Ok(Err(error)) => info!("{error}"),
+        Err(_) => warn!(error = "it took too long", "leadership transfer failed"),
     }
 }
 
@@ -81,13 +81,13 @@ pub(super) async fn exit_after_member(log: &Log, member: Member, ended: &EndReas
         // The cluster has removed the member (CL-4).
         EndReason::Removed => {
             let error = "the member has been permanently removed from the cluster";
-            log.warn("server error", &[("error", error.into())]);
-            log.warn("data-dir used by this member must be removed", &[]);
+            warn!(error, "server error");
+            warn!("data-dir used by this member must be removed");
             DaemonExit::Status(ExitStatus::Done)
         }
         EndReason::Replaced => match member.install().await {
             Ok(()) => {
-                log.info("applied snapshot; the member starts anew from it", &[]);
+                info!("applied snapshot; the member starts anew from it");
                 DaemonExit::Again
             }
             Err(MemberFailure { kind, text }) => report_failure(
@@ -98,7 +98,7 @@ pub(super) async fn exit_after_member(log: &Log, member: Member, ended: &EndReas
         },
         EndReason::Damaged(MemberFailure { text, .. }) => match member.quarantine_own_store().await {
             Ok(moved_to) => {
-                log_quarantine(log, &moved_to, text);
+                log_quarantine(&moved_to, text);
                 DaemonExit::Again
             }
             Err(MemberFailure { kind, text }) => report_failure(
@@ -121,7 +121,7 @@ pub(super) async fn exit_after_member(log: &Log, member: Member, ended: &EndReas
     }
 }
 
-pub(super) fn log_quarantine(log: &Log, moved_to: &Path, error: &str) {
-    let fields = [("file", moved_to.display().to_string().into()), ("error", error.into())];
-    log.warn("the store is damaged and set aside; the member gets another one from a peer", &fields);
+pub(super) fn log_quarantine(moved_to: &Path, error: &str) {
+    let file = moved_to.display();
+    warn!(%file, error, "the store is damaged and set aside; the member gets another one from a peer");
 }

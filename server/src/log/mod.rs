@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The log: one line for each event, with etcd's keys, so that tools for etcd's logs can read it.
 //!
+//! Code logs through the macros of `tracing`, and [`Log::install`] makes their events lines.
+//!
 //! Owns      levels, the two formats (LG-1, LG-2), sampling (LG-4), and the outputs (LG-3).
 //! Holds     1. a line is written whole, in one write, or not at all;
 //!           2. if a line cannot be written, it is lost, and the member continues;
@@ -130,8 +132,11 @@ impl Log {
     /// Opens the files again under their names. A file that cannot be opened stays as it is.
     pub fn reopen(&self) {
         match self.each_file(file::LogFile::reopen) {
-            Ok(()) => self.info("reopened the log files", &[]),
-            Err(error) => self.warn("cannot reopen a log file", &[("error", error.to_string().into())]),
+            Ok(()) => self.write(LogLevel::Info, Location::caller(), "reopened the log files", &[]),
+            Err(error) => {
+                let fields = [("error", error.to_string().into())];
+                self.write(LogLevel::Warn, Location::caller(), "cannot reopen a log file", &fields);
+            }
         }
     }
 
@@ -146,33 +151,13 @@ impl Log {
         result
     }
 
-    #[track_caller]
-    pub fn debug(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(LogLevel::Debug, Location::caller(), message, fields);
-    }
-
-    #[track_caller]
-    pub fn info(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(LogLevel::Info, Location::caller(), message, fields);
-    }
-
-    #[track_caller]
-    pub fn warn(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(LogLevel::Warn, Location::caller(), message, fields);
-    }
-
-    #[track_caller]
-    pub fn error(&self, message: &str, fields: &[Field<'_>]) {
-        self.write(LogLevel::Error, Location::caller(), message, fields);
-    }
-
     /// Writes the last line of a process that cannot continue. The caller then ends the process.
     #[track_caller]
     pub fn fatal(&self, message: &str, fields: &[Field<'_>]) {
         self.write(LogLevel::Fatal, Location::caller(), message, fields);
     }
 
-    /// Writes a line. The caller says which place in the code it comes from.
+    /// Writes a line that `tracing` cannot carry: one above its levels, or one whose keys vary.
     pub fn write(&self, level: LogLevel, location: &Location<'_>, message: &str, fields: &[Field<'_>]) {
         self.write_line(level, (location.file(), location.line()), message, fields);
     }

@@ -7,6 +7,7 @@
 //! Never     records a span.
 
 use super::{Field, Log, LogLevel, Value};
+use cairn_syntax::JsonField;
 use std::{
     error::Error,
     fmt,
@@ -46,13 +47,8 @@ impl Log {
 
 /// Wraps the value of a field that is an array or an object, for which `tracing` has no type.
 pub(crate) fn json(value: impl Into<Value>) -> impl tracing::Value {
-    Box::new(JsonField(value.into())) as Box<dyn Error + Send + Sync>
+    JsonField::wrap(value.into().to_string())
 }
-
-/// It is an error, because that is the only kind of field whose type a subscriber can recover.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct JsonField(Value);
 
 struct LogSubscriber(RwLock<Log>);
 
@@ -135,9 +131,9 @@ impl Visit for EventFields {
     }
 
     fn record_error(&mut self, field: &field::Field, value: &(dyn Error + 'static)) {
-        let value =
-            value.downcast_ref().map_or_else(|| value.to_string().into(), |JsonField(json)| json.clone());
-        self.fields.push((field.name(), value));
+        let text = value.to_string();
+        let json = serde_json::from_str(&text).ok().filter(|_| value.is::<JsonField>());
+        self.fields.push((field.name(), json.unwrap_or_else(|| text.into())));
     }
 
     fn record_debug(&mut self, field: &field::Field, value: &dyn fmt::Debug) {

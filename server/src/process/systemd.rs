@@ -4,7 +4,6 @@
 //! Owns      one datagram to the socket in `NOTIFY_SOCKET`.
 //! Never     sends anything else: no STOPPING, no watchdog (SD-1).
 
-use crate::log::Log;
 use std::{
     io,
     os::{
@@ -12,16 +11,17 @@ use std::{
         unix::net::{SocketAddr, UnixDatagram},
     },
 };
+use tracing::{info, warn};
 
 /// Tells the init system, if there is one, and logs the result.
-pub fn notify_ready(log: &Log) {
-    log.info("notifying init daemon", &[]);
+pub fn notify_ready() {
+    info!("notifying init daemon");
     let Some(socket) = std::env::var("NOTIFY_SOCKET").ok().filter(|socket| !socket.is_empty()) else {
         return;
     };
     match send_ready(&socket) {
-        Ok(()) => log.info("successfully notified init daemon", &[]),
-        Err(error) => log.warn("failed to notify init daemon", &[("error", error.to_string().into())]),
+        Ok(()) => info!("successfully notified init daemon"),
+        Err(error) => warn!(%error, "failed to notify init daemon"),
     }
 }
 

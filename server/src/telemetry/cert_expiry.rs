@@ -6,7 +6,6 @@
 //! Never     changes a certificate.
 
 use crate::{
-    log::Log,
     security::tls::{ReloadingTls, TlsSource, expiries::CertificateExpiry, x509},
     telemetry::metrics::{CertificateRole, Metrics},
 };
@@ -15,6 +14,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 use tokio::{task::spawn_blocking, time::MissedTickBehavior};
+use tracing::warn;
+
+#[doc(hidden)]
+pub use crate::compat::aliases::telemetry_cert_expiry::*;
 
 /// Fewer days left than one of these cause a warning.
 const WARNINGS: [i64; 4] = [30, 7, 1, 0];
@@ -55,23 +58,21 @@ impl ExpiryWarner {
     }
 
     /// Returns the days left, and logs a warning if one is due.
-    fn check(&mut self, expiry: &CertificateExpiry, role: CertificateRole, log: &Log) -> i64 {
+    fn check(&mut self, expiry: &CertificateExpiry, role: CertificateRole) -> i64 {
         let days = x509::days_until(expiry.not_after_s, SystemTime::now());
         if self.progress.is_due(expiry.not_after_s, days) {
-            let mut fields = vec![
-                ("listeners", role.name().into()),
-                ("days", days.into()),
-                ("common-name", expiry.common_name.as_str().into()),
-            ];
-            fields.extend(expiry.file.iter().map(|file| ("cert", file.display().to_string().into())));
-            log.warn(self.messages[usize::from(days < 0)], &fields);
+            let (cert, message) = (
+                expiry.file.as_ref().map(|file| file.display().to_string()),
+                self.messages[usize::from(days < 0)],
+            );
+            warn!(listeners = role.name(), days, "common-name" = expiry.common_name, cert, "{message}");
         }
         days
     }
 }
 
 /// Watches the certificates of one kind of connection, as long as the future runs.
-pub async fn watch<S>(tls: Arc<ReloadingTls<S>>, role: CertificateRole, metrics: Arc<Metrics>, log: Log)
+pub(crate) async fn monitor<S>(tls: Arc<ReloadingTls<S>>, role: CertificateRole, metrics: Arc<Metrics>)
 where
     S: TlsSource<Loaded: Send> + Send + Sync + 'static,
 {
@@ -88,13 +89,13 @@ where
         let Ok((loaded, authority)) = read.await else { return };
         if let Some(facts) = S::own(&loaded) {
             let expiry = CertificateExpiry::new(facts, tls.settings().files().first().copied());
-            metrics.certificate_days[role as usize].set(own.check(&expiry, role, &log));
+            metrics.certificate_days[role as usize].set(own.check(&expiry, role));
         }
-        let days = authority.map(|expiry| authorities.check(&expiry, role, &log));
+        let days = authority.map(|expiry| authorities.check(&expiry, role));
         metrics.authority_days[role as usize].set(days);
         // The callers at the port for peers watch their own certificates.
         if role == CertificateRole::Client {
-            metrics.client_days.set(tls.first_client().map(|expiry| clients.check(&expiry, role, &log)));
+            metrics.client_days.set(tls.first_client().map(|expiry| clients.check(&expiry, role)));
         }
     }
 }

@@ -16,6 +16,7 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use tracing::warn;
 
 pub struct MetricsObserver {
     pub log: Log,
@@ -43,14 +44,8 @@ impl Observer for MetricsObserver {
         let took = Duration::from_secs_f64(seconds);
         if took > self.warn_apply {
             self.metrics.slow_applies.add(1);
-            self.log.warn(
-                "apply request took too long",
-                &[
-                    ("took", format_duration(took).into()),
-                    ("expected-duration", format_duration(self.warn_apply).into()),
-                    ("entries", entries.into()),
-                ],
-            );
+            let (took, expected) = (format_duration(took), format_duration(self.warn_apply));
+            warn!(took, "expected-duration" = expected, entries, "apply request took too long");
         }
     }
 

@@ -11,7 +11,7 @@ pub mod root {
     #[deprecated = "use `DialSettings`"] pub type Dialling = crate::DialSettings;
     #[deprecated = "use `ProxyRegistration`"] pub type Registration = crate::ProxyRegistration;
     #[deprecated = "use `ProxySettings`"] pub type Settings = crate::ProxySettings;
-    #[deprecated = "use `ProxyHost`"] pub use crate::ProxyHost as Host;
+    pub use crate::compat::host::Host;
 }
 
 pub mod tcp {

@@ -8,3 +8,4 @@
 
 #[rustfmt::skip]
 pub mod aliases;
+mod host;

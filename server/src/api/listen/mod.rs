@@ -56,6 +56,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
+use tracing::{debug, warn};
 
 /// The same as Go's listeners have.
 const BACKLOG: u32 = 4096;
@@ -267,12 +268,13 @@ impl Listener {
             // Removes finished connections first, so that only live ones count.
             while connections.try_join_next().is_some() {}
             if connections.len() >= connections_max && full.is_due(Instant::now()) {
-                let fields = [
-                    ("address", self.address.as_str().into()),
-                    ("connections", connections.len().into()),
-                    ("advice", "raise the limit of open files (ulimit -n)".into()),
-                ];
-                api.log.warn("the listener is full: new connections wait", &fields);
+                let (address, advice) = (&self.address, "raise the limit of open files (ulimit -n)");
+                warn!(
+                    address,
+                    connections = connections.len(),
+                    advice,
+                    "the listener is full: new connections wait"
+                );
             }
             let accepted = tokio::select! {
                 biased;
@@ -283,10 +285,7 @@ impl Listener {
             let connection = match accepted {
                 Ok(connection) => connection,
                 Err(error) => {
-                    api.log.warn(
-                        "cannot accept a connection",
-                        &[("address", self.address.as_str().into()), ("error", error.to_string().into())],
-                    );
+                    warn!(address = self.address, %error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                     continue;
                 }
@@ -342,7 +341,7 @@ impl AcceptedSocket {
         let (socket, address) = match prepared {
             Ok(prepared) => prepared,
             Err(error) => {
-                return api.log.debug("cannot serve a connection", &[("error", error.to_string().into())]);
+                return debug!(%error, "cannot serve a connection");
             }
         };
         let wait = if role == ListenerRole::Peer {
@@ -374,7 +373,7 @@ async fn negotiate(
     protection: ListenerSecurity,
 ) -> Option<(MaybeTlsStream, RemoteClient)> {
     let Ok(first) = timeout(HANDSHAKE_LIMIT, socket.first_byte()).await else {
-        api.log.debug("a connection said nothing in time", &[("remote", (*address).into())]);
+        debug!(remote = %address, "a connection said nothing in time");
         return None;
     };
     let first = first.ok().flatten()?;
@@ -398,7 +397,7 @@ async fn negotiate(
             RemoteClient { address, user: accepted.user, secure: true },
         )),
         Err(refused) => {
-            refused.log(&api.log, role == ListenerRole::Peer, &address);
+            refused.log_rejection(role == ListenerRole::Peer, &address);
             None
         }
     }
@@ -440,10 +439,7 @@ async fn serve_stream(
         }
     }
     if let Err(error) = result {
-        api.log.debug(
-            "a connection ended early",
-            &[("remote", (*remote.address).into()), ("error", error.to_string().into())],
-        );
+        debug!(remote = %remote.address, %error, "a connection ended early");
     }
 }
 
@@ -525,6 +521,7 @@ mod tests {
         let file = dir.path().join("log");
         let outputs = vec![LogOutput::File(file.clone())];
         let log = Log::open(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
+        let _guard = log.install_on_thread();
         let Ok(Invocation::Serve(given)) = RawConfig::read(&[], std::iter::empty()) else {
             panic!("no flags")
         };

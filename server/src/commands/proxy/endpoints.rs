@@ -10,7 +10,6 @@ use super::{ProxyStartError, flags::CommonFlags, refused};
 use crate::{
     config::discovery::SrvDomain,
     daemon::discovery::srv,
-    log::Log,
     member::peers::dialer::{ConnectError, PeerDialer},
     net::urls::parse_peer,
     security::tls::{
@@ -28,6 +27,7 @@ use std::{
     sync::Arc,
 };
 use tokio::{net::lookup_host, time::timeout};
+use tracing::warn;
 
 pub fn trust_file(file: &Path) -> ServerTrust {
     ServerTrust::Authorities { file: file.to_owned(), revoked: None, allowed: AllowedSubjects::Any }
@@ -36,9 +36,8 @@ pub fn trust_file(file: &Path) -> ServerTrust {
 pub fn dial(
     trust: ServerTrust,
     identity: Option<(PathBuf, PathBuf)>,
-    log: &Log,
 ) -> Result<Arc<DialTls>, ProxyStartError> {
-    DialTls::open(DialTlsSettings { shown: identity, trust, protocol: TlsProtocol::default() }, log.clone())
+    DialTls::new(DialTlsSettings { shown: identity, trust, protocol: TlsProtocol::default() })
         .map(Arc::new)
         .map_err(refused)
 }
@@ -49,7 +48,6 @@ pub async fn find(
     own: SocketAddr,
     tls: Option<&Arc<DialTls>>,
     tls_flag: &str,
-    log: &Log,
 ) -> Result<Vec<GatewayTarget>, ProxyStartError> {
     let targets = match flags.discovery_srv.clone() {
         Some(name) => {
@@ -70,9 +68,7 @@ pub async fn find(
     }
     match (flags.discovery_srv.as_deref().filter(|_| !flags.insecure_discovery), tls) {
         (None, _) => Ok(targets),
-        (Some(domain), Some(tls)) => {
-            retain_verified(targets, tls, Some(domain.trim_end_matches('.')), log).await
-        }
+        (Some(domain), Some(tls)) => retain_verified(targets, tls, Some(domain.trim_end_matches('.'))).await,
         (Some(_), None) => Err(refused(format!(
             "--discovery-srv needs {tls_flag} to check what DNS says, or --insecure-discovery"
         ))),
@@ -103,7 +99,6 @@ pub async fn retain_verified(
     targets: Vec<GatewayTarget>,
     tls: &Arc<DialTls>,
     name: Option<&str>,
-    log: &Log,
 ) -> Result<Vec<GatewayTarget>, ProxyStartError> {
     let proofs = join_all(
         targets.iter().map(|target| timeout(HANDSHAKE_LIMIT, verify_endpoint(&target.url, tls, name))),
@@ -113,10 +108,7 @@ pub async fn retain_verified(
     for (target, proof) in targets.into_iter().zip(proofs) {
         match proof.unwrap_or(Err(ConnectError::Late)) {
             Ok(()) => verified.push(target),
-            Err(error) => log.warn(
-                "left out an endpoint",
-                &[("endpoint", target.url.into()), ("error", explain(error).into())],
-            ),
+            Err(error) => warn!(endpoint = target.url, error = explain(error), "left out an endpoint"),
         }
     }
     if verified.is_empty() {

@@ -11,7 +11,7 @@ use super::{
     flags::{GrpcProxyFlags, ListenerFlags, UpstreamFlags},
     metered, refused,
 };
-use crate::log::{Log, LogLevel};
+use crate::log::json;
 use crate::member::peers::dialer::{ConnectError, PeerDialer};
 use crate::memory::{self, Account, MemoryBudget};
 use crate::net::stream::{MaybeTlsStream, RawSocket};
@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tower::service_fn;
+use tracing::{debug, info, warn};
 
 /// What the connections of one listener share.
 #[derive(Clone)]
@@ -50,30 +51,26 @@ struct ProxyListener {
     http2: http2::Http2Server,
     budget: Arc<MemoryBudget>,
     request_bytes_max: usize,
-    log: Log,
 }
 
-pub async fn start(flags: &GrpcProxyFlags, log: &Log) -> Result<(), ProxyStartError> {
+pub async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
     check(flags)?;
     let budget = MemoryBudget::new(memory::budget_bytes(flags.clients.memory_budget_bytes).map_err(refused)?);
-    log.set_level(if flags.debug { LogLevel::Debug } else { LogLevel::Info });
     let (listener, address) = bind(&flags.common.listen_addr).await?;
-    let (dial, tls) = (upstream_tls(&flags.members, log)?, listener_tls(&flags.clients, address, log)?);
-    let targets = endpoints::find(&flags.common, address, dial.as_ref(), "--cacert", log).await?;
+    let (dial, tls) = (upstream_tls(&flags.members)?, listener_tls(&flags.clients, address)?);
+    let targets = endpoints::find(&flags.common, address, dial.as_ref(), "--cacert").await?;
     let urls: Vec<String> = targets.into_iter().map(|target| target.url).collect();
     if let Some(url) = urls.iter().find(|url| dial.is_none() && parse_peer(url).is_ok_and(|url| url.secure)) {
         return Err(refused(endpoints::explain(ConnectError::Untrusted(url.clone()))));
     }
-    let host =
-        Arc::new(DaemonHost { dialer: PeerDialer { tls: dial }, log: log.clone(), budget: budget.clone() });
+    let host = Arc::new(DaemonHost { dialer: PeerDialer { tls: dial }, budget: budget.clone() });
     let port = ProxyListener {
-        proxy: Proxy::start(settings(flags, address, urls.clone()), host),
+        proxy: Proxy::spawn(settings(flags, address, urls.clone()), host),
         tls,
         serves_calls: true,
         http2: http2_server(&flags.clients),
         budget,
         request_bytes_max: flags.members.max_send_bytes.get(),
-        log: log.clone(),
     };
     if let Some(url) = &flags.metrics_addr {
         let url = parse_peer(url).map_err(|error| refused(format!("--metrics-addr: {error}")))?;
@@ -83,10 +80,10 @@ pub async fn start(flags: &GrpcProxyFlags, log: &Log) -> Result<(), ProxyStartEr
         let (listener, address) = bind(url.authority).await?;
         ProxyListener { serves_calls: false, tls: port.tls.clone().filter(|_| url.secure), ..port.clone() }
             .open(listener);
-        log.info("serving metrics", &[("address", address.to_string().into())]);
+        info!(%address, "serving metrics");
     }
     port.open(listener);
-    tracing::info!(%address, endpoints = crate::log::json(urls), "started gRPC proxy");
+    info!(%address, endpoints = json(urls), "started gRPC proxy");
     Ok(())
 }
 
@@ -142,10 +139,10 @@ fn http2_server(flags: &ListenerFlags) -> http2::Http2Server {
     http2::Http2Server { settings, debts: Some(Arc::default()), room: Arc::default() }
 }
 
-fn upstream_tls(flags: &UpstreamFlags, log: &Log) -> Result<Option<Arc<DialTls>>, ProxyStartError> {
+fn upstream_tls(flags: &UpstreamFlags) -> Result<Option<Arc<DialTls>>, ProxyStartError> {
     let trust = match &flags.cacert {
         _ if flags.insecure_skip_tls_verify => {
-            log.warn("--insecure-skip-tls-verify is set: anybody can pose as a member", &[]);
+            warn!("--insecure-skip-tls-verify is set: anybody can pose as a member");
             ServerTrust::Anyone
         }
         Some(file) => endpoints::trust_file(file),
@@ -154,19 +151,19 @@ fn upstream_tls(flags: &UpstreamFlags, log: &Log) -> Result<Option<Arc<DialTls>>
         }
         None => return Ok(None),
     };
-    let dial = endpoints::dial(trust, flags.cert.clone().zip(flags.key.clone()), log)?;
+    let dial = endpoints::dial(trust, flags.cert.clone().zip(flags.key.clone()))?;
     check_nameless(&dial).map_err(refused)?;
     Ok(Some(dial))
 }
 
 /// Refuses a certificate that names a user. Its file may change, so each new connection asks again.
-pub fn check_nameless(dial: &DialTls) -> Result<(), String> {
+pub fn check_nameless(dial: &DialTls) -> io::Result<()> {
     match (DialTlsSettings::own(&dial.current()), &dial.settings().shown) {
-        (Some(own), Some((file, _))) if !own.common_name.is_empty() => Err(format!(
+        (Some(own), Some((file, _))) if !own.common_name.is_empty() => Err(io::Error::other(format!(
             "cert has non empty Common Name ({}): {}: every client of the proxy would act as that user",
             own.common_name,
             file.display()
-        )),
+        ))),
         _ => Ok(()),
     }
 }
@@ -174,7 +171,6 @@ pub fn check_nameless(dial: &DialTls) -> Result<(), String> {
 fn listener_tls(
     flags: &ListenerFlags,
     address: SocketAddr,
-    log: &Log,
 ) -> Result<Option<Arc<ListenerTls>>, ProxyStartError> {
     let mut warnings = Vec::new();
     let protocol = config::tls::protocol_of(
@@ -184,7 +180,9 @@ fn listener_tls(
         &mut warnings,
     )
     .map_err(refused)?;
-    warnings.into_iter().for_each(|remark| log.warn(remark.message, &[(remark.field, remark.value.into())]));
+    for suite in warnings {
+        warn!("cipher-suite" = suite.value, "{}", suite.message);
+    }
     let (cert, key) = match flags.cert_file.clone().zip(flags.key_file.clone()) {
         Some(files) => files,
         None if flags.auto_tls => {
@@ -208,15 +206,13 @@ fn listener_tls(
         names_users: false,
         protocol,
     };
-    Ok(Some(Arc::new(ListenerTls::open(settings, log.clone()).map_err(refused)?)))
+    Ok(Some(Arc::new(ListenerTls::new(settings).map_err(refused)?)))
 }
 
 impl ProxyListener {
     fn open(self, listener: TcpListener) {
         let port = Arc::new(self);
-        tokio::spawn(accept(listener, port.log.clone(), move |stream, remote| {
-            port.clone().serve(stream, remote)
-        }));
+        tokio::spawn(accept(listener, move |stream, remote| port.clone().serve(stream, remote)));
     }
 
     async fn serve(self: Arc<Self>, stream: TcpStream, remote: SocketAddr) {
@@ -224,15 +220,12 @@ impl ProxyListener {
             None => MaybeTlsStream::Plain(RawSocket::Tcp(stream)),
             Some(tls) => match tls::accept::accept(tls, RawSocket::Tcp(stream), None).await {
                 Ok(accepted) => MaybeTlsStream::Tls(Box::new(BatchingTlsStream::new(accepted.stream.into()))),
-                Err(refused) => return refused.log(&self.log, false, &remote.to_string()),
+                Err(refused) => return refused.log_rejection(false, &remote.to_string()),
             },
         };
         let account = Account::new(&self.budget, &remote.ip().to_string());
         if let Err(error) = self.clone().serve_http(stream, account).await {
-            self.log.debug(
-                "a connection ended early",
-                &[("remote", remote.to_string().into()), ("error", error.to_string().into())],
-            );
+            debug!(%remote, %error, "a connection ended early");
         }
     }
 

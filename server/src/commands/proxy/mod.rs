@@ -13,7 +13,7 @@ mod metered;
 use crate::{
     api::listen,
     daemon::failure::report_failure,
-    log::{Field, Log},
+    log::{Log, LogLevel, json},
     member::peers::dialer::PeerDialer,
     memory::{Account, MemoryBudget, default_budget_bytes},
     process::exit::{DaemonExit, ExitStatus},
@@ -25,12 +25,13 @@ use crate::{
 use cairn_proxy::{MemberConnection, MemoryShare, ProxyHost, tcp::TcpGateway};
 use flags::ProxyCommand;
 use futures_util::future::BoxFuture;
-use std::{net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Builder,
     sync::Semaphore,
 };
+use tracing::{info, warn};
 
 /// Open files that are not for clients. Each client may take two of the others.
 const DESCRIPTORS_RESERVED: u64 = 64;
@@ -55,54 +56,50 @@ pub fn run(arguments: &[String]) -> DaemonExit {
     let log = Log::fallback();
     log.install();
     if let Err(error) = rlimits::disable_core_dumps().and(rlimits::raise_open_files()) {
-        log.warn(
-            "cannot set the limits of core dumps and open files",
-            &[("error", error.to_string().into())],
-        );
+        warn!(%error, "cannot set the limits of core dumps and open files");
     }
-    run_until_signal(command, &log)
+    if matches!(&command, ProxyCommand::GrpcProxy(flags) if flags.debug) {
+        log.set_level(LogLevel::Debug);
+    }
+    run_until_signal(command)
         .unwrap_or_else(|ProxyStartError(status, text)| report_failure(&log, status, &text))
 }
 
-fn run_until_signal(command: ProxyCommand, log: &Log) -> Result<DaemonExit, ProxyStartError> {
-    let broken =
-        |error: std::io::Error| ProxyStartError(ExitStatus::Failed, format!("cannot start: {error}"));
+fn run_until_signal(command: ProxyCommand) -> Result<DaemonExit, ProxyStartError> {
+    let broken = |error: io::Error| ProxyStartError(ExitStatus::Failed, format!("cannot start: {error}"));
     let runtime = Builder::new_multi_thread().enable_all().build().map_err(broken)?;
     match command {
-        ProxyCommand::Gateway(flags) => runtime.block_on(start_gateway(&flags, log))?,
-        ProxyCommand::GrpcProxy(flags) => runtime.block_on(grpc::start(&flags, log))?,
+        ProxyCommand::Gateway(flags) => runtime.block_on(start_gateway(&flags))?,
+        ProxyCommand::GrpcProxy(flags) => runtime.block_on(grpc::start(&flags))?,
     }
     let signalled = signals::install().map_err(broken)?;
-    systemd::notify_ready(log);
+    systemd::notify_ready();
     let signal = signalled.blocking_recv().expect("the thread for signals runs as long as the process");
-    log.info("received signal; shutting down", &[("signal", signal.name().into())]);
+    info!(signal = signal.name(), "received signal; shutting down");
     runtime.shutdown_background();
     Ok(DaemonExit::Signal(signal))
 }
 
-async fn start_gateway(flags: &flags::GatewayFlags, log: &Log) -> Result<(), ProxyStartError> {
+async fn start_gateway(flags: &flags::GatewayFlags) -> Result<(), ProxyStartError> {
     let (listener, address) = bind(&flags.common.listen_addr).await?;
     let tls = flags.trusted_ca_file.as_deref().map(endpoints::trust_file);
-    let tls = tls.map(|trust| endpoints::dial(trust, None, log)).transpose()?;
-    let mut targets = endpoints::find(&flags.common, address, tls.as_ref(), "--trusted-ca-file", log).await?;
+    let tls = tls.map(|trust| endpoints::dial(trust, None)).transpose()?;
+    let mut targets = endpoints::find(&flags.common, address, tls.as_ref(), "--trusted-ca-file").await?;
     if let (Some(tls), None) = (&tls, &flags.common.discovery_srv) {
-        targets = endpoints::retain_verified(targets, tls, None, log).await?;
+        targets = endpoints::retain_verified(targets, tls, None).await?;
     }
     let urls: Vec<String> = targets.iter().map(|target| target.url.clone()).collect();
     // The client makes the handshake, so the gateway itself dials without TLS.
     targets.iter_mut().for_each(|target| target.url = endpoints::without_tls(&target.url));
     // The gateway only copies bytes, so it never asks the budget.
     let budget = MemoryBudget::new(default_budget_bytes());
-    let host = Arc::new(DaemonHost { dialer: PeerDialer::default(), log: log.clone(), budget });
-    let gateway = Arc::new(TcpGateway::new(targets, flags.retry_delay, host));
-    tokio::spawn(accept(listener, log.clone(), move |client, _| {
+    let host = Arc::new(DaemonHost { dialer: PeerDialer::default(), budget });
+    let gateway = Arc::new(TcpGateway::with_host(targets, flags.retry_delay, host));
+    tokio::spawn(accept(listener, move |client, _| {
         let gateway = gateway.clone();
         async move { gateway.serve(client).await }
     }));
-    log.info(
-        "ready to proxy client requests",
-        &[("address", address.to_string().into()), ("endpoints", urls.into())],
-    );
+    info!(%address, endpoints = json(urls), "ready to proxy client requests");
     Ok(())
 }
 
@@ -118,7 +115,7 @@ async fn bind(address: &str) -> Result<(TcpListener, SocketAddr), ProxyStartErro
     })
 }
 
-async fn accept<F>(listener: TcpListener, log: Log, serve: impl Fn(TcpStream, SocketAddr) -> F)
+async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, SocketAddr) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -135,63 +132,38 @@ where
                 });
             }
             Err(error) => {
-                log.warn("cannot accept a connection", &[("error", error.to_string().into())]);
+                warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(listen::ACCEPT_RETRY).await;
             }
         }
     }
 }
 
-/// The daemon's connections, log and memory, for a proxy.
+/// The daemon's connections and memory, for a proxy.
 struct DaemonHost {
     dialer: PeerDialer,
-    log: Log,
     budget: Arc<MemoryBudget>,
-}
-
-impl DaemonHost {
-    async fn dial(
-        &self,
-        url: &str,
-        address: Option<SocketAddr>,
-        protocol: &str,
-    ) -> Result<MemberConnection, String> {
-        if let Some(dial) = &self.dialer.tls {
-            tokio::task::block_in_place(|| grpc::check_nameless(dial))?;
-        }
-        let connection = self.dialer.connect_at(url, address, protocol).await.map_err(endpoints::explain)?;
-        Ok((Box::new(connection.stream), connection.authority))
-    }
 }
 
 impl ProxyHost for DaemonHost {
     fn connect<'a>(
         &'a self,
         url: &'a str,
+        address: Option<SocketAddr>,
         protocol: &'a str,
-    ) -> BoxFuture<'a, Result<MemberConnection, String>> {
-        Box::pin(self.dial(url, None, protocol))
-    }
-
-    fn connect_at<'a>(
-        &'a self,
-        url: &'a str,
-        address: SocketAddr,
-        protocol: &'a str,
-    ) -> BoxFuture<'a, Result<MemberConnection, String>> {
-        Box::pin(self.dial(url, Some(address), protocol))
+    ) -> BoxFuture<'a, io::Result<MemberConnection>> {
+        Box::pin(async move {
+            if let Some(dial) = &self.dialer.tls {
+                tokio::task::block_in_place(|| grpc::check_nameless(dial))?;
+            }
+            let connection = self.dialer.connect_at(url, address, protocol).await;
+            let connection = connection.map_err(|error| io::Error::other(endpoints::explain(error)))?;
+            Ok((Box::new(connection.stream) as _, connection.authority))
+        })
     }
 
     /// Shared watches count as one more client, so that no client pays for another that is slow.
     fn shared_memory(&self) -> Arc<dyn MemoryShare> {
         metered::ClientMemory::new(Account::new(&self.budget, "shared watches"), None)
-    }
-
-    fn info(&self, message: &str, fields: &[Field<'_>]) {
-        self.log.info(message, fields);
-    }
-
-    fn warn(&self, message: &str, fields: &[Field<'_>]) {
-        self.log.warn(message, fields);
     }
 }

@@ -11,10 +11,8 @@ pub mod service;
 pub mod srv;
 
 pub use crate::config::discovery::DiscoveryMethod;
-use crate::{
-    config::{Config, ConfigError, check_members},
-    log::Log,
-};
+use crate::config::{Config, ConfigError, check_members};
+use tracing::warn;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon_discovery::*;
@@ -34,20 +32,20 @@ pub enum DiscoveryError {
 ///
 /// # Errors
 /// One line that says why no cluster can begin with them.
-pub async fn complete(mut config: Config, log: &Log) -> Result<Config, DiscoveryError> {
+pub(crate) async fn add_members(mut config: Config) -> Result<Config, DiscoveryError> {
     let Some(discovery) = &config.discovery else { return Ok(config) };
     if config.has_member() {
         let message = "discovery token is ignored since cluster already initialized; valid logs are found";
-        log.warn(message, &[("data-dir", config.data_dir.display().to_string().into())]);
+        warn!("data-dir" = %config.data_dir.display(), "{message}");
         return Ok(config);
     }
     let (members, cluster_token) = match discovery {
         DiscoveryMethod::Srv(domain) => {
-            (srv::find(&config, domain, log).await?, config.cluster_token.clone())
+            (srv::find_members(&config, domain).await?, config.cluster_token.clone())
         }
         // The token also keeps clusters apart (DI-3).
         DiscoveryMethod::Service(service) => {
-            (service::join(&config, service, log).await?, service.token.clone())
+            (service::register(&config, service).await?, service.token.clone())
         }
     };
     config.cluster_token = cluster_token;

@@ -10,7 +10,6 @@
 pub use crate::config::discovery::{DiscoveryService, Password};
 use crate::{
     config::Config,
-    log::Log,
     member::{MemberId, peers::dialer::PeerDialer},
     security::tls::{DialTls, load::TlsError},
 };
@@ -22,6 +21,7 @@ use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use futures_util::future::BoxFuture;
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 use tonic::Status;
+use tracing::{info, warn};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon_discovery_service::*;
@@ -92,11 +92,9 @@ struct RegistryEntry {
 ///
 /// # Errors
 /// If the cluster has no place for this member. Errors that may pass are retried without a limit.
-pub async fn join(config: &Config, service: &DiscoveryService, log: &Log) -> Result<String, ServiceError> {
-    let tls =
-        service.tls.clone().map(|dialled| DialTls::open(dialled, log.clone()).map(Arc::new)).transpose()?;
-    let registry =
-        RegistryClient::new(service, RegistryDialer { dialer: PeerDialer { tls }, log: log.clone() });
+pub(crate) async fn register(config: &Config, service: &DiscoveryService) -> Result<String, ServiceError> {
+    let tls = service.tls.clone().map(DialTls::new).transpose()?.map(Arc::new);
+    let registry = RegistryClient::new(service, RegistryDialer(PeerDialer { tls }));
     let own = MemberId::at_bootstrap(&config.advertise_peer, &service.token);
     let keys = RegistryKeys::new(&service.token, own);
     let value: Vec<String> =
@@ -104,17 +102,12 @@ pub async fn join(config: &Config, service: &DiscoveryService, log: &Log) -> Res
     let value = value.join(",");
     let mut failures: u32 = 0;
     loop {
-        let error = match attempt(&registry, &keys, &value, log).await {
+        let error = match attempt(&registry, &keys, &value).await {
             Err(ServiceError::Asked(error)) => error,
             done => return done,
         };
         let pause = Duration::from_secs(1 << failures.min(BACKOFF_POWER_MAX));
-        let fields = [
-            ("endpoint", service.endpoints.join(",").into()),
-            ("error", error.into()),
-            ("backoff", format!("{pause:?}").into()),
-        ];
-        log.warn("failed to talk to the discovery service", &fields);
+        warn!(endpoint = service.endpoints.join(","), error, backoff = ?pause, "failed to talk to the discovery service");
         failures = failures.saturating_add(1);
         tokio::time::sleep(pause).await;
     }
@@ -124,7 +117,6 @@ async fn attempt(
     registry: &RegistryClient,
     keys: &RegistryKeys,
     value: &str,
-    log: &Log,
 ) -> Result<String, ServiceError> {
     let size = registry.size(&keys.size).await?;
     let (entries, _) = registry.entries(&keys.members).await?;
@@ -133,12 +125,12 @@ async fn attempt(
     let (mut entries, revision) = registry.entries(&keys.members).await?;
     check_capacity(&entries, size, &keys.own)?;
     if entries.len() < size {
-        let found = [("found", entries.len().into()), ("needed", size.into())];
-        log.info("waiting for other members of the cluster at the discovery service", &found);
+        let (found, needed) = (entries.len(), size);
+        info!(found, needed, "waiting for other members of the cluster at the discovery service");
         registry.wait(&keys.members, revision + 1, size, &mut entries).await?;
     }
     let members = members(&entries, size)?;
-    log.info("found all members at the discovery service", &[("members", members.as_str().into())]);
+    info!(members, "found all members at the discovery service");
     Ok(members)
 }
 
@@ -164,10 +156,7 @@ fn members(entries: &[RegistryEntry], size: usize) -> Result<String, ServiceErro
     Ok(listed.join(","))
 }
 
-struct RegistryDialer {
-    dialer: PeerDialer,
-    log: Log,
-}
+struct RegistryDialer(PeerDialer);
 
 impl Dialer for RegistryDialer {
     fn dial<'a>(
@@ -176,15 +165,14 @@ impl Dialer for RegistryDialer {
         address: Option<SocketAddr>,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
-            let connection = self.dialer.connect_at(endpoint.name(), address, "h2").await;
+            let connection = self.0.connect_at(endpoint.name(), address, "h2").await;
             Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
         })
     }
 
     fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
         if let EndpointEvent::Failed(cause) = event {
-            let fields = [("endpoint", endpoint.name().into()), ("error", cause.to_string().into())];
-            self.log.warn("failed to talk to the discovery service", &fields);
+            warn!(%endpoint, error = %cause, "failed to talk to the discovery service");
         }
     }
 }

@@ -7,7 +7,7 @@
 //! Never     uses an answer as a member's address: a dial resolves the name again.
 
 pub use crate::config::discovery::SrvDomain;
-use crate::{config::Config, log::Log, net::urls::parse_peer};
+use crate::{config::Config, net::urls::parse_peer};
 use cairn_proxy::tcp::GatewayTarget;
 use hickory_resolver::{
     TokioResolver,
@@ -17,6 +17,7 @@ use hickory_resolver::{
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::net::lookup_host;
+use tracing::{info, warn};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::daemon_discovery_srv::*;
@@ -55,7 +56,7 @@ struct SrvRecord {
 ///
 /// # Errors
 /// If DNS lists none, or not this member.
-pub async fn find(config: &Config, domain: &SrvDomain, log: &Log) -> Result<String, SrvError> {
+pub(crate) async fn find_members(config: &Config, domain: &SrvDomain) -> Result<String, SrvError> {
     let lookup = |why: String| SrvError::Lookup { domain: domain.name.clone(), why };
     let resolver = resolver(domain).map_err(|error| lookup(error.to_string()))?;
     let own = addresses_of(&config.advertise_peer).await;
@@ -82,13 +83,13 @@ pub async fn find(config: &Config, domain: &SrvDomain, log: &Log) -> Result<Stri
         }
     }
     if !failed.is_empty() {
-        log.warn("failed to resolve during SRV discovery", &[("error", failed.join("; ").into())]);
+        warn!(error = failed.join("; "), "failed to resolve during SRV discovery");
     }
     if members.listed.is_empty() {
         return Err(lookup(if failed.is_empty() { "no records".to_owned() } else { failed.join("; ") }));
     }
     for member in &members.listed {
-        log.info("got bootstrap from DNS for etcd-server", &[("node", member.as_str().into())]);
+        info!(node = member, "got bootstrap from DNS for etcd-server");
     }
     if members.found_own {
         Ok(members.listed.join(","))

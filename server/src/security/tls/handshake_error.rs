@@ -5,10 +5,11 @@
 //! Never     sends the other end more than the TLS alert.
 
 use super::{policy::PolicyViolation, x509::CertificateInfo};
-use crate::log::Log;
+use crate::log::json;
 use cairn_tls::{ChainError, describe_error};
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 use std::io;
+use tracing::{Level, event};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::security_tls_handshake_error::*;
@@ -98,25 +99,30 @@ impl HandshakeError {
     }
 
     /// Logs the failure (TL-7).
-    pub fn log(&self, log: &Log, by_peer: bool, remote: &str) {
+    pub(crate) fn log_rejection(&self, by_peer: bool, remote: &str) {
         let (end, message) = if by_peer {
             (HandshakeSide::Peers, "rejected connection on peer endpoint")
         } else {
             (HandshakeSide::Clients, "rejected connection on client endpoint")
         };
-        let mut fields =
-            vec![("remote-addr", remote.into()), ("server-name", self.server_name.as_str().into())];
-        if let Some(facts) = &self.facts {
-            let addresses: Vec<String> = facts.ip_addresses.iter().map(ToString::to_string).collect();
-            fields.push(("ip-addresses", addresses.into()));
-            fields.push(("dns-names", facts.dns_names.clone().into()));
+        let addresses =
+            |facts: &CertificateInfo| Vec::from_iter(facts.ip_addresses.iter().map(ToString::to_string));
+        // The level of an event is a constant.
+        macro_rules! log_at {
+            ($level:expr) => {
+                event!(
+                    $level,
+                    "remote-addr" = remote,
+                    "server-name" = self.server_name,
+                    "ip-addresses" = self.facts.as_ref().map(|facts| json(addresses(facts))),
+                    "dns-names" = self.facts.as_ref().map(|facts| json(facts.dns_names.clone())),
+                    "error" = self.error,
+                    "advice" = Some(advice(self.cause, end)).filter(|advice| !advice.is_empty()),
+                    "{message}"
+                )
+            };
         }
-        fields.push(("error", self.error.as_str().into()));
-        let advice = advice(self.cause, end);
-        if !advice.is_empty() {
-            fields.push(("advice", advice.into()));
-        }
-        if self.quiet { log.debug(message, &fields) } else { log.warn(message, &fields) }
+        if self.quiet { log_at!(Level::DEBUG) } else { log_at!(Level::WARN) }
     }
 
     /// Returns true if the operator should do something about it.

@@ -35,7 +35,7 @@ pub mod x509 {
     pub use cairn_tls::x509::{CertificateInfo as Facts, KeyPurposes as Uses};
 }
 
-use crate::{log::Log, security::file_stamps::FileStamps};
+use crate::{log::json, security::file_stamps::FileStamps};
 use expiries::{CertificateExpiry, ClientExpiries};
 use load::TlsError;
 use settings::{DialTlsSettings, ListenerTlsSettings};
@@ -44,6 +44,7 @@ use std::{
     sync::{Mutex, PoisonError},
     time::SystemTime,
 };
+use tracing::{info, warn};
 use x509::CertificateInfo;
 
 /// The TLS settings for the listeners of one kind.
@@ -86,7 +87,6 @@ pub trait TlsSource {
 /// Loaded settings that follow their files.
 pub struct ReloadingTls<S: TlsSource> {
     settings: S,
-    log: Log,
     state: Mutex<TlsState<S::Loaded>>,
     clients: Mutex<ClientExpiries>,
 }
@@ -104,14 +104,14 @@ impl<S: TlsSource> ReloadingTls<S> {
     ///
     /// # Errors
     /// As [`TlsSource::load`].
-    pub fn open(settings: S, log: Log) -> Result<ReloadingTls<S>, TlsError> {
+    pub(crate) fn new(settings: S) -> Result<ReloadingTls<S>, TlsError> {
         let stamps = stamps(&settings);
         let (loaded, authority) = load_with_authority(&settings)?;
-        if let Some(remark) = settings.remark() {
-            log.warn(remark, &[]);
+        if let Some(warning) = settings.remark() {
+            warn!("{warning}");
         }
         let state = Mutex::new(TlsState { stamps, loaded, authority });
-        Ok(ReloadingTls { settings, log, state, clients: Mutex::default() })
+        Ok(ReloadingTls { settings, state, clients: Mutex::default() })
     }
 
     pub fn settings(&self) -> &S {
@@ -126,16 +126,15 @@ impl<S: TlsSource> ReloadingTls<S> {
         if stamps != state.stamps {
             state.stamps = stamps;
             let files = self.settings.files();
-            let files = files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>();
+            let files = json(Vec::from_iter(files.iter().map(|file| file.display().to_string())));
             match load_with_authority(&self.settings) {
                 Ok(loaded) => {
                     (state.loaded, state.authority) = loaded;
-                    self.log.info("loaded changed TLS files", &[("files", files.into())]);
+                    info!(files, "loaded changed TLS files");
                 }
-                Err(error) => self.log.warn(
-                    "cannot load changed TLS files; those loaded before stay in force",
-                    &[("files", files.into()), ("error", error.to_string().into())],
-                ),
+                Err(error) => {
+                    warn!(files, %error, "cannot load changed TLS files; those loaded before stay in force")
+                }
             }
         }
         state.loaded.clone()

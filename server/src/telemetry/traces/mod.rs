@@ -10,7 +10,6 @@ mod otlp;
 
 use crate::{
     config::traces::{RATE_MAX, TracingConfig},
-    log::Log,
     member::stages::StageTimes,
 };
 use cairn_proto::methods::Method;
@@ -27,6 +26,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 use tonic_prost::ProstCodec;
+use tracing::{info, warn};
 
 const QUEUED_MAX: usize = 4096;
 const BATCH_MAX: usize = 512;
@@ -51,10 +51,10 @@ pub struct CallSpan {
 
 impl Tracer {
     /// Starts the task that sends spans, on the current runtime.
-    pub fn start(settings: &TracingConfig, log: Log) -> Tracer {
+    pub fn start(settings: &TracingConfig) -> Tracer {
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
         let (stopping, stop) = watch::channel(());
-        tokio::spawn(export(settings.clone(), queued, stop, log));
+        tokio::spawn(export(settings.clone(), queued, stop));
         Tracer { rate: settings.rate, queue, stopping }
     }
 
@@ -133,7 +133,6 @@ async fn export(
     settings: TracingConfig,
     mut queued: mpsc::Receiver<otlp::Span>,
     mut stop: watch::Receiver<()>,
-    log: Log,
 ) {
     let mut collector =
         Grpc::new(Endpoint::from(settings.url.clone()).connect_timeout(EXPORT_LIMIT).connect_lazy());
@@ -154,12 +153,12 @@ async fn export(
         }
         let batch = otlp::ExportRequest::new(about.clone(), std::mem::take(&mut spans));
         let sent = send_with_retries(&mut collector, &batch).await;
-        let address = ("address", settings.url.to_string().into());
+        let address = &settings.url;
         match (&sent, is_failing) {
             (Err(status), false) => {
-                log.warn("cannot send traces: spans are lost", &[address, ("error", status.message().into())])
+                warn!(%address, error = status.message(), "cannot send traces: spans are lost")
             }
-            (Ok(()), true) => log.info("traces are sent again", &[address]),
+            (Ok(()), true) => info!(%address, "traces are sent again"),
             _ => {}
         }
         is_failing = sent.is_err();
