@@ -101,15 +101,15 @@ fn print(text: &str) -> DaemonExit {
 
 fn serve(raw: &RawConfig) -> DaemonExit {
     #[cfg(feature = "failpoints")]
-    if let Err(text) = cairn::process::failpoints::begin() {
-        return report_bad_config(&Log::fallback(), &text);
+    if let Err(error) = cairn::process::failpoints::init() {
+        return report_bad_config(&Log::fallback(), &error.to_string());
     }
     let (config, warnings) = match Config::new(raw) {
         Ok(checked) => checked,
         Err(error) => return report_bad_config(&Log::fallback(), &error.to_string()),
     };
-    match Log::open(&config.log) {
+    match Log::new(&config.log) {
         Ok(log) => daemon::run_with(config, &ExtraConfig::new(raw), &warnings, log),
-        Err(text) => report_bad_config(&Log::fallback(), &text),
+        Err(error) => report_bad_config(&Log::fallback(), &error.to_string()),
     }
 }

@@ -302,7 +302,7 @@ fn what_etcd_dropped_is_refused_as_a_flag_and_accepted_as_a_key_and_both_name_th
             [section, key] => format!("{section}: {{{key}: {value}}}"),
             _ => panic!("{}", row.key),
         };
-        let found = file::find(&text).unwrap_or_else(|why| panic!("{text}: {why}"));
+        let found = text.parse::<file::FileSettings>().unwrap_or_else(|why| panic!("{text}: {why}"));
         let said: Vec<&str> = found.remarks.iter().map(|remark| remark.value.as_str()).collect();
         assert_eq!(said, [format!("{}: {}", row.key, old.advice_in_file())], "one warning");
         assert_eq!(
@@ -321,7 +321,7 @@ fn keys_without_a_flag_are_accepted_with_a_warning() {
         FILE_ONLY.iter().map(|(key, why)| (*key, format!("no-effect: {why}"))).collect();
     assert_eq!(page, table);
     let text = "discovery-config: {client: {max-request-bytes: 1, max-recv-bytes: 2}}";
-    assert_eq!(file::find(text).expect("accepted").remarks.len(), 2);
+    assert_eq!(text.parse::<file::FileSettings>().expect("accepted").remarks.len(), 2);
 }
 
 // rule: FL-2

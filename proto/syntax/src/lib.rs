@@ -15,6 +15,18 @@ pub use duration::{
 pub use json_field::JsonField;
 pub use size::parse_size;
 
+/// A text is none of the names of a type. The caller knows the flag, and so words the message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UnknownName;
+
+impl std::fmt::Display for UnknownName {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("unknown name")
+    }
+}
+
+impl std::error::Error for UnknownName {}
+
 /// Parses as `strconv.ParseBool` does.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text {

@@ -37,13 +37,25 @@ const WATCHERS_MAX: usize = 10_000;
 const WATCHER_BYTES: usize = 16 << 10;
 /// A watcher and its feed keep the request, and it is encoded for the member.
 const REQUEST_COPIES: usize = 3;
-const NO_MEMORY: &str = "too many watchers: this client has used up its share of the proxy's memory budget; cancel \
-                         watchers, or raise the proxy's --memory-budget-bytes";
 /// Responses of all watchers that wait for the client.
 const QUEUED_MAX: usize = 16;
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// The watchers are asked this often for one progress request. Then it stays unanswered, as on a busy member.
 const PROGRESS_ROUNDS_MAX: u32 = 8;
+
+/// Why the proxy does not create a watcher. Its text is the `cancel_reason`.
+#[derive(Debug, thiserror::Error)]
+enum CreateError {
+    #[error("{}", errors::CANCEL_WATCHER_DUPLICATE_ID.text)]
+    DuplicateId,
+    #[error("a stream through the proxy has at most {WATCHERS_MAX} watchers")]
+    TooMany,
+    #[error(
+        "too many watchers: this client has used up its share of the proxy's memory budget; cancel watchers, or raise \
+         the proxy's --memory-budget-bytes"
+    )]
+    NoMemory,
+}
 
 /// A response of a watcher, with the watcher's id and its task. A client may give an id to a later watcher.
 type WatcherMessage = (i64, tokio::task::Id, Result<(WatchResponse, Option<MemoryGuard>), Status>);
@@ -146,7 +158,8 @@ impl WatchStream {
             (std::mem::take(&mut create.watch_id), std::mem::take(&mut create.fragment));
         let memory = match self.admit(requested_id, &create) {
             Ok(memory) => memory,
-            Err(cancel_reason) => {
+            Err(error) => {
+                let cancel_reason = error.to_string();
                 let rejection =
                     WatchResponse { created: true, canceled: true, cancel_reason, ..self.response(NO_ID) };
                 self.ready.push_back(rejection);
@@ -179,17 +192,17 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Returns the memory of a new watcher, or the `cancel_reason` of its refusal.
-    fn admit(&self, requested_id: i64, create: &pb::WatchCreateRequest) -> Result<MemoryGuard, String> {
+    /// Returns the memory of a new watcher.
+    fn admit(&self, requested_id: i64, create: &pb::WatchCreateRequest) -> Result<MemoryGuard, CreateError> {
         if requested_id != 0 && self.watchers.contains_key(&requested_id) {
-            return Err(errors::CANCEL_WATCHER_DUPLICATE_ID.text.to_owned());
+            return Err(CreateError::DuplicateId);
         }
         if self.watchers.len() >= WATCHERS_MAX {
-            return Err(format!("a stream through the proxy has at most {WATCHERS_MAX} watchers"));
+            return Err(CreateError::TooMany);
         }
         let request_bytes = create.key.len() + create.range_end.len() + size_of_val(&create.filters[..]);
         let memory = self.memory.try_reserve_watcher(WATCHER_BYTES + REQUEST_COPIES * request_bytes);
-        memory.ok_or_else(|| NO_MEMORY.to_owned())
+        memory.ok_or(CreateError::NoMemory)
     }
 
     fn free_id(&mut self) -> i64 {

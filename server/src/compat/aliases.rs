@@ -84,6 +84,7 @@ pub mod config {
 }
 
 pub mod config_file {
+    pub use crate::compat::parsers::{find, read};
     #[deprecated = "use `FileSettings`"] pub type Found = crate::config::file::FileSettings;
 }
 
@@ -116,6 +117,7 @@ pub mod config_traces {
 }
 
 pub mod config_tree {
+    pub use crate::compat::parsers::parse;
     #[deprecated = "use `ConfigNode`"] pub use crate::config::tree::ConfigNode as Node;
 }
 
@@ -272,12 +274,19 @@ pub mod net_transport_upload {
 }
 
 pub mod net_urls {
+    pub use crate::compat::parsers::{parse_listen, parse_peer};
     #[deprecated = "use `ListenAddress`"] pub use crate::net::urls::ListenAddress as Place;
     #[deprecated = "use `ListenHost`"] pub use crate::net::urls::ListenHost as Host;
 }
 
 pub mod process_exit {
     #[deprecated = "use `DaemonExit`"] pub use crate::process::exit::DaemonExit as End;
+}
+
+#[cfg(feature = "failpoints")]
+pub mod process_failpoints {
+    pub use crate::compat::parsers::begin;
+    #[deprecated = "use `ConfigureError`"] pub use crate::process::failpoints::ConfigureError as Refused;
 }
 
 pub mod process_signals {

@@ -11,3 +11,4 @@ pub mod aliases;
 mod log_handles;
 #[rustfmt::skip]
 mod methods;
+mod parsers;

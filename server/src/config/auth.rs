@@ -71,7 +71,7 @@ fn jwt_config<'a>(
         public: take("pub-key").map(PathBuf::from),
         private: take("priv-key").map(PathBuf::from),
         method: take("sign-method")
-            .and_then(SigningMethod::named)
+            .and_then(|name| name.parse::<SigningMethod>().ok())
             .ok_or_else(|| refused("auth: invalid auth signature method"))?,
         ttl_s,
     };

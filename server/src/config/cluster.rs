@@ -108,7 +108,9 @@ pub fn others_named(config: &Config, text: &str) -> Vec<String> {
     let entries = value::parse_list(text);
     let named = entries.iter().filter_map(|entry| entry.split_once('='));
     let others = named.map(|(name, url)| (name, urls::printed(url))).filter(|(name, url)| {
-        *name != config.name && urls::parse_peer(url).is_ok() && !config.advertise_peer.contains(url)
+        *name != config.name
+            && urls::PeerUrl::try_from(url.as_str()).is_ok()
+            && !config.advertise_peer.contains(url)
     });
     others.map(|(_, url)| url).collect()
 }
@@ -119,7 +121,7 @@ fn check_dialable(
     members: BTreeMap<String, Vec<String>>,
 ) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
     let others = members.iter().filter(|(name, _)| **name != config.name).flat_map(|(_, urls)| urls);
-    let secure = |url: &&String| urls::parse_peer(url).is_ok_and(|url| url.secure);
+    let secure = |url: &&String| urls::PeerUrl::try_from(url.as_str()).is_ok_and(|url| url.secure);
     match others.filter(|_| config.dialled_tls.is_none()).find(secure) {
         Some(url) => refuse(format!(
             "--initial-cluster: {url} needs --peer-trusted-ca-file, the authorities of the other members' certificates \

@@ -117,7 +117,7 @@ fn service(read: &FlagReader<'_>, founds: bool) -> Result<DiscoveryService, Conf
             return refuse("--discovery-endpoints must not contain empty endpoints");
         }
         let url = cairn_client::Endpoint::new(&endpoint).to_url(wants_tls);
-        let secure = urls::parse_peer(&url)
+        let secure = urls::PeerUrl::try_from(url.as_str())
             .map_err(|reason| ConfigError(format!("--discovery-endpoints: {reason}")))?
             .secure;
         if secure && authorities.is_none() && !verifies_nobody {

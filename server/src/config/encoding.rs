@@ -7,11 +7,17 @@
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::io::Read as _;
 
+#[derive(Debug, thiserror::Error)]
+#[error("line {line} is not UTF-8: save the file as UTF-8")]
+pub struct EncodingError {
+    line: usize,
+}
+
 /// Returns the text of a file, without its byte-order mark.
 ///
 /// # Errors
 /// If the encoding is another one. The error names the line, and says what to do.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let mut text = String::new();
     let mut decoder = DecodeReaderBytesBuilder::new().strip_bom(true).utf8_passthru(true).build(bytes);
     match decoder.read_to_string(&mut text) {
@@ -19,7 +25,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         Err(_) => {
             let good = std::str::from_utf8(bytes).map_or_else(|error| error.valid_up_to(), str::len);
             let line = bytes[..good].iter().filter(|byte| **byte == b'\n').count() + 1;
-            Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
+            Err(EncodingError { line })
         }
     }
 }
@@ -35,9 +41,10 @@ mod tests {
             "\u{feff}name: m\u{fc}".encode_utf16().flat_map(bytes).collect()
         };
         for bytes in ["\u{feff}name: m\u{fc}".as_bytes().to_vec(), utf16(true), utf16(false)] {
-            assert_eq!(decode(&bytes).as_deref(), Ok("name: m\u{fc}"));
+            assert_eq!(decode(&bytes).expect("decoded"), "name: m\u{fc}");
         }
         // Latin-1, which old editors write.
-        assert_eq!(decode(b"a: b\nname: m\xfc"), Err("line 2 is not UTF-8: save the file as UTF-8".into()));
+        let error = decode(b"a: b\nname: m\xfc").expect_err("refused");
+        assert_eq!(error.to_string(), "line 2 is not UTF-8: save the file as UTF-8");
     }
 }

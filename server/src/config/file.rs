@@ -9,13 +9,15 @@
 //! Never     opens a file.
 
 use super::{
+    ConfigError,
     flags::{FILE_ONLY, FLAGS, Flag, FlagKind},
     raw::ConfigWarning,
+    refuse,
     removed::{self, RemovedFlag},
     tree::{self, ConfigNode},
 };
 use crate::value;
-use std::rc::Rc;
+use std::{rc::Rc, str::FromStr};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::config_file::*;
@@ -28,23 +30,19 @@ pub struct FileSettings {
     pub remarks: Vec<ConfigWarning>,
 }
 
-/// Returns the flags that a file sets, in the order of the file.
-pub fn read(text: &str) -> Result<Vec<(&'static Flag, String)>, String> {
-    find(text).map(|settings| settings.values)
-}
+/// Parses the text of a file. The error names all keys and values that are not understood, in one line.
+impl FromStr for FileSettings {
+    type Err = ConfigError;
 
-/// Returns the flags that a file sets, and the warnings about old keys.
-///
-/// # Errors
-/// All keys and values that are not understood, in one line.
-pub fn find(text: &str) -> Result<FileSettings, String> {
-    let mut walk = FileWalker::default();
-    match &*tree::parse(text)? {
-        ConfigNode::Null => {}
-        ConfigNode::Mapping(entries) => walk.mapping("", entries),
-        _ => walk.errors.push("it is not a mapping of keys to values".into()),
+    fn from_str(text: &str) -> Result<FileSettings, ConfigError> {
+        let mut walk = FileWalker::default();
+        match &*tree::parse_document(text)? {
+            ConfigNode::Null => {}
+            ConfigNode::Mapping(entries) => walk.mapping("", entries),
+            _ => walk.errors.push("it is not a mapping of keys to values".into()),
+        }
+        if walk.errors.is_empty() { Ok(walk.finish()) } else { refuse(walk.errors.join("; ")) }
     }
-    if walk.errors.is_empty() { Ok(walk.finish()) } else { Err(walk.errors.join("; ")) }
 }
 
 /// The state of the walk through a file.
@@ -87,7 +85,7 @@ impl FileWalker {
     fn flag(&mut self, flag: &'static Flag, node: &ConfigNode) {
         let value = match to_flag_value(flag.kind, flag.key, node) {
             Ok(value) => value,
-            Err(reason) => return self.errors.push(reason),
+            Err(ConfigError(reason)) => return self.errors.push(reason),
         };
         let before = self.settings.values.iter().position(|(known, _)| known.name == flag.name);
         if let Some(before) = before {
@@ -100,7 +98,7 @@ impl FileWalker {
     fn old(&mut self, old: &RemovedFlag, path: &str, node: &ConfigNode) {
         match to_flag_value(old.kind(), path, node) {
             Ok(value) => self.meant.extend(value.iter().flat_map(|value| old.meant(value))),
-            Err(reason) => return self.errors.push(reason),
+            Err(ConfigError(reason)) => return self.errors.push(reason),
         }
         self.warn("configuration key is deprecated", format!("{path}: {}", old.advice_in_file()));
     }
@@ -125,7 +123,7 @@ impl FileWalker {
 }
 
 /// Returns a value as on a command line, or `None` if the key has no value.
-fn to_flag_value(kind: FlagKind, path: &str, node: &ConfigNode) -> Result<Option<String>, String> {
+fn to_flag_value(kind: FlagKind, path: &str, node: &ConfigNode) -> Result<Option<String>, ConfigError> {
     let text = match (kind, node) {
         (_, ConfigNode::Null) => return Ok(None),
         (_, ConfigNode::Scalar(text)) => text,
@@ -135,16 +133,18 @@ fn to_flag_value(kind: FlagKind, path: &str, node: &ConfigNode) -> Result<Option
                 _ => None,
             };
             let items: Option<Vec<String>> = items.iter().map(text).collect();
-            return items.map(|items| Some(items.join(","))).ok_or(format!("{path} must be a list of texts"));
+            return items
+                .map(|items| Some(items.join(",")))
+                .ok_or_else(|| ConfigError(format!("{path} must be a list of texts")));
         }
-        _ => return Err(format!("{path} must be a single value")),
+        _ => return refuse(format!("{path} must be a single value")),
     };
     let number = || value::parse_int(text).map(|_| text.clone()).or_else(|| value::whole_number(text));
     Ok(Some(match kind {
         FlagKind::Bool => match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => "true".to_owned(),
             "false" | "no" | "off" => "false".to_owned(),
-            _ => return Err(format!("{path} must be true or false")),
+            _ => return refuse(format!("{path} must be true or false")),
         },
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => number().unwrap_or_else(|| text.clone()),
         // A bare number is nanoseconds, as in etcd.
@@ -161,7 +161,12 @@ mod tests {
     use super::*;
 
     fn read_names(text: &str) -> Result<Vec<(&'static str, String)>, String> {
-        Ok(read(text)?.into_iter().map(|(flag, value)| (flag.name, value)).collect())
+        Ok(FileSettings::from_str(text)
+            .map_err(|error| error.0)?
+            .values
+            .into_iter()
+            .map(|(flag, value)| (flag.name, value))
+            .collect())
     }
 
     // rule: FL-3
@@ -244,7 +249,7 @@ wal-dir:
     // rule: FL-6
     #[test]
     fn old_keys_mean_what_they_meant_and_name_their_replacement() {
-        let settings = find(
+        let settings = FileSettings::from_str(
             "experimental-initial-corrupt-check: true
 experimental-compact-hash-check-enabled: true
 feature-gates: CompactHashCheck=false

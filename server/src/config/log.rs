@@ -20,7 +20,7 @@ pub(super) fn log_config(read: &FlagReader<'_>) -> Result<LogConfig, ConfigError
         return refuse(format!("--logger must be zap, not {:?}", read.text("logger")));
     }
     let level = read.text("log-level");
-    let level = LogLevel::named(level).ok_or_else(|| {
+    let level = level.parse::<LogLevel>().map_err(|_| {
         ConfigError(format!("--log-level must be debug, info, warn, error, panic or fatal, not {level:?}"))
     })?;
     let console = match read.text("log-format") {

@@ -8,7 +8,8 @@
 //! Never     judges the meaning of a value.
 
 use super::{
-    file,
+    ConfigError,
+    file::FileSettings,
     flags::{self, FLAGS, Flag, FlagKind, variable_of},
     removed::{self, OLD},
     tree::{self, ConfigNode},
@@ -229,9 +230,9 @@ impl RawConfig {
             |reason: String| RawConfigError::Refused(format!("cannot use config file {path}: {reason}"));
         let bytes = std::fs::read(path)
             .map_err(|error| RawConfigError::Refused(format!("cannot read config file {path}: {error}")))?;
-        let text = encoding::decode(&bytes).map_err(refuse)?;
-        let found = file::find(&text).map_err(refuse)?;
-        if tree::parse(&text).is_ok_and(|root| *root == ConfigNode::Null) {
+        let text = encoding::decode(&bytes).map_err(|error| refuse(error.to_string()))?;
+        let found = text.parse::<FileSettings>().map_err(|error| refuse(error.0))?;
+        if tree::parse_document(&text).is_ok_and(|root| *root == ConfigNode::Null) {
             // An empty file usually comes from a template that failed.
             let message = "the config file is empty: the member runs with the defaults, in default.etcd";
             self.remarks.push(ConfigWarning {
@@ -333,15 +334,15 @@ fn stray_argument(argument: &str) -> RawConfigError {
 }
 
 /// Checks that a value has its flag's form. The error uses Go's words if Go has any.
-fn check_form(flag: &Flag, text: &str) -> Result<(), String> {
+fn check_form(flag: &Flag, text: &str) -> Result<(), ConfigError> {
     // A password may hold any character.
     if let Some(reason) = value::wrapping(text).filter(|_| flag.name != "discovery-password") {
-        return Err(reason.to_owned());
+        return super::refuse(reason);
     }
     if flag.name == "v2-deprecation"
         && let Some(word) = value::parse_list(text).iter().find(|word| !V2_STAGES.contains(&word.as_str()))
     {
-        return Err(format!("invalid value {word:?}"));
+        return super::refuse(format!("invalid value {word:?}"));
     }
     let converted = units::in_etcd_form(flag, text);
     let plain = converted.as_deref().unwrap_or(text);
@@ -356,7 +357,9 @@ fn check_form(flag: &Flag, text: &str) -> Result<(), String> {
     if good {
         return Ok(());
     }
-    Err(units::advice(flag, text).map_or("parse error".to_owned(), |advice| format!("parse error: {advice}")))
+    super::refuse(
+        units::advice(flag, text).map_or("parse error".to_owned(), |advice| format!("parse error: {advice}")),
+    )
 }
 
 #[cfg(test)]

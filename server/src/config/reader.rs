@@ -46,7 +46,7 @@ impl<'a> FlagReader<'a> {
     pub fn listeners(&self, name: &str) -> Result<Vec<ListenUrl>, ConfigError> {
         value::parse_list(self.text(name))
             .iter()
-            .map(|url| urls::parse_listen(url).map_err(|reason| ConfigError(format!("--{name}: {reason}"))))
+            .map(|url| url.parse::<ListenUrl>().map_err(|reason| ConfigError(format!("--{name}: {reason}"))))
             .collect()
     }
 

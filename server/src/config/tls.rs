@@ -297,7 +297,7 @@ pub(crate) fn protocol_of(
 ) -> Result<TlsProtocol, ConfigError> {
     let version = |name: &str, text: &str, default: TlsVersion| match text {
         "" => Ok(default),
-        text => TlsVersion::named(text).ok_or_else(|| {
+        text => text.parse::<TlsVersion>().map_err(|_| {
             ConfigError(format!("--{name}: unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)"))
         }),
     };
@@ -311,16 +311,16 @@ pub(crate) fn protocol_of(
     }
     let mut suites = Vec::new();
     for name in names {
-        match SuiteSupport::named(name) {
-            Some(SuiteSupport::Offered(suite)) => suites.push(suite),
-            Some(SuiteSupport::Tls13) => {}
-            Some(SuiteSupport::Weak) => {
+        match name.parse() {
+            Ok(SuiteSupport::Offered(suite)) => suites.push(suite),
+            Ok(SuiteSupport::Tls13) => {}
+            Ok(SuiteSupport::Weak) => {
                 let known = warnings.iter().any(|r| r.message == WEAK_SUITE && r.value == *name);
                 if !known {
                     warnings.push(warn(WEAK_SUITE, "cipher-suite", name));
                 }
             }
-            None => return refuse(format!("unexpected TLS cipher suite {name:?}")),
+            Err(_) => return refuse(format!("unexpected TLS cipher suite {name:?}")),
         }
     }
     if !names.is_empty() && suites.is_empty() && max == TlsVersion::Tls12 {

@@ -5,6 +5,7 @@
 //! Holds     a scalar keeps its text, as in `001`, `1.10` and `yes`. The caller decides what it means.
 //! Never     knows a key.
 
+use super::{ConfigError, refuse};
 use serde_json::Value;
 use std::{collections::HashMap, rc::Rc};
 use yaml_rust2::{
@@ -29,17 +30,18 @@ pub enum ConfigNode {
 }
 
 /// Parses the only document of a text. Returns `Null` if the text has none.
-pub fn parse(text: &str) -> Result<Rc<ConfigNode>, String> {
+pub(crate) fn parse_document(text: &str) -> Result<Rc<ConfigNode>, ConfigError> {
     // JSON may escape a letter as a surrogate pair, which YAML does not know. So JSON is tried first.
     if let Ok(json) = serde_json::from_str(text) {
         return Ok(from_json(json));
     }
     let mut reader = YamlReader { parser: Parser::new_from_str(text), anchors: HashMap::new() };
-    let documents = reader.documents().map_err(|error| format!("{error}{}", no_break_space(text)))?;
+    let documents =
+        reader.documents().map_err(|error| ConfigError(format!("{error}{}", no_break_space(text))))?;
     let mut full = documents.into_iter().filter(|document| **document != ConfigNode::Null);
     match (full.next(), full.next()) {
         (document, None) => Ok(document.unwrap_or_else(|| Rc::new(ConfigNode::Null))),
-        (_, Some(_)) => Err("it holds more than one document".to_owned()),
+        (_, Some(_)) => refuse("it holds more than one document"),
     }
 }
 
@@ -176,14 +178,18 @@ mod tests {
             ("# nothing\n---\n...\n---\na: b\n---\n", r#"{a="b"}"#),
             ("", "-"),
         ] {
-            assert_eq!(parse(text).as_deref().map(render).as_deref(), Ok(tree), "{text}");
+            assert_eq!(parse_document(text).as_deref().map(render).as_deref(), Ok(tree), "{text}");
         }
-        assert!(parse("a: 1\n---\nb: 1\n").is_err_and(|reason| reason.contains("more than one document")));
         assert!(
-            parse("a: 1\nb:\u{a0}2\n").is_err_and(|reason| reason.contains("line 2 has a no-break space"))
+            parse_document("a: 1\n---\nb: 1\n")
+                .is_err_and(|error| error.0.contains("more than one document"))
         );
-        assert!(parse("? [a]\n: b\n").is_err_and(|reason| reason.contains("a key must be text")));
+        assert!(
+            parse_document("a: 1\nb:\u{a0}2\n")
+                .is_err_and(|error| error.0.contains("line 2 has a no-break space"))
+        );
+        assert!(parse_document("? [a]\n: b\n").is_err_and(|error| error.0.contains("a key must be text")));
         let deep = "[".repeat(DEPTH_MAX + 2);
-        assert!(parse(&deep).is_err_and(|reason| reason.contains("within each other")));
+        assert!(parse_document(&deep).is_err_and(|error| error.0.contains("within each other")));
     }
 }

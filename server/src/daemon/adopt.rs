@@ -28,7 +28,7 @@ use std::{
     error::Error,
     fs::{self, File},
     io::{self, BufReader},
-    path::Path,
+    path::{Path, PathBuf},
 };
 use tracing::info;
 
@@ -39,12 +39,16 @@ const SEGMENT: &str = "wal/0000000000000000-0000000000000000.wal";
 /// A start may choose any of this many checkpoints, so all of them must have the whole state.
 const CHECKPOINTS: u32 = 4;
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot convert {dir}, which etcdutl restored: {source}: use `cairnctl snapshot restore`")]
+pub(super) struct ConversionError {
+    dir: PathBuf,
+    source: Box<dyn Error>,
+}
+
 /// Converts the data directory if a restore made it. Does nothing to any other directory.
-pub(super) fn convert_if_restored(config: &MemberConfig) -> Result<(), String> {
-    take_over(config).map_err(|error| {
-        let dir = config.data_dir.display();
-        format!("cannot convert {dir}, which etcdutl restored: {error}: use `cairnctl snapshot restore`")
-    })
+pub(super) fn convert_if_restored(config: &MemberConfig) -> Result<(), ConversionError> {
+    take_over(config).map_err(|source| ConversionError { dir: config.data_dir.clone(), source })
 }
 
 fn take_over(config: &MemberConfig) -> Result<(), Box<dyn Error>> {

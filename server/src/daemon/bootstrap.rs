@@ -21,6 +21,7 @@ use cairn_core::Version;
 use cairn_proto::etcdserverpb::Member;
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     time::{Duration, Instant},
 };
 
@@ -43,11 +44,51 @@ pub struct BootstrapPlan {
     pub peers: BTreeMap<u64, Vec<String>>,
 }
 
+/// Why a member cannot begin, and what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    #[error(
+        "--force-new-cluster needs the data of a member, and there is none in {0}: name the data directory of one, or \
+         begin without the flag"
+    )]
+    NothingToForce(PathBuf),
+    #[error(
+        "{url} is a member of a cluster that runs, to which this member was added as {id}: start it with \
+         --initial-cluster-state=existing"
+    )]
+    AddedToCluster { url: String, id: MemberId },
+    #[error(
+        "member {id} has already been bootstrapped: {data_dir} has no store and {url} knows this member; bring its \
+         data back, or remove the member and add it again"
+    )]
+    AlreadyBootstrapped { id: MemberId, data_dir: PathBuf, url: String },
+    #[error("membership: too many learner members in cluster: it has {count}, and --max-learners is {max}")]
+    TooManyLearners { count: u64, max: u32 },
+    #[error(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs: \
+         --initial-cluster must name members that run ({0})"
+    )]
+    NoResponse(String),
+    /// The members that responded know another list of members.
+    #[error(
+        "error validating peerURLs: {0}: --initial-cluster must name all members of the cluster, and this one as it \
+         was added"
+    )]
+    OtherMembers(String),
+    #[error("incompatible with current running cluster: {url} says that its version is {version}")]
+    OtherVersion { url: String, version: Version },
+    #[error("incompatible with current running cluster: no member reported its version")]
+    NoVersion,
+}
+
+impl BootstrapError {
+    pub fn already_bootstrapped(config: &Config, id: MemberId, url: &str) -> BootstrapError {
+        BootstrapError::AlreadyBootstrapped { id, data_dir: config.data_dir.clone(), url: url.to_owned() }
+    }
+}
+
 /// Decides how this member begins.
-///
-/// # Errors
-/// One line that says why it cannot begin, and what to do.
-pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan, String> {
+pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan, BootstrapError> {
     if config.has_member() {
         let mut plan = BootstrapPlan { fresh: false, ..founding_plan(config) };
         if !config.found_cluster {
@@ -58,11 +99,7 @@ pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
         return Ok(plan);
     }
     if config.force_new_cluster {
-        return Err(format!(
-            "--force-new-cluster needs the data of a member, and there is none in {}: name the data directory of one, \
-             or begin without the flag",
-            config.data_dir.display()
-        ));
+        return Err(BootstrapError::NothingToForce(config.data_dir.clone()));
     }
     if !config.found_cluster {
         return join(config, dialer).await;
@@ -73,14 +110,10 @@ pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
         // says why.
         let Ok((members, _)) = fetch_members(dialer, url, FOUNDER_TIMEOUT).await else { continue };
         if members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty()) {
-            return Err(has_run(config, own, url));
+            return Err(BootstrapError::already_bootstrapped(config, own, url));
         }
         if let Some(added) = members.iter().find(|member| is_added(config, own, member)) {
-            return Err(format!(
-                "{url} is a member of a cluster that runs, to which this member was added as {}: start it with \
-                 --initial-cluster-state=existing",
-                MemberId(added.id)
-            ));
+            return Err(BootstrapError::AddedToCluster { url: url.clone(), id: MemberId(added.id) });
         }
     }
     Ok(founding_plan(config))
@@ -123,19 +156,8 @@ fn founding_plan(config: &Config) -> BootstrapPlan {
     }
 }
 
-pub fn has_run(config: &Config, own: MemberId, url: &str) -> String {
-    format!(
-        "member {own} has already been bootstrapped: {} has no store and {url} knows this member; bring its data back, \
-         or remove the member and add it again",
-        config.data_dir.display()
-    )
-}
-
 /// Decides how this member joins a running cluster (BO-5, BO-6).
-///
-/// # Errors
-/// As [`plan`].
-pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan, String> {
+pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan, BootstrapError> {
     let mut urls: Vec<&String> = other_peer_urls(config).flatten().collect();
     urls.sort_unstable();
     let begun = Instant::now();
@@ -143,17 +165,15 @@ pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
         match find_cluster(config, dialer, &urls).await {
             Ok(found) => break found,
             // The member that answered may not have applied the addition yet.
-            Err(JoinFailure::Other(reason)) if begun.elapsed() >= APPLY_TIMEOUT => return Err(reason),
-            Err(JoinFailure::Other(_)) => tokio::time::sleep(APPLY_POLL_INTERVAL).await,
-            Err(JoinFailure::Final(reason)) => return Err(reason),
+            Err(BootstrapError::OtherMembers(_)) if begun.elapsed() < APPLY_TIMEOUT => {
+                tokio::time::sleep(APPLY_POLL_INTERVAL).await
+            }
+            Err(error) => return Err(error),
         }
     };
     let learners = members.iter().filter(|member| member.is_learner).count() as u64;
     if learners > u64::from(config.learners_max) {
-        return Err(format!(
-            "membership: too many learner members in cluster: it has {learners}, and --max-learners is {}",
-            config.learners_max
-        ));
+        return Err(BootstrapError::TooManyLearners { count: learners, max: config.learners_max });
     }
     check_versions(dialer, own, &members).await?;
     Ok(BootstrapPlan {
@@ -163,20 +183,13 @@ pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
     })
 }
 
-/// Why no cluster was found to join.
-enum JoinFailure {
-    /// The members that answered know another list of members.
-    Other(String),
-    Final(String),
-}
-
 /// Asks the listed members in turn. Returns the first answer that matches the list: the records of the members, the
 /// cluster's id, and this member's id.
 async fn find_cluster(
     config: &Config,
     dialer: &PeerDialer,
     urls: &[&String],
-) -> Result<(Vec<Member>, u64, u64), JoinFailure> {
+) -> Result<(Vec<Member>, u64, u64), BootstrapError> {
     let (mut other, mut failed) = (None, Vec::new());
     for url in urls {
         let (members, cluster) = match fetch_members(dialer, url, MEMBER_TIMEOUT).await {
@@ -191,33 +204,17 @@ async fn find_cluster(
                 let own = own.id;
                 return Ok((members, cluster, own));
             }
-            Ok(own) => return Err(JoinFailure::Final(has_run(config, MemberId(own.id), url))),
-            Err(reason) => {
-                other.get_or_insert(reason);
-            }
+            Ok(own) => return Err(BootstrapError::already_bootstrapped(config, MemberId(own.id), url)),
+            Err(error) => other = other.or(Some(error)),
         }
     }
-    Err(other.map_or_else(
-        || {
-            JoinFailure::Final(format!(
-                "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given \
-                 URLs: --initial-cluster must name members that run ({})",
-                failed.join("; ")
-            ))
-        },
-        JoinFailure::Other,
-    ))
+    Err(other.unwrap_or_else(|| BootstrapError::NoResponse(failed.join("; "))))
 }
 
 /// Finds this member among the members of the cluster. Each of those must be in `--initial-cluster`.
-fn find_own_record<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Member, String> {
+fn find_own_record<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Member, BootstrapError> {
     let named = &config.initial_cluster;
-    let wrong = |reason: String| {
-        Err(format!(
-            "error validating peerURLs: {reason}: --initial-cluster must name all members of the cluster, and this one as \
-             it was added"
-        ))
-    };
+    let wrong = |reason: String| Err(BootstrapError::OtherMembers(reason));
     if members.len() != named.len() {
         return wrong(format!("member count is unequal ({} and {})", named.len(), members.len()));
     }
@@ -239,7 +236,7 @@ fn find_own_record<'a>(config: &Config, members: &'a [Member]) -> Result<&'a Mem
 }
 
 /// Checks the versions of the other members (BO-6). Skips those that do not answer, but at least one must.
-async fn check_versions(dialer: &PeerDialer, own: u64, members: &[Member]) -> Result<(), String> {
+async fn check_versions(dialer: &PeerDialer, own: u64, members: &[Member]) -> Result<(), BootstrapError> {
     let mut has_response = false;
     // During a downgrade to our version, the others are one version above it. In every other case they must not be.
     let above = Version::new(Version::OWN.major, Version::OWN.minor + 1);
@@ -252,24 +249,19 @@ async fn check_versions(dialer: &PeerDialer, own: u64, members: &[Member]) -> Re
             };
             let Some(version) = reported.cluster else { continue };
             if !versions.contains(&version) {
-                return Err(format!(
-                    "incompatible with current running cluster: {url} says that its version is {version}"
-                ));
+                return Err(BootstrapError::OtherVersion { url: url.clone(), version });
             }
             has_response = true;
             break;
         }
     }
-    if has_response {
-        return Ok(());
-    }
-    Err("incompatible with current running cluster: no member reported its version".to_owned())
+    if has_response { Ok(()) } else { Err(BootstrapError::NoVersion) }
 }
 
 /// Returns true if a member reports that the cluster is being downgraded.
 async fn is_downgraded(dialer: &PeerDialer, own: u64, members: &[Member]) -> bool {
-    let other_peer_urls = members.iter().filter(|member| member.id != own);
-    for url in other_peer_urls.flat_map(|member| &member.peer_urls) {
+    let others = members.iter().filter(|member| member.id != own);
+    for url in others.flat_map(|member| &member.peer_urls) {
         if let Some(response) = get(dialer, url, "/downgrade/enabled").await {
             return &response.body[..] == b"true";
         }

@@ -9,10 +9,10 @@
 //! Never     refuses a member because of a changed name, address or token (BO-1).
 
 use crate::{
-    config::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url},
-    daemon::bootstrap::has_run,
+    config::{Config, ConfigError, DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url},
+    daemon::bootstrap::BootstrapError,
     member::{
-        ClusterId, Member, MemberId,
+        ClusterId, Member, MemberId, StartError,
         peers::{dialer::PeerDialer, members::fetch_members},
     },
 };
@@ -22,20 +22,44 @@ use cairn_core::{
 };
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_proto::{etcdserverpb as pb, membershippb};
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 use tracing::warn;
 
 /// Each listed member may take this long to answer.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Why a member cannot start in its data directory, and what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum DataDirError {
+    #[error(
+        "{dir} holds the data of {owner}, and this is {claimed}: name the data directory of {name} with --data-dir; if \
+         that is lost, remove the member and add it again with an empty directory"
+    )]
+    OtherMember { dir: PathBuf, owner: String, claimed: String, name: String },
+    #[error(
+        "{dir} holds data of cluster {own}, and {url} is a member of cluster {cluster}, to which this member was \
+         added: move the directory away to join that cluster, or start without --initial-cluster to keep these data"
+    )]
+    OtherCluster { dir: PathBuf, own: ClusterId, url: String, cluster: ClusterId },
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
+    #[error(transparent)]
+    Inspect(#[from] cairn_engine::Error),
+    #[error(transparent)]
+    Clear(#[from] Box<StartError>),
+    #[error(transparent)]
+    Members(#[from] ConfigError),
+}
+
 /// Returns the configuration to start with. If the directory was emptied, it has the listed members.
-///
-/// # Errors
-/// One line that says whose data the directory has, and what to do.
-pub async fn check_owner(config: Config, dialer: &PeerDialer) -> Result<Config, String> {
+pub async fn check_owner(config: Config, dialer: &PeerDialer) -> Result<Config, DataDirError> {
     let dir = config.data_dir.join("member");
     let wal_dir = config.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
-    if is_abandoned(&StdVfs, &dir).map_err(|error| error.to_string())? {
+    if is_abandoned(&StdVfs, &dir)? {
         return discard_data(config);
     }
     if !config.has_member() {
@@ -50,20 +74,26 @@ pub async fn check_owner(config: Config, dialer: &PeerDialer) -> Result<Config, 
     // If the data are damaged or not a member's, the start itself reports that.
     let Ok(Some(found)) = found else { return Ok(config) };
     if let Some((own, claimed)) = found.other_than(&claim) {
-        return Err(describe_other_owner(&config, own, claimed));
+        let (dir, name) = (config.data_dir.clone(), config.name.clone());
+        return Err(DataDirError::OtherMember {
+            dir,
+            owner: describe(own),
+            claimed: describe(claimed),
+            name,
+        });
     }
     if config.found_cluster || config.force_new_cluster || is_at_home(&config, &found) {
         return Ok(config);
     }
     match find_waiting_cluster(&config, &found, dialer).await {
         None => Ok(config),
-        Some((url, cluster, _)) if found.is_used => Err(format!(
-            "{} holds data of cluster {}, and {url} is a member of cluster {cluster}, to which this member was added: \
-             move the directory away to join that cluster, or start without --initial-cluster to keep these data",
-            config.data_dir.display(),
-            found.cluster_id.unwrap_or(ClusterId(0)),
-        )),
-        Some((url, _, member)) if !member.name.is_empty() => Err(has_run(&config, MemberId(member.id), &url)),
+        Some((url, cluster, _)) if found.is_used => {
+            let own = found.cluster_id.unwrap_or(ClusterId(0));
+            Err(DataDirError::OtherCluster { dir: config.data_dir.clone(), own, url, cluster })
+        }
+        Some((url, _, member)) if !member.name.is_empty() => {
+            Err(BootstrapError::already_bootstrapped(&config, MemberId(member.id), &url).into())
+        }
         Some(_) => discard_data(config),
     }
 }
@@ -89,24 +119,10 @@ fn inspect_data(
     Ok(found)
 }
 
-fn describe_other_owner(
-    config: &Config,
-    own: &membershippb::Member,
-    claimed: &membershippb::Member,
-) -> String {
-    let describe = |member: &membershippb::Member| {
-        let (name, urls) = (name_of(member), peer_urls_of(member).join(","));
-        let name = if name.is_empty() { "without a name" } else { name };
-        format!("member {name} ({}, {urls})", MemberId(member.id))
-    };
-    format!(
-        "{} holds the data of {}, and this is {}: name the data directory of {} with --data-dir; if that is lost, remove \
-         the member and add it again with an empty directory",
-        config.data_dir.display(),
-        describe(own),
-        describe(claimed),
-        config.name
-    )
+fn describe(member: &membershippb::Member) -> String {
+    let (name, urls) = (name_of(member), peer_urls_of(member).join(","));
+    let name = if name.is_empty() { "without a name" } else { name };
+    format!("member {name} ({}, {urls})", MemberId(member.id))
 }
 
 /// Returns true if these data are in use and list one of the other members in `--initial-cluster`, or if the flag
@@ -139,12 +155,11 @@ async fn find_waiting_cluster(
 }
 
 /// Empties the directory, which holds only the start by mistake.
-fn discard_data(config: Config) -> Result<Config, String> {
-    Member::clear_data_dir(&config.member).map_err(|error| error.to_string())?;
+fn discard_data(config: Config) -> Result<Config, DataDirError> {
+    Member::clear_data_dir(&config.member).map_err(Box::new)?;
     let message = "the data directory held nothing but a start of this member as one of a new cluster; it joins the \
                    cluster to which it was added";
     warn!("data-dir" = %config.data_dir.display(), "{message}");
-    let initial_cluster =
-        check_members(&config, &config.initial_cluster_given).map_err(|error| error.to_string())?;
+    let initial_cluster = check_members(&config, &config.initial_cluster_given)?;
     Ok(Config { initial_cluster, ..config })
 }

@@ -25,11 +25,13 @@ pub(crate) use subscriber::json;
 pub use text::{key, sent};
 pub use throttle::LogThrottle;
 
+use cairn_syntax::UnknownName;
 use sampler::LogSampler;
 use sink::LogSink;
 use std::{
     io,
     panic::Location,
+    str::FromStr,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU8, Ordering::Relaxed},
@@ -60,19 +62,27 @@ impl LogLevel {
         ("fatal", LogLevel::Fatal),
     ];
 
-    /// Parses a level as zap does: in upper or lower case, and an empty name is `info`. `dpanic` means `panic`, from
-    /// which it only differs in tests.
-    pub fn named(name: &str) -> Option<LogLevel> {
-        match name.to_ascii_lowercase().as_str() {
-            "" => Some(LogLevel::Info),
-            "warning" => Some(LogLevel::Warn),
-            "dpanic" => Some(LogLevel::Panic),
-            name => Self::NAMES.iter().find(|(known, _)| *known == name).map(|(_, level)| *level),
-        }
-    }
-
     pub fn name(self) -> &'static str {
         Self::NAMES[self as usize].0
+    }
+}
+
+/// Parses a level as zap does: in upper or lower case, and an empty name is `info`. `dpanic` means `panic`, from which
+/// it only differs in tests.
+impl FromStr for LogLevel {
+    type Err = UnknownName;
+
+    fn from_str(name: &str) -> Result<LogLevel, UnknownName> {
+        match name.to_ascii_lowercase().as_str() {
+            "" => Ok(LogLevel::Info),
+            "warning" => Ok(LogLevel::Warn),
+            "dpanic" => Ok(LogLevel::Panic),
+            name => Self::NAMES
+                .iter()
+                .find(|(known, _)| *known == name)
+                .map(|(_, level)| *level)
+                .ok_or(UnknownName),
+        }
     }
 }
 
@@ -99,7 +109,7 @@ struct LogSinks {
 
 impl Log {
     /// Opens every output. If one cannot be opened, the error names it.
-    pub fn open(config: &LogConfig) -> Result<Log, String> {
+    pub fn new(config: &LogConfig) -> io::Result<Log> {
         let sinks = config.outputs.iter().map(LogSink::open).collect::<Result<Vec<_>, _>>()?;
         Ok(Self::with(config.level, config.console, sinks))
     }

@@ -21,16 +21,16 @@ pub enum LogSink {
 }
 
 impl LogSink {
-    pub fn open(output: &LogOutput) -> Result<LogSink, String> {
+    pub fn open(output: &LogOutput) -> io::Result<LogSink> {
         match output {
             LogOutput::Stderr => Ok(LogSink::Stderr),
             LogOutput::Stdout => Ok(LogSink::Stdout),
-            LogOutput::File(path) => LogFile::open(path)
-                .map(LogSink::File)
-                .map_err(|error| format!("cannot open log file {}: {error}", path.display())),
-            LogOutput::Journal => journal(JOURNAL_SOCKET)
-                .map(LogSink::Journal)
-                .map_err(|error| format!("cannot reach the systemd journal at {JOURNAL_SOCKET}: {error}")),
+            LogOutput::File(path) => LogFile::open(path).map(LogSink::File).map_err(|error| {
+                io::Error::other(format!("cannot open log file {}: {error}", path.display()))
+            }),
+            LogOutput::Journal => journal(JOURNAL_SOCKET).map(LogSink::Journal).map_err(|error| {
+                io::Error::other(format!("cannot reach the systemd journal at {JOURNAL_SOCKET}: {error}"))
+            }),
         }
     }
 
@@ -100,6 +100,9 @@ mod tests {
         LogSink::open(&LogOutput::File(made.clone())).expect("open");
         assert_eq!(std::fs::metadata(made).expect("there").permissions().mode() & 0o777, 0o600);
         let missing = dir.path().join("no/such/log");
-        assert!(LogSink::open(&LogOutput::File(missing)).is_err_and(|text| text.contains("no/such/log")));
+        assert!(
+            LogSink::open(&LogOutput::File(missing))
+                .is_err_and(|error| error.to_string().contains("no/such/log"))
+        );
     }
 }

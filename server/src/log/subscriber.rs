@@ -155,7 +155,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         let outputs = vec![LogOutput::File(path.clone())];
-        let log = Log::open(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
+        let log = Log::new(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
         let _guard = log.install_on_thread();
         work(&log);
         let rest = |line: &str| {

@@ -9,7 +9,7 @@
 
 use cairn_core::urls::{UrlParts, split, split_port};
 pub use cairn_core::urls::{check_announced, printed};
-use std::{fmt, net::IpAddr, path::PathBuf};
+use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::net_urls::*;
@@ -75,39 +75,59 @@ pub struct PeerUrl<'a> {
     pub secure: bool,
 }
 
-/// Parses a URL that another member announces.
-pub fn parse_peer(text: &str) -> Result<PeerUrl<'_>, String> {
-    // An operator may have added the member with a slash at the end.
-    let text = text.trim_end_matches('/');
-    check_announced(text)?;
-    let UrlParts { scheme, authority, path } = split(text)?;
-    let secure = scheme.is_secure();
-    if !scheme.has_port() {
-        let file = Some(PathBuf::from(format!("{authority}{path}")));
-        return Ok(PeerUrl { authority: LOCALHOST, host: LOCALHOST, file, secure });
-    }
-    let (host, _) = split_port(authority).expect("checked above");
-    Ok(PeerUrl { authority, host, file: None, secure })
+/// Why a text is no URL for its purpose.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum UrlParseError {
+    #[error("{0}")]
+    Malformed(String),
+    #[error("expected IP in URL for binding ({0})")]
+    NotAnAddress(String),
 }
 
-/// Parses a URL to listen on.
-pub fn parse_listen(text: &str) -> Result<ListenUrl, String> {
-    check_announced(text)?;
-    let UrlParts { scheme, authority, path } = split(text)?;
-    let place = if scheme.has_port() {
-        let (host, port) = split_port(authority).expect("checked above");
-        let host = match host {
-            LOCALHOST => ListenHost::Localhost,
-            _ => ListenHost::Address(
-                host.parse().map_err(|_| format!("expected IP in URL for binding ({text})"))?,
-            ),
+fn checked_parts(text: &str) -> Result<UrlParts<'_>, UrlParseError> {
+    check_announced(text)
+        .and_then(|()| split(text))
+        .map_err(|error| UrlParseError::Malformed(error.to_string()))
+}
+
+impl<'a> TryFrom<&'a str> for PeerUrl<'a> {
+    type Error = UrlParseError;
+
+    fn try_from(text: &'a str) -> Result<PeerUrl<'a>, UrlParseError> {
+        // An operator may have added the member with a slash at the end.
+        let text = text.trim_end_matches('/');
+        let UrlParts { scheme, authority, path } = checked_parts(text)?;
+        let secure = scheme.is_secure();
+        if !scheme.has_port() {
+            let file = Some(PathBuf::from(format!("{authority}{path}")));
+            return Ok(PeerUrl { authority: LOCALHOST, host: LOCALHOST, file, secure });
+        }
+        let (host, _) = split_port(authority).expect("checked above");
+        Ok(PeerUrl { authority, host, file: None, secure })
+    }
+}
+
+impl FromStr for ListenUrl {
+    type Err = UrlParseError;
+
+    fn from_str(text: &str) -> Result<ListenUrl, UrlParseError> {
+        let UrlParts { scheme, authority, path } = checked_parts(text)?;
+        let place = if scheme.has_port() {
+            let (host, port) = split_port(authority).expect("checked above");
+            let host = match host {
+                LOCALHOST => ListenHost::Localhost,
+                _ => ListenHost::Address(
+                    host.parse().map_err(|_| UrlParseError::NotAnAddress(text.to_owned()))?,
+                ),
+            };
+            ListenAddress::Tcp { host, port }
+        } else {
+            // Host and path together are the name of the file (E2-13).
+            ListenAddress::Unix(PathBuf::from(format!("{authority}{path}")))
         };
-        ListenAddress::Tcp { host, port }
-    } else {
-        // Host and path together are the name of the file (E2-13).
-        ListenAddress::Unix(PathBuf::from(format!("{authority}{path}")))
-    };
-    Ok(ListenUrl { text: printed(text), place, secure: scheme.is_secure() })
+        Ok(ListenUrl { text: printed(text), place, secure: scheme.is_secure() })
+    }
 }
 
 #[cfg(test)]
@@ -117,7 +137,7 @@ mod tests {
     // rule: E2-13
     #[test]
     fn listeners_are_addresses_or_files() {
-        let place = |text: &str| parse_listen(text).map(|url| url.place);
+        let place = |text: &str| ListenUrl::from_str(text).map(|url| url.place);
         assert_eq!(
             place("http://localhost:2379"),
             Ok(ListenAddress::Tcp { host: ListenHost::Localhost, port: 2379 })
@@ -140,7 +160,7 @@ mod tests {
             ("unixs://a:1", true, "localhost"),
             ("HTTPS://127.0.0.1:1", true, "127.0.0.1"),
         ] {
-            let url = parse_listen(text).expect("a URL");
+            let url = ListenUrl::from_str(text).expect("a URL");
             assert_eq!((url.secure, url.host().as_str()), (secure, host), "{text}");
         }
     }
@@ -155,9 +175,9 @@ mod tests {
             ("unixs:///run/x.sock", "localhost", "localhost", Some("/run/x.sock"), true),
         ] {
             let url = PeerUrl { authority, host, file: file.map(PathBuf::from), secure };
-            assert_eq!(parse_peer(text), Ok(url), "{text}");
+            assert_eq!(PeerUrl::try_from(text), Ok(url), "{text}");
         }
-        assert!(parse_peer("https://a").is_err());
+        assert!(PeerUrl::try_from("https://a").is_err());
     }
 
     // rule: ID-1
@@ -184,7 +204,7 @@ mod tests {
             ("http://example.com:1", "expected IP in URL for binding (http://example.com:1)"),
             ("https://example.com:1", "expected IP in URL for binding (https://example.com:1)"),
         ] {
-            assert_eq!(parse_listen(text).map(|url| url.place), Err(expected.to_owned()), "{text}");
+            assert_eq!(ListenUrl::from_str(text).expect_err(text).to_string(), expected, "{text}");
         }
     }
 }

@@ -124,7 +124,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("log");
         let outputs = vec![LogOutput::File(path.clone())];
-        let log = Log::open(&LogConfig { level: log::LogLevel::Info, console: false, outputs });
+        let log = Log::new(&LogConfig { level: log::LogLevel::Info, console: false, outputs });
         let metrics = Arc::new(Metrics::new(false));
         let watcher = MetricsObserver { log: log.expect("open"), metrics, warn_apply: Duration::ZERO };
         watcher.log(Location::caller(), Level::Warn, "m", &[("file", "f".to_owned())]);

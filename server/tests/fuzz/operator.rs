@@ -74,7 +74,7 @@ fn values(input: &[u8]) -> bool {
     let text = String::from_utf8_lossy(input);
     let mut good = 0;
     for line in text.lines() {
-        if let Ok(url) = urls::parse_listen(line) {
+        if let Ok(url) = line.parse::<urls::ListenUrl>() {
             assert_eq!(urls::check_announced(line), Ok(()), "{line}");
             assert!(!url.host().is_empty() || line.contains(":///"), "{line}");
             good += 1;
@@ -109,10 +109,10 @@ fn value_samples() -> Vec<Vec<u8>> {
 }
 
 fn read_file(input: &[u8]) -> bool {
-    match file::read(&String::from_utf8_lossy(input)) {
+    match String::from_utf8_lossy(input).parse().map(|settings: file::FileSettings| settings.values) {
         Ok(entries) => !entries.is_empty(),
         Err(why) => {
-            assert!(!why.is_empty());
+            assert!(!why.0.is_empty());
             false
         }
     }

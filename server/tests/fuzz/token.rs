@@ -21,7 +21,7 @@ static KEYS: LazyLock<JwtProvider> = LazyLock::new(|| {
     let dir = tempfile::tempdir().expect("a directory");
     let private = dir.path().join("secret");
     std::fs::write(&private, SECRET).expect("written");
-    let method = SigningMethod::named("HS256").expect("a method");
+    let method = "HS256".parse::<SigningMethod>().expect("a method");
     JwtProvider::open(JwtConfig { method, public: None, private: Some(private), ttl_s: 300 }).expect("opened")
 });
 

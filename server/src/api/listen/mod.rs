@@ -520,14 +520,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("log");
         let outputs = vec![LogOutput::File(file.clone())];
-        let log = Log::open(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
+        let log = Log::new(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
         let _guard = log.install_on_thread();
         let Ok(Invocation::Serve(given)) = RawConfig::read(&[], std::iter::empty()) else {
             panic!("no flags")
         };
         let (config, _) = Config::new(&given).expect("the defaults are served");
         let api = Arc::new(ApiState::new(config, log, Arc::new(Metrics::new(false))));
-        let url = crate::net::urls::parse_listen("http://127.0.0.1:0").expect("a URL");
+        let url = "http://127.0.0.1:0".parse::<ListenUrl>().expect("a URL");
         let listener = bind(ListenerRole::Client, &url, false).expect("a port");
         let address = listener.address.clone();
         let closing = watch::Sender::new(false);
@@ -561,7 +561,7 @@ mod tests {
     #[tokio::test]
     async fn all_addresses_are_those_of_both_families() {
         for text in ["http://0.0.0.0:0", "http://[::]:0"] {
-            let url = crate::net::urls::parse_listen(text).expect("a URL");
+            let url = text.parse::<ListenUrl>().expect("a URL");
             let listener = bind(ListenerRole::Client, &url, false).expect("bound");
             let port = listener.address.rsplit_once(':').expect("a port").1.parse().expect("a number");
             std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("by IPv4");
@@ -574,7 +574,7 @@ mod tests {
                 std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("by IPv6");
             }
         }
-        let place = |text| crate::net::urls::parse_listen(text).expect("a URL").place;
+        let place = |text: &str| text.parse::<ListenUrl>().expect("a URL").place;
         for (a, b, one) in [
             ("http://0.0.0.0:1", "https://[::]:1", true),
             ("http://127.0.0.1:1", "https://127.0.0.1:1", true),
@@ -591,7 +591,7 @@ mod tests {
     async fn a_port_in_use_is_told_with_its_address() {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = taken.local_addr().expect("bound").port();
-        let url = crate::net::urls::parse_listen(&format!("http://127.0.0.1:{port}")).expect("a URL");
+        let url = format!("http://127.0.0.1:{port}").parse::<ListenUrl>().expect("a URL");
         let error = bind(ListenerRole::Client, &url, false).err().expect("in use").to_string();
         assert!(
             error.contains(&format!("listen tcp 127.0.0.1:{port}: bind: address already in use")),

@@ -70,6 +70,6 @@ fn parse_level(body: &[u8]) -> Option<LogLevel> {
         "trace" => Some(LogLevel::Debug),
         "notice" => Some(LogLevel::Info),
         "critical" => Some(LogLevel::Panic),
-        name => LogLevel::named(name),
+        name => name.parse().ok(),
     }
 }

@@ -21,6 +21,7 @@ use crate::{
     },
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use cairn_syntax::UnknownName;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -30,6 +31,7 @@ use std::{
     fs::{self, DirBuilder},
     os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
+    str::FromStr,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use zeroize::Zeroizing;
@@ -65,10 +67,6 @@ impl CertificatePurpose {
         }
     }
 
-    pub fn named(name: &str) -> Option<CertificatePurpose> {
-        Self::ALL.into_iter().find(|purpose| purpose.name() == name)
-    }
-
     fn uses(self) -> Vec<ExtendedKeyUsagePurpose> {
         match self {
             CertificatePurpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
@@ -86,6 +84,14 @@ impl CertificatePurpose {
             (false, true) => Some(CertificatePurpose::Client),
             (false, false) => None,
         }
+    }
+}
+
+impl FromStr for CertificatePurpose {
+    type Err = UnknownName;
+
+    fn from_str(name: &str) -> Result<CertificatePurpose, UnknownName> {
+        Self::ALL.into_iter().find(|purpose| purpose.name() == name).ok_or(UnknownName)
     }
 }
 
@@ -343,7 +349,7 @@ fn read(file: &Path) -> Result<Zeroizing<String>, TlsError> {
     let bytes = fs::read(file).map(Zeroizing::new);
     let bytes = bytes.map_err(|source| TlsError::Read { file: file.to_path_buf(), source })?;
     let text = encoding::decode(&bytes).map(Zeroizing::new);
-    text.map_err(|error| TlsError::Content { file: file.to_path_buf(), why: error })
+    text.map_err(|error| TlsError::Content { file: file.to_path_buf(), why: error.to_string() })
 }
 
 fn unusable(error: rcgen::Error) -> TlsError {

@@ -68,6 +68,29 @@ pub fn run(arguments: &[String]) -> CertOutcome {
     }
 }
 
+/// What is wrong with a command line.
+#[derive(Debug, thiserror::Error)]
+enum UsageError {
+    #[error("--{0} needs a value")]
+    MissingValue(String),
+    #[error("--{flag} must be days from 1 to 36500, not {text:?}")]
+    Days { flag: &'static str, text: String },
+    #[error("a certificate is for a server, a peer or a client, not {0:?}")]
+    Purpose(String),
+    #[error("--hosts takes names and addresses, not {0:?}{advice}", advice = host_advice(.0))]
+    Host(String),
+    #[error("a {} needs --hosts: the names and addresses that callers use", .0.name())]
+    MissingHosts(CertificatePurpose),
+    #[error("{0:?} cannot be the name of a certificate and its files")]
+    Name(String),
+    #[error("revoke needs the names of certificates")]
+    MissingNames,
+    #[error("{0:?} is no command")]
+    Command(String),
+    #[error("--{0} is not a flag of this command")]
+    Flag(String),
+}
+
 enum CertCommand {
     Init { name: String },
     Issue { purpose: CertificatePurpose, name: String, hosts: Vec<String> },
@@ -84,7 +107,7 @@ struct CertOptions {
 
 impl CertOptions {
     /// Returns `None` if the arguments ask for help.
-    fn read(arguments: &[String]) -> Result<Option<CertOptions>, String> {
+    fn read(arguments: &[String]) -> Result<Option<CertOptions>, UsageError> {
         let (mut words, mut flags) = (Vec::new(), Vec::new());
         let mut rest = arguments.iter();
         while let Some(argument) = rest.next() {
@@ -96,7 +119,9 @@ impl CertOptions {
                 ("help", _) => return Ok(None),
                 ("json", _) => flags.push(("json", "")),
                 (_, Some((name, value))) => flags.push((name, value)),
-                (name, None) => flags.push((name, rest.next().ok_or(format!("--{name} needs a value"))?)),
+                (name, None) => {
+                    flags.push((name, rest.next().ok_or_else(|| UsageError::MissingValue(name.into()))?))
+                }
             }
         }
         let mut take = |name: &str| {
@@ -105,11 +130,11 @@ impl CertOptions {
             flags.retain(|(known, _)| *known != name);
             Some(value)
         };
-        let days = |value: Option<String>, name: &str, default: u32| match value {
+        let days = |value: Option<String>, flag: &'static str, default: u32| match value {
             None => Ok(default),
             Some(text) => match text.strip_suffix('d').unwrap_or(&text).parse() {
                 Ok(days @ 1..=36_500) => Ok(days),
-                _ => Err(format!("--{name} must be days from 1 to 36500, not {text:?}")),
+                _ => Err(UsageError::Days { flag, text }),
             },
         };
         let dir = take("dir").unwrap_or_else(|| "certs".into()).into();
@@ -121,51 +146,38 @@ impl CertOptions {
                 (CertCommand::Init { name }, days(take("days"), "days", 3650)?)
             }
             ["issue", purpose, name] => {
-                let purpose = CertificatePurpose::named(purpose)
-                    .ok_or(format!("a certificate is for a server, a peer or a client, not {purpose:?}"))?;
+                let purpose = purpose.parse().map_err(|_| UsageError::Purpose((*purpose).into()))?;
                 let hosts = crate::value::parse_list(&take("hosts").unwrap_or_default());
                 if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
-                    return Err(format!(
-                        "--hosts takes names and addresses, not {host:?}{}",
-                        host_advice(host)
-                    ));
+                    return Err(UsageError::Host(host.clone()));
                 }
                 if purpose != CertificatePurpose::Client && hosts.is_empty() {
-                    return Err(format!(
-                        "a {} needs --hosts: the names and addresses that callers use",
-                        purpose.name()
-                    ));
+                    return Err(UsageError::MissingHosts(purpose));
                 }
-                if !is_name(name) {
-                    return Err(format!("{name:?} cannot be the name of a certificate and its files"));
-                }
-                let command = CertCommand::Issue { purpose, name: (*name).to_owned(), hosts };
+                let command = CertCommand::Issue { purpose, name: checked_name(name)?, hosts };
                 (command, days(take("days"), "days", 365)?)
             }
             ["rotate"] => {
                 let within = days(take("within"), "within", 30)?;
                 (CertCommand::Rotate { within }, days(take("days"), "days", 365)?)
             }
+            ["revoke"] => return Err(UsageError::MissingNames),
             ["revoke", names @ ..] => {
-                if names.is_empty() {
-                    return Err("revoke needs the names of certificates".into());
-                }
-                if let Some(name) = names.iter().find(|name| !is_name(name)) {
-                    return Err(format!("{name:?} cannot be the name of a certificate and its files"));
-                }
-                (CertCommand::Revoke { names: names.iter().map(|name| (*name).to_owned()).collect() }, 0)
+                let names = names.iter().map(|name| checked_name(name)).collect::<Result<_, _>>()?;
+                (CertCommand::Revoke { names }, 0)
             }
-            other => return Err(format!("{:?} is no command", other.join(" "))),
+            other => return Err(UsageError::Command(other.join(" "))),
         };
         match flags.first() {
-            Some((name, _)) => Err(format!("--{name} is not a flag of this command")),
+            Some((name, _)) => Err(UsageError::Flag((*name).into())),
             None => Ok(Some(CertOptions { command, dir, days, json })),
         }
     }
 }
 
-fn is_name(name: &str) -> bool {
-    !name.is_empty() && name != "ca" && !name.contains(['/', '\0'])
+fn checked_name(name: &str) -> Result<String, UsageError> {
+    let is_name = !name.is_empty() && name != "ca" && !name.contains(['/', '\0']);
+    if is_name { Ok(name.to_owned()) } else { Err(UsageError::Name(name.to_owned())) }
 }
 
 /// Returns true if a caller can match this entry of a certificate: an address, a name, or `*.` and a name.

@@ -11,7 +11,7 @@ use crate::{
     config::discovery::SrvDomain,
     daemon::discovery::srv,
     member::peers::dialer::{ConnectError, PeerDialer},
-    net::urls::parse_peer,
+    net::urls::PeerUrl,
     security::tls::{
         self, DialTls,
         accept::HANDSHAKE_LIMIT,
@@ -59,7 +59,8 @@ pub async fn find(
         None => listed(&flags.endpoints.join(","), tls.is_some())?,
     };
     for GatewayTarget { url, .. } in &targets {
-        let parsed = parse_peer(url).map_err(|error| refused(format!("--endpoints: {error}")))?;
+        let parsed =
+            PeerUrl::try_from(url.as_str()).map_err(|error| refused(format!("--endpoints: {error}")))?;
         if lookup_host(parsed.authority).await.is_ok_and(|mut found| found.any(|at| reaches(at, own))) {
             return Err(refused(format!(
                 "the endpoint {url} is the proxy's own address {own}: name a member instead"
@@ -121,7 +122,7 @@ pub async fn retain_verified(
 }
 
 async fn verify_endpoint(url: &str, tls: &Arc<DialTls>, name: Option<&str>) -> Result<(), ConnectError> {
-    let parsed = parse_peer(url).map_err(ConnectError::Url)?;
+    let parsed = PeerUrl::try_from(url).map_err(|error| ConnectError::Url(error.to_string()))?;
     if !parsed.secure {
         return Err(ConnectError::Url("it does not use TLS".to_owned()));
     }

@@ -21,7 +21,7 @@ use crate::net::transport::response_memory::Room;
 use crate::net::transport::slow_reader::until_abandoned;
 use crate::net::transport::upload::IncomingBody;
 use crate::net::transport::{http1, http2, path, protocol};
-use crate::net::urls::parse_peer;
+use crate::net::urls::PeerUrl;
 use crate::security::tls::gather::BatchingTlsStream;
 use crate::security::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust};
 use crate::security::tls::{DialTls, ListenerTls, TlsSource as _, self_signed, settings};
@@ -60,7 +60,9 @@ pub async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
     let (dial, tls) = (upstream_tls(&flags.members)?, listener_tls(&flags.clients, address)?);
     let targets = endpoints::find(&flags.common, address, dial.as_ref(), "--cacert").await?;
     let urls: Vec<String> = targets.into_iter().map(|target| target.url).collect();
-    if let Some(url) = urls.iter().find(|url| dial.is_none() && parse_peer(url).is_ok_and(|url| url.secure)) {
+    if let Some(url) =
+        urls.iter().find(|url| dial.is_none() && PeerUrl::try_from(url.as_str()).is_ok_and(|url| url.secure))
+    {
         return Err(refused(endpoints::explain(ConnectError::Untrusted(url.clone()))));
     }
     let host = Arc::new(DaemonHost { dialer: PeerDialer { tls: dial }, budget: budget.clone() });
@@ -73,7 +75,8 @@ pub async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
         request_bytes_max: flags.members.max_send_bytes.get(),
     };
     if let Some(url) = &flags.metrics_addr {
-        let url = parse_peer(url).map_err(|error| refused(format!("--metrics-addr: {error}")))?;
+        let url =
+            PeerUrl::try_from(url.as_str()).map_err(|error| refused(format!("--metrics-addr: {error}")))?;
         if url.secure && port.tls.is_none() {
             return Err(refused("--metrics-addr with https needs --cert-file or --auto-tls"));
         }

@@ -7,7 +7,7 @@
 //! Never     uses an answer as a member's address: a dial resolves the name again.
 
 pub use crate::config::discovery::SrvDomain;
-use crate::{config::Config, net::urls::parse_peer};
+use crate::{config::Config, net::urls::PeerUrl};
 use cairn_proxy::tcp::GatewayTarget;
 use hickory_resolver::{
     TokioResolver,
@@ -34,6 +34,13 @@ pub enum SrvError {
          --initial-advertise-peer-urls"
     )]
     NotAmong(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("--discovery-srv={domain}: no SRV records for clients: {cause}")]
+pub(crate) struct NoClientRecords {
+    domain: String,
+    cause: String,
 }
 
 /// The services, each with the scheme of its URLs.
@@ -99,9 +106,8 @@ pub(crate) async fn find_members(config: &Config, domain: &SrvDomain) -> Result<
 }
 
 /// Returns the client URLs that DNS lists, at least one.
-pub(crate) async fn find_client_urls(domain: &SrvDomain) -> Result<Vec<GatewayTarget>, String> {
-    let no_records =
-        |why: String| format!("--discovery-srv={}: no SRV records for clients: {why}", domain.name);
+pub(crate) async fn find_client_urls(domain: &SrvDomain) -> Result<Vec<GatewayTarget>, NoClientRecords> {
+    let no_records = |cause: String| NoClientRecords { domain: domain.name.clone(), cause };
     let resolver = resolver(domain).map_err(|error| no_records(error.to_string()))?;
     let (mut targets, mut failed) = (Vec::new(), Vec::new());
     for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
@@ -166,7 +172,7 @@ async fn records(resolver: &TokioResolver, name: &str) -> Result<Vec<SrvRecord>,
 async fn addresses_of(urls: &[String]) -> BTreeMap<SocketAddr, String> {
     let mut addresses = BTreeMap::new();
     for url in urls {
-        let Ok(peer) = parse_peer(url) else { continue };
+        let Ok(peer) = PeerUrl::try_from(url.as_str()) else { continue };
         // A name that cannot be resolved matches no record.
         if let Ok(found) = lookup_host(peer.authority).await {
             addresses.extend(found.map(|address| (address, url.clone())));

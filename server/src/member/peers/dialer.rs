@@ -8,7 +8,7 @@
 
 use crate::{
     net::stream::{MaybeTlsStream, RawSocket},
-    net::urls::{PeerUrl, parse_peer},
+    net::urls::PeerUrl,
     security::tls::{
         DialTls,
         dial::dial,
@@ -84,7 +84,8 @@ impl PeerDialer {
         address: Option<SocketAddr>,
         protocol: &str,
     ) -> Result<PeerSocket, ConnectError> {
-        let PeerUrl { authority, host, file, secure } = parse_peer(url).map_err(ConnectError::Url)?;
+        let PeerUrl { authority, host, file, secure } =
+            PeerUrl::try_from(url).map_err(|error| ConnectError::Url(error.to_string()))?;
         let socket = match file {
             Some(file) => RawSocket::Unix(UnixStream::connect(file).await?),
             None => {
@@ -146,7 +147,7 @@ impl AsyncRead for PeerStream {
             && of_tls(error).is_some()
         {
             // The first error is the cause of the later ones.
-            self.tls_failure.0.get_or_init(|| HandshakeError::of(error));
+            self.tls_failure.0.get_or_init(|| HandshakeError::from(error));
         }
         read
     }

@@ -94,9 +94,9 @@ fn put(name: &str, body: &str) -> TextResponse {
     let done = if name.eq_ignore_ascii_case("failpoints") {
         set_all(body)
     } else {
-        set(name, body).map_err(|refused| format!("fail to set failpoint: {refused}"))
+        set(name, body).map_err(Into::into)
     };
-    done.map_or_else(|text| error(StatusCode::BAD_REQUEST, &text), |()| no_content())
+    done.map_or_else(|cause| error(StatusCode::BAD_REQUEST, &cause.to_string()), |()| no_content())
 }
 
 fn list() -> String {

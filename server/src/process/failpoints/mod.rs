@@ -23,6 +23,9 @@ macro_rules! pass {
 pub(crate) use pass;
 
 #[cfg(feature = "failpoints")]
+#[doc(hidden)]
+pub use crate::compat::aliases::process_failpoints::*;
+#[cfg(feature = "failpoints")]
 pub use there::*;
 
 #[cfg(feature = "failpoints")]
@@ -40,33 +43,41 @@ mod there {
         Terms(String),
     }
 
+    /// Which setting of the failpoints is wrong.
+    #[derive(Debug, thiserror::Error)]
+    #[non_exhaustive]
+    pub enum SetupError {
+        #[error("fail to parse failpoint: bad failpoint {0:?}")]
+        Syntax(String),
+        #[error("fail to set failpoint: {0}")]
+        Set(#[from] ConfigureError),
+        #[error("GOFAIL_HTTP={address}: {source}")]
+        Listen { address: String, source: std::io::Error },
+    }
+
     /// Sets the terms from the environment, and starts the HTTP interface.
-    ///
-    /// # Errors
-    /// One line that says which setting is wrong.
-    pub fn begin() -> Result<(), String> {
+    pub fn init() -> Result<(), SetupError> {
         if let Ok(all) = std::env::var("GOFAIL_FAILPOINTS") {
             set_all(&all)?;
         }
         match std::env::var("GOFAIL_HTTP") {
-            Ok(address) => http::serve(&address).map_err(|e| format!("GOFAIL_HTTP={address}: {e}")),
+            Ok(address) => http::serve(&address).map_err(|source| SetupError::Listen { address, source }),
             Err(_) => Ok(()),
         }
     }
 
     /// Sets `name=terms;name=terms` in order, up to the first error.
-    pub(super) fn set_all(all: &str) -> Result<(), String> {
+    pub(super) fn set_all(all: &str) -> Result<(), SetupError> {
         for one in all.split(';').filter(|one| !one.is_empty()) {
             let parts = one.split_once('=').filter(|(_, terms)| !terms.contains('='));
-            let (name, terms) =
-                parts.ok_or_else(|| format!("fail to parse failpoint: bad failpoint {one:?}"))?;
-            set(name, terms).map_err(|refused| format!("fail to set failpoint: {refused}"))?;
+            let (name, terms) = parts.ok_or_else(|| SetupError::Syntax(one.to_owned()))?;
+            set(name, terms)?;
         }
         Ok(())
     }
 
     pub(super) fn set(name: &str, text: &str) -> Result<(), ConfigureError> {
-        let chain = terms::read(text).map_err(ConfigureError::Terms)?;
+        let chain = terms::read(text).map_err(|error| ConfigureError::Terms(error.to_string()))?;
         Ok(failpoints::set(name, text, chain)?)
     }
 

@@ -10,11 +10,16 @@ use crate::value::parse_duration_ns;
 use cairn_engine::failpoints::{FailAction, FailTerm};
 use std::time::Duration;
 
+/// What is wrong with a term.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TermError(String);
+
 /// Parses a chain of terms.
 ///
 /// # Errors
 /// Says what is wrong with the first bad term.
-pub fn read(text: &str) -> Result<Vec<FailTerm>, String> {
+pub fn read(text: &str) -> Result<Vec<FailTerm>, TermError> {
     let (mut chain, mut rest) = (Vec::new(), text);
     loop {
         let (term, after) = term(rest)?;
@@ -22,12 +27,14 @@ pub fn read(text: &str) -> Result<Vec<FailTerm>, String> {
         if after.is_empty() {
             return Ok(chain);
         }
-        rest = after.strip_prefix("->").ok_or_else(|| format!("{after:?} does not begin with \"->\""))?;
+        rest = after
+            .strip_prefix("->")
+            .ok_or_else(|| TermError(format!("{after:?} does not begin with \"->\"")))?;
     }
 }
 
 /// Parses `[P%][N*]act[(value)]`. Returns the term and the rest of the text.
-fn term(text: &str) -> Result<(FailTerm, &str), String> {
+fn term(text: &str) -> Result<(FailTerm, &str), TermError> {
     let (mut percent, mut times, mut rest) = (None, None, text);
     loop {
         let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
@@ -35,20 +42,22 @@ fn term(text: &str) -> Result<(FailTerm, &str), String> {
         if number.is_empty() {
             break;
         }
-        let wrong = || format!("{number:?} is not a number before {after:?}");
+        let wrong = || TermError(format!("{number:?} is not a number before {after:?}"));
         match after.chars().next() {
             Some('%') if percent.is_none() && times.is_none() => {
                 percent = Some(number.parse().map_err(|_| wrong())?)
             }
             Some('*') if times.is_none() => times = Some(number.parse().map_err(|_| wrong())?),
-            Some('%' | '*') => return Err("one chance at most, and one count behind it".to_owned()),
+            Some('%' | '*') => {
+                return Err(TermError("one chance at most, and one count behind it".to_owned()));
+            }
             _ => return Err(wrong()),
         }
         rest = &after[1..];
     }
     let acts = ["off", "return", "sleep", "panic", "print"];
     let act = acts.into_iter().find(|act| rest.starts_with(act));
-    let act = act.ok_or_else(|| format!("{rest:?} begins with none of {}", acts.join(", ")))?;
+    let act = act.ok_or_else(|| TermError(format!("{rest:?} begins with none of {}", acts.join(", "))))?;
     let (value, after) = value(&rest[act.len()..])?;
     let act = match (act, value) {
         ("off", _) => FailAction::Off,
@@ -61,9 +70,9 @@ fn term(text: &str) -> Result<(FailTerm, &str), String> {
 }
 
 /// Parses `("text")`, `(7)`, `(true)`, `()` or nothing. Returns the value and the rest of the text.
-fn value(text: &str) -> Result<(Option<String>, &str), String> {
+fn value(text: &str) -> Result<(Option<String>, &str), TermError> {
     let Some(inner) = text.strip_prefix('(') else { return Ok((None, text)) };
-    let open = || format!("{text:?} is not closed");
+    let open = || TermError(format!("{text:?} is not closed"));
     if let Some(quoted) = inner.strip_prefix('"') {
         let (mut value, mut chars) = (String::new(), quoted.char_indices());
         while let Some((at, c)) = chars.next() {
@@ -74,7 +83,7 @@ fn value(text: &str) -> Result<(Option<String>, &str), String> {
                 }
                 '\\' => match chars.next() {
                     Some((_, c @ ('"' | '\\'))) => value.push(c),
-                    _ => return Err(format!("{text:?} has an escape other than \\\" and \\\\")),
+                    _ => return Err(TermError(format!("{text:?} has an escape other than \\\" and \\\\"))),
                 },
                 c => value.push(c),
             }
@@ -87,15 +96,15 @@ fn value(text: &str) -> Result<(Option<String>, &str), String> {
         value if value.parse::<i64>().is_ok() || matches!(value, "true" | "false") => {
             Ok((Some(value.to_owned()), after))
         }
-        value => Err(format!("{value:?} is neither quoted, a number nor true or false")),
+        value => Err(TermError(format!("{value:?} is neither quoted, a number nor true or false"))),
     }
 }
 
 /// Parses milliseconds, or a duration in Go's syntax.
-fn time(value: &str) -> Result<Duration, String> {
+fn time(value: &str) -> Result<Duration, TermError> {
     if let Ok(ms) = value.parse() {
         return Ok(Duration::from_millis(ms));
     }
     let ns = parse_duration_ns(value).and_then(|ns| u64::try_from(ns).ok());
-    ns.map(Duration::from_nanos).ok_or_else(|| format!("sleep({value}) has no time"))
+    ns.map(Duration::from_nanos).ok_or_else(|| TermError(format!("sleep({value}) has no time")))
 }

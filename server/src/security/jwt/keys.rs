@@ -21,10 +21,12 @@ use aws_lc_rs::{
         RsaSignatureEncoding, VerificationAlgorithm,
     },
 };
+use cairn_syntax::UnknownName;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    str::FromStr,
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
@@ -47,10 +49,6 @@ impl SigningMethod {
         "HS384", "HS512",
     ];
 
-    pub fn named(name: &str) -> Option<SigningMethod> {
-        Self::NAMES.into_iter().find(|known| *known == name).map(SigningMethod)
-    }
-
     pub fn name(self) -> &'static str {
         self.0
     }
@@ -72,6 +70,14 @@ impl SigningMethod {
             "HS512" => SigningAlgorithm::Hmac(hmac::HMAC_SHA512),
             other => unreachable!("{other} is no method"),
         }
+    }
+}
+
+impl FromStr for SigningMethod {
+    type Err = UnknownName;
+
+    fn from_str(name: &str) -> Result<SigningMethod, UnknownName> {
+        Self::NAMES.into_iter().find(|known| *known == name).map(SigningMethod).ok_or(UnknownName)
     }
 }
 
@@ -298,7 +304,7 @@ mod tests {
     }
 
     fn load(method: &str, public: Option<&PathBuf>, private: Option<&PathBuf>) -> Result<JwtKeys, KeyError> {
-        let method = SigningMethod::named(method).expect("a method");
+        let method = method.parse::<SigningMethod>().expect("a method");
         JwtKeys::load(&JwtConfig { method, public: public.cloned(), private: private.cloned(), ttl_s: 1 })
     }
 

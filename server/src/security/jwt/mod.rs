@@ -204,7 +204,7 @@ mod tests {
     fn hmac(dir: &Path, method: &str) -> JwtProvider {
         let private = dir.join("secret");
         fs::write(&private, SECRET).expect("written");
-        let method = SigningMethod::named(method).expect("a method");
+        let method = method.parse::<SigningMethod>().expect("a method");
         JwtProvider::open(JwtConfig { method, public: None, private: Some(private), ttl_s: 300 })
             .expect("opened")
     }

@@ -54,7 +54,7 @@ where
 {
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
         .await
-        .map_err(|error| HandshakeError::of(&error))?;
+        .map_err(|error| HandshakeError::from(&error))?;
     let hello = start.client_hello();
     let server_name = hello.server_name().unwrap_or_default().to_owned();
     let speaks_http1_alone = hello.alpn().is_some_and(|protocols| {
@@ -69,7 +69,7 @@ where
         Arc::make_mut(&mut config).ignore_client_order = false;
     }
     let refused = |refused: HandshakeError| refused.with_server_name(&server_name);
-    let stream = start.into_stream(config).await.map_err(|error| refused(HandshakeError::of(&error)))?;
+    let stream = start.into_stream(config).await.map_err(|error| refused(HandshakeError::from(&error)))?;
     let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let Some(facts) = presented.and_then(|leaf: &CertificateDer<'_>| x509::read(leaf)) else {
         return Ok(AcceptedTls { stream, user: None });
@@ -77,24 +77,32 @@ where
     if let Some(address) = address
         && let Err(error) = check_address(&facts, address).await
     {
-        return Err(refused(HandshakeError::of_address(error, facts)));
+        return Err(refused(HandshakeError::of_address(error.to_string(), facts)));
     }
     tls.record_client(&facts);
     let user = tls.settings.names_users.then(|| facts.common_name.into());
     Ok(AcceptedTls { stream, user })
 }
 
+#[derive(PartialEq, Debug, thiserror::Error)]
+enum AddressMismatch {
+    #[error("x509: certificate is valid for {}, not {address}", named.join(", "))]
+    Addresses { address: IpAddr, named: Vec<String> },
+    #[error("tls: \"{address}\" does not match any of DNSNames {named:?}")]
+    Hosts { address: IpAddr, named: Vec<String> },
+}
+
 /// Checks the address that a certificate comes from (TL-5). If the certificate names addresses or hosts, one of them
 /// must match. A host name matches if it resolves to the address, or if the address resolves to it. Names with a
 /// wildcard are not looked up.
-async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), String> {
+async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), AddressMismatch> {
     if (facts.ip_addresses.is_empty() && facts.dns_names.is_empty()) || facts.ip_addresses.contains(&address)
     {
         return Ok(());
     }
     if facts.dns_names.is_empty() {
         let named: Vec<String> = facts.ip_addresses.iter().map(IpAddr::to_string).collect();
-        return Err(format!("x509: certificate is valid for {}, not {address}", named.join(", ")));
+        return Err(AddressMismatch::Addresses { address, named });
     }
     let plain: Vec<&String> = facts.dns_names.iter().filter(|name| !name.starts_with('*')).collect();
     for name in &plain {
@@ -109,7 +117,7 @@ async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), S
             return Ok(());
         }
     }
-    Err(format!("tls: {:?} does not match any of DNSNames {:?}", address.to_string(), facts.dns_names))
+    Err(AddressMismatch::Hosts { address, named: facts.dns_names.clone() })
 }
 
 #[cfg(test)]
@@ -129,12 +137,12 @@ mod tests {
         assert_eq!(check_address(&facts(&[], &[]), local).await, Ok(()), "it names nothing");
         assert_eq!(check_address(&facts(&["10.0.0.1", "127.0.0.1"], &[]), local).await, Ok(()));
         assert_eq!(
-            check_address(&facts(&["10.0.0.1"], &[]), local).await,
+            check_address(&facts(&["10.0.0.1"], &[]), local).await.map_err(|error| error.to_string()),
             Err("x509: certificate is valid for 10.0.0.1, not 127.0.0.1".into())
         );
         assert_eq!(check_address(&facts(&["10.0.0.1"], &["localhost"]), local).await, Ok(()));
         assert_eq!(
-            check_address(&facts(&[], &["*.example.com"]), local).await,
+            check_address(&facts(&[], &["*.example.com"]), local).await.map_err(|error| error.to_string()),
             Err("tls: \"127.0.0.1\" does not match any of DNSNames [\"*.example.com\"]".into())
         );
     }

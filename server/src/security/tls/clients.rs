@@ -131,7 +131,7 @@ mod tests {
             TlsConnector::from(Arc::new(client)).connect(name, near),
             TlsAcceptor::from(Arc::new(server)).accept(far)
         );
-        accepted.map(|_| ()).map_err(|error| HandshakeError::of(&error).error)
+        accepted.map(|_| ()).map_err(|error| HandshakeError::from(&error).error)
     }
 
     fn client(

@@ -35,5 +35,5 @@ where
     let loaded = spawn_blocking(move || files.current()).await.expect("loading does not panic");
     let connector = TlsConnector::from(loaded.config.clone());
     let connecting = connector.with_alpn(vec![protocol.into()]).connect(name, stream);
-    connecting.await.map_err(|error| HandshakeError::of(&error))
+    connecting.await.map_err(|error| HandshakeError::from(&error))
 }

@@ -80,18 +80,6 @@ impl HandshakeError {
         }
     }
 
-    pub fn of(error: &io::Error) -> HandshakeError {
-        match of_tls(error) {
-            Some(error) => {
-                HandshakeError { cause: classify(error), ..HandshakeError::new(error_text(error)) }
-            }
-            None if error.kind() == io::ErrorKind::UnexpectedEof => {
-                HandshakeError { quiet: true, ..HandshakeError::new("EOF") }
-            }
-            None => HandshakeError::new(error.to_string()),
-        }
-    }
-
     /// Adds the host that the client asked for.
     #[must_use]
     pub fn with_server_name(self, server_name: &str) -> HandshakeError {
@@ -135,6 +123,20 @@ impl HandshakeError {
         match advice(self.cause, end) {
             "" => self.error.clone(),
             advice => format!("{}: {advice}", self.error),
+        }
+    }
+}
+
+impl From<&io::Error> for HandshakeError {
+    fn from(error: &io::Error) -> HandshakeError {
+        match of_tls(error) {
+            Some(error) => {
+                HandshakeError { cause: classify(error), ..HandshakeError::new(error_text(error)) }
+            }
+            None if error.kind() == io::ErrorKind::UnexpectedEof => {
+                HandshakeError { quiet: true, ..HandshakeError::new("EOF") }
+            }
+            None => HandshakeError::new(error.to_string()),
         }
     }
 }
@@ -319,7 +321,7 @@ mod tests {
     use super::*;
 
     fn refused(error: Error) -> HandshakeError {
-        HandshakeError::of(&io::Error::new(io::ErrorKind::InvalidData, error))
+        HandshakeError::from(&io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
     // rule: TL-7
@@ -345,7 +347,7 @@ mod tests {
             let refused = refused(error);
             assert_eq!((refused.error.as_str(), refused.quiet), (expected, false));
         }
-        let gone = HandshakeError::of(&io::ErrorKind::UnexpectedEof.into());
+        let gone = HandshakeError::from(&io::Error::from(io::ErrorKind::UnexpectedEof));
         assert_eq!((gone.error.as_str(), gone.quiet), ("EOF", true));
     }
 

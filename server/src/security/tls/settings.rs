@@ -5,8 +5,9 @@
 //! Holds     only suites with forward secrecy and authenticated encryption can be chosen (S10).
 //! Never     reads a file.
 
+use cairn_syntax::UnknownName;
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
-use std::path::PathBuf;
+use std::{path::PathBuf, str::FromStr};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::security_tls_settings::*;
@@ -94,12 +95,14 @@ pub enum TlsVersion {
     Tls13,
 }
 
-impl TlsVersion {
-    pub fn named(name: &str) -> Option<TlsVersion> {
+impl FromStr for TlsVersion {
+    type Err = UnknownName;
+
+    fn from_str(name: &str) -> Result<TlsVersion, UnknownName> {
         match name {
-            "TLS1.2" => Some(TlsVersion::Tls12),
-            "TLS1.3" => Some(TlsVersion::Tls13),
-            _ => None,
+            "TLS1.2" => Ok(TlsVersion::Tls12),
+            "TLS1.3" => Ok(TlsVersion::Tls13),
+            _ => Err(UnknownName),
         }
     }
 }
@@ -169,17 +172,19 @@ const WEAK: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
 ];
 
-impl SuiteSupport {
-    /// Finds a suite by name. As in etcd, the two with ChaCha20 may omit their hash.
-    pub fn named(name: &str) -> Option<SuiteSupport> {
+/// As in etcd, the two suites with ChaCha20 may omit their hash.
+impl FromStr for SuiteSupport {
+    type Err = UnknownName;
+
+    fn from_str(name: &str) -> Result<SuiteSupport, UnknownName> {
         let whole = if name.ends_with("_CHACHA20_POLY1305") { format!("{name}_SHA256") } else { name.into() };
         if let Some((_, suite)) = OFFERED.iter().find(|(known, _)| *known == whole) {
-            return Some(SuiteSupport::Offered(*suite));
+            return Ok(SuiteSupport::Offered(*suite));
         }
         if TLS13.contains(&name) {
-            return Some(SuiteSupport::Tls13);
+            return Ok(SuiteSupport::Tls13);
         }
-        WEAK.contains(&name).then_some(SuiteSupport::Weak)
+        WEAK.contains(&name).then_some(SuiteSupport::Weak).ok_or(UnknownName)
     }
 }
 
@@ -192,17 +197,17 @@ mod tests {
     fn suites_have_the_names_of_go() {
         let suite = CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256;
         for name in ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"] {
-            assert_eq!(SuiteSupport::named(name), Some(SuiteSupport::Offered(suite)), "{name}");
+            assert_eq!(SuiteSupport::from_str(name), Ok(SuiteSupport::Offered(suite)), "{name}");
         }
-        assert_eq!(SuiteSupport::named("TLS_AES_128_GCM_SHA256"), Some(SuiteSupport::Tls13));
-        assert_eq!(SuiteSupport::named("TLS_CHACHA20_POLY1305"), None);
-        assert_eq!(SuiteSupport::named("tls_aes_128_gcm_sha256"), None);
+        assert_eq!(SuiteSupport::from_str("TLS_AES_128_GCM_SHA256"), Ok(SuiteSupport::Tls13));
+        assert_eq!(SuiteSupport::from_str("TLS_CHACHA20_POLY1305"), Err(UnknownName));
+        assert_eq!(SuiteSupport::from_str("tls_aes_128_gcm_sha256"), Err(UnknownName));
     }
 
     #[test]
     fn suites_without_forward_secrecy_or_authentication_are_known_and_not_offered() {
         for name in WEAK {
-            assert_eq!(SuiteSupport::named(name), Some(SuiteSupport::Weak), "{name}");
+            assert_eq!(SuiteSupport::from_str(name), Ok(SuiteSupport::Weak), "{name}");
         }
         for (name, suite) in OFFERED {
             assert!(name.contains("_ECDHE_") && !name.contains("_CBC_"), "{name}");

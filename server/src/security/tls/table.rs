@@ -79,7 +79,7 @@ mod tests {
                 .check(leaf, others, ConnectionSide::Server, now)
                 .and_then(|()| check_host(leaf, &ServerName::try_from(host).expect("a host"))),
         };
-        verified.map_err(|error| HandshakeError::of(&io::Error::other(error)).error)
+        verified.map_err(|error| HandshakeError::from(&io::Error::other(error)).error)
     }
 
     // rule: TL-14
