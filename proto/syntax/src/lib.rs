@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads and prints the values of flags, for the daemon and the tools.
+//! The text formats that the daemon and the tools share: values of flags, and metrics.
 //!
 //! Owns      Go's syntax of booleans, numbers, durations and comma-separated lists, and Cairn's own sizes and days.
 //! Holds     a function that reads Go's syntax accepts sizes or days only if its caller asks for them.
@@ -7,12 +7,14 @@
 
 mod duration;
 mod json_field;
+mod metrics;
 mod size;
 
 pub use duration::{
     DurationError, TimeUnits, format_duration, parse_duration_ns, parse_periods, parse_time_ns,
 };
 pub use json_field::JsonField;
+pub use metrics::{HistogramValues, MetricsText};
 pub use size::parse_size;
 
 /// A text is none of the names of a type. The caller knows the flag, and so words the message.

@@ -12,6 +12,7 @@ use crate::{
 use bytes::Bytes;
 use cairn_client::race;
 use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_syntax::MetricsText;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
@@ -48,24 +49,18 @@ async fn health(upstream: &Upstream) -> Response<Body> {
 
 fn own_metrics(feeds: &SharedWatches) -> Response<Body> {
     let (watchers, events) = feeds.saved();
-    let families = [
-        (
-            "etcd_grpc_proxy_watchers_coalescing_total",
-            "gauge",
-            "Watchers that use the watch of another.",
-            watchers,
-        ),
-        (
-            "etcd_grpc_proxy_events_coalescing_total",
-            "counter",
-            "Events that no member had to send again.",
-            events,
-        ),
-    ];
-    let page = families.map(|(name, kind, help, value)| {
-        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-    });
-    text(StatusCode::OK, page.concat())
+    let mut page = MetricsText::default();
+    page.gauge(
+        "etcd_grpc_proxy_watchers_coalescing_total",
+        "Watchers that use the watch of another.",
+        watchers,
+    );
+    page.counter(
+        "etcd_grpc_proxy_events_coalescing_total",
+        "Events that no member had to send again.",
+        events,
+    );
+    text(StatusCode::OK, page.into_string())
 }
 
 async fn metrics_in_time(upstream: &Upstream, url: &str) -> Result<Response<Body>, ()> {

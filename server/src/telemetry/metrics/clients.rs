@@ -5,11 +5,11 @@
 //! Holds     no label names a client, so their number is fixed.
 //! Never     counts anything itself.
 
-use super::text::Text;
 use crate::{
     member::AdmissionMetrics,
     memory::{MemoryBudget, MemoryPool, PoolStats},
 };
+use cairn_syntax::MetricsText;
 
 type PoolFamily = (&'static str, &'static str, &'static str, fn(&PoolStats) -> u64);
 
@@ -24,7 +24,7 @@ const POOL_FAMILIES: [PoolFamily; 5] = [
 
 /// Returns the text of these metrics. A proxy has no admission.
 pub(crate) fn render_clients(budget: &MemoryBudget, admission: Option<AdmissionMetrics>) -> String {
-    let mut text = Text::default();
+    let mut text = MetricsText::default();
     text.gauge("cairn_memory_budget_bytes", "The memory for all clients together.", budget.bytes());
     for (name, kind, help, value) in POOL_FAMILIES {
         text.family(name, kind, help);

@@ -5,8 +5,9 @@
 //! Holds     the labels have the same order as in go-grpc-prometheus.
 //! Never     grows with what clients send, except for a bounded number of short client versions.
 
-use super::{Counter, Histogram, text::Text};
+use super::{Counter, Histogram};
 use cairn_proto::methods::{self, Method, MethodKind};
+use cairn_syntax::MetricsText;
 use std::{
     collections::BTreeMap,
     sync::{Arc, PoisonError, RwLock},
@@ -110,7 +111,7 @@ impl GrpcMetrics {
         versioned.entry(version.into()).or_default()[index].add(1);
     }
 
-    pub fn render(&self, text: &mut Text) {
+    pub fn render(&self, text: &mut MetricsText) {
         self.render_clients(text);
         let rows = || methods::served().zip(&self.rows).filter(|(method, row)| is_exported(method, row));
         text.family("grpc_server_started_total", "counter", "Calls begun.");
@@ -142,7 +143,7 @@ impl GrpcMetrics {
         }
     }
 
-    fn render_clients(&self, text: &mut Text) {
+    fn render_clients(&self, text: &mut MetricsText) {
         let versioned = self.versioned.read().unwrap_or_else(PoisonError::into_inner);
         let known = versioned.iter().map(|(version, counters)| (&**version, &**counters));
         let mut samples = Vec::new();
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     fn page(metrics: &GrpcMetrics) -> String {
-        let mut text = Text::default();
+        let mut text = MetricsText::default();
         metrics.render_clients(&mut text);
         text.into_string()
     }

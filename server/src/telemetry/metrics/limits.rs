@@ -5,8 +5,8 @@
 //! Holds     only users and prefixes with a limit are labels, so a cluster without limits shows none of these.
 //! Never     counts.
 
-use super::text::Text;
 use cairn_core::limits::LimitStatus;
+use cairn_syntax::MetricsText;
 
 /// The second label of a sample, if it has one, and its value for one limit.
 type Sample = (&'static [(&'static str, &'static str)], fn(&LimitStatus) -> f64);
@@ -84,7 +84,7 @@ fn bound(max: u64) -> f64 {
 
 /// Returns the part of `/metrics` about these limits.
 pub(crate) fn render_limits(limits: &[LimitStatus]) -> String {
-    let mut text = Text::default();
+    let mut text = MetricsText::default();
     for (label, families, is_prefix) in [("prefix", OF_PREFIXES, true), ("user", OF_USERS, false)] {
         let limits = limits.iter().filter(|status| status.limit.subject.is_prefix() == is_prefix);
         // A prefix need not be UTF-8.

@@ -13,7 +13,6 @@ mod limits;
 mod peers;
 mod process;
 mod store;
-mod text;
 mod traffic;
 mod values;
 
@@ -33,13 +32,13 @@ use crate::{
     member::{AtStart, CommandKind, MemberStatus, RequestKind},
     telemetry::health::CHECKS,
 };
+use cairn_syntax::MetricsText;
 use std::{
     collections::BTreeSet,
     io,
     path::Path,
     sync::atomic::{AtomicU8, Ordering},
 };
-use text::Text;
 use values::OptionalGauge;
 
 #[doc(hidden)]
@@ -204,7 +203,7 @@ impl Metrics {
     /// Returns the text of `/metrics`. Leaves out the member's figures until the member is ready.
     pub fn render(&self, config: &Config, status: Option<&MemberStatus>) -> String {
         self.scrapes_inflight.add(1);
-        let mut text = Text::default();
+        let mut text = MetricsText::default();
         if let Some(status) = status {
             render_member(&mut text, config, status);
             store::render(&mut text, status);
@@ -233,7 +232,7 @@ impl Metrics {
         text.into_string()
     }
 
-    fn render_own(&self, text: &mut Text) {
+    fn render_own(&self, text: &mut MetricsText) {
         text.counter(
             "etcd_network_client_grpc_received_bytes_total",
             "Message bytes from gRPC clients.",
@@ -250,19 +249,16 @@ impl Metrics {
         text.histogram(
             "etcd_disk_wal_fsync_duration_seconds",
             "Syncs of the log, one for all writes that wait for it.",
-            &[],
             &self.wal_sync_seconds,
         );
         text.histogram(
             "etcd_disk_backend_commit_duration_seconds",
             "Checkpoints of the tree file.",
-            &[],
             &self.checkpoint_seconds,
         );
         text.histogram(
             "etcd_disk_backend_defrag_duration_seconds",
             "Defragmentations.",
-            &[],
             &self.defrag_seconds,
         );
         text.gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", self.defrag_inflight.get());
@@ -282,12 +278,12 @@ impl Metrics {
             "Unix time at which a damaged store was set aside; 0 if none is kept.",
             self.repaired_s.get(),
         );
-        text.histogram("etcd_mvcc_hash_duration_seconds", "Time of Hash.", &[], &self.hash_seconds);
-        text.histogram("etcd_mvcc_hash_rev_duration_seconds", "Time of HashKV.", &[], &self.hash_rev_seconds);
+        text.histogram("etcd_mvcc_hash_duration_seconds", "Time of Hash.", &self.hash_seconds);
+        text.histogram("etcd_mvcc_hash_rev_duration_seconds", "Time of HashKV.", &self.hash_rev_seconds);
     }
 
     /// Adds the figures that the member's threads report.
-    fn render_work(&self, text: &mut Text) {
+    fn render_work(&self, text: &mut MetricsText) {
         self.apply_seconds.render(
             text,
             "etcd_server_apply_duration_seconds",
@@ -329,7 +325,7 @@ impl Metrics {
                 &self.compaction_ms,
             ),
         ] {
-            text.histogram(name, help, &[], histogram);
+            text.histogram(name, help, histogram);
         }
         text.gauge(
             "etcd_debugging_mvcc_db_compaction_last",
@@ -338,7 +334,7 @@ impl Metrics {
         );
     }
 
-    fn render_certificates(&self, text: &mut Text, config: &Config) {
+    fn render_certificates(&self, text: &mut MetricsText, config: &Config) {
         let name = "cairn_tls_certificate_expiry_days";
         let role = |role: &CertificateRole| match role {
             CertificateRole::Client => config.client_tls.is_some(),
@@ -355,7 +351,7 @@ impl Metrics {
     }
 
     /// Adds the ends of the authorities, and of the clients' certificates.
-    fn render_other_certificates(&self, text: &mut Text) {
+    fn render_other_certificates(&self, text: &mut MetricsText) {
         let name = "cairn_tls_authority_expiry_days";
         let days = |role: CertificateRole| Some((role.name(), self.authority_days[role as usize].get()?));
         for (i, (listeners, days)) in CertificateRole::ALL.into_iter().filter_map(days).enumerate() {
@@ -370,7 +366,7 @@ impl Metrics {
         }
     }
 
-    fn render_checks(&self, text: &mut Text) {
+    fn render_checks(&self, text: &mut MetricsText) {
         let all = || CHECKS.iter().zip(&self.checks).filter(|(_, m)| m.last.load(Ordering::Relaxed) != 0);
         if all().next().is_none() {
             return;
@@ -408,7 +404,7 @@ fn request_name(row: usize) -> &'static str {
 }
 
 /// Adds the member's own status.
-fn render_member(text: &mut Text, config: &Config, status: &MemberStatus) {
+fn render_member(text: &mut MetricsText, config: &Config, status: &MemberStatus) {
     if let Some(version) = status.cluster_version {
         text.family("etcd_cluster_version", "gauge", "The version that the cluster agreed on.");
         text.sample("etcd_cluster_version", &[("cluster_version", &version.short())], 1);
@@ -482,7 +478,7 @@ fn render_member(text: &mut Text, config: &Config, status: &MemberStatus) {
 }
 
 /// Adds the figures that do not change while the process runs.
-fn render_fixed(text: &mut Text, config: &Config) {
+fn render_fixed(text: &mut MetricsText, config: &Config) {
     text.family("etcd_server_version", "gauge", "The version of etcd whose API is spoken.");
     text.sample("etcd_server_version", &[("server_version", ETCD_VERSION)], 1);
     text.family("etcd_server_feature_enabled", "gauge", "1 for each feature gate that is on.");

@@ -5,8 +5,8 @@
 //! Holds     a single member shows no families with a label for each peer.
 //! Never     counts.
 
-use super::text::Text;
 use crate::member::{MemberStatus, PeerStats};
+use cairn_syntax::MetricsText;
 
 /// Name, type, label and help of a family, and its value for one peer.
 type Family = (&'static str, &'static str, &'static str, &'static str, Value);
@@ -52,7 +52,7 @@ const BETWEEN: &[(&str, &str, &str, Value)] = &[
     ("etcd_network_disconnected_peers_total", "counter", "Connections lost.", |peer| peer.disconnects),
 ];
 
-pub(super) fn render(text: &mut Text, status: &MemberStatus) {
+pub(super) fn render(text: &mut MetricsText, status: &MemberStatus) {
     text.counter(
         "etcd_server_learner_promote_successes",
         "Learners promoted by this leader.",

@@ -5,7 +5,7 @@
 //! Holds     a figure that cannot be read is left out, and never shown as 0.
 //! Never     fails.
 
-use super::text::Text;
+use cairn_syntax::MetricsText;
 use rustix::process::{Resource, getrlimit};
 use std::fs;
 
@@ -53,7 +53,7 @@ fn network_bytes() -> Option<(u64, u64)> {
     Some(sums)
 }
 
-pub fn render(text: &mut Text) {
+pub fn render(text: &mut MetricsText) {
     let limit = descriptor_limit();
     let used = descriptors_used();
     let stat = stat();

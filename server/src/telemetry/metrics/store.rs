@@ -4,11 +4,11 @@
 //! Owns      the families `cairn_store_*`.
 //! Never     reads the engine: the member's status has its figures.
 
-use super::text::Text;
 use crate::member::MemberStatus;
 use cairn_engine::LockKind;
+use cairn_syntax::MetricsText;
 
-pub fn render(text: &mut Text, status: &MemberStatus) {
+pub fn render(text: &mut MetricsText, status: &MemberStatus) {
     let stats = &status.store;
     let held = stats.used_bytes + stats.pinned_bytes + stats.overlay_bytes;
     for (name, help, bytes) in [

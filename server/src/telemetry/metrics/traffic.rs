@@ -5,11 +5,12 @@
 //! Holds     each peer has its series from the first scrape on, so an alert sees their first change.
 //! Never     reads a clock.
 
-use super::{Counter, Gauge, Histogram, text::Text};
+use super::{Counter, Gauge, Histogram};
 use crate::{
     member::stages::{RequestStage, StageTimes},
     member::{MemberStatus, config::PeerTime},
 };
+use cairn_syntax::MetricsText;
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard},
@@ -106,7 +107,7 @@ impl TrafficMetrics {
         self.peers.lock().expect("nothing fails under this lock")
     }
 
-    pub(super) fn render(&self, text: &mut Text, status: Option<&MemberStatus>) {
+    pub(super) fn render(&self, text: &mut MetricsText, status: Option<&MemberStatus>) {
         let name = "cairn_request_stage_seconds";
         text.family(name, "histogram", "Time that requests of the KV service spent in each stage.");
         for (stage, histogram) in RequestStage::ALL.iter().zip(&self.stage_seconds) {
@@ -116,7 +117,6 @@ impl TrafficMetrics {
         text.histogram(
             "etcd_disk_backend_snapshot_duration_seconds",
             "Time that a client took for a snapshot.",
-            &[],
             &self.image_seconds,
         );
         text.counter(
@@ -143,7 +143,7 @@ impl TrafficMetrics {
         }
     }
 
-    fn render_streams(&self, text: &mut Text) {
+    fn render_streams(&self, text: &mut MetricsText) {
         for (part, help, histogram) in [
             (
                 "control_stream_duration",
@@ -154,12 +154,7 @@ impl TrafficMetrics {
             ("watch_stream_duration", "Time to hand over a response with events.", &self.events_seconds),
             ("watch_stream_duration_per_event", "That time, divided by the events.", &self.event_seconds),
         ] {
-            text.histogram(
-                &format!("etcd_debugging_server_watch_send_loop_{part}_seconds"),
-                help,
-                &[],
-                histogram,
-            );
+            text.histogram(&format!("etcd_debugging_server_watch_send_loop_{part}_seconds"), help, histogram);
         }
         let name = "etcd_network_server_stream_failures_total";
         text.family(

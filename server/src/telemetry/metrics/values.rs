@@ -3,7 +3,7 @@
 //!
 //! Never     knows the name of a metric.
 
-use super::text::Text;
+use cairn_syntax::{HistogramValues, MetricsText};
 use std::{
     future::Future,
     sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
@@ -116,6 +116,12 @@ impl Histogram {
     }
 }
 
+impl HistogramValues for Histogram {
+    fn values(&self) -> (impl Iterator<Item = (f64, u64)>, f64) {
+        (self.cumulative(), self.sum())
+    }
+}
+
 /// Histograms by kind of work, and by success or failure. Empty ones are not shown.
 pub struct OutcomeHistograms {
     rows: Box<[[Histogram; 2]]>,
@@ -133,7 +139,7 @@ impl OutcomeHistograms {
 
     pub fn render<'a>(
         &self,
-        text: &mut Text,
+        text: &mut MetricsText,
         name: &str,
         help: &str,
         labels: impl Fn(usize, &'a str) -> Vec<(&'a str, &'a str)>,

@@ -8,6 +8,7 @@
 use super::directory::BackupFile;
 use crate::failure::{Failure, Outcome};
 use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
+use cairn_syntax::MetricsText;
 use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use std::{
@@ -34,36 +35,35 @@ pub struct BackupMetrics {
     pub last_failed: bool,
 }
 
-fn family(name: &str, kind: &str, value: u64, help: &str) -> String {
-    let name = format!("cairn_backup_{name}");
-    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-}
-
 impl BackupMetrics {
     fn newest_created_at(&self) -> SystemTime {
         self.backups.first().map_or(UNIX_EPOCH, |newest| newest.created_at)
     }
 
-    fn text(&self) -> String {
+    fn text(&self) -> MetricsText {
         let made_s = self.newest_created_at().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let bytes = self.backups.first().map_or(0, |newest| newest.bytes);
-        let held = self.backups.iter().filter(|backup| backup.held).count() as u64;
-        [
-            family("last_success_timestamp_seconds", "gauge", made_s, "When the newest backup was made."),
-            family("last_size_bytes", "gauge", bytes, "The size of the newest backup."),
-            family("files", "gauge", self.backups.len() as u64, "The backups in the directory."),
-            family("held_files", "gauge", held, "The backups that are held because later ones lost data."),
-            family("last_attempt_failed", "gauge", self.last_failed.into(), "1 if the last attempt failed."),
-            family("failures_total", "counter", self.failures, "The failed attempts of this process."),
-        ]
-        .concat()
+        let held = self.backups.iter().filter(|backup| backup.held).count();
+        let failed = u8::from(self.last_failed);
+        let mut text = MetricsText::default();
+        text.gauge("cairn_backup_last_success_timestamp_seconds", "When the newest backup was made.", made_s);
+        text.gauge("cairn_backup_last_size_bytes", "The size of the newest backup.", bytes);
+        text.gauge("cairn_backup_files", "The backups in the directory.", self.backups.len());
+        text.gauge(
+            "cairn_backup_held_files",
+            "The backups that are held because later ones lost data.",
+            held,
+        );
+        text.gauge("cairn_backup_last_attempt_failed", "1 if the last attempt failed.", failed);
+        text.counter("cairn_backup_failures_total", "The failed attempts of this process.", self.failures);
+        text
     }
 
     /// Replaces the file in one step.
     pub fn write(&self, file: &str) -> io::Result<()> {
         let part = PathBuf::from(format!("{file}.part"));
         let mut new = new_file::create(&part, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
-        new.write_all(self.text().as_bytes())?;
+        new.write_all(self.text().into_string().as_bytes())?;
         new_file::rename(&new, &part, Path::new(file))
     }
 
@@ -72,8 +72,9 @@ impl BackupMetrics {
             return Response::builder().status(StatusCode::NOT_FOUND).body("see /metrics\n".into());
         }
         let age_s = self.newest_created_at().elapsed().unwrap_or_default().as_secs();
-        let text = self.text() + &family("age_seconds", "gauge", age_s, "The age of the newest backup.");
-        Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4").body(text)
+        let mut text = self.text();
+        text.gauge("cairn_backup_age_seconds", "The age of the newest backup.", age_s);
+        Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4").body(text.into_string())
     }
 }
 

@@ -1,18 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The Prometheus text format, version 0.0.4.
+//! Encodes metrics in the Prometheus text format, version 0.0.4.
 //!
+//! Owns      the syntax of families, samples and labels, for the daemon, the proxy and `cairnctl`.
 //! Holds     a family is declared before its samples.
 //! Never     decides what to show.
 
-use super::Histogram;
 use std::fmt::Display;
 
+/// What the encoder needs of a histogram.
+pub trait HistogramValues {
+    /// Returns each upper bound with the number of values at or below it, and the sum of all values.
+    fn values(&self) -> (impl Iterator<Item = (f64, u64)>, f64);
+}
+
+/// The text of one page of metrics.
 #[derive(Default)]
-pub struct Text {
+pub struct MetricsText {
     out: String,
 }
 
-impl Text {
+impl MetricsText {
     pub fn into_string(self) -> String {
         self.out
     }
@@ -40,21 +47,21 @@ impl Text {
     }
 
     /// Adds a family with one histogram.
-    pub fn histogram(&mut self, name: &str, help: &str, labels: &[(&str, &str)], histogram: &Histogram) {
+    pub fn histogram(&mut self, name: &str, help: &str, histogram: &impl HistogramValues) {
         self.family(name, "histogram", help);
-        self.buckets(name, labels, histogram);
+        self.buckets(name, &[], histogram);
     }
 
     /// Adds the samples of one histogram to a family.
-    pub fn buckets(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
-        let mut total = 0;
-        for (bound, count) in histogram.cumulative() {
+    pub fn buckets(&mut self, name: &str, labels: &[(&str, &str)], histogram: &impl HistogramValues) {
+        let ((buckets, sum), mut total) = (histogram.values(), 0);
+        for (bound, count) in buckets {
             let bound = if bound.is_infinite() { "+Inf".into() } else { bound.to_string() };
             let labels: Vec<(&str, &str)> = labels.iter().copied().chain([("le", bound.as_str())]).collect();
             self.sample(&format!("{name}_bucket"), &labels, count);
             total = count;
         }
-        self.sample(&format!("{name}_sum"), labels, histogram.sum());
+        self.sample(&format!("{name}_sum"), labels, sum);
         self.sample(&format!("{name}_count"), labels, total);
     }
 
