@@ -16,6 +16,7 @@ use crate::{
     },
 };
 use ::http::{Method, StatusCode};
+use backon::{ConstantBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_core::Version;
 use cairn_proto::etcdserverpb::Member;
@@ -161,16 +162,12 @@ pub async fn join(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
     let mut urls: Vec<&String> = other_peer_urls(config).flatten().collect();
     urls.sort_unstable();
     let begun = Instant::now();
-    let (members, cluster, own) = loop {
-        match find_cluster(config, dialer, &urls).await {
-            Ok(found) => break found,
-            // The member that answered may not have applied the addition yet.
-            Err(BootstrapError::OtherMembers(_)) if begun.elapsed() < APPLY_TIMEOUT => {
-                tokio::time::sleep(APPLY_POLL_INTERVAL).await
-            }
-            Err(error) => return Err(error),
-        }
-    };
+    let (members, cluster, own) = (|| find_cluster(config, dialer, &urls))
+        .retry(ConstantBuilder::new().with_delay(APPLY_POLL_INTERVAL).without_max_times())
+        .sleep(tokio::time::sleep)
+        // The member that responded may not have applied the addition yet.
+        .when(|error| matches!(error, BootstrapError::OtherMembers(_)) && begun.elapsed() < APPLY_TIMEOUT)
+        .await?;
     let learners = members.iter().filter(|member| member.is_learner).count() as u64;
     if learners > u64::from(config.learners_max) {
         return Err(BootstrapError::TooManyLearners { count: learners, max: config.learners_max });

@@ -5,12 +5,8 @@
 //! Never     writes anywhere.
 
 use super::{Field, LogLevel, Value, text};
-use std::{
-    borrow::Cow,
-    time::{SystemTime, UNIX_EPOCH},
-};
-
-const SECONDS_PER_DAY: u64 = 86_400;
+use jiff::Timestamp;
+use std::{borrow::Cow, time::SystemTime};
 
 /// Formats a line as one JSON object and a newline (LG-1).
 pub fn json(now: SystemTime, level: LogLevel, caller: &str, message: &str, fields: &[Field<'_>]) -> String {
@@ -63,35 +59,13 @@ pub fn caller(path: &str, line: u32) -> String {
 
 /// Formats a time as `2024-03-05T11:22:33.123456Z`.
 pub fn timestamp(time: SystemTime) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (days, second) = (since.as_secs() / SECONDS_PER_DAY, since.as_secs() % SECONDS_PER_DAY);
-    let (year, month, day) = date_of(days);
-    format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
-        second / 3600,
-        second / 60 % 60,
-        second % 60,
-        since.subsec_micros()
-    )
-}
-
-/// Returns year, month and day of a day since 1970-01-01, in the Gregorian calendar. It counts in years that begin in
-/// March, so that the leap day is the last of its year, and in eras of 400 years (146,097 days).
-fn date_of(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468; // days since 0000-03-01
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    format!("{:.6}", Timestamp::try_from(time).unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use std::time::{Duration, UNIX_EPOCH};
 
     // rule: LG-1
     // rule: LG-2

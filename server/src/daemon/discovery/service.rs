@@ -13,6 +13,7 @@ use crate::{
     member::{MemberId, peers::dialer::PeerDialer},
     security::tls::{DialTls, load::TlsError},
 };
+use backon::{ExponentialBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_client::{
     Channel, ConnectionOptions, Credentials, Dialer, Endpoint, EndpointEvent, Io, ResumingWatcher,
@@ -54,8 +55,11 @@ impl From<Status> for ServiceError {
     }
 }
 
-/// After the n-th failed attempt, the member waits 2 to the power of n seconds, and n grows up to this.
-const BACKOFF_POWER_MAX: u32 = 8;
+/// The pause after a failed attempt doubles each time.
+const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_secs(1))
+    .with_max_delay(Duration::from_secs(256))
+    .without_max_times();
 const REGISTRY: &str = "/_etcd/registry";
 /// No cluster has more members than this.
 const SIZE_MAX: usize = 1 << 10;
@@ -100,17 +104,13 @@ pub(crate) async fn register(config: &Config, service: &DiscoveryService) -> Res
     let value: Vec<String> =
         config.advertise_peer.iter().map(|url| format!("{}={url}", config.name)).collect();
     let value = value.join(",");
-    let mut failures: u32 = 0;
-    loop {
-        let error = match attempt(&registry, &keys, &value).await {
-            Err(ServiceError::Asked(error)) => error,
-            done => return done,
-        };
-        let pause = Duration::from_secs(1 << failures.min(BACKOFF_POWER_MAX));
-        warn!(endpoint = service.endpoints.join(","), error, backoff = ?pause, "failed to talk to the discovery service");
-        failures = failures.saturating_add(1);
-        tokio::time::sleep(pause).await;
-    }
+    let endpoint = service.endpoints.join(",");
+    (|| attempt(&registry, &keys, &value))
+        .retry(BACKOFF)
+        .sleep(tokio::time::sleep)
+        .when(|error| matches!(error, ServiceError::Asked(_)))
+        .notify(|error, backoff| warn!(endpoint, %error, ?backoff, "failed to talk to the discovery service"))
+        .await
 }
 
 async fn attempt(
