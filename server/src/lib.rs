@@ -17,7 +17,6 @@ pub mod net;
 pub mod process;
 pub mod security;
 pub mod telemetry;
-pub mod value;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::root::*;

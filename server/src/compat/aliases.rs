@@ -7,6 +7,9 @@
 //! Never     has code.
 
 pub mod root {
+    pub mod value {
+        pub use cairn_syntax::{format_duration, nearest, parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint, whole_number, wrapping};
+    }
     #[deprecated = "use `cairn::api`"] pub use crate::api as front;
     #[deprecated = "use `cairn::api::listen`"] pub use crate::api::listen;
     #[deprecated = "use `cairn::commands::cert`"] pub use crate::commands::cert;
@@ -66,6 +69,15 @@ pub mod api_grpc_status {
 }
 
 pub mod api_listen {
+    pub use crate::compat::hyper_limits::builder;
+    pub mod budget {
+        pub use crate::compat::hyper_limits::{Budget, Turn};
+        pub use cairn_http2::budget::{FrameCost as Came, ListenerDebt as Shared};
+    }
+    pub mod meter {
+        pub use crate::compat::hyper_limits::Meter;
+        pub use cairn_http2::PingPolicy as Pings;
+    }
     #[deprecated = "use `ListenerSecurity`"] pub use crate::api::listen::ListenerSecurity as Protection;
 }
 
@@ -78,6 +90,7 @@ pub mod commands_cert {
 }
 
 pub mod config {
+    pub use super::root::value;
     #[deprecated = "use `FeatureGates`"] pub type Gates = crate::config::FeatureGates;
     #[deprecated = "use `cairn::config::raw`"] pub use crate::config::raw as given;
     #[deprecated = "use `cairn::config::removed`"] pub use crate::config::removed as old;
@@ -300,6 +313,7 @@ pub mod security_jwt {
 }
 
 pub mod security_tls {
+    #[deprecated = "use `cairn::telemetry::cert_expiry`"] pub use crate::telemetry::cert_expiry as expiry;
     #[deprecated = "use `DialTls`"] pub type Dial = crate::security::tls::DialTls;
     #[deprecated = "use `ListenerTls`"] pub type Tls = crate::security::tls::ListenerTls;
     #[deprecated = "use `ReloadingTls`"] pub use crate::security::tls::ReloadingTls as Kept;
@@ -334,6 +348,11 @@ pub mod security_tls_settings {
     #[deprecated = "use `ServerTrust`"] pub use crate::security::tls::settings::ServerTrust as Trust;
     #[deprecated = "use `SuiteSupport`"] pub use crate::security::tls::settings::SuiteSupport as Suite;
     #[deprecated = "use `TlsVersion`"] pub use crate::security::tls::settings::TlsVersion as Version;
+}
+
+pub mod security_tls_x509 {
+    #[deprecated = "use `CertificateInfo`"] pub type Facts = cairn_tls::x509::CertificateInfo;
+    #[deprecated = "use `KeyPurposes`"] pub type Uses = cairn_tls::x509::KeyPurposes;
 }
 
 pub mod telemetry_cert_expiry {

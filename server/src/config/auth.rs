@@ -8,8 +8,8 @@ use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
 use crate::{
     member::{AuthConfig, TokenKind},
     security::jwt::{JwtConfig, SigningMethod},
-    value,
 };
+use cairn_syntax::parse_duration_ns;
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// Reads the settings of authentication (AU-6, AU-25, AU-28, AU-29).
@@ -63,7 +63,7 @@ fn jwt_config<'a>(
     let ttl = take("ttl").unwrap_or("5m");
     let converted = super::units::days_as_hours(ttl);
     warnings.extend(converted.iter().map(|text| ConfigWarning::etcd_form("ttl", text)));
-    let ttl_s = value::parse_duration_ns(converted.as_deref().unwrap_or(ttl))
+    let ttl_s = parse_duration_ns(converted.as_deref().unwrap_or(ttl))
         .and_then(|ns| u64::try_from(ns).ok())
         .map(|ns| ns.div_ceil(1_000_000_000))
         .ok_or_else(|| refused("ttl must be a duration, and not negative"))?;

@@ -6,11 +6,9 @@
 //! Never     contacts another member.
 
 use super::{Config, ConfigError, refuse};
-use crate::{
-    net::urls::{self, ListenUrl},
-    value,
-};
+use crate::net::urls::{self, ListenUrl};
 use cairn_core::founders::parse_initial_cluster;
+use cairn_syntax::parse_list;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
@@ -105,7 +103,7 @@ pub fn check_members(config: &Config, text: &str) -> Result<BTreeMap<String, Vec
 
 /// Returns the peer URLs in `--initial-cluster` of the other members, except those that cannot be parsed.
 pub fn others_named(config: &Config, text: &str) -> Vec<String> {
-    let entries = value::parse_list(text);
+    let entries = parse_list(text);
     let named = entries.iter().filter_map(|entry| entry.split_once('='));
     let others = named.map(|(name, url)| (name, urls::printed(url))).filter(|(name, url)| {
         *name != config.name

@@ -16,7 +16,7 @@ use super::{
     removed::{self, RemovedFlag},
     tree::{self, ConfigNode},
 };
-use crate::value;
+use cairn_syntax::{nearest, parse_int, whole_number};
 use std::{rc::Rc, str::FromStr};
 
 #[doc(hidden)]
@@ -75,7 +75,7 @@ impl FileWalker {
                     _ => self.errors.push(format!("{path} must be a mapping")),
                 }
             } else {
-                let near = value::nearest(&path, FLAGS.iter().map(|flag| flag.key));
+                let near = nearest(&path, FLAGS.iter().map(|flag| flag.key));
                 let near = near.map(|near| format!(", the nearest is {near}")).unwrap_or_default();
                 self.errors.push(format!("unknown key {path}{near}"));
             }
@@ -139,7 +139,7 @@ fn to_flag_value(kind: FlagKind, path: &str, node: &ConfigNode) -> Result<Option
         }
         _ => return refuse(format!("{path} must be a single value")),
     };
-    let number = || value::parse_int(text).map(|_| text.clone()).or_else(|| value::whole_number(text));
+    let number = || parse_int(text).map(|_| text.clone()).or_else(|| whole_number(text));
     Ok(Some(match kind {
         FlagKind::Bool => match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => "true".to_owned(),
@@ -149,7 +149,7 @@ fn to_flag_value(kind: FlagKind, path: &str, node: &ConfigNode) -> Result<Option
         FlagKind::Uint | FlagKind::Uint32 | FlagKind::Int => number().unwrap_or_else(|| text.clone()),
         // A bare number is nanoseconds, as in etcd.
         FlagKind::Duration => {
-            let ns = number().and_then(|number| value::parse_int(&number));
+            let ns = number().and_then(|number| parse_int(&number));
             ns.map_or_else(|| text.clone(), |ns| format!("{ns}ns"))
         }
         FlagKind::Text | FlagKind::Urls | FlagKind::List | FlagKind::Gates => text.clone(),

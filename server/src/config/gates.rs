@@ -9,7 +9,8 @@ use super::{
     flags::{FlagSupport, GATES},
     raw::ConfigWarning,
 };
-use crate::{member::AtStart, value};
+use crate::member::AtStart;
+use cairn_syntax::{parse_bool, parse_list};
 use std::collections::BTreeMap;
 
 /// The gates that have an effect here.
@@ -67,13 +68,13 @@ impl FeatureGates {
 
 fn parse(text: &str) -> Result<BTreeMap<&'static str, bool>, ConfigError> {
     let mut values = BTreeMap::new();
-    for entry in value::parse_list(text).iter().filter(|entry| !entry.is_empty()) {
+    for entry in parse_list(text).iter().filter(|entry| !entry.is_empty()) {
         let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
         let name = name.trim();
         let Some(gate) = GATES.iter().find(|gate| gate.name == name) else {
             return Err(ConfigError(format!("--feature-gates: unrecognized feature gate: {name}")));
         };
-        let value = value::parse_bool(value.trim()).ok_or_else(|| {
+        let value = parse_bool(value.trim()).ok_or_else(|| {
             ConfigError(format!("--feature-gates: invalid value of {name}: {entry}, it takes true or false"))
         })?;
         values.insert(gate.name, value);

@@ -5,10 +5,8 @@
 //! Never     opens an output.
 
 use super::{ConfigError, FlagReader, refuse};
-use crate::{
-    log::{LogConfig, LogLevel, LogOutput, LogRotation},
-    value,
-};
+use crate::log::{LogConfig, LogLevel, LogOutput, LogRotation};
+use cairn_syntax::parse_list;
 use std::{path::PathBuf, time::Duration};
 
 /// The size of a log file if `maxsize` is missing or 0.
@@ -28,7 +26,7 @@ pub(super) fn log_config(read: &FlagReader<'_>) -> Result<LogConfig, ConfigError
         "console" => true,
         other => return refuse(format!("--log-format must be json or console, not {other:?}")),
     };
-    let names = value::parse_list(read.text("log-outputs"));
+    let names = parse_list(read.text("log-outputs"));
     if names.len() > 1 && names.iter().any(|name| name == "default") {
         return refuse("--log-outputs: default cannot be combined with other outputs");
     }

@@ -9,11 +9,9 @@ use super::{
     ConfigError, FeatureGates, FlagReader, MESSAGE_OVERHEAD_BYTES, cluster, raw::ConfigWarning, refuse,
     units, warn,
 };
-use crate::{
-    member::{CompareConfig, config::MemberConfig},
-    value,
-};
+use crate::member::{CompareConfig, config::MemberConfig};
 use cairn_core::{AutoCompaction, boot::BootConfig};
+use cairn_syntax::{parse_duration_ns, parse_int};
 use std::{path::PathBuf, time::Duration};
 
 /// A larger `--max-request-bytes` causes a warning, as in etcd (RT-7).
@@ -154,10 +152,7 @@ fn auto_compaction(
     };
     match mode {
         // A duration is accepted too, as in etcd: its nanoseconds are the number of revisions.
-        "revision" => match value::parse_int(retention)
-            .or_else(|| value::parse_duration_ns(retention))
-            .ok_or_else(bad)?
-        {
+        "revision" => match parse_int(retention).or_else(|| parse_duration_ns(retention)).ok_or_else(bad)? {
             0 => Ok(AutoCompaction::Off),
             n if n < 0 => refuse(format!("--auto-compaction-retention={retention} must not be negative")),
             retention => Ok(AutoCompaction::Revision { retention }),
@@ -167,12 +162,10 @@ fn auto_compaction(
             warnings.extend(
                 converted.iter().map(|text| ConfigWarning::etcd_form("--auto-compaction-retention", text)),
             );
-            let ns = match value::parse_int(retention) {
+            let ns = match parse_int(retention) {
                 Some(hours) => hours.checked_mul(3_600_000_000_000).ok_or_else(bad)?,
                 None if retention.is_empty() => 0,
-                None => {
-                    value::parse_duration_ns(converted.as_deref().unwrap_or(retention)).ok_or_else(bad)?
-                }
+                None => parse_duration_ns(converted.as_deref().unwrap_or(retention)).ok_or_else(bad)?,
             };
             match ns {
                 0 => Ok(AutoCompaction::Off),

@@ -29,7 +29,6 @@ mod units;
 pub use crate::{
     log::{LogConfig, LogOutput},
     net::urls,
-    value,
 };
 pub use cluster::{DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url};
 pub use extra::ExtraConfig;
@@ -38,6 +37,7 @@ pub use gates::FeatureGates;
 use crate::{member::config::MemberConfig, net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
 use addresses::MemberAddresses;
 use cairn_core::repair;
+use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use discovery::DiscoveryMethod;
 use flags::FlagSupport;
 use raw::{ConfigWarning, RawConfig};
@@ -142,7 +142,7 @@ pub enum AllowList {
 
 impl AllowList {
     fn new(text: &str) -> AllowList {
-        let items: BTreeSet<String> = value::parse_list(text).into_iter().collect();
+        let items: BTreeSet<String> = parse_list(text).into_iter().collect();
         if items.is_empty() || items.contains("*") { AllowList::Any } else { AllowList::Only(items) }
     }
 
@@ -227,7 +227,7 @@ impl Config {
             gateway: read.bool("enable-grpc-gateway"),
             rest_prefix: rest_prefix(read.text("rest-prefix"))?,
             cors: cors(read.text("cors"))?,
-            cors_given: read.raw.text("cors").is_some_and(|text| !value::parse_list(text).is_empty()),
+            cors_given: read.raw.text("cors").is_some_and(|text| !parse_list(text).is_empty()),
             hosts: AllowList::new(read.text("host-whitelist")),
             found_cluster,
             discovery: discovery::discovery(read, found_cluster)?,
@@ -293,10 +293,10 @@ fn check_flag_support(raw: &RawConfig) -> Result<Vec<ConfigWarning>, ConfigError
 fn same_value(kind: flags::FlagKind, a: &str, b: &str) -> bool {
     use flags::FlagKind;
     match kind {
-        FlagKind::Bool => value::parse_bool(a) == value::parse_bool(b),
-        FlagKind::Uint | FlagKind::Uint32 => value::parse_uint(a) == value::parse_uint(b),
-        FlagKind::Int => value::parse_int(a) == value::parse_int(b),
-        FlagKind::Duration => value::parse_duration_ns(a) == value::parse_duration_ns(b),
+        FlagKind::Bool => parse_bool(a) == parse_bool(b),
+        FlagKind::Uint | FlagKind::Uint32 => parse_uint(a) == parse_uint(b),
+        FlagKind::Int => parse_int(a) == parse_int(b),
+        FlagKind::Duration => parse_duration_ns(a) == parse_duration_ns(b),
         FlagKind::Text | FlagKind::Urls | FlagKind::List | FlagKind::Gates => a == b,
     }
 }

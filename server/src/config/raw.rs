@@ -15,7 +15,8 @@ use super::{
     tree::{self, ConfigNode},
     units,
 };
-use crate::{config::encoding, value};
+use crate::config::encoding;
+use cairn_syntax::{nearest, parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint, wrapping};
 use std::collections::BTreeMap;
 
 #[doc(hidden)]
@@ -275,7 +276,7 @@ impl RawConfig {
 
     /// Returns true if a boolean flag was given as true.
     pub fn is_true(&self, name: &str) -> bool {
-        self.text(name).and_then(value::parse_bool) == Some(true)
+        self.text(name).and_then(parse_bool) == Some(true)
     }
 
     /// Returns all given flags, in the order of their names.
@@ -318,7 +319,7 @@ fn undefined_flag(name: &str) -> String {
     if let Some(old) = removed::flag(name) {
         return format!("-{name} ({})", old.advice());
     }
-    let near = value::nearest(name, FLAGS.iter().map(|flag| flag.name));
+    let near = nearest(name, FLAGS.iter().map(|flag| flag.name));
     near.map_or_else(|| format!("-{name}"), |near| format!("-{name} (did you mean --{near}?)"))
 }
 
@@ -336,11 +337,11 @@ fn stray_argument(argument: &str) -> RawConfigError {
 /// Checks that a value has its flag's form. The error uses Go's words if Go has any.
 fn check_form(flag: &Flag, text: &str) -> Result<(), ConfigError> {
     // A password may hold any character.
-    if let Some(reason) = value::wrapping(text).filter(|_| flag.name != "discovery-password") {
+    if let Some(reason) = wrapping(text).filter(|_| flag.name != "discovery-password") {
         return super::refuse(reason);
     }
     if flag.name == "v2-deprecation"
-        && let Some(word) = value::parse_list(text).iter().find(|word| !V2_STAGES.contains(&word.as_str()))
+        && let Some(word) = parse_list(text).iter().find(|word| !V2_STAGES.contains(&word.as_str()))
     {
         return super::refuse(format!("invalid value {word:?}"));
     }
@@ -348,11 +349,11 @@ fn check_form(flag: &Flag, text: &str) -> Result<(), ConfigError> {
     let plain = converted.as_deref().unwrap_or(text);
     let good = match flag.kind {
         FlagKind::Text | FlagKind::Urls | FlagKind::List | FlagKind::Gates => true,
-        FlagKind::Bool => value::parse_bool(plain).is_some(),
-        FlagKind::Uint => value::parse_uint(plain).is_some(),
-        FlagKind::Uint32 => value::parse_uint(plain).is_some_and(|n| u32::try_from(n).is_ok()),
-        FlagKind::Int => value::parse_int(plain).is_some(),
-        FlagKind::Duration => value::parse_duration_ns(plain).is_some(),
+        FlagKind::Bool => parse_bool(plain).is_some(),
+        FlagKind::Uint => parse_uint(plain).is_some(),
+        FlagKind::Uint32 => parse_uint(plain).is_some_and(|n| u32::try_from(n).is_ok()),
+        FlagKind::Int => parse_int(plain).is_some(),
+        FlagKind::Duration => parse_duration_ns(plain).is_some(),
     };
     if good {
         return Ok(());

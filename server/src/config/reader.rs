@@ -6,10 +6,8 @@
 //! Never     knows what a flag means.
 
 use super::{ConfigError, flags::FLAGS, raw::RawConfig};
-use crate::{
-    net::urls::{self, ListenUrl},
-    value,
-};
+use crate::net::urls::{self, ListenUrl};
+use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use std::time::Duration;
 
 /// Reads values by flag name, and uses the default if none was given.
@@ -25,33 +23,33 @@ impl<'a> FlagReader<'a> {
     }
 
     pub fn bool(&self, name: &str) -> bool {
-        value::parse_bool(self.text(name)).expect("checked as given")
+        parse_bool(self.text(name)).expect("checked as given")
     }
 
     pub fn uint(&self, name: &str) -> u64 {
-        value::parse_uint(self.text(name)).expect("checked as given")
+        parse_uint(self.text(name)).expect("checked as given")
     }
 
     pub fn int(&self, name: &str) -> i64 {
-        value::parse_int(self.text(name)).expect("checked as given")
+        parse_int(self.text(name)).expect("checked as given")
     }
 
     pub fn duration(&self, name: &str) -> Result<Duration, ConfigError> {
-        let ns = value::parse_duration_ns(self.text(name)).expect("checked as given");
+        let ns = parse_duration_ns(self.text(name)).expect("checked as given");
         u64::try_from(ns)
             .map(Duration::from_nanos)
             .map_err(|_| ConfigError(format!("--{name}={} must not be negative", self.text(name))))
     }
 
     pub fn listeners(&self, name: &str) -> Result<Vec<ListenUrl>, ConfigError> {
-        value::parse_list(self.text(name))
+        parse_list(self.text(name))
             .iter()
             .map(|url| url.parse::<ListenUrl>().map_err(|reason| ConfigError(format!("--{name}: {reason}"))))
             .collect()
     }
 
     pub fn announced(&self, name: &str) -> Result<Vec<String>, ConfigError> {
-        let urls = value::parse_list(self.text(name));
+        let urls = parse_list(self.text(name));
         for url in &urls {
             urls::check_announced(url).map_err(|reason| ConfigError(format!("--{name}: {reason}")))?;
         }

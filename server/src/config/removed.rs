@@ -7,7 +7,7 @@
 //!           3.7.
 
 use super::flags::{self, FlagKind};
-use crate::value;
+use cairn_syntax::parse_bool;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::config_removed::*;
@@ -69,7 +69,7 @@ impl RemovedFlag {
         match self.heir {
             FlagReplacement::Flag(name) => vec![(name, text.to_owned())],
             FlagReplacement::Gate(name) => vec![("feature-gates", format!("{name}={text}"))],
-            FlagReplacement::Value(name, value) if value::parse_bool(text) == Some(true) => {
+            FlagReplacement::Value(name, value) if parse_bool(text) == Some(true) => {
                 vec![(name, value.to_owned())]
             }
             FlagReplacement::Authorities { file, ask } if !text.is_empty() => {

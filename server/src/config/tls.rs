@@ -16,8 +16,8 @@ use crate::{
             TlsVersion,
         },
     },
-    value,
 };
+use cairn_syntax::parse_list;
 use std::path::{Path, PathBuf};
 
 #[doc(hidden)]
@@ -248,7 +248,7 @@ fn path(read: &FlagReader<'_>, name: &str) -> Option<PathBuf> {
 
 /// Reads which certificates are allowed (TL-6).
 fn allowed(names: &TlsFlagNames, read: &FlagReader<'_>) -> Result<AllowedSubjects, ConfigError> {
-    let list = |name: &str| value::parse_list(read.text(name));
+    let list = |name: &str| parse_list(read.text(name));
     let (common_names, hosts) = (list(names.common_names), list(names.hosts));
     match (common_names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(AllowedSubjects::Any),
@@ -285,7 +285,7 @@ fn callers(
 
 /// Reads the versions and cipher suites (TL-10).
 fn protocol(read: &FlagReader<'_>, warnings: &mut Vec<ConfigWarning>) -> Result<TlsProtocol, ConfigError> {
-    let suites = value::parse_list(read.text("cipher-suites"));
+    let suites = parse_list(read.text("cipher-suites"));
     protocol_of(read.text("tls-min-version"), read.text("tls-max-version"), &suites, warnings)
 }
 

@@ -28,9 +28,9 @@ use crate::{
     telemetry::cert_expiry,
     telemetry::metrics::{CertificateRole, Metrics},
     telemetry::observer::MetricsObserver,
-    value::format_duration,
 };
 use cairn_core::{boot::BootError, data_dir_owner::UNFINISHED_DIR};
+use cairn_syntax::format_duration;
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,

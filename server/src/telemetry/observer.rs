@@ -8,9 +8,9 @@ use crate::{
     log::{self, Log, Value},
     member::{CommandKind, LeaseChanges, Level, Observer, RequestKind, config::PeerTime},
     telemetry::metrics::{self, Metrics},
-    value::format_duration,
 };
 use cairn_engine::ScrubStep;
+use cairn_syntax::format_duration;
 use std::{
     panic::Location,
     sync::Arc,

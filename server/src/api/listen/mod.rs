@@ -6,25 +6,8 @@
 //!           2. a socket file is never removed while a process still answers on it.
 //! Never     reads a request.
 
-#[expect(deprecated, reason = "it implements deprecated items")]
-mod released;
-#[expect(deprecated, reason = "released")]
-pub use released::builder;
-
 #[doc(hidden)]
 pub use crate::compat::aliases::api_listen::*;
-/// The budget under the names of release 0.1.0.
-#[expect(deprecated, reason = "released")]
-pub mod budget {
-    pub use super::released::{Budget, Turn};
-    pub use cairn_http2::budget::{FrameCost as Came, ListenerDebt as Shared};
-}
-/// The limits on frames under the names of release 0.1.0.
-#[expect(deprecated, reason = "released")]
-pub mod meter {
-    pub use super::released::Meter;
-    pub use cairn_http2::PingPolicy as Pings;
-}
 
 use crate::api::{ApiState, ListenerRole, RemoteClient, wait_until_true};
 use crate::log::LogThrottle;

@@ -11,6 +11,7 @@ mod revoked;
 
 use crate::security::tls::load::TlsError;
 use authority::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
+use cairn_syntax::parse_list;
 use rustls::pki_types::ServerName;
 use serde_json::json;
 use std::{
@@ -147,7 +148,7 @@ impl CertOptions {
             }
             ["issue", purpose, name] => {
                 let purpose = purpose.parse().map_err(|_| UsageError::Purpose((*purpose).into()))?;
-                let hosts = crate::value::parse_list(&take("hosts").unwrap_or_default());
+                let hosts = parse_list(&take("hosts").unwrap_or_default());
                 if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
                     return Err(UsageError::Host(host.clone()));
                 }

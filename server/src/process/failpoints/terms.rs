@@ -6,8 +6,8 @@
 //!           and a count before a chance, because gofail also counts the times when the chance skips the action.
 //! Never     carries out a term.
 
-use crate::value::parse_duration_ns;
 use cairn_engine::failpoints::{FailAction, FailTerm};
+use cairn_syntax::parse_duration_ns;
 use std::time::Duration;
 
 /// What is wrong with a term.

@@ -23,16 +23,13 @@ pub mod settings;
 #[cfg(test)]
 mod table;
 
-#[deprecated(note = "use `cairn::expiry`")]
-pub use crate::telemetry::cert_expiry as expiry;
-
 #[doc(hidden)]
 pub use crate::compat::aliases::security_tls::*;
 /// Reads certificates.
 pub mod x509 {
-    pub use cairn_tls::x509::*;
     #[doc(hidden)]
-    pub use cairn_tls::x509::{CertificateInfo as Facts, KeyPurposes as Uses};
+    pub use crate::compat::aliases::security_tls_x509::*;
+    pub use cairn_tls::x509::*;
 }
 
 use crate::{log::json, security::file_stamps::FileStamps};
