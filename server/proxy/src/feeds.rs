@@ -33,6 +33,7 @@ use tonic::{
     Status,
     metadata::{AsciiMetadataValue, MetadataMap},
 };
+use tracing::debug;
 
 /// A watcher may be this many responses behind its feed.
 const BEHIND_MAX: usize = 64;
@@ -145,6 +146,8 @@ impl SharedWatches {
                 response = source.next(MemoryPayer::Shared(&*self.memory)) => response,
                 () = watchers.closed() => break,
             };
+            let response =
+                response.inspect_err(|status| debug!(error = status.message(), "a shared watch ended"));
             let Some(response) = response.ok().filter(|response| !response.canceled) else { break };
             {
                 let mut all = lock(&self.all);

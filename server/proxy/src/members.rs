@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tonic::Status;
+use tracing::debug;
 
 /// The pause before a lost registration is made again.
 const REGISTER_PAUSE: Duration = Duration::from_secs(1);
@@ -98,8 +99,10 @@ impl ProxyRegistration {
             namespace.add(&mut key);
             let range =
                 pb::RangeRequest { range_end: end_of(&key), key, limit: PROXIES_MAX, ..Default::default() };
-            let found: pb::RangeResponse =
-                upstream.own_call("/etcdserverpb.KV/Range", range).await.unwrap_or_default();
+            let found = upstream.own_call::<pb::RangeResponse>("/etcdserverpb.KV/Range", range).await;
+            let found = found
+                .inspect_err(|status| debug!(error = status.message(), "cannot list the proxies"))
+                .unwrap_or_default();
             members.extend(found.kvs.iter().filter_map(|pair| registered(&pair.value)));
         }
         if members.is_empty() {

@@ -19,6 +19,8 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::body::Body;
+use tower::BoxError;
+use tracing::debug;
 
 pub async fn serve(upstream: &Upstream, feeds: &SharedWatches, path: &str) -> Response<Body> {
     match path {
@@ -64,15 +66,17 @@ fn own_metrics(feeds: &SharedWatches) -> Response<Body> {
 }
 
 async fn metrics_in_time(upstream: &Upstream, url: &str) -> Result<Response<Body>, ()> {
-    timeout(UPSTREAM_TIMEOUT, metrics_of(upstream, url)).await.ok().flatten().ok_or(())
+    let fetched =
+        timeout(UPSTREAM_TIMEOUT, fetch_metrics(upstream, url)).await.unwrap_or_else(|late| Err(late.into()));
+    fetched.map_err(|error| debug!(endpoint = url, %error, "cannot fetch the metrics of a member"))
 }
 
-async fn metrics_of(upstream: &Upstream, url: &str) -> Option<Response<Body>> {
-    let (stream, authority) = upstream.host.connect(url, None, "http/1.1").await.ok()?;
-    let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
+async fn fetch_metrics(upstream: &Upstream, url: &str) -> Result<Response<Body>, BoxError> {
+    let (stream, authority) = upstream.host.connect(url, None, "http/1.1").await?;
+    let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
-    let request = Request::get("/metrics").header(header::HOST, authority).body(Body::empty()).ok()?;
-    Some(send.send_request(request).await.ok()?.map(Body::new))
+    let request = Request::get("/metrics").header(header::HOST, authority).body(Body::empty())?;
+    Ok(send.send_request(request).await?.map(Body::new))
 }
 
 fn text(status: StatusCode, text: String) -> Response<Body> {

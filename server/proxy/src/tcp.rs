@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{io::copy_bidirectional, net::TcpStream, time::timeout};
+use tracing::debug;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::tcp::*;
@@ -64,7 +65,12 @@ impl TcpGateway {
             let had_failed = std::mem::replace(&mut lock(&self.states)[index].failed, failed).is_some();
             match member {
                 // After an error both connections close. TCP cannot pass on the reason.
-                Ok((mut member, _)) => return drop(copy_bidirectional(&mut client, &mut member).await),
+                Ok((mut member, _)) => {
+                    if let Err(error) = copy_bidirectional(&mut client, &mut member).await {
+                        debug!(address = url, %error, "a connection ended early");
+                    }
+                    return;
+                }
                 Err(_) if had_failed => {}
                 Err(error) => {
                     log!(self.host, warn, "deactivated endpoint", address = &**url, error = error.to_string())

@@ -25,6 +25,7 @@ use std::{
     path::PathBuf,
     time::{Duration, Instant},
 };
+use tracing::debug;
 
 /// How long each other founder may take to say whether the cluster already runs.
 const FOUNDER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,7 +110,7 @@ pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
     for url in other_peer_urls(config).flatten() {
         // A member that does not answer has probably not begun either. If the two cannot talk at all, a later error
         // says why.
-        let Ok((members, _)) = fetch_members(dialer, url, FOUNDER_TIMEOUT).await else { continue };
+        let Some((members, _)) = members_at(dialer, url, FOUNDER_TIMEOUT).await else { continue };
         if members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty()) {
             return Err(BootstrapError::already_bootstrapped(config, own, url));
         }
@@ -118,6 +119,12 @@ pub async fn plan(config: &Config, dialer: &PeerDialer) -> Result<BootstrapPlan,
         }
     }
     Ok(founding_plan(config))
+}
+
+/// Returns the members that the member at `url` knows and their cluster's id, or `None` if it does not respond.
+pub async fn members_at(dialer: &PeerDialer, url: &str, timeout: Duration) -> Option<(Vec<Member>, u64)> {
+    let fetched = fetch_members(dialer, url, timeout).await;
+    fetched.inspect_err(|error| debug!(url, %error, "a listed member does not respond")).ok()
 }
 
 /// Returns true if an operator has added this member to the running cluster: the record has its peer URLs, but not

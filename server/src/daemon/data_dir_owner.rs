@@ -10,11 +10,8 @@
 
 use crate::{
     config::{Config, ConfigError, DEFAULT_NAME, DEFAULT_PEER_URL, check_members, same_url},
-    daemon::bootstrap::BootstrapError,
-    member::{
-        ClusterId, Member, MemberId, StartError,
-        peers::{dialer::PeerDialer, members::fetch_members},
-    },
+    daemon::bootstrap::{BootstrapError, members_at},
+    member::{ClusterId, Member, MemberId, StartError, peers::dialer::PeerDialer},
 };
 use cairn_core::{
     data_dir_owner::{DataDirOwner, OwnerClaim, is_abandoned, name_of},
@@ -143,7 +140,7 @@ async fn find_waiting_cluster(
         member.peer_urls.iter().any(|url| config.advertise_peer.iter().any(|own| same_url(own, url)))
     };
     for url in &config.others_named {
-        let Ok((members, cluster)) = fetch_members(dialer, url, MEMBER_TIMEOUT).await else { continue };
+        let Some((members, cluster)) = members_at(dialer, url, MEMBER_TIMEOUT).await else { continue };
         if found.cluster_id == Some(ClusterId(cluster)) {
             return None;
         }

@@ -17,6 +17,7 @@ use std::{
     sync::mpsc::{SyncSender, sync_channel},
     thread,
 };
+use tracing::warn;
 
 /// The mode of new log files, because lines name keys and users. An existing file keeps its mode, because the
 /// operator chose it.
@@ -62,7 +63,11 @@ impl LogFile {
         let (tidy, requests) = sync_channel(1);
         let tidied = backups.clone();
         // What fails now is tried again after the next rotation.
-        let work = move || std::iter::once(()).chain(requests).for_each(|()| drop(tidied.tidy()));
+        let work = move || {
+            for error in std::iter::once(()).chain(requests).filter_map(|()| tidied.tidy().err()) {
+                warn!(%error, "cannot remove or compress old log files");
+            }
+        };
         thread::Builder::new().name("log backups".into()).spawn(work)?;
         self.rotating = Some(RotationState { backups, last: Timestamp::UNIX_EPOCH, tidy });
         Ok(())

@@ -89,8 +89,9 @@ struct UnixFile(PathBuf);
 
 impl Drop for UnixFile {
     fn drop(&mut self) {
-        // If this fails, the file is already gone or belongs to another process. Both are harmless.
-        drop(fs::remove_file(&self.0));
+        if let Err(error) = fs::remove_file(&self.0) {
+            debug!(path = %self.0.display(), %error, "cannot remove the file of a socket");
+        }
     }
 }
 
@@ -359,7 +360,8 @@ async fn negotiate(
         debug!(remote = %address, "a connection said nothing in time");
         return None;
     };
-    let first = first.ok().flatten()?;
+    let first =
+        first.inspect_err(|error| debug!(remote = %address, %error, "a connection ended early")).ok()??;
     let plain = match protection {
         ListenerSecurity::Plain => true,
         ListenerSecurity::Tls => false,

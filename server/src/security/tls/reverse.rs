@@ -6,9 +6,11 @@
 
 use hickory_resolver::{
     TokioResolver,
+    net::NetError,
     proto::rr::{Name, RData},
 };
 use std::{net::IpAddr, time::Duration};
+use tracing::debug;
 
 /// The time for a DNS server to answer. It is asked once, because a handshake waits.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,16 +19,22 @@ const NAMES_MAX: usize = 64;
 
 /// Returns the names, or none if no DNS server is known or answers.
 pub async fn names_of(address: IpAddr) -> Vec<String> {
-    let Ok(mut builder) = TokioResolver::builder_tokio() else { return Vec::new() };
+    let found = lookup_names(address).await;
+    found
+        .inspect_err(|error| debug!(%address, %error, "cannot find the names of an address"))
+        .unwrap_or_default()
+}
+
+async fn lookup_names(address: IpAddr) -> Result<Vec<String>, NetError> {
+    let mut builder = TokioResolver::builder_tokio()?;
     builder.options_mut().timeout = DNS_TIMEOUT;
     builder.options_mut().attempts = 1;
-    let Ok(resolver) = builder.build() else { return Vec::new() };
-    let Ok(found) = resolver.reverse_lookup(Name::from(address)).await else { return Vec::new() };
+    let found = builder.build()?.reverse_lookup(Name::from(address)).await?;
     let names = found.answers().iter().filter_map(|record| match &record.data {
         RData::PTR(name) => Some(name.0.to_utf8().trim_end_matches('.').to_ascii_lowercase()),
         _ => None,
     });
-    names.take(NAMES_MAX).collect()
+    Ok(names.take(NAMES_MAX).collect())
 }
 
 #[cfg(test)]

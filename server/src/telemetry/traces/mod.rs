@@ -26,7 +26,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 use tonic_prost::ProstCodec;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 const QUEUED_MAX: usize = 4096;
 const BATCH_MAX: usize = 512;
@@ -113,7 +113,9 @@ impl CallSpan {
         ) {
             self.span.status = Some(otlp::SpanStatus { code: otlp::ERROR });
         }
-        self.queue.try_send(self.span).ok();
+        if let Err(error) = self.queue.try_send(self.span) {
+            debug!(%error, "a span is lost");
+        }
     }
 }
 
