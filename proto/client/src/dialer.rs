@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the client needs from the program around it: sockets with TLS, and a place for news.
+//! What the client needs from the program around it: sockets with TLS, and a hook for the state of endpoints.
 //!
 //! Owns      the trait, and the plain socket that most programs begin with.
 //! Never     speaks TLS or HTTP.
@@ -32,7 +32,7 @@ pub trait Dialer: Send + Sync {
         endpoint.uses_tls(false)
     }
 
-    /// Hears what happens to an endpoint.
+    /// The client calls this when the state of an endpoint changes. Each program words its own line about that.
     fn report(&self, _endpoint: &Endpoint, _event: EndpointEvent<'_>) {}
 }
 

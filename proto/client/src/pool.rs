@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The connections to all endpoints, and whose turn it is.
+//! The connections to all endpoints, and the choice of the next one.
 //!
 //! Owns      the list of endpoints, and the dials.
 //! Holds     1. while one endpoint has a free stream, no call waits for another;

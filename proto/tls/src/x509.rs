@@ -17,7 +17,7 @@ use x509_parser::{
 
 pub const DAY_S: u64 = 24 * 60 * 60;
 
-/// The facts of a certificate.
+/// The names, uses and end of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CertificateInfo {
     /// The common name of its subject; empty if it has none.

@@ -79,7 +79,7 @@ impl TcpGateway {
         }
     }
 
-    /// Returns the places of all targets in the order in which the next connection tries them.
+    /// Returns the indices of all targets in the order in which the next connection tries them.
     fn order(&self) -> Vec<usize> {
         let mut states = lock(&self.states);
         let rests = |state: &TargetState| state.failed.is_some_and(|at| at.elapsed() < self.retry_delay);

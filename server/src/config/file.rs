@@ -22,7 +22,7 @@ use std::{rc::Rc, str::FromStr};
 #[doc(hidden)]
 pub use crate::compat::aliases::config_file::*;
 
-/// The settings of a file, and the log lines about them.
+/// The settings of a file, and the warnings about them.
 #[derive(Debug, Default)]
 pub struct FileSettings {
     /// Each flag once, with its value as on a command line.

@@ -2,7 +2,7 @@
 //! The checks of `/livez` and `/readyz`.
 //!
 //! Owns      their names and their order, for the pages and for the metrics.
-//! Never     runs a check: `front::web::health` does.
+//! Never     runs a check: `api::web::health` does.
 
 /// One check of `/livez` or `/readyz`.
 #[derive(Clone, Copy)]

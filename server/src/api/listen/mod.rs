@@ -237,7 +237,7 @@ impl Listener {
         self.protection
     }
 
-    /// Accepts connections until `closing`. Then waits for them to end until `closed`, and ends the rest.
+    /// Accepts connections until `closing`. Then waits for them to end.
     pub async fn serve(
         self,
         api: Arc<ApiState>,

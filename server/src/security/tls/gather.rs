@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sends large answers over TLS with fewer system calls, by writing several frames at once.
+//! Sends large messages over TLS with fewer system calls, by writing several frames at once.
 //!
-//! hyper flushes after each DATA frame. Over TLS that means a record and a system call for every 16 KiB. For a list
-//! of some hundred kilobytes these calls cost more than the encryption.
+//! hyper, which makes the connections to peers, flushes after each DATA frame. Over TLS that means a record and a
+//! system call for every 16 KiB. For some hundred kilobytes these calls cost more than the encryption.
 //!
 //! Owns      when finished records are written, and the size of the pieces that they are made of.
 //! Holds     1. the held records are bounded. They are written before the next read, and after any small write, so
