@@ -24,6 +24,7 @@ macro_rules! level_methods {
     ($($method:ident: $level:ident),*) => {
         impl Log {$(
             #[doc(hidden)]
+            #[deprecated = "use the macros of `tracing`, and `Log::install`"]
             #[track_caller]
             pub fn $method(&self, message: &str, fields: &[Field<'_>]) {
                 self.write(LogLevel::$level, Location::caller(), message, fields);
