@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn answers as etcd does: both servers get the same random requests, and the whole answers are compared.
 
-#[path = "answers/planted.rs"]
 mod planted;
 
 use cairn_proto::errors;

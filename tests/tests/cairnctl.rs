@@ -3,7 +3,6 @@
 //!
 //! Holds     both programs send the same commands to the same server, and must print the same.
 
-#[path = "cairnctl/certificates.rs"]
 mod certificates;
 
 use cairn_tests::{

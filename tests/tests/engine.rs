@@ -6,11 +6,8 @@
 //!           2. a backup contains everything that was acknowledged before it began.
 //! Never     reads a store or a log itself.
 
-#[path = "engine/interrupted.rs"]
 mod interrupted;
-#[path = "engine/recover.rs"]
 mod recover;
-#[path = "engine/support.rs"]
 mod support;
 
 use std::path::Path;

@@ -4,8 +4,8 @@
 
 use cairn_engine::sim::{Explorer, ImageFailure, SearchLimits};
 
-use crate::model::runs;
-use crate::pair::{History, Pair};
+use crate::store::model::runs;
+use crate::store::pair::{History, Pair};
 
 /// Scripts for the lives of a member. Each exercises something else.
 pub const SCRIPTS: &[&str] = &[

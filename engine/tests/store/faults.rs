@@ -9,8 +9,8 @@ use cairn_engine::io::{Budget, OpenHow, Progress, Vfs};
 use cairn_engine::sim::{Explorer, Fault, SearchLimits, SimVfs, SplitMix};
 use cairn_engine::{Db, Error, PurgeRequest};
 
-use crate::model::{Commit, LOG, Model, SCHEMA, create, key, runs, tiny};
-use crate::pair::{History, Pair};
+use crate::store::model::{Commit, LOG, Model, SCHEMA, create, key, runs, tiny};
+use crate::store::pair::{History, Pair};
 
 const SEED: u64 = 5;
 /// The least number of tested failures.

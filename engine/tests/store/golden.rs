@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Db, PurgeRequest};
 
-use crate::model::{Commit, LOG, Model, SCHEMA, create, key, tiny};
+use crate::store::model::{Commit, LOG, Model, SCHEMA, create, key, tiny};
 
 /// Set this variable to write the file again. Do so only before the first release of its format.
 const WRITE: &str = "CAIRN_WRITE_GOLDEN";

@@ -16,7 +16,7 @@ use cairn_engine::{
     TreeKind, View,
 };
 
-use crate::model::{Commit, create, key};
+use crate::store::model::{Commit, create, key};
 
 fn one(_: &[u8], _: &[u8]) -> u64 {
     1

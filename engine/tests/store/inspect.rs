@@ -11,7 +11,7 @@ use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::{InterleavedVfs, SimVfs, SplitMix};
 use cairn_engine::{Db, Error};
 
-use crate::model::{Commit, MAP, Model, SCHEMA, create, read, seeds, tiny};
+use crate::store::model::{Commit, MAP, Model, SCHEMA, create, read, seeds, tiny};
 
 const DIR: &str = "/member";
 const FILE: &str = "/member/engine.db";

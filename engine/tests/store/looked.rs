@@ -12,7 +12,7 @@ use cairn_engine::snapshot::{BackupFiles, RestoreTo, backup, restore};
 use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, LogInspector, LogPart};
 use cairn_engine::{Db, Error, InstallId};
 
-use crate::model::{Commit, Model, SCHEMA, create, tiny};
+use crate::store::model::{Commit, Model, SCHEMA, create, tiny};
 
 const DIR: &str = "/member";
 const BACKUP: &str = "/backups/one";

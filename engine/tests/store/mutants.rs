@@ -4,7 +4,7 @@
 use cairn_engine::mutants;
 use cairn_engine::sim::{Explorer, SearchLimits};
 
-use crate::{crash, faults, random, rot};
+use crate::store::{crash, faults, random, rot};
 
 /// A search that finds nothing in sound code. Otherwise it returns its finding.
 type Search = fn() -> Result<(), String>;

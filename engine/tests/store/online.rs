@@ -25,7 +25,7 @@ use cairn_engine::{
     ShrinkStep, ShrinkUrgency, Stats, Stopwatch, TreeDef, TreeKind,
 };
 
-use crate::model::{key, runs};
+use crate::store::model::{key, runs};
 
 fn one(_: &[u8], _: &[u8]) -> u64 {
     1

@@ -16,7 +16,7 @@ use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::wal::{Entry, Evidence, LogBase, Record, Wal, WalOptions};
 use cairn_engine::{Db, Error, PurgeRequest, ShrinkStep, ShrinkUrgency};
 
-use crate::model::{Commit, INSTALL, LOG, Model, SCHEMA, key, tiny};
+use crate::store::model::{Commit, INSTALL, LOG, Model, SCHEMA, key, tiny};
 
 const DIR: &str = "/member";
 const LOG_DIR: &str = "/member/wal";

@@ -16,7 +16,7 @@ use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::sim::SplitMix;
 use cairn_engine::{Db, Error, PurgeRequest};
 
-use crate::model::{Commit, INSTALL, LOG, Model, SCHEMA, key, tiny};
+use crate::store::model::{Commit, INSTALL, LOG, Model, SCHEMA, key, tiny};
 
 /// The directory of a child's store. Only set for children.
 const DIR: &str = "CAIRN_TEST_STORE_DIR";
@@ -39,7 +39,7 @@ fn play(name: &str, dir: &Path, setup: &str) -> Output {
     Command::new("sh")
         .args(["-c", &format!("{setup} exec \"$@\""), "sh"])
         .arg(own)
-        .args(["--exact", &format!("process::{name}"), "--nocapture", "--test-threads=1"])
+        .args(["--exact", &format!("store::process::{name}"), "--nocapture", "--test-threads=1"])
         .env(DIR, dir)
         .output()
         .expect("sh runs")
@@ -63,7 +63,7 @@ fn play_mounted(name: &str, dir: &Path, mount: &str) -> bool {
     let child = Command::new("unshare")
         .args(["-rm", "sh", "-c", &format!("{mount} && exec \"$@\""), "sh"])
         .arg(own)
-        .args(["--exact", &format!("process::{name}"), "--nocapture", "--test-threads=1"])
+        .args(["--exact", &format!("store::process::{name}"), "--nocapture", "--test-threads=1"])
         .env(DIR, dir)
         .output()
         .expect("unshare runs");

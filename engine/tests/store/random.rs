@@ -9,7 +9,7 @@ use cairn_engine::io::{Budget, Progress, StdVfs, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{CommitSeq, Db, Options, PageSourceKind, PurgeRequest, ShrinkStep, ShrinkUrgency, View};
 
-use crate::model::{Commit, INSTALL, LOG, MAP, Model, SCHEMA, WIDE, key, read, runs, seeds, tiny};
+use crate::store::model::{Commit, INSTALL, LOG, MAP, Model, SCHEMA, WIDE, key, read, runs, seeds, tiny};
 
 /// A reader that stays, and the content that it saw at first.
 struct Kept {

@@ -10,7 +10,7 @@ use cairn_engine::sim::SimVfs;
 use cairn_engine::snapshot::SnapshotLimits;
 use cairn_engine::{Db, Error, PurgeRequest, View};
 
-use crate::model::{Commit, INSTALL, LOG, Model, SCHEMA, key, read, tiny};
+use crate::store::model::{Commit, INSTALL, LOG, Model, SCHEMA, key, read, tiny};
 
 const SEED: u64 = 41;
 const MINUTE_MS: u64 = 60_000;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_engine::sim::{Explorer, ImageFailure, SearchLimits, SimVfs, SplitMix};
 use cairn_engine::{Db, Error, InstallId, RecoveryReport};
 
-use crate::model::{Commit, INSTALL, Model, SCHEMA, tiny};
+use crate::store::model::{Commit, INSTALL, Model, SCHEMA, tiny};
 
 const DIR: &str = "/member";
 const FILE: &str = "/member/engine.db";

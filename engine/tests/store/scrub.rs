@@ -12,7 +12,7 @@ use cairn_engine::page::PAGE_BYTES;
 use cairn_engine::sim::{Fault, SimVfs, SplitMix};
 use cairn_engine::{Damage, Db, Error, PageSourceKind, Scrub, ScrubStep, TreeDef, View};
 
-use crate::model::{Commit, INSTALL, LOG, MAP, Model, SCHEMA, WIDE, create, runs, seeds, tiny};
+use crate::store::model::{Commit, INSTALL, LOG, MAP, Model, SCHEMA, WIDE, create, runs, seeds, tiny};
 
 const DIR: &str = "/member";
 const FILE: &str = "/member/engine.db";

@@ -9,7 +9,7 @@ use cairn_engine::io::Vfs;
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Db, PurgeRequest, ShrinkStep, ShrinkUrgency};
 
-use crate::model::{Commit, LOG, Model, SCHEMA, key, read, tiny};
+use crate::store::model::{Commit, LOG, Model, SCHEMA, key, read, tiny};
 
 const SEED: u64 = 21;
 
@@ -28,7 +28,7 @@ impl Store {
         let mut options = tiny(vfs);
         options.relocate_bytes = 1 << 14;
         options.purge_bytes = 1 << 22;
-        let db = Db::create(dir, SCHEMA, crate::model::INSTALL, options).expect("a new store");
+        let db = Db::create(dir, SCHEMA, crate::store::model::INSTALL, options).expect("a new store");
         let mut store = Store { db, model: Model::default(), now_ms: 0 };
         for n in 0..200 {
             store.write();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_engine::sim::SimVfs;
 use cairn_engine::{Db, PurgeRequest};
 
-use crate::model::{Commit, LOG, SCHEMA, create, key, tiny};
+use crate::store::model::{Commit, LOG, SCHEMA, create, key, tiny};
 
 const SEED: u64 = 8;
 const DIR: &str = "/member";

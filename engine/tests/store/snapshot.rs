@@ -17,7 +17,7 @@ use cairn_engine::snapshot::{
 use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, LogPart, Wal, WalOptions};
 use cairn_engine::{Db, Error, InstallId, Options};
 
-use crate::model::{Commit, Model, SCHEMA, create, tiny};
+use crate::store::model::{Commit, Model, SCHEMA, create, tiny};
 
 const DIR: &str = "/member";
 const COPY: &str = "/copy";

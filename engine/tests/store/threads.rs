@@ -11,7 +11,7 @@ use cairn_engine::{
     CommitMeta, Db, InstallId, PageSourceKind, PurgeRequest, Schema, TreeDef, TreeKind, View,
 };
 
-use crate::model::{key, runs, tiny};
+use crate::store::model::{key, runs, tiny};
 
 fn one(_: &[u8], _: &[u8]) -> u64 {
     1

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use cairn_engine::page::{PAGE_BYTES, TreeRoot};
 use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
-use crate::support::*;
+use crate::tree::support::*;
 
 const ENTRIES: u64 = 200_000;
 const VALUE_BYTES: usize = 100;

@@ -14,7 +14,7 @@ use cairn_engine::format::header::PageHeader;
 use cairn_engine::page::{PAGE_BYTES, TreeRoot};
 use cairn_engine::tree::{self, ExtentKind, Shape, TreeContext, Weight};
 
-use crate::support::*;
+use crate::tree::support::*;
 
 /// Number of cases in which whole pages are damaged.
 const PAGE_CASES: u64 = 20_000;

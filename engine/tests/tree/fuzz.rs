@@ -14,7 +14,7 @@ use cairn_engine::format::node::NodeLayout;
 use cairn_engine::page::{NodePtr, PAGE_BYTES, PageId, TreeRoot};
 use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
-use crate::support::*;
+use crate::tree::support::*;
 
 const INPUTS: u64 = 30_000;
 const INPUTS_FULL: u64 = 1_000_000;

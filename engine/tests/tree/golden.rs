@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use cairn_engine::page::{PAGE_BYTES, TreeRoot};
 use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
-use crate::support::*;
+use crate::tree::support::*;
 
 const ROW: usize = 32;
 

@@ -11,7 +11,7 @@ use cairn_engine::Error;
 use cairn_engine::page::{PageId, TreeRoot};
 use cairn_engine::tree::{self, Shape, TreeContext, Weight};
 
-use crate::support::*;
+use crate::tree::support::*;
 
 /// Number of histories, and the steps of each.
 const HISTORIES: u64 = 150;

@@ -3,7 +3,7 @@
 
 use cairn_engine::mutants;
 
-use crate::damage;
+use crate::tree::damage;
 
 #[test]
 fn every_planted_mistake_is_caught() {

@@ -3,7 +3,7 @@
 
 use expect_test::expect;
 
-use crate::script::check;
+use crate::wal::script::check;
 
 #[test]
 fn what_is_appended_is_readable_at_once_and_durable_after_one_sync() {

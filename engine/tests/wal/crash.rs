@@ -9,8 +9,8 @@ use cairn_engine::io::Budget;
 use cairn_engine::sim::{Explorer, ImageFailure, SearchLimits, SimVfs, SplitMix};
 use cairn_engine::wal::{LogBase, Record, Wal};
 
-use crate::model::{History, random_records};
-use crate::script::{BASE, DIR, entry, options, reopening};
+use crate::wal::model::{History, random_records};
+use crate::wal::script::{BASE, DIR, entry, options, reopening};
 
 /// Random workloads in CI, and with CAIRN_FULL=1.
 const RUNS: u64 = 50;

@@ -9,8 +9,8 @@ use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::wal::{Evidence, TailState, Wal, WalOptions};
 
-use crate::model::{History, random_records};
-use crate::script::{BASE, DIR, INSTALL, entry, options};
+use crate::wal::model::{History, random_records};
+use crate::wal::script::{BASE, DIR, INSTALL, entry, options};
 
 /// Size of the log in CI, and with CAIRN_FULL=1.
 const LOG_BYTES: u64 = 64 << 10;

@@ -9,8 +9,8 @@ use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::wal::fuzz::{FuzzOutcome, fix_checksums, recover_any};
 use cairn_engine::wal::{Evidence, Wal};
 
-use crate::model::{History, random_records};
-use crate::script::{BASE, DIR, INSTALL, options};
+use crate::wal::model::{History, random_records};
+use crate::wal::script::{BASE, DIR, INSTALL, options};
 
 /// Number of inputs in CI, and with CAIRN_FULL=1.
 const INPUTS: u64 = 30_000;

@@ -9,8 +9,8 @@ use cairn_engine::io::Vfs;
 use cairn_engine::sim::SimVfs;
 use cairn_engine::wal::{HardState, LogBase, Record, Wal};
 
-use crate::model::State;
-use crate::script::{BASE, DIR, entry, options};
+use crate::wal::model::State;
+use crate::wal::script::{BASE, DIR, entry, options};
 
 /// Set this variable to write the files of the present format again. Do so only before its first release.
 const WRITE: &str = "CAIRN_WRITE_GOLDEN";

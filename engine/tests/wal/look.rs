@@ -10,7 +10,7 @@ use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::{InterleavedVfs, SimVfs, SplitMix};
 use cairn_engine::wal::{Evidence, HardState, LogInspector, LogRecord, Record, Wal};
 
-use crate::script::{BASE, DIR, INSTALL, entry, options};
+use crate::wal::script::{BASE, DIR, INSTALL, entry, options};
 
 const BLOCK: usize = 4096;
 

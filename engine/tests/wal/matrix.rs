@@ -11,7 +11,7 @@ use cairn_engine::sim::SimVfs;
 use cairn_engine::wal::{Evidence, HardState, Record, TailState, Wal, WalOptions};
 use expect_test::expect_file;
 
-use crate::script::{BASE, DIR, INSTALL, entry, options};
+use crate::wal::script::{BASE, DIR, INSTALL, entry, options};
 
 const BLOCK: usize = 4096;
 /// Offsets in the newest segment: header, carried state, entries 4 and 5 of one block each, and entry 6 of two.

@@ -8,7 +8,7 @@ use cairn_engine::InstallId;
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::wal::{Evidence, HardState, LogBase, Record, Wal};
 
-use crate::script::{BASE, DIR, entry, reopening};
+use crate::wal::script::{BASE, DIR, entry, reopening};
 
 /// The expected log after one step.
 #[derive(Clone, Debug, PartialEq)]

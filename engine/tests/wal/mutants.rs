@@ -4,8 +4,8 @@
 use cairn_engine::mutants;
 use cairn_engine::sim::{Explorer, SearchLimits};
 
-use crate::crash::{explore, explore_faults, runs};
-use crate::damage;
+use crate::wal::crash::{explore, explore_faults, runs};
+use crate::wal::damage;
 
 /// Size of the log whose newest segment is flipped byte by byte.
 const FLIPPED_BYTES: u64 = 64 << 10;

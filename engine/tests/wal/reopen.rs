@@ -8,7 +8,7 @@ use cairn_engine::Error;
 use cairn_engine::sim::SimVfs;
 use cairn_engine::wal::{Evidence, Replay, Wal, WalOptions};
 
-use crate::script::{BASE, DIR, INSTALL, data, entry, options};
+use crate::wal::script::{BASE, DIR, INSTALL, data, entry, options};
 
 /// Segments of 32 KiB: a head of two blocks, five entries of one block each, and room for a seal.
 const SEGMENT_BYTES: u64 = 32 << 10;

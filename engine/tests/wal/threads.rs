@@ -10,7 +10,7 @@ use cairn_engine::io::{Budget, StdVfs};
 use cairn_engine::sim::SplitMix;
 use cairn_engine::wal::{Evidence, TailState, Wal, WalOptions};
 
-use crate::script::{BASE, INSTALL, data, entry};
+use crate::wal::script::{BASE, INSTALL, data, entry};
 
 const ENTRIES: u64 = 4000;
 /// Most entries that wait for a sync. A proposer has such a bound too.

@@ -5,17 +5,13 @@
 //! Holds     each test names a promise of the replica to its host.
 //! Never     needs a disk or a second thread.
 
-#[path = "cluster/memlog.rs"]
-#[allow(dead_code)] // the tests of clusters ask for more
-mod memlog;
-
+use crate::cluster::memlog::MemLog;
 use bytes::Bytes;
 use cairn_core::replica::{
     Effects, Input, Proposal, Replica, ReplicaConfig, ReplicaStartError, bootstrap_entries,
     conf::{ChangeKind, ConfChange},
     log::{EntryKind, RaftLog},
 };
-use memlog::MemLog;
 use std::sync::Arc;
 
 const ID: u64 = 7;

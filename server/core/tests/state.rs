@@ -5,7 +5,6 @@
 //! Holds     every line prints the answer for its proposer, and the events that it made.
 //! Never     goes through Raft.
 
-#[path = "state/limits.rs"]
 mod limits;
 
 use bytes::Bytes;

@@ -12,8 +12,8 @@ use std::sync::LazyLock;
 use cairn_tests::server::Program;
 use cairn_tests::tools;
 
-use crate::build::{self, Built};
-use crate::listening::{Listening, Transport};
+use crate::clients::build::{self, Built};
+use crate::clients::listening::{Listening, Transport};
 
 /// All cases but http2/5.1/2 and http2/6.4/2. Those two wait for the connection to end after a reset of a stream
 /// without headers. The daemon ignores such a reset as etcd does, because gRPC's C core sends it.

@@ -9,7 +9,7 @@ use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::tools;
 use tempfile::TempDir;
 
-use crate::build::{step, text};
+use crate::clients::build::{step, text};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Transport {

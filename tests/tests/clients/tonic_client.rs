@@ -19,7 +19,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tokio_stream::StreamExt as _;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::listening::Listening;
+use crate::clients::listening::Listening;
 
 const KEYS: usize = 40;
 const RENEWALS: usize = 3;

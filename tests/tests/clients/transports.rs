@@ -12,10 +12,10 @@ use cairn_tests::scale::is_full;
 use cairn_tests::server::Program;
 use cairn_tests::tools;
 
-use crate::build::{self, Built};
-use crate::listening::Listening;
-use crate::listening::Transport::{self, Members, Tcp, Tls, Unix};
-use crate::tonic_client;
+use crate::clients::build::{self, Built};
+use crate::clients::listening::Listening;
+use crate::clients::listening::Transport::{self, Members, Tcp, Tls, Unix};
+use crate::clients::tonic_client;
 
 const ALL: &[Transport] = &[Tcp, Tls, Unix, Members];
 /// A client that takes longer on one transport hangs.

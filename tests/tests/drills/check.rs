@@ -17,8 +17,8 @@ use cairn_tests::server::Server;
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 
-use crate::record::{Catalog, Record, State, pair_of};
-use crate::session::{OUTAGE_TIMEOUT, STEP_TIMEOUT, Session, rpc};
+use crate::drills::record::{Catalog, Record, State, pair_of};
+use crate::drills::session::{OUTAGE_TIMEOUT, STEP_TIMEOUT, Session, rpc};
 
 const PAGE_KEYS: i64 = 500;
 

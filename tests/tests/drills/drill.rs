@@ -16,11 +16,11 @@ use rand_chacha::ChaCha8Rng;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::check::{Expectation, check};
-use crate::plan::{Interrupt, Plan, Size, Trouble};
-use crate::record::{Operation, ROOT_PASSWORD};
-use crate::session::Session;
-use crate::workload::{VALUE_BYTES_MAX, Workload, Writer};
+use crate::drills::check::{Expectation, check};
+use crate::drills::plan::{Interrupt, Plan, Size, Trouble};
+use crate::drills::record::{Operation, ROOT_PASSWORD};
+use crate::drills::session::Session;
+use crate::drills::workload::{VALUE_BYTES_MAX, Workload, Writer};
 
 const MEMBER_FLAGS: [&str; 4] = [
     "--bcrypt-cost=4",

@@ -17,10 +17,10 @@ use cairn_tests::tools;
 use rand::Rng as _;
 use rustix::process::Signal;
 
-use crate::drill::Drill;
-use crate::plan::{Interrupt, Trouble};
-use crate::session::STEP_TIMEOUT;
-use crate::tool::Tool;
+use crate::drills::drill::Drill;
+use crate::drills::plan::{Interrupt, Trouble};
+use crate::drills::session::STEP_TIMEOUT;
+use crate::drills::tool::Tool;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A frozen member continues after this time, if the tool waits for it.

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
-use crate::record::{Operation, Put, ROOT_PASSWORD, SEQUENCE_KEY, prefix_end, sequence_put};
+use crate::drills::record::{Operation, Put, ROOT_PASSWORD, SEQUENCE_KEY, prefix_end, sequence_put};
 
 /// A step that takes longer than this hangs.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(600);

@@ -18,8 +18,8 @@ use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use crate::record::{Operation, Put, ROOT_PASSWORD, Record, State};
-use crate::session::Session;
+use crate::drills::record::{Operation, Put, ROOT_PASSWORD, Record, State};
+use crate::drills::session::Session;
 
 pub const VALUE_BYTES_MAX: usize = 1_000_000;
 /// All keys but the sequence key begin with this, then a digit below [`FOLDERS`] and a slash.
@@ -195,7 +195,7 @@ impl Writer {
     /// Ends after the next acknowledgement, so nothing stays pending.
     pub async fn finish(self) {
         self.stop.set(true);
-        let ended = tokio::time::timeout(crate::session::OUTAGE_TIMEOUT, self.task).await;
+        let ended = tokio::time::timeout(crate::drills::session::OUTAGE_TIMEOUT, self.task).await;
         ended.expect("the cluster takes writes").expect("the writer does not panic");
     }
 

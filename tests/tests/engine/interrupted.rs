@@ -10,8 +10,8 @@ use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{assert_protected, on, protect};
-use crate::{engine, text};
+use crate::engine::support::{assert_protected, on, protect};
+use crate::engine::{engine, text};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use cairn_tests::server::{Program, Server};
 use serde_json::Value;
 
-use crate::support::{assert_protected, cairnctl, is_allowed, on, protect, try_cairnctl};
-use crate::{engine, text};
+use crate::engine::support::{assert_protected, cairnctl, is_allowed, on, protect, try_cairnctl};
+use crate::engine::{engine, text};
 
 const BUMP: &str = "--bump-revision=1000 --mark-compacted";
 const RESET: &str = "--reset-root-password";

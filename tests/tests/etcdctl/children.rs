@@ -15,7 +15,7 @@ use cairn_tests::tools;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::process::{Process, link_as_etcdctl};
+use crate::etcdctl::process::{Process, link_as_etcdctl};
 
 struct Fixture {
     server: Server,

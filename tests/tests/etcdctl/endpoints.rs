@@ -10,7 +10,7 @@ use cairn_tests::cluster::HUNG;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 
-use crate::process::{Outcome, Process, link_as_etcdctl};
+use crate::etcdctl::process::{Outcome, Process, link_as_etcdctl};
 
 const FORMS: &[&str] = &[
     "127.0.0.1:PORT",

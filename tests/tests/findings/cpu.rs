@@ -12,8 +12,10 @@ use cairn_tests::server::{Program, Server};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 
-use crate::process::cpu_us;
-use crate::support::{PASSWORD, all, filled, login, measure, txn, until, watch_all, watchers, with_users};
+use crate::findings::process::cpu_us;
+use crate::findings::support::{
+    PASSWORD, all, filled, login, measure, txn, until, watch_all, watchers, with_users,
+};
 
 const GROWTH_MAX: u64 = 5;
 

@@ -9,8 +9,8 @@ use cairn_proto::etcdserverpb::DefragmentRequest;
 use cairn_tests::server::{Server, anonymous_memory};
 use prost::Message;
 
-use crate::process::rests;
-use crate::support::{all, connect, filled, measure, watch_all};
+use crate::findings::process::rests;
+use crate::findings::support::{all, connect, filled, measure, watch_all};
 
 /// SECURITY.md names this bound.
 const MEMORY_MIB_MAX: u64 = 704;

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use cairn_tests::server::Server;
 
-use crate::support::until;
+use crate::findings::support::until;
 
 /// A daemon rests if all its threads sleep at this many looks in a row.
 const RESTING_LOOKS: u32 = 5;

@@ -19,8 +19,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use crate::process::rests;
-use crate::support::{PASSWORD, connect, get, login, measure, txn, until, with_users};
+use crate::findings::process::rests;
+use crate::findings::support::{PASSWORD, connect, get, login, measure, txn, until, with_users};
 
 const OK: &str = "HTTP/1.1 200";
 

@@ -14,8 +14,8 @@ use prost::Message;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-use crate::process::rests;
-use crate::support::{connect, filled, until, watchers};
+use crate::findings::process::rests;
+use crate::findings::support::{connect, filled, until, watchers};
 
 const GRPC: &str = "application/grpc";
 /// The client takes this much of each answer: enough for the start of a watch.

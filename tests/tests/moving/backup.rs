@@ -12,7 +12,7 @@ use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::tools;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Content, Running, cairnctl, fill, into, must, refused, until, write};
+use crate::moving::support::{Content, Running, cairnctl, fill, into, must, refused, until, write};
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut files: Vec<_> =

@@ -9,7 +9,7 @@ use std::process::Command;
 use cairn_bbolt::{Layout, PairSink};
 use cairn_tests::{scale, tools};
 
-use crate::support::must;
+use crate::moving::support::must;
 
 /// The length of a revision, the key of etcd's history, and how many such keys a branch has room for.
 const REVISION_BYTES: usize = 17;

@@ -10,7 +10,7 @@ use cairn_tests::scale;
 use cairn_tests::server::{Program, Server, anonymous_memory};
 use tokio::task::JoinSet;
 
-use crate::support::{cairnctl, into, put, revision, write};
+use crate::moving::support::{cairnctl, into, put, revision, write};
 
 const WRITERS: usize = 64;
 const VALUE_BYTES: usize = 4000;

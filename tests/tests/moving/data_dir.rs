@@ -9,7 +9,7 @@ use cairn_tests::server::{Program, Server};
 use cairn_tests::{cluster, tools};
 use serde_json::Value;
 
-use crate::support::{
+use crate::moving::support::{
     Content, cairnctl, etcdctl, etcds, fill, into, must, protect, put, refused, txn, until, write,
 };
 

@@ -18,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 
-use crate::support::{
+use crate::moving::support::{
     Content, Running, cairnctl, etcdctl, etcds, fill, must, protect, put, refused, revision, txn, until,
     write,
 };

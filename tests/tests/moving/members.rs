@@ -9,7 +9,9 @@ use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Content, Running, cairnctl, etcdctl, fill, into, refused, revision, run, write};
+use crate::moving::support::{
+    Content, Running, cairnctl, etcdctl, fill, into, refused, revision, run, write,
+};
 
 async fn three() -> Vec<Server> {
     let mut members: Vec<Server> = (0..3).map(|_| Server::idle(Program::cairn())).collect();

@@ -9,7 +9,9 @@ use cairn_tests::server::{Program, Server};
 use cairn_tests::{scale, tools};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Content, cairnctl, etcdctl, etcds, fill, into, must, protect, refused, run, until};
+use crate::moving::support::{
+    Content, cairnctl, etcdctl, etcds, fill, into, must, protect, refused, run, until,
+};
 
 // rule: IM-1, IM-2, EX-1, EX-3, EX-4, BM-5
 #[tokio::test]

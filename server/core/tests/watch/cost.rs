@@ -5,7 +5,7 @@
 //!           and events.
 //! Never     measures time.
 
-use crate::script::World;
+use crate::watch::script::World;
 use cairn_core::watch::{HubOptions, OutboxItem, hub::WATCHERS_PER_STEP, outbox};
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! When a response has one revision, and when a stream gathers several.
 
-use crate::script::World;
+use crate::watch::script::World;
 use cairn_core::watch::{HubOptions, outbox::BUSY_RESPONSES, publish::HITS_MAX};
 use expect_test::expect;
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Watchers that begin in the past, fall behind, or want old values.
 
-use crate::script::{check, check_with};
+use crate::watch::script::{check, check_with};
 use cairn_core::watch::HubOptions;
 use expect_test::expect;
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The life of a watcher: its creation and filters, progress notifications, and its end.
 
-use crate::script::{World, check, check_with};
+use crate::watch::script::{World, check, check_with};
 use cairn_core::watch::HubOptions;
 use expect_test::expect;
 

@@ -16,8 +16,8 @@ use cairn_tests::scale::is_full;
 use cairn_tests::server::Program;
 use cairn_tests::tools;
 
-use crate::build::{self, Built};
-use crate::transports::is_full_run;
+use crate::clients::build::{self, Built};
+use crate::clients::transports::is_full_run;
 use application::Library;
 use scenario::Outcome;
 

@@ -11,9 +11,9 @@ use cairn_tests::server::{Server, free_ports};
 use cairn_tests::tools;
 use rand::Rng as _;
 
-use crate::drill::{Drill, finish, start};
-use crate::operator::Step;
-use crate::record::{Operation, Put};
+use crate::drills::drill::{Drill, finish, start};
+use crate::drills::operator::Step;
+use crate::drills::record::{Operation, Put};
 
 pub async fn change_authority(drill: &mut Drill) {
     make_authority(drill, "certs").await;
@@ -67,7 +67,7 @@ async fn make_authority(drill: &mut Drill, dir: &str) {
 /// Gives the members TLS among each other, and a second port with TLS for clients. Returns the URLs of these ports.
 fn secure(drill: &Drill, members: &mut [Server]) -> Vec<String> {
     let (certs, https) = (drill.path("certs"), |url: String| url.replace("http://", "https://"));
-    let cluster = https(crate::drill::initial_cluster(members));
+    let cluster = https(crate::drills::drill::initial_cluster(members));
     let secure_one = |member: &mut Server| {
         let (url, peer) = (format!("https://127.0.0.1:{}", free_ports().0), https(member.peer_url()));
         member.give([

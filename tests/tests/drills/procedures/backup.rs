@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use cairn_tests::server::Server;
 use rand::Rng as _;
 
-use crate::drill::{Changes, Drill, abort, access, restore_flags, start};
-use crate::operator::Step;
-use crate::plan::Trouble;
+use crate::drills::drill::{Changes, Drill, abort, access, restore_flags, start};
+use crate::drills::operator::Step;
+use crate::drills::plan::Trouble;
 
 pub const BUMP: i64 = 1_000_000_000;
 

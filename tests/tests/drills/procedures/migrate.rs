@@ -11,11 +11,11 @@ use rustix::process::Signal;
 
 use super::backup::restore;
 use super::space::free_space;
-use crate::drill::{Changes, Drill, abort, access, data_dirs, finish, restore_flags, start, urls};
-use crate::operator::Step;
-use crate::plan::Trouble;
-use crate::record::ROOT_PASSWORD;
-use crate::session::Session;
+use crate::drills::drill::{Changes, Drill, abort, access, data_dirs, finish, restore_flags, start, urls};
+use crate::drills::operator::Step;
+use crate::drills::plan::Trouble;
+use crate::drills::record::ROOT_PASSWORD;
+use crate::drills::session::Session;
 
 pub async fn from_live(drill: &mut Drill) {
     let mut members = drill.cluster_with_history(&drill.etcd_program()).await;
@@ -136,7 +136,7 @@ pub async fn back_to_etcd_from(drill: &mut Drill, members: &mut [Server]) {
     drill.verify(&etcd).await;
     // etcd 3.5.1 can lose a write to a kill, so no trouble strikes its members here.
     let trouble = std::mem::replace(&mut drill.plan.trouble, Trouble::None);
-    free_space(drill, &mut etcd, crate::workload::FOLDERS / 2).await;
+    free_space(drill, &mut etcd, crate::drills::workload::FOLDERS / 2).await;
     drill.plan.trouble = trouble;
     for member in &mut etcd {
         member.stop().await;

@@ -13,8 +13,8 @@ mod replace;
 mod space;
 mod upgrade;
 
-use crate::drill::Drill;
-use crate::plan::Procedure;
+use crate::drills::drill::Drill;
+use crate::drills::plan::Procedure;
 
 pub use migrate::back_to_etcd_from;
 pub use recover::recover_lost_quorum;

@@ -10,9 +10,9 @@ use cairn_tests::server::Server;
 use rand::Rng as _;
 
 use super::backup::restore;
-use crate::drill::{Changes, Drill, abort, data_dirs, restore_flags};
-use crate::operator::Step;
-use crate::plan::{Size, Trouble};
+use crate::drills::drill::{Changes, Drill, abort, data_dirs, restore_flags};
+use crate::drills::operator::Step;
+use crate::drills::plan::{Size, Trouble};
 
 /// Returns the members of the new cluster.
 pub async fn recover_lost_quorum(drill: &mut Drill) -> Vec<Server> {

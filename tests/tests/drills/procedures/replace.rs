@@ -9,10 +9,10 @@ use cairn_tests::cluster::accepted;
 use cairn_tests::server::Server;
 use rand::Rng as _;
 
-use crate::drill::{Drill, access, finish};
-use crate::operator::Step;
-use crate::plan::Trouble;
-use crate::session::{Session, rpc};
+use crate::drills::drill::{Drill, access, finish};
+use crate::drills::operator::Step;
+use crate::drills::plan::Trouble;
+use crate::drills::session::{Session, rpc};
 
 /// The flags that only the command knows. The drill chooses the addresses to listen on.
 const JOIN_FLAGS: [&str; 3] = ["--name=", "--initial-cluster=", "--initial-cluster-state="];

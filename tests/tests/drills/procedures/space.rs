@@ -14,12 +14,12 @@ use cairn_tests::tools;
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 
-use crate::drill::{Changes, Drill, access, start};
-use crate::operator::Step;
-use crate::record::Operation;
-use crate::session::Session;
-use crate::volume::Volume;
-use crate::workload::{FOLDERS, KEY_PREFIX, VALUE_BYTES_MAX};
+use crate::drills::drill::{Changes, Drill, access, start};
+use crate::drills::operator::Step;
+use crate::drills::record::Operation;
+use crate::drills::session::Session;
+use crate::drills::volume::Volume;
+use crate::drills::workload::{FOLDERS, KEY_PREFIX, VALUE_BYTES_MAX};
 
 const MIB: usize = 1 << 20;
 

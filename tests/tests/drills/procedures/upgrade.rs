@@ -8,8 +8,8 @@ use cairn_tests::server::Server;
 use cairn_tests::tools;
 use rustix::process::Signal;
 
-use crate::drill::{Drill, finish, program};
-use crate::plan::Trouble;
+use crate::drills::drill::{Drill, finish, program};
+use crate::drills::plan::Trouble;
 
 pub async fn there_and_back(drill: &mut Drill) {
     let Some(released) = tools::cairn_released() else { return };

@@ -23,7 +23,7 @@ macro_rules! ask {
         #[allow(clippy::needless_update, reason = "some callers name every field")]
         let message = cairn_proto::etcdserverpb::$request { $($field: $value,)* ..Default::default() };
         let mut service = $admin.client.$service.clone();
-        let mut repeats = 0..$crate::table::admin::REPEATS_MAX;
+        let mut repeats = 0..$crate::etcdctl::table::admin::REPEATS_MAX;
         loop {
             match service.$method($admin.request(Clone::clone(&message))).await {
                 Err(refusal) if refusal.message().ends_with("store is old") && repeats.next().is_some() => {}

@@ -20,8 +20,8 @@ use super::cluster::{Login, Phase, Shared, View};
 use super::relay::{Delay, Relay};
 use super::rows::{Kind, Row};
 use super::{Fault, Subject};
-use crate::process::{Failure, Outcome, Process, ensure};
-use crate::words;
+use crate::etcdctl::process::{Failure, Outcome, Process, ensure};
+use crate::etcdctl::words;
 
 /// After this time a try counts as waiting, and the next one may start.
 const STARTING: Duration = Duration::from_millis(700);

@@ -23,7 +23,7 @@ use super::admin::{Admin, PASSWORD};
 use super::operator::await_version;
 use super::relay::{Delay, Relay};
 use super::{Fault, Programs, Subject};
-use crate::process::{LIFE_S, POLL, Process};
+use crate::etcdctl::process::{LIFE_S, POLL, Process};
 
 pub const MEMBERS: usize = 3;
 

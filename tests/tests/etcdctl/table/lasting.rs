@@ -15,7 +15,7 @@ use super::admin::Admin;
 use super::attempt::Attempt;
 use super::cluster::MEMBERS;
 use super::short::{CREATE, written_once};
-use crate::process::{Failure, LIFE_S, Outcome, Process, ensure};
+use crate::etcdctl::process::{Failure, LIFE_S, Outcome, Process, ensure};
 
 /// The default of `lock --ttl`.
 const TTL_S: i64 = 10;

@@ -31,7 +31,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use self::cluster::{Cluster, Phase, Shared};
 use self::rows::{Kind, ROWS, Row, commands_of};
 use self::verdict::{Record, Table};
-use crate::process::{Process, link_as_etcdctl};
+use crate::etcdctl::process::{Process, link_as_etcdctl};
 
 /// The time in which a client that is connected must notice a sick member. A write that it sends there earlier may or
 /// may not happen, so no client can repeat it.

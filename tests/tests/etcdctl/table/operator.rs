@@ -17,7 +17,7 @@ use cairn_tests::server::free_ports;
 use super::admin::Admin;
 use super::attempt::Attempt;
 use super::cluster::{MEMBERS, await_leader, idle_member};
-use crate::process::{Failure, Outcome, POLL, ensure};
+use crate::etcdctl::process::{Failure, Outcome, POLL, ensure};
 
 /// The version that the cluster can downgrade to.
 const OLDER: &str = "3.6";

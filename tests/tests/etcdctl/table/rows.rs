@@ -13,7 +13,7 @@ use cairn_tests::cluster::HUNG;
 
 use super::attempt::Attempt;
 use super::{lasting, operator, short, users};
-use crate::process::{Outcome, Process};
+use crate::etcdctl::process::{Outcome, Process};
 
 /// Commands that talk to no cluster.
 const LOCAL: &[&str] = &["completion", "help", "options", "snapshot restore", "snapshot status", "version"];

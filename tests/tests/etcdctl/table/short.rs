@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use super::attempt::Attempt;
 use super::cluster::OLD_REVISIONS;
-use crate::process::{Failure, Outcome, ensure};
+use crate::etcdctl::process::{Failure, Outcome, ensure};
 
 /// A transaction that writes the key `NAME` if it does not exist. A repetition of it would print `FAILURE`.
 pub const CREATE: &str = "create(\"NAME\") = \"0\"\n\nput NAME written\n\n\n";

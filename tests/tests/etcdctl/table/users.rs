@@ -8,7 +8,7 @@ use cairn_proto::authpb::Permission;
 use super::Fault;
 use super::admin::PASSWORD;
 use super::attempt::Attempt;
-use crate::process::{Outcome, ensure};
+use crate::etcdctl::process::{Outcome, ensure};
 
 pub async fn auth_status(attempt: &Attempt) -> Outcome {
     let expected = format!("Authentication Status: {}\n", attempt.shared.fault == Fault::Token);

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 
 use super::rows::Row;
 use super::{Fault, Subject};
-use crate::process::Outcome;
+use crate::etcdctl::process::Outcome;
 
 const COLUMNS: usize = 80;
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cairn_tests::{server::Server, tools};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::until;
+use crate::moving::support::until;
 
 /// A request that takes longer than this to arrive never will.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);

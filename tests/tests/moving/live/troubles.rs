@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use super::control::{Gate, Job};
 use super::sides;
-use crate::support::{
+use crate::moving::support::{
     Content, Running, cairnctl, etcdctl, etcds, protect, put, refused, revision, until, write,
 };
 
@@ -237,12 +237,14 @@ async fn one_snapshot_is_enough_beside_compactions_and_its_half_is_no_backup() {
         ));
         gate.holds_the_request();
         assert!(revision(&new[0].client().await).await > 1, "Cairn has some keys");
-        let (status, said) =
-            crate::support::run(&tools::cairnctl(), &format!("{target} snapshot save {dir_name}/half"));
+        let (status, said) = crate::moving::support::run(
+            &tools::cairnctl(),
+            &format!("{target} snapshot save {dir_name}/half"),
+        );
         assert!(status != 0 && said.contains("only a part of its source's data"), "{said}");
         refused(&format!("{target} migrate force-open"), 1, "only a part of the keys");
         let (status, said) =
-            crate::support::run(&tools::engine(), &format!("export {}", new[0].data_dir().display()));
+            crate::moving::support::run(&tools::engine(), &format!("export {}", new[0].data_dir().display()));
         assert!(status == 2 && said.contains("only a part of its source's data"), "{said}");
         for keys in [0..50, 20..70, 290..310] {
             write(&source, keys, 100, 0).await;

@@ -27,8 +27,8 @@ use std::time::Instant;
 use cairn_tests::scale;
 use cairn_tests::tools::{self, Etcd};
 
-use crate::drill::{Changes, Drill};
-use crate::plan::{Plan, Procedure, Size, Trouble};
+use crate::drills::drill::{Changes, Drill};
+use crate::drills::plan::{Plan, Procedure, Size, Trouble};
 
 const FULL_SEEDS: u64 = 200;
 /// Drills mostly wait for elections and for disks.
@@ -140,7 +140,7 @@ fn a_large_cluster_loses_two_members_recovers_and_goes_back_to_etcd() {
 
 #[test]
 fn the_checker_finds_each_kind_of_loss() {
-    use crate::record::Operation;
+    use crate::drills::record::Operation;
     let Some(etcd) = tools::etcd() else { return };
     let plan = Plan { size: Size::Small, members: 1, auth: true, ..Plan::from_seed(0) };
     let mut drill = Drill::new(plan, etcd);

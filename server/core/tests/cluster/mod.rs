@@ -6,7 +6,7 @@
 //! Never     needs a disk, a clock or a second thread.
 
 mod lost;
-mod memlog;
+pub(crate) mod memlog;
 mod timing;
 
 use bytes::Bytes;

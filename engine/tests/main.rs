@@ -1,0 +1,11 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tests of the engine, through its public functions.
+//!
+//! Owns      the list of test files. They are one program, so that Cargo compiles and links what they share once.
+//! Holds     `cargo xtask test` runs each of these modules in a process of its own.
+//! Never     has a test itself.
+
+mod layers;
+mod store;
+mod tree;
+mod wal;

@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tests of the core's machines, through their public functions.
+//!
+//! Owns      the list of test files. They are one program, so that Cargo compiles and links what they share once.
+//! Holds     `cargo xtask test` runs each of these modules in a process of its own.
+//! Never     has a test itself.
+
+mod auth;
+mod cluster;
+mod door;
+mod etcd;
+mod force;
+mod mirror;
+mod replica;
+mod state;
+mod watch;
+mod whose;

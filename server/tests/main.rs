@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tests that call the daemon's library in their own process.
+//!
+//! Owns      the list of test files. They are one program, so that Cargo compiles and links what they share once.
+//! Holds     `cargo xtask test` runs each of these modules in a process of its own.
+//! Never     has a test itself.
+
+mod configurations;
+mod disk;
+mod flags;
+mod member;
+mod scrub;

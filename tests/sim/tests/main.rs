@@ -1,0 +1,13 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tests that run the simulator.
+//!
+//! Owns      the list of test files. They are one program, so that Cargo compiles and links what they share once.
+//! Holds     `cargo xtask test` runs each of these modules in a process of its own.
+//! Never     has a test itself.
+
+mod bare;
+mod cluster;
+mod fairness;
+mod forced;
+mod leases;
+mod seeds;

@@ -1,0 +1,36 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tests that run the real programs, and the checks of the repository itself.
+//!
+//! Owns      the list of test files. They are one program, so that Cargo compiles and links what they share once.
+//! Holds     `cargo xtask test` runs each of these modules in a process of its own.
+//! Never     has a test itself.
+
+mod answers;
+mod auth;
+mod bench;
+mod cairnctl;
+mod clients;
+mod comfort;
+mod costs;
+mod coverage;
+mod drills;
+mod engine;
+mod etcdctl;
+mod failpoints;
+mod families;
+mod findings;
+mod hostile;
+mod http;
+mod imports;
+mod kill;
+mod moving;
+mod partitions;
+mod reference;
+mod release;
+mod rounds;
+mod scripts;
+mod shipped;
+mod streams;
+mod tour;
+mod upgrade;
+mod watches;
