@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Checks that every rule of `semantics-kv.md`, and of the sections on clusters, users and TLS in `semantics-ops.md`,
-//! has a test or a reason for having none. Also checks past cases, the fuzz targets of functions that take bytes, and
-//! the places of unsafe code.
+//! has a test or a reason for having none. Also checks past cases, the fuzz targets of functions that take bytes, the
+//! list of test files, and the places of unsafe code.
 
 use cairn_tests::scale;
 use xtask::rules::Report;
@@ -69,6 +69,25 @@ fn there_are_fuzz_targets_for_all_that_takes_bytes() {
     targets.sort();
     println!("{}", targets.join(" "));
     assert!(scale::score("fuzz-targets", targets.len(), FUZZ_TARGETS_MIN));
+}
+
+/// Cargo does not search for test files in a package that has a `tests/main.rs`, so a forgotten one would never run.
+#[test]
+fn every_test_file_is_part_of_a_test_program() {
+    let root = xtask::root();
+    let files = xtask::sources::tracked(&root).expect("the files are listed");
+    let read = |path: String| std::fs::read_to_string(root.join(path)).expect("a tracked file");
+    for package in files.iter().filter_map(|file| file.strip_suffix("/tests/main.rs")) {
+        let main = read(format!("{package}/tests/main.rs"));
+        let manifest = read(format!("{package}/Cargo.toml"));
+        let folder = format!("{package}/tests/");
+        for file in files.iter().filter_map(|file| file.strip_prefix(&folder)?.strip_suffix(".rs")) {
+            let top = file.split_once('/').map_or(file, |(top, _)| top);
+            let is_module = main.contains(&format!("mod {top};"));
+            let is_program = manifest.contains(&format!("[[test]]\nname = \"{top}\""));
+            assert!(top == "main" || is_module || is_program, "{folder}main.rs lacks `mod {top};`");
+        }
+    }
 }
 
 /// Files that may use unsafe code: first those of the product, then those of tests and comparisons.

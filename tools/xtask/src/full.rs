@@ -20,7 +20,7 @@ use crate::{Outcome, parts, root};
 struct Row {
     name: String,
     package: String,
-    /// The filter for libtest.
+    /// The filters for libtest, with spaces between them. One that ends in `::` names a module.
     filter: String,
     /// True if the tests start the release daemon.
     daemon: bool,
@@ -78,18 +78,9 @@ fn run_row(root: &Path, row: &Row, commit: &str) -> Outcome<State> {
     if ran.tally.failed == 0 {
         let mut command = cargo(
             root,
-            &[
-                "test",
-                "--release",
-                "--package",
-                &row.package,
-                "--no-fail-fast",
-                "--",
-                "--show-output",
-                &row.filter,
-            ],
+            &["test", "--release", "--package", &row.package, "--no-fail-fast", "--", "--show-output"],
         );
-        command.env("CAIRN_FULL", "1");
+        command.args(row.filter.split(' ')).env("CAIRN_FULL", "1");
         ran = runner::tests(root, command)?;
     }
     if ran.tally == Tally::default() {
@@ -313,8 +304,15 @@ mod tests {
     #[test]
     fn every_row_names_a_test_that_exists() {
         let tests = crate::rules::test_names(&root()).expect("the sources are read");
+        let files = crate::sources::tracked(&root()).expect("the files are listed");
+        let exists = |filter: &str| match filter.strip_suffix("::") {
+            Some(module) => {
+                files.iter().any(|file| file.ends_with(&format!("/{}.rs", module.replace("::", "/"))))
+            }
+            None => tests.iter().any(|test| test.contains(filter)),
+        };
         for row in rows(&root()).expect("tests/full.tsv is read") {
-            assert!(tests.iter().any(|test| test.contains(&row.filter)), "no test is called {}", row.filter);
+            assert!(row.filter.split(' ').all(exists), "no test is called {}", row.filter);
         }
     }
 }

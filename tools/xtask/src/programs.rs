@@ -5,9 +5,11 @@
 //! Holds     1. every build of tests selects the whole workspace. Cargo chooses the features of a dependency by the
 //!              selected packages, so any other selection would compile most dependencies again;
 //!           2. the release daemon has the profile `release` of `Cargo.toml`, whatever the profile of the tests is;
-//!           3. a build of a daemon replaces no program of the tests, so it may run while they do.
+//!           3. a build of a daemon replaces no program of the tests, so it may run while they do;
+//!           4. each top module of a package's `tests/main.rs` counts as a program, and so gets its own process.
 //! Never     runs a test.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,20 +18,25 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::Outcome;
-use crate::runner::cargo;
+use crate::runner::{at, cargo};
 use crate::timings::{self, Timings};
 
 /// The variables through which the process tests take the tools. Without them each test would build its own.
 const TOOLS: [(&str, &str); 3] =
     [("ENGINE_BIN", "engine"), ("CAIRNCTL_BIN", "cairnctl"), ("CAIRN_BENCH_BIN", "cairn-bench")];
 
-/// A program that Cargo has built.
+/// A program that Cargo has built, or one top module of a test program.
+#[derive(Clone)]
 pub struct Program {
     /// The folder of its package, from the top of the repository.
     pub folder: String,
     pub name: String,
     is_test: bool,
     file: PathBuf,
+    /// True if its source is the package's `tests/main.rs`.
+    has_modules: bool,
+    /// The arguments that select the tests of the module.
+    selection: Vec<String>,
 }
 
 /// Environment variables that name programs.
@@ -86,6 +93,7 @@ impl Programs {
             variables.push((variable, file_of(&tests, name)?));
         }
         tests.retain(|program| program.is_test);
+        let mut tests = tests.into_iter().map(split_by_module).collect::<Outcome<Vec<_>>>()?.concat();
         tests.sort_by(|a, b| (&a.folder, &a.name).cmp(&(&b.folder, &b.name)));
         Ok(Programs { tests, variables: unless_set(variables) })
     }
@@ -95,6 +103,7 @@ impl Programs {
         let (mut command, dir) = (Command::new(&test.file), root.join(&test.folder));
         command
             .arg("--show-output")
+            .args(&test.selection)
             .current_dir(&dir)
             .env("CARGO_MANIFEST_DIR", &dir)
             .envs(self.variables.clone());
@@ -158,10 +167,48 @@ fn program(root: &Path, message: &Value) -> Option<Program> {
         name: message["target"]["name"].as_str()?.to_owned(),
         is_test: message["profile"]["test"].as_bool()?,
         file: message["executable"].as_str()?.into(),
+        has_modules: message["target"]["src_path"].as_str()?.ends_with("/tests/main.rs"),
+        selection: Vec::new(),
     })
+}
+
+/// Returns one program for each top module of a `tests/main.rs`, and any other program as it is.
+fn split_by_module(program: Program) -> Outcome<Vec<Program>> {
+    if !program.has_modules {
+        return Ok(vec![program]);
+    }
+    let mut list = Command::new(&program.file);
+    let output = list.args(["--list", "--format=terse"]).output().map_err(|e| at(&program.file, &e))?;
+    let modules = selections(&String::from_utf8_lossy(&output.stdout));
+    if !output.status.success() || modules.is_empty() {
+        return Err(at(&program.file, &io::Error::other("it does not list its tests")));
+    }
+    Ok(modules.into_iter().map(|(name, selection)| Program { name, selection, ..program.clone() }).collect())
+}
+
+/// Reads libtest's list of tests. Returns the arguments that select each top module. They name every test in full,
+/// because the filter `auth::` would also match an inner module of that name.
+fn selections(list: &str) -> BTreeMap<String, Vec<String>> {
+    let mut modules = BTreeMap::new();
+    for test in list.lines().filter_map(|line| line.strip_suffix(": test")) {
+        let module = test.split_once("::").map_or(test, |(module, _)| module);
+        modules.entry(module.to_owned()).or_insert_with(|| vec!["--exact".to_owned()]).push(test.to_owned());
+    }
+    modules
 }
 
 fn file_of(programs: &[Program], name: &str) -> Outcome<PathBuf> {
     let found = programs.iter().find(|program| !program.is_test && program.name == name);
     found.map(|program| program.file.clone()).ok_or_else(|| format!("cargo built no program {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_listed_test_is_selected_with_its_top_module_alone() {
+        let modules = super::selections("auth::a: test\nauth::inner::b: test\nmoving::auth::c: test\n");
+        assert_eq!(modules.len(), 2);
+        assert_eq!(modules["auth"], ["--exact", "auth::a", "auth::inner::b"]);
+        assert_eq!(modules["moving"], ["--exact", "moving::auth::c"]);
+    }
 }
