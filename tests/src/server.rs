@@ -1,32 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A server process of a test: etcd or Cairn, on free ports of the loopback, with its own directory.
 //!
-//! Owns      the process, its directory and its log.
+//! Owns      its directory, its ports and its flags, over all its starts.
 //! Holds     1. when `start` returns, the server has answered a request;
 //!           2. the server ends with the test, and after [`LIFE_S`] seconds at the latest, even if the test is
 //!              killed.
-//! Never     kills a process that it did not start.
+//! Never     reads the format of a log: etcd must start in the same way.
 
-use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::net::TcpListener;
-use std::os::unix::process::CommandExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Mutex;
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use rand::Rng as _;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{
-    Pid, PidfdFlags, Resource, Rlimit, Signal, kill_process, kill_process_group, pidfd_open, prlimit,
-};
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use tempfile::TempDir;
 
 use cairn_proto::etcdserverpb::RangeRequest;
 
 use crate::client::Client;
 use crate::failpoints::Failpoints;
+pub use crate::process::anonymous_memory;
+use crate::process::{ServerProcess, append_to, bounded_command, cluster_flags, free_port, url_flags};
 use crate::proxy::Net;
 use crate::tools::Etcd;
 
@@ -115,8 +109,8 @@ pub struct Server {
     net: Option<(Net, usize)>,
     /// The port that its peers dial.
     advertised_port: u16,
-    /// The process `timeout`, which leads the process group. The server is its child. `None` once it has ended.
-    keeper: Option<Child>,
+    /// `None` while it does not run.
+    process: Option<ServerProcess>,
 }
 
 impl Server {
@@ -135,7 +129,7 @@ impl Server {
             secure_port: 0,
             net: None,
             advertised_port: peer_port,
-            keeper: None,
+            process: None,
         }
     }
 
@@ -155,9 +149,9 @@ impl Server {
     /// If one ends or stays silent.
     pub async fn found_cluster(servers: &mut [Server]) {
         let named = |(i, server): (usize, &Server)| format!("m{i}={}", server.peer_url());
-        let cluster = servers.iter().enumerate().map(named).collect::<Vec<_>>().join(",");
+        let members: Vec<String> = servers.iter().enumerate().map(named).collect();
         for (i, server) in servers.iter_mut().enumerate() {
-            server.give([format!("--name=m{i}"), format!("--initial-cluster={cluster}")]);
+            server.give(cluster_flags(&format!("m{i}"), &members));
             server.begin();
         }
         for server in servers {
@@ -187,7 +181,7 @@ impl Server {
 
     /// Starts the server without waiting for an answer.
     pub fn begin(&mut self) {
-        assert!(self.keeper.is_none(), "it runs already");
+        assert!(self.process.is_none(), "it runs already");
         self.spawn();
     }
 
@@ -227,7 +221,7 @@ impl Server {
 
     /// Makes the server offer its failpoints from the next start on.
     pub fn serve_failpoints(&mut self) -> Failpoints {
-        let (port, _) = free_ports();
+        let port = free_port();
         self.set_env("GOFAIL_HTTP", Some(&format!("127.0.0.1:{port}")));
         Failpoints { port }
     }
@@ -249,7 +243,7 @@ impl Server {
     }
 
     pub fn is_running(&self) -> bool {
-        self.keeper.is_some()
+        self.process.is_some()
     }
 
     /// Waits until the server has ended without being asked to.
@@ -257,15 +251,13 @@ impl Server {
     /// # Panics
     /// If it does not end in time.
     pub async fn ended(&mut self) -> ExitStatus {
-        let mut keeper = self.keeper.take().expect("it was started");
         let begin = Instant::now();
         while begin.elapsed() < STOP {
-            if let Some(status) = keeper.try_wait().expect("the keeper is our child") {
+            if let Some(status) = self.exit_status() {
                 return status;
             }
             tokio::time::sleep(POLL).await;
         }
-        self.keeper = Some(keeper);
         panic!("not ended {STOP:?} after it was to\n{}", self.log());
     }
 
@@ -278,7 +270,7 @@ impl Server {
         for attempt in 1..=START_ATTEMPTS {
             (server.client_port, server.peer_port) = free_ports();
             server.advertised_port = server.peer_port;
-            server.secure_port = free_ports().0;
+            server.secure_port = free_port();
             server.spawn();
             match server.ready(false).await {
                 Ok(()) => return server,
@@ -297,7 +289,7 @@ impl Server {
     /// # Panics
     /// If it does not answer.
     pub async fn restart(&mut self) {
-        assert!(self.keeper.is_none(), "it still runs");
+        assert!(self.process.is_none(), "it still runs");
         for attempt in 1..=RESTART_ATTEMPTS {
             let log_bytes = self.log().len();
             self.spawn();
@@ -349,24 +341,12 @@ impl Server {
         self.find_pid().expect("a ready server runs")
     }
 
-    /// Kills the server with SIGKILL and waits until its process is gone. The server is not a direct child of the
-    /// test, and keeps its ports and files until it has ended.
+    /// Kills the server with SIGKILL and waits until its process is gone.
     ///
     /// # Panics
     /// If it does not end in time.
     pub fn kill(&mut self) {
-        let server = self.find_pid().and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-        let Some(mut keeper) = self.keeper.take() else { return };
-        match kill_process_group(group(&keeper), Signal::KILL) {
-            Ok(()) | Err(rustix::io::Errno::SRCH) => {}
-            Err(e) => panic!("the server's group is ours: {e}"),
-        }
-        keeper.wait().expect("the keeper is our child");
-        if let Some(server) = server {
-            let timeout = Timespec { tv_sec: STOP.as_secs().cast_signed(), tv_nsec: 0 };
-            let ended = poll(&mut [PollFd::new(&server, PollFlags::IN)], Some(&timeout));
-            assert_eq!(ended, Ok(1), "not ended {STOP:?} after SIGKILL");
-        }
+        self.process = None;
     }
 
     /// Sends SIGTERM and waits until the server has ended.
@@ -374,7 +354,7 @@ impl Server {
     /// # Panics
     /// If it does not end in time.
     pub async fn stop(&mut self) -> ExitStatus {
-        kill_process(self.pid(), Signal::TERM).expect("the server is ours");
+        self.signal(Signal::TERM);
         self.ended().await
     }
 
@@ -383,29 +363,23 @@ impl Server {
     }
 
     fn spawn(&mut self) {
-        let log = File::options().create(true).append(true).open(self.log_path()).expect("a log file");
         let (mut client, peer) = (self.url(), self.peer_url());
         let listen = format!("http://{}:{}", self.host, self.peer_port);
         if self.program.secure {
             client = format!("{client},{}", self.secure_url());
         }
-        let mut command = Command::new("timeout");
+        let mut command = bounded_command(LIFE_S);
         command
-            .args(["--signal=KILL", &LIFE_S.to_string()])
             .args(&self.within)
             .arg(&self.program.path)
-            .args(["--name=test", &format!("--initial-cluster=test={peer}")])
+            .args(cluster_flags("test", &[format!("test={peer}")]))
             .arg(format!("--data-dir={}", self.data_dir().display()))
-            .args([format!("--listen-client-urls={client}"), format!("--advertise-client-urls={client}")])
-            .args([format!("--listen-peer-urls={listen}"), format!("--initial-advertise-peer-urls={peer}")])
+            .args(url_flags(&client, &peer, &listen))
             .args(&self.program.args)
             .envs(self.program.env.iter().map(|(k, v)| (k, v)))
             .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stderr(log.try_clone().expect("a second handle of the log"))
-            .stdout(log)
-            .process_group(0);
-        self.keeper = Some(command.spawn().expect("`timeout` of coreutils runs"));
+            .stdout(append_to(&self.log_path()));
+        self.process = Some(ServerProcess::spawn(&mut command, &self.log_path()));
         if let Some((net, number)) = &self.net {
             let begin = Instant::now();
             while begin.elapsed() < STOP {
@@ -424,7 +398,7 @@ impl Server {
     /// # Panics
     /// If it does not run.
     pub fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).expect("the server is ours");
+        self.process.as_ref().expect("the server runs").signal(signal);
     }
 
     /// Makes every write to a file fail from now on, as on a failed disk.
@@ -453,9 +427,7 @@ impl Server {
     async fn ready(&mut self, serializable: bool) -> Result<(), String> {
         let begin = Instant::now();
         while begin.elapsed() < READY {
-            let keeper = self.keeper.as_mut().expect("it was spawned");
-            if let Some(status) = keeper.try_wait().map_err(|e| e.to_string())? {
-                self.keeper = None;
+            if let Some(status) = self.exit_status() {
                 return Err(format!("{} ended: {status}", self.program.path.display()));
             }
             if let Ok(mut client) = Client::connect(&self.url()).await {
@@ -474,9 +446,14 @@ impl Server {
     }
 
     fn find_pid(&self) -> Option<Pid> {
-        let keeper = self.keeper.as_ref()?.id();
-        let children = fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).ok()?;
-        Pid::from_raw(children.split_whitespace().next()?.parse().ok()?)
+        self.process.as_ref()?.pid()
+    }
+
+    /// Returns the exit status if the server has ended. From then on it counts as not running.
+    fn exit_status(&mut self) -> Option<ExitStatus> {
+        let status = self.process.as_mut().expect("it was started").try_wait()?;
+        self.process = None;
+        Some(status)
     }
 }
 
@@ -499,30 +476,7 @@ fn tail(log: &str) -> &str {
     &log[start..]
 }
 
-fn group(keeper: &Child) -> Pid {
-    Pid::from_child(keeper)
-}
-
-/// Returns two free ports. They lie below the range for outgoing connections, so a killed server finds its own ports
-/// free again.
+/// Returns two ports from [`free_port`].
 pub fn free_ports() -> (u16, u16) {
-    const PORTS: std::ops::Range<u16> = 10_000..32_000;
-    // Members of one cluster get their ports before any of them runs, so remember the given ones.
-    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut rng = rand::rng();
-    let mut free = || {
-        let is_new = |port: &u16| TAKEN.lock().expect("no panic").insert(*port);
-        let is_free = |port: &u16| is_new(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
-        std::iter::repeat_with(|| rng.random_range(PORTS)).find(is_free).expect("an endless iterator")
-    };
-    (free(), free())
-}
-
-/// Returns the resident memory of a process that belongs to no file, in bytes.
-pub fn anonymous_memory(pid: Pid) -> u64 {
-    let path = format!("/proc/{}/status", pid.as_raw_nonzero());
-    let status = fs::read_to_string(Path::new(&path)).expect("the process runs");
-    let kib =
-        status.lines().find_map(|l| l.strip_prefix("RssAnon:")).and_then(|l| l.split_whitespace().next());
-    kib.and_then(|n| n.parse::<u64>().ok()).expect("Linux tells RssAnon") * 1024
+    (free_port(), free_port())
 }

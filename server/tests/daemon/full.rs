@@ -10,13 +10,13 @@ use crate::{
     http,
     members::{MemberUrls, Members, run},
     support::{Daemon, until},
-    volume::Volume,
 };
 use cairn_engine::sim::SplitMix;
 use cairn_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient},
     health::{HealthCheckRequest, health_check_response::ServingStatus},
 };
+use cairn_tests::volume::Volume;
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use std::{cell::Cell, collections::BTreeMap, mem::take};

@@ -45,5 +45,4 @@ mod tls;
 mod traces;
 mod transport;
 mod versions;
-mod volume;
 mod web;

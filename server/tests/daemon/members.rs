@@ -10,8 +10,9 @@ use cairn_proto::etcdserverpb::{
     self as pb, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
+use cairn_tests::process::{cluster_flags, free_port, url_flags};
 use rustix::process::Signal;
-use std::{collections::BTreeSet, future::Future, net::TcpListener, sync::Mutex};
+use std::{collections::BTreeSet, future::Future};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -28,7 +29,7 @@ impl MemberUrls {
         MemberUrls { name: name.into(), peer: free_url("http"), client: free_url("http") }
     }
 
-    /// Returns a place that its peers reach over TLS.
+    /// Returns the URLs of a member that its peers dial over TLS.
     pub fn secure(name: impl Into<String>) -> MemberUrls {
         MemberUrls { peer: free_url("https"), ..MemberUrls::new(name) }
     }
@@ -38,15 +39,10 @@ impl MemberUrls {
     }
 
     fn flags(&self, cluster: &[String]) -> Vec<String> {
-        let cluster = cluster.join(",");
-        vec![
-            format!("--name={}", self.name),
-            format!("--initial-cluster={cluster}"),
-            format!("--listen-peer-urls={}", self.peer),
-            format!("--initial-advertise-peer-urls={}", self.peer),
-            format!("--listen-client-urls={}", self.client),
-            format!("--advertise-client-urls={}", self.client),
-        ]
+        cluster_flags(&self.name, cluster)
+            .into_iter()
+            .chain(url_flags(&self.client, &self.peer, &self.peer))
+            .collect()
     }
 
     pub async fn channel(&self) -> Channel {
@@ -79,20 +75,8 @@ impl MemberUrls {
     }
 }
 
-/// Returns a free port that no other test gets. It is outside the range for outgoing connections, so that a peer that
-/// dials a stopped member cannot take its port.
 fn free_url(scheme: &str) -> String {
-    const PORTS: std::ops::Range<u16> = 10_000..32_000;
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    loop {
-        let mut bytes = [0; 2];
-        getrandom::fill(&mut bytes).expect("the system draws");
-        let port = PORTS.start + u16::from_be_bytes(bytes) % (PORTS.end - PORTS.start);
-        let is_new = GIVEN.lock().expect("no panic").insert(port);
-        if is_new && TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return format!("{scheme}://127.0.0.1:{port}");
-        }
-    }
+    format!("{scheme}://127.0.0.1:{}", free_port())
 }
 
 pub struct Members {
@@ -113,7 +97,7 @@ impl Members {
         Self::start_at(all_urls, |i, _| more(i).iter().map(|flag| (*flag).to_owned()).collect())
     }
 
-    /// Does the same at these places.
+    /// Does the same with these URLs.
     pub fn start_at(all_urls: Vec<MemberUrls>, more: impl Fn(usize, &MemberUrls) -> Vec<String>) -> Members {
         let named: Vec<String> = all_urls.iter().map(MemberUrls::named).collect();
         let mut members = Members { all_urls: Vec::new(), flags: Vec::new(), running: Vec::new() };
@@ -128,7 +112,7 @@ impl Members {
         members
     }
 
-    /// Adds a place for a new member that will join the running ones. `more` adds to its flags.
+    /// Adds a new member that will join the running ones. `more` adds to its flags.
     pub fn join(&mut self, urls: MemberUrls, more: &[String]) -> usize {
         let named: Vec<String> = self.live().into_iter().map(|i| self.all_urls[i].named()).collect();
         let mut flags = urls.flags(&[named, vec![urls.named()]].concat());

@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A daemon for one test: the built program on free ports of the loopback, in a new directory.
 //!
-//! Owns      the process, its directory and its log.
+//! Owns      its directory, and the lines of its log that the test has read.
 //! Holds     1. it is ready when [`Daemon::start`] returns;
-//!           2. it ends with the test, and in any case after [`LIFE_S`] seconds;
-//!           3. its log is read all the time, because a full pipe would block the daemon.
+//!           2. it ends with the test, and in any case after [`LIFE_S`] seconds.
 //! Never     kills a process that it did not start.
 
 use cairn_proto::{
@@ -16,17 +15,16 @@ use cairn_proto::{
     v3electionpb::election_client::ElectionClient,
     v3lockpb::lock_client::LockClient,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use cairn_tests::process::{ServerProcess, anonymous_memory, bounded_command};
+use rustix::process::{Pid, Signal};
 use std::{
     fs,
     future::Future,
-    io::{BufRead as _, BufReader, Read as _},
     path::{Path, PathBuf},
-    process::{Child, ChildStderr, Command, ExitStatus, Stdio},
-    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    process::{Command, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 use tonic::transport::{Channel, Endpoint};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_cairn");
@@ -36,11 +34,9 @@ pub const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(5);
 
 pub struct Daemon {
+    /// The first field, so that the daemon has ended before its directory is removed.
+    process: ServerProcess,
     dir: TempDir,
-    /// The program `timeout`, which runs the daemon as its child.
-    keeper: Child,
-    /// Lines that the test has not read yet.
-    lines: Receiver<String>,
     /// Lines that the test has read.
     pub log: Vec<serde_json::Value>,
     /// The address of each client listener, in the order of the flags.
@@ -104,29 +100,12 @@ impl Daemon {
     }
 
     fn spawn_program(dir: TempDir, arguments: &[&str], env: &[(&str, &str)]) -> Daemon {
-        let mut keeper = Command::new("timeout")
-            .args(["--foreground", "--signal=KILL", &LIFE_S.to_string()])
-            .arg(PROGRAM)
-            .args(arguments)
-            .current_dir(dir.path())
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-            .envs(env.iter().copied())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("`timeout` of coreutils runs");
-        let lines = lines_of(keeper.stderr.take().expect("piped"));
-        Daemon {
-            dir,
-            keeper,
-            lines,
-            log: Vec::new(),
-            clients: Vec::new(),
-            peers: Vec::new(),
-            metrics: Vec::new(),
-        }
+        // The log is not in `dir`, which may be on a full file system. Open handles outlive its name.
+        let log = NamedTempFile::new().expect("a file for the log");
+        let mut command = command(LIFE_S, arguments, dir.path());
+        let process =
+            ServerProcess::spawn(command.envs(env.iter().copied()).stdout(Stdio::null()), log.path());
+        Daemon { process, dir, log: Vec::new(), clients: Vec::new(), peers: Vec::new(), metrics: Vec::new() }
     }
 
     /// Reads one line of the log. Returns false at its end.
@@ -134,12 +113,7 @@ impl Daemon {
     /// # Panics
     /// If a line is not an object with etcd's keys (LG-5).
     pub fn read_line(&mut self) -> bool {
-        match self.lines.recv_timeout(WAIT_MAX) {
-            Ok(line) => self.keep(&line),
-            Err(RecvTimeoutError::Disconnected) => return false,
-            Err(RecvTimeoutError::Timeout) => panic!("it said nothing for {WAIT_MAX:?}"),
-        }
-        true
+        self.process.read_line(WAIT_MAX).map(|line| self.keep(&line)).is_some()
     }
 
     fn keep(&mut self, line: &str) {
@@ -175,7 +149,7 @@ impl Daemon {
 
     /// Reads all lines that the daemon has written so far.
     pub fn read_all(&mut self) {
-        while let Ok(line) = self.lines.try_recv() {
+        while let Some(line) = self.process.try_read_line() {
             self.keep(&line);
         }
     }
@@ -258,30 +232,24 @@ impl Daemon {
 
     /// Sends a signal to the daemon itself, not to `timeout`.
     pub fn signal(&self, signal: Signal) {
-        kill_process(self.pid().expect("it runs"), signal).expect("it is ours");
+        self.process.signal(signal);
     }
 
     /// Returns the daemon's own process id.
     pub fn pid_number(&self) -> u32 {
-        self.pid().expect("it runs").as_raw_nonzero().get().cast_unsigned()
-    }
-
-    fn pid(&self) -> Option<Pid> {
-        let keeper = self.keeper.id();
-        let children = fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).ok()?;
-        Pid::from_raw(children.split_whitespace().next()?.parse().ok()?)
+        self.process.pid().expect("it runs").as_raw_nonzero().get().cast_unsigned()
     }
 
     /// Waits until the daemon ends, and reads the rest of its log.
     pub fn wait(&mut self) -> ExitStatus {
         while self.read_line() {}
-        self.keeper.wait().expect("our child")
+        self.process.wait()
     }
 
     /// Does the same for a daemon that may crash. Its last lines need not be log lines.
     pub fn wait_for_any_end(&mut self) -> (ExitStatus, String) {
-        let rest = self.lines.iter().map(|line| line + "\n").collect();
-        (self.keeper.wait().expect("our child"), rest)
+        let status = self.process.wait();
+        (status, std::iter::from_fn(|| self.process.try_read_line()).map(|line| line + "\n").collect())
     }
 
     /// Ends the daemon with `SIGTERM`. Returns its directory.
@@ -299,23 +267,18 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        if let Some(pid) = self.pid() {
-            // The signal fails if the process ended just now.
-            let _gone = kill_process(pid, Signal::KILL);
-        }
-        self.keeper.wait().expect("our child");
         if std::thread::panicking() {
             eprintln!("the log: {:#?}", self.log);
         }
     }
 }
 
-/// Passes on the daemon's output, line by line, until it ends.
-fn lines_of(stderr: ChildStderr) -> Receiver<String> {
-    let (sender, lines) = channel();
-    let mut output = BufReader::new(stderr).lines().map(|line| line.expect("a pipe of ours has text"));
-    std::thread::spawn(move || output.try_for_each(|line| sender.send(line)));
-    lines
+/// Returns the command that runs the program in `dir`, with no variable of the test but `PATH`.
+fn command(life_s: u32, arguments: &[&str], dir: &Path) -> Command {
+    let mut command = bounded_command(life_s);
+    command.arg(PROGRAM).args(arguments).current_dir(dir);
+    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    command
 }
 
 fn arguments(dir: &Path) -> Vec<String> {
@@ -329,28 +292,14 @@ fn arguments(dir: &Path) -> Vec<String> {
 
 /// Runs the program to its end. Returns its exit status and both outputs.
 pub fn run_to_end(arguments: &[&str], dir: &Path) -> (Option<i32>, String, String) {
-    let mut child = Command::new("timeout")
-        .args(["--signal=KILL", "60", PROGRAM])
-        .args(arguments)
-        .current_dir(dir)
-        .env_clear()
-        .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("`timeout` of coreutils runs");
-    let (mut out, mut err) = (String::new(), String::new());
-    child.stderr.take().expect("piped").read_to_string(&mut err).expect("text");
-    child.stdout.take().expect("piped").read_to_string(&mut out).expect("text");
-    (child.wait().expect("our child").code(), out, err)
+    let output = command(60, arguments, dir).output().expect("`timeout` of coreutils runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
 /// Returns the resident memory of a process that no file backs.
 pub fn memory_of(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux tells it");
-    line.split_whitespace().next().and_then(|kib| kib.parse::<u64>().ok()).expect("a number") * 1024
+    anonymous_memory(Pid::from_raw(pid.cast_signed()).expect("a process id"))
 }
 
 /// Runs a test against servers, within a time limit.

@@ -14,9 +14,6 @@ mod procedures;
 mod record;
 mod session;
 mod tool;
-#[expect(dead_code, reason = "the drills need only a part of it")]
-#[path = "../../../server/tests/daemon/volume.rs"]
-mod volume;
 mod workload;
 
 use std::collections::BTreeMap;

@@ -11,6 +11,7 @@ use std::os::unix::fs::symlink;
 use cairn_proto::errors;
 use cairn_tests::server::Server;
 use cairn_tests::tools;
+use cairn_tests::volume::Volume;
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 
@@ -18,7 +19,6 @@ use crate::drills::drill::{Changes, Drill, access, start};
 use crate::drills::operator::Step;
 use crate::drills::record::Operation;
 use crate::drills::session::Session;
-use crate::drills::volume::Volume;
 use crate::drills::workload::{FOLDERS, KEY_PREFIX, VALUE_BYTES_MAX};
 
 const MIB: usize = 1 << 20;

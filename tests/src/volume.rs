@@ -11,8 +11,6 @@ use tempfile::TempDir;
 
 /// The source of each mount begins with this. The process id follows.
 const MARK: &str = "cairn-test-";
-/// A test that cannot run here appends a line to the file that this variable names.
-const SKIP_LOG: &str = "CAIRN_SKIP_LOG";
 /// The file of another program.
 const FILLER: &str = "filler";
 
@@ -29,7 +27,7 @@ impl Volume {
         match run("mount", &["-t", "tmpfs", "-o", &options, &source, path(at.path())]) {
             Ok(()) => Some(Volume { at }),
             Err(reason) => {
-                skip(&format!("this machine does not allow mounts: {reason}"));
+                crate::tools::not_here(&format!("this machine does not allow mounts: {reason}"));
                 None
             }
         }
@@ -94,14 +92,4 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output().map_err(|e| format!("{program}: {e}"))?;
     let reason = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(reason.lines().next().unwrap_or("failed").to_owned()) }
-}
-
-/// Counts the calling test as skipped.
-fn skip(reason: &str) {
-    println!("skipped: {reason}");
-    let Some(log) = std::env::var_os(SKIP_LOG) else { return };
-    let name = std::thread::current().name().unwrap_or("a test").to_owned();
-    let file = fs::OpenOptions::new().append(true).open(log);
-    let written = file.and_then(|mut file| writeln!(file, "{name}: {reason}"));
-    written.expect("the log of skipped tests takes a line");
 }

@@ -1,0 +1,188 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The process of a server in a test. The daemon's own tests and the process tests both start servers through it.
+//!
+//! Owns      the process, the reading of its log, and the choice of ports.
+//! Holds     1. the process ends with its handle, and at the end of its life even if the test is killed;
+//!           2. the log is a file, so the server never waits for the test to read it.
+//! Never     kills a process that it did not start.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use rand::Rng as _;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open};
+
+/// How long a process may take to end after SIGKILL.
+const KILL_TIMEOUT: Timespec = Timespec { tv_sec: 20, tv_nsec: 0 };
+
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+#[derive(Debug)]
+pub struct ServerProcess {
+    /// The program `timeout`, which leads the process group. The server is its child.
+    keeper: Child,
+    log: BufReader<File>,
+    /// The part of the next line that the server has written so far.
+    line: Vec<u8>,
+}
+
+/// Returns a command that runs its arguments for at most `life_s` seconds, without input.
+pub fn bounded_command(life_s: u32) -> Command {
+    let mut command = Command::new("timeout");
+    command.args(["--signal=KILL", &life_s.to_string()]).stdin(Stdio::null()).process_group(0);
+    command
+}
+
+/// Opens a log so that a process writes at its end.
+pub fn append_to(log: &Path) -> File {
+    File::options().create(true).append(true).open(log).expect("a log file")
+}
+
+impl ServerProcess {
+    /// Starts a [`bounded_command`], and appends its standard error to the file `log`.
+    pub fn spawn(command: &mut Command, log: &Path) -> ServerProcess {
+        let keeper = command.stderr(append_to(log)).spawn().expect("`timeout` of coreutils runs");
+        ServerProcess { keeper, log: BufReader::new(File::open(log).expect("a log file")), line: Vec::new() }
+    }
+
+    /// Returns the process id of the server itself. `None` before `timeout` has started it, and after its end.
+    pub fn pid(&self) -> Option<Pid> {
+        let keeper = self.keeper.id();
+        let children = fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).ok()?;
+        Pid::from_raw(children.split_whitespace().next()?.parse().ok()?)
+    }
+
+    /// Sends a signal to the server itself.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(self.pid().expect("the server runs"), signal).expect("the server is ours");
+    }
+
+    /// Returns the exit status if the server has ended.
+    pub fn try_wait(&mut self) -> Option<ExitStatus> {
+        self.keeper.try_wait().expect("the keeper is our child")
+    }
+
+    pub fn wait(&mut self) -> ExitStatus {
+        self.keeper.wait().expect("the keeper is our child")
+    }
+
+    /// Returns the next line of the log if the server has written all of it.
+    pub fn try_read_line(&mut self) -> Option<String> {
+        // The order matters: a server that has ended before the read adds nothing after it.
+        let has_ended = self.try_wait().is_some();
+        self.log.read_until(b'\n', &mut self.line).expect("the log is ours");
+        let is_whole =
+            self.line.pop_if(|last| *last == b'\n').is_some() || has_ended && !self.line.is_empty();
+        is_whole.then(|| String::from_utf8(std::mem::take(&mut self.line)).expect("the log is text"))
+    }
+
+    /// Waits for the next line of the log. Returns `None` if the server has ended and no line is left.
+    ///
+    /// # Panics
+    /// If the server runs and stays silent for `timeout`.
+    pub fn read_line(&mut self, timeout: Duration) -> Option<String> {
+        let begin = Instant::now();
+        loop {
+            let has_ended = self.try_wait().is_some();
+            let line = self.try_read_line();
+            if line.is_some() || has_ended {
+                return line;
+            }
+            assert!(begin.elapsed() < timeout, "the server logged nothing for {timeout:?}");
+            std::thread::sleep(LOG_POLL_INTERVAL);
+        }
+    }
+}
+
+/// Kills the server with SIGKILL and waits until its process is gone. The server is not a direct child of the test,
+/// and keeps its ports and files until it has ended.
+impl Drop for ServerProcess {
+    fn drop(&mut self) {
+        if self.try_wait().is_some() {
+            return;
+        }
+        let server = self.pid().and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+        match kill_process_group(Pid::from_child(&self.keeper), Signal::KILL) {
+            Ok(()) | Err(rustix::io::Errno::SRCH) => {}
+            Err(e) => panic!("the server's group is ours: {e}"),
+        }
+        self.wait();
+        if let Some(server) = server {
+            let ended = poll(&mut [PollFd::new(&server, PollFlags::IN)], Some(&KILL_TIMEOUT));
+            assert_eq!(ended, Ok(1), "the server has not ended after SIGKILL");
+        }
+    }
+}
+
+/// Returns the flags that name a member and the members of its cluster. Each of these has the form `NAME=PEER_URL`.
+pub fn cluster_flags(name: &str, members: &[String]) -> [String; 2] {
+    [format!("--name={name}"), format!("--initial-cluster={}", members.join(","))]
+}
+
+/// Returns the flags for the URLs of a member. Its peers dial `peer`, which leads to `listen_peer`.
+pub fn url_flags(client: &str, peer: &str, listen_peer: &str) -> [String; 4] {
+    [
+        format!("--listen-client-urls={client}"),
+        format!("--advertise-client-urls={client}"),
+        format!("--listen-peer-urls={listen_peer}"),
+        format!("--initial-advertise-peer-urls={peer}"),
+    ]
+}
+
+/// Returns a free port that no other test of this process gets. It lies below the range for outgoing connections, so
+/// a killed server finds its own ports free again.
+pub fn free_port() -> u16 {
+    const PORTS: std::ops::Range<u16> = 10_000..32_000;
+    // Members of one cluster get their ports before any of them runs, so remember the taken ones.
+    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let is_new = |port: &u16| TAKEN.lock().expect("no panic").insert(*port);
+    let is_free = |port: &u16| is_new(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    std::iter::repeat_with(|| rand::rng().random_range(PORTS)).find(is_free).expect("an endless iterator")
+}
+
+/// Returns the resident memory of a process that belongs to no file, in bytes.
+pub fn anonymous_memory(pid: Pid) -> u64 {
+    let status =
+        fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).expect("the process runs");
+    let kib =
+        status.lines().find_map(|l| l.strip_prefix("RssAnon:")).and_then(|l| l.split_whitespace().next());
+    kib.and_then(|n| n.parse::<u64>().ok()).expect("Linux reports RssAnon") * 1024
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn shell(script: &str, log: &Path) -> ServerProcess {
+        ServerProcess::spawn(bounded_command(60).args(["sh", "-c", script]), log)
+    }
+
+    #[test]
+    fn a_line_that_is_written_in_parts_is_read_whole_and_the_last_needs_no_end() {
+        let log = tempfile::NamedTempFile::new().expect("a file");
+        let mut process = shell("exec >&2; printf a; sleep 0.05; printf 'b\\n\\nc'; exit 3", log.path());
+        let lines: Vec<String> = std::iter::from_fn(|| process.read_line(TIMEOUT)).collect();
+        assert_eq!(lines, ["ab", "", "c"]);
+        assert_eq!(process.wait().code(), Some(3));
+    }
+
+    #[test]
+    fn a_server_ends_with_its_handle() {
+        let log = tempfile::NamedTempFile::new().expect("a file");
+        let mut process = shell("echo ready >&2; exec sleep 60", log.path());
+        assert_eq!(process.read_line(TIMEOUT).as_deref(), Some("ready"));
+        let server = pidfd_open(process.pid().expect("it runs"), PidfdFlags::empty()).expect("it runs");
+        drop(process);
+        assert_eq!(poll(&mut [PollFd::new(&server, PollFlags::IN)], Some(&Timespec::default())), Ok(1));
+    }
+}
