@@ -21,5 +21,6 @@ pub mod proxy;
 pub mod scale;
 pub mod script;
 pub mod server;
+pub mod setup;
 pub mod tools;
 pub mod volume;

@@ -15,6 +15,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::setup::{SetupError, run};
+
 /// The prefix of every name.
 const MARK: &str = "cairn-";
 
@@ -33,7 +35,7 @@ impl Namespaces {
     ///
     /// # Errors
     /// If this machine does not support or allow it. The text says what is missing.
-    pub fn make(members: usize) -> Result<Namespaces, String> {
+    pub fn make(members: usize) -> Result<Namespaces, SetupError> {
         sweep()?;
         // From here on, a drop removes the parts that exist.
         let net = Namespaces { pid: std::process::id(), members, lost: Vec::new(), down: Vec::new() };
@@ -104,17 +106,17 @@ impl Namespaces {
         }
     }
 
-    fn rule(&self, what: &str, from: usize, to: usize) -> Result<(), String> {
+    fn rule(&self, what: &str, from: usize, to: usize) -> Result<(), SetupError> {
         let (from, to) = (self.host(from), self.host(to));
         ip(&["-n", &self.router(), "rule", what, "from", &from, "to", &to, "type", "blackhole"]).map(drop)
     }
 
-    fn set_link(&self, member: usize, how: &str) -> Result<(), String> {
+    fn set_link(&self, member: usize, how: &str) -> Result<(), SetupError> {
         ip(&["-n", &self.router(), "link", "set", &format!("l{}", member + 1), how]).map(drop)
     }
 
     /// Sets up the router's end of a link.
-    fn raise_router(&self, link: usize) -> Result<(), String> {
+    fn raise_router(&self, link: usize) -> Result<(), SetupError> {
         let (router, name) = (self.router(), format!("l{link}"));
         ip(&["-n", &router, "address", "add", &format!("{}/30", self.address(link, 1)), "dev", &name])?;
         ip(&["-n", &router, "link", "set", &name, "up"]).map(drop)
@@ -162,7 +164,7 @@ impl Drop for Namespaces {
 ///
 /// # Errors
 /// If `ip` cannot list them.
-pub fn names(pid: Option<u32>) -> Result<Vec<String>, String> {
+pub fn names(pid: Option<u32>) -> Result<Vec<String>, SetupError> {
     let listing = format!("{}{}", ip(&["netns", "list"])?, ip(&["-o", "link", "show", "type", "veth"])?);
     let words = listing.split(|c: char| c.is_whitespace() || c == ':' || c == '@');
     let of = |name: &&str| pid_of(name).is_some_and(|of| pid.is_none_or(|pid| pid == of));
@@ -174,7 +176,7 @@ fn pid_of(name: &str) -> Option<u32> {
 }
 
 /// Removes what ended processes left behind.
-fn sweep() -> Result<(), String> {
+fn sweep() -> Result<(), SetupError> {
     for name in names(None)? {
         let gone = pid_of(&name).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
         if gone {
@@ -186,15 +188,10 @@ fn sweep() -> Result<(), String> {
     Ok(())
 }
 
-fn in_namespace(namespace: &str, command: &[&str]) -> Result<String, String> {
+fn in_namespace(namespace: &str, command: &[&str]) -> Result<String, SetupError> {
     ip(&[&["netns", "exec", namespace], command].concat())
 }
 
-fn ip(args: &[&str]) -> Result<String, String> {
-    let output = Command::new("ip").args(args).output().map_err(|e| format!("ip: {e}"))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let reason = String::from_utf8_lossy(&output.stderr);
-    Err(format!("ip {}: {}", args.join(" "), reason.lines().last().unwrap_or("failed")))
+fn ip(args: &[&str]) -> Result<String, SetupError> {
+    run(Command::new("ip").args(args))
 }

@@ -93,6 +93,14 @@ impl Program {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum StartError {
+    #[error("{} ended: {status}", program.display())]
+    Ended { program: PathBuf, status: ExitStatus },
+    #[error("{} gave no answer in {READY:?}", program.display())]
+    Silent { program: PathBuf },
+}
+
 /// A running server.
 #[derive(Debug)]
 pub struct Server {
@@ -424,11 +432,11 @@ impl Server {
     }
 
     /// Waits until the server has answered a read.
-    async fn ready(&mut self, serializable: bool) -> Result<(), String> {
+    async fn ready(&mut self, serializable: bool) -> Result<(), StartError> {
         let begin = Instant::now();
         while begin.elapsed() < READY {
             if let Some(status) = self.exit_status() {
-                return Err(format!("{} ended: {status}", self.program.path.display()));
+                return Err(StartError::Ended { program: self.program.path.clone(), status });
             }
             if let Ok(mut client) = Client::connect(&self.url()).await {
                 let read = RangeRequest { key: "ready".into(), serializable, ..Default::default() };
@@ -442,7 +450,7 @@ impl Server {
             }
             tokio::time::sleep(POLL).await;
         }
-        Err(format!("{} gave no answer in {READY:?}", self.program.path.display()))
+        Err(StartError::Silent { program: self.program.path.clone() })
     }
 
     fn find_pid(&self) -> Option<Pid> {

@@ -9,6 +9,8 @@
 use std::{fs, io::Write as _, path::Path, process::Command};
 use tempfile::TempDir;
 
+use crate::setup::{self, SetupError, file_error};
+
 /// The source of each mount begins with this. The process id follows.
 const MARK: &str = "cairn-test-";
 /// The file of another program.
@@ -79,7 +81,9 @@ fn remove_leftovers() {
         let Some(pid) = source.strip_prefix(MARK) else { continue };
         if !Path::new("/proc").join(pid).exists() {
             // Another test may do the same at this moment.
-            run("umount", &["--lazy", at]).and_then(|()| fs::remove_dir(at).map_err(|e| e.to_string())).ok();
+            run("umount", &["--lazy", at])
+                .and_then(|()| fs::remove_dir(at).map_err(file_error(Path::new(at))))
+                .ok();
         }
     }
 }
@@ -88,8 +92,6 @@ fn path(path: &Path) -> &str {
     path.to_str().expect("temporary directories have plain names")
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
-    let output = Command::new(program).args(arguments).output().map_err(|e| format!("{program}: {e}"))?;
-    let reason = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(reason.lines().next().unwrap_or("failed").to_owned()) }
+fn run(program: &str, arguments: &[&str]) -> Result<(), SetupError> {
+    setup::run(Command::new(program).args(arguments)).map(drop)
 }

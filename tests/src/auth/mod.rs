@@ -61,6 +61,16 @@ impl Side {
     }
 }
 
+/// The first request that the two servers answered differently.
+#[derive(Debug, thiserror::Error)]
+#[error("CAIRN_SEED={seed} request {index}: the answers differ\n{transcript}")]
+pub struct AuthMismatch {
+    seed: u64,
+    index: usize,
+    /// The requests before it, the request itself, and both answers.
+    transcript: String,
+}
+
 /// The counts of a run.
 #[derive(Default, Debug)]
 pub struct Summary {
@@ -90,7 +100,7 @@ pub async fn run(
     subject: &mut Side,
     differences: &mut Differences,
     summary: &mut Summary,
-) -> Result<(), String> {
+) -> Result<(), AuthMismatch> {
     const BEFORE: usize = 15;
     let mut generator = AuthGenerator::new(seed);
     let mut before: Vec<String> = Vec::new();
@@ -110,10 +120,11 @@ pub async fn run(
         let settled = ours == theirs || listed.is_some_and(|listed| theirs.is_err() || !listed.acts);
         if !settled {
             let before = before.join("\n");
-            return Err(format!(
-                "CAIRN_SEED={seed} request {index}: the answers differ\n{before}\n{ask:?} by {by:?}\n\
+            let transcript = format!(
+                "{before}\n{ask:?} by {by:?}\n\
                  listed    {listed:?}\nreference {theirs:?}\nsubject   {ours:?}"
-            ));
+            );
+            return Err(AuthMismatch { seed, index, transcript });
         }
         summary.requests += 1;
         match &theirs {

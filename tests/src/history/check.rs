@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{Answer, Event, KeyHistory, Op, Request};
+use super::{Answer, Contradiction, Event, KeyHistory, Op, Request};
 
 /// The counts of a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -29,7 +29,7 @@ pub struct HistoryCounts {
 ///
 /// # Errors
 /// The first contradiction.
-pub fn check(ops: &[Op], events: &[Event]) -> Result<HistoryCounts, String> {
+pub fn check(ops: &[Op], events: &[Event]) -> Result<HistoryCounts, Contradiction> {
     let past = KeyHistory::replay(events)?;
     let index = EventIndex::of(events);
     let mut checked = HistoryCounts::default();
@@ -41,11 +41,11 @@ pub fn check(ops: &[Op], events: &[Event]) -> Result<HistoryCounts, String> {
         if let Some(value) = op.request.value()
             && issued.insert(value, op).is_some()
         {
-            return Err(format!("{value} was written by two requests: the load is wrong"));
+            return Err(contradiction!("{value} was written by two requests: the load is wrong"));
         }
         match &op.answer {
             Some(answer) => {
-                explain(op, answer, &past, &index).map_err(|what| format!("{what}: {op:?}"))?;
+                explain(op, answer, &past, &index).map_err(|what| contradiction!("{what}: {op:?}"))?;
                 let changed = matches!(answer, Answer::Changed(_));
                 if changed {
                     checked.writes += 1
@@ -58,7 +58,7 @@ pub fn check(ops: &[Op], events: &[Event]) -> Result<HistoryCounts, String> {
             }
             None => match op.request.value().and_then(|value| index.by_value.get(value)) {
                 Some(&revision) => {
-                    index.is_whole(op, revision).map_err(|what| format!("{what}: {op:?}"))?;
+                    index.is_whole(op, revision).map_err(|what| contradiction!("{what}: {op:?}"))?;
                     checked.landed += 1;
                     placed.push(OrderedOp { op, revision, changed: true });
                 }
@@ -97,7 +97,7 @@ impl<'e> EventIndex<'e> {
     }
 
     /// Checks that a revision has exactly the changes of a request.
-    fn is_whole(&self, op: &Op, revision: i64) -> Result<(), String> {
+    fn is_whole(&self, op: &Op, revision: i64) -> Result<(), Contradiction> {
         let found = self.by_revision.get(&revision).map_or(&[][..], |events| &events[..]);
         let keys = op.request.keys();
         let same = found.len() == keys.len()
@@ -105,7 +105,7 @@ impl<'e> EventIndex<'e> {
                 let value = event.put.as_ref().map(|put| &put.value[..]);
                 keys.contains(&&event.key[..]) && value == op.request.value()
             });
-        if same { Ok(()) } else { Err(format!("revision {revision} has {found:?}")) }
+        if same { Ok(()) } else { Err(contradiction!("revision {revision} has {found:?}")) }
     }
 }
 
@@ -133,10 +133,10 @@ impl Request {
 }
 
 /// Checks that an answer is correct for the state at its revision.
-fn explain(op: &Op, answer: &Answer, past: &KeyHistory, index: &EventIndex<'_>) -> Result<(), String> {
+fn explain(op: &Op, answer: &Answer, past: &KeyHistory, index: &EventIndex<'_>) -> Result<(), Contradiction> {
     let revision = answer.revision();
     if revision > past.last {
-        return Err(format!("there is no revision {revision}, but {} is the last", past.last));
+        return Err(contradiction!("there is no revision {revision}, but {} is the last", past.last));
     }
     let before = |key| past.at(key, revision - 1);
     let now = |key| past.at(key, revision);
@@ -144,28 +144,28 @@ fn explain(op: &Op, answer: &Answer, past: &KeyHistory, index: &EventIndex<'_>) 
     match (&op.request, answer) {
         (Request::Get { key } | Request::Stale { key }, Answer::Read(_, found)) => match now(key) {
             state if state == found.as_ref() => Ok(()),
-            state => Err(format!("{key} was {state:?}")),
+            state => Err(contradiction!("{key} was {state:?}")),
         },
         (Request::Put { .. } | Request::Pair { .. } | Request::Delete { .. }, Answer::Changed(_)) => {
             index.is_whole(op, revision)
         }
         (Request::Delete { key }, Answer::Unchanged(_)) => match now(key) {
             None => Ok(()),
-            state => Err(format!("{key} was there: {state:?}")),
+            state => Err(contradiction!("{key} was there: {state:?}")),
         },
         (Request::Swap { key, seen, .. }, Answer::Changed(_)) => {
             if seen_before(key) != *seen {
-                return Err(format!("{key} was {:?}", before(key)));
+                return Err(contradiction!("{key} was {:?}", before(key)));
             }
             index.is_whole(op, revision)
         }
         (Request::Swap { key, seen, .. }, Answer::Unchanged(_)) => {
             if now(key).map_or(0, |found| found.modified) == *seen {
-                return Err(format!("{key} was {:?}", now(key)));
+                return Err(contradiction!("{key} was {:?}", now(key)));
             }
             Ok(())
         }
-        _ => Err("the answer is to another request".to_owned()),
+        _ => Err(contradiction!("the answer is to another request")),
     }
 }
 
@@ -174,7 +174,7 @@ fn every_event_was_asked_for(
     ops: &[Op],
     events: &[Event],
     issued: &HashMap<&str, &Op>,
-) -> Result<(), String> {
+) -> Result<(), Contradiction> {
     let named: std::collections::BTreeSet<&str> = ops.iter().flat_map(|op| op.request.keys()).collect();
     let mut written: HashMap<&str, i64> = HashMap::new();
     // Number of deletes without an answer, by key. Each may explain one event.
@@ -196,16 +196,16 @@ fn every_event_was_asked_for(
             }
             match open.get_mut(&event.key[..]) {
                 Some(left @ 1..) => *left -= 1,
-                _ => return Err(format!("nobody asked for {event:?}")),
+                _ => return Err(contradiction!("nobody asked for {event:?}")),
             }
             continue;
         };
         if !issued.contains_key(&put.value[..]) {
-            return Err(format!("nobody asked for {event:?}"));
+            return Err(contradiction!("nobody asked for {event:?}"));
         }
         let first = *written.entry(&put.value).or_insert(event.revision);
         if first != event.revision {
-            return Err(format!("{event:?} was written at {first} already"));
+            return Err(contradiction!("{event:?} was written at {first} already"));
         }
     }
     Ok(())
@@ -213,7 +213,7 @@ fn every_event_was_asked_for(
 
 /// Checks real time: an operation that began after another one had ended must not come before it in the order of
 /// revisions.
-fn real_time(placed: &[OrderedOp<'_>]) -> Result<(), String> {
+fn real_time(placed: &[OrderedOp<'_>]) -> Result<(), Contradiction> {
     let mut begins: Vec<&OrderedOp<'_>> = placed.iter().collect();
     let mut ends: Vec<&OrderedOp<'_>> = placed.iter().filter(|placed| placed.op.answer.is_some()).collect();
     begins.sort_by_key(|placed| placed.op.begin);
@@ -229,9 +229,12 @@ fn real_time(placed: &[OrderedOp<'_>]) -> Result<(), String> {
         let Some(floor) = floor else { continue };
         let least = floor.revision + i64::from(placed.changed);
         if placed.revision < least {
-            return Err(format!(
+            return Err(contradiction!(
                 "at revision {}: {:?} began after the end, at revision {}, of {:?}",
-                placed.revision, placed.op, floor.revision, floor.op
+                placed.revision,
+                placed.op,
+                floor.revision,
+                floor.op
             ));
         }
     }
@@ -243,15 +246,19 @@ fn real_time(placed: &[OrderedOp<'_>]) -> Result<(), String> {
 ///
 /// # Errors
 /// The first event that differs.
-pub fn check_watch(prefix: &str, seen: &[Event], events: &[Event]) -> Result<usize, String> {
+pub fn check_watch(prefix: &str, seen: &[Event], events: &[Event]) -> Result<usize, Contradiction> {
     let all = events.iter().filter(|event| event.key.starts_with(prefix));
     if let Some((place, (seen, there))) =
         seen.iter().zip(all.clone()).enumerate().find(|(_, (seen, there))| seen != there)
     {
-        return Err(format!("event {place} was {seen:?}, and is {there:?}"));
+        return Err(contradiction!("event {place} was {seen:?}, and is {there:?}"));
     }
     let there = all.count();
-    if seen.len() == there { Ok(there) } else { Err(format!("{} events were seen of {there}", seen.len())) }
+    if seen.len() == there {
+        Ok(there)
+    } else {
+        Err(contradiction!("{} events were seen of {there}", seen.len()))
+    }
 }
 
 /// Checks every change of the key `guarded`. Its value must name the key under `lock/` that held the lock at that
@@ -259,7 +266,7 @@ pub fn check_watch(prefix: &str, seen: &[Event], events: &[Event]) -> Result<usi
 ///
 /// # Errors
 /// The first change by a client that did not hold the lock.
-pub fn check_locks(lock: &str, guarded: &str, events: &[Event]) -> Result<usize, String> {
+pub fn check_locks(lock: &str, guarded: &str, events: &[Event]) -> Result<usize, Contradiction> {
     let waiting_under = format!("{lock}/");
     let mut waiting: BTreeMap<i64, &str> = BTreeMap::new();
     let mut changes = 0;
@@ -276,7 +283,7 @@ pub fn check_locks(lock: &str, guarded: &str, events: &[Event]) -> Result<usize,
             let by = event.put.as_ref().map(|put| &put.value[..]);
             // The value is the lock's key, followed by `#` and the number of the change.
             if holder.is_none() || by.and_then(|by| by.split_once('#')).map(|(key, _)| key) != holder {
-                return Err(format!("{event:?} while {holder:?} held the lock"));
+                return Err(contradiction!("{event:?} while {holder:?} held the lock"));
             }
             changes += 1;
         }
@@ -383,7 +390,7 @@ mod tests {
                 events.insert(2, put(3, "c", "v8", 3, 1));
             }
             let error = check(&ops, &events).expect_err(what);
-            assert!(error.contains(what), "line {line}: {error}, and not {what}");
+            assert!(error.to_string().contains(what), "line {line}: {error}, and not {what}");
         }
     }
 

@@ -5,6 +5,11 @@
 //! Holds     each value is written by only one request, so a value identifies its writer.
 //! Never     asks a server.
 
+/// Makes a [`Contradiction`] from the arguments of `format!`.
+macro_rules! contradiction {
+    ($($text:tt)*) => { Contradiction(format!($($text)*)) };
+}
+
 mod check;
 
 use std::collections::BTreeMap;
@@ -119,6 +124,11 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("the tests write text")
 }
 
+/// Something that clients saw, and that no correct store could have shown them.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Contradiction(String);
+
 /// All states of all keys, replayed from the events.
 struct KeyHistory {
     /// The states of each key, each with the revision from which it holds.
@@ -131,11 +141,11 @@ impl KeyHistory {
     ///
     /// # Errors
     /// If events are out of order, a revision is missing, or an event contradicts those before it.
-    fn replay(events: &[Event]) -> Result<KeyHistory, String> {
+    fn replay(events: &[Event]) -> Result<KeyHistory, Contradiction> {
         let mut past = KeyHistory { states: BTreeMap::new(), last: 1 };
         for event in events {
             if event.revision != past.last && event.revision != past.last + 1 {
-                return Err(format!("{event:?} follows revision {}", past.last));
+                return Err(contradiction!("{event:?} follows revision {}", past.last));
             }
             past.last = event.revision;
             let before = past.at(&event.key, event.revision);
@@ -145,10 +155,10 @@ impl KeyHistory {
                     None => (event.revision, 1),
                 };
                 if (put.created, put.modified, put.version) != (created, event.revision, version) {
-                    return Err(format!("{event:?} follows {before:?}"));
+                    return Err(contradiction!("{event:?} follows {before:?}"));
                 }
             } else if before.is_none() {
-                return Err(format!("{event:?} deletes nothing"));
+                return Err(contradiction!("{event:?} deletes nothing"));
             }
             past.states.entry(event.key.clone()).or_default().push((event.revision, event.put.clone()));
         }
