@@ -6,6 +6,7 @@
 use crate::{connect::diagnosis, log, program::stands_in};
 use cairn_client::TransportError;
 use cairn_core::etcd::LoadError;
+use cairn_engine_tool::tasks::TaskError;
 use cairn_proto::errors::{self, WireError};
 use std::{fmt, io};
 
@@ -172,6 +173,12 @@ impl From<TransportError> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::new(FailureCode::Io, error.to_string())
+    }
+}
+
+impl From<TaskError> for Failure {
+    fn from(error: TaskError) -> Failure {
+        Failure::error(error.to_string())
     }
 }
 

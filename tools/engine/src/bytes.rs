@@ -11,6 +11,9 @@ use std::fmt::Write as _;
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
 use serde::ser::{SerializeMap, Serializer};
 
+#[doc(hidden)]
+pub use crate::compat::bytes::*;
+
 /// Returns printable text. A backslash becomes `\\`. A byte that is not printable text becomes `\xNN`, and so does a
 /// space at either end.
 pub fn escaped(bytes: &[u8]) -> String {
@@ -51,11 +54,15 @@ fn hex(out: &mut String, byte: u8) {
     write!(out, "\\x{byte:02x}").expect("a string takes all");
 }
 
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0:?} has an escape that is neither \\\\ nor \\xNN")]
+pub(crate) struct EscapeError(String);
+
 /// Returns the bytes that `text` stands for.
 ///
 /// # Errors
 /// If an escape is neither `\\` nor `\xNN`.
-pub fn unescaped(text: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, EscapeError> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('\\') {
@@ -69,7 +76,7 @@ pub fn unescaped(text: &str) -> Result<Vec<u8>, String> {
         let digits = escape.strip_prefix('x').and_then(|digits| digits.get(..2));
         let byte = digits.filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
         let byte = byte.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        out.push(byte.ok_or_else(|| format!("{text:?} has an escape that is neither \\\\ nor \\xNN"))?);
+        out.push(byte.ok_or_else(|| EscapeError(text.to_owned()))?);
         rest = &escape[3..];
     }
     out.extend_from_slice(rest.as_bytes());
@@ -161,10 +168,10 @@ mod tests {
             (b"  ", "\\x20\\x20"),
         ] {
             assert_eq!(escaped(bytes), encoded);
-            assert_eq!(unescaped(encoded).as_deref(), Ok(bytes));
+            assert_eq!(unescape(encoded).as_deref(), Ok(bytes));
         }
         for wrong in ["\\", "a\\x1", "\\xg0", "\\n", "\\x+1", "\\x\u{fc}"] {
-            assert!(unescaped(wrong).is_err(), "{wrong}");
+            assert!(unescape(wrong).is_err(), "{wrong}");
         }
     }
 

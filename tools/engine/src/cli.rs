@@ -275,11 +275,9 @@ pub struct BenchArgs {
 }
 
 /// Parses a number of bytes above zero.
-fn bytes(text: &str) -> Result<u64, String> {
+fn bytes(text: &str) -> Result<u64, &'static str> {
     let bytes = cairn_syntax::parse_size(text).filter(|bytes| *bytes > 0);
-    bytes.ok_or_else(|| {
-        "expected a size above zero and below 2^64, such as 4096, 64K, 10MB or 1GiB".to_owned()
-    })
+    bytes.ok_or("expected a size above zero and below 2^64, such as 4096, 64K, 10MB or 1GiB")
 }
 
 /// The store to repair, and the directory for the repaired copy.

@@ -25,13 +25,17 @@ pub enum Soundness {
 }
 
 /// Why a command did not run to its end.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// Damage that the command cannot get past.
+    #[error("{0}")]
     Damage(String),
+    #[error("{0}")]
     Unable(String),
+    #[error("{0}")]
     Usage(String),
     /// The reader of the output closed it.
+    #[error("")]
     OutputClosed,
 }
 
@@ -61,14 +65,6 @@ impl Failure {
     /// Describes a system call on `path` that failed.
     pub fn io(what: &str, path: &Path, error: &io::Error) -> Failure {
         Failure::Unable(format!("cannot {what} {}: {error}", path.display()))
-    }
-
-    /// Returns the reason. A closed output has none.
-    pub fn into_text(self) -> String {
-        match self {
-            Failure::Damage(text) | Failure::Unable(text) | Failure::Usage(text) => text,
-            Failure::OutputClosed => String::new(),
-        }
     }
 
     /// Prints the reason to standard error.

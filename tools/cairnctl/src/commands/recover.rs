@@ -73,11 +73,9 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     };
     let survivors: Vec<_> = arguments.iter().enumerate().map(member).collect();
     let json = json(values)?;
-    match new.as_ref().filter(|_| values.switch(RESET_ROOT_PASSWORD.name)) {
-        Some(new) => tasks::recover_with_root_password(&survivors, new, &new_password()?, json),
-        None => tasks::recover(&survivors, new.as_ref(), json),
-    }
-    .map_err(Failure::error)
+    let resets_password = new.is_some() && values.switch(RESET_ROOT_PASSWORD.name);
+    let password = resets_password.then(new_password).transpose()?;
+    Ok(tasks::recover_cluster(&survivors, new.as_ref(), password.as_ref().map(|text| text.as_str()), json)?)
 }
 
 /// Asks twice at a terminal. Otherwise reads one line.

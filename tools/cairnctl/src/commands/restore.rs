@@ -113,7 +113,7 @@ fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     }
     // etcdutl accepts every format here, and scripts set one for all their commands.
     let json = json(values).unwrap_or_default();
-    tasks::restore(&new, json).map_err(Failure::error)
+    Ok(tasks::restore_data_dir(&new, json)?)
 }
 
 /// Restores with the refusals and the log of `etcdutl` (UT-3).
@@ -137,8 +137,7 @@ fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
         image::check_sum(&new.file)?;
     }
     let skip_hash_check = is_database || new.skip_hash_check;
-    let report =
-        tasks::restore_quietly(&cli::RestoreArgs { skip_hash_check, ..new }).map_err(Failure::error)?;
+    let report = tasks::restore_with_report(&cli::RestoreArgs { skip_hash_check, ..new })?;
     let cluster = &report["new_cluster"];
     for member in cluster["members"].as_array().into_iter().flatten() {
         let ids = [("cluster-id", &cluster["cluster_id"]), ("added-peer-id", &member["member_id"])];
@@ -170,6 +169,5 @@ fn from_data_dir(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
         wal_dir: logs.get(n).map(PathBuf::from),
     };
     let members: Vec<_> = arguments.iter().enumerate().map(member).collect();
-    tasks::from_etcd_dirs(&members, release, &new_member(values, first)?, json(values)?)
-        .map_err(Failure::error)
+    Ok(tasks::convert_etcd_dirs(&members, release, &new_member(values, first)?, json(values)?)?)
 }

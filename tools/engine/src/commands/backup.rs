@@ -66,7 +66,7 @@ pub fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
                 return Err(Failure::Unable(format!(
                     "{} was written faster than it could be copied, {COPIES_MAX} times; {}",
                     paths.store_file().display(),
-                    no_copy.into_text()
+                    no_copy
                 )));
             }
             None | Some(Err(_)) => read_newest(&paths),

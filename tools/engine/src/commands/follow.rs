@@ -175,7 +175,7 @@ impl MemberContents {
 
     fn create_copy(&self, reason: &str) -> Outcome<PrivateCopy> {
         PrivateCopy::create(&self.paths, &std::env::temp_dir(), 1).map_err(|failure| {
-            Failure::Unable(format!("{reason}; {}: name another directory in TMPDIR", failure.into_text()))
+            Failure::Unable(format!("{reason}; {failure}: name another directory in TMPDIR"))
         })
     }
 

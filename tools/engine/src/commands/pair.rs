@@ -9,7 +9,7 @@ use cairn_mvcc::{KeyRange, KvRef, RangeEnd, StoredChange};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use crate::bytes::{escaped, put, unescaped};
+use crate::bytes::{escaped, put, unescape};
 use crate::cli::{GroupingArgs, KeySyntax};
 use crate::outcome::{Failure, Outcome};
 
@@ -18,7 +18,11 @@ const VALUE_CHARS_MAX: usize = 60;
 
 /// Returns the bytes of a key on the command line.
 pub fn typed(text: &str, how: &KeySyntax) -> Outcome<Vec<u8>> {
-    if how.escaped { unescaped(text).map_err(Failure::Usage) } else { Ok(text.as_bytes().to_vec()) }
+    if how.escaped {
+        unescape(text).map_err(|error| Failure::Usage(error.to_string()))
+    } else {
+        Ok(text.as_bytes().to_vec())
+    }
 }
 
 /// Returns the range of all keys that begin with `prefix`, starting at `from`.

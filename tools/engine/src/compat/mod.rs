@@ -8,3 +8,11 @@
 
 #[rustfmt::skip]
 pub mod aliases;
+pub mod tasks;
+
+pub mod bytes {
+    #[deprecated = "only the tool's own commands need it"]
+    pub fn unescaped(text: &str) -> Result<Vec<u8>, String> {
+        crate::bytes::unescape(text).map_err(|error| error.to_string())
+    }
+}

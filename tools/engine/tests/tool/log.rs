@@ -113,7 +113,7 @@ fn every_command_reads_a_log_that_is_longer_than_what_a_start_reads() {
         engine(dir, &["backup", "store", &format!("{name}.backup")]).with(0);
         engine(dir, &["defrag", "store", name]).with(0);
         assert_eq!(engine(dir, &["get", name, "late", "--raw"]).with(0), "in the log alone");
-        let hash = cairn_engine_tool::tasks::hash_of_member(&dir.join("store"), 0).expect("hashes");
+        let hash = cairn_engine_tool::tasks::hash_member(&dir.join("store"), 0).expect("hashes");
         assert_eq!(hash.revision, PUTS + 3);
     };
     readers("sound");

@@ -38,6 +38,9 @@ pub struct BackupDir {
     lock: File,
 }
 
+/// The reasons of holds, by the names of their backups.
+pub type HoldReasons = BTreeMap<String, String>;
+
 /// Returns the name of a backup that is made now.
 pub fn name(cluster_id: u64) -> String {
     let now = time::OffsetDateTime::now_utc();
@@ -96,8 +99,8 @@ impl BackupDir {
         Ok(backups)
     }
 
-    /// Returns the reasons of all holds by the names of their backups, also of those that are gone.
-    pub fn holds(&self) -> io::Result<BTreeMap<String, String>> {
+    /// Returns all holds, also those of backups that are gone.
+    pub fn holds(&self) -> io::Result<HoldReasons> {
         let mut holds = BTreeMap::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;

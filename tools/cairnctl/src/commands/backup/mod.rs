@@ -179,7 +179,7 @@ impl<'a> BackupJob<'a> {
 fn check(path: &Path, revision_min: i64) -> Outcome<(BackupContent, u64)> {
     let file = File::open(path)?;
     file.sync_all()?;
-    tasks::check_snapshot(path).map_err(Failure::error)?;
+    tasks::verify_snapshot(path).map_err(|error| Failure::error(error.to_string()))?;
     let (bytes, content) = (image::inspect(path)?.bytes, BackupContent::read(&file)?);
     let revision = content.revision;
     if revision < revision_min {

@@ -140,7 +140,7 @@ pub async fn defrag(call: Invocation) -> Outcome {
     let work = async {
         let member = StoppedMember::at(&call, &Path::new(dir).join(DATABASE)).await.map_err(failed)?;
         match &member.cairn {
-            Some(store) => tasks::shrink(store).map_err(Failure::error),
+            Some(store) => tasks::shrink_store(store).map_err(Failure::from),
             None => database::rewrite(&member.path, None),
         }
         .map_err(failed)?;
@@ -162,10 +162,9 @@ async fn hash_kv(call: Invocation) -> Outcome {
     };
     let (member, revision) = (StoppedMember::at(&call, Path::new(path)).await?, call.values.number("rev"));
     let done = match &member.cairn {
-        Some(store) => tasks::hash_of_member(store, revision),
-        None => tasks::hash_of_database(&member.path, tempfile::tempdir()?.path(), revision),
-    }
-    .map_err(Failure::error)?;
+        Some(store) => tasks::hash_member(store, revision)?,
+        None => tasks::hash_database(&member.path, tempfile::tempdir()?.path(), revision)?,
+    };
     let cells =
         [done.hash.into(), done.hash_revision, done.compact_revision].map(|number: i64| number.to_string());
     let head = ["Hash", "Hash revision", "Compact revision"];
@@ -188,18 +187,19 @@ async fn hash_kv(call: Invocation) -> Outcome {
     }
 }
 
-fn target_version(text: &str) -> Result<Version, String> {
+fn target_version(text: &str) -> Outcome<Version> {
     let [major, minor] = text.split('.').collect::<Vec<_>>()[..] else {
-        return Err(format!("wrong target version format, expected \"X.Y\", got {text:?}"));
+        return Err(Failure::arguments(format!(
+            "wrong target version format, expected \"X.Y\", got {text:?}"
+        )));
     };
     let number = |part: &str| {
-        part.parse().map_err(|_| {
-            format!("failed to parse target version: strconv.ParseInt: parsing {part:?}: invalid syntax")
-        })
+        let reason = format!("strconv.ParseInt: parsing {part:?}: invalid syntax");
+        part.parse().map_err(|_| Failure::arguments(reason).at("failed to parse target version"))
     };
     let version = Version::new(number(major)?, number(minor)?);
     if version < database::UNNAMED {
-        Err(format!("target version {text:?} not supported. Minimal \"3.5\""))
+        Err(Failure::arguments(format!("target version {text:?} not supported. Minimal \"3.5\"")))
     } else {
         Ok(version)
     }
@@ -207,7 +207,7 @@ fn target_version(text: &str) -> Result<Version, String> {
 
 async fn migrate(call: Invocation) -> Outcome {
     require(&call, &[DATA_DIR.name, "target-version"])?;
-    let target = target_version(call.values.text("target-version")).map_err(Failure::arguments)?;
+    let target = target_version(call.values.text("target-version"))?;
     let dir = Path::new(call.values.text(DATA_DIR.name));
     image::guarded(format!("{} has not changed", dir.display()), set_version(&call, dir, target)).await
 }

@@ -134,7 +134,7 @@ impl Replacement {
         let new = members.iter().find(|seen| self.is_new(&seen.member));
         // Once the work has begun, a member may be silent for a moment, so the command waits for it.
         let reject = if self.begun { Failure::transient } else { Failure::error };
-        let step = plan::next(&members, old, new).map_err(reject)?;
+        let step = plan::next(&members, old, new).map_err(|error| reject(error.to_string()))?;
         self.begun = true;
         if matches!(step, ReplaceStep::Promote(_) | ReplaceStep::Remove(_)) {
             self.record(&client).await?;

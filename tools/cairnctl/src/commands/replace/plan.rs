@@ -39,22 +39,30 @@ pub enum ReplaceStep {
     Done,
 }
 
+/// Why no step is safe now.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UnsafeStep {
+    #[error(
+        "{silent} does not answer at its client URLs, so the quorum may need {old}: start or replace {silent} first"
+    )]
+    QuorumNeedsOld { silent: String, old: String },
+    #[error("{0} does not answer at its client URLs")]
+    SilentLearner(String),
+}
+
 /// Returns the next step, or why there is no safe one. `old` and `new` are those of the `members` that exist.
 pub fn next(
     members: &[MemberProbe],
     old: Option<&MemberProbe>,
     new: Option<&MemberProbe>,
-) -> Result<ReplaceStep, String> {
+) -> Result<ReplaceStep, UnsafeStep> {
     let is_old = |seen: &MemberProbe| old.is_some_and(|old| old.member.id == seen.member.id);
     let staying = members.iter().filter(|seen| !seen.member.is_learner && !is_old(seen));
     let (answering, silent): (Vec<&MemberProbe>, Vec<&MemberProbe>) = staying.partition(|seen| seen.responds);
     if let (Some(old), Some(first)) = (old, silent.first())
         && (old.responds || answering.len() <= silent.len())
     {
-        let (silent, old) = (first.label(), old.label());
-        return Err(format!(
-            "{silent} does not answer at its client URLs, so the quorum may need {old}: start or replace {silent} first"
-        ));
+        return Err(UnsafeStep::QuorumNeedsOld { silent: first.label(), old: old.label() });
     }
     Ok(match (old, new) {
         // A silent voter adds nothing to the quorum, and a cluster of three refuses a learner while it has one.
@@ -63,7 +71,7 @@ pub fn next(
         (_, Some(new)) if new.member.name.is_empty() => ReplaceStep::AwaitStart,
         // The leader would promote a learner that froze after it had caught up, and the quorum would grow.
         (Some(_), Some(new)) if new.member.is_learner && !new.responds => {
-            return Err(format!("{} does not answer at its client URLs", new.label()));
+            return Err(UnsafeStep::SilentLearner(new.label()));
         }
         (_, Some(new)) if new.member.is_learner => ReplaceStep::Promote(new.member.id),
         (Some(old), Some(new)) if old.leads => {
@@ -79,7 +87,7 @@ mod tests {
     use super::*;
 
     /// Each word is a member: `*` leads, `-` is silent, `?` is a learner. Ids count from 1.
-    fn step(cluster: &str) -> Result<ReplaceStep, String> {
+    fn step(cluster: &str) -> Result<ReplaceStep, UnsafeStep> {
         let seen = |(word, id): (&str, u64)| {
             let name = word.trim_matches(['*', '-', '?']).to_owned();
             let member = Member { id, name, is_learner: word.contains('?'), ..Member::default() };
@@ -110,14 +118,14 @@ mod tests {
 
     #[test]
     fn a_silent_learner_does_not_join_the_old_voters() {
-        assert!(step("old* new?-").is_err_and(|reason| reason.contains("new does not answer")));
+        assert!(step("old* new?-").is_err_and(|error| error.to_string().contains("new does not answer")));
     }
 
     #[test]
     fn a_member_stays_while_the_quorum_may_need_it() {
         for cluster in ["old* a b-", "old* a b- new?", "old* a b new-", "old- a* b-"] {
             assert!(
-                step(cluster).is_err_and(|reason| reason.contains("the quorum may need old")),
+                step(cluster).is_err_and(|error| error.to_string().contains("the quorum may need old")),
                 "{cluster}"
             );
         }
