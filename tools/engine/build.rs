@@ -16,6 +16,7 @@ mod cli;
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=src/cli.rs");
+    println!("cargo::rerun-if-changed=src/compat/cli.rs");
     println!("cargo::rerun-if-changed=build.rs");
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it for build scripts"));
     // OUT_DIR is target/PROFILE/build/PACKAGE/out.

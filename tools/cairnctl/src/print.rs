@@ -65,7 +65,7 @@ pub fn paint(colour: Colour, text: &str) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OutputFormat {
     Simple,
-    FieldLines,
+    Fields,
     Json,
     Protobuf,
     Table,
@@ -85,7 +85,7 @@ impl Printer {
     pub fn new(values: &FlagValues) -> Outcome<Printer> {
         let format = match format_name(values) {
             "simple" => OutputFormat::Simple,
-            "fields" => OutputFormat::FieldLines,
+            "fields" => OutputFormat::Fields,
             "json" => OutputFormat::Json,
             "yaml" if !stands_in() => OutputFormat::Json,
             "protobuf" => OutputFormat::Protobuf,
@@ -109,7 +109,7 @@ impl Printer {
     pub fn unsupported(&self) -> Failure {
         let name = match self.format {
             OutputFormat::Simple => "simple",
-            OutputFormat::FieldLines => "fields",
+            OutputFormat::Fields => "fields",
             OutputFormat::Json => "json",
             OutputFormat::Protobuf => "protobuf",
             OutputFormat::Table => "table",

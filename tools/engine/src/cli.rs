@@ -9,6 +9,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+#[rustfmt::skip]
+#[path = "compat/cli.rs"]
+mod compat;
+#[doc(hidden)]
+pub use compat::*;
+
 const EXIT_CODES: &str = "\
 Exit status:
   0   the files are sound
@@ -577,68 +583,3 @@ pub struct WalDump {
     #[arg(long)]
     pub data: bool,
 }
-
-// The released names. The build script includes this file, so they cannot stand in `compat`.
-#[doc(hidden)]
-#[deprecated = "use `BackupArgs`"]
-pub type Backup = BackupArgs;
-#[doc(hidden)]
-#[deprecated = "use `BenchArgs`"]
-pub type Bench = BenchArgs;
-#[doc(hidden)]
-#[deprecated = "use `CheckArgs`"]
-pub type Check = CheckArgs;
-#[doc(hidden)]
-#[deprecated = "use `DefragArgs`"]
-pub type Defrag = DefragArgs;
-#[doc(hidden)]
-#[deprecated = "use `DumpArgs`"]
-pub type Dump = DumpArgs;
-#[doc(hidden)]
-#[deprecated = "use `ExportArgs`"]
-pub type Export = ExportArgs;
-#[doc(hidden)]
-#[deprecated = "use `GetArgs`"]
-pub type Get = GetArgs;
-#[doc(hidden)]
-#[deprecated = "use `GroupingArgs`"]
-pub type Levels = GroupingArgs;
-#[doc(hidden)]
-#[deprecated = "use `ImportArgs`"]
-pub type Import = ImportArgs;
-#[doc(hidden)]
-#[deprecated = "use `KeySyntax`"]
-pub type Typed = KeySyntax;
-#[doc(hidden)]
-#[deprecated = "use `MapArgs`"]
-pub type Map = MapArgs;
-#[doc(hidden)]
-#[deprecated = "use `MemberArgs`"]
-pub type Place = MemberArgs;
-#[doc(hidden)]
-#[deprecated = "use `PageArgs`"]
-pub type Page = PageArgs;
-#[doc(hidden)]
-#[deprecated = "use `PagesArgs`"]
-pub type Pages = PagesArgs;
-#[doc(hidden)]
-#[deprecated = "use `ReplayArgs`"]
-pub type Replay = ReplayArgs;
-#[doc(hidden)]
-#[deprecated = "use `RestoreArgs`"]
-pub type Restore = RestoreArgs;
-#[doc(hidden)]
-#[deprecated = "use `ScrubArgs`"]
-pub type Scrub = ScrubArgs;
-#[doc(hidden)]
-#[deprecated = "use `StatsArgs`"]
-pub type Stats = StatsArgs;
-#[doc(hidden)]
-#[deprecated = "use `SurgeryArgs`"]
-pub type Operation = SurgeryArgs;
-#[doc(hidden)]
-#[deprecated = "use `SurgeryCommand`"]
-pub use self::SurgeryCommand as Surgery;
-#[doc(hidden)]
-#[deprecated = "use `WalCommand`"]
-pub use self::WalCommand as Wal;

@@ -106,7 +106,7 @@ fn print_done(
     match call.printer.format {
         OutputFormat::Simple => print::line(sentence),
         OutputFormat::Json => print::line(with_header(header).end()),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, header);
             fields.print()
@@ -283,7 +283,7 @@ fn names(
         OutputFormat::Json => {
             print::line(with_header(header).list(what, names.iter().map(|name| string(name))).end())
         }
-        OutputFormat::FieldLines if what == "roles" => {
+        OutputFormat::Fields if what == "roles" => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, header);
             let roles: String = names.iter().map(|name| format!(" {}", quoted(name.as_bytes()))).collect();
@@ -369,7 +369,7 @@ async fn print_role(call: &Invocation, client: &Client, name: &str) -> Outcome {
                     .end(),
             )
         }
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
             for permission in &response.perm {

@@ -121,6 +121,6 @@ fn list(call: &Invocation) -> Outcome {
             print::write(draw(&["name", "endpoints", "user", "is current"], &rows).as_bytes())
         }
         OutputFormat::Json => print::line(serde_json::to_string(&all).expect("texts are JSON")),
-        OutputFormat::FieldLines | OutputFormat::Protobuf => Err(call.printer.unsupported()),
+        OutputFormat::Fields | OutputFormat::Protobuf => Err(call.printer.unsupported()),
     }
 }

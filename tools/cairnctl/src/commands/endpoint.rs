@@ -99,7 +99,7 @@ async fn health(call: Invocation) -> Outcome {
                 Object::new().raw("endpoint", string(name)).raw("health", healthy).raw("took", string(took));
             object.text("error", error).end()
         })))?,
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             for (name, healthy, took, error) in &rows {
                 fields.add("Endpoint", quoted(name.as_bytes()));
@@ -292,7 +292,7 @@ async fn status(call: Invocation) -> Outcome {
         OutputFormat::Json => print::line(json_responses(responses.iter().map(|(name, status)| {
             Object::new().raw("Endpoint", string(name)).raw("Status", json_status(status)).end()
         })))?,
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             for (name, status) in &responses {
                 fields.header(&call.printer, status.header.as_ref());
@@ -346,7 +346,7 @@ async fn hash_kv(call: Invocation) -> Outcome {
                 .number("hash_revision", hash.hash_revision);
             Object::new().raw("Endpoint", string(name)).raw("HashKV", response.end()).end()
         })))?,
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             for (name, hash) in &responses {
                 fields.header(&call.printer, hash.header.as_ref());
@@ -395,7 +395,7 @@ async fn alarm(call: Invocation, action: AlarmAction) -> Outcome {
                     .end(),
             )
         }
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
             for alarm in &response.alarms {

@@ -167,7 +167,7 @@ pub async fn get(call: Invocation) -> Outcome {
     let response =
         client.read(async || range(&client, request.clone(), call.values.switch("stream")).await).await?;
     if request.count_only
-        && call.printer.format != OutputFormat::FieldLines
+        && call.printer.format != OutputFormat::Fields
         && (stands_in() || call.printer.format != OutputFormat::Json)
     {
         return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
@@ -196,7 +196,7 @@ pub fn print_range(printer: &Printer, response: &pb::RangeResponse) -> Outcome {
             print::write(&out)
         }
         OutputFormat::Json => print::line(json_range(response)),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields_of_range(printer, response, &mut fields);
             fields.print()
@@ -275,7 +275,7 @@ pub async fn put(call: Invocation) -> Outcome {
             print::write(&out)
         }
         OutputFormat::Json => print::line(json_put(&response)),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields_of_put(&call.printer, &response, &mut fields);
             fields.print()
@@ -351,7 +351,7 @@ pub async fn delete(call: Invocation) -> Outcome {
             print::write(&out)
         }
         OutputFormat::Json => print::line(json_delete(&response)),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields_of_delete(&call.printer, &response, &mut fields);
             fields.print()

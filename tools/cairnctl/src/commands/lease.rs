@@ -90,7 +90,7 @@ async fn grant(call: Invocation) -> Outcome {
                 .raw("Error", crate::json::string(&response.error))
                 .end(),
         ),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
             fields.add("ID", call.printer.lease(response.id));
@@ -110,7 +110,7 @@ async fn revoke(call: Invocation) -> Outcome {
     match call.printer.format {
         OutputFormat::Simple => print::line(format!("lease {id:016x} revoked")),
         OutputFormat::Json => print::line(super::kv::only_header(response.header.as_ref())),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
             fields.print()
@@ -160,7 +160,7 @@ async fn time_to_live(call: Invocation) -> Outcome {
                     .end(),
             )
         }
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
             fields.add("ID", call.printer.lease(response.id));
@@ -194,7 +194,7 @@ async fn leases(call: Invocation) -> Outcome {
                 )
                 .end(),
         ),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
             response.leases.iter().for_each(|lease| fields.add("ID", call.printer.lease(lease.id)));
@@ -232,7 +232,7 @@ async fn keep_alive(call: Invocation) -> Outcome {
             OutputFormat::Json => print::line(
                 beside_header(response.header.as_ref()).raw("ID", response.id).raw("TTL", response.ttl).end(),
             )?,
-            OutputFormat::FieldLines => {
+            OutputFormat::Fields => {
                 let mut fields = FieldLines::default();
                 fields.header(&call.printer, response.header.as_ref());
                 fields.add("ID", call.printer.lease(response.id));

@@ -115,7 +115,7 @@ fn subject(call: &Invocation) -> Outcome<Subject> {
 
 fn format(call: &Invocation) -> Outcome<OutputFormat> {
     match call.printer.format {
-        OutputFormat::FieldLines | OutputFormat::Protobuf => Err(call.printer.unsupported()),
+        OutputFormat::Fields | OutputFormat::Protobuf => Err(call.printer.unsupported()),
         _ if call.values.switch("json") => Ok(OutputFormat::Json),
         format => Ok(format),
     }

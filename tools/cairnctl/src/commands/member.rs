@@ -242,7 +242,7 @@ async fn members(call: Invocation) -> Outcome {
         OutputFormat::Json => {
             print::line(json(&call.printer, response.header.as_ref(), &response.members).end())
         }
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
             for member in &response.members {

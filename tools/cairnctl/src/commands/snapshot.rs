@@ -152,7 +152,7 @@ fn status(call: &Invocation) -> Outcome {
                 .raw("version", string(&version))
                 .end(),
         ),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.add("Hash", hash);
             fields.add("Revision", revision);

@@ -40,7 +40,7 @@ pub async fn txn(call: Invocation) -> Outcome {
             print::write(&out)
         }
         OutputFormat::Json => print::line(json_txn(&txn_response)),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields_of(&call.printer, &txn_response, &mut fields);
             fields.print()

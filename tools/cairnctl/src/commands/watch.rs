@@ -157,7 +157,7 @@ fn show(printer: &Printer, response: &pb::WatchResponse) -> Outcome {
                 .raw("CancelReason", string(&response.cancel_reason))
                 .end(),
         ),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(printer, response.header.as_ref());
             for event in &response.events {

@@ -178,7 +178,7 @@ async fn hash_kv(call: Invocation) -> Outcome {
                 .raw("compactRevision", &cells[2])
                 .end(),
         ),
-        OutputFormat::FieldLines => {
+        OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             head.iter().zip(cells).for_each(|(name, cell)| fields.add(name, cell));
             fields.print()
