@@ -1,24 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The progress of long work, on a terminal: a bar with rate and time left.
 //!
-//! Written by hand: one redrawn line does not justify a dependency with a drawing thread.
-//!
-//! Owns      one line of standard error, and its text.
+//! Owns      the text of one line of standard error. `indicatif` draws it, and estimates the rate.
 //! Holds     1. nothing is shown during the first second, nor if standard error is not a terminal;
-//!           2. the line is erased before anything else is printed.
+//!           2. the line is erased when the work ends.
 //! Never     slows the work: it reads the clock once in many ticks.
 
-use std::io::{self, IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::fmt::Write;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
 use crate::bytes::size;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::progress::*;
 
-const BAR_CELLS: u64 = 24;
 const QUIET: Duration = Duration::from_secs(1);
-const REDRAWN_EVERY: Duration = Duration::from_millis(100);
+const REDRAWS_PER_SECOND: u8 = 10;
 /// The clock is read once in this many ticks, and at every tick of at least `MUCH` units.
 const TICKS: u32 = 64;
 const MUCH: u64 = 256 << 10;
@@ -40,96 +39,99 @@ impl ProgressUnit {
 }
 
 pub struct Progress {
-    what: &'static str,
-    unit: ProgressUnit,
-    total: u64,
+    bar: ProgressBar,
     done: u64,
     ticks: u32,
-    began: Instant,
-    drawn: Option<Instant>,
-    visible: bool,
+    is_quiet: bool,
 }
 
 impl Progress {
     /// Begins work of `total` units; 0 if the total is unknown.
     pub fn new(what: &'static str, unit: ProgressUnit, total: u64) -> Progress {
-        let visible = io::stderr().is_terminal();
-        Progress { what, unit, total, done: 0, ticks: 0, began: Instant::now(), drawn: None, visible }
+        let bar = ProgressBar::with_draw_target((total > 0).then_some(total), ProgressDrawTarget::hidden());
+        Progress {
+            bar: bar.with_style(style(unit, total)).with_message(what),
+            done: 0,
+            ticks: 0,
+            is_quiet: true,
+        }
     }
 
     pub fn tick(&mut self, units: u64) {
         self.done += units;
-        self.ticks += 1;
-        if !self.visible || !(units >= MUCH || self.ticks.is_multiple_of(TICKS)) {
+        self.ticks = self.ticks.wrapping_add(1);
+        if units < MUCH && !self.ticks.is_multiple_of(TICKS) {
             return;
         }
-        let now = Instant::now();
-        let elapsed = now - self.began;
-        let due = self.drawn.is_none_or(|drawn| now - drawn >= REDRAWN_EVERY);
-        if elapsed >= QUIET && due {
-            self.drawn = Some(now);
-            draw(&format!("\r{}\x1b[K", line(self.what, self.unit, self.done, self.total, elapsed)));
+        if self.is_quiet && self.bar.elapsed() >= QUIET {
+            self.is_quiet = false;
+            // This target draws nothing unless standard error is a terminal.
+            self.bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(REDRAWS_PER_SECOND));
         }
+        self.bar.set_position(self.done);
     }
 }
 
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.drawn.is_some() {
-            draw("\r\x1b[K");
+fn style(unit: ProgressUnit, total: u64) -> ProgressStyle {
+    let template = match total {
+        0 => "{msg}: {done}, {rate}/s",
+        _ => "{msg} [{wide_bar}] {percent:>3} % of {total}, {rate}/s, {eta} left",
+    };
+    let amount = |read: fn(&ProgressState) -> u64| {
+        move |state: &ProgressState, line: &mut dyn Write| {
+            line.write_str(&unit.show(read(state))).expect("a string takes all");
         }
-    }
-}
-
-/// Ignores write errors: a closed terminal must not end the work.
-fn draw(text: &str) {
-    let mut stderr = io::stderr().lock();
-    stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush()).unwrap_or_default();
-}
-
-fn line(what: &str, unit: ProgressUnit, done: u64, total: u64, elapsed: Duration) -> String {
-    let seconds = elapsed.as_secs_f64().max(1e-9);
-    let rate = (done as f64 / seconds) as u64;
-    if total == 0 || done > total {
-        return format!("{what}: {}, {}/s", unit.show(done), unit.show(rate));
-    }
-    let share = done as f64 / total as f64;
-    let full = (share * BAR_CELLS as f64) as usize;
-    let bar = "#".repeat(full) + &"-".repeat(BAR_CELLS as usize - full);
-    let left = if done == 0 { "?".into() } else { time(seconds * (1.0 - share) / share) };
-    let percent = share * 100.0;
-    format!("{what} [{bar}] {percent:3.0} % of {}, {}/s, {left} left", unit.show(total), unit.show(rate))
-}
-
-fn time(seconds: f64) -> String {
-    let seconds = seconds.round() as u64;
-    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
-        (0, 0, s) => format!("{s} s"),
-        (0, m, s) => format!("{m} min {s:02} s"),
-        (h, m, _) => format!("{h} h {m:02} min"),
-    }
+    };
+    ProgressStyle::with_template(template)
+        .expect("both templates are valid")
+        .progress_chars("#-")
+        .with_key("done", amount(ProgressState::pos))
+        .with_key("total", amount(|state| state.len().unwrap_or_default()))
+        .with_key("rate", amount(|state| state.per_sec() as u64))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+    use std::sync::{Arc, Mutex};
+
     use super::*;
+
+    /// A terminal of one line.
+    #[derive(Clone, Default, Debug)]
+    struct Terminal(Arc<Mutex<String>>);
+
+    #[rustfmt::skip]
+    impl indicatif::TermLike for Terminal {
+        fn width(&self) -> u16 { 120 }
+        fn move_cursor_up(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_down(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_right(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_left(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn write_line(&self, _: &str) -> io::Result<()> { panic!("a second line") }
+        fn write_str(&self, text: &str) -> io::Result<()> { self.0.lock().expect("no panic").push_str(text); Ok(()) }
+        fn clear_line(&self) -> io::Result<()> { self.0.lock().expect("no panic").clear(); Ok(()) }
+        fn flush(&self) -> io::Result<()> { Ok(()) }
+    }
+
+    /// Returns the line on a terminal, which must be erased at the end.
+    fn line(what: &'static str, unit: ProgressUnit, done: u64, total: u64) -> String {
+        let (terminal, progress) = (Terminal::default(), Progress::new(what, unit, total));
+        let contents = || terminal.0.lock().expect("no panic").trim_end().to_owned();
+        progress.bar.set_draw_target(ProgressDrawTarget::term_like(Box::new(terminal.clone())));
+        progress.bar.set_position(done);
+        let line = contents();
+        drop(progress);
+        assert_eq!(contents(), "");
+        line
+    }
 
     #[test]
     fn a_line_says_share_rate_and_time_left() {
-        let after = |s| Duration::from_secs(s);
-        let bytes = |done, total, s| line("checking", ProgressUnit::Bytes, done, total, after(s));
-        assert_eq!(
-            bytes(1 << 30, 4 << 30, 10),
-            "checking [######------------------]  25 % of 4.0 GiB, 102.4 MiB/s, 30 s left"
-        );
-        assert_eq!(
-            bytes(0, 4 << 30, 2),
-            "checking [------------------------]   0 % of 4.0 GiB, 0 B/s, ? left"
-        );
-        assert_eq!(
-            line("dumping", ProgressUnit::Things("keys"), 5000, 0, after(2)),
-            "dumping: 5,000 keys, 2,500 keys/s"
-        );
-        assert_eq!([59.6, 3599.0, 7260.0].map(time), ["1 min 00 s", "59 min 59 s", "2 h 01 min"]);
+        let bar = line("checking", ProgressUnit::Bytes, 1 << 30, 4 << 30);
+        assert!(bar.starts_with("checking [####") && bar.contains("----]  25 % of 4.0 GiB, "), "{bar}");
+        assert!(bar.contains("B/s, ") && bar.ends_with("s left"), "{bar}");
+        let count = line("dumping", ProgressUnit::Things("keys"), 5000, 0);
+        assert!(count.starts_with("dumping: 5,000 keys, ") && count.ends_with(" keys/s"), "{count}");
     }
 }
