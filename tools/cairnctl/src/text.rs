@@ -125,8 +125,7 @@ pub fn shortened(text: &str, chars_max: usize) -> String {
 
 /// The present time in UTC, to the second: `2026-01-31T12:00:00Z`.
 pub fn timestamp() -> String {
-    let now = time::OffsetDateTime::now_utc();
-    format!("{}T{:02}:{:02}:{:02}Z", now.date(), now.hour(), now.minute(), now.second())
+    jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// A size in SI units: `20 kB`, `2.1 GB`.

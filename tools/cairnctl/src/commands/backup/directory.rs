@@ -43,12 +43,7 @@ pub type HoldReasons = BTreeMap<String, String>;
 
 /// Returns the name of a backup that is made now.
 pub fn name(cluster_id: u64) -> String {
-    let now = time::OffsetDateTime::now_utc();
-    let ((year, month, day), (hour, minute, second, milli)) = (now.to_calendar_date(), now.to_hms_milli());
-    format!(
-        "cairn-{cluster_id:016x}-{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}.{milli:03}Z.db",
-        month as u8
-    )
+    format!("cairn-{cluster_id:016x}-{}.db", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"))
 }
 
 /// Returns whether two names of backups have the same cluster id.
