@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! JSON as etcd's tools write it: fields in the order of their structs, zeros left out (OF-1).
 //!
-//! Written by hand because `serde_json` sorts the fields of a map, and its order could only be changed for the whole
-//! workspace.
+//! This is not a set of `serde` structs. Go leaves out zeros, so most fields would need an attribute, a declaration
+//! and a conversion, where they take one line here. `serde_json` still escapes the strings.
 //!
 //! Owns      the order and the spelling of Go's `encoding/json`.
 

@@ -71,7 +71,7 @@ pub enum OutputFormat {
     Table,
 }
 
-/// See the module.
+/// The format that the user has chosen.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     pub format: OutputFormat,
@@ -184,13 +184,13 @@ pub fn protobuf(message: &impl Message) -> Outcome {
 
 /// The object of a header.
 pub fn header(header: Option<&ResponseHeader>) -> String {
-    flat_header(Object::new(), header).end()
+    flat_header(header).end()
 }
 
-/// The fields of a header in an object that has others too.
-pub fn flat_header(object: Object, header: Option<&ResponseHeader>) -> Object {
-    let Some(header) = header else { return object };
-    object
+/// An object that begins with the fields of a header.
+pub fn flat_header(header: Option<&ResponseHeader>) -> Object {
+    let Some(header) = header else { return Object::new() };
+    Object::new()
         .number("cluster_id", header.cluster_id)
         .number("member_id", header.member_id)
         .number("revision", header.revision)

@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tables with box-drawing characters (OF-7), and plain ones that fit a terminal.
 //!
+//! `comfy-table` would change released outputs: it measures a cell by its width on a screen, and these tables count
+//! characters.
+//!
 //! Owns      the widths of columns.
 
 use crate::print::COLUMNS;

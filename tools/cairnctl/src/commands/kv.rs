@@ -8,8 +8,7 @@ use crate::{
     connect::Client,
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagSpec, FlagValues, number, switch, text},
-    json::Object,
-    print::{self, FieldLines, OutputFormat, Printer, flat_header, with_header},
+    print::{self, FieldLines, OutputFormat, Printer, with_header},
     program::stands_in,
     raw,
     text::quoted,
@@ -396,14 +395,4 @@ pub async fn compact(call: Invocation) -> Outcome {
         client.soon(client.kv().compact(request)).await?;
     }
     print::line(format!("compacted revision {revision}"))
-}
-
-/// The object of an answer that has nothing but its header.
-pub fn only_header(header: Option<&pb::ResponseHeader>) -> String {
-    with_header(header).end()
-}
-
-/// An object that begins with the fields of its header.
-pub fn beside_header(header: Option<&pb::ResponseHeader>) -> Object {
-    flat_header(Object::new(), header)
 }

@@ -3,13 +3,13 @@
 //!
 //! Owns      what is printed of leases. Their ids have 16 hexadecimal digits.
 
-use super::{CommandAction, CommandSpec, Invocation, kv::beside_header};
+use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     connect::LONG_CALL_TIMEOUT,
     failure::{Failure, FailureCode, Outcome},
     flags::{parse_time_as_seconds, switch},
     json::{Object, bytes, list},
-    print::{self, FieldLines, OutputFormat},
+    print::{self, FieldLines, OutputFormat, flat_header, with_header},
     text::quoted,
 };
 use cairn_client::{renew_lease, wait_for_renewal};
@@ -84,7 +84,7 @@ async fn grant(call: Invocation) -> Outcome {
             print::line(format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl))
         }
         OutputFormat::Json => print::line(
-            beside_header(response.header.as_ref())
+            flat_header(response.header.as_ref())
                 .raw("ID", response.id)
                 .raw("TTL", response.ttl)
                 .raw("Error", crate::json::string(&response.error))
@@ -109,7 +109,7 @@ async fn revoke(call: Invocation) -> Outcome {
         revoked.map_err(|error| Failure::new(error.code, format!("failed to revoke lease ({error})")))?;
     match call.printer.format {
         OutputFormat::Simple => print::line(format!("lease {id:016x} revoked")),
-        OutputFormat::Json => print::line(super::kv::only_header(response.header.as_ref())),
+        OutputFormat::Json => print::line(with_header(response.header.as_ref()).end()),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
             fields.header(&call.printer, response.header.as_ref());
@@ -152,7 +152,7 @@ async fn time_to_live(call: Invocation) -> Outcome {
                 list(response.keys.iter().map(|key| bytes(key)))
             };
             print::line(
-                beside_header(response.header.as_ref())
+                flat_header(response.header.as_ref())
                     .raw("id", response.id)
                     .raw("ttl", response.ttl)
                     .raw("granted-ttl", response.granted_ttl)
@@ -187,7 +187,7 @@ async fn leases(call: Invocation) -> Outcome {
             print::write(text.as_bytes())
         }
         OutputFormat::Json => print::line(
-            beside_header(response.header.as_ref())
+            flat_header(response.header.as_ref())
                 .raw(
                     "leases",
                     list(response.leases.iter().map(|lease| Object::new().raw("id", lease.id).end())),
@@ -230,7 +230,7 @@ async fn keep_alive(call: Invocation) -> Outcome {
                 print::line(format!("lease {id:016x} keepalived with TTL({})", response.ttl))?
             }
             OutputFormat::Json => print::line(
-                beside_header(response.header.as_ref()).raw("ID", response.id).raw("TTL", response.ttl).end(),
+                flat_header(response.header.as_ref()).raw("ID", response.id).raw("TTL", response.ttl).end(),
             )?,
             OutputFormat::Fields => {
                 let mut fields = FieldLines::default();

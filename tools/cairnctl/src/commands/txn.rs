@@ -31,21 +31,20 @@ pub async fn txn(call: Invocation) -> Outcome {
     // The connections need this thread meanwhile, to notice a member that goes away.
     let request = tokio::task::spawn_blocking(move || read(&mut io::stdin().lock(), interactive));
     let request = request.await.map_err(io::Error::other)??;
-    let txn_response =
-        client.with_long_timeout().write(request.encoded_len(), client.kv().txn(request)).await?;
+    let txn = client.with_long_timeout().write(request.encoded_len(), client.kv().txn(request)).await?;
     match call.printer.format {
         OutputFormat::Simple => {
             let mut out = Vec::new();
-            simple(&call.printer, &txn_response, &mut out);
+            simple(&call.printer, &txn, &mut out);
             print::write(&out)
         }
-        OutputFormat::Json => print::line(json_txn(&txn_response)),
+        OutputFormat::Json => print::line(json_txn(&txn)),
         OutputFormat::Fields => {
             let mut fields = FieldLines::default();
-            fields_of(&call.printer, &txn_response, &mut fields);
+            fields_of(&call.printer, &txn, &mut fields);
             fields.print()
         }
-        OutputFormat::Protobuf => print::protobuf(&txn_response),
+        OutputFormat::Protobuf => print::protobuf(&txn),
         OutputFormat::Table => Err(call.printer.unsupported()),
     }
 }
@@ -147,48 +146,44 @@ fn request(line: &str) -> Outcome<pb::RequestOp> {
     Ok(pb::RequestOp { request: Some(request) })
 }
 
-fn simple(printer: &Printer, txn_response: &pb::TxnResponse, out: &mut Vec<u8>) {
-    out.extend_from_slice(if txn_response.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" });
-    for response in txn_response.responses.iter().filter_map(|op| op.response.as_ref()) {
+fn simple(printer: &Printer, txn: &pb::TxnResponse, out: &mut Vec<u8>) {
+    out.extend_from_slice(if txn.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" });
+    for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
         out.push(b'\n');
         match response {
-            Response::ResponseRange(txn_response) => kv::simple_range(printer, txn_response, out),
-            Response::ResponsePut(txn_response) => kv::simple_put(printer, txn_response, out),
-            Response::ResponseDeleteRange(txn_response) => kv::simple_delete(printer, txn_response, out),
-            Response::ResponseTxn(txn_response) => simple(printer, txn_response, out),
+            Response::ResponseRange(inner) => kv::simple_range(printer, inner, out),
+            Response::ResponsePut(inner) => kv::simple_put(printer, inner, out),
+            Response::ResponseDeleteRange(inner) => kv::simple_delete(printer, inner, out),
+            Response::ResponseTxn(inner) => simple(printer, inner, out),
         }
     }
 }
 
-fn json_txn(txn_response: &pb::TxnResponse) -> String {
+fn json_txn(txn: &pb::TxnResponse) -> String {
     let response = |op: &pb::ResponseOp| {
-        let (name, txn_response) = match op.response.as_ref()? {
-            Response::ResponseRange(txn_response) => ("response_range", kv::json_range(txn_response)),
-            Response::ResponsePut(txn_response) => ("response_put", kv::json_put(txn_response)),
-            Response::ResponseDeleteRange(txn_response) => {
-                ("response_delete_range", kv::json_delete(txn_response))
-            }
-            Response::ResponseTxn(txn_response) => ("response_txn", json_txn(txn_response)),
+        let (name, json) = match op.response.as_ref()? {
+            Response::ResponseRange(inner) => ("response_range", kv::json_range(inner)),
+            Response::ResponsePut(inner) => ("response_put", kv::json_put(inner)),
+            Response::ResponseDeleteRange(inner) => ("response_delete_range", kv::json_delete(inner)),
+            Response::ResponseTxn(inner) => ("response_txn", json_txn(inner)),
         };
-        Some(Object::new().raw("Response", Object::new().raw(name, txn_response).end()).end())
+        Some(Object::new().raw("Response", Object::new().raw(name, json).end()).end())
     };
-    with_header(txn_response.header.as_ref())
-        .switch("succeeded", txn_response.succeeded)
-        .list("responses", txn_response.responses.iter().filter_map(response))
+    with_header(txn.header.as_ref())
+        .switch("succeeded", txn.succeeded)
+        .list("responses", txn.responses.iter().filter_map(response))
         .end()
 }
 
-fn fields_of(printer: &Printer, txn_response: &pb::TxnResponse, fields: &mut FieldLines) {
-    fields.header(printer, txn_response.header.as_ref());
-    fields.add("Succeeded", txn_response.succeeded);
-    for response in txn_response.responses.iter().filter_map(|op| op.response.as_ref()) {
+fn fields_of(printer: &Printer, txn: &pb::TxnResponse, fields: &mut FieldLines) {
+    fields.header(printer, txn.header.as_ref());
+    fields.add("Succeeded", txn.succeeded);
+    for response in txn.responses.iter().filter_map(|op| op.response.as_ref()) {
         match response {
-            Response::ResponseRange(txn_response) => kv::fields_of_range(printer, txn_response, fields),
-            Response::ResponsePut(txn_response) => kv::fields_of_put(printer, txn_response, fields),
-            Response::ResponseDeleteRange(txn_response) => {
-                kv::fields_of_delete(printer, txn_response, fields)
-            }
-            Response::ResponseTxn(txn_response) => fields_of(printer, txn_response, fields),
+            Response::ResponseRange(inner) => kv::fields_of_range(printer, inner, fields),
+            Response::ResponsePut(inner) => kv::fields_of_put(printer, inner, fields),
+            Response::ResponseDeleteRange(inner) => kv::fields_of_delete(printer, inner, fields),
+            Response::ResponseTxn(inner) => fields_of(printer, inner, fields),
         }
     }
 }
