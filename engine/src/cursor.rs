@@ -18,10 +18,10 @@ use bytes::Bytes;
 use crate::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
 use crate::overlay::{AppendLog, Direction, MapCursor, MapSource, Overlay, WriteBatch};
+use crate::published::{PublishedState, Value};
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::{self, CursorEntry, join_into};
 use crate::treefile;
-use crate::view::{PublishedState, Value};
 
 /// A walk over one tree of a view, or of a transaction with its own writes.
 pub struct Cursor<'t> {

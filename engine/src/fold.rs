@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The fold: turns a frozen overlay and the due purges into nodes of a new checkpoint.
 //!
-//! Owns      the position of the fold: the current tree and entry, and the purges that are left.
+//! Owns      the position of the fold: the current tree and entry, the purges that are left, and the nodes to move.
 //! Holds     1. the work is cut into slices by the bytes they write, so a slice never holds more than a few MiB;
 //!           2. purges come after the fold of all trees, so that they find the entries to delete; nodes are moved
 //!              last.
@@ -16,20 +16,22 @@ use bytes::Bytes;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::options::Growth;
-use crate::page::{PAGE_BYTES, TreeRoot};
+use crate::page::{PAGE_BYTES, PageId, TreeRoot};
+use crate::published::OverlayView;
 use crate::schema::{AppendKey, ResolvedSchema, TreeKind};
-use crate::shrink::Relocation;
 use crate::space::SpaceMap;
-use crate::tree::{self, TreeContext};
+use crate::tree::{self, FileTail, TreeContext};
 use crate::treefile::FileSource;
-use crate::view::OverlayView;
 use crate::writequeue::{BuildSource, QueueSink, WriteQueue};
 
 /// A slice of the fold ends once it has written this much.
-pub(crate) const SLICE_BYTES: u64 = 8 << 20;
+const SLICE_BYTES: u64 = 8 << 20;
 
 /// A slice of a purge ends after this many keys, because most of them may write nothing.
 const SLICE_KEYS: usize = 1 << 16;
+
+/// The number of pages after which a slice of a walk ends.
+const SLICE_PAGES_READ: u64 = 4096;
 
 /// Keys to delete from an append tree without going through the overlay.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,6 +77,31 @@ pub(crate) struct CheckpointBuild {
     pub(crate) purge_budget_rises: bool,
     /// The nodes to move out of the tail of the file, and the position of that walk.
     pub(crate) relocation: Option<Relocation>,
+}
+
+/// A walk over all trees that moves their pages out of the tail.
+#[derive(Clone, Debug)]
+pub(crate) struct Relocation {
+    pub(crate) floor: u64,
+    /// Whether the walk also looks for blobs. Most tails have none, and without them the walk need not read every
+    /// leaf.
+    pub(crate) blobs: bool,
+    /// The tree, by place, and the key to continue from; `None` once all trees were walked.
+    pub(crate) at: Option<(usize, Vec<u8>)>,
+    /// Something had to be written to the tail itself, because the lower pages had no room.
+    pub(crate) spilled: bool,
+    /// The bytes that the present checkpoint may still write for the walk.
+    pub(crate) bytes_left: u64,
+}
+
+impl Relocation {
+    pub(crate) fn new(floor: u64, blobs: bool) -> Self {
+        Self { floor, blobs, at: Some((0, Vec::new())), spilled: false, bytes_left: 0 }
+    }
+
+    pub(crate) fn is_walked(&self) -> bool {
+        self.at.is_none() || self.spilled
+    }
 }
 
 /// The position of the fold.
@@ -235,9 +262,50 @@ impl CheckpointBuild {
         }
         Ok(keys)
     }
+
+    /// Does the next slice of the walk that empties the tail of the file.
+    fn relocate(&mut self, tools: FoldContext<'_>) -> Result<()> {
+        let Some(walk) = &mut self.relocation else {
+            self.at = FoldAt::Done;
+            return Ok(());
+        };
+        let (Some((tree_index, from)), true) = (&walk.at, walk.bytes_left > 0 && !walk.spilled) else {
+            self.at = FoldAt::Done;
+            return Ok(());
+        };
+        let tree_index = *tree_index;
+        let tail = FileTail { floor: PageId::new(walk.floor), blobs: walk.blobs, from };
+        let (output, spilled) = (Cell::new(0), Cell::new(false));
+        let stop = walk.bytes_left.min(SLICE_BYTES);
+        let mut read = 0;
+        let mut more = |pages| {
+            read += pages;
+            output.get() < stop && read < SLICE_PAGES_READ && !spilled.get()
+        };
+        let source = BuildSource { source: &self.source, queue: &self.queue };
+        let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        sink.spilled = Some(&spilled);
+        let moved = tree::relocate(
+            &source,
+            &mut sink,
+            &self.ctxs[tree_index],
+            &self.roots[tree_index],
+            tail,
+            &mut more,
+        )?;
+        self.roots[tree_index] = moved.root;
+        walk.spilled = spilled.get();
+        // Reads count too, at an eighth of the cost of writes.
+        walk.bytes_left = walk.bytes_left.saturating_sub(output.get() + read * PAGE_BYTES as u64 / 8);
+        walk.at = match moved.next {
+            Some(key) => Some((tree_index, key)),
+            None => (tree_index + 1 < self.roots.len()).then(|| (tree_index + 1, Vec::new())),
+        };
+        Ok(())
+    }
 }
 
-pub(crate) fn sink<'b>(
+fn sink<'b>(
     space: &'b mut SpaceMap,
     source: &'b FileSource,
     queue: &'b RefCell<WriteQueue>,

@@ -2,11 +2,12 @@
 //! The storage engine of Cairn: pages, trees, the write-ahead log.
 //!
 //! Owns      the store ([`Db`]) and its log.
-//! Holds     the invariants at the head of each file; I1 to I6 are in `checkpoint.rs`.
+//! Holds     the invariants at the head of each file; I1 to I6 are in `checkpointer.rs`.
 //! Never     knows Raft or requests. Only [`embedded`], the owner for programs that embed the engine, starts a
 //!           thread or reads a clock.
 
 mod checkpoint;
+mod checkpointer;
 mod commit;
 mod compat;
 mod cursor;
@@ -34,12 +35,15 @@ pub mod mutants;
 mod options;
 mod overlay;
 pub mod page;
+mod pins;
 mod prefetch;
+mod published;
 pub mod random;
 mod recover;
 mod scan;
 mod schema;
 mod scrub;
+mod shared;
 mod shrink;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -67,13 +71,14 @@ pub use logsize::LogSize;
 pub use maintain::VerifyReport;
 pub use options::{Growth, Options, PageSourceKind};
 pub use prefetch::READS_TOGETHER;
+pub use published::Value;
 pub use recover::RecoveryReport;
 pub use schema::{AppendKey, InstallId, Schema, TREES_MAX, TreeDef, TreeKind};
 pub use scrub::{Damage, Scrub, ScrubStep};
 pub use shrink::{ShrinkStep, ShrinkUrgency};
 pub use stats::Stats;
 pub use txn::WriteTxn;
-pub use view::{Value, View};
+pub use view::View;
 
 /// The old name of [`CommitSeq`]. A type alias could not be called as `Seq(0)`.
 #[deprecated(note = "use `CommitSeq`")]

@@ -36,8 +36,8 @@ impl LogSize {
     /// # Errors
     /// As [`Wal::rest`].
     pub fn adjust(&mut self, db: &Db, wal: &Wal, now_ms: u64) -> Result<bool> {
-        let (log, inner) = (wal.stats(), db.inner());
-        let seq = inner.published().checkpoint.seq.0;
+        let (log, shared) = (wal.stats(), db.shared());
+        let seq = shared.published().checkpoint.seq.0;
         if seq != self.checkpoint.0 {
             self.checkpoint = (seq, log.written_bytes);
         }
@@ -45,13 +45,14 @@ impl LogSize {
         if !quiet || now_ms >= self.period.0 + QUIET_MS {
             self.period = (now_ms, log.written_bytes);
             let rests = quiet && log.segments_bytes > LARGE_BYTES;
-            if inner.log_rests.swap(rests, Ordering::Relaxed) != rests {
-                inner.publish_stats(&inner.checkpointer());
+            if shared.log_rests.swap(rests, Ordering::Relaxed) != rests {
+                db.checkpointer().publish_stats(shared);
             }
             if quiet {
                 wal.rest()?;
             }
         }
-        Ok(inner.has_work() && log.written_bytes - self.checkpoint.1 > db.overlay_bytes() + PADDING_BYTES_MAX)
+        Ok(shared.has_work()
+            && log.written_bytes - self.checkpoint.1 > db.overlay_bytes() + PADDING_BYTES_MAX)
     }
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Maintenance: purges, tidying of an idle store, holes for free space, and the check of the whole file.
+//! Maintenance: purges, shrinking, holes for free space, and the check of the whole file.
 //!
 //! Owns      the operations besides reads, writes and checkpoints that an owner can call.
 //! Holds     1. a purge is done by the checkpoints after the commit that it names, with a limit on the bytes for
@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::checkpoint::Checkpointer;
+use crate::checkpointer::Checkpointer;
 use crate::commit::CommitSeq;
 use crate::db::Db;
 use crate::error::{Corruption, Result};
@@ -19,6 +19,7 @@ use crate::io::{Budget, Progress};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::schema::{TreeDef, TreeKind};
+use crate::shrink::{ShrinkStep, ShrinkUrgency};
 use crate::space::HoleRule;
 use crate::tree::{self, TreeStats};
 
@@ -75,31 +76,57 @@ impl Db {
     /// Deletes keys of an append tree, in the file too, once a checkpoint has commit `after`. From then on no caller
     /// may read these keys. A crash before that checkpoint loses the request, so the owner must be able to repeat it.
     pub fn purge(&self, tree: &TreeDef, request: PurgeRequest, after: CommitSeq) {
-        let inner = self.inner();
-        let tree_index = inner.trees().index_of_kind(tree, TreeKind::Append);
-        inner.add_purge(PendingPurge { tree_index, request: Arc::new(request), after });
+        let shared = self.shared();
+        let tree_index = shared.trees().index_of_kind(tree, TreeKind::Append);
+        shared.add_purge(PendingPurge { tree_index, request: Arc::new(request), after });
     }
 
     /// Returns the number of purges that wait for a checkpoint.
     pub fn purges_waiting(&self) -> usize {
-        self.inner().purges_waiting()
-    }
-
-    /// Returns true if an idle store should make a checkpoint. Reasons are a waiting purge, a file that is being made
-    /// smaller, or pending space above [`Options::tidy_bytes`](crate::Options::tidy_bytes). For pending space, at
-    /// most three checkpoints follow each other.
-    pub fn tidy_due(&self) -> bool {
-        let inner = self.inner();
-        !inner.has_work() && (inner.purge_ready(inner.frozen_seq()) || inner.is_untidy())
+        self.shared().purges_waiting()
     }
 
     /// Records whether the disk is nearly full. If it is, any space that only later checkpoints free is a reason for
     /// [`tidy_due`](Db::tidy_due), and checkpoints reserve little space ahead.
     pub fn set_tight(&self, tight: bool) {
-        let inner = self.inner();
-        if inner.tight.swap(tight, Ordering::Relaxed) != tight {
-            inner.publish_stats(&inner.checkpointer());
+        let shared = self.shared();
+        if shared.tight.swap(tight, Ordering::Relaxed) != tight {
+            self.checkpointer().publish_stats(shared);
         }
+    }
+
+    /// Continues to make the file smaller: cuts the free tail, and decides which pages must move before the next cut.
+    /// Checkpoints move them. The owner makes one whenever the result asks for it, during normal work.
+    ///
+    /// # Errors
+    /// A failed cut is final, like a failed write.
+    pub fn shrink(&self, now_ms: u64, urgency: ShrinkUrgency) -> Result<ShrinkStep> {
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        let next = checkpointer.shrink(shared, now_ms, urgency);
+        checkpointer.publish_stats(shared);
+        next
+    }
+
+    /// Gives up the present attempt to make the file smaller. The owner calls this when moving pages takes room that
+    /// the disk lacks, or takes too long.
+    pub fn stop_shrinking(&self) {
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        checkpointer.stop_shrinking();
+        checkpointer.publish_stats(shared);
+    }
+
+    /// Gives the free tail of the file back to the file system. Returns the number of bytes, which is zero while a
+    /// checkpoint is being built.
+    pub fn cut(&self) -> Result<u64> {
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        checkpointer.file.healthy()?;
+        checkpointer.read_space_map(shared)?;
+        let pages = checkpointer.cut(shared.options())?;
+        checkpointer.publish_stats(shared);
+        Ok(pages * PAGE_BYTES as u64)
     }
 
     /// Gives free space of the file back to the file system at once, until about `bytes` are given back. The owner
@@ -108,10 +135,10 @@ impl Db {
     /// # Errors
     /// A failed call is final, like a failed write.
     pub fn give_back(&self, now_ms: u64, bytes: u64) -> Result<u64> {
-        let inner = self.inner();
-        let mut checkpointer = inner.checkpointer();
-        checkpointer.read_space_map(inner)?;
-        let cut = checkpointer.cut(inner.options(), 0)? * PAGE_BYTES as u64;
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        checkpointer.read_space_map(shared)?;
+        let cut = checkpointer.cut(shared.options())? * PAGE_BYTES as u64;
         let before = checkpointer.space.stats().holes;
         let rule = HoleRule { pages: HOLE_PAGES_MIN, after_ms: 0 };
         let punched =
@@ -120,11 +147,11 @@ impl Db {
         for _ in 0..2 {
             let left = bytes.saturating_sub(cut + punched(&checkpointer));
             let budget = Budget::bytes(left);
-            if left == 0 || checkpointer.punch_by(inner.options(), rule, now_ms, budget)? == Progress::More {
+            if left == 0 || checkpointer.punch_by(shared.options(), rule, now_ms, budget)? == Progress::More {
                 break;
             }
         }
-        inner.publish_stats(&checkpointer);
+        checkpointer.publish_stats(shared);
         Ok(cut + punched(&checkpointer))
     }
 
@@ -135,11 +162,11 @@ impl Db {
     /// # Errors
     /// A failed call is final, like a failed write.
     pub fn punch(&self, now_ms: u64, budget: Budget) -> Result<Progress> {
-        let inner = self.inner();
-        let mut checkpointer = inner.checkpointer();
-        checkpointer.read_space_map(inner)?;
-        let progress = checkpointer.punch(inner.options(), now_ms, budget);
-        inner.publish_stats(&checkpointer);
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        checkpointer.read_space_map(shared)?;
+        let progress = checkpointer.punch(shared.options(), now_ms, budget);
+        checkpointer.publish_stats(shared);
         progress
     }
 
@@ -150,10 +177,10 @@ impl Db {
     /// [`Error::Corrupt`](crate::Error::Corrupt) with the first damage found: a bad page, a page that two nodes use,
     /// or a page that none uses and that is not free.
     pub fn verify(&self) -> Result<VerifyReport> {
-        let inner = self.inner();
-        let mut checkpointer = inner.checkpointer();
-        checkpointer.read_space_map(inner)?;
-        let state = inner.published();
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        checkpointer.read_space_map(shared)?;
+        let state = shared.published();
         let checkpoint = &state.checkpoint;
         let mut extents = Vec::new();
         let mut verified = VerifyReport { seq: checkpoint.seq.0, ..VerifyReport::default() };

@@ -20,9 +20,9 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::checkpoint::{Checkpoint, Checkpointer, WrittenSlot, contexts, mapped};
+use crate::checkpoint::{Checkpoint, contexts, mapped};
+use crate::checkpointer::{Checkpointer, UnreadMap, WrittenSlot, ZEROS};
 use crate::commit::CommitMeta;
-use crate::db::{Db, DbShared};
 use crate::error::{Corruption, Error, FormatMismatch, Result};
 use crate::format::crc;
 use crate::format::slot::{self, CommitSlot};
@@ -33,9 +33,7 @@ use crate::mutants::planted;
 use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageId, TreeRoot};
 use crate::schema::{AppendKey, InstallId, ResolvedSchema, TreeKind};
-use crate::shrink::ShrinkWatch;
 use crate::space::{self, LoadedMap, SlotMapInfo, SpaceMap};
-use crate::tree;
 use crate::treefile::TreeFile;
 
 /// The name of the tree file in the store's directory.
@@ -210,78 +208,9 @@ fn open_locked(
         install_id: superblock.install,
     };
     let size_mark = chosen.size_mark;
-    let checkpointer = Checkpointer {
-        uuid: superblock.uuid,
-        file,
-        space,
-        unread,
-        building: None,
-        retained: Vec::new(),
-        written: ring.written(chosen.seq, superblock.uuid),
-        confirmed: chosen.seq,
-        empty_in_a_row: 0,
-        punch_from_ms: 0,
-        shrink: None,
-        shrink_watch: ShrinkWatch::default(),
-        cut_short: 0,
-    };
+    let written = ring.written(chosen.seq, superblock.uuid);
+    let checkpointer = Checkpointer::new(superblock.uuid, file, space, unread, written, chosen.seq);
     Ok(OpenedStore { lock, checkpointer, checkpoint, last_keys, recovered, size_mark })
-}
-
-static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
-
-/// The data for reading the space map of the present checkpoint, until it is read. Before that, only pages that no
-/// checkpoint reaches are written, so the map can be read at any time.
-pub(crate) struct UnreadMap {
-    uuid: u64,
-    chosen: SlotMapInfo,
-    /// The slots of the two checkpoints before.
-    before: [Option<SlotMapInfo>; 2],
-    /// The number of pages of the file.
-    pages: u64,
-}
-
-impl UnreadMap {
-    /// Reads the map. If it is damaged, rebuilds it from a walk over the trees of `chosen`.
-    fn read(&self, file: &TreeFile, chosen: &Checkpoint) -> Result<LoadedMap> {
-        let read = |page: PageId, out: &mut [u8]| file.read(page, out);
-        let walk = || {
-            hit("space-map-rebuilt");
-            chosen.extents(chosen.roots.len())
-        };
-        space::load(self.uuid, self.chosen, self.before, self.pages, read, walk)
-    }
-}
-
-impl Checkpointer {
-    /// Reads the space map if it was not read yet. Returns `false` if it was. Must be called before any use of the
-    /// space map except its figures.
-    pub(crate) fn read_space_map(&mut self, inner: &DbShared) -> Result<bool> {
-        let Some(unread) = &self.unread else { return Ok(false) };
-        self.file.healthy()?;
-        let chosen = Arc::clone(&inner.published().checkpoint);
-        let LoadedMap { space, newer, rebuilt: _ } = unread.read(&self.file, &chosen)?;
-        // The next sync makes this durable. No slot that a later open could choose is written before that.
-        for page in newer {
-            self.file.write(page, &[IoSlice::new(&ZEROS)])?;
-        }
-        (self.space, self.unread) = (space, None);
-        inner.publish_stats(self);
-        inner.size.raise(inner.needs().bytes);
-        Ok(true)
-    }
-}
-
-impl Db {
-    /// Reads the space map if that was postponed at open and no caller has needed the map since. Returns `false` if
-    /// it was already read. Before that, the figures of [`Stats`](crate::Stats) do not show the used and free space.
-    /// Checkpoints wait until this ends.
-    ///
-    /// # Errors
-    /// A failed read, which can be tried again; damage to a tree if the map is damaged too.
-    pub fn read_space_map(&self) -> Result<bool> {
-        self.inner().checkpointer().read_space_map(self.inner())
-    }
 }
 
 pub(crate) fn previous(slot: &CommitSlot) -> SlotMapInfo {
@@ -503,16 +432,4 @@ pub(crate) fn last_keys(checkpoint: &Checkpoint, trees: &ResolvedSchema) -> Resu
         keys.push(last);
     }
     Ok(keys)
-}
-
-impl Checkpoint {
-    /// Returns all extents that the first `trees` trees reach, after checking each.
-    pub(crate) fn extents(&self, trees: usize) -> Result<Vec<(u64, u64)>> {
-        let mut extents = Vec::new();
-        for tree_index in 0..trees {
-            let mut see = |extent: &tree::Extent| extents.push((extent.page.get(), extent.npages.into()));
-            tree::verify(self.source(), self.ctx(tree_index), &self.roots[tree_index], &mut see)?;
-        }
-        Ok(extents)
-    }
 }

@@ -65,7 +65,7 @@ impl Db {
     /// Continues a scrub until about `budget` is read. Reads past the page cache and holds a lock only for a moment.
     /// It never fails: a page that cannot be read is reported as damage.
     pub fn scrub(&self, scrub: &mut Scrub, budget: Budget) -> ScrubStep {
-        let state = self.inner().published();
+        let state = self.shared().published();
         let mut scrubbed = ScrubStep::default();
         scrub.at = match std::mem::take(&mut scrub.at) {
             ScrubPosition::Head => {
@@ -99,7 +99,7 @@ impl Db {
         part: ScrubRange<'_>,
         scrubbed: &mut ScrubStep,
     ) -> Option<Vec<u8>> {
-        let name = self.inner().trees().schema()[tree_index].name;
+        let name = self.shared().trees().schema()[tree_index].name;
         let medium = DirectSource(checkpoint.source().file());
         let mut visitor = DamageCollector { tree: name, scrubbed };
         let (ctx, root) = (checkpoint.ctx(tree_index), &checkpoint.roots[tree_index]);
@@ -114,8 +114,8 @@ impl Db {
     fn scrub_head(&self, checkpoint: &Checkpoint, scrubbed: &mut ScrubStep) {
         let file = checkpoint.source().file();
         let (uuid, map) = {
-            let mut checkpointer = self.inner().checkpointer();
-            if let Err(error) = checkpointer.read_space_map(self.inner()) {
+            let mut checkpointer = self.checkpointer();
+            if let Err(error) = checkpointer.read_space_map(self.shared()) {
                 scrubbed.damage.push(Damage { error, keys: None });
             }
             (checkpointer.uuid, checkpointer.space.map_pages())
@@ -133,7 +133,7 @@ impl Db {
         check_page(file, at, "commit slot", is, scrubbed);
         for version in map {
             let is = |page: &[u8; PAGE_BYTES]| {
-                let still = || self.inner().checkpointer().space.map_pages().contains(&version);
+                let still = || self.checkpointer().space.map_pages().contains(&version);
                 version.is(page, uuid) || !still()
             };
             check_page(file, version.page, "bitmap of the space map", is, scrubbed);

@@ -13,18 +13,18 @@ use bytes::Bytes;
 
 use crate::commit::{CommitMeta, CommitSeq, OWNER_META_BYTES_MAX};
 use crate::cursor::Cursor;
-use crate::db::{DbShared, WriterState};
 use crate::error::{Error, Result};
 use crate::failpoints::failpoint;
 use crate::overlay::{RunCell, WriteBatch};
+use crate::published::{PublishedState, Value};
 use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
+use crate::shared::{DbShared, WriterState};
 use crate::tree::Bounds;
-use crate::view::{PublishedState, Value};
 
 /// The one writer of a store, from [`Db::begin`](crate::Db::begin) to its commit or its drop.
 pub struct WriteTxn<'db> {
-    inner: &'db DbShared,
+    shared: &'db DbShared,
     writer: MutexGuard<'db, WriterState>,
     view: Arc<PublishedState>,
     batch: WriteBatch,
@@ -32,12 +32,12 @@ pub struct WriteTxn<'db> {
 
 impl<'db> WriteTxn<'db> {
     pub(crate) fn new(
-        inner: &'db DbShared,
+        shared: &'db DbShared,
         writer: MutexGuard<'db, WriterState>,
         view: Arc<PublishedState>,
     ) -> Self {
         let batch = WriteBatch::new(&view.trees);
-        Self { inner, writer, view, batch }
+        Self { shared, writer, view, batch }
     }
 
     /// Adds an entry to an append tree.
@@ -129,7 +129,7 @@ impl<'db> WriteTxn<'db> {
             }
         }
         failpoint("beforeWritebackBuf");
-        let seq = self.inner.publish_commit(self.batch, meta, stamp);
+        let seq = self.shared.publish_commit(self.batch, meta, stamp);
         failpoint("afterWritebackBuf");
         Ok(seq)
     }

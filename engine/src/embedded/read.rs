@@ -8,7 +8,8 @@
 use super::files::{TREE, key_of, revision_in};
 use crate::cursor::Cursor;
 use crate::error::Result;
-use crate::view::{Value, View};
+use crate::published::Value;
+use crate::view::View;
 
 /// The store at one moment. Any thread may read it. The store does not reuse its pages until it is dropped.
 #[derive(Clone)]

@@ -8,12 +8,11 @@
 use std::sync::Arc;
 
 use super::Store;
-use crate::checkpoint::Checkpointer;
+use crate::checkpointer::Checkpointer;
 use crate::db::Db;
 use crate::error::Result;
 use crate::io::FileLock;
 use crate::recover::{OpenedStore, RecoveryReport, last_keys};
-use crate::shrink::ShrinkWatch;
 use crate::space::SpaceMap;
 
 /// Stands in for the store's lock, and locks nothing.
@@ -31,22 +30,9 @@ impl Store {
     /// If the ends of the append trees cannot be read.
     pub fn in_memory(&self) -> Result<Db> {
         let (slot, uuid) = (&self.slot, self.superblock.uuid);
-        let checkpointer = Checkpointer {
-            uuid,
-            file: Arc::clone(&self.file),
-            // Empty, because nothing is ever allocated.
-            space: SpaceMap::new(uuid),
-            unread: None,
-            building: None,
-            retained: Vec::new(),
-            written: self.ring.written(slot.seq, uuid),
-            confirmed: slot.seq,
-            empty_in_a_row: 0,
-            punch_from_ms: 0,
-            shrink: None,
-            shrink_watch: ShrinkWatch::default(),
-            cut_short: 0,
-        };
+        // The space map is empty, because nothing is ever allocated.
+        let (space, written) = (SpaceMap::new(uuid), self.ring.written(slot.seq, uuid));
+        let checkpointer = Checkpointer::new(uuid, Arc::clone(&self.file), space, None, written, slot.seq);
         let opened = OpenedStore {
             lock: Box::new(NoLock),
             checkpointer,

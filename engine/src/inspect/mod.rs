@@ -33,10 +33,11 @@ use crate::locktimes::LockTimes;
 use crate::options::{Options, PageSourceKind};
 use crate::overlay::Overlay;
 use crate::page::PageId;
+use crate::published::{OverlayView, PublishedState};
 use crate::recover::{FILE_NAME, SlotRing, match_schema, read_superblock};
 use crate::schema::{ResolvedSchema, Schema};
 use crate::treefile::TreeFile;
-use crate::view::{OverlayView, PublishedState, View};
+use crate::view::View;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::inspect::*;

@@ -4,7 +4,7 @@
 //! Owns      one read-only shared mapping. It reserves addresses far past the end of the file, so it never moves.
 //! Holds     1. the mapping lives as long as any `MapView` or `MapBytes` of it;
 //!           2. no byte that a `MapBytes` covers is written, punched or cut while it lives: the engine never rewrites
-//!              a page that a checkpoint or a reader can reach (invariant I3 in `checkpoint.rs`);
+//!              a page that a checkpoint or a reader can reach (invariant I3 in `checkpointer.rs`);
 //!           3. bytes are handed out only after `probe` has confirmed that they can be read.
 //! Never     writes through the mapping, or interprets its bytes.
 

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::format::{FRAME_BYTES_MAX, HEADER_BYTES, HEADER_MAGIC, StreamHeader};
-use super::receive::{InstalledStore, SnapshotReceiver};
+use super::receive::{InstalledStore, SnapshotReceiver, sync_parent};
 use super::send::{Snapshot, StreamPosition};
 use crate::error::{Corruption, Error, Result};
 use crate::io::{OpenHow, VFile, Vfs};
@@ -326,10 +326,4 @@ fn temp_of(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_os_string();
     name.push(".tmp");
     PathBuf::from(name)
-}
-
-/// Makes the name `path` durable.
-pub(super) fn sync_parent(vfs: &dyn Vfs, path: &Path) -> Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    vfs.sync_dir(dir).map_err(|e| Error::io("sync", dir, None, e))
 }

@@ -24,7 +24,6 @@ pub use copy::{
 };
 pub use files::BackupFiles;
 pub use receive::{InstalledStore, ReceivedSnapshot, SnapshotReceiver};
-pub(crate) use send::SnapshotPins;
 pub use send::{Snapshot, SnapshotLimits, SnapshotStream, StreamPosition};
 
 #[doc(hidden)]

@@ -19,7 +19,6 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::copy::sync_parent;
 use super::format::{
     FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES, HeaderError, StreamHeader, TRAILER_BYTES, TRAILER_MAGIC,
     Trailer,
@@ -374,4 +373,10 @@ mod tests {
         assert_eq!(why.what, "end of a frame in a file that is nearly empty");
         assert_eq!(receiver.live, LivePages::default());
     }
+}
+
+/// Makes the name `path` durable.
+pub(super) fn sync_parent(vfs: &dyn Vfs, path: &Path) -> Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    vfs.sync_dir(dir).map_err(|e| Error::io("sync", dir, None, e))
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The sending end: reads a pinned checkpoint in the order of the file.
 //!
-//! Owns      the pin, the division into frames, and the limit on how long a snapshot may pin.
+//! Owns      the division into frames.
 //! Holds     1. pages are read, not mapped: a failed read is an error, and a long transfer does not fill memory;
 //!           2. a frame holds whole extents, each checked against its own header. A bad extent is read again before
 //!              it counts as damage;
@@ -11,12 +11,10 @@
 //!           the store would use its number again, and a resumed transfer would mix the two.
 
 use std::fmt;
-use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::format::{FRAME_HEADER_BYTES, FrameHeader, StreamHeader, Trailer, digest};
-use crate::checkpoint::Checkpoint;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
 use crate::format::DecodeError;
@@ -24,8 +22,9 @@ use crate::format::header::{EXTENT_PAGES_MAX, PageHeader, check_extent};
 use crate::format::slot::position;
 use crate::inspect::Store;
 use crate::page::{PAGE_BYTES, PageId, TreeRoot};
+use crate::pins::SnapshotPin;
 use crate::space::{FIRST_DATA, LivePages};
-use crate::treefile::{READS_MAX, TreeFile};
+use crate::treefile::READS_MAX;
 
 /// A frame has at most this many pages, unless it holds a single larger extent.
 const FRAME_PAGES: u64 = 256;
@@ -295,45 +294,6 @@ pub(super) fn whole_extents(
     Ok(ExtentScan::Whole(at / PAGE_BYTES))
 }
 
-/// Keeps a checkpoint's pages for a snapshot, until it is dropped or let go.
-pub(crate) struct SnapshotPin {
-    seq: u64,
-    path: Arc<Path>,
-    held: Mutex<PinState>,
-    /// The number of frames read. If it grows, the transfer is not stalled.
-    frames: AtomicU64,
-}
-
-enum PinState {
-    Checkpoint(Arc<Checkpoint>),
-    Gone(&'static str),
-}
-
-impl SnapshotPin {
-    /// Returns the checkpoint. Its pages stay in place as long as the caller holds it.
-    fn checkpoint(&self) -> Result<Arc<Checkpoint>> {
-        match &*self.held.lock().unwrap_or_else(PoisonError::into_inner) {
-            PinState::Checkpoint(checkpoint) => Ok(Arc::clone(checkpoint)),
-            PinState::Gone(reason) => Err(Error::SnapshotEnded { seq: self.seq, why: reason }),
-        }
-    }
-
-    fn let_go(&self, reason: &'static str) {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = PinState::Gone(reason);
-    }
-}
-
-/// The pinned snapshots of a store, so that their number and age can be limited.
-#[derive(Default)]
-pub(crate) struct SnapshotPins(Mutex<Vec<PinEntry>>);
-
-struct PinEntry {
-    pin: Weak<SnapshotPin>,
-    /// The number of frames at the last look, and the time of the first look with this number.
-    frames: u64,
-    moved_ms: Option<u64>,
-}
-
 /// Limits on the time and the space for which snapshots may pin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotLimits {
@@ -343,43 +303,6 @@ pub struct SnapshotLimits {
     pub pinned_bytes: u64,
 }
 
-impl SnapshotPins {
-    fn add(&self, pin: &Arc<SnapshotPin>) {
-        let watched = PinEntry { pin: Arc::downgrade(pin), frames: 0, moved_ms: None };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(watched);
-    }
-
-    /// The number of snapshots that hold a checkpoint.
-    pub(crate) fn count(&self) -> u64 {
-        let pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pins.iter().filter(|watched| watched.pin.strong_count() > 0).count() as u64
-    }
-
-    /// Lets go of stalled snapshots, and of the oldest one if `too_much` is pinned. Returns how many it let go.
-    fn limit(&self, now_ms: u64, stall_ms: u64, too_much: bool) -> u64 {
-        let mut pins = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut ended = 0;
-        let oldest = pins.iter().filter_map(|watched| Some(watched.pin.upgrade()?.seq)).min();
-        pins.retain_mut(|watched| {
-            let Some(pin) = watched.pin.upgrade() else { return false };
-            let frames = pin.frames.load(Ordering::Relaxed);
-            let since = watched.moved_ms.filter(|_| frames == watched.frames).unwrap_or(now_ms);
-            (watched.frames, watched.moved_ms) = (frames, Some(since));
-            let reason = if now_ms.saturating_sub(since) >= stall_ms {
-                "no frame of it was read for too long"
-            } else if too_much && Some(pin.seq) == oldest {
-                "too much space waited for it"
-            } else {
-                return true;
-            };
-            pin.let_go(reason);
-            ended += 1;
-            false
-        });
-        ended
-    }
-}
-
 impl Db {
     /// Pins the newest checkpoint, and makes it durable with at most one sync. Makes no new checkpoint: later commits
     /// are in the log. Waits if a checkpoint step is running.
@@ -387,15 +310,14 @@ impl Db {
     /// # Errors
     /// A failed sync, which is final.
     pub fn snapshot(&self) -> Result<Snapshot> {
-        let inner = self.inner();
-        let mut checkpointer = inner.checkpointer();
-        checkpointer.read_space_map(inner)?;
-        checkpointer.confirm(inner)?;
-        inner.publish_stats(&checkpointer);
-        let state = inner.published();
+        let shared = self.shared();
+        let mut checkpointer = self.checkpointer();
+        checkpointer.read_space_map(shared)?;
+        checkpointer.confirm(shared)?;
+        checkpointer.publish_stats(shared);
+        let state = shared.published();
         let live = checkpointer.space.live();
         let checkpoint = Arc::clone(&state.checkpoint);
-        let file: &Arc<TreeFile> = checkpoint.source().file();
         let header = StreamHeader {
             uuid: checkpointer.uuid,
             seq: checkpoint.seq.0,
@@ -406,13 +328,7 @@ impl Db {
         };
         let ids = state.trees.schema().iter().map(|tree| tree.id);
         let roots = ids.zip(checkpoint.roots.iter().copied()).collect();
-        let pin = Arc::new(SnapshotPin {
-            seq: checkpoint.seq.0,
-            path: Arc::clone(file.path()),
-            held: Mutex::new(PinState::Checkpoint(checkpoint)),
-            frames: AtomicU64::new(0),
-        });
-        inner.pins.add(&pin);
+        let pin = self.pins().pin(checkpoint);
         Ok(Snapshot { header, roots, live, pages: PageGuard::Pinned(pin), frame_pages: FRAME_PAGES })
     }
 
@@ -421,6 +337,6 @@ impl Db {
     /// many snapshots ended.
     pub fn limit_snapshots(&self, now_ms: u64, limits: SnapshotLimits) -> u64 {
         let too_much = self.stats().pinned_bytes > limits.pinned_bytes;
-        self.inner().pins.limit(now_ms, limits.stall_ms, too_much)
+        self.pins().limit(now_ms, limits.stall_ms, too_much)
     }
 }
