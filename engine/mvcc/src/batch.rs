@@ -15,6 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::{CommitMeta, Error, WriteTxn};
 
+use crate::attach::{attachment, keys_of_lease, next_key_of_lease};
 use crate::cell::{self, IndexCell, LiveKey};
 use crate::counts::BatchCounts;
 use crate::hist;
@@ -24,10 +25,10 @@ use crate::meta::StoreMeta;
 use crate::meters::{Meters, PrefixUsage};
 use crate::ops::{DeleteOp, KeyRange, PutOp, RangeOp};
 use crate::outcome::{
-    Changes, DeferredRange, DeleteDone, Event, EventKind, OpError, PutDone, Revision, RevisionEvents,
-    StoredChange,
+    Changes, DeferredRange, DeleteDone, Event, EventKind, OpError, PutDone, RevisionEvents, StoredChange,
 };
 use crate::purge::{AppliedCompaction, Purger};
+use crate::revision::Revision;
 use crate::shared::SharedStore;
 use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
 
@@ -479,35 +480,4 @@ impl<'s> Batch<'s> {
 
 pub(crate) fn lease_is_granted(op: &PutOp, leases: &dyn Fn(i64) -> bool) -> bool {
     op.lease.is_none_or(|lease| lease == 0 || leases(lease))
-}
-
-fn attachment(lease: i64, key: &[u8]) -> Vec<u8> {
-    [&lease.to_be_bytes(), key].concat()
-}
-
-pub(crate) fn keys_of_lease<T: TreeSource>(trees: &T, lease: i64) -> Result<Vec<Bytes>, Error> {
-    let prefix = lease.to_be_bytes();
-    // With an end, the walk does not pass the tombstones of the leases that ended before this one.
-    let next = lease.cast_unsigned().checked_add(1).map(u64::to_be_bytes);
-    let end = next.as_ref().map_or(Bound::Unbounded, |next| Bound::Excluded(&next[..]));
-    let mut keys = Vec::new();
-    trees.scan(&ATTACH, (Bound::Included(&prefix), end), |attachment, _| {
-        trees.count_scanned()?;
-        keys.extend(attachment.strip_prefix(&prefix).map(Bytes::copy_from_slice));
-        Ok(true)
-    })?;
-    Ok(keys)
-}
-
-/// Returns the first key at or after `from` that is attached to a lease.
-pub(crate) fn next_key_of_lease<T: TreeSource>(
-    trees: &T,
-    lease: i64,
-    from: &[u8],
-) -> Result<Option<Bytes>, Error> {
-    trees.count_scanned()?;
-    let mut cursor = trees.cursor(&ATTACH);
-    cursor.seek(&attachment(lease, from));
-    let next = cursor.next()?.and_then(|(attachment, _)| attachment.strip_prefix(&lease.to_be_bytes()));
-    Ok(next.map(Bytes::copy_from_slice))
 }

@@ -9,7 +9,7 @@
 //!              revision.
 //! Never     reads another tree.
 
-use crate::outcome::Revision;
+use crate::revision::Revision;
 use crate::varint;
 
 /// The most revisions of a key in its cell. Links in `hist` lead to older ones.

@@ -19,7 +19,7 @@ use cairn_engine::Result;
 use crate::index::{KeyVersion, KeyWalk, TreeSource, find, record_at};
 use crate::kv::{KvRef, pair_of};
 use crate::ops::{Compare, CompareResult, CompareTarget, KeyRange, RangeEnd};
-use crate::outcome::Revision;
+use crate::revision::Revision;
 
 const NOTHING: KvRef<'static> = KvRef { key: &[], create: 0, modified: 0, version: 0, value: &[], lease: 0 };
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! HashKV: exactly etcd's hash of the revisions, and the hashes that compactions leave behind.
+//! HashKV: exactly etcd's hash of the revisions.
 //!
-//! Owns      the scan that computes a hash, and the newest ten hashes of compactions.
+//! Owns      the scan that computes a hash.
 //! Holds     1. a hash depends only on the logical state: the progress of a purge does not change it;
 //!           2. memory is bounded: the scan collects superseded revisions in one window at a time;
 //!           3. each step takes a newer view. Records that a purge removes in the meantime do not count for the hash.
@@ -9,23 +9,21 @@
 //! Never     holds a view between two steps, because an old checkpoint prevents the reuse of space.
 
 use std::collections::{BTreeMap, BinaryHeap};
-use std::sync::Mutex;
 
 use cairn_engine::{Db, Error, Result, View};
 
 use crate::counts::Counts;
+use crate::hash_cache::HashDone;
 use crate::holds::RevisionHold;
 use crate::index::{self, ReaderView, entry_of, known_key_of, revision_of};
 use crate::kv::RevisionRecord;
 use crate::meta::NEVER_COMPACTED;
 use crate::ops::KeyRange;
-use crate::outcome::{OpError, Revision};
+use crate::outcome::OpError;
 use crate::read::Reader;
+use crate::revision::Revision;
 use crate::scheduler::SCANNED_PER_SLICE;
 use crate::trees::{HIST, REV, damaged};
-
-/// The number of remembered hashes of compactions.
-pub const HASHES_MAX: usize = 10;
 
 /// With more live bytes than this, a compaction leaves no hash, because the hash would read the whole store each
 /// time.
@@ -39,40 +37,6 @@ const RESTARTS_MAX: u32 = 3;
 
 /// Every hash begins with the name of the bucket.
 const SEED: &[u8] = b"key";
-
-/// A hash, and the revisions that it covers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HashDone {
-    /// The store's revision at the time of the request.
-    pub revision: i64,
-    pub hash: u32,
-    /// The compact revision that the hash takes into account, or -1 for none.
-    pub compact_revision: i64,
-    /// The last hashed revision.
-    pub hash_revision: i64,
-}
-
-/// The remembered hashes, by their last revision.
-#[derive(Debug, Default)]
-pub(crate) struct HashCache(Mutex<BTreeMap<i64, HashDone>>);
-
-impl HashCache {
-    fn get(&self, revision: i64) -> Option<HashDone> {
-        self.0.lock().expect("no one panics while looking up a hash").get(&revision).copied()
-    }
-
-    fn all(&self) -> Vec<HashDone> {
-        self.0.lock().expect("no one panics while looking up a hash").values().copied().collect()
-    }
-
-    pub(crate) fn remember(&self, done: HashDone) {
-        let mut hashes = self.0.lock().expect("no one panics while storing a hash");
-        hashes.insert(done.hash_revision, done);
-        while hashes.len() > HASHES_MAX {
-            hashes.pop_first();
-        }
-    }
-}
 
 impl Reader {
     /// Returns the hash of all revisions up to `revision`. Zero means the current revision. Reads the whole store:

@@ -9,7 +9,7 @@
 //!           3. a put that creates a key links to the tombstone before it, if that was still known at the time.
 //! Never     says whether that tombstone was known: two stores may differ in this, so no answer depends on it.
 
-use crate::outcome::Revision;
+use crate::revision::Revision;
 use crate::varint;
 
 const DELETE: u8 = 1;

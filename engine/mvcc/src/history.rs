@@ -19,8 +19,9 @@ use crate::index::{ChangeKey, ReaderView, TreeSource, entry_of, key_of, record_a
 use crate::keyset::KeySet;
 use crate::kv::KvRef;
 use crate::ops::KeyRange;
-use crate::outcome::{Event, EventKind, OpError, Revision, RevisionEvents};
+use crate::outcome::{Event, EventKind, OpError, RevisionEvents};
 use crate::read::Reader;
+use crate::revision::Revision;
 use crate::trees::{HIST, damaged};
 
 /// Bounds for one call. The scan stops after the revision that reaches one of them.

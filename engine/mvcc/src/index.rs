@@ -20,7 +20,7 @@ use crate::counts::{Counts, SharedCounts};
 use crate::hist;
 use crate::kv::{RevisionRecord, pair_of};
 use crate::ops::{KeyRange, RangeEnd};
-use crate::outcome::Revision;
+use crate::revision::Revision;
 use crate::scheduler::{ReadScheduler, SCANNED_PER_SLICE};
 use crate::trees::{HIST, IDX, REV, SmallTree, damaged};
 

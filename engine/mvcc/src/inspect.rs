@@ -20,9 +20,10 @@ use crate::index::{self, KeyWalk, TreeSource, cell_of, entry_of, record_at, revi
 use crate::kv::{KvRef, RevisionRecord, pair_of};
 use crate::meta::StoreMeta;
 use crate::ops::KeyRange;
-use crate::outcome::{OpError, Revision, StoredChange};
+use crate::outcome::check_revision;
+use crate::outcome::{OpError, StoredChange};
+use crate::revision::Revision;
 use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
-use crate::txn::check_revision;
 
 /// The most superseded revisions that [`InspectedStore::kept_changes`] has in memory.
 const SUPERSEDED_MAX: usize = 500_000;

@@ -10,12 +10,15 @@
 //!              without conversion.
 //! Never     reads a clock or a random source, knows Raft, or sees a protobuf type.
 
+mod attach;
 mod batch;
+mod branch;
 mod cell;
 mod compares;
 mod compat;
 mod counts;
 mod hash;
+mod hash_cache;
 mod hist;
 mod history;
 mod holds;
@@ -39,6 +42,7 @@ mod parts;
 mod purge;
 mod range;
 mod read;
+mod revision;
 mod scheduler;
 mod share;
 mod shared;
@@ -50,7 +54,8 @@ mod varint;
 
 pub use batch::Batch;
 pub use counts::Counts;
-pub use hash::{HASHED_STORE_BYTES_MAX, HASHES_MAX, HashDone, HashScan};
+pub use hash::{HASHED_STORE_BYTES_MAX, HashScan};
+pub use hash_cache::{HASHES_MAX, HashDone};
 pub use history::{HistoryBudget, HistoryDone};
 pub use holds::RevisionHold;
 pub use inspect::{ContentCheck, InspectedStore};
@@ -63,13 +68,14 @@ pub use ops::{
     SortTarget, TxnOp,
 };
 pub use outcome::{
-    DeferredRange, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, Revision,
-    RevisionEvents, StoredChange, TxnDone,
+    DeferredRange, DeleteDone, Event, EventKind, OpDone, OpError, PutDone, RangeDone, RevisionEvents,
+    StoredChange, TxnDone,
 };
 pub use pairs::Pairs;
 pub use parts::RangeParts;
 pub use purge::{PurgeBudget, PurgeProgress};
 pub use read::Reader;
+pub use revision::Revision;
 pub use scheduler::{ReadScheduler, SCANNED_PER_SLICE};
 pub use share::Share;
 pub use store::Store;

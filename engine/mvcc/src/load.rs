@@ -13,7 +13,8 @@ use cairn_engine::{Db, Error, Result};
 
 use crate::kv::KvRef;
 use crate::mirror::REVISION_MAX;
-use crate::outcome::{OpError, Revision, StoredChange};
+use crate::outcome::{OpError, StoredChange};
+use crate::revision::Revision;
 use crate::store::Store;
 use crate::trees::SmallTree;
 

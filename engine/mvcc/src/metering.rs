@@ -12,13 +12,13 @@ use bytes::Bytes;
 use cairn_engine::Error;
 
 use crate::batch::{Batch, lease_is_granted};
+use crate::branch::{ChosenBranch, next_branch};
 use crate::index::{TreeSource, cell_of};
 use crate::keyset::KeySet;
 use crate::meters::{AdmitExcess, Excess, Meters, PrefixUsage};
 use crate::ops::{KeyRange, Op, PutOp, RangeEnd};
 use crate::outcome::{OpError, PutDone};
 use crate::trees::IDX;
-use crate::txn::{ChosenBranch, next_branch};
 
 /// What a request leaves behind.
 #[derive(Default)]

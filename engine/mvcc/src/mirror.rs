@@ -14,8 +14,9 @@ use crate::batch::Batch;
 use crate::kv::KvRef;
 use crate::meta::NEVER_COMPACTED;
 use crate::ops::PutOp;
+use crate::outcome::OpError;
 use crate::outcome::StoredChange;
-use crate::outcome::{OpError, Revision};
+use crate::revision::Revision;
 
 /// The highest revision that a store takes from outside. Index cells need two spare bits, and later writes need room.
 pub(crate) const REVISION_MAX: i64 = 1 << 61;

@@ -1,59 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Answers, events and errors.
+//! Results, events and errors.
 //!
-//! Owns      revisions, the answer to each request, and the reasons to refuse one.
+//! Owns      the result of each request, and the reasons to reject one.
 //! Holds     a pair in an answer or an event is the bytes of its `mvccpb.KeyValue` message.
 //! Never     chooses the error text for a client: the server does.
 
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_engine::AppendKey;
 
 use crate::holds::RevisionHold;
 use crate::kv::KvRef;
 use crate::ops::RangeOp;
-
-/// The place of a change: the number of its transaction, and its number inside the transaction.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Revision {
-    pub main: i64,
-    pub sub: i64,
-}
-
-impl Revision {
-    pub const fn new(main: i64, sub: i64) -> Revision {
-        Revision { main, sub }
-    }
-
-    /// Returns a revision after every change of `main`.
-    pub(crate) const fn end_of(main: i64) -> Revision {
-        Revision { main, sub: i64::MAX }
-    }
-
-    /// Returns the key of this revision in an append tree.
-    pub(crate) fn to_key(self) -> AppendKey {
-        let mut key = [0; 16];
-        key[..8].copy_from_slice(&self.main.to_be_bytes());
-        key[8..].copy_from_slice(&self.sub.to_be_bytes());
-        key
-    }
-
-    /// Parses the key of an append tree. Returns `None` if it is not a revision.
-    pub(crate) fn from_key(key: &[u8]) -> Option<Revision> {
-        let (main, sub) = key.split_first_chunk::<8>()?;
-        let sub: &[u8; 8] = sub.try_into().ok()?;
-        let revision = Revision { main: i64::from_be_bytes(*main), sub: i64::from_be_bytes(*sub) };
-        (revision.main >= 0 && revision.sub >= 0).then_some(revision)
-    }
-}
-
-impl fmt::Display for Revision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.main, self.sub)
-    }
-}
+use crate::revision::Revision;
 
 /// Why a request was refused. It has written nothing.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -176,4 +135,14 @@ pub struct StoredChange<'a> {
     pub delete: bool,
     /// The pair. For a deletion, only the key and mod revision are set.
     pub kv: KvRef<'a>,
+}
+
+/// Checks a range's explicit revision against the state before the transaction.
+pub(crate) fn check_revision(revision: i64, current: i64, compact: i64) -> Result<(), OpError> {
+    match revision {
+        0 => Ok(()),
+        n if n > current => Err(OpError::FutureRevision),
+        n if n < compact => Err(OpError::Compacted),
+        _ => Ok(()),
+    }
 }

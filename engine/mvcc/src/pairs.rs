@@ -10,7 +10,7 @@ use cairn_engine::{AppendKey, READS_TOGETHER, Result};
 
 use crate::index::ReaderView;
 use crate::kv::KvRef;
-use crate::outcome::Revision;
+use crate::revision::Revision;
 use crate::varint;
 
 /// The tag of the field: number 2, with a length.

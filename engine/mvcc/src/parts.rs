@@ -16,10 +16,11 @@ use cairn_engine::Result;
 use crate::counts::Counts;
 use crate::index::{KeyVersion, ReaderView};
 use crate::ops::{KeyRange, RangeEnd, RangeOp};
-use crate::outcome::{DeferredRange, OpError, RangeDone, Revision, end};
+use crate::outcome::{DeferredRange, OpError, RangeDone, end};
 use crate::pairs::{PairCollector, Pairs};
 use crate::range::{LazyPair, PairOrder, SortedPairs, count_of, each_pair, ranked};
 use crate::read::Reader;
+use crate::revision::Revision;
 use crate::trees::damaged;
 
 /// The most memory that a part takes before its pairs are read. A damaged cell may state any size.
@@ -57,6 +58,28 @@ enum RemainingPairs {
 }
 
 impl Reader {
+    /// Returns the pairs of an interval at the op's revision. In key order, a limit bounds the walk. The count costs
+    /// O(log n), plus the number of changes since an old revision.
+    ///
+    /// # Errors
+    /// [`OpError::Compacted`] below the compact revision (at it is still readable); [`OpError::FutureRevision`] above
+    /// the current one.
+    pub fn range(&self, op: &RangeOp) -> Result<RangeDone, OpError> {
+        self.shared.counters.add(&Counts { ranges: 1, ..Counts::default() });
+        let reading = self.read_at(op.revision)?;
+        let at = Revision::end_of(reading.hold.main());
+        reading.end(read_range(&reading.snapshot, op, at, reading.meta.revision))
+    }
+
+    /// Answers a range of an applied and committed transaction.
+    ///
+    /// # Errors
+    /// [`OpError::Compacted`] if a purge stopped waiting for it.
+    pub fn range_deferred(&self, deferred: &DeferredRange) -> Result<RangeDone, OpError> {
+        let done = read_range(&self.snapshot(), &deferred.op, deferred.at, deferred.revision);
+        end(&deferred.hold, done)
+    }
+
     /// Answers a range like [`Reader::range`], but reads at most `first_bytes_max` bytes of pairs now. It only
     /// measures the others, and [`Reader::next_pairs`] returns them.
     ///

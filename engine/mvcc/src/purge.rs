@@ -20,7 +20,7 @@ use crate::hash::{HASHED_STORE_BYTES_MAX, HashScan, compaction_scan};
 use crate::index::{ReaderView, cell_of, entry_of, revision_of};
 use crate::meta::{NEVER_COMPACTED, StoreMeta};
 use crate::mutants::planted;
-use crate::outcome::Revision;
+use crate::revision::Revision;
 use crate::shared::SharedStore;
 use crate::trees::{HIST, IDX, REV};
 

@@ -16,8 +16,8 @@ use cairn_engine::Result;
 use crate::index::{self, KeyVersion, KeyWalk, ReaderView, record_at};
 use crate::kv::{KvRef, RevisionRecord, pair_of};
 use crate::ops::{RangeEnd, RangeOp, SortOrder, SortTarget};
-use crate::outcome::Revision;
 use crate::pairs::PairCollector;
+use crate::revision::Revision;
 
 /// A found pair. Its record is read at most once, when it is needed.
 pub(crate) struct LazyPair<'k> {

@@ -13,21 +13,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_engine::Error;
 
-use crate::batch::{keys_of_lease, next_key_of_lease};
+use crate::attach::{keys_of_lease, next_key_of_lease};
+use crate::branch::{ChosenBranch, choose, next_branch};
 use crate::counts::{BatchCounts, Counts};
 use crate::holds::RevisionHold;
-use crate::index::small_scan;
-use crate::index::{self, ReaderView, record_at};
+use crate::index::{self, ReaderView, record_at, small_scan};
 use crate::inspect::InspectedStore;
 use crate::kv::RevisionRecord;
 use crate::meta::StoreMeta;
-use crate::ops::{Op, RangeOp, TxnOp};
-use crate::outcome::{DeferredRange, OpDone, OpError, RangeDone, Revision, TxnDone, end};
-use crate::parts::read_range;
+use crate::ops::{Op, TxnOp};
+use crate::outcome::{DeferredRange, OpDone, OpError, TxnDone, check_revision, end};
+use crate::revision::Revision;
 use crate::scheduler::ReadScheduler;
 use crate::shared::SharedStore;
 use crate::trees::{IDX, SmallTree};
-use crate::txn::{ChosenBranch, check_revision, choose, next_branch};
 
 /// Reads a store. Cheap to clone.
 #[derive(Clone)]
@@ -153,28 +152,6 @@ impl Reader {
     /// [`OpError::Compacted`], [`OpError::FutureRevision`].
     pub fn hold(&self, revision: i64) -> Result<RevisionHold, OpError> {
         Ok(self.read_at(revision)?.hold)
-    }
-
-    /// Returns the pairs of an interval at the op's revision. In key order, a limit bounds the walk. The count costs
-    /// O(log n), plus the number of changes since an old revision.
-    ///
-    /// # Errors
-    /// [`OpError::Compacted`] below the compact revision (at it is still readable); [`OpError::FutureRevision`] above
-    /// the current one.
-    pub fn range(&self, op: &RangeOp) -> Result<RangeDone, OpError> {
-        self.shared.counters.add(&Counts { ranges: 1, ..Counts::default() });
-        let reading = self.read_at(op.revision)?;
-        let at = Revision::end_of(reading.hold.main());
-        reading.end(read_range(&reading.snapshot, op, at, reading.meta.revision))
-    }
-
-    /// Answers a range of an applied and committed transaction.
-    ///
-    /// # Errors
-    /// [`OpError::Compacted`] if a purge stopped waiting for it.
-    pub fn range_deferred(&self, deferred: &DeferredRange) -> Result<RangeDone, OpError> {
-        let done = read_range(&self.snapshot(), &deferred.op, deferred.at, deferred.revision);
-        end(&deferred.hold, done)
     }
 
     /// Answers a transaction that only reads. Its compares and ranges see the same revision.

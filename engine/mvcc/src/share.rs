@@ -14,8 +14,8 @@ use std::ops::Bound;
 use cairn_engine::{Error, View};
 
 use crate::kv::{RevisionRecord, pair_of};
-use crate::outcome::Revision;
 use crate::read::Reader;
+use crate::revision::Revision;
 use crate::trees::REV;
 
 const RECORDS_MAX: u64 = 256;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairn_engine::Db;
 
 use crate::counts::SharedCounts;
-use crate::hash::HashCache;
+use crate::hash_cache::HashCache;
 use crate::holds::RevisionHolds;
 
 #[derive(Clone)]

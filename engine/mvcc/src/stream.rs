@@ -14,11 +14,12 @@ use cairn_engine::Error;
 use crate::counts::Counts;
 use crate::index::{self, ReaderView};
 use crate::ops::{KeyRange, RangeEnd, RangeOp, SortOrder, SortTarget};
-use crate::outcome::{OpError, Revision};
+use crate::outcome::OpError;
 use crate::pairs::PairCollector;
 use crate::parts::read_range;
 use crate::range::LazyPair;
 use crate::read::Reader;
+use crate::revision::Revision;
 
 /// A range whose answer comes in chunks.
 #[derive(Clone, Debug)]
