@@ -10,6 +10,7 @@
 
 use crate::{
     force::{ForceError, ForcePlan, forcing},
+    founders::{Founders, InitialCluster},
     ids::{ClusterId, EntryId, MemberId},
     lessor::{Lessor, min_ttl_s},
     marks::hit,
@@ -28,7 +29,7 @@ use cairn_engine::{
     wal::{Evidence, HardState, LogBase, Wal, WalOptions},
 };
 use cairn_mvcc::{SCHEMA, Store};
-use cairn_proto::membershippb::{Member as MemberRecord, RaftAttributes};
+use cairn_proto::membershippb::{Attributes, Member as MemberRecord, RaftAttributes};
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -343,8 +344,27 @@ pub fn first_log(
     Ok(member_id)
 }
 
+impl Founders {
+    /// Derives the ids and records of the first members.
+    ///
+    /// # Errors
+    /// If two members have the same id, or one has the id 0 (ID-4).
+    pub fn new(initial: &InitialCluster, cluster_token: &str) -> Result<Founders, BootError> {
+        let urls: Vec<&[String]> = initial.values().map(Vec::as_slice).collect();
+        let changes = founders(&urls, cluster_token)?;
+        let cluster_id = ClusterId(changes.first().map_or(0, |change| change.cluster_id));
+        let members = changes.into_iter().filter_map(|change| change.member).map(|member| {
+            let urls = member.raft_attributes.as_ref().map_or(&[][..], |attributes| &attributes.peer_urls);
+            let name = initial.iter().find(|(_, own)| own.as_slice() == urls).map(|(name, _)| name.clone());
+            let attributes = Attributes { name: name.unwrap_or_default(), client_urls: Vec::new() };
+            MemberRecord { member_attributes: Some(attributes), ..member }
+        });
+        Ok(Founders { cluster_id, members: members.collect() })
+    }
+}
+
 /// Returns the first changes of a cluster: one for each member, with its peer URLs, sorted by id (BO-4).
-pub(crate) fn founders(all: &[&[String]], cluster_token: &str) -> Result<Vec<ConfChange>, BootError> {
+fn founders(all: &[&[String]], cluster_token: &str) -> Result<Vec<ConfChange>, BootError> {
     let mut members: Vec<(MemberId, &[String])> =
         all.iter().map(|urls| (MemberId::at_bootstrap(urls, cluster_token), *urls)).collect();
     members.sort_unstable();

@@ -10,12 +10,15 @@
 
 use crate::{
     auth::{Identity, command::AuthCommand},
+    command_kind::write,
     mirror::StepRequest,
     version::Version,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cairn_proto::{etcdserverpb as pb, membershippb};
-use prost::{Message, encoding};
+use prost::Message;
+
+pub use crate::command_kind::CommandKind;
 
 /// A request that every member applies.
 #[derive(Clone, PartialEq, Debug)]
@@ -62,94 +65,6 @@ pub enum Command {
     Auth(Box<AuthCommand>),
     /// A step of a live migration.
     Mirror(Box<StepRequest>),
-}
-
-/// The kind of a command, with the name that etcd's metrics give it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CommandKind {
-    Put,
-    DeleteRange,
-    Txn,
-    Compaction,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseCheckpoint,
-    Alarm,
-    ClusterVersionSet,
-    ClusterMemberAttrSet,
-    DowngradeInfoSet,
-    AuthEnable,
-    AuthDisable,
-    Authenticate,
-    AuthUserAdd,
-    AuthUserDelete,
-    AuthUserChangePassword,
-    AuthUserGrantRole,
-    AuthUserRevokeRole,
-    AuthRoleAdd,
-    AuthRoleDelete,
-    AuthRoleGrantPermission,
-    AuthRoleRevokePermission,
-    Unknown,
-}
-
-impl CommandKind {
-    /// All kinds, in the order of their numbers.
-    pub const ALL: [CommandKind; 24] = [
-        CommandKind::Put,
-        CommandKind::DeleteRange,
-        CommandKind::Txn,
-        CommandKind::Compaction,
-        CommandKind::LeaseGrant,
-        CommandKind::LeaseRevoke,
-        CommandKind::LeaseCheckpoint,
-        CommandKind::Alarm,
-        CommandKind::ClusterVersionSet,
-        CommandKind::ClusterMemberAttrSet,
-        CommandKind::DowngradeInfoSet,
-        CommandKind::AuthEnable,
-        CommandKind::AuthDisable,
-        CommandKind::Authenticate,
-        CommandKind::AuthUserAdd,
-        CommandKind::AuthUserDelete,
-        CommandKind::AuthUserChangePassword,
-        CommandKind::AuthUserGrantRole,
-        CommandKind::AuthUserRevokeRole,
-        CommandKind::AuthRoleAdd,
-        CommandKind::AuthRoleDelete,
-        CommandKind::AuthRoleGrantPermission,
-        CommandKind::AuthRoleRevokePermission,
-        CommandKind::Unknown,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            CommandKind::Put => "Put",
-            CommandKind::DeleteRange => "DeleteRange",
-            CommandKind::Txn => "Txn",
-            CommandKind::Compaction => "Compaction",
-            CommandKind::LeaseGrant => "LeaseGrant",
-            CommandKind::LeaseRevoke => "LeaseRevoke",
-            CommandKind::LeaseCheckpoint => "LeaseCheckpoint",
-            CommandKind::Alarm => "Alarm",
-            CommandKind::ClusterVersionSet => "ClusterVersionSet",
-            CommandKind::ClusterMemberAttrSet => "ClusterMemberAttrSet",
-            CommandKind::DowngradeInfoSet => "DowngradeInfoSet",
-            CommandKind::AuthEnable => "AuthEnable",
-            CommandKind::AuthDisable => "AuthDisable",
-            CommandKind::Authenticate => "Authenticate",
-            CommandKind::AuthUserAdd => "AuthUserAdd",
-            CommandKind::AuthUserDelete => "AuthUserDelete",
-            CommandKind::AuthUserChangePassword => "AuthUserChangePassword",
-            CommandKind::AuthUserGrantRole => "AuthUserGrantRole",
-            CommandKind::AuthUserRevokeRole => "AuthUserRevokeRole",
-            CommandKind::AuthRoleAdd => "AuthRoleAdd",
-            CommandKind::AuthRoleDelete => "AuthRoleDelete",
-            CommandKind::AuthRoleGrantPermission => "AuthRoleGrantPermission",
-            CommandKind::AuthRoleRevokePermission => "AuthRoleRevokePermission",
-            CommandKind::Unknown => "Unknown",
-        }
-    }
 }
 
 /// Bytes in the log that this version cannot apply. The member stops, because its state would differ from that of its
@@ -239,7 +154,6 @@ mod field {
     pub const LEASE_REVOKE: u32 = 9;
     pub const ALARM: u32 = 10;
     pub const LEASE_CHECKPOINT: u32 = 11;
-    pub const HEADER: u32 = 100;
     pub const CLUSTER_VERSION_SET: u32 = 1300;
     pub const CLUSTER_MEMBER_ATTR_SET: u32 = 1301;
     pub const DOWNGRADE_INFO_SET: u32 = 1302;
@@ -409,28 +323,6 @@ struct WithHeader {
 /// Returns the id in the header of a request's bytes, or `None` if they have no id.
 pub fn request_id(bytes: &Bytes) -> Option<u64> {
     WithHeader::decode(bytes.clone()).ok()?.header.map(|header| header.id).filter(|id| *id != 0)
-}
-
-/// Writes the field `tag` and the header, in the order of their numbers.
-pub(crate) fn write<M: Message>(tag: u32, message: &M, header: &pb::RequestHeader) -> Bytes {
-    let len = |tag, len: usize| encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len;
-    let (message_len, header_len) = (message.encoded_len(), header.encoded_len());
-    let mut out = BytesMut::with_capacity(len(tag, message_len) + len(field::HEADER, header_len));
-    let mut part = |tag: u32, len: usize, write: &dyn Fn(&mut BytesMut)| {
-        encoding::encode_key(tag, encoding::WireType::LengthDelimited, &mut out);
-        encoding::encode_varint(len as u64, &mut out);
-        write(&mut out);
-    };
-    let write_message = |out: &mut BytesMut| message.encode_raw(out);
-    let write_header = |out: &mut BytesMut| header.encode_raw(out);
-    if tag < field::HEADER {
-        part(tag, message_len, &write_message);
-        part(field::HEADER, header_len, &write_header);
-    } else {
-        part(field::HEADER, header_len, &write_header);
-        part(tag, message_len, &write_message);
-    }
-    out.freeze()
 }
 
 #[cfg(test)]

@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The first members of a cluster, as the operator names them.
 //!
-//! Owns      the syntax of `--initial-cluster` (BO-2), and the ids and records that follow from it and the token.
+//! Owns      the syntax of `--initial-cluster` (BO-2), and the list of the first members. `boot` derives their ids.
 //! Holds     the same text and token give the same members and the same cluster on every member (ID-1, ID-3).
 //! Never     resolves a name, or asks another member.
 
 use crate::{
-    boot::{BootError, founders},
     ids::ClusterId,
     urls::{check_announced, printed},
 };
-use cairn_proto::membershippb::{Attributes, Member as MemberRecord};
+use cairn_proto::membershippb::Member as MemberRecord;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[doc(hidden)]
@@ -48,23 +47,6 @@ pub struct Founders {
 }
 
 impl Founders {
-    /// Derives the ids and records of the first members.
-    ///
-    /// # Errors
-    /// If two members have the same id, or one has the id 0 (ID-4).
-    pub fn new(initial: &InitialCluster, cluster_token: &str) -> Result<Founders, BootError> {
-        let urls: Vec<&[String]> = initial.values().map(Vec::as_slice).collect();
-        let changes = founders(&urls, cluster_token)?;
-        let cluster_id = ClusterId(changes.first().map_or(0, |change| change.cluster_id));
-        let members = changes.into_iter().filter_map(|change| change.member).map(|member| {
-            let urls = member.raft_attributes.as_ref().map_or(&[][..], |attributes| &attributes.peer_urls);
-            let name = initial.iter().find(|(_, own)| own.as_slice() == urls).map(|(name, _)| name.clone());
-            let attributes = Attributes { name: name.unwrap_or_default(), client_urls: Vec::new() };
-            MemberRecord { member_attributes: Some(attributes), ..member }
-        });
-        Ok(Founders { cluster_id, members: members.collect() })
-    }
-
     /// Returns the member with this name.
     pub fn get(&self, name: &str) -> Option<&MemberRecord> {
         self.members.iter().find(|member| name_of(member) == name)

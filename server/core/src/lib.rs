@@ -10,6 +10,7 @@ pub mod admission;
 pub mod auth;
 pub mod boot;
 pub mod command;
+mod command_kind;
 pub mod compactor;
 mod compat;
 pub mod convert;

@@ -6,7 +6,7 @@
 //! Holds     a request never contains a clear password: the proposer replaced it with the hash (AU-6).
 //! Never     decides anything.
 
-use crate::command::{CommandKind, write};
+use crate::command_kind::{CommandKind, write};
 use base64::{
     Engine as _, alphabet,
     engine::{GeneralPurpose, GeneralPurposeConfig},
