@@ -9,9 +9,15 @@
 
 #[cfg(feature = "mutants")]
 use std::{
+    fmt::Display,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Instant,
 };
+
+#[cfg(feature = "mutants")]
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::string_errors::{hunt, hunt_planted};
 
 /// Every mistake that the code can make on request, and its effect.
 #[cfg(feature = "mutants")]
@@ -102,10 +108,14 @@ pub fn is_wanted(name: &str) -> bool {
 /// Runs `search`, which finds nothing in sound code, for the mistake `name`. Returns what it found or the text of its
 /// panic, and `None` if it noticed nothing. `by` names the searching test.
 #[cfg(feature = "mutants")]
-pub fn hunt(name: &str, by: &str, search: impl FnOnce() -> Result<(), String>) -> Option<String> {
+pub fn search_for<E: Display>(
+    name: &str,
+    by: &str,
+    search: impl FnOnce() -> Result<(), E>,
+) -> Option<String> {
     let began = Instant::now();
     let found = match catch_unwind(AssertUnwindSafe(search)) {
-        Ok(result) => result.err(),
+        Ok(result) => result.err().map(|error| error.to_string()),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or(panic.downcast_ref::<&str>().copied());
@@ -118,14 +128,14 @@ pub fn hunt(name: &str, by: &str, search: impl FnOnce() -> Result<(), String>) -
     found
 }
 
-/// Plants the mistake `name` and then does the same as [`hunt`].
+/// Plants the mistake `name` and then does the same as [`search_for`].
 #[cfg(feature = "mutants")]
-pub fn hunt_planted(
+pub fn search_for_planted<E: Display>(
     name: &'static str,
     by: &str,
-    search: impl FnOnce() -> Result<(), String>,
+    search: impl FnOnce() -> Result<(), E>,
 ) -> Option<String> {
-    with(name, || hunt(name, by, search))
+    with(name, || search_for(name, by, search))
 }
 
 /// Removes the planted mistake when it is dropped, even if the test panics.

@@ -10,3 +10,5 @@
 pub mod aliases;
 #[rustfmt::skip]
 mod methods;
+#[cfg(feature = "sim")]
+pub mod string_errors;

@@ -148,10 +148,10 @@ impl Explorer {
     /// [`SimVfs::recovered`] once it has opened the image, so that the image after a second crash must contain that
     /// step too. It may then run further steps. It calls [`SimVfs::stop_recording`] before it does anything that no
     /// recovery would do.
-    pub fn run(
+    pub fn check_crashes<E: fmt::Display>(
         &mut self,
         workload: impl FnOnce(&SimVfs),
-        check: impl Fn(&SimVfs, u64, u64) -> Result<(), String>,
+        check: impl Fn(&SimVfs, u64, u64) -> Result<(), E>,
     ) -> Result<(), ImageFailure> {
         self.seen.clear();
         let disk = SimVfs::new();
@@ -166,10 +166,10 @@ impl Explorer {
     /// Runs `scenario` once for each call in it and each fault that can hit that call. The scenario stops at its
     /// first error. Afterwards `check` must succeed on the same machine in a new process, and after a power loss. The
     /// scenario must not sync again after a failed sync.
-    pub fn run_faults(
+    pub fn check_faults<E: fmt::Display>(
         &mut self,
         scenario: impl Fn(&SimVfs),
-        check: impl Fn(&SimVfs, u64, u64) -> Result<(), String>,
+        check: impl Fn(&SimVfs, u64, u64) -> Result<(), E>,
     ) -> Result<u64, ImageFailure> {
         let whole = SimVfs::new();
         scenario(&whole);
@@ -187,8 +187,7 @@ impl Explorer {
                 }
                 let restarted = disk.restarted();
                 restarted.start_recording();
-                self.check_disk(&restarted, &check)
-                    .map_err(|m| self.failure(m, format!("{context}, restart")))?;
+                self.check_disk(&restarted, &check, || format!("{context}, restart"))?;
                 for point in restarted.take_points() {
                     self.explore(&point, &check).map_err(|f| within(&context, f))?;
                 }
@@ -199,15 +198,15 @@ impl Explorer {
         Ok(runs)
     }
 
-    fn explore(
+    fn explore<E: fmt::Display>(
         &mut self,
         point: &CrashPoint,
-        check: &impl Fn(&SimVfs, u64, u64) -> Result<(), String>,
+        check: &impl Fn(&SimVfs, u64, u64) -> Result<(), E>,
     ) -> Result<(), ImageFailure> {
         let max = self.limits.images_per_point;
         for selection in self.new_images(point, max) {
             let disk = SimVfs::booted(point.image(&selection), IN_RECOVERY, point.acked, point.submitted);
-            self.check_disk(&disk, check).map_err(|m| self.failure(m, describe(point, &selection)))?;
+            self.check_disk(&disk, check, || describe(point, &selection))?;
             if self.limits.recovery_one_in == 0 || !self.rng.one_in(self.limits.recovery_one_in) {
                 continue;
             }
@@ -219,12 +218,9 @@ impl Explorer {
                         second.acked,
                         second.submitted,
                     );
-                    self.check_disk(&disk, check).map_err(|m| {
-                        let first = describe(point, &selection);
-                        self.failure(
-                            m,
-                            format!("{first}then, in its recovery\n{}", describe(&second, &second_image)),
-                        )
+                    self.check_disk(&disk, check, || {
+                        let (first, then) = (describe(point, &selection), describe(&second, &second_image));
+                        format!("{first}then, in its recovery\n{then}")
                     })?;
                 }
             }
@@ -262,15 +258,20 @@ impl Explorer {
         selections
     }
 
-    fn check_disk(
+    fn check_disk<E: fmt::Display>(
         &mut self,
         disk: &SimVfs,
-        check: &impl Fn(&SimVfs, u64, u64) -> Result<(), String>,
-    ) -> Result<(), String> {
+        check: &impl Fn(&SimVfs, u64, u64) -> Result<(), E>,
+        image: impl FnOnce() -> String,
+    ) -> Result<(), ImageFailure> {
         self.report.checks += 1;
         let (acked, submitted) = disk.marks();
-        catch_unwind(AssertUnwindSafe(|| check(disk, acked, submitted)))
-            .unwrap_or_else(|panic| Err(format!("panic: {}", panic_text(&*panic))))
+        let message = match catch_unwind(AssertUnwindSafe(|| check(disk, acked, submitted))) {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(panic) => format!("panic: {}", panic_text(&*panic)),
+        };
+        Err(self.failure(message, image()))
     }
 
     fn failure(&self, message: String, image: String) -> ImageFailure {
@@ -359,7 +360,9 @@ mod tests {
     #[test]
     fn the_right_way_to_replace_a_file_survives_every_crash() {
         let mut explorer = Explorer::new(1, SearchLimits::default());
-        explorer.run(|disk| replace_thrice(disk, ""), is_one_of_the_steps).unwrap_or_else(|f| panic!("{f}"));
+        explorer
+            .check_crashes(|disk| replace_thrice(disk, ""), is_one_of_the_steps)
+            .unwrap_or_else(|f| panic!("{f}"));
         let report = explorer.report();
         println!("{report}");
         for cause in ["torn", "dropped", "first", "later"] {
@@ -371,8 +374,9 @@ mod tests {
     fn a_missing_sync_is_found() {
         for sabotage in ["no file sync", "no directory sync"] {
             let mut explorer = Explorer::new(1, SearchLimits::default());
-            let failure =
-                explorer.run(|disk| replace_thrice(disk, sabotage), is_one_of_the_steps).expect_err(sabotage);
+            let failure = explorer
+                .check_crashes(|disk| replace_thrice(disk, sabotage), is_one_of_the_steps)
+                .expect_err(sabotage);
             assert!(failure.image.contains("phase"), "{failure}");
         }
     }
@@ -381,7 +385,10 @@ mod tests {
     fn a_panic_of_the_check_is_a_failure_with_its_text() {
         let mut explorer = Explorer::new(1, SearchLimits::default());
         let failure = explorer
-            .run(|disk| replace_thrice(disk, ""), |_, _, _| panic!("out of {}", "order"))
+            .check_crashes(
+                |disk| replace_thrice(disk, ""),
+                |_, _, _| -> Result<(), &str> { panic!("out of {}", "order") },
+            )
             .expect_err("the check panics");
         assert_eq!(failure.message, "panic: out of order");
     }
@@ -390,7 +397,7 @@ mod tests {
     fn every_call_of_a_scenario_is_made_to_fail_once() {
         let mut explorer = Explorer::new(1, SearchLimits::default());
         let runs = explorer
-            .run_faults(|disk| replace_thrice(disk, ""), is_one_of_the_steps)
+            .check_faults(|disk| replace_thrice(disk, ""), is_one_of_the_steps)
             .unwrap_or_else(|f| panic!("{f}"));
         // Each of the three rounds has 1 write (with a failed write, a short write and a full disk), 2 changes of
         // names, and 2 syncs with 3 kinds of failure. One more call makes the directory.

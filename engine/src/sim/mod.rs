@@ -16,13 +16,13 @@
 //!
 //! ```
 //! use cairn_engine::io::{OpenHow, Vfs};
-//! use cairn_engine::sim::{Explorer, Limits};
+//! use cairn_engine::sim::{Explorer, SearchLimits};
 //! use std::path::Path;
 //!
 //! let (dir, path) = (Path::new("/d"), Path::new("/d/f"));
-//! let mut explorer = Explorer::new(7, Limits::default());
+//! let mut explorer = Explorer::new(7, SearchLimits::default());
 //! explorer
-//!     .run(
+//!     .check_crashes(
 //!         |disk| {
 //!             disk.create_dir(dir).unwrap();
 //!             disk.submit(1);
@@ -33,7 +33,7 @@
 //!             disk.ack(1);
 //!         },
 //!         |image, acked, _submitted| match image.exists(path) {
-//!             Ok(false) if acked >= 1 => Err("the file is gone".into()),
+//!             Ok(false) if acked >= 1 => Err("the file is gone"),
 //!             _ => Ok(()),
 //!         },
 //!     )

@@ -30,7 +30,7 @@ pub const SCRIPTS: &[&str] = &[
 pub fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), ImageFailure> {
     let history = History::new(seed, 60);
     let purges = script.contains('p');
-    explorer.run(
+    explorer.check_crashes(
         |disk| {
             disk.phase("create");
             let pair = Pair::create(disk, seed).expect("a new pair");
@@ -43,7 +43,7 @@ pub fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), I
 /// Runs one script. In each of its images the newest slot is damaged too.
 pub fn explore_with_a_bad_slot(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), ImageFailure> {
     let history = History::new(seed, 60);
-    explorer.run(
+    explorer.check_crashes(
         |disk| {
             let pair = Pair::create(disk, seed).expect("a new pair");
             pair.run(disk, script).expect("nothing fails");

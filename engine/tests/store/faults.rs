@@ -31,7 +31,7 @@ fn every_fault_at_every_call_of_a_short_life_loses_nothing() {
         Pair::create(disk, SEED)?.run(disk, SCRIPT)?;
         Ok(())
     };
-    let runs = explorer.run_faults(
+    let runs = explorer.check_faults(
         // The life ends with its first error. The check then compares the disk with the model.
         |disk| life(disk).unwrap_or_default(),
         |disk, acked, submitted| history.check(disk, acked, submitted, true),

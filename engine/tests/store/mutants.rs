@@ -84,7 +84,7 @@ fn every_planted_mistake_is_caught() {
     for (name, what) in mutants::ALL.iter().filter(|(name, _)| !elsewhere(name)) {
         let search = CAUGHT_BY.iter().find(|(known, ..)| known == name);
         let (_, by, search) = search.unwrap_or_else(|| panic!("{name}: no search is named that finds it"));
-        if mutants::is_wanted(name) && mutants::hunt_planted(name, by, search).is_none() {
+        if mutants::is_wanted(name) && mutants::search_for_planted(name, by, search).is_none() {
             missed.push((name, what));
         }
     }

@@ -222,7 +222,7 @@ pub fn a_refused_slot_stays_refused(explorer: &mut Explorer) -> Result<(), Image
     let root = root_of(&bytes, CHECKPOINTS, 1);
     let mut misread = bytes.clone();
     misread[root + 100] ^= 1;
-    explorer.run(
+    explorer.check_crashes(
         |disk| {
             disk.plant(Path::new(FILE), &misread);
             let (db, recovered) = open(disk).expect("opens");

@@ -550,7 +550,7 @@ fn a_power_loss_during_a_restore_leaves_no_store_or_the_whole_one() {
     };
     let mut explorer = Explorer::new(9, limits);
     let to = |disk: &SimVfs| RestoreTo { options: options(disk), ..original.to(COPY) };
-    let run = explorer.run(
+    let run = explorer.check_crashes(
         |disk| {
             disk.plant(Path::new(BACKUP), &bytes);
             disk.submit(1);

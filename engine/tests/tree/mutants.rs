@@ -16,9 +16,9 @@ fn every_planted_mistake_is_caught() {
         if !mutants::is_wanted(name) {
             continue;
         }
-        let found = mutants::hunt_planted(name, "tree::damage", || {
+        let found = mutants::search_for_planted(name, "tree::damage", || {
             searches.iter().for_each(|search| search());
-            Ok(())
+            Ok::<(), &str>(())
         });
         if found.is_none() {
             missed.push((name, what));

@@ -137,7 +137,7 @@ fn install(disk: &SimVfs, wal: &Wal, history: &mut History) -> cairn_engine::Res
 
 pub fn explore(explorer: &mut Explorer, seed: u64) -> Result<(), ImageFailure> {
     let history = RefCell::new(History::new());
-    explorer.run(
+    explorer.check_crashes(
         |disk| random_workload(disk, &history, seed),
         |disk, acked, submitted| history.borrow().check(disk, acked, submitted),
     )
@@ -194,7 +194,7 @@ fn scenario(disk: &SimVfs, history: &RefCell<History>) {
 
 pub fn explore_faults(explorer: &mut Explorer) -> Result<u64, ImageFailure> {
     let history = RefCell::new(History::new());
-    explorer.run_faults(
+    explorer.check_faults(
         |disk| scenario(disk, &history),
         |disk, acked, submitted| history.borrow().check(disk, acked, submitted),
     )

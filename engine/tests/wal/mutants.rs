@@ -40,7 +40,7 @@ fn every_planted_mistake_is_caught() {
             "wal-loss-taken-for-a-torn-tail" => ("wal::damage", flips),
             _ => ("wal::crash", search),
         };
-        if mutants::is_wanted(name) && mutants::hunt_planted(name, by, search).is_none() {
+        if mutants::is_wanted(name) && mutants::search_for_planted(name, by, search).is_none() {
             missed.push((name, what));
         }
     }

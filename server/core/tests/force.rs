@@ -161,7 +161,7 @@ fn a_power_loss_while_a_member_is_made_the_only_one_leaves_all_of_that_or_nothin
         assert_eq!(member.forced, Some(FOUNDERS + TAIL + 2));
         disk.ack(2);
     };
-    explorer.run(workload, check).unwrap_or_else(|failure| panic!("{failure}"));
+    explorer.check_crashes(workload, check).unwrap_or_else(|failure| panic!("{failure}"));
     let checks = explorer.report().checks;
     println!("{}", explorer.report());
     assert!(checks > 10, "only {checks} images");

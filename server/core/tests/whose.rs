@@ -108,7 +108,7 @@ fn a_power_loss_while_a_directory_is_given_up_leaves_it_whole_or_marked() {
         // The directory is whole, or a new one.
         start(image).map(drop)
     };
-    explorer.run(workload, check).unwrap_or_else(|failure| panic!("{failure}"));
+    explorer.check_crashes(workload, check).unwrap_or_else(|failure| panic!("{failure}"));
     println!("{}", explorer.report());
     assert!(explorer.report().checks > 10);
 }

@@ -7,7 +7,7 @@
 //! Never     looks for all mistakes, except with `CAIRN_MUTANTS=all` or `CAIRN_FULL=1`. Normal runs look only for
 //!           mistakes that are found quickly.
 
-use cairn_engine::mutants::{self, hunt, hunt_planted};
+use cairn_engine::mutants::{self, search_for, search_for_planted};
 use cairn_sim::{bare, node::HostMutant, run, swarm::InitialSize, world::World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -134,7 +134,7 @@ fn missed<'a>(mistakes: impl Iterator<Item = &'a (&'static str, In, bool)>) -> V
     std::panic::set_hook(Box::new(|_| ()));
     let wanted = mistakes.filter(|(name, _, quick)| mutants::is_wanted(name) && (*quick || all()));
     let missed =
-        wanted.filter(|(name, place, _)| hunt_planted(name, place.name(), || look(*place)).is_none());
+        wanted.filter(|(name, place, _)| search_for_planted(name, place.name(), || look(*place)).is_none());
     missed.map(|(name, ..)| *name).collect()
 }
 
@@ -163,7 +163,7 @@ fn mistakes_of_a_host_are_found() {
     let mut missed = Vec::new();
     for ((name, mistake), founders, by) in clusters.chain(members) {
         let look = || search(seeds(SEEDS_HOST), |seed| whole(World::sabotaged(seed, founders, *mistake)));
-        if mutants::is_wanted(name) && hunt(name, by, look).is_none() {
+        if mutants::is_wanted(name) && search_for(name, by, look).is_none() {
             missed.push(name);
         }
     }
