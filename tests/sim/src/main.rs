@@ -28,7 +28,23 @@ struct Arguments {
     trace: bool,
 }
 
-fn arguments() -> Result<Arguments, String> {
+#[derive(Debug, thiserror::Error)]
+enum UsageError {
+    #[error("{0} needs a value")]
+    NoValue(String),
+    #[error("{0} {1}: {2}")]
+    NotANumber(String, String, std::num::ParseIntError),
+    #[error("--members {0}: from 1 to {MEMBERS_MAX}")]
+    Members(u64),
+    #[error(transparent)]
+    Steps(#[from] shrink::ParseStepError),
+    #[error("unknown argument {0}")]
+    Unknown(String),
+    #[error("either one seed, or a number of seeds")]
+    Seeds,
+}
+
+fn arguments() -> Result<Arguments, UsageError> {
     let mut parsed = Arguments {
         founders: InitialSize::Drawn,
         raft: false,
@@ -40,12 +56,13 @@ fn arguments() -> Result<Arguments, String> {
     };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
-        let mut text = || words.next().ok_or_else(|| format!("{word} needs a value"));
-        let mut number = || text().and_then(|t| t.parse::<u64>().map_err(|e| format!("{word} {t}: {e}")));
+        let mut text = || words.next().ok_or_else(|| UsageError::NoValue(word.clone()));
+        let mut number =
+            || text().and_then(|t| t.parse::<u64>().map_err(|e| UsageError::NotANumber(word.clone(), t, e)));
         match word.as_str() {
             "--members" => match number()? {
                 members @ 1..=MEMBERS_MAX => parsed.founders = InitialSize::Of(members as usize),
-                other => return Err(format!("--members {other}: from 1 to {MEMBERS_MAX}")),
+                other => return Err(UsageError::Members(other)),
             },
             "--forced" => parsed.founders = InitialSize::LostButOne,
             "--raft" => parsed.raft = true,
@@ -54,13 +71,13 @@ fn arguments() -> Result<Arguments, String> {
             "--seed" => parsed.seed = Some(number()?),
             "--steps" => parsed.steps = Some(shrink::read(&text()?)?),
             "--trace" => parsed.trace = true,
-            other => return Err(format!("unknown argument {other}")),
+            other => return Err(UsageError::Unknown(other.to_owned())),
         }
     }
     let one = parsed.seed.is_some();
     match (one, parsed.seeds.is_some()) {
         (true, false) | (false, true) if one || parsed.steps.is_none() => Ok(parsed),
-        _ => Err("either one seed, or a number of seeds".to_owned()),
+        _ => Err(UsageError::Seeds),
     }
 }
 
@@ -74,8 +91,12 @@ fn main() -> ExitCode {
     };
     let Arguments { founders, raft, seeds, first, seed, steps, trace } = arguments;
     let done = match (raft, seed) {
-        (true, Some(seed)) => bare::run(seed).map(|(stats, _)| println!("{stats:?}")),
-        (true, None) => bare::run_seeds(first, seeds.unwrap_or_default()).map(|stats| println!("{stats:?}")),
+        (true, Some(seed)) => {
+            bare::run(seed).map(|(stats, _)| println!("{stats:?}")).map_err(|error| error.to_string())
+        }
+        (true, None) => bare::run_seeds(first, seeds.unwrap_or_default())
+            .map(|stats| println!("{stats:?}"))
+            .map_err(|error| error.to_string()),
         (false, Some(seed)) => {
             let world = World::new(seed, founders, trace);
             let world = match steps {

@@ -13,7 +13,7 @@ use cairn_core::replica::conf::ConfChange;
 use cairn_core::replica::log::EntryKind;
 use cairn_core::replica::message::PeerMessage;
 use cairn_core::replica::{CommittedEntry, Effects, Input, Leadership, Proposal, Replica, ReplicaError};
-use cairn_core::state::{ApplyResult, BatchOutcome, ProposalContext, State};
+use cairn_core::state::{ApplyResult, BatchOutcome, FatalError, ProposalContext, State};
 use cairn_core::watch::{
     CatchUpPlan, CatchUpResult, CatchUpStep, HistoryError, Hub, HubOptions, ReaderHistory,
 };
@@ -46,6 +46,18 @@ enum CatchUp {
     Idle,
     Planned(CatchUpPlan),
     Read(CatchUpResult),
+}
+
+/// Why a member stopped.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeError {
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    State(#[from] FatalError),
+    #[error(transparent)]
+    History(#[from] HistoryError),
 }
 
 /// The result of a turn of the state's thread.
@@ -255,7 +267,7 @@ impl Node {
 
     /// Reports a whole, verified snapshot to the replica. Returns true if the caller must install it. This node then
     /// does nothing more.
-    pub fn snapshot_received(&mut self, now_ms: u64, index: u64, term: u64) -> Result<bool, String> {
+    pub fn snapshot_received(&mut self, now_ms: u64, index: u64, term: u64) -> Result<bool, NodeError> {
         self.replica.step(now_ms, Input::SnapshotReceived { index, term }, &mut self.effects);
         let install = std::mem::take(&mut self.effects.install);
         self.perform()?;
@@ -273,7 +285,7 @@ impl Node {
     }
 
     /// Runs one turn of the replica's thread, with everything in its queue.
-    pub fn step_replica(&mut self, now_ms: u64, tick: bool) -> Result<(), String> {
+    pub fn step_replica(&mut self, now_ms: u64, tick: bool) -> Result<(), NodeError> {
         let (replica, effects) = (&mut self.replica, &mut self.effects);
         let mut step = |input| replica.take_in(now_ms, input, effects);
         if let Some(batch) = self.durable.take() {
@@ -303,7 +315,7 @@ impl Node {
         self.perform()
     }
 
-    fn perform(&mut self) -> Result<(), String> {
+    fn perform(&mut self) -> Result<(), NodeError> {
         let effects = &mut self.effects;
         let refused = effects.misbehaved.drain(..).map(|(from, reason)| format!("from {from:x}: {reason}"));
         self.accused.extend(refused);
@@ -311,7 +323,7 @@ impl Node {
             if let ReplicaError::EntriesLost { .. } = reason {
                 self.accused.push(reason.to_string());
             }
-            return Err(reason.to_string());
+            return Err(reason.into());
         }
         effects.sync = false;
         self.removed |= std::mem::take(&mut effects.removed);
@@ -359,7 +371,7 @@ impl Node {
     }
 
     /// Runs one turn of the state's thread, with at most `max` of the waiting entries.
-    pub fn step_state(&mut self, now_ms: u64, max: usize) -> Result<ApplyRound, String> {
+    pub fn step_state(&mut self, now_ms: u64, max: usize) -> Result<ApplyRound, NodeError> {
         let take = max.min(self.committed.len());
         let batch: Vec<CommittedEntry<OpContext>> = self.committed.drain(..take).collect();
         let entries =
@@ -367,12 +379,12 @@ impl Node {
         let ops =
             batch.iter().filter_map(|c| c.carried.as_ref().map(|k| (c.entry.index, k.answer))).collect();
         let mut outcome = BatchOutcome::default();
-        self.state.apply(now_ms, batch, &mut outcome, |_, _| {}).map_err(|e| e.to_string())?;
+        self.state.apply(now_ms, batch, &mut outcome, |_, _| {})?;
         let forgotten = self.sabotage == Some(HostMutant::WatchersForgotten)
             && outcome.events.last().is_some_and(|e| e.main % 20 == 0);
         if !outcome.events.is_empty() && !forgotten {
             let history = history(&self.reader);
-            self.hub.publish(&outcome.events, &history).map_err(|e| e.to_string())?;
+            self.hub.publish(&outcome.events, &history)?;
         }
         let EntryId { index: LogIndex(index), term: Term(term) } = self.state.last_applied();
         if self.leadership.leads && term == self.leadership.term && !self.leads {
@@ -479,12 +491,11 @@ impl Node {
     }
 
     /// Runs one of the three steps of catching up watchers.
-    pub fn catch_up(&mut self) -> Result<bool, String> {
+    pub fn catch_up(&mut self) -> Result<bool, NodeError> {
         let history = history(&self.reader);
-        let fail = |e: HistoryError| e.to_string();
         let mut busy = true;
         self.catchup = match std::mem::replace(&mut self.catchup, CatchUp::Idle) {
-            CatchUp::Idle => match self.hub.plan(&history).map_err(fail)? {
+            CatchUp::Idle => match self.hub.plan(&history)? {
                 CatchUpStep::Read(plan) => CatchUp::Planned(plan),
                 CatchUpStep::Again => CatchUp::Idle,
                 CatchUpStep::Idle => {
@@ -492,9 +503,9 @@ impl Node {
                     CatchUp::Idle
                 }
             },
-            CatchUp::Planned(plan) => CatchUp::Read(plan.read(&history).map_err(fail)?),
+            CatchUp::Planned(plan) => CatchUp::Read(plan.read(&history)?),
             CatchUp::Read(caught) => {
-                self.hub.deliver(caught, &history).map_err(fail)?;
+                self.hub.deliver(caught, &history)?;
                 CatchUp::Idle
             }
         };

@@ -52,8 +52,9 @@ pub fn listed(steps: &[u64]) -> String {
 ///
 /// # Errors
 /// The part that is not a number.
-pub fn read(list: &str) -> Result<Vec<u64>, String> {
-    let number = |text: &str| text.parse::<u64>().map_err(|e| format!("step {text:?}: {e}"));
+pub fn read(list: &str) -> Result<Vec<u64>, ParseStepError> {
+    let number =
+        |text: &str| text.parse::<u64>().map_err(|source| ParseStepError { text: text.to_owned(), source });
     let mut steps = Vec::new();
     for part in list.split(',').filter(|part| !part.is_empty()) {
         match part.split_once('-') {
@@ -62,6 +63,14 @@ pub fn read(list: &str) -> Result<Vec<u64>, String> {
         }
     }
     Ok(steps)
+}
+
+/// A part of a list of steps that is not a number.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+#[error("step {text:?}: {source}")]
+pub struct ParseStepError {
+    text: String,
+    source: std::num::ParseIntError,
 }
 
 #[cfg(test)]

@@ -114,8 +114,8 @@ impl UserModel {
 }
 
 /// Returns the state of a member.
-pub fn held(node: &Node) -> Result<AuthSnapshot, String> {
-    let stored = node.reader.small_scan(SmallTree::Auth).map_err(|e| e.to_string())?;
+pub fn held(node: &Node) -> cairn_engine::Result<AuthSnapshot> {
+    let stored = node.reader.small_scan(SmallTree::Auth)?;
     Ok(auth_snapshot(&node.state.auth_cell().auth(), stored.into_iter().collect()))
 }
 

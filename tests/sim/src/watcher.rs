@@ -7,6 +7,7 @@
 //! Never     asks the member anything.
 
 use crate::model::{KeyChange, Model};
+use crate::rule::{RuleError, broken};
 use bytes::Bytes;
 use cairn_core::watch::OutboxItem;
 use cairn_proto::{
@@ -60,19 +61,19 @@ impl WatcherModel {
     ///
     /// # Errors
     /// The broken rule.
-    pub fn take(&mut self, out: &OutboxItem, model: &Model, compacted: i64) -> Result<(), String> {
+    pub fn take(&mut self, out: &OutboxItem, model: &Model, compacted: i64) -> Result<(), RuleError> {
         if self.ended {
-            return Err(format!("an ended watcher is sent {out:?}"));
+            return broken!("an ended watcher is sent {out:?}");
         }
         match out {
             OutboxItem::Created { revision, .. } => {
                 if std::mem::replace(&mut self.created, true) {
-                    return Err("created twice".to_owned());
+                    return broken!("created twice");
                 }
                 self.next.get_or_insert(revision + 1);
                 return Ok(());
             }
-            _ if !self.created => return Err(format!("before it was created: {out:?}")),
+            _ if !self.created => return broken!("before it was created: {out:?}"),
             _ => {}
         }
         let next = self.next.expect("known since it was created");
@@ -81,7 +82,7 @@ impl WatcherModel {
             OutboxItem::Progress { revision, .. } => {
                 let mut owed = owed(&self.request, model, next, *revision);
                 if let Some((main, change)) = owed.find(|one| !may_be_gone(model, one, compacted)) {
-                    return Err(format!("progress to {revision}, but {:?}@{main} was not sent", change.key));
+                    return broken!("progress to {revision}, but {:?}@{main} was not sent", change.key);
                 }
                 self.next = Some(next.max(revision + 1));
                 Ok(())
@@ -91,7 +92,7 @@ impl WatcherModel {
                 if next < *compact_revision && *compact_revision <= compacted {
                     Ok(())
                 } else {
-                    Err(format!("cut off at {compact_revision} while it needs {next}"))
+                    broken!("cut off at {compact_revision} while it needs {next}")
                 }
             }
             OutboxItem::Canceled { .. } => {
@@ -99,7 +100,7 @@ impl WatcherModel {
                 Ok(())
             }
             OutboxItem::Created { .. } | OutboxItem::Refused { .. } | OutboxItem::Revoked { .. } => {
-                Err(format!("unexpected: {out:?}"))
+                broken!("unexpected: {out:?}")
             }
         }
     }
@@ -110,17 +111,17 @@ impl WatcherModel {
         model: &Model,
         next: i64,
         compacted: i64,
-    ) -> Result<(), String> {
+    ) -> Result<(), RuleError> {
         let events: Vec<mvccpb::Event> =
             events.iter().map(|e| mvccpb::Event::decode(&e[..]).expect("events are messages")).collect();
         let last = events.last().and_then(|e| e.kv.as_ref()).map(|kv| kv.mod_revision);
-        let to = last.ok_or("a response without events")?;
+        let to = last.ok_or_else(|| RuleError::new("a response without events"))?;
         let mut expected = owed(&self.request, model, next, to);
         for event in &events {
             let kv = event.kv.as_ref().expect("every event has its pair");
             let (main, change) = loop {
                 let Some((main, change)) = expected.next() else {
-                    return Err(format!("{:?}@{} was not owed", kv.key, kv.mod_revision));
+                    return broken!("{:?}@{} was not owed", kv.key, kv.mod_revision);
                 };
                 let wanted = change.kv.clone().unwrap_or_else(|| mvccpb::KeyValue {
                     key: change.key.clone(),
@@ -131,7 +132,7 @@ impl WatcherModel {
                     break (main, change);
                 }
                 if !may_be_gone(model, &(main, change), compacted) {
-                    return Err(format!("{event:?} in place of {change:?}@{main}"));
+                    return broken!("{event:?} in place of {change:?}@{main}");
                 }
             };
             let before = self.request.prev_kv.then(|| model.at(&change.key, main - 1)).flatten();
@@ -140,11 +141,11 @@ impl WatcherModel {
             // If the old pair is compacted, the event may lack it (WATCH-29).
             let left_out = event.prev_kv.is_none() && main - 1 < compacted;
             if event.prev_kv.as_ref() != prev && !left_out {
-                return Err(format!("prev_kv {:?} in place of {prev:?}", event.prev_kv));
+                return broken!("prev_kv {:?} in place of {prev:?}", event.prev_kv);
             }
         }
         if let Some((main, change)) = expected.find(|one| !may_be_gone(model, one, compacted)) {
-            return Err(format!("{:?}@{main} is missing", change.key));
+            return broken!("{:?}@{main} is missing", change.key);
         }
         self.events += events.len() as u64;
         self.next = Some(to + 1);
@@ -158,9 +159,9 @@ impl WatcherModel {
 ///
 /// # Errors
 /// The violated condition.
-pub fn fragments_of(out: &OutboxItem, limit: usize) -> Result<usize, String> {
+pub fn fragments_of(out: &OutboxItem, limit: usize) -> Result<usize, RuleError> {
     let OutboxItem::Events { revision, fragment, events, .. } = out else {
-        return Err(format!("not events: {out:?}"));
+        return broken!("not events: {out:?}");
     };
     let messages = out.clone().into_responses(ResponseHeader::default(), limit);
     let joined: Vec<&Bytes> = messages.iter().flat_map(|m| &m.events).collect();
@@ -173,7 +174,7 @@ pub fn fragments_of(out: &OutboxItem, limit: usize) -> Result<usize, String> {
     if right && (whole || *fragment && sizes_right) {
         Ok(messages.len())
     } else {
-        Err(format!("{out:?} in pieces of {limit} bytes: {messages:?}"))
+        broken!("{out:?} in pieces of {limit} bytes: {messages:?}")
     }
 }
 

@@ -124,7 +124,7 @@ fn look(place: In) -> Result<(), String> {
         In::Member => whole(World::new(seed, InitialSize::Of(1), false)),
         In::Cluster => whole(World::new(seed, InitialSize::Drawn, false)),
         In::Forced => whole(World::new(seed, InitialSize::LostButOne, false)),
-        In::Raft => bare::run(seed).map(drop),
+        In::Raft => bare::run(seed).map(drop).map_err(|error| error.to_string()),
     })
 }
 

@@ -11,6 +11,7 @@
 mod log;
 mod promises;
 
+use crate::rule::{RuleError, broken};
 use crate::{
     net::{InFlight, Network},
     swarm::NetworkOptions,
@@ -165,12 +166,14 @@ fn change_of(kind: ChangeKind, id: u64, request_id: u64) -> ConfChange {
 ///
 /// # Errors
 /// The first broken rule.
-pub fn run(seed: u64) -> Result<(BareStats, u64), String> {
+pub fn run(seed: u64) -> Result<(BareStats, u64), RuleError> {
     let mut cluster = BareCluster::new(seed);
-    let announced = |what: String| {
-        format!("seed {seed}: {what}\nrepeat with: cargo run -p cairn-sim -- --raft --seed {seed}")
+    let with_seed = |what: RuleError| {
+        RuleError::new(format_args!(
+            "seed {seed}: {what}\nrepeat with: cargo run -p cairn-sim -- --raft --seed {seed}"
+        ))
     };
-    cluster.run().map_err(announced)?;
+    cluster.run().map_err(with_seed)?;
     Ok((cluster.stats, cluster.digest))
 }
 
@@ -178,12 +181,12 @@ pub fn run(seed: u64) -> Result<(BareStats, u64), String> {
 ///
 /// # Errors
 /// The first broken rule, or a seed whose two runs differ.
-pub fn run_seeds(first: u64, count: u64) -> Result<BareStats, String> {
+pub fn run_seeds(first: u64, count: u64) -> Result<BareStats, RuleError> {
     let mut all = BareStats::default();
     for seed in first..first + count {
         let (stats, digest) = run(seed)?;
         if seed.is_multiple_of(100) && run(seed)?.1 != digest {
-            return Err(format!("seed {seed}: two runs of one seed differ"));
+            return broken!("seed {seed}: two runs of one seed differ");
         }
         all.add(&stats);
     }
@@ -265,7 +268,7 @@ impl BareCluster {
         self.digest = (self.digest ^ what).wrapping_mul(0x0100_0000_01b3);
     }
 
-    fn run(&mut self) -> Result<(), String> {
+    fn run(&mut self) -> Result<(), RuleError> {
         for _ in 0..STEPS {
             let at = self.rng.index(self.peers.len());
             let total: u64 = self.weights.iter().sum();
@@ -290,7 +293,7 @@ impl BareCluster {
         Ok(())
     }
 
-    fn act(&mut self, at: usize, action: usize) -> Result<(), String> {
+    fn act(&mut self, at: usize, action: usize) -> Result<(), RuleError> {
         if action == 7 {
             let members = self.peers.len();
             self.network.partition(&mut self.rng, members);
@@ -352,7 +355,7 @@ impl BareCluster {
         }
     }
 
-    fn boot(&mut self, at: usize) -> Result<(), String> {
+    fn boot(&mut self, at: usize) -> Result<(), RuleError> {
         let (seed, boot_nonce) = (self.rng.next_u64(), self.rng.next_u64());
         let peer = &mut self.peers[at];
         let (mut voters, learners) = peer.saved.members.voters_and_learners();
@@ -377,8 +380,8 @@ impl BareCluster {
         peer.effects = Effects::default();
         peer.committed.clear();
         peer.durable = None;
-        let replica =
-            Replica::new(config, peer.log.clone()).map_err(|e| format!("{} starts: {e}", peer.id))?;
+        let replica = Replica::new(config, peer.log.clone())
+            .map_err(|e| RuleError::new(format_args!("{} starts: {e}", peer.id)))?;
         peer.replica = Some(Box::new(replica));
         Ok(())
     }
@@ -398,7 +401,7 @@ impl BareCluster {
     }
 
     /// Processes an input now, or later in one turn with the next input of the same replica.
-    fn take_in(&mut self, at: usize, input: Input<u64, u64>) -> Result<(), String> {
+    fn take_in(&mut self, at: usize, input: Input<u64, u64>) -> Result<(), RuleError> {
         if !self.gathers || self.rng.one_in(2) {
             return self.step(at, input);
         }
@@ -407,7 +410,7 @@ impl BareCluster {
         Ok(())
     }
 
-    fn step(&mut self, at: usize, input: Input<u64, u64>) -> Result<(), String> {
+    fn step(&mut self, at: usize, input: Input<u64, u64>) -> Result<(), RuleError> {
         let now_ms = self.now_ms;
         let peer = &mut self.peers[at];
         let (last, term) = (peer.log.last_index(), peer.log.term(peer.log.last_index()));
@@ -416,15 +419,15 @@ impl BareCluster {
         self.perform(at)
     }
 
-    fn perform(&mut self, at: usize) -> Result<(), String> {
+    fn perform(&mut self, at: usize) -> Result<(), RuleError> {
         let peer = &mut self.peers[at];
         let id = peer.id;
         let effects = &mut peer.effects;
         if let Some((from, reason)) = effects.misbehaved.pop() {
-            return Err(format!("{id} refused a message of {from}: {reason}"));
+            return broken!("{id} refused a message of {from}: {reason}");
         }
         if let Some(reason) = effects.failed.take() {
-            return Err(format!("{id} stops: {reason}"));
+            return broken!("{id} stops: {reason}");
         }
         effects.sync = false;
         effects.refused.clear();
@@ -432,7 +435,7 @@ impl BareCluster {
         peer.committed.extend(effects.committed.drain(..));
         for (index, reads) in effects.reads.drain(..) {
             if let Some(needed) = reads.iter().find(|needed| **needed > index) {
-                return Err(format!("{id} reads at {index}, and {needed} was answered before"));
+                return broken!("{id} reads at {index}, and {needed} was answered before");
             }
             self.stats.reads += reads.len() as u64;
         }
@@ -486,7 +489,7 @@ impl BareCluster {
         self.peers.iter().position(|peer| peer.id == id && peer.replica.is_some())
     }
 
-    fn deliver(&mut self) -> Result<(), String> {
+    fn deliver(&mut self) -> Result<(), RuleError> {
         let Some(InFlight { to, message, .. }) = self.network.next(&mut self.rng) else { return Ok(()) };
         let peer = &self.peers[to];
         if peer.replica.is_none() || peer.applied.members.is_removed(message.from) {
@@ -503,21 +506,21 @@ impl BareCluster {
         self.peers[at].durable = Some(batch);
     }
 
-    fn notify_durable(&mut self, at: usize) -> Result<(), String> {
+    fn notify_durable(&mut self, at: usize) -> Result<(), RuleError> {
         match self.peers[at].durable.take() {
             Some(batch) => self.take_in(at, Input::Durable { batch }),
             None => Ok(()),
         }
     }
 
-    fn apply(&mut self, at: usize) -> Result<(), String> {
+    fn apply(&mut self, at: usize) -> Result<(), RuleError> {
         let max = [1, 5, 1000][self.rng.index(3)];
         for _ in 0..max {
             let Some(CommittedEntry { entry, carried }) = self.peers[at].committed.pop_front() else { break };
             let (index, term) = (entry.index, entry.term);
             let applied = &mut self.peers[at].applied;
             if index != applied.index + 1 {
-                return Err(format!("entry {index} is applied after {}", applied.index));
+                return broken!("entry {index} is applied after {}", applied.index);
             }
             (applied.index, applied.term) = (index, term);
             self.take_entry(&entry)?;
@@ -526,7 +529,7 @@ impl BareCluster {
                 self.stats.answered += 1;
             }
             if entry.kind == EntryKind::ConfChangeV2 {
-                let change = ConfChange::decode(&entry.data).map_err(|e| e.to_string())?;
+                let change = ConfChange::decode(&entry.data).map_err(RuleError::new)?;
                 let members = &mut self.peers[at].applied.members;
                 let change = members.check(&change).is_ok().then_some(change);
                 if let Some(change) = &change {
@@ -548,7 +551,7 @@ impl BareCluster {
         self.next_id
     }
 
-    fn propose(&mut self, at: usize) -> Result<(), String> {
+    fn propose(&mut self, at: usize) -> Result<(), RuleError> {
         let proposals = (0..1 + self.rng.below(3)).map(|_| {
             let id = self.next_id();
             let data =
@@ -559,7 +562,7 @@ impl BareCluster {
         self.take_in(at, Input::Propose(proposals))
     }
 
-    fn change(&mut self, at: usize) -> Result<(), String> {
+    fn change(&mut self, at: usize) -> Result<(), RuleError> {
         let (voters, learners) = self.peers[at].applied.members.voters_and_learners();
         let runs = |id: &&u64| self.index_of(**id).is_some();
         // Like the check of a real member: enough voters must remain.
@@ -595,7 +598,7 @@ impl BareCluster {
         peer.log.forget(peer.saved.index.min(announced).saturating_sub(self.entries_retained));
     }
 
-    fn send_snapshot(&mut self, from: usize, peer: u64) -> Result<(), String> {
+    fn send_snapshot(&mut self, from: usize, peer: u64) -> Result<(), RuleError> {
         let AppliedState { index, term, members } = self.peers[from].saved.clone();
         let reached = self.index_of(peer).filter(|to| !self.network.is_cut(from, *to) && !self.rng.one_in(4));
         let Some(to) = reached.filter(|_| index > 0) else {

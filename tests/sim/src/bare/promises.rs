@@ -6,6 +6,7 @@
 //!           they join or leave.
 
 use super::{BareCluster, BarePeer, ROUNDS, TICK_MS, log::MemLog};
+use crate::rule::{RuleError, broken};
 use crate::world::digest_of;
 use cairn_core::replica::{
     Input,
@@ -14,11 +15,11 @@ use cairn_core::replica::{
 };
 
 impl BareCluster {
-    pub(super) fn see_leader(&mut self, at: usize, term: u64) -> Result<(), String> {
+    pub(super) fn see_leader(&mut self, at: usize, term: u64) -> Result<(), RuleError> {
         let id = self.peers[at].id;
         match self.leaders.insert(term, id) {
             Some(known) if known == id => return Ok(()),
-            Some(known) => return Err(format!("{id} leads term {term} like {known}")),
+            Some(known) => return broken!("{id} leads term {term} like {known}"),
             None => {}
         }
         self.stats.elections += 1;
@@ -26,19 +27,17 @@ impl BareCluster {
         let newest = index.checked_sub(1).map(|at| self.log[at as usize].0);
         let has = self.peers[at].log.term(index);
         if newest.is_some() && has != newest {
-            return Err(format!(
-                "{id} leads term {term} without entry {index}: it has {has:?}, not {newest:?}"
-            ));
+            return broken!("{id} leads term {term} without entry {index}: it has {has:?}, not {newest:?}");
         }
         Ok(())
     }
 
     /// Checks an applied entry. Another replica may have applied it before.
-    pub(super) fn take_entry(&mut self, entry: &LogEntry) -> Result<(), String> {
+    pub(super) fn take_entry(&mut self, entry: &LogEntry) -> Result<(), RuleError> {
         let found = (entry.term, digest_of(entry.term, &entry.data));
         if let Some(known) = self.log.get(entry.index as usize - 1) {
             if *known != found {
-                return Err(format!("entry {} is another one than it was", entry.index));
+                return broken!("entry {} is another one than it was", entry.index);
             }
             return Ok(());
         }
@@ -48,7 +47,7 @@ impl BareCluster {
         self.log.push(found);
         let id = match entry.kind {
             EntryKind::ConfChangeV2 => {
-                let change = ConfChange::decode(&entry.data).map_err(|e| e.to_string())?;
+                let change = ConfChange::decode(&entry.data).map_err(RuleError::new)?;
                 if self.members.check(&change).is_ok() {
                     self.voters_before = self.members.voters_and_learners().0;
                     self.members.apply(&change);
@@ -67,12 +66,12 @@ impl BareCluster {
             _ => cairn_core::command::request_id(&entry.data).unwrap_or_default(),
         };
         if id != 0 && !self.ids.insert(id) {
-            return Err(format!("proposal {id} is in the log twice"));
+            return broken!("proposal {id} is in the log twice");
         }
         Ok(())
     }
 
-    fn check_majority(&self, entry: &LogEntry) -> Result<(), String> {
+    fn check_majority(&self, entry: &LogEntry) -> Result<(), RuleError> {
         let has = |id: &&u64| {
             let peer = self.peers.iter().find(|peer| peer.id == **id);
             peer.is_some_and(|peer| {
@@ -85,11 +84,11 @@ impl BareCluster {
         if now.is_empty() || most(&now) || most(&self.voters_before) {
             return Ok(());
         }
-        Err(format!("entry {} of term {} is applied, and no majority has it", entry.index, entry.term))
+        broken!("entry {} of term {} is applied, and no majority has it", entry.index, entry.term)
     }
 
     /// Removes all faults, and checks that the cluster comes to rest.
-    pub(super) fn end(&mut self) -> Result<(), String> {
+    pub(super) fn end(&mut self) -> Result<(), RuleError> {
         self.network.heal();
         self.peers.iter_mut().for_each(|peer| peer.hung_until_ms = 0);
         for round in 0..ROUNDS {
@@ -134,10 +133,7 @@ impl BareCluster {
         let all: Vec<_> = self.peers.iter().filter(|peer| !peer.gone).map(of).collect();
         let (voters, learners) = self.members.voters_and_learners();
         let all = all.join("\n");
-        Err(format!(
-            "{} entries, voters {voters:?}, learners {learners:?}, and no rest:\n{all}",
-            self.log.len()
-        ))
+        broken!("{} entries, voters {voters:?}, learners {learners:?}, and no rest:\n{all}", self.log.len())
     }
 
     pub(super) fn is_at_rest(&self) -> bool {

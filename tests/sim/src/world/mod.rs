@@ -107,6 +107,12 @@ impl From<String> for StepError {
     }
 }
 
+impl From<crate::node::NodeError> for StepError {
+    fn from(error: crate::node::NodeError) -> StepError {
+        StepError::Failed(error.to_string())
+    }
+}
+
 impl From<cairn_engine::Error> for StepError {
     fn from(error: cairn_engine::Error) -> StepError {
         StepError::Failed(error.to_string())

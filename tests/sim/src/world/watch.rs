@@ -129,7 +129,8 @@ impl World {
         };
         if let OutboxItem::Events { .. } = out {
             let pieces = fragments_of(out, self.swarm.fragment_bytes);
-            self.stats.fragmented += u64::from(pieces.map_err(StepError::Broken)? > 1);
+            self.stats.fragmented +=
+                u64::from(pieces.map_err(|error| StepError::Broken(error.to_string()))? > 1);
         }
         let compacted = self.model.compacted;
         let all = watch_id == -1;
