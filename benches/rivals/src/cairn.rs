@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_engine::embedded::RevisionStore;
 
-use crate::store::{Answer, Key, Size, Store, disk_bytes};
+use crate::store::{BenchResult, Key, Size, Store, disk_bytes};
 use crate::work;
 
 pub struct CairnStore {
@@ -19,11 +19,11 @@ pub struct CairnStore {
 }
 
 impl Store for CairnStore {
-    fn open(dir: &Path) -> Answer<CairnStore> {
+    fn open(dir: &Path) -> BenchResult<CairnStore> {
         Ok(CairnStore { store: RevisionStore::open(dir)?, dir: dir.to_owned() })
     }
 
-    fn insert(&mut self, entries: &[(Key, &[u8])]) -> Answer<()> {
+    fn insert(&mut self, entries: &[(Key, &[u8])]) -> BenchResult<()> {
         let values: Vec<&[u8]> = entries.iter().map(|(_, value)| *value).collect();
         let newest = self.store.write(&values)?;
         if entries.last().is_some_and(|(key, _)| *key != work::key(newest)) {
@@ -32,16 +32,16 @@ impl Store for CairnStore {
         Ok(())
     }
 
-    fn delete(&mut self, revisions: Range<u64>) -> Answer<()> {
+    fn delete(&mut self, revisions: Range<u64>) -> BenchResult<()> {
         Ok(self.store.compact(revisions.end)?)
     }
 
-    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> Answer<Option<R>> {
+    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>> {
         let revision = work::revision(key).ok_or("a key without a revision")?;
         Ok(self.store.read().get(revision)?.map(|value| see(&value)))
     }
 
-    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> Answer<()> {
+    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
         let mut scan = self.store.read().scan(0);
         while let Some((revision, value)) = scan.next()? {
             see(&work::key(revision), value);
@@ -49,11 +49,11 @@ impl Store for CairnStore {
         Ok(())
     }
 
-    fn settle(&mut self) -> Answer<()> {
+    fn settle(&mut self) -> BenchResult<()> {
         Ok(self.store.settle()?)
     }
 
-    fn size(&self) -> Answer<Size> {
+    fn size(&self) -> BenchResult<Size> {
         let log = disk_bytes(&self.dir.join("wal"))?;
         Ok(Size { data: disk_bytes(&self.dir)? - log, log })
     }

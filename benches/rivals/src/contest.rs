@@ -19,7 +19,7 @@ use crate::protocol::{Request, WorkTime};
 use crate::report;
 use crate::samples::{Measure, Sample};
 use crate::settings::{BATCH, DELETE_BATCH, Settings};
-use crate::store::Answer;
+use crate::store::BenchResult;
 use crate::worker::Worker;
 
 /// Scans in each round after the first scan.
@@ -29,7 +29,7 @@ const FILL: u64 = 100_000;
 /// How often a large store is reopened.
 const LARGE_REOPENS: usize = 7;
 
-pub fn run(settings: &Settings, rivals: &[Entrant]) -> Answer<()> {
+pub fn run(settings: &Settings, rivals: &[Entrant]) -> BenchResult<()> {
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/rivals");
     let target = settings.out.clone().unwrap_or(target);
     fs::create_dir_all(&target)?;
@@ -66,14 +66,14 @@ pub fn run(settings: &Settings, rivals: &[Entrant]) -> Answer<()> {
 }
 
 /// Returns the engine and the rivals that are installed and wanted.
-fn chosen(settings: &Settings, rivals: &[Entrant], target: &Path) -> Answer<Vec<Entrant>> {
+fn chosen(settings: &Settings, rivals: &[Entrant], target: &Path) -> BenchResult<Vec<Entrant>> {
     let mut all = entrants::all(rivals);
     let wanted = |name: &str| settings.only.is_empty() || settings.only.iter().any(|only| only == name);
     if wanted(entrants::BBOLT) {
         match entrants::bbolt(target) {
             Ok(bbolt) => all.push(bbolt),
             Err(error) if settings.only.is_empty() => println!("bbolt is left out: {error}"),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         }
     }
     if let Some(unknown) = settings.only.iter().find(|only| all.iter().all(|entrant| entrant.name != **only))
@@ -94,7 +94,7 @@ struct Contest<'c> {
 
 impl Contest<'_> {
     /// Removes all existing stores.
-    fn clear(&self) -> Answer<()> {
+    fn clear(&self) -> BenchResult<()> {
         if self.dir.exists() {
             fs::remove_dir_all(self.dir)?;
         }
@@ -102,14 +102,14 @@ impl Contest<'_> {
         Ok(())
     }
 
-    fn start(&self, entrant: &Entrant, what: &str) -> Answer<(Worker, PathBuf)> {
+    fn start(&self, entrant: &Entrant, what: &str) -> BenchResult<(Worker, PathBuf)> {
         let dir = self.dir.join(format!("{what}-{}", entrant.name));
         fs::create_dir_all(&dir)?;
         let worker = Worker::start(entrant, &dir, self.settings.value_bytes as usize)?;
         Ok((worker, dir))
     }
 
-    fn rounds(&mut self) -> Answer<()> {
+    fn rounds(&mut self) -> BenchResult<()> {
         let mut floor = Floor::new(self.dir, self.settings)?;
         let enough = |journal: &Journal| {
             let counted = |entrant: &Entrant| {
@@ -146,7 +146,7 @@ impl Contest<'_> {
     }
 
     /// Measures file sizes after churn and an idle time, then reopens those stores after kill -9.
-    fn churned(&mut self) -> Answer<()> {
+    fn churned(&mut self) -> BenchResult<()> {
         if self.entrants.iter().all(|entrant| self.journal.results.sizes.contains_key(entrant.name)) {
             return Ok(());
         }
@@ -187,7 +187,7 @@ impl Contest<'_> {
     }
 
     /// Reopens stores with many revisions after kill -9.
-    fn large(&mut self) -> Answer<()> {
+    fn large(&mut self) -> BenchResult<()> {
         for entrant in self.entrants {
             if self.journal.results.reopens_ms.contains_key(&(entrant.name.to_owned(), true)) {
                 continue;
@@ -232,7 +232,7 @@ struct StoreRun<'b> {
 }
 
 impl StoreRun<'_> {
-    fn round(&mut self, settings: &Settings, round: u64) -> Answer<()> {
+    fn round(&mut self, settings: &Settings, round: u64) -> BenchResult<()> {
         let keys = settings.keys();
         let deleted = keys / 10 * 9;
         let rewritten = keys / 2;
@@ -253,7 +253,7 @@ impl StoreRun<'_> {
     }
 
     /// Times `request`, which does `operations` operations of `measure`, between two floor measurements.
-    fn sample(&mut self, measure: Measure, operations: u64, request: Request) -> Answer<()> {
+    fn sample(&mut self, measure: Measure, operations: u64, request: Request) -> BenchResult<()> {
         let floor_before_ns = self.floor_ns(measure)?;
         let took = self.worker.took(request)?;
         let floor_after_ns = self.floor_ns(measure)?;
@@ -268,7 +268,7 @@ impl StoreRun<'_> {
         Ok(())
     }
 
-    fn floor_ns(&mut self, measure: Measure) -> Answer<f64> {
+    fn floor_ns(&mut self, measure: Measure) -> BenchResult<f64> {
         if measure.is_write() { self.floor.write_ns() } else { Ok(self.floor.read_ns()) }
     }
 }

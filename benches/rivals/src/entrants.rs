@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cairn::CairnStore;
-use crate::store::{Answer, Store, serve};
+use crate::serve::serve;
+use crate::store::{BenchResult, Store};
 
 pub const CAIRN: &str = "cairn";
 pub const LMDB: &str = "lmdb";
@@ -21,7 +22,7 @@ pub struct Entrant {
     pub name: &'static str,
     /// Its exact version and settings.
     pub what: &'static str,
-    pub(crate) serve: fn(PathBuf, usize) -> Answer<()>,
+    pub(crate) serve: fn(PathBuf, usize) -> BenchResult<()>,
     /// The program of its worker. `None` if this program is.
     pub(crate) program: Option<PathBuf>,
 }
@@ -43,7 +44,7 @@ pub(crate) fn all(rivals: &[Entrant]) -> Vec<Entrant> {
 }
 
 /// Builds bbolt with Go. The error says why that failed.
-pub(crate) fn bbolt(target: &Path) -> Result<Entrant, String> {
+pub(crate) fn bbolt(target: &Path) -> BenchResult<Entrant> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("bbolt");
     let program = target.join("bbolt");
     let mut go = Command::new("go");
@@ -55,7 +56,18 @@ pub(crate) fn bbolt(target: &Path) -> Result<Entrant, String> {
             serve: |_, _| Err("bbolt has a program of its own".into()),
             program: Some(program),
         }),
-        Ok(output) => Err(format!("go build failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
-        Err(error) => Err(format!("go does not start: {error}")),
+        Ok(output) => {
+            Err(format!("go build failed: {}", String::from_utf8_lossy(&output.stderr).trim()).into())
+        }
+        Err(error) => Err(format!("go does not start: {error}").into()),
     }
+}
+
+/// Runs a worker: answers requests from standard input until its end.
+pub fn work(entrants: &[Entrant], mut args: impl Iterator<Item = String>) -> BenchResult<()> {
+    let (Some(name), Some(dir), Some(bytes)) = (args.next(), args.next(), args.next()) else {
+        return Err("a worker needs the name of a store, a directory, and the size of values".into());
+    };
+    let entrant = entrants.iter().find(|e| e.name == name).ok_or_else(|| format!("no store {name:?}"))?;
+    (entrant.serve)(PathBuf::from(dir), bytes.parse()?)
 }

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use crate::settings::{BATCH, Settings};
-use crate::store::Answer;
+use crate::store::BenchResult;
 use crate::work::{Rng, ValuePool, key};
 
 /// Commits go round in a file of this size. The file is larger if one commit needs more.
@@ -34,7 +34,7 @@ pub struct Floor {
 
 impl Floor {
     /// Makes a floor for the sizes of `settings`, with its file in `dir`.
-    pub fn new(dir: &Path, settings: &Settings) -> Answer<Floor> {
+    pub fn new(dir: &Path, settings: &Settings) -> BenchResult<Floor> {
         let values = ValuePool::new(settings.value_bytes as usize);
         let mut commit = Vec::new();
         for revision in 1..=BATCH {
@@ -61,7 +61,7 @@ impl Floor {
     }
 
     /// Returns the nanoseconds of a commit, divided by its values.
-    pub fn write_ns(&mut self) -> Answer<f64> {
+    pub fn write_ns(&mut self) -> BenchResult<f64> {
         let begin = Instant::now();
         for number in 0..self.commits {
             let sum = crc32fast::hash(&self.commit[8..]);

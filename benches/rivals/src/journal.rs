@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use crate::samples::{Measure, Sample, SampleSummary, counted};
-use crate::store::{Answer, Size};
+use crate::store::{BenchResult, Size};
 
 /// The large store of one entrant.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -50,7 +50,7 @@ pub struct Journal {
 
 impl Journal {
     /// Continues the run with these settings, or begins a new one.
-    pub fn open(path: &Path, id: &str, fresh: bool) -> Answer<Journal> {
+    pub fn open(path: &Path, id: &str, fresh: bool) -> BenchResult<Journal> {
         let text = match fs::read_to_string(path) {
             Ok(text) if !fresh => text,
             _ => String::new(),
@@ -73,7 +73,7 @@ impl Journal {
         Ok(Journal { file, results })
     }
 
-    pub fn sample(&mut self, name: &str, measure: Measure, sample: Sample) -> Answer<()> {
+    pub fn sample(&mut self, name: &str, measure: Measure, sample: Sample) -> BenchResult<()> {
         let Sample { ns, floor_before_ns, floor_after_ns, commit_p50_us, commit_p99_us } = sample;
         let times =
             [ns, floor_before_ns, floor_after_ns, commit_p50_us, commit_p99_us].map(|x| x.to_string());
@@ -81,23 +81,23 @@ impl Journal {
     }
 
     /// Records that every store has had its turn.
-    pub fn round(&mut self) -> Answer<()> {
+    pub fn round(&mut self) -> BenchResult<()> {
         self.put(&["round"])
     }
 
-    pub fn size(&mut self, name: &str, size: Size) -> Answer<()> {
+    pub fn size(&mut self, name: &str, size: Size) -> BenchResult<()> {
         self.put(&["size", name, &size.data.to_string(), &size.log.to_string()])
     }
 
-    pub fn reopen(&mut self, name: &str, large: bool, ms: f64) -> Answer<()> {
+    pub fn reopen(&mut self, name: &str, large: bool, ms: f64) -> BenchResult<()> {
         self.put(&["reopen", name, if large { "large" } else { "churned" }, &ms.to_string()])
     }
 
-    pub fn large(&mut self, name: &str, large: LargeStore) -> Answer<()> {
+    pub fn large(&mut self, name: &str, large: LargeStore) -> BenchResult<()> {
         self.put(&["large", name, &large.revisions.to_string(), &large.fill_s.to_string()])
     }
 
-    fn put(&mut self, cells: &[&str]) -> Answer<()> {
+    fn put(&mut self, cells: &[&str]) -> BenchResult<()> {
         let line = cells.join("\t");
         let cells: Vec<&str> = line.split('\t').collect();
         self.results.take(&cells).ok_or_else(|| format!("no result {line:?}"))?;
@@ -144,7 +144,7 @@ impl RunResults {
 mod tests {
     use super::*;
 
-    fn write(journal: &mut Journal) -> Answer<()> {
+    fn write(journal: &mut Journal) -> BenchResult<()> {
         let (commit_p50_us, commit_p99_us) = (260.5, 529.0);
         let sample = Sample {
             ns: 3100.25,

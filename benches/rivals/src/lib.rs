@@ -18,6 +18,7 @@ mod machine;
 mod protocol;
 mod report;
 mod samples;
+mod serve;
 mod settings;
 mod store;
 mod work;
@@ -26,14 +27,14 @@ mod worker;
 use std::process::ExitCode;
 
 pub use entrants::Entrant;
-pub use store::{Answer, Key, Size, Store, disk_bytes};
+pub use store::{BenchResult, Key, Size, Store, disk_bytes};
 pub use work::key;
 
 /// Runs a comparison of the engine with `rivals`, or one of their workers, depending on the command line.
 pub fn main(rivals: &[Entrant]) -> ExitCode {
     let mut args = std::env::args().skip(1);
     let done = match args.next().as_deref() {
-        Some(store::WORKER) => store::work(&entrants::all(rivals), args),
+        Some(serve::WORKER) => entrants::work(&entrants::all(rivals), args),
         _ => settings::Settings::from_command_line().and_then(|settings| contest::run(&settings, rivals)),
     };
     match done {

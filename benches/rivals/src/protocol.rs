@@ -8,7 +8,7 @@
 use std::fmt;
 use std::time::Instant;
 
-use crate::store::{Answer, Size};
+use crate::store::{BenchResult, Size};
 
 /// A piece of work for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl fmt::Display for Request {
 }
 
 impl Request {
-    pub fn parse(line: &str) -> Answer<Request> {
+    pub fn parse(line: &str) -> BenchResult<Request> {
         let mut words = line.split_whitespace();
         let verb = words.next().unwrap_or_default();
         let numbers = words.map(str::parse).collect::<Result<Vec<u64>, _>>()?;
@@ -119,7 +119,7 @@ impl Reply {
         }
     }
 
-    pub fn parse(line: &str) -> Answer<Reply> {
+    pub fn parse(line: &str) -> BenchResult<Reply> {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         if verb == "failed" {
             return Ok(Reply::Failed(rest.to_owned()));

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use crate::store::Answer;
+use crate::store::BenchResult;
 
 /// Compares the engine with LMDB, redb, sled, fjall and bbolt, in turn, in one run.
 ///
@@ -67,7 +67,7 @@ pub const DELETE_BATCH: u64 = 1000;
 const KEYS_MIN: u64 = 2000;
 
 impl Settings {
-    pub fn from_command_line() -> Answer<Settings> {
+    pub fn from_command_line() -> BenchResult<Settings> {
         let settings = Settings::parse();
         if settings.keys() < 20 || settings.keys() % 20 != 0 {
             return Err(

@@ -11,7 +11,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use crate::entrants::Entrant;
 use crate::protocol::{Reply, Request, WorkTime};
-use crate::store::{Answer, Size, WORKER};
+use crate::serve::WORKER;
+use crate::store::{BenchResult, Size};
 
 pub struct Worker {
     name: &'static str,
@@ -21,7 +22,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn start(entrant: &Entrant, dir: &Path, value_bytes: usize) -> Answer<Worker> {
+    pub fn start(entrant: &Entrant, dir: &Path, value_bytes: usize) -> BenchResult<Worker> {
         let program = match &entrant.program {
             Some(program) => program.clone(),
             None => std::env::current_exe()?,
@@ -34,21 +35,21 @@ impl Worker {
         Ok(Worker { name: entrant.name, child, stdin, stdout })
     }
 
-    pub fn took(&mut self, request: Request) -> Answer<WorkTime> {
+    pub fn took(&mut self, request: Request) -> BenchResult<WorkTime> {
         match self.call(request)? {
             Reply::Took(took) => Ok(took),
             other => Err(format!("{}: {request}: {other}", self.name).into()),
         }
     }
 
-    pub fn size(&mut self) -> Answer<Size> {
+    pub fn size(&mut self) -> BenchResult<Size> {
         match self.call(Request::Size)? {
             Reply::Size(size) => Ok(size),
             other => Err(format!("{}: size: {other}", self.name).into()),
         }
     }
 
-    fn call(&mut self, request: Request) -> Answer<Reply> {
+    fn call(&mut self, request: Request) -> BenchResult<Reply> {
         let stdin = self.stdin.as_mut().expect("open until the worker is ended");
         writeln!(stdin, "{request}")?;
         let mut line = String::new();
@@ -60,7 +61,7 @@ impl Worker {
     }
 
     /// Closes the store in the normal way.
-    pub fn end(mut self) -> Answer<()> {
+    pub fn end(mut self) -> BenchResult<()> {
         self.stdin = None;
         let status = self.child.wait()?;
         if status.success() {
@@ -71,7 +72,7 @@ impl Worker {
     }
 
     /// Ends the process with SIGKILL.
-    pub fn kill(mut self) -> Answer<()> {
+    pub fn kill(mut self) -> BenchResult<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())

@@ -8,23 +8,23 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use cairn_rivals::{Answer, Key, Size, Store, disk_bytes};
+use cairn_rivals::{BenchResult, Key, Size, Store, disk_bytes};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
 
-pub struct Fjall {
+pub struct FjallStore {
     dir: PathBuf,
     db: Database,
     entries: Keyspace,
 }
 
-impl Store for Fjall {
-    fn open(dir: &Path) -> Answer<Fjall> {
+impl Store for FjallStore {
+    fn open(dir: &Path) -> BenchResult<FjallStore> {
         let db = Database::builder(dir).open()?;
         let entries = db.keyspace("entries", KeyspaceCreateOptions::default)?;
-        Ok(Fjall { dir: dir.to_owned(), db, entries })
+        Ok(FjallStore { dir: dir.to_owned(), db, entries })
     }
 
-    fn insert(&mut self, entries: &[(Key, &[u8])]) -> Answer<()> {
+    fn insert(&mut self, entries: &[(Key, &[u8])]) -> BenchResult<()> {
         let mut batch = self.db.batch().durability(Some(PersistMode::SyncData));
         for (key, value) in entries {
             batch.insert(&self.entries, &key[..], *value);
@@ -32,7 +32,7 @@ impl Store for Fjall {
         Ok(batch.commit()?)
     }
 
-    fn delete(&mut self, revisions: Range<u64>) -> Answer<()> {
+    fn delete(&mut self, revisions: Range<u64>) -> BenchResult<()> {
         let mut batch = self.db.batch().durability(Some(PersistMode::SyncData));
         for revision in revisions {
             batch.remove(&self.entries, &cairn_rivals::key(revision)[..]);
@@ -40,11 +40,11 @@ impl Store for Fjall {
         Ok(batch.commit()?)
     }
 
-    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> Answer<Option<R>> {
+    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>> {
         Ok(self.db.snapshot().get(&self.entries, key)?.map(|value| see(&value)))
     }
 
-    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> Answer<()> {
+    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
         for entry in self.db.snapshot().iter(&self.entries) {
             let (key, value) = entry.into_inner()?;
             see(&key, &value);
@@ -52,7 +52,7 @@ impl Store for Fjall {
         Ok(())
     }
 
-    fn size(&self) -> Answer<Size> {
+    fn size(&self) -> BenchResult<Size> {
         let log = self.db.journal_disk_space()?;
         Ok(Size { data: disk_bytes(&self.dir)?.saturating_sub(log), log })
     }

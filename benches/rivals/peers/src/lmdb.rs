@@ -8,23 +8,23 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use cairn_rivals::{Answer, Key, Size, Store, disk_bytes};
+use cairn_rivals::{BenchResult, Key, Size, Store, disk_bytes};
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, PutFlags};
 
 /// Size of the address space. The file only grows with its content.
 const MAP_BYTES: usize = 64 << 30;
 
-pub struct Lmdb {
+pub struct LmdbStore {
     dir: PathBuf,
     /// Never     closed: the database borrows it, and a worker opens only one store in its life.
     env: &'static Env,
     entries: Database<'static, Bytes, Bytes>,
 }
 
-impl Store for Lmdb {
+impl Store for LmdbStore {
     #[expect(unsafe_code, reason = "heed has no other way to open a file that is mapped")]
-    fn open(dir: &Path) -> Answer<Lmdb> {
+    fn open(dir: &Path) -> BenchResult<LmdbStore> {
         let mut options = EnvOpenOptions::new();
         options.map_size(MAP_BYTES);
         // SAFETY: the directory belongs to this worker alone; nothing else changes the file while it is mapped.
@@ -35,10 +35,10 @@ impl Store for Lmdb {
                 databases.create_database(txn, None).map(CommitOrAbort::<_, ()>::Commit)
             })?
             .unwrap_commit();
-        Ok(Lmdb { dir: dir.to_owned(), env, entries })
+        Ok(LmdbStore { dir: dir.to_owned(), env, entries })
     }
 
-    fn insert(&mut self, entries: &[(Key, &[u8])]) -> Answer<()> {
+    fn insert(&mut self, entries: &[(Key, &[u8])]) -> BenchResult<()> {
         let mut txn = self.env.write_txn()?;
         for (key, value) in entries {
             self.entries.put_with_flags(&mut txn, PutFlags::APPEND, key, value)?;
@@ -46,7 +46,7 @@ impl Store for Lmdb {
         Ok(txn.commit()?)
     }
 
-    fn delete(&mut self, revisions: Range<u64>) -> Answer<()> {
+    fn delete(&mut self, revisions: Range<u64>) -> BenchResult<()> {
         let mut txn = self.env.write_txn()?;
         for revision in revisions {
             self.entries.delete(&mut txn, &cairn_rivals::key(revision))?;
@@ -54,12 +54,12 @@ impl Store for Lmdb {
         Ok(txn.commit()?)
     }
 
-    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> Answer<Option<R>> {
+    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>> {
         let txn = self.env.read_txn()?;
         Ok(self.entries.get(&txn, key)?.map(see))
     }
 
-    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> Answer<()> {
+    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
         let txn = self.env.read_txn()?;
         for entry in self.entries.iter(&txn)? {
             let (key, value) = entry?;
@@ -68,7 +68,7 @@ impl Store for Lmdb {
         Ok(())
     }
 
-    fn size(&self) -> Answer<Size> {
+    fn size(&self) -> BenchResult<Size> {
         Ok(Size { data: disk_bytes(&self.dir)?, log: 0 })
     }
 }

@@ -19,12 +19,18 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     cairn_rivals::main(&[
-        Entrant::new::<lmdb::Lmdb>(
+        Entrant::new::<lmdb::LmdbStore>(
             "lmdb",
             "LMDB through heed 0.23.1, defaults (fdatasync each commit), puts with APPEND",
         ),
-        Entrant::new::<redb::Redb>("redb", "redb 4.6.0, defaults (durability immediate, one-phase commit)"),
-        Entrant::new::<sled::Sled>("sled", "sled 1.0.0-alpha.124, defaults (zstd), flush after each batch"),
-        Entrant::new::<fjall::Fjall>("fjall", "fjall 3.1.13, defaults (lz4), each batch with SyncData"),
+        Entrant::new::<redb::RedbStore>(
+            "redb",
+            "redb 4.6.0, defaults (durability immediate, one-phase commit)",
+        ),
+        Entrant::new::<sled::SledStore>(
+            "sled",
+            "sled 1.0.0-alpha.124, defaults (zstd), flush after each batch",
+        ),
+        Entrant::new::<fjall::FjallStore>("fjall", "fjall 3.1.13, defaults (lz4), each batch with SyncData"),
     ])
 }

@@ -8,23 +8,23 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use cairn_rivals::{Answer, Key, Size, Store, disk_bytes};
+use cairn_rivals::{BenchResult, Key, Size, Store, disk_bytes};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("entries");
 
-pub struct Redb {
+pub struct RedbStore {
     path: PathBuf,
     db: Database,
 }
 
-impl Store for Redb {
-    fn open(dir: &Path) -> Answer<Redb> {
+impl Store for RedbStore {
+    fn open(dir: &Path) -> BenchResult<RedbStore> {
         let path = dir.join("db");
-        Ok(Redb { db: Database::create(&path)?, path })
+        Ok(RedbStore { db: Database::create(&path)?, path })
     }
 
-    fn insert(&mut self, entries: &[(Key, &[u8])]) -> Answer<()> {
+    fn insert(&mut self, entries: &[(Key, &[u8])]) -> BenchResult<()> {
         let txn = self.db.begin_write()?;
         let mut table = txn.open_table(TABLE)?;
         for (key, value) in entries {
@@ -34,7 +34,7 @@ impl Store for Redb {
         Ok(txn.commit()?)
     }
 
-    fn delete(&mut self, revisions: Range<u64>) -> Answer<()> {
+    fn delete(&mut self, revisions: Range<u64>) -> BenchResult<()> {
         let txn = self.db.begin_write()?;
         let mut table = txn.open_table(TABLE)?;
         for revision in revisions {
@@ -44,12 +44,12 @@ impl Store for Redb {
         Ok(txn.commit()?)
     }
 
-    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> Answer<Option<R>> {
+    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>> {
         let table = self.db.begin_read()?.open_table(TABLE)?;
         Ok(table.get(&key[..])?.map(|value| see(value.value())))
     }
 
-    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> Answer<()> {
+    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
         let table = self.db.begin_read()?.open_table(TABLE)?;
         for entry in table.iter()? {
             let (key, value) = entry?;
@@ -58,7 +58,7 @@ impl Store for Redb {
         Ok(())
     }
 
-    fn size(&self) -> Answer<Size> {
+    fn size(&self) -> BenchResult<Size> {
         Ok(Size { data: disk_bytes(&self.path)?, log: 0 })
     }
 }

@@ -8,31 +8,31 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use cairn_rivals::{Answer, Key, Size, Store, disk_bytes};
+use cairn_rivals::{BenchResult, Key, Size, Store, disk_bytes};
 use sled::{Batch, Config, Db};
 
 /// Entries of a leaf, the same as in sled's examples.
 const FANOUT: usize = 1024;
 
-pub struct Sled {
+pub struct SledStore {
     dir: PathBuf,
     db: Db<FANOUT>,
 }
 
-impl Sled {
-    fn apply(&self, batch: Batch) -> Answer<()> {
+impl SledStore {
+    fn apply(&self, batch: Batch) -> BenchResult<()> {
         self.db.apply_batch(batch)?;
         self.db.flush()?;
         Ok(())
     }
 }
 
-impl Store for Sled {
-    fn open(dir: &Path) -> Answer<Sled> {
-        Ok(Sled { db: Config::new().path(dir).open()?, dir: dir.to_owned() })
+impl Store for SledStore {
+    fn open(dir: &Path) -> BenchResult<SledStore> {
+        Ok(SledStore { db: Config::new().path(dir).open()?, dir: dir.to_owned() })
     }
 
-    fn insert(&mut self, entries: &[(Key, &[u8])]) -> Answer<()> {
+    fn insert(&mut self, entries: &[(Key, &[u8])]) -> BenchResult<()> {
         let mut batch = Batch::default();
         for (key, value) in entries {
             batch.insert(&key[..], *value);
@@ -40,7 +40,7 @@ impl Store for Sled {
         self.apply(batch)
     }
 
-    fn delete(&mut self, revisions: Range<u64>) -> Answer<()> {
+    fn delete(&mut self, revisions: Range<u64>) -> BenchResult<()> {
         let mut batch = Batch::default();
         for revision in revisions {
             batch.remove(&cairn_rivals::key(revision)[..]);
@@ -48,11 +48,11 @@ impl Store for Sled {
         self.apply(batch)
     }
 
-    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> Answer<Option<R>> {
+    fn read<R>(&self, key: &Key, see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>> {
         Ok(self.db.get(key)?.map(|value| see(&value)))
     }
 
-    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> Answer<()> {
+    fn scan(&self, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
         for entry in self.db.iter() {
             let (key, value) = entry?;
             see(&key, &value);
@@ -60,7 +60,7 @@ impl Store for Sled {
         Ok(())
     }
 
-    fn size(&self) -> Answer<Size> {
+    fn size(&self) -> BenchResult<Size> {
         Ok(Size { data: disk_bytes(&self.dir)?, log: 0 })
     }
 }

@@ -6,7 +6,7 @@
 //! Never     writes a path.
 
 use super::{RunInfo, Titled, about_lines};
-use crate::store::Answer;
+use crate::store::BenchResult;
 
 /// The two marks, and the text between them.
 pub struct ReadmeSection {
@@ -32,7 +32,7 @@ pub fn section(about: &RunInfo<'_>, tables: &[Titled], goals: Option<&Titled>) -
 }
 
 /// Returns `whole` with the new text between the marks. The first run with a value size adds its section at the end.
-pub fn replace(whole: &str, section: &ReadmeSection) -> Answer<String> {
+pub fn replace(whole: &str, section: &ReadmeSection) -> BenchResult<String> {
     let ReadmeSection { begin, end, text } = section;
     let missing = |mark| format!("benches/README.md has no mark {mark:?}");
     let Some((before, rest)) = whole.split_once(begin.as_str()) else {

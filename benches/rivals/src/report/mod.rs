@@ -17,7 +17,7 @@ use crate::goals::GoalResult;
 use crate::journal::RunResults;
 use crate::samples::{Measure, median};
 use crate::settings::Settings;
-use crate::store::Answer;
+use crate::store::BenchResult;
 
 use self::table::TextTable;
 
@@ -32,7 +32,7 @@ pub struct RunInfo<'a> {
 }
 
 /// Writes all reports.
-pub fn write(about: &RunInfo<'_>, results: &RunResults, target: &Path) -> Answer<()> {
+pub fn write(about: &RunInfo<'_>, results: &RunResults, target: &Path) -> BenchResult<()> {
     let tables = tables(about, results);
     println!();
     for (title, table) in &tables {
