@@ -7,7 +7,7 @@
 
 use crate::{
     ids::ClusterId,
-    urls::{check_announced, printed},
+    urls::{UrlError, printed, validate_url},
 };
 use cairn_proto::membershippb::Member as MemberRecord;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,20 +18,30 @@ pub use crate::compat::aliases::founders::*;
 /// Members by name, with the peer URLs of each.
 pub type InitialCluster = BTreeMap<String, Vec<String>>;
 
+/// Why the text of `--initial-cluster` cannot be used.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InitialClusterError {
+    #[error("error setting up initial cluster: {0}")]
+    Url(UrlError),
+    #[error("--initial-cluster {text} has duplicate url {url}")]
+    Duplicate { text: String, url: String },
+}
+
 /// Parses `--initial-cluster`.
 ///
 /// # Errors
-/// One line that says which URL is wrong or occurs twice.
-pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, String> {
+/// If a URL is wrong or occurs twice.
+pub fn parse_initial_cluster(text: &str) -> Result<InitialCluster, InitialClusterError> {
     let mut members = InitialCluster::new();
     let mut urls = BTreeSet::new();
     // Templates often leave a comma at the end.
     for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
         let (name, url) = entry.split_once('=').unwrap_or((entry, ""));
-        check_announced(url).map_err(|error| format!("error setting up initial cluster: {error}"))?;
+        validate_url(url).map_err(InitialClusterError::Url)?;
         let url = printed(url);
         if !urls.insert(url.clone()) {
-            return Err(format!("--initial-cluster {text} has duplicate url {url}"));
+            return Err(InitialClusterError::Duplicate { text: text.to_owned(), url });
         }
         members.entry(name.to_owned()).or_default().push(url);
     }
@@ -74,7 +84,7 @@ mod tests {
             ("a=http://h", "error setting up initial cluster: URL address does not have the form"),
             ("a=http://h:1,b=http://h:1", "--initial-cluster a=http://h:1,b=http://h:1 has duplicate url"),
         ] {
-            let refused = parse_initial_cluster(text).expect_err("it is wrong");
+            let refused = parse_initial_cluster(text).expect_err("it is wrong").to_string();
             assert!(refused.starts_with(error), "{text}: {refused}");
         }
     }

@@ -32,6 +32,18 @@ impl Scheme {
     }
 }
 
+/// Why a URL cannot be used. Each variant has the URL.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum UrlError {
+    #[error("URL scheme must be http, https, unix, or unixs: {0}")]
+    Scheme(String),
+    #[error("URL address does not have the form \"host:port\": {0}")]
+    Address(String),
+    #[error("URL must not contain a path: {0}")]
+    Path(String),
+}
+
 /// The parts of a URL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UrlParts<'a> {
@@ -43,12 +55,11 @@ pub struct UrlParts<'a> {
 /// Splits a URL. The scheme may have upper-case letters.
 ///
 /// # Errors
-/// One line, if the scheme is not one of the four.
-pub fn split(text: &str) -> Result<UrlParts<'_>, String> {
+/// If the scheme is not one of the four.
+pub fn split_url(text: &str) -> Result<UrlParts<'_>, UrlError> {
     let known = |name: &str| Scheme::NAMES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     let parts = text.split_once("://").and_then(|(name, rest)| Some((known(name)?.1, rest)));
-    let (scheme, rest) =
-        parts.ok_or_else(|| format!("URL scheme must be http, https, unix, or unixs: {text}"))?;
+    let (scheme, rest) = parts.ok_or_else(|| UrlError::Scheme(text.to_owned()))?;
     let cut = rest.find('/').unwrap_or(rest.len());
     Ok(UrlParts { scheme, authority: &rest[..cut], path: &rest[cut..] })
 }
@@ -74,17 +85,17 @@ pub fn split_port(authority: &str) -> Option<(&str, u16)> {
 /// Checks a URL that a member announces to others.
 ///
 /// # Errors
-/// One line, with the URL.
-pub fn check_announced(text: &str) -> Result<(), String> {
-    let UrlParts { scheme, authority, path } = split(text)?;
+/// If it has an unknown scheme. A URL of HTTP also needs a port, and may have no path.
+pub fn validate_url(text: &str) -> Result<(), UrlError> {
+    let UrlParts { scheme, authority, path } = split_url(text)?;
     if !scheme.has_port() {
         return Ok(());
     }
     if split_port(authority).is_none() {
-        return Err(format!("URL address does not have the form \"host:port\": {text}"));
+        return Err(UrlError::Address(text.to_owned()));
     }
     if !path.is_empty() {
-        return Err(format!("URL must not contain a path: {text}"));
+        return Err(UrlError::Path(text.to_owned()));
     }
     Ok(())
 }

@@ -70,7 +70,7 @@ pub mod force {
 
 pub mod founders {
     #[deprecated = "use `InitialCluster`"] pub type Named = crate::founders::InitialCluster;
-    #[deprecated = "use `parse_initial_cluster`"] pub use crate::founders::parse_initial_cluster as members_named;
+    pub use crate::compat::string_errors::members_named;
 }
 
 pub mod leaders {
@@ -130,6 +130,7 @@ pub mod state_reconfig {
 
 pub mod urls {
     #[deprecated = "use `UrlParts`"] pub use crate::urls::UrlParts as Parts;
+    pub use crate::compat::string_errors::{check_announced, split};
 }
 
 pub mod watch {

@@ -10,3 +10,4 @@
 pub mod aliases;
 #[rustfmt::skip]
 mod methods;
+mod string_errors;

@@ -159,7 +159,8 @@ impl LogReplayer {
         hash: &dyn Fn(&str) -> Option<String>,
     ) -> Result<(), ReplayError> {
         let index = entry.index;
-        let request = request(entry, hash).map_err(|why| FatalError::Entry { index, why })?;
+        let request =
+            request(entry, hash).map_err(|error| FatalError::Entry { index, why: error.to_string() })?;
         let Some((command, by)) = request else { return Ok(()) };
         let alarms = &self.state.cluster().alarms;
         self.had_both_alarms |= alarms.has(AlarmType::Nospace) && alarms.has(AlarmType::Corrupt);
@@ -300,18 +301,29 @@ fn checked_part(release: Release, txn: &pb::TxnRequest) -> pb::TxnRequest {
     }
 }
 
+/// Why an entry has no request that can be replayed.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error(transparent)]
+    Decode(#[from] BadCommand),
+    #[error("its password cannot be hashed")]
+    Password,
+    #[error("a request that etcd does not write")]
+    NotOfEtcd,
+}
+
 /// Decodes the request of an entry, and its sender. Returns `None` if it changes no data.
 fn request(
     entry: &EtcdEntry,
     hash: &dyn Fn(&str) -> Option<String>,
-) -> Result<Option<(Command, Option<Identity>)>, String> {
+) -> Result<Option<(Command, Option<Identity>)>, RequestError> {
     let is_version_2 = Version2::decode(entry.data.clone()).is_ok_and(|old| old.request.is_some());
     if entry.kind != 0 || entry.data.is_empty() || is_version_2 {
         return Ok(None);
     }
     let (mut command, by) = match Command::decode_by(entry.data.clone()) {
         Err(BadCommand::Unknown) if only_reads(entry) => return Ok(None),
-        decoded => decoded.map_err(|why| why.to_string())?,
+        decoded => decoded?,
     };
     match &mut command {
         Command::Put(_)
@@ -330,13 +342,12 @@ fn request(
                 hashed_password,
                 ..
             }) if hashed_password.is_empty() && !password.is_empty() => {
-                *hashed_password =
-                    encode_base64(hash(password).ok_or("its password cannot be hashed")?.as_bytes());
+                *hashed_password = encode_base64(hash(password).ok_or(RequestError::Password)?.as_bytes());
             }
             _ => {}
         },
         Command::ClusterVersion(_) | Command::MemberAttributes(_) | Command::Downgrade(_) => return Ok(None),
-        _ => return Err("a request that etcd does not write".into()),
+        _ => return Err(RequestError::NotOfEtcd),
     }
     Ok(Some((command, by)))
 }
