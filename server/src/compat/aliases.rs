@@ -288,6 +288,7 @@ pub mod net_transport_upload {
 
 pub mod net_urls {
     pub use crate::compat::parsers::{parse_listen, parse_peer};
+    pub use cairn_core::urls::check_announced;
     #[deprecated = "use `ListenAddress`"] pub use crate::net::urls::ListenAddress as Place;
     #[deprecated = "use `ListenHost`"] pub use crate::net::urls::ListenHost as Host;
 }

@@ -75,7 +75,7 @@ pub fn initial_cluster(
 
 /// Checks a list of members (BO-2, BO-3).
 pub fn check_members(config: &Config, text: &str) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
-    let members = parse_initial_cluster(text).map_err(ConfigError)?;
+    let members = parse_initial_cluster(text).map_err(|error| ConfigError(error.to_string()))?;
     let Some(own) = members.get(&config.name) else {
         return refuse(format!(
             "couldn't find local name {:?} in the initial cluster configuration",

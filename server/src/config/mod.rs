@@ -317,7 +317,7 @@ fn cors(text: &str) -> Result<AllowList, ConfigError> {
     let list = AllowList::new(text);
     if let AllowList::Only(origins) = &list {
         for origin in origins {
-            urls::check_announced(origin).map_err(|reason| ConfigError(format!("--cors: {reason}")))?;
+            urls::validate_url(origin).map_err(|reason| ConfigError(format!("--cors: {reason}")))?;
         }
     }
     Ok(list)

@@ -51,7 +51,7 @@ impl<'a> FlagReader<'a> {
     pub fn announced(&self, name: &str) -> Result<Vec<String>, ConfigError> {
         let urls = parse_list(self.text(name));
         for url in &urls {
-            urls::check_announced(url).map_err(|reason| ConfigError(format!("--{name}: {reason}")))?;
+            urls::validate_url(url).map_err(|reason| ConfigError(format!("--{name}: {reason}")))?;
         }
         Ok(urls.iter().map(|url| urls::printed(url)).collect())
     }

@@ -7,8 +7,8 @@
 //!           made from these texts (ID-1).
 //! Never     resolves a name or opens a socket.
 
-use cairn_core::urls::{UrlParts, split, split_port};
-pub use cairn_core::urls::{check_announced, printed};
+use cairn_core::urls::{UrlError, UrlParts, split_port, split_url};
+pub use cairn_core::urls::{printed, validate_url};
 use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr};
 
 #[doc(hidden)]
@@ -79,16 +79,15 @@ pub struct PeerUrl<'a> {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlParseError {
-    #[error("{0}")]
-    Malformed(String),
+    #[error(transparent)]
+    Malformed(#[from] UrlError),
     #[error("expected IP in URL for binding ({0})")]
     NotAnAddress(String),
 }
 
 fn checked_parts(text: &str) -> Result<UrlParts<'_>, UrlParseError> {
-    check_announced(text)
-        .and_then(|()| split(text))
-        .map_err(|error| UrlParseError::Malformed(error.to_string()))
+    validate_url(text)?;
+    Ok(split_url(text)?)
 }
 
 impl<'a> TryFrom<&'a str> for PeerUrl<'a> {
@@ -188,7 +187,7 @@ mod tests {
             ("Unix://A:1", "unix://A:1"),
             ("http://a:1", "http://a:1"),
         ] {
-            assert_eq!((check_announced(text), printed(text).as_str()), (Ok(()), as_printed));
+            assert_eq!((validate_url(text), printed(text).as_str()), (Ok(()), as_printed));
         }
     }
 

@@ -75,7 +75,7 @@ fn values(input: &[u8]) -> bool {
     let mut good = 0;
     for line in text.lines() {
         if let Ok(url) = line.parse::<urls::ListenUrl>() {
-            assert_eq!(urls::check_announced(line), Ok(()), "{line}");
+            assert_eq!(urls::validate_url(line), Ok(()), "{line}");
             assert!(!url.host().is_empty() || line.contains(":///"), "{line}");
             good += 1;
         }

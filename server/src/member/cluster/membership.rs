@@ -17,7 +17,7 @@ use crate::{
         requests::maintenance::record,
         shared::{ReplicaMessage, ReplyTo},
     },
-    net::urls::{check_announced, printed},
+    net::urls::{printed, validate_url},
 };
 use ::http::StatusCode;
 use cairn_core::{
@@ -50,7 +50,7 @@ const READY_PERCENT: u64 = 90;
 impl Member {
     pub async fn member_add(&self, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, RpcError> {
         let mut urls: Vec<String> = request.peer_urls.iter().map(|url| printed(url.trim())).collect();
-        if urls.is_empty() || urls.iter().any(|url| check_announced(url).is_err()) {
+        if urls.is_empty() || urls.iter().any(|url| validate_url(url).is_err()) {
             return Err(errors::MEMBER_BAD_URLS);
         }
         // In the log 0 means no limit, so a member that allows no learners refuses them here.

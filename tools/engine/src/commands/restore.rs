@@ -111,11 +111,11 @@ impl ClusterPlan {
         let name = args.name.as_deref().unwrap_or(NAME);
         let own = args.initial_advertise_peer_urls.as_deref();
         let named = match &args.initial_cluster {
-            Some(text) => parse_initial_cluster(text).map_err(Failure::Usage)?,
+            Some(text) => parse_initial_cluster(text).map_err(|error| Failure::Usage(error.to_string()))?,
             None => {
                 let urls = own.unwrap_or(PEER_URL).split(',');
                 let alone: Vec<String> = urls.map(|url| format!("{name}={}", url.trim())).collect();
-                parse_initial_cluster(&alone.join(",")).map_err(Failure::Usage)?
+                parse_initial_cluster(&alone.join(",")).map_err(|error| Failure::Usage(error.to_string()))?
             }
         };
         check_own(&named, name, own)?;

@@ -24,9 +24,10 @@ const CLIENT_PORT: u16 = 2379;
 pub fn start_flags(args: &cli::RestoreArgs, old: &[Member]) -> Outcome<Vec<String>> {
     let name = args.name.as_deref().unwrap_or(NAME);
     let peer_urls: Vec<String> = match &args.initial_cluster {
-        Some(members) => {
-            parse_initial_cluster(members).map_err(Failure::Usage)?.remove(name).unwrap_or_default()
-        }
+        Some(members) => parse_initial_cluster(members)
+            .map_err(|error| Failure::Usage(error.to_string()))?
+            .remove(name)
+            .unwrap_or_default(),
         None => {
             let urls = args.initial_advertise_peer_urls.as_deref().unwrap_or(PEER_URL);
             urls.split(',').map(|url| url.trim().to_owned()).collect()

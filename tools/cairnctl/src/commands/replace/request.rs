@@ -10,7 +10,7 @@ use crate::{
     commands::Invocation,
     failure::{Failure, Outcome},
 };
-use cairn_core::urls::{check_announced, printed};
+use cairn_core::urls::{printed, validate_url};
 
 pub struct ReplaceRequest {
     /// A name or an id.
@@ -48,7 +48,7 @@ impl ReplaceRequest {
     pub fn new(call: &Invocation) -> Outcome<ReplaceRequest> {
         // The old member may be removed before the cluster sees these URLs.
         let urls = |flag: &str| -> Outcome<Vec<String>> {
-            let checked = |url: &String| match check_announced(url) {
+            let checked = |url: &String| match validate_url(url) {
                 Ok(()) => Ok(printed(url)),
                 Err(reason) => Err(Failure::arguments(format!("--{flag}: {reason}"))),
             };

@@ -6,7 +6,7 @@
 //! Never     asks a member.
 
 use super::{plan::MemberProbe, request::ReplaceRequest};
-use cairn_core::urls::{split, split_port};
+use cairn_core::urls::{split_port, split_url};
 use cairn_proto::etcdserverpb::Member;
 use std::net::IpAddr;
 
@@ -44,11 +44,11 @@ pub fn needs_tls(request: &ReplaceRequest, model: &Member) -> bool {
 }
 
 fn is_secure(url: &str) -> bool {
-    split(url).is_ok_and(|parts| parts.scheme.is_secure())
+    split_url(url).is_ok_and(|parts| parts.scheme.is_secure())
 }
 
 fn host_and_port(url: &str) -> Option<(&str, u16)> {
-    split_port(split(url).ok().filter(|parts| parts.scheme.has_port())?.authority)
+    split_port(split_url(url).ok().filter(|parts| parts.scheme.has_port())?.authority)
 }
 
 fn url(secure: bool, host: &str, port: u16) -> String {
