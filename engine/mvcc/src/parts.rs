@@ -218,7 +218,7 @@ fn measure(
         return Ok(measured);
     }
     let mut first = PartBudget { bytes_max: first_bytes_max, bytes: 0, ended: false };
-    let (order, mut kvs) = (PairOrder::of(op), PairCollector::for_part(snapshot, first_bytes_max));
+    let (order, mut kvs) = (PairOrder::from(op), PairCollector::for_part(snapshot, first_bytes_max));
     if order == PairOrder::Ranked {
         let SortedPairs { pairs, count, more } = ranked(snapshot, op, at)?;
         (measured.done.count, measured.done.more) = (count, more);
@@ -322,7 +322,7 @@ impl PartialRange {
                 }
             }
             RemainingPairs::Keys(keys) => {
-                let back = PairOrder::of(op) == PairOrder::Back;
+                let back = PairOrder::from(op) == PairOrder::Back;
                 let rest = RangeOp { keys: keys.clone(), ..op.clone() };
                 let left = self.left;
                 let take = |pair: &mut LazyPair<'_>| {

@@ -101,8 +101,8 @@ pub(crate) enum PairOrder {
     Ranked,
 }
 
-impl PairOrder {
-    pub(crate) fn of(op: &RangeOp) -> PairOrder {
+impl From<&RangeOp> for PairOrder {
+    fn from(op: &RangeOp) -> PairOrder {
         match (op.sort_target, op.sort_order) {
             (SortTarget::Key, SortOrder::Descend) => PairOrder::Back,
             (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => PairOrder::Keys,

@@ -86,7 +86,7 @@ pub(crate) fn forcing(
     if members.is_removed(own.0) {
         return Err(ForceError::Removed(own));
     }
-    let changes = changes(&members, own.0, peer_urls);
+    let changes = changes(&members, own, peer_urls);
     if changes.is_empty() && (!has_pending || planted("force-leaves-changes-pending")) {
         return Ok(None);
     }
@@ -159,7 +159,7 @@ fn without(log: &dyn RaftLog, voided: &[u64]) -> Result<Vec<LogEntry>, ForceErro
 }
 
 /// Returns the changes of FN-2: first this member becomes a voter, then the others are removed.
-fn changes(members: &Members, own: u64, peer_urls: &[String]) -> Vec<ConfChange> {
+fn changes(members: &Members, MemberId(own): MemberId, peer_urls: &[String]) -> Vec<ConfChange> {
     let change = |kind, member_id, member| ConfChange {
         request_id: 0,
         kind,

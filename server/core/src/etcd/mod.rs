@@ -108,13 +108,15 @@ struct MemberRecord {
     client_urls: Vec<String>,
 }
 
-impl MemberRecord {
-    fn of(member: &Member) -> MemberRecord {
+impl From<&Member> for MemberRecord {
+    fn from(member: &Member) -> MemberRecord {
         let RaftAttributes { peer_urls, is_learner } = member.raft_attributes.clone().unwrap_or_default();
         let Attributes { name, client_urls } = member.member_attributes.clone().unwrap_or_default();
         MemberRecord { id: member.id, peer_urls, is_learner, name, client_urls }
     }
+}
 
+impl MemberRecord {
     fn member(self) -> Member {
         let MemberRecord { id, peer_urls, is_learner, name, client_urls } = self;
         let raft_attributes = Some(RaftAttributes { peer_urls, is_learner });

@@ -13,7 +13,7 @@ use super::{
     release::{ApplyRule, Release},
 };
 use crate::{
-    Command, RpcError, Version,
+    Command, RpcError, Term, Version,
     auth::{
         Identity,
         command::{AuthCommand, encode_base64},
@@ -180,7 +180,7 @@ impl LogReplayer {
         match exception {
             None => self.state.apply(0, vec![committed], &mut outcome, |_, _| {})?,
             Some(LegacyApply::Txn) => self.state.apply_txn_unchecked(committed, &mut outcome)?,
-            Some(LegacyApply::Role(role)) => self.state.put_role_unchecked(&role, TERM)?,
+            Some(LegacyApply::Role(role)) => self.state.put_role_unchecked(&role, Term(TERM))?,
         }
         match outcome.answers.pop() {
             Some(((), Err(error))) => self.confirm_rejection(index, error),

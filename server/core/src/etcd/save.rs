@@ -232,7 +232,7 @@ impl ImageContent {
         let name = |id: u64| format!("{id:x}").into_bytes();
         pairs.bucket(MEMBERS)?;
         let mut records: Vec<_> =
-            self.cluster.members.iter().map(|m| (name(m.id), json(&MemberRecord::of(m)))).collect();
+            self.cluster.members.iter().map(|m| (name(m.id), json(&MemberRecord::from(m)))).collect();
         records.sort_unstable();
         for (key, record) in records {
             pairs.pair(&key, &record)?;

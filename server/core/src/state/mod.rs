@@ -24,7 +24,7 @@ use crate::{
     Command, RpcError,
     auth::{Auth, Identity, cell::AuthCell},
     command::CommandKind,
-    ids::{ClusterId, EntryId, LogIndex, Term},
+    ids::{ClusterId, EntryId, Term},
     lessor::{Lessor, StoredLease},
     limits::{cell::LimitsCell, entry::LimitEntry, records::MARK},
     mirror::Mirror,
@@ -281,8 +281,7 @@ pub struct State {
     limits: AppliedLimits,
     /// Tokens from entries below this index belong to an earlier run. They ended with it.
     token_index_min: u64,
-    applied_index: u64,
-    applied_term: u64,
+    applied: EntryId,
 }
 
 /// The stored form of a lease: etcd's `leasepb.Lease`, and the entry that granted it.
@@ -349,7 +348,6 @@ impl State {
         let auth_cell = Arc::new(AuthCell::default());
         auth_cell.publish(auth.clone());
         let limits = AppliedLimits::restore(&reader.small_scan(SmallTree::Meta)?)?;
-        let EntryId { index: LogIndex(applied_index), term: Term(applied_term) } = applied.into();
         Ok(State {
             store,
             lessor,
@@ -358,8 +356,7 @@ impl State {
             auth_cell,
             limits,
             token_index_min: 0,
-            applied_index,
-            applied_term,
+            applied: applied.into(),
         })
     }
 
@@ -392,13 +389,13 @@ impl State {
     }
 
     pub fn last_applied(&self) -> EntryId {
-        EntryId { index: LogIndex(self.applied_index), term: Term(self.applied_term) }
+        self.applied
     }
 
     /// Returns the index and term of the last applied entry.
     #[deprecated(note = "use `last_applied`")]
     pub fn applied(&self) -> (u64, u64) {
-        (self.applied_index, self.applied_term)
+        (self.applied.index.0, self.applied.term.0)
     }
 
     /// Applies entries as one transaction. Calls `done` after each request with its kind and whether it succeeded, so
@@ -433,8 +430,8 @@ impl State {
             outcome_flags: BatchEffects::default(),
         };
         for CommittedEntry { entry, carried: context } in entries {
-            self.applied_index += 1;
-            assert_eq!(entry.index, self.applied_index, "entries are applied in order, each once");
+            self.applied.index.0 += 1;
+            assert_eq!(entry.index, self.applied.index.0, "entries are applied in order, each once");
             applying.index = entry.index;
             match entry.kind {
                 EntryKind::Normal if entry.data.is_empty() => {}
@@ -493,7 +490,7 @@ impl State {
         if compacted.is_some() {
             failpoint("compactAfterCommitScheduledCompact");
         }
-        self.applied_term = term;
+        self.applied.term = Term(term);
         Ok(())
     }
 }

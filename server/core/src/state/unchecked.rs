@@ -6,6 +6,7 @@
 //! Never     runs in a member: only the conversion of etcd's files calls it.
 
 use super::{BatchOutcome, FatalError, ProposalContext, State, stored_auth};
+use crate::ids::{EntryId, LogIndex, Term};
 use crate::{
     auth::{Auth, records},
     replica::CommittedEntry,
@@ -32,14 +33,14 @@ impl State {
     }
 
     /// Replaces a role as the next entry, whatever the ranges of its permissions are.
-    pub(crate) fn put_role_unchecked(&mut self, role: &Role, term: u64) -> Result<(), FatalError> {
+    pub(crate) fn put_role_unchecked(&mut self, role: &Role, term: Term) -> Result<(), FatalError> {
         let mut batch = self.store.batch()?;
         let switch = records::state_record(self.auth.enabled(), self.auth.revision() + 1);
         for record in [records::role_record(role), switch] {
             batch.small_put(SmallTree::Auth, &record.key, record.value.unwrap_or_default())?;
         }
-        (self.applied_index, self.applied_term) = (self.applied_index + 1, term);
-        batch.commit(self.applied_index, term)?;
+        self.applied = EntryId { index: LogIndex(self.applied.index.0 + 1), term };
+        batch.commit(self.applied.index.0, term.0)?;
         self.auth = stored_auth(self.store.reader().small_scan(SmallTree::Auth)?)?;
         self.auth_cell.publish(self.auth.clone());
         Ok(())

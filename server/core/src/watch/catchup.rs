@@ -82,12 +82,14 @@ struct WatchFilter {
     prev_kv: bool,
 }
 
-impl WatchFilter {
-    fn of(watcher: &Watcher) -> WatchFilter {
+impl From<&Watcher> for WatchFilter {
+    fn from(watcher: &Watcher) -> WatchFilter {
         let Watcher { no_put, no_delete, prev_kv, .. } = *watcher;
         WatchFilter { interest: watcher.interest.clone(), no_put, no_delete, prev_kv }
     }
+}
 
+impl WatchFilter {
     /// Returns whether the wish includes this event. The caller has checked the key.
     fn wants(&self, event: &Event) -> bool {
         match event.kind {
@@ -355,7 +357,7 @@ impl Hub {
                 self.set_state(key, WatcherState::Synced, next);
             } else if next >= compacted {
                 let watcher = self.watchers.get(key).expect("a stream lists living watchers");
-                taken.push((key, next, WatchFilter::of(watcher)));
+                taken.push((key, next, WatchFilter::from(watcher)));
                 self.set_state(key, WatcherState::Reading, next);
             } else if planted("watch-compaction-passed-over") {
                 self.set_state(key, WatcherState::Lagging, compacted);
