@@ -27,7 +27,7 @@ pub(crate) struct Checkpoint {
     pub(crate) roots: Vec<TreeRoot>,
     ctxs: Vec<TreeContext>,
     source: FileSource,
-    /// By place. Only those of append trees are used.
+    /// By tree index. Only those of append trees are used.
     branches: Vec<tree::BranchCache>,
 }
 
@@ -110,7 +110,7 @@ impl Checkpoint {
     }
 }
 
-/// Returns the contexts in which the trees are built and read at checkpoint `seq`, by place.
+/// Returns the contexts in which the trees are built and read at checkpoint `seq`, by tree index.
 pub(crate) fn contexts(
     trees: &ResolvedSchema,
     options: &Options,

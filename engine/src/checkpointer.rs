@@ -138,7 +138,7 @@ impl Checkpointer {
     }
 
     /// Reads the space map if it was not read yet. Returns `false` if it was. Must be called before any use of the
-    /// space map except its figures.
+    /// space map except its statistics.
     pub(crate) fn read_space_map(&mut self, shared: &DbShared) -> Result<bool> {
         let Some(unread) = &self.unread else { return Ok(false) };
         self.file.healthy()?;

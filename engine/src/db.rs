@@ -249,7 +249,7 @@ impl Db {
         self.shared().published().overlays().map(|layer| layer.overlay.bytes()).sum()
     }
 
-    /// Returns the present figures of the store. Never waits.
+    /// Returns the present statistics of the store. Never waits.
     pub fn stats(&self) -> Stats {
         let state = self.shared().published();
         let checkpoint_stats = self.shared().checkpoint_stats();
@@ -283,7 +283,7 @@ impl Db {
     }
 
     /// Reads the space map if that was postponed at open and no caller has needed the map since. Returns `false` if
-    /// it was already read. Before that, the figures of [`Stats`] do not show the used and free space.
+    /// it was already read. Before that, the statistics of [`Stats`] do not show the used and free space.
     /// Checkpoints wait until this ends.
     ///
     /// # Errors

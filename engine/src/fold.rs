@@ -66,7 +66,7 @@ pub(crate) struct CheckpointBuild {
     pub(crate) purges_due: bool,
     /// The checkpoint has the commits of the one before it. `frozen` is empty, and the store's overlays stay.
     pub(crate) repeats: bool,
-    /// By place in the schema. They give this checkpoint as the birth of every node that is written.
+    /// By index in the schema. They give this checkpoint as the birth of every node that is written.
     pub(crate) ctxs: Vec<TreeContext>,
     pub(crate) source: FileSource,
     pub(crate) queue: RefCell<WriteQueue>,
@@ -86,7 +86,7 @@ pub(crate) struct Relocation {
     /// Whether the walk also looks for blobs. Most tails have none, and without them the walk need not read every
     /// leaf.
     pub(crate) blobs: bool,
-    /// The tree, by place, and the key to continue from; `None` once all trees were walked.
+    /// The tree, by tree index, and the key to continue from; `None` once all trees were walked.
     pub(crate) at: Option<(usize, Vec<u8>)>,
     /// Something had to be written to the tail itself, because the lower pages had no room.
     pub(crate) spilled: bool,
@@ -107,9 +107,9 @@ impl Relocation {
 /// The position of the fold.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FoldAt {
-    /// In the append tree at this place, at this entry of its log.
+    /// In the append tree with this index, at this entry of its log.
     Append(usize, usize),
-    /// In the ordered tree at this place, after this key.
+    /// In the ordered tree with this index, after this key.
     Ordered(usize, Option<Bytes>),
     Purges,
     Relocation,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Measures how long locks are held that a reader or the writer may wait for.
 //!
-//! Owns      the figures of each such lock, and the measurement of one hold.
+//! Owns      the statistics of each such lock, and the measurement of one hold.
 //! Holds     1. time comes from the store's owner: without a stopwatch, holds are counted but not measured;
 //!           2. a hold that walks entries also counts them, so a test can bound its length without a clock.
 //! Never     takes a lock.
@@ -48,7 +48,7 @@ impl LockKind {
     }
 }
 
-/// Figures of one lock since the store was opened.
+/// Statistics of one lock since the store was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HoldStats {
     pub holds: u64,
@@ -57,7 +57,7 @@ pub struct HoldStats {
     pub long: u64,
 }
 
-/// Figures of all measured locks.
+/// Statistics of all measured locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockStats {
     by_lock: [HoldStats; LockKind::ALL.len()],

@@ -20,7 +20,7 @@ const QUIET_BYTES: u64 = 4 << 20;
 /// A smaller log is not worth a checkpoint.
 const LARGE_BYTES: u64 = 16 << 20;
 
-/// See the module.
+/// Decides when a log needs a checkpoint, and when it may give space back.
 #[derive(Debug, Default)]
 pub struct LogSize {
     /// The newest checkpoint, and the bytes that the log had written when it was first seen.

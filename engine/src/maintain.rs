@@ -32,7 +32,7 @@ const HOLE_PAGES_MIN: u64 = 16;
 pub struct VerifyReport {
     /// The checkpoint that was checked.
     pub seq: u64,
-    /// By place in the schema.
+    /// By index in the schema.
     pub trees: Vec<TreeStats>,
     /// Pages that the trees reach. The space map marks exactly these as used.
     pub pages: u64,

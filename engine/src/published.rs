@@ -44,7 +44,7 @@ pub(crate) struct FrozenOverlay {
 #[derive(Clone)]
 pub(crate) struct OverlayView {
     pub(crate) overlay: Arc<Overlay>,
-    /// Published lengths of the append logs, by place in the schema.
+    /// Published lengths of the append logs, by index in the schema.
     pub(crate) append_lens: Arc<[usize]>,
 }
 

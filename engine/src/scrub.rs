@@ -36,7 +36,7 @@ enum ScrubPosition {
     /// At the superblocks, the slot and the space map.
     #[default]
     Head,
-    /// At this key of the tree at this place in the schema.
+    /// At this key of the tree with this index in the schema.
     Tree(usize, Vec<u8>),
 }
 

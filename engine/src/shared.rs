@@ -46,11 +46,11 @@ pub(crate) const NEVER: u64 = u64::MAX;
 /// State that only the writer uses.
 #[derive(Debug)]
 pub(crate) struct WriterState {
-    /// The newest key of each append tree, by place in the schema.
+    /// The newest key of each append tree, by index in the schema.
     pub(crate) last_keys: Vec<Option<AppendKey>>,
 }
 
-/// Figures that the checkpointer publishes, so that others can read them without waiting for it.
+/// Statistics that the checkpointer publishes, so that others can read them without waiting for it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CheckpointStats {
     pub(crate) space: SpaceStats,
@@ -58,7 +58,7 @@ pub(crate) struct CheckpointStats {
     pub(crate) confirmed: u64,
     pub(crate) oldest_reader: u64,
     pub(crate) untidy: bool,
-    /// False until the space map is read. Before that, the figures of `space` mean nothing.
+    /// False until the space map is read. Before that, the statistics of `space` mean nothing.
     pub(crate) map_read: bool,
 }
 
@@ -240,7 +240,7 @@ impl DbShared {
     }
 
     /// Returns the bytes that the store needs after the present checkpoint, when the frozen overlay is in the file.
-    /// `space` has the figures for that time.
+    /// `space` has the statistics for that time.
     pub(crate) fn needed_after(&self, space: SpaceStats) -> u64 {
         (space.used + space.pending) * PAGE_BYTES as u64 + self.published().active.overlay.bytes()
     }

@@ -20,8 +20,8 @@ const GOAL_PERCENT: u64 = 125;
 /// In the background, one attempt cuts at most one part in this number of the file.
 const TAIL_PART: u64 = 4;
 
-/// With [`ShrinkUrgency::Goal`], a checkpoint moves this many times [`Options::relocate_bytes`], unless the disk is nearly
-/// full.
+/// With [`ShrinkUrgency::Goal`], a checkpoint moves this many times [`Options::relocate_bytes`], unless the disk is
+/// nearly full.
 const GOAL_TIMES: u64 = 16;
 
 /// While clients write, the file keeps room for this many checkpoints, because freed space can be used again only

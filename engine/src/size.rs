@@ -11,7 +11,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// See the head of this module.
+/// The most bytes that a store needed at one time, and the bytes that it holds now.
 #[derive(Debug)]
 pub(crate) struct SizeMark {
     pub(crate) bytes: AtomicU64,

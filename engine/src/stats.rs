@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Figures of a store, for metrics and for tests that bound counts.
+//! Statistics of a store, for metrics and for tests that bound counts.
 //!
-//! Owns      the public snapshot of a store's figures.
+//! Owns      the public snapshot of a store's statistics.
 //! Never     decides anything.
 
 use crate::locktimes::LockStats;
 
-/// A store's figures at one moment. Counters start at zero when the store is opened.
+/// A store's statistics at one moment. Counters start at zero when the store is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Stats {

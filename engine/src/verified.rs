@@ -15,16 +15,16 @@ use crate::sync::{AtomicU64, OnceLock};
 
 /// One bit for each page: the page passed its checksum since it was last written. Grows with the file and never
 /// moves.
-pub(crate) struct VerifiedBits(Box<[OnceLock<Hall>]>);
+pub(crate) struct VerifiedBits(Box<[OnceLock<Directory>]>);
 
 /// The bits of 128 MiB of file.
 type Chunk = Box<[AtomicU64]>;
 type ChunkTable = Box<[OnceLock<Chunk>]>;
-type Hall = Box<[OnceLock<ChunkTable>]>;
+type Directory = Box<[OnceLock<ChunkTable>]>;
 
 const CHUNK_WORDS: u64 = if cfg!(all(test, loom)) { 1 } else { 512 };
 const CHUNK_PAGES: u64 = CHUNK_WORDS * 64;
-/// Chunks in a shelf, shelves in a hall, and number of halls.
+/// Chunks in a table, tables in a directory, and number of directories.
 const WIDTH: u64 = if cfg!(all(test, loom)) { 1 } else { 2048 };
 
 const _: () = assert!(
@@ -41,7 +41,7 @@ impl VerifiedBits {
         Self(row())
     }
 
-    /// Returns three indexes: the chunk of `page` in its shelf, the shelf in its hall, and the hall.
+    /// Returns three indexes: the chunk of `page` in its table, the table in its directory, and the directory.
     fn indexes(page: u64) -> [usize; 3] {
         let chunk = page / CHUNK_PAGES;
         [chunk % WIDTH, chunk / WIDTH % WIDTH, chunk / WIDTH / WIDTH].map(|index| index as usize)

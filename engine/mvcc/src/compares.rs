@@ -66,7 +66,8 @@ fn holds_without_key(compare: &Compare) -> bool {
     !reads_value(compare) && holds_for(compare, NOTHING)
 }
 
-/// Calls `inspect` with a pair. Reads its record only if a compare needs the value, or if the index lacks another field.
+/// Calls `inspect` with a pair. Reads its record only if a compare needs the value, or if the index lacks another
+/// field.
 fn with_pair<T: TreeSource, R>(
     trees: &T,
     found: KeyVersion,

@@ -33,7 +33,7 @@ fn after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-/// See the module.
+/// A set of keys, as sorted intervals.
 #[derive(Clone, Default, Debug)]
 pub struct KeySet {
     end_by_start: BTreeMap<Bytes, IntervalEnd>,

@@ -21,7 +21,7 @@ const KVS: u8 = 2 << 3 | 2;
 const LIST_BYTES_MIN: usize = 16 << 10;
 const LIST_BYTES: usize = 1 << 20;
 
-/// See the module.
+/// The encoded pairs of a response, in one buffer.
 #[derive(Default)]
 pub struct Pairs {
     field: Vec<u8>,

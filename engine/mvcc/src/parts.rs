@@ -26,7 +26,7 @@ use crate::trees::damaged;
 /// The most memory that a part takes before its pairs are read. A damaged cell may state any size.
 const RESERVED_BYTES_MAX: usize = 16 << 20;
 
-/// See the module.
+/// The response to a range, whose pairs are read in parts.
 pub struct RangeParts {
     range: DeferredRange,
     measured: PartialRange,

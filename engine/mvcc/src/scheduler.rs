@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Turns: how reads share the processors.
+//! The scheduler: how reads share the processors.
 //!
 //! Owns      the amount of work in one turn of a read.
 //! Never     waits: the implementation of [`ReadScheduler`] does.

@@ -68,7 +68,8 @@ impl RevisionStore {
     /// values or none.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] changes nothing. After any other error, open the store again to see whether it has the values.
+    /// [`Error::TooLarge`] changes nothing. After any other error, open the store again to see whether it has the
+    /// values.
     pub fn write(&mut self, values: &[impl AsRef<[u8]>]) -> Result<u64> {
         let newest = self.read().newest();
         let bytes = values.iter().map(|value| key_of(0).len() + value.as_ref().len()).sum();

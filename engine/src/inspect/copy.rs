@@ -22,7 +22,7 @@ use crate::schema::InstallId;
 use crate::tree::copy::{CopySink, SubtreeId, copy_missing};
 use crate::treefile::TreeFile;
 
-/// See the module.
+/// A private copy of a checkpoint that is being made.
 #[derive(Debug)]
 pub struct CheckpointCopy {
     file: Arc<dyn VFile>,

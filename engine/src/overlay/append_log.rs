@@ -15,14 +15,14 @@ use crate::io::prefetch;
 use crate::schema::AppendKey;
 use crate::sync::{AtomicUsize, OnceLock};
 
-/// Entries in a chunk, chunks in a shelf, and number of shelves. Small in the tests that try every order of events.
+/// Entries in a chunk, chunks in a table, and number of tables. Small in the tests that try every order of events.
 const WIDTH: usize = if cfg!(all(test, loom)) { 2 } else { 256 };
 const CHUNK: usize = WIDTH;
 const TABLE_CHUNKS: usize = WIDTH;
-const SHELVES: usize = WIDTH;
+const TABLES: usize = WIDTH;
 
 /// Most entries in one overlay. A checkpoint is due at about a hundredth of this.
-pub(crate) const APPEND_ENTRIES_MAX: usize = CHUNK * TABLE_CHUNKS * SHELVES;
+pub(crate) const APPEND_ENTRIES_MAX: usize = CHUNK * TABLE_CHUNKS * TABLES;
 
 #[derive(Debug)]
 pub(crate) struct AppendEntry {
@@ -61,7 +61,7 @@ pub(crate) struct AppendLog {
 
 impl AppendLog {
     pub(crate) fn new(weight: fn(&[u8], &[u8]) -> u64) -> Self {
-        Self { tables: empty(SHELVES), len: AtomicUsize::new(0), weight }
+        Self { tables: empty(TABLES), len: AtomicUsize::new(0), weight }
     }
 
     /// Returns the number of published entries.

@@ -33,7 +33,7 @@ pub(crate) enum MapSource<'a> {
     Shared(Arc<Overlay>, usize),
 }
 
-/// See the module. It has no head before the first [`MapCursor::seek`].
+/// A walk over an ordered map that copies a few cells at a time. It has no head before the first [`MapCursor::seek`].
 pub(crate) struct MapCursor<'a> {
     source: MapSource<'a>,
     direction: Direction,

@@ -37,7 +37,7 @@ const APPEND_OVERHEAD: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Overlay {
-    /// By place in the schema. `None` for ordered trees.
+    /// By index in the schema. `None` for ordered trees.
     append: Vec<Option<AppendLog>>,
     ordered: RwLock<OrderedHalf>,
     bytes: AtomicU64,
@@ -47,7 +47,7 @@ pub(crate) struct Overlay {
 
 #[derive(Debug)]
 pub(crate) struct OrderedHalf {
-    /// By place in the schema. The map of an append tree stays empty.
+    /// By index in the schema. The map of an append tree stays empty.
     maps: Vec<OrderedMap>,
     /// Cells of a large batch that still lie on top of `maps`.
     incoming: Vec<OrderedMap>,
@@ -123,7 +123,7 @@ impl Overlay {
         self.append[tree_index].as_ref().expect("the tree at this place is an append tree")
     }
 
-    /// Returns the lengths of all append logs by place. The length for an ordered tree is zero.
+    /// Returns the lengths of all append logs by tree index. The length for an ordered tree is zero.
     pub(crate) fn append_lens(&self) -> Arc<[usize]> {
         self.append.iter().map(|log| log.as_ref().map_or(0, AppendLog::len)).collect()
     }
@@ -166,8 +166,8 @@ impl Overlay {
         self.entries.fetch_add((entries + grown.1) as u64, Ordering::Relaxed);
     }
 
-    /// Returns the weight that this overlay adds to a range of the ordered tree at `tree_index`, and the stamp at which it
-    /// is exact.
+    /// Returns the weight that this overlay adds to a range of the ordered tree at `tree_index`, and the stamp at which
+    /// it is exact.
     pub(crate) fn delta(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> (i64, u64) {
         let half = self.ordered();
         let (below, steps) = half.maps[tree_index].delta((lo, hi));

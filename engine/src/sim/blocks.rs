@@ -13,7 +13,7 @@ use super::disk::{DiskState, Ino};
 
 pub(super) const BLOCK_BYTES: u64 = 4096;
 
-/// See the head of this module.
+/// The blocks that the files of a simulated disk use, and their limit.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlockUsage {
     capacity: Option<u64>,

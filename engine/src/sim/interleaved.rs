@@ -18,7 +18,7 @@ const BLOCK: usize = 4096;
 /// The test's function. It gets the offset of the next block to be read.
 type Step = Mutex<Box<dyn FnMut(u64) + Send>>;
 
-/// See the head of this module.
+/// A file system on which a test changes files between the reads of a check.
 #[derive(Clone)]
 pub struct InterleavedVfs {
     disk: SimVfs,

@@ -122,9 +122,9 @@ impl SnapshotReceiver {
     /// Takes the next bytes of the stream, cut at any place.
     ///
     /// # Errors
-    /// [`Error::Transfer`] if the bytes changed on the way: resume the stream at [`position`](Receiver::position).
-    /// [`Error::Corrupt`] if they are as sent, but the sender's pages are damaged; [`Error::Format`] if a newer build
-    /// sent the stream; a full disk. A failed write is final.
+    /// [`Error::Transfer`] if the bytes changed on the way: resume the stream at
+    /// [`position`](SnapshotReceiver::position). [`Error::Corrupt`] if they are as sent, but the sender's pages are
+    /// damaged; [`Error::Format`] if a newer build sent the stream; a full disk. A failed write is final.
     pub fn push(&mut self, bytes: &[u8]) -> Result<()> {
         let taken = self.take_items(bytes);
         if taken.is_err() {

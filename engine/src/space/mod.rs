@@ -86,7 +86,7 @@ pub(crate) struct SpaceMap {
     released: Vec<(u64, u64, u64)>,
 }
 
-/// Figures of the space map, in pages.
+/// Statistics of the space map, in pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SpaceStats {
     pub(crate) file: u64,

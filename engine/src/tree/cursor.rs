@@ -52,8 +52,8 @@ impl<'c, S: PageSource> CursorEntry<'c, S> {
         self.cursor.leaf()?.value(&self.cursor.src, &self.cursor.ctx, self.index)
     }
 
-    /// Does the same as [`CursorEntry::value`], but writes into `out`. This is cheap if `out` already holds a value of the
-    /// same leaf.
+    /// Does the same as [`CursorEntry::value`], but writes into `out`. This is cheap if `out` already holds a value of
+    /// the same leaf.
     ///
     /// # Errors
     /// As [`get`](super::get).

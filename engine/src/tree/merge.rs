@@ -7,9 +7,9 @@
 //!              computed again.
 //! Never     trusts the order of its input.
 //!
-//! A branch is rewritten child by child. The content of changed children goes into one [`NodePacker`], which writes full
-//! nodes as it grows. The pack is closed once it is large enough and the next child has no changes. So memory holds
-//! at most a few leaves and one branch of each level.
+//! A branch is rewritten child by child. The content of changed children goes into one [`NodePacker`], which writes
+//! full nodes as it grows. The pack is closed once it is large enough and the next child has no changes. So memory
+//! holds at most a few leaves and one branch of each level.
 
 use super::build::{NodePacker, NodeWriter, Separator};
 use super::items::{ItemPayload, ItemQueue};

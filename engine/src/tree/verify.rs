@@ -39,7 +39,7 @@ pub struct Extent {
     pub used: u32,
 }
 
-/// The figures of a walk.
+/// The statistics of a walk.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TreeStats {
     pub height: u8,
@@ -103,7 +103,7 @@ where
     survey(src, ctx, root, &mut StrictVisitor(visitor))
 }
 
-/// Does the walk of [`verify`], but continues after damage. The figures then cover only the part that was walked.
+/// Does the walk of [`verify`], but continues after damage. The statistics then cover only the part that was walked.
 ///
 /// # Errors
 /// The errors that the visitor returns.

@@ -106,11 +106,11 @@ impl LogInspector {
         LogInspector::open_scope(vfs, dir, ReadScope::All, evidence)
     }
 
-    /// Does the same as [`open`](LogLook::open), but leaves out the segments that end at `index` or before it. They
-    /// cost no time, and their damage is no error. `index` must not be above the applied index of the evidence.
+    /// Does the same as [`open`](LogInspector::open), but leaves out the segments that end at `index` or before it.
+    /// They cost no time, and their damage is no error. `index` must not be above the applied index of the evidence.
     ///
     /// # Errors
-    /// As [`open`](LogLook::open).
+    /// As [`open`](LogInspector::open).
     pub fn open_after(
         vfs: &dyn Vfs,
         dir: &Path,

@@ -28,7 +28,7 @@ pub enum AutoCompaction {
     },
 }
 
-/// Decides when to compact the history. See the module.
+/// Decides when to compact the history.
 #[derive(Debug)]
 pub struct Compactor {
     mode: CompactorMode,

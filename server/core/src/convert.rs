@@ -3,7 +3,7 @@
 //!
 //! Owns      requests into operations, results into responses, errors into texts and codes.
 //! Holds     zeros and empty strings that mean "absent" on the wire end here. Stored pairs pass through as bytes.
-//! Never     checks what a client may ask: `door` did.
+//! Never     checks what a client may ask: `validate` did.
 
 use crate::RpcError;
 use bytes::Bytes;

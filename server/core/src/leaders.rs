@@ -35,7 +35,7 @@ pub enum LeaderEvent {
     },
 }
 
-/// See the module.
+/// Turns changes of the leader into events for the operator.
 #[derive(Debug)]
 pub struct LeaderTracker {
     known: Leadership,

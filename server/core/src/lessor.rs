@@ -73,7 +73,7 @@ struct Lease {
     revoking_until_ms: u64,
 }
 
-/// See the module.
+/// The leases, and on the leader their deadlines.
 #[derive(Debug)]
 pub struct Lessor {
     min_ttl_s: i64,

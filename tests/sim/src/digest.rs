@@ -10,7 +10,7 @@ use std::fmt;
 const START: u64 = 0xcbf2_9ce4_8422_2325;
 const FACTOR: u64 = 0x0100_0000_01b3;
 
-/// See the module.
+/// A hash of everything that happened in a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Digest(u64);
 

@@ -104,7 +104,7 @@ pub struct KeyChange {
     pub kv: Option<KeyValue>,
 }
 
-/// See the module.
+/// The content that the store must have.
 #[derive(Default)]
 pub struct Model {
     /// The versions of each key, by revision. `None` is a tombstone.

@@ -21,7 +21,7 @@ pub struct InFlight {
     pub message: PeerMessage,
 }
 
-/// See the module.
+/// The messages on their way between members.
 pub struct Network {
     options: NetworkOptions,
     flights: VecDeque<InFlight>,

@@ -104,7 +104,7 @@ impl CrashMoment {
     ];
 }
 
-/// See the module.
+/// The sizes, the traffic and the faults that a seed chose.
 #[derive(Clone, Debug)]
 pub struct Swarm {
     pub founders: usize,

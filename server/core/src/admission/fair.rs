@@ -38,7 +38,7 @@ impl Ticket {
     }
 }
 
-/// See the module.
+/// A queue that serves its clients in turn, by the cost of their items.
 pub struct FairQueue<T> {
     groups: QueueLevel<QueueLevel<Items<T>>>,
     pushed: u64,

@@ -71,7 +71,7 @@ pub struct AdmissionStats {
     pub is_paced: bool,
 }
 
-/// See the module. `T` stands for the caller of a write that waits.
+/// Admits the writes of clients to the log. `T` stands for the caller of a write that waits.
 pub struct WriteScheduler<T> {
     queue: FairQueue<T>,
     loads: BTreeMap<ClientId, ClientLoad>,

@@ -13,7 +13,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-/// See the module.
+/// The applied users and tokens, for any thread.
 #[derive(Debug, Default)]
 pub struct AuthCell {
     /// A copy of `auth.enabled()`. A reader that finds authentication off needs no lock.

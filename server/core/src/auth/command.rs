@@ -16,7 +16,7 @@ use cairn_proto::etcdserverpb as pb;
 
 macro_rules! commands {
     ($($name:ident($request:ident) = $tag:literal in $field:ident as $kind:ident;)*) => {
-        /// See the module.
+        /// A change of users, roles or tokens in the log.
         #[derive(Clone, PartialEq, Debug)]
         pub enum AuthCommand {
             $($name(pb::$request),)*

@@ -43,7 +43,7 @@ pub struct Identity {
     pub revision: u64,
 }
 
-/// See the module. Clones share the records.
+/// The users, the roles, and whether authentication is on. Clones share the records.
 #[derive(Clone, Debug)]
 pub struct Auth {
     enabled: bool,

@@ -47,7 +47,7 @@ struct UserTokens {
     hand: u64,
 }
 
-/// See the module.
+/// The simple tokens that are valid on this member.
 pub struct Tokens {
     /// The tokens, by the index of the entry that issued each.
     known: BTreeMap<u64, TokenEntry>,

@@ -70,8 +70,8 @@ struct Version2 {
     request: Option<bytes::Bytes>,
 }
 
-/// Applies `entries` to a newly loaded store, as a [`LogReplayer`] that does not know the release. Calls `after` after each
-/// transaction.
+/// Applies `entries` to a newly loaded store, as a [`LogReplayer`] that does not know the release. Calls `after` after
+/// each transaction.
 ///
 /// # Errors
 /// If an entry cannot be read, its outcome depends on the release, or the store fails.

@@ -17,7 +17,7 @@ use std::{
 
 type Throttles = BTreeMap<Bytes, Arc<Throttle>>;
 
-/// See the module.
+/// The applied limits, for any thread.
 #[derive(Debug, Default)]
 pub struct LimitsCell {
     has_users: AtomicBool,

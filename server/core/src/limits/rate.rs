@@ -53,7 +53,7 @@ impl Drop for Delay {
     }
 }
 
-/// See the module. Times are nanoseconds of one clock that never goes back.
+/// Limits the requests and the bytes of one user. Times are nanoseconds of one clock that never goes back.
 #[derive(Debug, Default)]
 pub struct Throttle(Mutex<ThrottleState>);
 

@@ -4,7 +4,7 @@
 //! Owns      the form of a message between members, its translation to raft-rs's form, and the rules for a valid
 //!           message.
 //! Holds     1. the bytes from peers are read with our own messages, never with those of raft-rs;
-//!           2. raft-rs ends the process for some invalid messages: [`validate`] lets none of them pass.
+//!           2. raft-rs ends the process for some invalid messages: `validate` lets none of them pass.
 //! Never     decides what a message means: Raft does.
 
 use super::{

@@ -105,7 +105,7 @@ struct InSync {
     held: Vec<PeerMessage>,
 }
 
-/// See the module.
+/// One member's part of Raft: inputs go in, effects come out.
 pub struct Replica<W, R> {
     node: RawNode<LogStorage>,
     log: Arc<dyn RaftLog>,

@@ -16,7 +16,7 @@ pub(super) const HELD_MS: u64 = 2;
 /// Proposals with this many bytes get their own append at once.
 const HELD_BYTES: usize = 256 << 10;
 
-/// See the module.
+/// Proposals that wait before they enter the log.
 pub(super) struct ProposalBuffer<W> {
     /// Proposals from this member.
     pub own: Vec<Proposal<W>>,

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use cairn_proto::errors;
 use std::collections::{BTreeMap, VecDeque};
 
-/// See the module.
+/// This member's proposals that are not known to be committed.
 pub(super) struct PendingProposals<W> {
     /// Entries that this member appended as leader: the index, the term, and what the host kept.
     proposed: VecDeque<(u64, u64, W)>,

@@ -15,7 +15,7 @@ const RETRY_MS: u64 = 500;
 /// The most running rounds. Later reads share the next one.
 const ROUNDS_MAX: usize = 4;
 
-/// See the module.
+/// Reads that wait for a read index.
 pub(super) struct PendingReads<R> {
     nonce: u64,
     contexts: u64,

@@ -13,7 +13,7 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use pb::AlarmType;
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The active alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
     /// Sorted by type first, so that all alarms of one type are a range.

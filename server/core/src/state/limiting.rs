@@ -46,7 +46,7 @@ fn stored_records(pairs: &[(Bytes, Bytes)]) -> Result<Vec<LimitRecord>, FatalErr
     records::among(pairs).map_err(|error| FatalError::Stored { what: "limit", why: error.to_string() })
 }
 
-/// See the module.
+/// The limits that the state has applied.
 #[derive(Default)]
 pub(super) struct AppliedLimits {
     by_subject: BTreeMap<Subject, Limit>,

@@ -13,7 +13,7 @@ use crate::{
 use cairn_proto::{errors, membershippb::Member};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module.
+/// The members of the cluster, as of the last applied entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Members {
     by_id: BTreeMap<u64, Member>,

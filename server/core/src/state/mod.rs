@@ -271,7 +271,7 @@ pub fn stored_auth(pairs: Vec<(Bytes, Bytes)>) -> Result<Auth, FatalError> {
     Ok(auth)
 }
 
-/// See the module.
+/// The state machine that committed entries are applied to.
 pub struct State {
     store: Store,
     lessor: Arc<Mutex<Lessor>>,

@@ -73,7 +73,7 @@ pub struct CatchUpPlan {
     watchers: Vec<(WatcherKey, i64, WatchFilter)>,
 }
 
-/// The events that a watcher wants. Watchers with equal wishes form a group.
+/// The events that a watcher wants. Watchers with equal filters form a group.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct WatchFilter {
     interest: Interest,
@@ -90,7 +90,7 @@ impl From<&Watcher> for WatchFilter {
 }
 
 impl WatchFilter {
-    /// Returns whether the wish includes this event. The caller has checked the key.
+    /// Returns whether the filter includes this event. The caller has checked the key.
     fn wants(&self, event: &Event) -> bool {
         match event.kind {
             EventKind::Put => !self.no_put,
@@ -99,7 +99,7 @@ impl WatchFilter {
     }
 }
 
-/// Watchers with equal wishes, and their events.
+/// Watchers with equal filters, and their events.
 #[derive(Debug)]
 struct FilterGroup {
     filter: WatchFilter,
@@ -244,7 +244,7 @@ impl CatchUpPlan {
     }
 }
 
-/// Groups the watchers by their wishes.
+/// Groups the watchers by their filters.
 fn grouped(
     watchers: Vec<(WatcherKey, i64, WatchFilter)>,
 ) -> (Vec<FilterGroup>, Vec<(WatcherKey, i64, usize)>) {

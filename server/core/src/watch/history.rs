@@ -69,7 +69,7 @@ pub trait History {
     }
 }
 
-/// See the module.
+/// The history of a store, read through a [`Reader`].
 #[derive(Clone)]
 pub struct ReaderHistory {
     pub reader: Reader,

@@ -157,7 +157,7 @@ pub(super) struct HubStream {
     pub notified: Option<i64>,
 }
 
-/// See the module.
+/// All watch streams of a member, and their watchers.
 pub struct Hub {
     options: HubOptions,
     /// The synced watchers have every event up to this revision.

@@ -13,13 +13,13 @@
 //! | [`hub`] | the streams, the watchers and their states: creation, cancel, end |
 //! | [`publish`] | new revisions on their way to the synced watchers |
 //! | [`catchup`] | events for lagging watchers |
-//! | [`progress`] | progress answers and notifications |
-//! | [`ring`] | the newest revisions, with their events encoded |
+//! | `progress` | progress answers and notifications |
+//! | `ring` | the newest revisions, with their events encoded |
 //! | [`history`] | the past, as the store's reader gives it |
 //! | [`outbox`] | the queue of one stream, and the bounds of all |
-//! | [`out`] | a response in that queue, the joining of several, and the splitting of one |
-//! | [`load`] | whether a stream is busy |
-//! | [`pace`] | when a busy stream pauses, so that its responses can be joined |
+//! | `out` | a response in that queue, the joining of several, and the splitting of one |
+//! | `load` | whether a stream is busy |
+//! | `pace` | when a busy stream pauses, so that its responses can be joined |
 //! | [`ranges`] | the watchers by key |
 //! | [`interest`] | a key or interval that is watched |
 //! | [`slab`] | the tables of streams and watchers |

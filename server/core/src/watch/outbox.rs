@@ -105,7 +105,7 @@ impl OutboxTotals {
     }
 }
 
-/// See the module. The hub and the stream's task share it.
+/// The responses of one stream that wait for the client. The hub and the stream's task share it.
 pub struct Outbox {
     id: StreamId,
     inner: Mutex<OutboxState>,
@@ -289,8 +289,8 @@ impl Outbox {
         Poll::Pending
     }
 
-    /// Returns whether a small response fits, for a stream with this many watchers. If not, the outbox calls `on_drained`
-    /// once it does.
+    /// Returns whether a small response fits, for a stream with this many watchers. If not, the outbox calls
+    /// `on_drained` once it does.
     pub(super) fn has_capacity(&self, watchers: usize) -> bool {
         let mut inner = self.lock();
         let fits = inner.fits(OUT_BYTES, watchers, self.all.share());
@@ -298,8 +298,8 @@ impl Outbox {
         fits
     }
 
-    /// Puts events in if they fit, and adds the task to wake to `wakers`. If they do not fit, the outbox calls `on_drained`
-    /// once it has space.
+    /// Puts events in if they fit, and adds the task to wake to `wakers`. If they do not fit, the outbox calls
+    /// `on_drained` once it has space.
     pub(super) fn offer(&self, out: OutboxItem, watchers: usize, wakers: &mut Vec<Waker>) -> bool {
         let mut inner = self.lock();
         if !inner.closed && !inner.fits(out.bytes(), watchers, self.all.share()) {

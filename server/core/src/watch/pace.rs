@@ -57,7 +57,8 @@ impl StreamPace {
 mod tests {
     use super::*;
 
-    /// Returns the pauses in 10,000 rounds. Each round sends `each` responses, and each pause joins `gathered` into them.
+    /// Returns the pauses in 10,000 rounds. Each round sends `each` responses, and each pause joins `gathered` into
+    /// them.
     fn pauses(each: usize, round_ms: u64, gathered: usize) -> Vec<u64> {
         let (mut pace, mut now_ms) = (StreamPace::default(), 0);
         let round = |_| {

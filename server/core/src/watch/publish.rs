@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Gives new revisions to the synced watchers.
 //!
-//! Owns      the three steps: [`Hub::prepare`] under the hub's lock, [`PendingEvents::read`] without it, [`Hub::announce`]
-//!           under it again.
+//! Owns      the three steps: [`Hub::prepare`] under the hub's lock, [`PendingEvents::read`] without it,
+//!           [`Hub::announce`] under it again.
 //! Holds     1. a watcher gets all its events of one revision in one response (WATCH-23). Revisions that are
 //!              announced together take one place in its outbox, which splits them when they leave;
 //!           2. watchers of the same keys share one list of encoded events;

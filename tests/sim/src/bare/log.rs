@@ -28,7 +28,7 @@ struct MemLogState {
     batches: u64,
 }
 
-/// See the module.
+/// A log in memory that can lose unsynced entries.
 #[derive(Default)]
 pub(super) struct MemLog(Mutex<MemLogState>);
 

@@ -114,7 +114,7 @@ struct BarePeer {
     gone: bool,
 }
 
-/// See the module.
+/// Replicas without stores, and their network.
 pub struct BareCluster {
     rng: SplitMix,
     now_ms: u64,

@@ -130,7 +130,7 @@ struct UnreadResponse {
     expected: ModelOutcome,
 }
 
-/// See the module.
+/// One run: its members, clients, disks and network.
 pub struct World {
     seed: u64,
     founders: InitialSize,
