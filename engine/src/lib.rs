@@ -1,6 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The storage engine of Cairn: pages, trees, the write-ahead log.
 //!
+//! ```
+//! use cairn_engine::embedded::RevisionStore;
+//!
+//! let dir = tempfile::tempdir()?;
+//! let mut store = RevisionStore::open(dir.path())?;
+//! // Each value gets the next revision. Both are durable when the call returns.
+//! assert_eq!(store.write(&["red", "green"])?, 2);
+//! drop(store);
+//!
+//! let store = RevisionStore::open(dir.path())?;
+//! assert_eq!(store.read().get(1)?.as_deref(), Some(&b"red"[..]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! [`embedded::RevisionStore`] is ready to use. For trees with keys of your own, use [`Db`] and [`wal::Wal`].
+//! `docs/file-format.md` in the repository describes the files.
+//!
 //! Owns      the store ([`Db`]) and its log.
 //! Holds     the invariants at the head of each file; I1 to I6 are in `checkpointer.rs`.
 //! Never     knows Raft or requests. Only [`embedded`], the owner for programs that embed the engine, starts a
