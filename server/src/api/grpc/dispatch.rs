@@ -6,9 +6,10 @@
 //! Never     does the work itself.
 
 use super::{
-    GrpcCall, auth, election, health, kv, lease, lock, maintenance,
+    GrpcCall, auth, kv, lease,
     prev_kv::PreviousPairs,
     routes::{AuthRpc, Rpc},
+    services::{election, health, lock, maintenance},
     status::RpcStatus,
     stream_metrics,
     unary::{FramedResponse, UnaryRequest, UnaryResponse, encode_response},

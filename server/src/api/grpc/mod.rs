@@ -9,32 +9,28 @@
 
 pub mod auth;
 mod dispatch;
-mod election;
-mod health;
 mod kv;
 mod large_response;
 #[cfg(test)]
 mod leaderless_tests;
 mod lease;
-mod lock;
 pub mod logins;
-mod maintenance;
 mod metadata;
 pub mod recorder;
 #[expect(deprecated, reason = "released")]
-pub use maintenance::effective_quota;
+pub use services::maintenance::effective_quota;
 pub mod message;
 pub(super) mod pieces;
 mod prev_kv;
 mod reader;
 mod routes;
+mod services;
 mod slow_log;
 pub mod status;
 mod stopping;
 mod stream_metrics;
 mod streams;
 mod unary;
-mod wait_queue;
 mod watch;
 mod watcher_memory;
 mod writer;
