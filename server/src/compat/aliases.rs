@@ -44,6 +44,7 @@ pub mod api_body {
 }
 
 pub mod api_grpc {
+    pub use crate::compat::api::effective_quota;
     #[deprecated = "use `GrpcCall`"] pub type Call = crate::api::grpc::GrpcCall;
     #[deprecated = "use `UnaryResponse`"] pub use crate::api::grpc::UnaryResponse as Answer;
     #[deprecated = "use `cairn::api::grpc::recorder`"] pub use crate::api::grpc::recorder as ended;

@@ -8,6 +8,7 @@
 
 #[rustfmt::skip]
 pub mod aliases;
+mod api;
 mod hyper_limits;
 mod log_handles;
 #[rustfmt::skip]

@@ -11,12 +11,16 @@ use super::metadata::CallMetadata;
 use super::reader::MessageReader;
 use super::status::{INTERNAL, RESOURCE_EXHAUSTED, RpcStatus, UNIMPLEMENTED};
 use crate::{memory::Reservation, telemetry::metrics::Metrics};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use cairn_proto::errors;
 use http::HeaderMap;
-use prost::Message;
+use prost::{
+    DecodeError, Message,
+    encoding::{DecodeContext, WireType, skip_field},
+};
 use std::{
     borrow::Cow,
+    fmt::Display,
     marker::PhantomData,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -98,11 +102,11 @@ impl<Q, M> MeteredCodec<Q, M> {
 
     fn decode_with(
         &self,
-        decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
+        decode: fn(Bytes) -> Result<Q, DecodeError>,
         message: Bytes,
     ) -> Result<Q, RpcStatus> {
         self.count_received(message.len());
-        decode(message).map_err(|error| decode_error(&error))
+        decode(message).map_err(decode_error)
     }
 }
 
@@ -151,7 +155,7 @@ impl<Q: Message + Default, M> Decoder for MeteredCodec<Q, M> {
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Q>, tonic::Status> {
         self.count_received(from.remaining());
-        Ok(Some(Q::decode(from).map_err(|error| decode_error(&error))?))
+        Ok(Some(Q::decode(from).map_err(decode_error)?))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
@@ -189,6 +193,38 @@ impl Decoder for RawCodec {
     }
 }
 
+/// The message of a tonic service while it is outside that service. Decoding and encoding leave its bytes as they are.
+#[derive(Default)]
+pub(super) struct EncodedMessage(pub Bytes);
+
+impl Message for EncodedMessage {
+    fn encode_raw(&self, to: &mut impl BufMut) {
+        to.put_slice(&self.0);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn decode(mut from: impl Buf) -> Result<EncodedMessage, DecodeError> {
+        Ok(EncodedMessage(from.copy_to_bytes(from.remaining())))
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        from: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        skip_field(kind, tag, from, context)
+    }
+
+    fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
 /// Returns the header of an uncompressed message, or the error of grpc-go if the message is too long.
 pub(super) fn frame_header(len: u64) -> Result<[u8; HEAD_BYTES], RpcStatus> {
     if len > MESSAGE_BYTES_MAX {
@@ -199,7 +235,7 @@ pub(super) fn frame_header(len: u64) -> Result<[u8; HEAD_BYTES], RpcStatus> {
     Ok([0, a, b, c, d])
 }
 
-pub(super) fn decode_error(error: &prost::DecodeError) -> RpcStatus {
+pub(super) fn decode_error(error: impl Display) -> RpcStatus {
     RpcStatus::new(INTERNAL, format!("grpc: error unmarshalling request: {error}"))
 }
 
@@ -211,7 +247,7 @@ enum MessageSource<Q> {
         /// The wrapper keeps [`RequestStream`] `Sync`, although the body of a request is not.
         reader: SyncWrapper<Box<MessageReader>>,
         codec: MeteredCodec<Q, ()>,
-        decode: fn(Bytes) -> Result<Q, prost::DecodeError>,
+        decode: fn(Bytes) -> Result<Q, DecodeError>,
         /// Gets the reservation of the only message, because the response may keep parts of that message.
         request_memory: Arc<OnceLock<Reservation>>,
     },
@@ -280,7 +316,7 @@ pub(super) fn translate_tonic_error(status: &tonic::Status, bytes_max: usize) ->
             RESOURCE_EXHAUSTED,
             format!("grpc: received message after decompression larger than max {bytes_max}"),
         ),
-        (code, _) => RpcStatus::new(code as u32, status.message().to_owned()),
+        _ => RpcStatus::from_tonic(status),
     }
 }
 

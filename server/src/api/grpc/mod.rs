@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! gRPC calls: how one begins, and what unary calls and streams share.
 //!
-//! Owns      the checks before a call, and the account that pays for it. The routes are written by hand instead of using
-//!           tonic's generated servers, because etcd's clients compare the texts for unknown paths, versions and
-//!           deadlines.
+//! Owns      the checks before a call, and the account that pays for it. A call that has passed them goes to a tonic
+//!           service in `services`, or takes the direct way of the hot path in `dispatch`.
 //! Holds     a refused call never reaches the member.
 //! Never     holds a lock across an await, or more of a response than the client reads.
 
@@ -15,14 +14,12 @@ mod large_response;
 mod leaderless_tests;
 mod lease;
 pub mod logins;
-mod metadata;
-pub mod recorder;
-#[expect(deprecated, reason = "released")]
-pub use services::maintenance::effective_quota;
 pub mod message;
+mod metadata;
 pub(super) mod pieces;
 mod prev_kv;
 mod reader;
+pub mod recorder;
 mod routes;
 mod services;
 mod slow_log;
@@ -54,7 +51,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use http_body_util::BodyExt as _;
 use message::MessageEncoding;
 use recorder::CallRecorder;
-use routes::{GrpcRoute, Rpc};
+use routes::GrpcRoute;
 use status::{INTERNAL, RpcStatus, UNIMPLEMENTED};
 use std::{future::ready, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
@@ -66,6 +63,7 @@ pub use crate::compat::aliases::api_grpc::*;
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// An active call.
+#[derive(Clone)]
 pub struct GrpcCall {
     api: Arc<ApiState>,
     member: Member,
@@ -217,7 +215,7 @@ impl GrpcCall {
             .ok_or(errors::STOPPED)?
             .called_by(auth::caller_from_metadata(metadata, remote.user.as_ref()));
         // A learner serves only these calls, and only ranges that need no quorum (LR-2).
-        if member.is_learner() && !matches!(route.rpc, Rpc::Status | Rpc::Range | Rpc::Snapshot) {
+        if member.is_learner() && !matches!(route.method.name(), "Status" | "Range" | "Snapshot") {
             return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
         }
         let requires_leader = metadata.has_leader == Some(b"true");

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the handler for the path of a call.
 //!
-//! Owns      the handler of each method.
+//! Owns      the handler of each method that takes the direct way: KV, Watch, Lease, and Cairn's own.
 //! Holds     every method of `cairn_proto::methods` has a route, and no other path has one.
 //! Never     decodes a request.
 
@@ -23,80 +23,11 @@ pub enum Rpc {
     LeaseKeepAlive,
     LeaseTimeToLive,
     LeaseLeases,
-    MemberAdd,
-    MemberRemove,
-    MemberUpdate,
-    MemberPromote,
-    MemberList,
-    Alarm,
-    Status,
-    Defragment,
-    Snapshot,
-    MoveLeader,
-    Downgrade,
-    Hash,
-    HashKv,
     Mirror,
     ChangeLimit,
     ListLimits,
-    Auth(AuthRpc),
-    Lock,
-    Unlock,
-    Campaign,
-    Proclaim,
-    Leader,
-    Observe,
-    Resign,
-    HealthCheck,
-    HealthList,
-    HealthWatch,
-}
-
-/// The handler of a call to the Auth service.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AuthRpc {
-    Enable,
-    Disable,
-    Status,
-    Authenticate,
-    UserAdd,
-    UserGet,
-    UserList,
-    UserDelete,
-    UserChangePassword,
-    UserGrantRole,
-    UserRevokeRole,
-    RoleAdd,
-    RoleGet,
-    RoleList,
-    RoleDelete,
-    RoleGrantPermission,
-    RoleRevokePermission,
-}
-
-impl AuthRpc {
-    fn of(name: &str) -> Option<AuthRpc> {
-        Some(match name {
-            "AuthEnable" => AuthRpc::Enable,
-            "AuthDisable" => AuthRpc::Disable,
-            "AuthStatus" => AuthRpc::Status,
-            "Authenticate" => AuthRpc::Authenticate,
-            "UserAdd" => AuthRpc::UserAdd,
-            "UserGet" => AuthRpc::UserGet,
-            "UserList" => AuthRpc::UserList,
-            "UserDelete" => AuthRpc::UserDelete,
-            "UserChangePassword" => AuthRpc::UserChangePassword,
-            "UserGrantRole" => AuthRpc::UserGrantRole,
-            "UserRevokeRole" => AuthRpc::UserRevokeRole,
-            "RoleAdd" => AuthRpc::RoleAdd,
-            "RoleGet" => AuthRpc::RoleGet,
-            "RoleList" => AuthRpc::RoleList,
-            "RoleDelete" => AuthRpc::RoleDelete,
-            "RoleGrantPermission" => AuthRpc::RoleGrantPermission,
-            "RoleRevokePermission" => AuthRpc::RoleRevokePermission,
-            _ => return None,
-        })
-    }
+    /// Any method of a tonic service. Its generated server finds the handler.
+    Service,
 }
 
 /// A method and its handler.
@@ -138,34 +69,10 @@ fn rpc(method: &Method) -> Rpc {
         ("etcdserverpb.Lease", "LeaseKeepAlive") => Rpc::LeaseKeepAlive,
         ("etcdserverpb.Lease", "LeaseTimeToLive") => Rpc::LeaseTimeToLive,
         ("etcdserverpb.Lease", "LeaseLeases") => Rpc::LeaseLeases,
-        ("etcdserverpb.Cluster", "MemberList") => Rpc::MemberList,
-        ("etcdserverpb.Cluster", "MemberAdd") => Rpc::MemberAdd,
-        ("etcdserverpb.Cluster", "MemberRemove") => Rpc::MemberRemove,
-        ("etcdserverpb.Cluster", "MemberUpdate") => Rpc::MemberUpdate,
-        ("etcdserverpb.Cluster", "MemberPromote") => Rpc::MemberPromote,
-        ("etcdserverpb.Maintenance", "Alarm") => Rpc::Alarm,
-        ("etcdserverpb.Maintenance", "Status") => Rpc::Status,
-        ("etcdserverpb.Maintenance", "Defragment") => Rpc::Defragment,
-        ("etcdserverpb.Maintenance", "Hash") => Rpc::Hash,
-        ("etcdserverpb.Maintenance", "HashKV") => Rpc::HashKv,
-        ("etcdserverpb.Maintenance", "Snapshot") => Rpc::Snapshot,
-        ("etcdserverpb.Maintenance", "MoveLeader") => Rpc::MoveLeader,
-        ("etcdserverpb.Maintenance", "Downgrade") => Rpc::Downgrade,
-        ("etcdserverpb.Auth", name) => Rpc::Auth(AuthRpc::of(name).expect("every method has a handler")),
         ("cairnpb.Mirror", "Step") => Rpc::Mirror,
         ("cairnpb.Limits", "Change") => Rpc::ChangeLimit,
         ("cairnpb.Limits", "List") => Rpc::ListLimits,
-        ("v3lockpb.Lock", "Lock") => Rpc::Lock,
-        ("v3lockpb.Lock", "Unlock") => Rpc::Unlock,
-        ("v3electionpb.Election", "Campaign") => Rpc::Campaign,
-        ("v3electionpb.Election", "Proclaim") => Rpc::Proclaim,
-        ("v3electionpb.Election", "Leader") => Rpc::Leader,
-        ("v3electionpb.Election", "Observe") => Rpc::Observe,
-        ("v3electionpb.Election", "Resign") => Rpc::Resign,
-        ("grpc.health.v1.Health", "Check") => Rpc::HealthCheck,
-        ("grpc.health.v1.Health", "List") => Rpc::HealthList,
-        ("grpc.health.v1.Health", "Watch") => Rpc::HealthWatch,
-        (service, name) => unreachable!("{service}/{name} is in the table of methods and has no route"),
+        _ => Rpc::Service,
     }
 }
 

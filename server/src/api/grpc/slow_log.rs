@@ -13,7 +13,7 @@ use crate::{
     value::format_duration,
 };
 use bytes::Bytes;
-use cairn_proto::{errors, etcdserverpb as pb, health, v3electionpb, v3lockpb};
+use cairn_proto::{errors, etcdserverpb as pb};
 
 /// The parts of a request that can be logged.
 #[derive(Clone, Debug, Default)]
@@ -35,31 +35,19 @@ pub trait Summarize: prost::Message {
 
 impl Summarize for pb::RangeRequest {
     fn summary(&self) -> RequestSummary {
-        RequestSummary {
-            key: self.key.clone(),
-            range_end: self.range_end.clone(),
-            ..RequestSummary::default()
-        }
+        RequestSummary { key: self.key.clone(), range_end: self.range_end.clone(), ..Default::default() }
     }
 }
 
 impl Summarize for pb::PutRequest {
     fn summary(&self) -> RequestSummary {
-        RequestSummary {
-            key: self.key.clone(),
-            value_bytes: Some(self.value.len()),
-            ..RequestSummary::default()
-        }
+        RequestSummary { key: self.key.clone(), value_bytes: Some(self.value.len()), ..Default::default() }
     }
 }
 
 impl Summarize for pb::DeleteRangeRequest {
     fn summary(&self) -> RequestSummary {
-        RequestSummary {
-            key: self.key.clone(),
-            range_end: self.range_end.clone(),
-            ..RequestSummary::default()
-        }
+        RequestSummary { key: self.key.clone(), range_end: self.range_end.clone(), ..Default::default() }
     }
 }
 
@@ -76,57 +64,14 @@ impl Summarize for pb::TxnRequest {
     }
 }
 
-macro_rules! undescribed {
-    ($($request:ty),* $(,)?) => { $(impl Summarize for $request {})* };
-}
-
-undescribed!(
-    cairn_core::limits::ChangeRequest,
-    cairn_core::limits::ListRequest,
-    cairn_core::mirror::StepRequest,
-    pb::CompactionRequest,
-    pb::LeaseGrantRequest,
-    pb::LeaseRevokeRequest,
-    pb::LeaseTimeToLiveRequest,
-    pb::LeaseLeasesRequest,
-    pb::MemberListRequest,
-    pb::MemberAddRequest,
-    pb::MemberRemoveRequest,
-    pb::MemberUpdateRequest,
-    pb::MemberPromoteRequest,
-    pb::AlarmRequest,
-    pb::StatusRequest,
-    pb::DefragmentRequest,
-    pb::MoveLeaderRequest,
-    pb::DowngradeRequest,
-    pb::HashRequest,
-    pb::HashKvRequest,
-    pb::AuthStatusRequest,
-    pb::AuthenticateRequest,
-    pb::AuthEnableRequest,
-    pb::AuthDisableRequest,
-    pb::AuthUserAddRequest,
-    pb::AuthUserGetRequest,
-    pb::AuthUserListRequest,
-    pb::AuthUserDeleteRequest,
-    pb::AuthUserChangePasswordRequest,
-    pb::AuthUserGrantRoleRequest,
-    pb::AuthUserRevokeRoleRequest,
-    pb::AuthRoleAddRequest,
-    pb::AuthRoleGetRequest,
-    pb::AuthRoleListRequest,
-    pb::AuthRoleDeleteRequest,
-    pb::AuthRoleGrantPermissionRequest,
-    pb::AuthRoleRevokePermissionRequest,
-    v3lockpb::LockRequest,
-    v3lockpb::UnlockRequest,
-    v3electionpb::CampaignRequest,
-    v3electionpb::ProclaimRequest,
-    v3electionpb::LeaderRequest,
-    v3electionpb::ResignRequest,
-    health::HealthCheckRequest,
-    health::HealthListRequest,
-);
+impl Summarize for cairn_core::limits::ChangeRequest {}
+impl Summarize for cairn_core::limits::ListRequest {}
+impl Summarize for cairn_core::mirror::StepRequest {}
+impl Summarize for pb::CompactionRequest {}
+impl Summarize for pb::LeaseGrantRequest {}
+impl Summarize for pb::LeaseRevokeRequest {}
+impl Summarize for pb::LeaseTimeToLiveRequest {}
+impl Summarize for pb::LeaseLeasesRequest {}
 
 impl RequestSummary {
     /// Returns the text for the log.
@@ -192,13 +137,8 @@ mod tests {
     fn the_line_of_a_slow_call_is_as_short_for_a_key_of_two_megabytes_as_for_one_of_a_kilobyte() {
         let content = |len: usize| {
             let key = Bytes::from(vec![7; len]);
-            RequestSummary {
-                range_end: key.clone(),
-                key,
-                value_bytes: Some(len),
-                ..RequestSummary::default()
-            }
-            .content()
+            RequestSummary { range_end: key.clone(), key, value_bytes: Some(len), ..Default::default() }
+                .content()
         };
         assert_eq!(content(2), r#"key:"\u{7}\u{7}" range_end:"\u{7}\u{7}" value_size:2"#);
         let [small, large] = [1 << 10, 2 << 20].map(|len| content(len).len());

@@ -51,6 +51,10 @@ impl RpcStatus {
         RpcStatus { code, message: message.into() }
     }
 
+    pub(super) fn from_tonic(status: &tonic::Status) -> RpcStatus {
+        RpcStatus::new(status.code() as u32, status.message().to_owned())
+    }
+
     /// Removes the code and keeps the text, as lock and election do (LOCK-11). A stop stays Unavailable.
     pub fn without_code(self) -> RpcStatus {
         match self.code {

@@ -9,15 +9,12 @@
 //!           [`RETRY_ELSEWHERE`].
 //! Never     decides whether a write was proposed: the member's refusal says that.
 
-use super::{
-    GrpcCall,
-    routes::{AuthRpc, Rpc},
-    status::RpcStatus,
-};
+use super::{GrpcCall, routes::Rpc, status::RpcStatus};
 use crate::net::transport::{body::ResponseBody, reply::RefuseStream};
 use cairn_core::RETRY_ELSEWHERE;
 use cairn_proto::{
     errors::{self, WireError},
+    health::health_server,
     methods::{ExecutionPath, MethodKind},
 };
 use http::Response;
@@ -33,16 +30,14 @@ impl GrpcCall {
     /// Returns whether the call must go to another member without beginning here.
     pub(super) fn is_too_late(&self) -> bool {
         match self.route.rpc {
-            // These say themselves that the member does not serve.
-            Rpc::HealthCheck | Rpc::HealthList => false,
             // The stop would end these at once.
-            Rpc::Watch
-            | Rpc::LeaseKeepAlive
-            | Rpc::Observe
-            | Rpc::HealthWatch
-            | Rpc::Lock
-            | Rpc::Campaign => self.is_stopping(),
-            Rpc::Auth(AuthRpc::Authenticate) => self.is_stopping(),
+            Rpc::Watch | Rpc::LeaseKeepAlive => self.is_stopping(),
+            Rpc::Service => match (self.route.method.service(), self.route.method.name()) {
+                (_, "Authenticate" | "Campaign" | "Lock" | "Observe" | "Watch") => self.is_stopping(),
+                // Its responses say that the member does not serve.
+                (health_server::SERVICE_NAME, _) => false,
+                _ => self.member.has_ended(),
+            },
             _ => self.member.has_ended(),
         }
     }
@@ -72,10 +67,10 @@ impl GrpcCall {
     /// Returns the error with which the stop ends an open stream. `None` for a stream that ends by itself, and may
     /// finish like a unary call.
     pub(super) fn stream_error_at_stop(&self) -> Option<WireError> {
-        match self.route.rpc {
-            Rpc::RangeStream | Rpc::Snapshot => None,
+        match self.route.method.name() {
+            "RangeStream" | "Snapshot" => None,
             // `KeepAliveOnce` gives up after an error whose text it knows.
-            Rpc::LeaseKeepAlive => Some(RETRY_ELSEWHERE),
+            "LeaseKeepAlive" => Some(RETRY_ELSEWHERE),
             _ => Some(errors::STOPPED),
         }
     }

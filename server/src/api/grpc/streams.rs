@@ -38,18 +38,18 @@ use tokio::{
 const MESSAGES_PER_END_CHECK: u32 = 16;
 
 impl GrpcCall {
-    /// Serves a stream. `open` gets the messages of the request and returns those of the response.
+    /// Serves a stream. `open` gets the messages of the request and returns those of the response, with
+    /// what becomes of them while the client does not read.
     pub(super) fn stream<'a, Q, M, S, F>(
         &'a self,
         upload: IncomingBody,
-        when_unread: WhenUnread,
         open: impl FnOnce(RequestStream<Q>) -> F + Send + 'a,
     ) -> BoxFuture<'a, Result<ResponseBody, RpcStatus>>
     where
         Q: Message + Default + 'static,
         M: Message + 'static,
         S: Stream<Item = Result<M, RpcStatus>> + Send + 'static,
-        F: Future<Output = Result<S, RpcStatus>> + Send + 'a,
+        F: Future<Output = Result<(WhenUnread, S), RpcStatus>> + Send + 'a,
     {
         Box::pin(async move {
             let (recorder, metrics, method) = (self.start_recorder(), &self.api.metrics, self.route.index);
@@ -65,7 +65,7 @@ impl GrpcCall {
                 self.check_permission().await?;
                 let codec = MeteredCodec::new(metrics.clone(), method);
                 let messages = RequestStream::from_reader(self.reader(upload), codec, request_memory.clone());
-                open(messages).await.map(|inner| paced(rate, inner))
+                open(messages).await.map(|(when_unread, inner)| (when_unread, paced(rate, inner)))
             };
             // The request may never be complete.
             let opened = tokio::select! {
@@ -73,7 +73,7 @@ impl GrpcCall {
                 status = end.wait() => Err(status),
             };
             match opened {
-                Ok(inner) => {
+                Ok((when_unread, inner)) => {
                     let messages = bounded(inner, end, recorder).inspect(move |_| {
                         let _lives_with_the_stream = &request_memory;
                     });

@@ -5,7 +5,7 @@
 //! Holds     1. a small request that arrived whole and uncompressed is decoded in place. `reader` collects any other;
 //!           2. a request keeps its reservation until it is done, and a large response leaves only with one;
 //!           3. this code exists once, and not once for each method.
-//! Never     knows a service.
+//! Never     handles a method.
 
 use super::{
     GrpcCall,
@@ -14,7 +14,8 @@ use super::{
     pieces::PieceBody,
     reader,
     recorder::CallRecorder,
-    routes::{AuthRpc, Rpc},
+    routes::Rpc,
+    services,
     slow_log::{self, RequestSummary, Summarize},
     status::{RESOURCE_EXHAUSTED, RpcStatus},
     writer::compress,
@@ -114,23 +115,41 @@ pub(super) struct UnaryRequest {
 impl UnaryRequest {
     /// As in etcd, a message that cannot be decoded is reported before a missing permission, unless it is large.
     pub fn decode<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
-        if has_too_many_fields(&self.message) {
-            self.permission.clone()?;
-            return Err(RpcStatus::new(
-                RESOURCE_EXHAUSTED,
-                format!("etcdserver: request has more than {FIELDS_MAX} fields"),
-            ));
-        }
+        self.check_fields()?;
         self.decode_counted()
+    }
+
+    /// Lets a tonic service decode the message and respond. Errors come in the same order as from [`Self::decode`].
+    pub async fn call_service(&mut self, call: &GrpcCall) -> Result<FramedResponse, RpcStatus> {
+        self.check_fields()?;
+        let message = self.take_message()?;
+        // The deadline may end the call within the service.
+        self.summary = Some(RequestSummary { request_bytes: message.len(), ..Default::default() });
+        let decoded = services::call_unary(call, self.permission.clone(), message).await;
+        decoded.inspect_err(|_| self.summary = None)?.map(UnaryResponse::Whole)
+    }
+
+    fn check_fields(&self) -> Result<(), RpcStatus> {
+        if !has_too_many_fields(&self.message) {
+            return Ok(());
+        }
+        self.permission.clone()?;
+        Err(RpcStatus::new(
+            RESOURCE_EXHAUSTED,
+            format!("etcdserver: request has more than {FIELDS_MAX} fields"),
+        ))
+    }
+
+    fn take_message(&mut self) -> Result<Bytes, RpcStatus> {
+        if self.message.len() > DENIED_BYTES_MAX {
+            self.permission.clone()?;
+        }
+        Ok(std::mem::take(&mut self.message))
     }
 
     fn decode_counted<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
         let request_bytes = self.message.len();
-        if request_bytes > DENIED_BYTES_MAX {
-            self.permission.clone()?;
-        }
-        let request =
-            Q::decode(&mut std::mem::take(&mut self.message)).map_err(|error| decode_error(&error))?;
+        let request = Q::decode(&mut self.take_message()?).map_err(decode_error)?;
         self.summary = Some(RequestSummary { request_bytes, ..request.summary() });
         self.permission.clone().map(|()| request)
     }
@@ -266,28 +285,21 @@ impl GrpcCall {
 
     /// Returns true if the call changes nothing, and the size of its response is known only once that is made.
     fn is_read_only(&self) -> bool {
-        use AuthRpc::{RoleGet, RoleList, UserGet, UserList};
-        match (self.route.rpc, self.route.method.route) {
-            (Rpc::Auth(rpc), _) => matches!(rpc, UserGet | UserList | RoleGet | RoleList),
-            (_, route) => matches!(
-                route,
-                ExecutionPath::Local
-                    | ExecutionPath::LocalOrReadIndex
-                    | ExecutionPath::ReadIndex
-                    | ExecutionPath::Leader
-            ),
-        }
+        use ExecutionPath::{Leader, Local, LocalOrReadIndex, ReadIndex};
+        let (rpc, method) = (self.route.rpc, self.route.method);
+        matches!(method.route, Local | LocalOrReadIndex | ReadIndex | Leader)
+            || rpc == Rpc::Service && matches!(method.name(), "UserGet" | "UserList" | "RoleGet" | "RoleList")
     }
 
     async fn with_deadline<T>(
         &self,
         since: Instant,
-        execute: Pin<&mut impl Future<Output = Result<T, RpcStatus>>>,
+        future: Pin<&mut impl Future<Output = Result<T, RpcStatus>>>,
     ) -> Result<T, RpcStatus> {
         match self.deadline {
-            None => execute.await,
+            None => future.await,
             Some(deadline) => {
-                timeout_at(deadline, execute).await.unwrap_or_else(|_| Err(self.deadline_error(since)))
+                timeout_at(deadline, future).await.unwrap_or_else(|_| Err(self.deadline_error(since)))
             }
         }
     }
@@ -319,17 +331,14 @@ impl GrpcCall {
             }
         };
         recorder.finish(0);
-        let body =
-            match self.encoding {
-                MessageEncoding::Identity if share.is_none() => return Ok(ServiceResponse::Message(framed)),
-                MessageEncoding::Identity => one_message(framed),
-                MessageEncoding::Gzip => {
-                    let compressed = compress(framed.slice(HEAD_BYTES..), self.encoding);
-                    one_message(compressed.map_err(|status| {
-                        RpcStatus::new(status.code() as u32, status.message().to_owned())
-                    })?)
-                }
-            };
+        let body = match self.encoding {
+            MessageEncoding::Identity if share.is_none() => return Ok(ServiceResponse::Message(framed)),
+            MessageEncoding::Identity => one_message(framed),
+            MessageEncoding::Gzip => {
+                let compressed = compress(framed.slice(HEAD_BYTES..), self.encoding);
+                one_message(compressed.map_err(|status| RpcStatus::from_tonic(&status))?)
+            }
+        };
         Ok(self.reply(body.sharing(share)))
     }
 }

@@ -6,64 +6,98 @@
 //! Never     keeps state: the candidates are keys in the store, where every client can see them.
 
 use super::{
-    message::RequestStream,
-    status::RpcStatus,
+    DetachedStream, ServiceResult, authorize, respond_with_stream,
     wait_queue::{
-        QueueEntry, created_at, decode_pair, end_of_prefix, ensure_lease, first_created, first_key, get,
-        key_of, op, pair_at_index, prefix_of,
+        QueueEntry, created_at, decode_pair, delete_if_created_at, end_of_prefix, ensure_lease,
+        first_created, first_key, get, key_of, op, pair_at_index, prefix_of, respond_without_code,
     },
 };
 use crate::{
-    api::ApiState,
+    api::grpc::{GrpcCall, status::RpcStatus},
     member::{Member, WatchStream},
+    net::transport::body::WhenUnread,
 };
 use bytes::Bytes;
 use cairn_proto::{
     errors,
-    etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion},
+    etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion},
     mvccpb::{Event, event::EventType},
-    serve::{LeaderResponse, TxnResponse},
-    v3electionpb::{
-        CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, ProclaimRequest, ProclaimResponse,
-        ResignRequest, ResignResponse,
-    },
+    serve::{LeaderResponse, TxnResponse, election_server},
+    v3electionpb::*,
 };
-use futures_util::{Stream, stream};
+use futures_util::{TryStreamExt as _, stream};
 use prost::Message as _;
 use std::collections::VecDeque;
 use tokio::task::JoinSet;
+use tonic::Request;
 
-pub async fn campaign(
-    api: &ApiState,
-    member: &Member,
-    request: CampaignRequest,
-) -> Result<CampaignResponse, RpcStatus> {
-    win(api, member, request).await.map_err(RpcStatus::without_code)
+pub(super) struct ElectionService;
+
+#[tonic::async_trait]
+impl election_server::Election for ElectionService {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> ServiceResult<CampaignResponse> {
+        respond_without_code(campaign(&*authorize(&request)?, request.into_inner()).await)
+    }
+
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> ServiceResult<ProclaimResponse> {
+        respond_without_code(proclaim(&authorize(&request)?.member, request.into_inner()).await)
+    }
+
+    async fn leader(&self, request: Request<LeaderRequest>) -> ServiceResult<LeaderResponse> {
+        let call = authorize(&request)?;
+        let range = call.member.range(first_created(&prefix_of(&request.into_inner().name))).await;
+        respond_without_code(range.and_then(|range| {
+            let kv = range.kvs.into_iter().next().ok_or(errors::ELECTION_NO_LEADER)?;
+            Ok(LeaderResponse { header: range.header, kv })
+        }))
+    }
+
+    type ObserveStream = DetachedStream<LeaderResponse>;
+
+    /// Streams the current leader and each change (ELECT-9 to ELECT-11).
+    async fn observe(&self, request: Request<LeaderRequest>) -> ServiceResult<Self::ObserveStream> {
+        let observer = LeaderObserver {
+            member: authorize(&request)?.member.clone(),
+            prefix: prefix_of(&request.get_ref().name),
+            state: ObserverState::Nobody,
+            ready: VecDeque::new(),
+        };
+        let responses = stream::try_unfold(observer, |mut observer| async move {
+            observer.next().await.map(|response| Some((response, observer)))
+        });
+        respond_with_stream(WhenUnread::Pause, responses.map_err(RpcStatus::without_code))
+    }
+
+    /// Gives up the leadership. A caller that no longer leads succeeds too (ELECT-6).
+    async fn resign(&self, request: Request<ResignRequest>) -> ServiceResult<ResignResponse> {
+        let call = authorize(&request)?;
+        let leader = request.into_inner().leader.ok_or(RpcStatus::from(errors::MISSING_LEADER_KEY))?;
+        let deleted = call.member.txn(delete_if_created_at(leader.key, leader.rev)).await;
+        respond_without_code(deleted.map(|response| ResignResponse { header: response.header }))
+    }
 }
 
-async fn win(
-    api: &ApiState,
-    member: &Member,
-    request: CampaignRequest,
-) -> Result<CampaignResponse, RpcStatus> {
+async fn campaign(call: &GrpcCall, mut request: CampaignRequest) -> Result<CampaignResponse, RpcStatus> {
+    let member = &call.member;
     let lease = ensure_lease(member, request.lease).await?;
-    let prefix = prefix_of(&request.name);
+    // The name and the value are views of tonic's buffer, which a call that waits must not keep.
+    let (name, value) = (Bytes::copy_from_slice(&std::mem::take(&mut request.name)), request.value);
+    let prefix = prefix_of(&name);
     let key = key_of(&prefix, lease);
-    let value = request.value;
     let txn = pb::TxnRequest {
         compare: vec![created_at(&key, 0)],
         success: vec![put(&key, &value, lease)],
-        failure: vec![op(Request::RequestRange(get(&key)))],
+        failure: vec![op(Op::RequestRange(get(&key)))],
     };
     let (mut entry, response) = QueueEntry::enqueue(member, prefix, key.clone(), txn).await?;
-    let leader = LeaderKey { name: request.name, key, rev: entry.created, lease };
+    let leader = LeaderKey { name, key, rev: entry.created, lease };
     // The candidate already has a key, perhaps with another value (ELECT-3).
     if !response.succeeded && pair_at_index(&response, 0).is_none_or(|own| own.value != value) {
-        replace_value(member, &leader, value).await?;
+        replace_value(member, &leader, value.clone()).await?;
     }
     let header = response.header;
-    drop(response);
-    entry.wait_until_first(api, request.lease != 0).await?;
+    drop((response, value));
+    entry.wait_until_first(&call.api, request.lease != 0).await?;
     match entry.reread().await? {
         // The header comes from the first transaction (ELECT-2).
         (Some(_), _) => Ok(CampaignResponse { header, leader: Some(leader) }),
@@ -73,7 +107,7 @@ async fn win(
 
 fn put(key: &Bytes, value: &Bytes, lease: i64) -> pb::RequestOp {
     let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..pb::PutRequest::default() };
-    op(Request::RequestPut(put))
+    op(Op::RequestPut(put))
 }
 
 /// Replaces a leader's value, if it still leads (ELECT-5).
@@ -87,61 +121,10 @@ async fn replace_value(member: &Member, leader: &LeaderKey, value: Bytes) -> Res
     if response.succeeded { Ok(response) } else { Err(errors::ELECTION_NOT_LEADER.into()) }
 }
 
-pub async fn proclaim(member: &Member, request: ProclaimRequest) -> Result<ProclaimResponse, RpcStatus> {
-    let proclaimed = async {
-        let mut leader = request.leader.ok_or(errors::MISSING_LEADER_KEY)?;
-        leader.lease = ensure_lease(member, leader.lease).await?;
-        replace_value(member, &leader, request.value).await
-    };
-    match proclaimed.await {
-        Ok(response) => Ok(ProclaimResponse { header: response.header }),
-        Err(status) => Err(status.without_code()),
-    }
-}
-
-/// Gives up the leadership. A caller that no longer leads succeeds too (ELECT-6).
-pub async fn resign(member: &Member, request: ResignRequest) -> Result<ResignResponse, RpcStatus> {
-    let leader = request.leader.ok_or(errors::MISSING_LEADER_KEY)?;
-    let delete = pb::DeleteRangeRequest { key: leader.key.clone(), ..pb::DeleteRangeRequest::default() };
-    let txn = pb::TxnRequest {
-        compare: vec![created_at(&leader.key, leader.rev)],
-        success: vec![op(Request::RequestDeleteRange(delete))],
-        failure: Vec::new(),
-    };
-    match member.txn(txn).await {
-        Ok(response) => Ok(ResignResponse { header: response.header }),
-        Err(error) => Err(RpcStatus::from(error).without_code()),
-    }
-}
-
-pub async fn leader(member: &Member, request: LeaderRequest) -> Result<LeaderResponse, RpcStatus> {
-    let range = member.range(first_created(&prefix_of(&request.name))).await;
-    let range = range.map_err(|error| RpcStatus::from(error).without_code())?;
-    match range.kvs.into_iter().next() {
-        Some(kv) => Ok(LeaderResponse { header: range.header, kv }),
-        None => Err(errors::ELECTION_NO_LEADER.into()),
-    }
-}
-
-/// Streams the current leader and each change (ELECT-9 to ELECT-11).
-pub async fn observe(
-    member: &Member,
-    mut messages: RequestStream<LeaderRequest>,
-) -> Result<impl Stream<Item = Result<LeaderResponse, RpcStatus>> + use<>, RpcStatus> {
-    let request = messages.only().await?;
-    let observer = LeaderObserver {
-        member: member.clone(),
-        prefix: prefix_of(&request.name),
-        state: ObserverState::Nobody,
-        ready: VecDeque::new(),
-    };
-    Ok(stream::unfold(Some(observer), |observer| async move {
-        let mut observer = observer?;
-        match observer.next().await {
-            Ok(response) => Some((Ok(response), Some(observer))),
-            Err(status) => Some((Err(status.without_code()), None)),
-        }
-    }))
+async fn proclaim(member: &Member, request: ProclaimRequest) -> Result<ProclaimResponse, RpcStatus> {
+    let mut leader = request.leader.ok_or(errors::MISSING_LEADER_KEY)?;
+    leader.lease = ensure_lease(member, leader.lease).await?;
+    Ok(ProclaimResponse { header: replace_value(member, &leader, request.value).await?.header })
 }
 
 struct LeaderObserver {

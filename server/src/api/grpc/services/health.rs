@@ -2,50 +2,56 @@
 //! The gRPC health service. It knows one service name, the empty one.
 //!
 //! Owns      its responses.
-//! Never     checks anything itself: [`ApiState`] knows whether the member serves.
+//! Never     checks anything itself: `ApiState` knows whether the member serves.
 
-use super::{message::RequestStream, status::RpcStatus};
-use crate::api::ApiState;
+use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream};
+use crate::net::transport::body::WhenUnread;
 use cairn_proto::{
     errors,
-    health::{
-        HealthCheckRequest, HealthCheckResponse, HealthListResponse, health_check_response::ServingStatus,
-    },
+    health::{health_check_response::ServingStatus, *},
 };
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
+use tonic::{Request, Response};
 
-fn response(healthy: bool) -> HealthCheckResponse {
+pub(super) struct HealthService;
+
+#[tonic::async_trait]
+impl health_server::Health for HealthService {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> ServiceResult<HealthCheckResponse> {
+        let response = check_response(*authorize(&request)?.api.healthy().borrow());
+        respond(
+            request.get_ref().service.is_empty().then_some(response).ok_or(errors::HEALTH_UNKNOWN_SERVICE),
+        )
+    }
+
+    async fn list(&self, request: Request<HealthListRequest>) -> ServiceResult<HealthListResponse> {
+        let response = check_response(*authorize(&request)?.api.healthy().borrow());
+        Ok(Response::new(HealthListResponse { statuses: [(String::new(), response)].into() }))
+    }
+
+    type WatchStream = DetachedStream<HealthCheckResponse>;
+
+    /// Sends the current state, and then each change. For an unknown name it sends "unknown" once.
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> ServiceResult<Self::WatchStream> {
+        let mut healthy = authorize(&request)?.api.healthy();
+        if !request.get_ref().service.is_empty() {
+            let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };
+            return respond_with_stream(
+                WhenUnread::Wait,
+                stream::iter([Ok(unknown)]).chain(stream::pending()),
+            );
+        }
+        healthy.mark_changed();
+        let changes = stream::unfold(healthy, |mut healthy| async move {
+            healthy.changed().await.ok()?;
+            let response = check_response(*healthy.borrow_and_update());
+            Some((Ok(response), healthy))
+        });
+        respond_with_stream(WhenUnread::Wait, changes)
+    }
+}
+
+fn check_response(healthy: bool) -> HealthCheckResponse {
     let status = if healthy { ServingStatus::Serving } else { ServingStatus::NotServing };
     HealthCheckResponse { status: status as i32 }
-}
-
-pub fn check(api: &ApiState, request: HealthCheckRequest) -> Result<HealthCheckResponse, RpcStatus> {
-    if request.service.is_empty() {
-        Ok(response(*api.healthy().borrow()))
-    } else {
-        Err(errors::HEALTH_UNKNOWN_SERVICE.into())
-    }
-}
-
-pub fn list(api: &ApiState) -> HealthListResponse {
-    HealthListResponse { statuses: [(String::new(), response(*api.healthy().borrow()))].into() }
-}
-
-/// Sends the current state, and then each change. For an unknown name it sends "unknown" once.
-pub async fn watch(
-    api: &ApiState,
-    mut messages: RequestStream<HealthCheckRequest>,
-) -> Result<impl Stream<Item = Result<HealthCheckResponse, RpcStatus>> + use<>, RpcStatus> {
-    if !messages.only().await?.service.is_empty() {
-        let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };
-        return Ok(stream::iter([Ok(unknown)]).chain(stream::pending()).left_stream());
-    }
-    let mut healthy = api.healthy();
-    healthy.mark_changed();
-    let changes = stream::unfold(healthy, |mut healthy| async move {
-        healthy.changed().await.ok()?;
-        let now = response(*healthy.borrow_and_update());
-        Some((Ok(now), healthy))
-    });
-    Ok(changes.right_stream())
 }

@@ -6,52 +6,59 @@
 //! Never     keeps state: the queue is in the store, where every client can see it.
 
 use super::{
-    status::RpcStatus,
+    ServiceResult, authorize,
     wait_queue::{
         QueueEntry, created_at, ensure_lease, first_key, get, key_of, op, pair_at_index, prefix_of,
+        respond_without_code,
     },
 };
-use crate::{api::ApiState, member::Member};
+use crate::api::grpc::{GrpcCall, status::RpcStatus};
 use cairn_proto::{
     errors,
-    etcdserverpb::{self as pb, request_op::Request},
-    v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
+    etcdserverpb::{self as pb, request_op::Request as Op},
+    v3lockpb::*,
 };
+use tonic::Request;
 
-pub async fn lock(api: &ApiState, member: &Member, request: LockRequest) -> Result<LockResponse, RpcStatus> {
-    acquire(api, member, request).await.map_err(RpcStatus::without_code)
+pub(super) struct LockService;
+
+#[tonic::async_trait]
+impl lock_server::Lock for LockService {
+    async fn lock(&self, request: Request<LockRequest>) -> ServiceResult<LockResponse> {
+        respond_without_code(acquire(&*authorize(&request)?, request.into_inner()).await)
+    }
+
+    /// Deletes the key. Any caller that knows the key may do so (LOCK-10).
+    async fn unlock(&self, request: Request<UnlockRequest>) -> ServiceResult<UnlockResponse> {
+        let call = authorize(&request)?;
+        let delete = pb::DeleteRangeRequest { key: request.into_inner().key, ..Default::default() };
+        let deleted = call.member.delete_range(delete).await;
+        respond_without_code(deleted.map(|response| UnlockResponse { header: response.header }))
+    }
 }
 
-async fn acquire(api: &ApiState, member: &Member, request: LockRequest) -> Result<LockResponse, RpcStatus> {
-    let lease = ensure_lease(member, request.lease).await?;
-    let prefix = prefix_of(&request.name);
+async fn acquire(call: &GrpcCall, mut request: LockRequest) -> Result<LockResponse, RpcStatus> {
+    let lease = ensure_lease(&call.member, request.lease).await?;
+    // The name is a view of tonic's buffer, which a call that waits must not keep.
+    let prefix = prefix_of(&std::mem::take(&mut request.name));
     let key = key_of(&prefix, lease);
     let put = pb::PutRequest { key: key.clone(), lease, ..pb::PutRequest::default() };
-    let owner = op(Request::RequestRange(first_key(&prefix)));
+    let owner = op(Op::RequestRange(first_key(&prefix)));
     let txn = pb::TxnRequest {
         compare: vec![created_at(&key, 0)],
-        success: vec![op(Request::RequestPut(put)), owner.clone()],
-        failure: vec![op(Request::RequestRange(get(&key))), owner],
+        success: vec![op(Op::RequestPut(put)), owner.clone()],
+        failure: vec![op(Op::RequestRange(get(&key))), owner],
     };
-    let (mut entry, response) = QueueEntry::enqueue(member, prefix, key.clone(), txn).await?;
+    let (mut entry, response) = QueueEntry::enqueue(&call.member, prefix, key.clone(), txn).await?;
     // The oldest key is the caller's own (LOCK-5).
     if pair_at_index(&response, 1).is_none_or(|owner| owner.create_revision == entry.created) {
         return Ok(LockResponse { header: response.header, key });
     }
     drop(response);
-    entry.wait_until_first(api, request.lease != 0).await?;
+    entry.wait_until_first(&call.api, request.lease != 0).await?;
     // The lease may have expired during the wait (LOCK-8).
     match entry.reread().await? {
         (Some(_), header) => Ok(LockResponse { header, key }),
         (None, _) => Err(errors::SESSION_EXPIRED.into()),
-    }
-}
-
-/// Deletes the key. Any caller that knows the key may do so (LOCK-10).
-pub async fn unlock(member: &Member, request: UnlockRequest) -> Result<UnlockResponse, RpcStatus> {
-    let delete = pb::DeleteRangeRequest { key: request.key, ..pb::DeleteRangeRequest::default() };
-    match member.delete_range(delete).await {
-        Ok(response) => Ok(UnlockResponse { header: response.header }),
-        Err(error) => Err(RpcStatus::from(error).without_code()),
     }
 }

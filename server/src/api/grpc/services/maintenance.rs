@@ -1,26 +1,81 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The responses of Maintenance that the daemon makes itself.
+//! The Maintenance service: status, alarms, hashes, snapshots and the like.
 //!
-//! Owns      the fields of `RpcStatus` (MT-2), and the health service's state during a defragmentation (MT-4).
+//! Owns      the fields of `Status` (MT-2), and the health service's state during a defragmentation (MT-4).
 //! Never     touches a file.
 
-use super::{
-    message::RequestStream,
-    status::{RpcStatus, UNKNOWN},
-};
+use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream};
 use crate::{
     ETCD_VERSION,
-    api::{ApiState, UnhealthyReason},
+    api::{
+        ApiState, UnhealthyReason,
+        grpc::{
+            status::{RpcStatus, UNKNOWN},
+            stream_metrics::measure_snapshot,
+        },
+    },
     config::Config,
     member::{Member, MemberStatus},
+    net::transport::body::WhenUnread,
 };
-use cairn_proto::{errors, etcdserverpb as pb};
-use futures_util::{Stream, stream};
+use cairn_proto::{errors, etcdserverpb::*};
+use futures_util::{TryStreamExt as _, stream};
+use tonic::{Request, Response};
+use tracing::{info, warn};
 
 /// A snapshot waits through at most this many changes of the leader.
 const CATCH_UP_ATTEMPTS: u32 = 3;
 
-pub fn status(config: &Config, status: &MemberStatus, header: pb::ResponseHeader) -> pb::StatusResponse {
+pub(super) struct MaintenanceService;
+
+#[tonic::async_trait]
+impl maintenance_server::Maintenance for MaintenanceService {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> ServiceResult<AlarmResponse> {
+        respond(authorize(&request)?.member.alarm(request.into_inner()).await)
+    }
+
+    async fn status(&self, request: Request<StatusRequest>) -> ServiceResult<StatusResponse> {
+        let call = authorize(&request)?;
+        Ok(Response::new(status_response(&call.api.config, &call.member.status(), call.member.header())))
+    }
+
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> ServiceResult<DefragmentResponse> {
+        let call = authorize(&request)?;
+        respond(defragment(&call.api, &call.member).await)
+    }
+
+    async fn hash(&self, request: Request<HashRequest>) -> ServiceResult<HashResponse> {
+        let call = authorize(&request)?;
+        respond(call.api.metrics.hash_seconds.time(call.member.hash()).await)
+    }
+
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> ServiceResult<HashKvResponse> {
+        let call = authorize(&request)?;
+        respond(call.api.metrics.hash_rev_seconds.time(call.member.hash_kv(request.into_inner())).await)
+    }
+
+    type SnapshotStream = DetachedStream<SnapshotResponse>;
+
+    /// Streams the store to a client (SN-1 to SN-3). The member makes the messages.
+    async fn snapshot(&self, request: Request<SnapshotRequest>) -> ServiceResult<Self::SnapshotStream> {
+        let call = authorize(&request)?;
+        catch_up(&call.member).await?;
+        let mut chunks = call.member.snapshot().await.map_err(RpcStatus::from)?;
+        let chunks = stream::poll_fn(move |context| chunks.poll_recv(context)).err_into();
+        respond_with_stream(WhenUnread::End, measure_snapshot(call.api.metrics.clone(), chunks))
+    }
+
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> ServiceResult<MoveLeaderResponse> {
+        let moved = authorize(&request)?.member.move_leader(request.into_inner().target_id).await;
+        respond(moved.map(|()| MoveLeaderResponse::default()))
+    }
+
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> ServiceResult<DowngradeResponse> {
+        respond(authorize(&request)?.member.downgrade(request.into_inner()).await)
+    }
+}
+
+fn status_response(config: &Config, status: &MemberStatus, header: ResponseHeader) -> StatusResponse {
     let mut problems = Vec::new();
     if status.leader == 0 {
         problems.push(errors::STATUS_NO_LEADER.text.to_owned());
@@ -31,8 +86,8 @@ pub fn status(config: &Config, status: &MemberStatus, header: pb::ResponseHeader
             .iter()
             .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())),
     );
-    pb::StatusResponse {
-        header: Some(pb::ResponseHeader { raft_term: status.applied_term, ..header }),
+    StatusResponse {
+        header: Some(ResponseHeader { raft_term: status.applied_term, ..header }),
         version: ETCD_VERSION.into(),
         db_size: status.db_size,
         leader: status.leader,
@@ -44,31 +99,11 @@ pub fn status(config: &Config, status: &MemberStatus, header: pb::ResponseHeader
         is_learner: status.is_learner,
         storage_version: status.storage_version.map(|version| version.to_string()).unwrap_or_default(),
         db_size_quota: config.effective_quota(),
-        downgrade_info: Some(pb::DowngradeInfo {
+        downgrade_info: Some(DowngradeInfo {
             enabled: status.downgrade.is_some(),
             target_version: status.downgrade.map(|version| version.to_string()).unwrap_or_default(),
         }),
     }
-}
-
-/// Returns the quota as etcd reports it.
-#[deprecated(note = "use `MemberConfig::effective_quota`")]
-pub fn effective_quota(config: &Config) -> i64 {
-    config.effective_quota()
-}
-
-/// Streams the store to a client (SN-1 to SN-3). The member makes the messages.
-pub async fn snapshot(
-    member: &Member,
-    mut messages: RequestStream<pb::SnapshotRequest>,
-) -> Result<impl Stream<Item = Result<pb::SnapshotResponse, RpcStatus>> + use<>, RpcStatus> {
-    messages.only().await?;
-    catch_up(member).await?;
-    let chunks = member.snapshot().await?;
-    Ok(stream::unfold(chunks, |mut chunks| async move {
-        let chunk = chunks.recv().await?;
-        Some((chunk.map_err(RpcStatus::from), chunks))
-    }))
 }
 
 /// Waits until the member has every acknowledged write. A member without a quorum sends what it has (SN-6).
@@ -83,12 +118,12 @@ async fn catch_up(member: &Member) -> Result<(), RpcStatus> {
     Err(errors::LEADER_CHANGED.into())
 }
 
-pub async fn defragment(api: &ApiState, member: &Member) -> Result<pb::DefragmentResponse, RpcStatus> {
+async fn defragment(api: &ApiState, member: &Member) -> Result<DefragmentResponse, RpcStatus> {
     let affects_health = api.config.gates.stop_grpc_on_defrag;
     if affects_health {
         api.set_unhealthy(UnhealthyReason::Defragmenting, true);
     }
-    api.log.info("starting defragment", &[]);
+    info!("starting defragment");
     api.metrics.defrag_inflight.set(1);
     let since = std::time::Instant::now();
     let result = member.defragment().await;
@@ -98,9 +133,9 @@ pub async fn defragment(api: &ApiState, member: &Member) -> Result<pb::Defragmen
         api.set_unhealthy(UnhealthyReason::Defragmenting, false);
     }
     match &result {
-        Ok(()) => api.log.info("finished defragment", &[]),
-        Err(error) => api.log.warn("failed to defragment", &[("error", error.as_str().into())]),
+        Ok(()) => info!("finished defragment"),
+        Err(error) => warn!(%error, "failed to defragment"),
     }
     // The member's text is sent on without a code (MT-3).
-    result.map(|()| pb::DefragmentResponse { header: None }).map_err(|error| RpcStatus::new(UNKNOWN, error))
+    result.map(|()| DefragmentResponse { header: None }).map_err(|error| RpcStatus::new(UNKNOWN, error))
 }

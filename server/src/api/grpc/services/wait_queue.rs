@@ -7,9 +7,9 @@
 //!           3. a caller with its own lease keeps its place if the member stops, and finds it through another one.
 //! Never     polls while it waits: it watches the key before its own.
 
-use super::status::RpcStatus;
+use super::{ServiceResult, respond};
 use crate::{
-    api::{ApiState, wait_until_true},
+    api::{ApiState, grpc::status::RpcStatus, wait_until_true},
     member::Member,
 };
 use bytes::Bytes;
@@ -31,6 +31,11 @@ use tokio::sync::oneshot;
 
 /// The TTL of the lease for a caller that brings none. The lease is never renewed (LOCK-3).
 const SESSION_TTL_S: i64 = 60;
+
+/// Responds as lock and election do: an error keeps its text and loses its code (LOCK-11).
+pub fn respond_without_code<M>(result: Result<M, impl Into<RpcStatus>>) -> ServiceResult<M> {
+    respond(result.map_err(|error| error.into().without_code()))
+}
 
 /// Returns the caller's lease, or grants a new one.
 pub async fn ensure_lease(member: &Member, lease: i64) -> Result<i64, RpcStatus> {
@@ -213,16 +218,18 @@ fn revision_of(response: &TxnResponse) -> i64 {
     response.header.map_or(0, |header| header.revision)
 }
 
-/// Removes the key from its queue, unless another caller has created it again.
+/// Returns the transaction that deletes a key, unless another caller has created it again.
+pub fn delete_if_created_at(key: Bytes, revision: i64) -> pb::TxnRequest {
+    let compare = vec![created_at(&key, revision)];
+    let delete = pb::DeleteRangeRequest { key, ..pb::DeleteRangeRequest::default() };
+    pb::TxnRequest { compare, success: vec![op(Request::RequestDeleteRange(delete))], failure: Vec::new() }
+}
+
+/// Removes the key from its queue. No caller waits for the result.
 async fn leave(member: Member, key: Bytes, created: i64) {
-    let delete = pb::DeleteRangeRequest { key: key.clone(), ..pb::DeleteRangeRequest::default() };
-    let txn = pb::TxnRequest {
-        compare: vec![created_at(&key, created)],
-        success: vec![op(Request::RequestDeleteRange(delete))],
-        failure: Vec::new(),
-    };
-    // No caller waits for the result. If the key cannot be deleted now, it ends with its lease.
-    drop(member.txn(txn).await);
+    if let Err(error) = member.txn(delete_if_created_at(key, created)).await {
+        tracing::debug!(%error, "cannot delete the key of a waiter that has left; it ends with its lease");
+    }
 }
 
 /// Waits until a key is deleted after `revision`. Also returns if that history was compacted, because the caller
