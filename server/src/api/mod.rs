@@ -126,8 +126,11 @@ pub enum UnhealthyReason {
 }
 
 impl ApiState {
+    /// Makes `log` the target of the process's events.
+    ///
     /// With traces on, this must be called on a runtime, which then sends the spans.
     pub fn new(config: Config, log: Log, metrics: Arc<Metrics>) -> ApiState {
+        log.install();
         let budget = MemoryBudget::new(default_budget_bytes());
         ApiState {
             logins: LoginLimiter::new(config.auth_failures_s),

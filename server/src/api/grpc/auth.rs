@@ -13,6 +13,7 @@ use cairn_core::RETRY_ELSEWHERE;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http::HeaderMap;
 use std::sync::Arc;
+use tracing::warn;
 use zeroize::Zeroizing;
 
 /// This many wrong passwords from one address are compared without delay.
@@ -43,13 +44,8 @@ pub async fn authenticate(
     let result = call.member.authenticate(request.name.clone(), password).await;
     if let Err(error @ (errors::AUTH_FAILED | errors::NO_PASSWORD_USER)) = &result {
         let name: String = request.name.chars().take(NAME_CHARS_MAX).collect();
-        let fields = [
-            ("user", name.into()),
-            ("remote", (*call.remote.address).into()),
-            ("method", call.route.method.path.into()),
-            ("error", error.text.into()),
-        ];
-        call.api.log.warn("invalid authentication was requested", &fields);
+        let (remote, method) = (&*call.remote.address, call.route.method.path);
+        warn!(user = name, remote, method, error = error.text, "invalid authentication was requested");
     } else {
         login.refund();
     }

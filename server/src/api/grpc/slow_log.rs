@@ -8,12 +8,14 @@
 
 use super::{GrpcCall, status::RpcStatus};
 use crate::{
-    log::{self, LogLevel, Value},
-    member::stages::StageTimes,
+    log,
+    member::stages::{RequestStage, StageTimes},
     value::format_duration,
 };
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb};
+use std::time::SystemTime;
+use tracing::{Level, event};
 
 /// The parts of a request that can be logged.
 #[derive(Clone, Debug, Default)]
@@ -96,36 +98,33 @@ pub fn record(
     spent: StageTimes,
     summary: &RequestSummary,
     failed: Option<&RpcStatus>,
-    response_bytes: impl FnOnce() -> usize,
+    response_bytes: impl Fn() -> usize,
 ) {
     let took = spent.total();
     let slow_after = call.api.config.warn_unary;
-    let slow = !slow_after.is_zero() && took > slow_after;
-    let level = if slow { LogLevel::Warn } else { LogLevel::Debug };
-    let log = &call.api.log;
-    if !log.enabled(level) {
-        return;
+    let is_denied =
+        |status: &RpcStatus| status.code == errors::PERMISSION_DENIED.code || !call.member.is_caller_known();
+    let stage_time = |(stage, time): (RequestStage, _)| format!("{}:{}", stage.name(), format_duration(time));
+    // The level of an event must be a constant. Its fields are only made if the log takes that level.
+    macro_rules! log_at {
+        ($level:expr) => {
+            event!(
+                $level,
+                "start time" = log::timestamp(SystemTime::now() - took),
+                "time spent" = format_duration(took),
+                stage = spent.longest().name(),
+                stages = spent.iter().map(stage_time).collect::<Vec<_>>().join(" "),
+                remote = &*call.remote.address,
+                "response type" = call.route.method.path,
+                "request size" = summary.request_bytes,
+                "response size" = response_bytes(),
+                "request content" =
+                    if failed.is_some_and(is_denied) { String::new() } else { summary.content() },
+                "request stats"
+            )
+        };
     }
-    let began = std::time::SystemTime::now() - took;
-    let is_denied = failed.is_some_and(|status| {
-        status.code == errors::PERMISSION_DENIED.code || !call.member.is_caller_known()
-    });
-    let content = if is_denied { String::new() } else { summary.content() };
-    let stages: Vec<_> =
-        spent.iter().map(|(stage, time)| format!("{}:{}", stage.name(), format_duration(time))).collect();
-    let fields = [
-        ("start time", Value::from(log::timestamp(began))),
-        ("time spent", format_duration(took).into()),
-        ("stage", spent.longest().name().into()),
-        ("stages", stages.join(" ").into()),
-        ("remote", (*call.remote.address).into()),
-        ("response type", call.route.method.path.into()),
-        ("request size", summary.request_bytes.into()),
-        ("response size", response_bytes().into()),
-        ("request content", content.into()),
-    ];
-    let log_line = if slow { log::Log::warn } else { log::Log::debug };
-    log_line(log, "request stats", &fields);
+    if !slow_after.is_zero() && took > slow_after { log_at!(Level::WARN) } else { log_at!(Level::DEBUG) }
 }
 
 #[cfg(test)]

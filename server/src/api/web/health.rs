@@ -40,7 +40,7 @@ pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBod
         }
         Some(reason) => {
             api.metrics.health_bad.add(1);
-            api.log.warn("serving /health false", &[("reason", reason.as_str().into())]);
+            tracing::warn!(reason, "serving /health false");
             let reason = serde_json::Value::from(reason);
             error(StatusCode::SERVICE_UNAVAILABLE, &format!("{{\"health\":\"false\",\"reason\":{reason}}}"))
         }

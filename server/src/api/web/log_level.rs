@@ -43,9 +43,12 @@ pub async fn serve(
     };
     // The line must appear even if the old or the new level hides warnings.
     api.log.set_level(level.min(LogLevel::Warn));
-    let mut fields = vec![("to", level.name().into()), ("remote", (*remote.address).into())];
-    fields.extend(user.map(|user| ("user", (*user).into())));
-    api.log.warn("changed the log level", &fields);
+    tracing::warn!(
+        to = level.name(),
+        remote = &*remote.address,
+        user = user.as_deref(),
+        "changed the log level"
+    );
     api.log.set_level(level);
     let mut response = Response::new(ResponseBody::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;

@@ -32,12 +32,13 @@ use crate::{
     net::transport::{body::ResponseBody, path},
 };
 use cairn_core::Version;
-use cairn_proto::etcdserverpb::MemberListRequest;
+use cairn_proto::{errors, etcdserverpb::MemberListRequest};
 use health::STARTING;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
+use tracing::{debug, warn};
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -191,7 +192,9 @@ async fn variables(api: &ApiState) -> Response<ResponseBody> {
     });
     if let Some(member) = api.member() {
         // The replica answers in its next turn. If it stops or hangs, the page shows `null`.
-        let matched = timeout(PROGRESS_TIMEOUT, member.progress()).await.ok().and_then(Result::ok);
+        let matched = timeout(PROGRESS_TIMEOUT, member.progress()).await.unwrap_or(Err(errors::TIMEOUT));
+        let matched =
+            matched.inspect_err(|error| debug!(%error, "/debug/vars lacks the progress of peers")).ok();
         let entry = |(id, index): (u64, u64)| (format!("{id:x}"), json!({ "match": index }));
         let progress = matched.map(|all| all.into_iter().map(entry).collect::<serde_json::Map<_, _>>());
         let status = member.status();
@@ -255,7 +258,7 @@ fn check_host<B>(api: &ApiState, request: &Request<B>) -> Option<Response<Respon
         None => host.rsplit_once(':').map_or(host, |(bare, _)| bare),
     };
     (!api.config.hosts.allows(bare)).then(|| {
-        api.log.warn("rejecting HTTP request from untrusted host", &[("host", log::sent(host).into())]);
+        warn!(host = &*log::sent(host), "rejecting HTTP request from untrusted host");
         let text = format!(
             "\netcd received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of \
              the following options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname \

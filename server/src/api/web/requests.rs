@@ -162,7 +162,11 @@ impl<S: TextSource> JsonRequests<S> {
             Some(reservation) => reservation,
             None => reserve(&self.parser.account, self.parser.text_cost(json.len())).await,
         };
-        self.parser.parse(&json, reservation).map(Some).map_err(StreamError::Unreadable)
+        self.parser.parse(&json, reservation).map(Some).map_err(|status| {
+            // After the first request, the client gets no error.
+            tracing::debug!(error = status.message(), "a request of a JSON stream cannot be read");
+            StreamError::Unreadable(status)
+        })
     }
 
     /// Drops the rest of the text as it arrives.

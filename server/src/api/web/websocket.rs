@@ -80,9 +80,12 @@ pub fn accept(
     }
     let upgrade = hyper::upgrade::on(request);
     connection.continue_with(Box::pin(async move {
-        if let Ok(upgraded) = upgrade.await {
-            let room = Arc::new(Room::new(caller.account().clone()));
-            until_abandoned(run(&caller, route, upgraded), room).await;
+        match upgrade.await {
+            Ok(upgraded) => {
+                let room = Arc::new(Room::new(caller.account().clone()));
+                until_abandoned(run(&caller, route, upgraded), room).await;
+            }
+            Err(error) => tracing::debug!(%error, "the upgrade to a WebSocket failed"),
         }
     }));
     response.body(ResponseBody::empty()).expect("the headers are text")
