@@ -9,12 +9,15 @@ use super::{NOSNIFF, TEXT, error, text_response};
 pub use crate::telemetry::health::HealthCheck;
 use crate::{
     api::ApiState,
-    member::{Caller, Member},
+    member::{Caller, DiskShortage, HungWrite, Member},
     net::transport::body::ResponseBody,
     telemetry::health::{self, HealthProbe},
 };
 use bytes::Bytes;
-use cairn_proto::etcdserverpb::{AlarmType, RangeRequest};
+use cairn_proto::{
+    errors::WireError,
+    etcdserverpb::{AlarmType, RangeRequest},
+};
 use http::{Response, StatusCode, header};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -26,6 +29,23 @@ pub use crate::compat::aliases::api_web_health::*;
 pub const CHECKS: [HealthCheck; 5] = *health::CHECKS.first_chunk().expect("they come first");
 
 pub const STARTING: &str = "the member is starting";
+
+/// Why a check of `/livez` or `/readyz` fails.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("{STARTING}")]
+    Starting,
+    #[error(transparent)]
+    Read(#[from] WireError),
+    #[error("{0}")]
+    HungWrite(HungWrite),
+    #[error("not supported for learner")]
+    Learner,
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("{0}: writes are refused")]
+    NoSpace(DiskShortage),
+}
 
 /// Answers `/health` (HT-2).
 pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBody> {
@@ -71,13 +91,13 @@ async fn health_reason(api: &ApiState, member: &Member, query: &str) -> Option<S
     let limit = Duration::from_millis(5_000 + 2 * api.config.election_ms);
     match timeout(limit, read(member, serializable)).await {
         Ok(Ok(())) => None,
-        Ok(Err(text)) => Some(format!("RANGE ERROR:{text}")),
+        Ok(Err(error)) => Some(format!("RANGE ERROR:{error}")),
         Err(_) => Some("RANGE ERROR:context deadline exceeded".into()),
     }
 }
 
 /// Reads at most one key, without its value.
-async fn read(member: &Member, serializable: bool) -> Result<(), String> {
+async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
     let zero = Bytes::from_static(b"\0");
     let request = RangeRequest {
         key: zero.clone(),
@@ -89,7 +109,7 @@ async fn read(member: &Member, serializable: bool) -> Result<(), String> {
     };
     // A health check needs no login (AU-22).
     let itself = member.called_by(Caller::Itself);
-    itself.range(request).await.map(drop).map_err(|error| error.text.to_owned())
+    Ok(itself.range(request).await.map(drop)?)
 }
 
 /// Returns true for `/livez`, `/readyz`, and each of their single checks.
@@ -117,7 +137,7 @@ pub async fn checks(api: &ApiState, path: &str, query: Option<&str>) -> Response
         }
         let result = match api.member() {
             Some(member) => probe(member, check.probe).await,
-            None => Err(STARTING.into()),
+            None => Err(ProbeError::Starting),
         };
         if root && check.probe == HealthProbe::DiskSpace && result.is_ok() {
             continue;
@@ -140,23 +160,22 @@ pub async fn checks(api: &ApiState, path: &str, query: Option<&str>) -> Response
     response
 }
 
-async fn probe(member: &Member, probe: HealthProbe) -> Result<(), String> {
+async fn probe(member: &Member, probe: HealthProbe) -> Result<(), ProbeError> {
     match probe {
         HealthProbe::SerializableRead => read(member, true).await,
         HealthProbe::LinearizableRead => {
             // A single member can serve this read without its disk, even if the disk hangs. So a hanging write fails
             // the check.
-            let hung = member.hung_write().borrow().as_ref().map(ToString::to_string);
-            if let Some(hung) = hung { Err(hung) } else { read(member, false).await }
+            let hung = member.hung_write().borrow().clone();
+            if let Some(hung) = hung { Err(ProbeError::HungWrite(hung)) } else { read(member, false).await }
         }
-        HealthProbe::NonLearner if member.status().is_learner => Err("not supported for learner".into()),
+        HealthProbe::NonLearner if member.status().is_learner => Err(ProbeError::Learner),
         HealthProbe::Corruption if member.status().alarms.iter().any(|a| a.alarm() == AlarmType::Corrupt) => {
-            Err("alarm activated: CORRUPT".into())
+            Err(ProbeError::Corrupt)
         }
-        HealthProbe::DiskSpace => match &*member.shortage().borrow() {
-            Some(shortage) => Err(format!("{shortage}: writes are refused")),
-            None => Ok(()),
-        },
+        HealthProbe::DiskSpace => {
+            member.shortage().borrow().clone().map(ProbeError::NoSpace).map_or(Ok(()), Err)
+        }
         HealthProbe::NonLearner | HealthProbe::Corruption => Ok(()),
     }
 }

@@ -62,7 +62,8 @@ pub async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Respo
             Code::ResourceExhausted => Status::invalid_argument(errors::REQUEST_TOO_LARGE.text),
             _ => status,
         })?;
-        let query = KeyQuery::parse(key, &head).map_err(Status::invalid_argument)?;
+        let query =
+            KeyQuery::parse(key, &head).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if is_write {
             return write(caller, query, body, head.method == Method::PUT).await;
         }

@@ -9,6 +9,22 @@ use bytes::Bytes;
 use http::{HeaderName, Method, header, request::Parts};
 use percent_encoding::percent_decode_str;
 
+#[derive(Debug, thiserror::Error)]
+pub enum QueryError {
+    #[error("rev must be a revision, such as ?rev=7")]
+    Revision,
+    #[error("{0} does not take ?{1}: GET takes prefix, rev=N and watch; DELETE takes prefix")]
+    Parameter(Method, String),
+    #[error("If-Match and If-None-Match are for one key: leave out ?prefix and ?watch")]
+    ConditionOnMany,
+    #[error("Last-Event-ID must be a revision")]
+    LastEventId,
+    #[error("the path names no key: GET with ?prefix lists all keys")]
+    NoKey,
+    #[error("{0} must be * or one revision, such as \"7\"")]
+    Tag(HeaderName),
+}
+
 #[derive(Default)]
 pub struct KeyQuery {
     pub key: Bytes,
@@ -34,7 +50,7 @@ impl EntityTag {
 }
 
 impl KeyQuery {
-    pub fn parse(key: &str, head: &Parts) -> Result<KeyQuery, String> {
+    pub fn parse(key: &str, head: &Parts) -> Result<KeyQuery, QueryError> {
         let reads = matches!(head.method, Method::GET | Method::HEAD);
         let mut query = KeyQuery {
             key: percent_decode_str(key).collect(),
@@ -46,33 +62,20 @@ impl KeyQuery {
             match parameter.split_once('=').unwrap_or((parameter, "true")) {
                 ("prefix", "true") if head.method != Method::PUT => query.range_end = end_of(&query.key),
                 ("watch", "true") if reads => query.watches = true,
-                ("rev", text) if reads => {
-                    query.revision = revision(text).ok_or("rev must be a revision, such as ?rev=7")?
-                }
-                _ => {
-                    return Err(format!(
-                        "{} does not take ?{parameter}: GET takes prefix, rev=N and watch; DELETE takes prefix",
-                        head.method
-                    ));
-                }
+                ("rev", text) if reads => query.revision = revision(text).ok_or(QueryError::Revision)?,
+                _ => return Err(QueryError::Parameter(head.method.clone(), parameter.into())),
             }
         }
         if (query.is_prefix() || query.watches) && query.if_match.or(query.if_none_match).is_some() {
-            return Err("If-Match and If-None-Match are for one key: leave out ?prefix and ?watch".into());
+            return Err(QueryError::ConditionOnMany);
         }
         if let Some(last) = head.headers.get("last-event-id").filter(|_| query.watches) {
-            query.revision = last
-                .to_str()
-                .ok()
-                .and_then(revision)
-                .ok_or("Last-Event-ID must be a revision")?
-                .saturating_add(1);
+            query.revision =
+                last.to_str().ok().and_then(revision).ok_or(QueryError::LastEventId)?.saturating_add(1);
         }
         match query.key.is_empty() {
             // An empty variable in a script must not delete the whole store.
-            true if !(reads && query.is_prefix()) => {
-                Err("the path names no key: GET with ?prefix lists all keys".into())
-            }
+            true if !(reads && query.is_prefix()) => Err(QueryError::NoKey),
             true => Ok(KeyQuery { key: Bytes::from_static(&[0]), ..query }),
             false => Ok(query),
         }
@@ -83,13 +86,13 @@ impl KeyQuery {
     }
 }
 
-fn tag(head: &Parts, name: HeaderName) -> Result<Option<EntityTag>, String> {
+fn tag(head: &Parts, name: HeaderName) -> Result<Option<EntityTag>, QueryError> {
     let Some(value) = head.headers.get(&name) else { return Ok(None) };
     let tag = match value.to_str().unwrap_or_default() {
         "*" => Some(EntityTag::Any),
         text => revision(text.trim_matches('"')).map(EntityTag::Revision),
     };
-    tag.map(Some).ok_or_else(|| format!("{name} must be * or one revision, such as \"7\""))
+    tag.map(Some).ok_or(QueryError::Tag(name))
 }
 
 fn revision(text: &str) -> Option<i64> {
