@@ -62,7 +62,7 @@ impl MessageCost {
     }
 
     /// Returns the cost of a message that has arrived. By its length alone, a transaction costs up to 66 times that.
-    pub(super) fn for_message(self, message: &[u8]) -> usize {
+    pub fn for_message(self, message: &[u8]) -> usize {
         let has_few_parts =
             self.parts_max > TXN_FEW_PARTS && !txn::has_too_many_parts(message, TXN_FEW_PARTS);
         let parts_max = if has_few_parts { TXN_FEW_PARTS } else { self.parts_max };

@@ -37,11 +37,11 @@ impl PaidRequest {
     /// Encodes a message. `reservation` is that of the body from which the message was made.
     pub fn encode(message: impl Message, cost: MessageCost, mut reservation: Reservation) -> PaidRequest {
         let len = message.encoded_len();
-        reservation.resize(cost.for_len(len));
         let mut frame = Vec::with_capacity(HEAD_BYTES + len);
         frame.push(0);
         frame.extend(u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
         message.encode_raw(&mut frame);
+        reservation.resize(cost.for_message(&frame[HEAD_BYTES..]));
         PaidRequest { frame: frame.into(), reservation }
     }
 
@@ -109,7 +109,8 @@ impl JsonParser {
         let frame = cairn_json::parse(self.route.request, json)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         // The call refuses a message above its limit without a copy.
-        reservation.resize(self.cost.for_len(frame.len().min(self.bytes_max / 2)).max(frame.len()));
+        let accepted = &frame[HEAD_BYTES..frame.len().min(HEAD_BYTES + self.bytes_max / 2)];
+        reservation.resize(self.cost.for_message(accepted).max(frame.len()));
         Ok(PaidRequest { frame: frame.into(), reservation })
     }
 }
