@@ -5,7 +5,6 @@
 //! Holds     no request reaches the member before it is ready. Liveness checks and metrics already work before.
 //! Never     binds a socket.
 
-pub mod body;
 pub mod grpc;
 pub mod listen;
 mod router;

@@ -30,6 +30,7 @@ pub mod root {
 }
 
 pub mod api {
+    pub use crate::compat::api::body;
     #[deprecated = "use `Router`"] pub type Door = crate::api::Router;
     #[deprecated = "use `ApiState`"] pub type Front = crate::api::ApiState;
     #[deprecated = "use `RemoteClient`"] pub type Remote = crate::api::RemoteClient;
@@ -37,10 +38,6 @@ pub mod api {
     #[deprecated = "use `ListenerRole`"] pub use crate::api::ListenerRole as Role;
     #[deprecated = "use `UnhealthyReason`"] pub use crate::api::UnhealthyReason as Unhealthy;
     #[deprecated = "use `wait_until_true`"] pub use crate::api::wait_until_true as until_true;
-}
-
-pub mod api_body {
-    #[deprecated = "use `ResponseBody`"] pub type Body = crate::api::body::ResponseBody;
 }
 
 pub mod api_grpc {
@@ -274,6 +271,7 @@ pub mod net_transport_reply {
 }
 
 pub mod net_transport_response_memory {
+    pub use crate::compat::api::{ROOM_BYTES, Room};
     #[deprecated = "use `ResponseShare`"] pub type Share = crate::net::transport::response_memory::ResponseShare;
     #[deprecated = "use `InFlightBytes`"] pub use crate::net::transport::response_memory::InFlightBytes as GivenOut;
 }

@@ -2,12 +2,105 @@
 //! Released items of `api` and `net::transport` that the daemon no longer needs.
 //!
 //! Owns      their code.
-//! Never     serves the daemon itself.
+//! Never     serves the daemon itself, except that the released fields `ApiState::room` and `Http2Server::room` hold an
+//!           account as a [`Room`].
 
-use crate::config::Config;
+use crate::{
+    config::Config,
+    memory::{Account, MemoryBudget, MemoryPool},
+    net::transport::response_memory::ResponseShare,
+};
+
+/// The size of a default [`Room`].
+pub const ROOM_BYTES: usize = 256 << 20;
+
+/// A client's access to the pool for responses. The default one has a budget of its own, and may use all of it.
+#[derive(Clone)]
+pub struct Room(Account);
+
+impl Default for Room {
+    fn default() -> Room {
+        Room(Account::unlimited(&MemoryBudget::with_pool_size(MemoryPool::Responses, ROOM_BYTES)))
+    }
+}
+
+impl Room {
+    pub(crate) fn new(account: Account) -> Room {
+        Room(account)
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.0
+    }
+
+    pub fn try_take(&self, bytes: usize) -> Option<ResponseShare> {
+        self.0.try_reserve_response(bytes)
+    }
+
+    pub async fn take(&self, bytes: usize) -> ResponseShare {
+        self.0.reserve_response(bytes).await
+    }
+
+    pub fn is_wanted(&self) -> bool {
+        self.0.blocks_responses()
+    }
+
+    pub fn is_ample(&self) -> bool {
+        self.0.may_read_ahead()
+    }
+
+    pub fn taken(&self) -> usize {
+        self.0.budget().used(MemoryPool::Responses)
+    }
+}
 
 /// Returns the quota as etcd reports it.
 #[deprecated(note = "use `MemberConfig::effective_quota`")]
 pub fn effective_quota(config: &Config) -> i64 {
     config.effective_quota()
+}
+
+/// The bodies of responses under the names of release 0.1.0.
+pub mod body {
+    use crate::{api::grpc::recorder::CallRecorder, net::transport::reply};
+    use bytes::Bytes;
+    use http_body::Frame;
+    use std::{
+        convert::Infallible,
+        pin::Pin,
+        task::{Context, Poll},
+    };
+
+    #[deprecated = "use `ResponseBody`"]
+    pub type Body = crate::net::transport::body::ResponseBody;
+
+    /// A message in pieces, and then the trailers of a success.
+    #[deprecated = "the daemon reads a large response while its client takes it"]
+    pub struct Pieces<I>(I, Option<CallRecorder>);
+
+    impl<I> Pieces<I> {
+        pub fn new(pieces: I, recorder: CallRecorder) -> Pieces<I> {
+            Pieces(pieces, Some(recorder))
+        }
+    }
+
+    impl<I: Iterator<Item = Bytes> + Unpin> http_body::Body for Pieces<I> {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+            let frame = self.0.next().map(Frame::data).or_else(|| {
+                self.1.take()?.finish(0);
+                Some(reply::success())
+            });
+            Poll::Ready(frame.map(Ok))
+        }
+
+        fn is_end_stream(&self) -> bool {
+            self.1.is_none()
+        }
+    }
 }

@@ -8,7 +8,7 @@ impl crate::api::Router {
     #[doc(hidden)] #[deprecated = "use `route_http2`"]
     pub fn answer_http2(&self, head: &cairn_http2::RequestHead, upload: crate::net::transport::upload::IncomingBody) -> impl Future<Output = crate::net::transport::reply::ServiceResponse> + Send + use<> { self.route_http2(head, upload) }
     #[doc(hidden)] #[deprecated = "use `route`"]
-    pub fn answer(self, request: http::Request<crate::net::transport::upload::IncomingBody>) -> futures_util::future::BoxFuture<'static, http::Response<crate::api::body::ResponseBody>> { self.route(request) }
+    pub fn answer(self, request: http::Request<crate::net::transport::upload::IncomingBody>) -> futures_util::future::BoxFuture<'static, http::Response<crate::net::transport::body::ResponseBody>> { self.route(request) }
 }
 
 impl crate::api::grpc::logins::LoginPermit<'_> {

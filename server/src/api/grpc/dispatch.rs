@@ -28,18 +28,18 @@ use cairn_proto::{errors, etcdserverpb as pb};
 impl GrpcCall {
     /// Answers a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
     pub(super) async fn dispatch(&self, unary: &mut UnaryRequest) -> Result<FramedResponse, RpcStatus> {
-        let (member, room) = (&self.member, &self.room);
+        let (member, account) = (&self.member, &self.account);
         match self.route.rpc {
             Rpc::Range => {
                 let request: pb::RangeRequest = unary.decode()?;
                 if member.is_learner() && !request.serializable {
                     return Err(errors::NOT_SUPPORTED_FOR_LEARNER.into());
                 }
-                kv::range(member, room, self.encoding, request).await?.framed()
+                kv::range(member, account, self.encoding, request).await?.framed()
             }
             Rpc::Txn => {
                 let request = unary.decode_txn(self.api.config.max_txn_ops)?;
-                kv::txn(member, room, self.encoding, request).await?.framed()
+                kv::txn(member, account, self.encoding, request).await?.framed()
             }
             Rpc::Compact => {
                 let request: pb::CompactionRequest = unary.decode()?;
@@ -48,12 +48,12 @@ impl GrpcCall {
             }
             Rpc::Put => {
                 let request = unary.decode()?;
-                let share = PreviousPairs::default().with_put(&request).reserve(member, room).await;
+                let share = PreviousPairs::default().with_put(&request).reserve(member, account).await;
                 UnaryResponse::with(member.put(request).await?, share).framed()
             }
             Rpc::DeleteRange => {
                 let request = unary.decode()?;
-                let share = PreviousPairs::default().with_delete(&request).reserve(member, room).await;
+                let share = PreviousPairs::default().with_delete(&request).reserve(member, account).await;
                 UnaryResponse::with(member.delete_range(request).await?, share).framed()
             }
             Rpc::LeaseGrant => encode_response(member.lease_grant(unary.decode()?).await?),
@@ -85,7 +85,7 @@ impl GrpcCall {
         let (member, metrics) = (&self.member, self.api.metrics.clone());
         match self.route.rpc {
             Rpc::Watch => self.stream(upload, async move |requests| {
-                let responses = watch::stream(member.watch_stream(), self.room.account(), requests);
+                let responses = watch::stream(member.watch_stream(), &self.account, requests);
                 Ok((
                     WhenUnread::Pause,
                     measure_sends(metrics, StreamApi::Watch, classify_watch_response, responses),
@@ -96,7 +96,7 @@ impl GrpcCall {
                 Ok((WhenUnread::Wait, measure_sends(metrics, StreamApi::KeepAlive, |_| None, responses)))
             }),
             Rpc::RangeStream => self.stream(upload, async move |requests| {
-                Ok((WhenUnread::End, kv::range_stream(member, self.room.clone(), requests).await?))
+                Ok((WhenUnread::End, kv::range_stream(member, self.account.clone(), requests).await?))
             }),
             Rpc::Service => self.stream(upload, async move |mut requests: RequestStream<EncodedMessage>| {
                 services::open_stream(self, requests.only().await?.0).await

@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{
     member::{Member, RangeChunks, TxnResult},
-    net::transport::response_memory::{FREE_BYTES, ResponseShare, Room},
+    memory::Account,
+    net::transport::response_memory::{FREE_BYTES, ResponseShare},
 };
 use cairn_core::convert;
 use cairn_mvcc::{OpDone, RangeDone, RangeParts, TxnDone};
@@ -35,8 +36,8 @@ const FIRST_BYTES: usize = 64 << 10;
 const COMPRESSED_BYTES_MAX: u64 = 16 << 20;
 
 /// Takes room for the first pairs, just before they are read. Returns how many bytes to read.
-fn reserve_first_read(room: &Room, wanted: usize, share: &mut Option<ResponseShare>) -> usize {
-    *share = room.try_take(wanted);
+fn reserve_first_read(account: &Account, wanted: usize, share: &mut Option<ResponseShare>) -> usize {
+    *share = account.try_reserve_response(wanted);
     if share.is_some() { wanted } else { FREE_BYTES }
 }
 
@@ -46,13 +47,13 @@ enum ResponseForm {
     Pieces,
 }
 
-fn choose_form(room: &Room, encoding: MessageEncoding, bytes: u64) -> ResponseForm {
+fn choose_form(account: &Account, encoding: MessageEncoding, bytes: u64) -> ResponseForm {
     if bytes <= FREE_BYTES as u64 {
         return ResponseForm::Whole(None);
     }
     let is_compressed = encoding == MessageEncoding::Gzip && bytes <= COMPRESSED_BYTES_MAX;
     is_compressed
-        .then(|| room.try_take(bytes as usize))
+        .then(|| account.try_reserve_response(bytes as usize))
         .flatten()
         .map_or(ResponseForm::Pieces, |share| ResponseForm::Whole(Some(share)))
 }
@@ -60,20 +61,20 @@ fn choose_form(room: &Room, encoding: MessageEncoding, bytes: u64) -> ResponseFo
 /// Returns the response to a Range.
 pub async fn range(
     member: &Member,
-    room: &Room,
+    account: &Account,
     encoding: MessageEncoding,
     request: RangeRequest,
 ) -> Result<UnaryResponse<RangeResponse>, RpcStatus> {
     let (is_list, mut share) = (!request.range_end.is_empty(), None);
     let bytes_max = || {
         reserve_first_read(
-            room,
-            if is_list && room.is_ample() { AMPLE_READ_BYTES } else { FIRST_BYTES },
+            account,
+            if is_list && account.may_read_ahead() { AMPLE_READ_BYTES } else { FIRST_BYTES },
             &mut share,
         )
     };
     let (header, parts) = member.range_in_parts_with(request, bytes_max).await?;
-    if let ResponseForm::Whole(share) = choose_form(room, encoding, parts.field_bytes()) {
+    if let ResponseForm::Whole(share) = choose_form(account, encoding, parts.field_bytes()) {
         return Ok(UnaryResponse::with(
             convert::range_response(read_all_pairs(member, parts).await?, header),
             share,
@@ -81,7 +82,7 @@ pub async fn range(
     }
     let mut message = ReverseEncoder::default();
     range_fields(&mut message, header, parts);
-    Ok(UnaryResponse::Pieces(message.finish(member, room, share, None)?))
+    Ok(UnaryResponse::Pieces(message.finish(member, account, share, None)?))
 }
 
 /// Reads all pairs of a range.
@@ -105,16 +106,16 @@ fn range_fields(message: &mut ReverseEncoder, header: ResponseHeader, parts: Ran
 /// Returns the response to a Txn.
 pub async fn txn(
     member: &Member,
-    room: &Room,
+    account: &Account,
     encoding: MessageEncoding,
     request: TxnRequest,
 ) -> Result<UnaryResponse<TxnResponse>, RpcStatus> {
-    let previous = PreviousPairs::default().with_txn(&request).reserve(member, room).await;
+    let previous = PreviousPairs::default().with_txn(&request).reserve(member, account).await;
     let mut share = None;
-    let bytes_max = || reserve_first_read(room, FIRST_BYTES, &mut share);
+    let bytes_max = || reserve_first_read(account, FIRST_BYTES, &mut share);
     let TxnResult { header, done, mut ranges } = member.txn_in_parts_with(request, bytes_max).await?;
     if let ResponseForm::Whole(share) =
-        choose_form(room, encoding, ranges.iter().map(RangeParts::field_bytes).sum())
+        choose_form(account, encoding, ranges.iter().map(RangeParts::field_bytes).sum())
     {
         let mut read = Vec::with_capacity(ranges.len());
         for parts in ranges {
@@ -127,7 +128,7 @@ pub async fn txn(
     }
     let mut message = ReverseEncoder::default();
     txn_fields(&mut message, header, done, &mut ranges);
-    Ok(UnaryResponse::Pieces(message.finish(member, room, share, previous)?))
+    Ok(UnaryResponse::Pieces(message.finish(member, account, share, previous)?))
 }
 
 /// Writes the fields of a transaction's response. `ranges` has its ranges in order, and this function takes them from
@@ -164,16 +165,16 @@ fn txn_fields(
 /// Streams the chunks of a range (KV-27 to KV-31). The member decides where to cut them.
 pub async fn range_stream(
     member: &Member,
-    room: Room,
+    account: Account,
     mut messages: RequestStream<RangeRequest>,
 ) -> Result<impl Stream<Item = Result<RangeStreamResponse, RpcStatus>> + use<>, RpcStatus> {
     let chunks = member.range_stream(messages.only().await?).await?;
     Ok(stream::unfold(Some(chunks), move |chunks: Option<RangeChunks>| {
-        let room = room.clone();
+        let account = account.clone();
         async move {
             let mut chunks = chunks?;
             // This covers the read. The stream's body reserves the chunk again, until the client has read it.
-            let _share = room.take(chunks.next_bytes()).await;
+            let _share = account.reserve_response(chunks.next_bytes()).await;
             match chunks.next().await? {
                 Ok(chunk) => Some((Ok(chunk), Some(chunks))),
                 Err(error) => Some((Err(error.into()), None)),

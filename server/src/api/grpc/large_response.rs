@@ -10,10 +10,7 @@
 use super::message::{HEAD_BYTES, frame_header};
 use super::pieces::Piece;
 use super::status::{INTERNAL, RpcStatus};
-use crate::{
-    member::Member,
-    net::transport::response_memory::{ResponseShare, Room},
-};
+use crate::{member::Member, memory::Account, net::transport::response_memory::ResponseShare};
 use bytes::{Bytes, BytesMut};
 use cairn_mvcc::RangeParts;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
@@ -79,7 +76,7 @@ impl ReverseEncoder {
     pub fn finish(
         mut self,
         member: &Member,
-        room: &Room,
+        account: &Account,
         share: Option<ResponseShare>,
         previous: Option<ResponseShare>,
     ) -> Result<LargeResponse, RpcStatus> {
@@ -93,7 +90,7 @@ impl ReverseEncoder {
             ready: BytesMut::new(),
             pieces: VecDeque::new(),
             member: member.clone(),
-            room: room.clone(),
+            account: account.clone(),
             share: share.map(Arc::new),
             previous,
         })
@@ -111,7 +108,7 @@ pub struct LargeResponse {
     ready: BytesMut,
     pieces: VecDeque<Piece>,
     member: Member,
-    room: Room,
+    account: Account,
     /// The share of the pairs that were read last.
     share: Option<Arc<ResponseShare>>,
     /// The share of the old pairs of writes.
@@ -166,11 +163,14 @@ impl LargeResponse {
     /// Reads the next pairs, once the room for responses allows it.
     async fn read_next_pairs(&mut self, range: RangeParts) -> Result<(), RpcStatus> {
         self.share = None;
-        let bytes = if self.room.is_ample() { AMPLE_READ_BYTES } else { READ_BYTES };
+        let bytes = if self.account.may_read_ahead() { AMPLE_READ_BYTES } else { READ_BYTES };
         let wanted = range.largest().max(bytes);
         // A response that holds a share could wait for itself.
-        let share =
-            if self.previous.is_some() { self.room.charge(wanted) } else { self.room.take(wanted).await };
+        let share = if self.previous.is_some() {
+            self.account.charge_response(wanted)
+        } else {
+            self.account.reserve_response(wanted).await
+        };
         let (read, range) = self.member.next_part(range, bytes).await?;
         self.share = Some(Arc::new(share));
         self.parts.push_front(MessagePart::Unread(Box::new(range)));

@@ -16,7 +16,7 @@ mod lease;
 pub mod logins;
 pub mod message;
 mod metadata;
-pub(super) mod pieces;
+mod pieces;
 mod prev_kv;
 mod reader;
 pub mod recorder;
@@ -41,9 +41,7 @@ use crate::{
     config::MESSAGE_OVERHEAD_BYTES,
     member::Member,
     memory::Account,
-    net::transport::{
-        body::ResponseBody, reply::ServiceResponse, response_memory::Room, upload::IncomingBody,
-    },
+    net::transport::{body::ResponseBody, reply::ServiceResponse, upload::IncomingBody},
 };
 use cairn_proto::{errors, methods::MethodKind};
 use futures_util::future::BoxFuture;
@@ -68,7 +66,7 @@ pub struct GrpcCall {
     api: Arc<ApiState>,
     member: Member,
     /// The client's memory, and whether the maker of the request has reserved that of its messages.
-    room: Room,
+    account: Account,
     is_prepaid: bool,
     route: &'static GrpcRoute,
     /// The compression of the request's messages, and of the response's.
@@ -231,7 +229,7 @@ impl GrpcCall {
                 .and_then(|tracer| tracer.begin(route.method, metadata.traceparent, &remote.address)),
             api,
             member: member.for_client(account.client_id()),
-            room: Room::new(account),
+            account,
             is_prepaid: false,
             route,
             request_encoding: encoding,

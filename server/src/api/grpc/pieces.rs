@@ -72,7 +72,7 @@ impl http_body::Body for PieceBody {
 }
 
 /// Counts a call as a success, and returns its trailers.
-pub fn success(recorder: CallRecorder) -> Frame<Bytes> {
+fn success(recorder: CallRecorder) -> Frame<Bytes> {
     recorder.finish(0);
     reply::success()
 }

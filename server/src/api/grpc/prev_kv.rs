@@ -9,7 +9,8 @@
 
 use crate::{
     member::Member,
-    net::transport::response_memory::{FREE_BYTES, ResponseShare, Room},
+    memory::Account,
+    net::transport::response_memory::{FREE_BYTES, ResponseShare},
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{
@@ -48,13 +49,13 @@ impl PreviousPairs {
     }
 
     /// Waits for the memory of the pairs, unless they are small.
-    pub async fn reserve(self, member: &Member, room: &Room) -> Option<ResponseShare> {
+    pub async fn reserve(self, member: &Member, account: &Account) -> Option<ResponseShare> {
         if self.0.is_empty() {
             return None;
         }
         Box::pin(async {
             let bytes = self.measure(member).await;
-            if bytes > FREE_BYTES { Some(room.take(COPIES * bytes).await) } else { None }
+            if bytes > FREE_BYTES { Some(account.reserve_response(COPIES * bytes).await) } else { None }
         })
         .await
     }

@@ -93,7 +93,7 @@ impl GrpcCall {
     pub(super) fn reader(&self, upload: IncomingBody) -> MessageReader {
         MessageReader {
             upload,
-            account: self.room.account().clone(),
+            account: self.account.clone(),
             cost: self.message_cost(),
             compression: self.request_encoding.compression(),
             bytes_max: self.message_bytes_max(),

@@ -77,9 +77,9 @@ impl GrpcCall {
                     let messages = bounded(inner, end, recorder).inspect(move |_| {
                         let _lives_with_the_stream = &request_memory;
                     });
-                    let (room, encoding, metrics) = (self.room.clone(), self.encoding, metrics.clone());
+                    let (account, encoding, metrics) = (self.account.clone(), self.encoding, metrics.clone());
                     let settings = WriterSettings {
-                        room,
+                        account,
                         when_unread,
                         owns_messages: self.route.rpc != Rpc::Watch,
                         encoding,

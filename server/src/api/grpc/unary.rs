@@ -201,8 +201,7 @@ impl GrpcCall {
         {
             Some(message) if reader::is_free(self.message_cost(), message.len()) => (message, None, since),
             Some(message) => {
-                let reserved =
-                    reader::reserve(self.room.account(), self.message_cost(), message.len()).map(Ok);
+                let reserved = reader::reserve(&self.account, self.message_cost(), message.len()).map(Ok);
                 (message, self.with_deadline(since, pin!(reserved)).await?, since)
             }
             None => {
@@ -263,10 +262,12 @@ impl GrpcCall {
         stopwatch.enter(RequestStage::Send, Instant::now().into_std());
         let len = match response {
             UnaryResponse::Whole(framed) if framed.len() > FREE_BYTES => {
-                match self.room.try_take(framed.len()) {
+                match self.account.try_reserve_response(framed.len()) {
                     Some(share) => return Ok(UnaryResponse::Sharing(framed, share)),
                     None if repeatable.is_some() => framed.len(),
-                    None => return Ok(UnaryResponse::Whole(framed).covered_by(self.room.charge(0))),
+                    None => {
+                        return Ok(UnaryResponse::Whole(framed).covered_by(self.account.charge_response(0)));
+                    }
                 }
             }
             UnaryResponse::Sharing(framed, share) => {
@@ -277,7 +278,7 @@ impl GrpcCall {
         // A response that finds no memory is dropped, and made again once it has a reservation.
         request.message = repeatable.unwrap_or_default();
         Box::pin(async {
-            let share = self.room.take(len).await;
+            let share = self.account.reserve_response(len).await;
             Ok(self.dispatch(request).await?.covered_by(share))
         })
         .await

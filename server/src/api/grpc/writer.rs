@@ -10,12 +10,8 @@
 
 use super::message::{BATCH_BYTES, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
 use crate::{
-    memory::{MemoryPool, Reservation},
-    net::transport::{
-        body::WhenUnread,
-        reply,
-        response_memory::{FREE_BYTES, Room},
-    },
+    memory::{Account, MemoryPool, Reservation},
+    net::transport::{body::WhenUnread, reply, response_memory::FREE_BYTES},
     telemetry::metrics::Metrics,
 };
 use bytes::Bytes;
@@ -49,7 +45,7 @@ pub(super) struct MessageWriter<M> {
 }
 
 pub(super) struct WriterSettings {
-    pub room: Room,
+    pub account: Account,
     pub when_unread: WhenUnread,
     /// The stream reads or copies its messages, so it makes one only while the share allows a large one.
     pub owns_messages: bool,
@@ -81,17 +77,17 @@ impl<M: Message + 'static> MessageWriter<M> {
     /// Waits until the next batch may be made. Returns its reservation, if it had to ask for one.
     fn poll_permission(&mut self, context: &mut Context<'_>) -> Poll<Option<Reservation>> {
         if self.reserving.is_none() {
-            let room = &self.settings.room;
+            let account = &self.settings.account;
             if let Some(message) = &self.large {
-                let (account, bytes) = (room.account().clone(), message.encoded_len());
+                let (account, bytes) = (account.clone(), message.encoded_len());
                 self.reserving =
                     Some(async move { account.reserve(MemoryPool::Responses, bytes).await }.boxed());
             } else if self.messages.is_some()
                 && self.may_pause()
-                && (room.is_congested()
-                    || self.settings.owns_messages && !room.account().allows_large(MemoryPool::Responses))
+                && (account.is_congested()
+                    || self.settings.owns_messages && !account.allows_large(MemoryPool::Responses))
             {
-                let account = room.account().clone();
+                let account = account.clone();
                 self.reserving =
                     Some(async move { account.reserve_unknown(MemoryPool::Responses).await }.boxed());
             }
@@ -158,7 +154,7 @@ impl<M: Message + 'static> MessageWriter<M> {
             return batch.into();
         }
         let mut reservation =
-            reservation.unwrap_or_else(|| self.settings.room.account().charge(MemoryPool::Responses, 0));
+            reservation.unwrap_or_else(|| self.settings.account.charge(MemoryPool::Responses, 0));
         reservation.resize(batch.len());
         reservation.attach(batch)
     }

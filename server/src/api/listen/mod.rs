@@ -454,7 +454,7 @@ async fn serve_http(
     }
     let handler = Box::new(move |request| router.clone().route(request));
     let served = Box::pin(http1::serve(stream, first, traffic, handler, closing));
-    until_abandoned(served, response_budget).await.unwrap_or(Ok(()))
+    until_abandoned(served, response_budget.account()).await.unwrap_or(Ok(()))
 }
 
 fn settings(config: &Config, role: ListenerRole, is_secure: bool) -> Settings {

@@ -15,9 +15,7 @@ use super::{
     text::CountedText,
     upload::RequestBody,
 };
-use crate::net::transport::{
-    body::ResponseBody, connection::ConnectionState, response_memory::Room, slow_reader::until_abandoned,
-};
+use crate::net::transport::{body::ResponseBody, connection::ConnectionState, slow_reader::until_abandoned};
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -27,7 +25,7 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 use tokio::{
     io::{ReadHalf, WriteHalf},
     sync::mpsc,
@@ -81,10 +79,7 @@ pub fn accept(
     let upgrade = hyper::upgrade::on(request);
     connection.continue_with(Box::pin(async move {
         match upgrade.await {
-            Ok(upgraded) => {
-                let room = Arc::new(Room::new(caller.account().clone()));
-                until_abandoned(run(&caller, route, upgraded), room).await;
-            }
+            Ok(upgraded) => _ = until_abandoned(run(&caller, route, upgraded), caller.account()).await,
             Err(error) => tracing::debug!(%error, "the upgrade to a WebSocket failed"),
         }
     }));

@@ -240,7 +240,7 @@ impl ProxyListener {
         if first != PREFACE {
             let handler = Box::new(move |request| respond(request).boxed());
             let served = http1::serve(stream, first, Arc::default(), handler, never);
-            return until_abandoned(served, response_budget).await.unwrap_or(Ok(()));
+            return until_abandoned(served, response_budget.account()).await.unwrap_or(Ok(()));
         }
         let service = service_fn(move |request| respond(request).map(Ok));
         let handler = |head: &RequestHead, upload| http2::adapt(service.clone(), head, upload);

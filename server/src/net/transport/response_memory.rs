@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The room for responses: one client's view of the budget's pool for responses that were not read yet.
+//! The memory of responses that their clients have not read yet.
 //!
 //! Owns      the reservation of a response, from before it is made until its last byte is sent.
 //! Holds     1. a response above [`FREE_BYTES`] has a reservation. A smaller one costs no more than its stream;
-//!           2. a response that finds no room waits, and holds no data meanwhile;
-//!           3. once the room is tight, a response only ends after its client has read all of it. Until then the
+//!           2. a response that finds no memory waits, and holds no data meanwhile;
+//!           3. once the pool is tight, a response only ends after its client has read all of it. Until then the
 //!              stream can be ended, which frees its share.
 //! Never     interprets a response.
 
-use crate::memory::{Account, MemoryBudget, MemoryPool, Reservation};
+use crate::memory::{Account, MemoryPool::Responses, Reservation};
 use bytes::Bytes;
 use std::{
     future::Future as _,
@@ -21,93 +21,67 @@ use tokio::sync::oneshot;
 #[doc(hidden)]
 pub use crate::compat::aliases::net_transport_response_memory::*;
 
-/// The size of a default room, and of the pool for responses in the largest default budget.
-pub const ROOM_BYTES: usize = 256 << 20;
-/// A response up to this size needs no room.
+/// A response up to this size needs no reservation.
 pub const FREE_BYTES: usize = 4 << 10;
-/// The room is ample while less than this is taken.
+/// Responses may read ahead while less than this is reserved.
 const AMPLE_BYTES: usize = 4 << 20;
-/// The room is tight once all clients together hold the first part of it, or one holds the second.
+/// The pool is tight once all clients together hold the first part of it, or one holds the second.
 const TIGHT_PARTS: (usize, usize) = (2, 8);
 
-/// The room for the responses of a client. The default one has a budget of its own, and may use all of it.
-#[derive(Clone)]
-pub struct Room(Account);
-
-/// A part of the room. Dropping it frees it.
+/// The reservation of a response. Dropping it frees it.
 #[derive(Debug)]
 pub struct ResponseShare {
     reservation: Reservation,
-    /// True if the room was tight at that time.
+    /// True if the pool was tight when the reservation was made.
     tight: bool,
 }
 
-impl Default for Room {
-    fn default() -> Room {
-        Room(Account::unlimited(&MemoryBudget::with_pool_size(MemoryPool::Responses, ROOM_BYTES)))
-    }
-}
-
-impl Room {
-    pub(crate) fn new(account: Account) -> Room {
-        Room(account)
+impl Account {
+    /// Reserves a response if that is possible now.
+    pub(crate) fn try_reserve_response(&self, bytes: usize) -> Option<ResponseShare> {
+        self.try_reserve(Responses, self.clamp_to_pool(bytes)).map(ResponseShare::new)
     }
 
-    pub(crate) fn account(&self) -> &Account {
-        &self.0
-    }
-
-    /// Takes room if it is free now.
-    pub fn try_take(&self, bytes: usize) -> Option<ResponseShare> {
-        self.0
-            .try_reserve(MemoryPool::Responses, self.counted(bytes))
-            .map(|reservation| self.share(reservation))
-    }
-
-    /// Waits for room. In a default room, a response that is larger than the whole room gets all of it.
-    pub async fn take(&self, bytes: usize) -> ResponseShare {
-        self.share(self.0.reserve(MemoryPool::Responses, self.counted(bytes)).await)
+    /// Waits for the memory of a response.
+    pub(crate) async fn reserve_response(&self, bytes: usize) -> ResponseShare {
+        ResponseShare::new(self.reserve(Responses, self.clamp_to_pool(bytes)).await)
     }
 
     /// Counts a response that cannot be made again, even beyond the client's share.
-    pub(crate) fn charge(&self, bytes: usize) -> ResponseShare {
-        self.share(self.0.charge(MemoryPool::Responses, bytes))
+    pub(crate) fn charge_response(&self, bytes: usize) -> ResponseShare {
+        ResponseShare::new(self.charge(Responses, bytes))
     }
 
-    fn counted(&self, bytes: usize) -> usize {
-        if self.0.is_limited() { bytes } else { bytes.min(self.0.budget().size(MemoryPool::Responses)) }
+    /// With an unlimited account, a response that is larger than the pool gets all of it.
+    fn clamp_to_pool(&self, bytes: usize) -> usize {
+        if self.is_limited() { bytes } else { bytes.min(self.budget().size(Responses)) }
     }
 
-    fn share(&self, reservation: Reservation) -> ResponseShare {
-        let size = self.0.budget().size(MemoryPool::Responses);
-        let tight =
-            self.taken() > size / TIGHT_PARTS.0 || self.0.used(MemoryPool::Responses) > size / TIGHT_PARTS.1;
-        ResponseShare { reservation, tight }
-    }
-
-    /// Returns true if a response of another client waits for the room that this one has taken.
-    pub fn is_wanted(&self) -> bool {
-        self.0.is_contended(MemoryPool::Responses)
-            || !self.0.is_limited() && self.0.has_waiters(MemoryPool::Responses)
+    /// Returns true if a response of another client waits for the memory that this one holds.
+    pub(crate) fn blocks_responses(&self) -> bool {
+        self.is_contended(Responses) || !self.is_limited() && self.has_waiters(Responses)
     }
 
     /// Returns true while this client must make no further response, because it has used up its share.
     pub(crate) fn is_congested(&self) -> bool {
-        self.0.has_waiters(MemoryPool::Responses) || self.0.is_over_share(MemoryPool::Responses)
+        self.has_waiters(Responses) || self.is_over_share(Responses)
     }
 
-    /// Returns true while so little is taken that a response may read far ahead of its client.
-    pub fn is_ample(&self) -> bool {
-        self.taken() < AMPLE_BYTES
-    }
-
-    /// The number of bytes that all clients have taken.
-    pub fn taken(&self) -> usize {
-        self.0.budget().used(MemoryPool::Responses)
+    /// Returns true while so little is reserved that a response may read far ahead of its client.
+    pub(crate) fn may_read_ahead(&self) -> bool {
+        self.budget().used(Responses) < AMPLE_BYTES
     }
 }
 
 impl ResponseShare {
+    fn new(reservation: Reservation) -> ResponseShare {
+        let (account, budget) = (reservation.account(), reservation.account().budget());
+        let size = budget.size(Responses);
+        let tight =
+            budget.used(Responses) > size / TIGHT_PARTS.0 || account.used(Responses) > size / TIGHT_PARTS.1;
+        ResponseShare { reservation, tight }
+    }
+
     /// Sets the size to that of the response which was made.
     pub(crate) fn resized(mut self, bytes: usize) -> ResponseShare {
         self.reservation.resize(bytes);
@@ -115,7 +89,7 @@ impl ResponseShare {
     }
 }
 
-/// Bytes that were handed out for sending, with their share of the room.
+/// Bytes that were handed out for sending, with their reservation.
 struct SharedBytes {
     bytes: Bytes,
     _share: Arc<ResponseShare>,
@@ -141,7 +115,7 @@ impl InFlightBytes {
         Bytes::from_owner(SharedBytes { bytes, _share: share.clone(), _gone: gone })
     }
 
-    /// Waits until the client has read the last bytes. Returns at once if the room has enough space.
+    /// Waits until the client has read the last bytes. Returns at once unless the pool was tight.
     pub fn poll_taken(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(is_gone) = &mut self.0 {
             // Nothing is ever sent: the sender is only dropped.

@@ -8,13 +8,11 @@
 //!           3. a stream without a ready response is left alone, and so are other streams of the connection.
 //! Never     ends a connection of HTTP/2. One of HTTP/1 is its only stream, and ends like one.
 
-use super::response_memory::Room;
-use crate::memory::MemoryPool;
+use crate::memory::{Account, MemoryPool};
 use std::{
     cell::Cell,
     future::{Future, poll_fn},
     pin::{Pin, pin},
-    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -50,10 +48,10 @@ pub(super) fn with_report<T>(poll: impl FnOnce() -> T) -> (T, Option<bool>) {
 }
 
 /// Returns how long a client may now read nothing.
-pub(super) fn unread_timeout(room: &Room) -> Duration {
-    if room.is_wanted() {
+pub(super) fn unread_timeout(account: &Account) -> Duration {
+    if account.blocks_responses() {
         CONTENDED_UNREAD_TIMEOUT
-    } else if room.account().has_waiters(MemoryPool::Responses) {
+    } else if account.has_waiters(MemoryPool::Responses) {
         IDLE_HOLD_TIMEOUT
     } else {
         UNREAD_TIMEOUT
@@ -61,7 +59,7 @@ pub(super) fn unread_timeout(room: &Room) -> Duration {
 }
 
 /// Runs a connection of HTTP/1 until it ends, or until its client has read nothing for too long.
-pub(crate) async fn until_abandoned<F: Future>(stream: F, room: Arc<Room>) -> Option<F::Output> {
+pub(crate) async fn until_abandoned<F: Future>(stream: F, account: &Account) -> Option<F::Output> {
     let mut stream = pin!(stream);
     let mut timer = UnreadTimer::default();
     poll_fn(|context| {
@@ -72,7 +70,7 @@ pub(crate) async fn until_abandoned<F: Future>(stream: F, room: Arc<Room>) -> Op
         if let Some(waits) = report {
             timer.since = waits.then(Instant::now);
         }
-        timer.poll_over(context, &room).map(|()| None)
+        timer.poll_over(context, account).map(|()| None)
     })
     .await
 }
@@ -88,9 +86,9 @@ struct UnreadTimer {
 
 impl UnreadTimer {
     /// Ready once the client's time is over.
-    fn poll_over(&mut self, context: &mut Context<'_>, room: &Room) -> Poll<()> {
-        let releases = room.account().releases(MemoryPool::Responses);
-        self.holding = (room.account().used(MemoryPool::Responses) > 0).then(|| {
+    fn poll_over(&mut self, context: &mut Context<'_>, account: &Account) -> Poll<()> {
+        let releases = account.releases(MemoryPool::Responses);
+        self.holding = (account.used(MemoryPool::Responses) > 0).then(|| {
             self.holding
                 .filter(|(_, before)| *before == releases)
                 .unwrap_or_else(|| (Instant::now(), releases))
@@ -106,8 +104,8 @@ impl UnreadTimer {
             }
             self.next_check = None;
             let is_idle = self.holding.is_some_and(|(since, _)| since.elapsed() >= IDLE_HOLD_TIMEOUT);
-            if self.since.is_some_and(|since| since.elapsed() >= unread_timeout(room))
-                || is_idle && room.account().is_contended(MemoryPool::Responses)
+            if self.since.is_some_and(|since| since.elapsed() >= unread_timeout(account))
+                || is_idle && account.is_contended(MemoryPool::Responses)
             {
                 return Poll::Ready(());
             }
@@ -118,7 +116,7 @@ impl UnreadTimer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::transport::response_memory::ROOM_BYTES;
+    use crate::net::transport::response_memory::{ROOM_BYTES, Room};
 
     /// Imitates a body with this many parts, whose client reads one part in each `pace`.
     async fn respond(parts: u32, pace: Duration) {
@@ -132,14 +130,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_ends_when_its_client_takes_nothing_for_long() {
-        let room = Arc::new(Room::default());
-        let slow = until_abandoned(respond(5, UNREAD_TIMEOUT - CHECK_INTERVAL), room.clone());
+        let room = Room::default();
+        let slow = until_abandoned(respond(5, UNREAD_TIMEOUT - CHECK_INTERVAL), room.account());
         assert_eq!(slow.await, Some(()), "who takes a part now and then gets all");
         let begin = Instant::now();
-        assert_eq!(until_abandoned(respond(5, 3 * UNREAD_TIMEOUT), room.clone()).await, None);
+        assert_eq!(until_abandoned(respond(5, 3 * UNREAD_TIMEOUT), room.account()).await, None);
         assert!(begin.elapsed() <= UNREAD_TIMEOUT + CHECK_INTERVAL, "{:?}", begin.elapsed());
 
-        let idle = until_abandoned(sleep(10 * UNREAD_TIMEOUT), room.clone());
+        let idle = until_abandoned(sleep(10 * UNREAD_TIMEOUT), room.account());
         assert_eq!(idle.await, Some(()), "nothing is there for its client to take");
 
         // Another response waits for room.
@@ -150,7 +148,7 @@ mod tests {
         });
         tokio::task::yield_now().await;
         let begin = Instant::now();
-        assert_eq!(until_abandoned(respond(5, UNREAD_TIMEOUT), room).await, None);
+        assert_eq!(until_abandoned(respond(5, UNREAD_TIMEOUT), room.account()).await, None);
         assert!(begin.elapsed() <= CONTENDED_UNREAD_TIMEOUT + CHECK_INTERVAL, "{:?}", begin.elapsed());
         drop(all);
         waiting.await.expect("it got its room");

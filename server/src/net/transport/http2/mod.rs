@@ -22,6 +22,7 @@ use super::{
     connection::ConnectionState, reply::ServiceResponse, response_memory::Room, slow_reader::CHECK_INTERVAL,
     upload::IncomingBody,
 };
+use crate::memory::Account;
 use cairn_http2::{
     Connection, ErrorCode, InputAction, RequestHead, Settings, budget::ListenerDebt,
     limits::FIRST_WINDOW_BYTES,
@@ -67,7 +68,7 @@ pub struct Http2Server {
     pub settings: Settings,
     /// `None` for connections between members, which have no budget.
     pub debts: Option<Arc<ListenerDebt>>,
-    /// The room of the connection's client. A default one puts no limit on what the client sends.
+    /// The account of the connection's client. A default one puts no limit on what the client sends.
     pub room: Arc<Room>,
 }
 
@@ -98,7 +99,7 @@ impl Http2Server {
             machine,
             streams: StreamSet::new(handler, flow.is_some()),
             flow,
-            room: &self.room,
+            account,
             closing: Some(closing),
             timer: Box::pin(sleep(CHECK_INTERVAL)),
             next_check: None,
@@ -149,7 +150,7 @@ struct ConnectionTask<'s, S, H, F> {
     streams: StreamSet<H, F>,
     /// `None` for a connection between members.
     flow: Option<FlowController>,
-    room: &'s Room,
+    account: &'s Account,
     closing: Option<BoxFuture<'static, ()>>,
     timer: Pin<Box<Sleep>>,
     /// When to look for streams whose client reads nothing.
@@ -189,7 +190,7 @@ where
         self.refuse_excess_streams(now);
         self.streams.run(&mut self.machine, now + TURN_TIME_MAX);
         if self.next_check.take_if(|check| *check <= now).is_some() {
-            self.streams.end_unread(&mut self.machine, self.room);
+            self.streams.end_unread(&mut self.machine, self.account);
         }
         if let Some(flow) = &mut self.flow {
             flow.adjust(&mut self.machine, now);

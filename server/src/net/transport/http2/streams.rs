@@ -13,11 +13,11 @@ use super::{
     adapter::{head_block, trailer_block},
     ready::{ReadyQueue, StreamWaker},
 };
-use crate::memory::MemoryPool;
+use crate::memory::{Account, MemoryPool};
 use crate::net::transport::{
     body::ResponseBody,
     reply::{RefuseStream, ServiceResponse},
-    response_memory::{FREE_BYTES, Room},
+    response_memory::FREE_BYTES,
     slow_reader::{IDLE_HOLD_TIMEOUT, unread_timeout, with_report},
     upload::{IncomingBody, PipeWriter},
 };
@@ -147,16 +147,15 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
     }
 
     /// Ends the streams whose client has not read them for too long.
-    pub fn end_unread(&mut self, machine: &mut Connection, room: &Room) {
-        machine.abandon(unread_timeout(room), &mut |id, event| self.on(id, event));
-        if !self.paused.is_empty() || room.is_congested() {
+    pub fn end_unread(&mut self, machine: &mut Connection, account: &Account) {
+        machine.abandon(unread_timeout(account), &mut |id, event| self.on(id, event));
+        if !self.paused.is_empty() || account.is_congested() {
             let bytes = machine.unsent_bytes().min(UNSENT_BYTES_MAX) / 2;
             machine.shed(PAUSE_TIMEOUT, bytes, &mut |id, event| self.on(id, event));
         }
-        if room.is_wanted() {
+        if account.blocks_responses() {
             // In a proxy, large responses may wait behind a small one that is not read.
-            let has_backlog =
-                room.account().used(MemoryPool::Responses) > 2 * machine.unsent_bytes() + FREE_BYTES;
+            let has_backlog = account.used(MemoryPool::Responses) > 2 * machine.unsent_bytes() + FREE_BYTES;
             machine.evict(IDLE_HOLD_TIMEOUT, if has_backlog { 0 } else { FREE_BYTES }, &mut |id, event| {
                 self.on(id, event)
             });
