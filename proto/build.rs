@@ -166,7 +166,7 @@ fn snake(name: &str) -> String {
     out
 }
 
-/// Removes the services whose answers are all shared types: the services of `plain` work for them too.
+/// Removes the services whose responses are all shared types: the services of `plain` work for them too.
 fn retain_services_with_raw_responses(set: &mut FileDescriptorSet, differing: &BTreeSet<String>) {
     for file in &mut set.file {
         file.service.retain(|s| s.method.iter().any(|m| differing.contains(m.output_type())));

@@ -206,7 +206,7 @@ pub fn unknown_method(method: &str, service: &str) -> String {
     format!("unknown method {method} for service {service}")
 }
 
-/// Returns [`MEMBER_PROMOTE_UNKNOWN`] with the leader's answer.
+/// Returns [`MEMBER_PROMOTE_UNKNOWN`] with the leader's response.
 pub fn member_promote_unknown(body: &str) -> String {
     MEMBER_PROMOTE_UNKNOWN.text.replace("BODY", body)
 }

@@ -6,7 +6,7 @@
 //! Holds     1. [`serve`] and the plain modules put the same bytes on the wire;
 //!           2. every `bytes` field is a [`bytes::Bytes`], so the keys and values of a request are slices of the
 //!              buffer that it was read into.
-//! Never     opens a socket, and never decides what an answer should be.
+//! Never     opens a socket, and never decides what a response should be.
 
 mod compat;
 pub mod errors;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The table of all RPCs: request, response, how the answer is made, and which callers may use it.
+//! The table of all RPCs: request, response, how the response is made, and which callers may use it.
 //!
 //! Owns      the list that routing, permission checks and metrics use. A path that is missing here does not exist,
 //!           and permission checks refuse it.
@@ -49,7 +49,7 @@ pub enum MethodKind {
     BidiStream,
 }
 
-/// How an answer is made.
+/// How a response is made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ExecutionPath {
     /// From this member's applied state.

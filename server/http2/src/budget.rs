@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The budget of a connection: limits the work that a client causes without getting answers for it.
+//! The budget of a connection: limits the work that a client causes without getting responses for it.
 //!
-//! Each frame from a client adds to its connection's debt, and each answer pays some of it. A connection with much
+//! Each frame from a client adds to its connection's debt, and each response pays some of it. A connection with much
 //! debt is read more slowly.
 //!
 //! Owns      the debt of one connection, in units of about ten microseconds of a CPU, the sum of the debts at a
@@ -30,10 +30,10 @@ const FORGIVEN: f64 = 4_000.0;
 /// `FORGIVEN` and `BURST` for the summed debt of all connections of a listener.
 const FORGIVEN_ALL: f64 = 8_000.0;
 const BURST_ALL: f64 = 512.0;
-/// Answers can pay at most this much in advance.
+/// Responses can pay at most this much in advance.
 const CREDIT_MAX: f64 = 4_096.0;
-/// One frame of an answer pays this much, and one unit more for each `RESPONSE_BYTES_PER_CREDIT` of it. A client sends a few
-/// frames for each frame that it gets, and one frame can hold the answers to many messages.
+/// One frame of a response pays this much, and one unit more for each `RESPONSE_BYTES_PER_CREDIT` of it. A client sends
+/// a few frames for each frame that it gets, and one frame can hold the responses to many messages.
 const RESPONSE_FRAME_CREDIT: f64 = 32.0;
 const RESPONSE_BYTES_PER_CREDIT: f64 = 16.0;
 /// A frame of headers costs one unit, and one more for each this many bytes.
@@ -95,7 +95,7 @@ impl ListenerDebt {
 /// The budget of one connection.
 pub struct FrameBudget {
     shared: Arc<ListenerDebt>,
-    /// The current debt. Negative if answers have paid in advance.
+    /// The current debt. Negative if responses have paid in advance.
     debt: f64,
     /// The same debt, but dropped much more slowly. A connection that owes again and again is noticed by it, and
     /// counts in the shared sum.
@@ -130,7 +130,7 @@ impl FrameBudget {
         self.unshared += units;
     }
 
-    /// Records that a part of an answer's message was sent, which pays some of the debt and may end a pause.
+    /// Records that a part of a response's message was sent, which pays some of the debt and may end a pause.
     pub fn pay(&mut self, len: usize) {
         self.has_responded = true;
         let paid = RESPONSE_FRAME_CREDIT + len as f64 / RESPONSE_BYTES_PER_CREDIT;

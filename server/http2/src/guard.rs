@@ -3,7 +3,7 @@
 //!
 //! Owns      the policy for pings, which is grpc-go's for clients (LIMIT-15), and the counts of frames that cost the
 //!           server more than the client (S23).
-//! Holds     a client that is receiving an answer may ping as often as pieces of it arrive.
+//! Holds     a client that is receiving a response may ping as often as pieces of it arrive.
 //! Never     slows a connection down: `budget` and `resets` do. Only the deprecated `Meter` lets it count resets.
 
 use crate::{
@@ -25,7 +25,7 @@ pub struct FloodGuard {
     pings: PingPolicy,
     last_ping: Option<Instant>,
     strikes: u32,
-    /// True if a part of an answer was written since the client's last ping.
+    /// True if a part of a response was written since the client's last ping.
     forgiven: bool,
     period_began: Instant,
     counts: FrameCounts,
@@ -72,12 +72,12 @@ impl FloodGuard {
         one_more(count, max, reason)
     }
 
-    /// Records that a part of an answer was written. Clients measure their bandwidth with a ping for each part.
+    /// Records that a part of a response was written. Clients measure their bandwidth with a ping for each part.
     pub fn forgive_pings(&mut self) {
         self.forgiven = true;
     }
 
-    /// Records a DATA frame of an answer. A client that cancels a watch is not attacking.
+    /// Records a DATA frame of a response. A client that cancels a watch is not attacking.
     pub fn allow_reset(&mut self) {
         self.counts.resets = self.counts.resets.saturating_sub(1);
     }

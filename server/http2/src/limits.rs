@@ -30,7 +30,7 @@ pub const HEAD_BYTES_FREE: usize = 2 << 10;
 /// All open streams together may have this many more. A few compressed bytes can stand for a large list.
 pub const HEADS_BYTES_MAX: usize = 16 << 20;
 
-/// Data of answers is put into frames until this much waits for the socket.
+/// Data of responses is put into frames until this much waits for the socket.
 pub const OUTPUT_BYTES: usize = 128 << 10;
 /// While this much waits for the socket, the connection takes no input.
 pub const OUTPUT_BYTES_MAX: usize = 1 << 20;
@@ -49,7 +49,7 @@ pub const COUNT_PERIOD: Duration = Duration::from_secs(10);
 pub const SETTINGS_MAX: u32 = 100;
 pub const EMPTY_DATA_MAX: u32 = 1_000;
 
-/// Streams that a client may reset in a burst (CVE-2023-44487). Each DATA frame of an answer allows one more.
+/// Streams that a client may reset in a burst (CVE-2023-44487). Each DATA frame of a response allows one more.
 pub const RESETS_MAX: u32 = 2_000;
 /// After the burst, the connection is read no faster than this. The budget of a proxy's listener lets as many through.
 pub const RESETS_PER_SECOND: u32 = 4_000;

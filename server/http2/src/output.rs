@@ -43,7 +43,7 @@ impl OutputBuffer {
 
     pub fn frame(&mut self, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
         if payload.len() >= IDLE_BYTES_MAX && self.bytes.capacity() < OUTPUT_BYTES {
-            // A large answer begins. Growing in steps would copy it several times.
+            // A large response begins. Growing in steps would copy it several times.
             self.bytes.reserve_exact(OUTPUT_BYTES + TURN_BYTES + frame::HEADER_BYTES);
         }
         frame::write(&mut self.bytes, kind, flags, stream, payload);

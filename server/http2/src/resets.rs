@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Slows down a connection whose client resets streams faster than it gets answers (CVE-2023-44487).
+//! Slows down a connection whose client resets streams faster than it gets responses (CVE-2023-44487).
 //!
 //! Owns      the rate of rapid resets on one connection, and the pause that follows from it.
-//! Holds     the rate also binds a connection without a budget, and one whose answers pay its debt.
+//! Holds     the rate also binds a connection without a budget, and one whose responses pay its debt.
 //! Never     ends a connection. Missed deadlines and the clients of a proxy cause the same frames as an attack.
 
 use crate::limits::{RESETS_MAX, RESETS_PER_SECOND};
@@ -27,7 +27,7 @@ impl ResetLimiter {
         self.clear_at = self.clear_at.max(now) + INTERVAL;
     }
 
-    /// Records a DATA frame of an answer, which makes up for one reset.
+    /// Records a DATA frame of a response, which makes up for one reset.
     pub fn forgive_one(&mut self, now: Instant) {
         if self.clear_at > now {
             self.clear_at -= INTERVAL;

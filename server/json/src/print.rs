@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Turns gRPC frames into JSON while they arrive.
 //!
-//! Owns      the form of answers: names as in the `.proto` files, no zero values, 64-bit numbers as text.
-//! Holds     1. it keeps no more than one unfinished string, so an answer of any size needs little memory;
+//! Owns      the form of responses: names as in the `.proto` files, no zero values, 64-bit numbers as text.
+//! Holds     1. it keeps no more than one unfinished string, so a response of any size needs little memory;
 //!           2. the text does not depend on where the input was cut.
 //! Never     sorts fields: the elements of a list must follow each other, as every encoder writes them.
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The front door: the state that all listeners share.
+//! The API for clients and peers: the state that all listeners share.
 //!
 //! Owns      [`ApiState`], the state for serving requests.
 //! Holds     no request reaches the member before it is ready. Liveness checks and metrics already work before.
@@ -100,7 +100,7 @@ pub struct ApiState {
     /// The member, set once its peers may talk to it.
     running: OnceLock<Member>,
     member: OnceLock<Member>,
-    /// Answers peers while the member receives another store.
+    /// Serves peers while the member receives another store.
     store_receiver: OnceLock<Arc<StoreReceiver>>,
     /// True once the process is stopping: streams end, and waiting calls give up.
     stopping: watch::Sender<bool>,
@@ -191,7 +191,7 @@ impl ApiState {
         assert!(self.running.set(member).is_ok(), "a member begins to run once");
     }
 
-    /// Sets the object that answers peers while the member receives another store.
+    /// Sets the object that serves peers while the member receives another store.
     pub fn take_store(&self, store_receiver: Arc<StoreReceiver>) {
         assert!(self.store_receiver.set(store_receiver).is_ok(), "a process gets one store at most");
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sends each request of a connection to the code that answers it.
+//! Sends each request of a connection to the code that serves it.
 //!
 //! Owns      the split between gRPC, the paths of peers, and plain HTTP.
 //! Holds     a listener serves only what its role allows, over either version of HTTP.
@@ -33,7 +33,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// Answers a request of HTTP/2. A gRPC call begins straight from its headers.
+    /// Serves a request of HTTP/2. A gRPC call begins straight from its headers.
     #[inline]
     pub fn route_http2(
         &self,
@@ -64,7 +64,7 @@ impl Router {
         }
     }
 
-    /// Answers any request.
+    /// Serves any request.
     pub fn route(self, mut request: Request<IncomingBody>) -> BoxFuture<'static, Response<ResponseBody>> {
         let Router { front: api, role, remote, connection } = self;
         let is_grpc = is_grpc(request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes));

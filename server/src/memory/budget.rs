@@ -77,7 +77,7 @@ pub(super) struct PoolState {
     pub rejections: AtomicU64,
 }
 
-/// The figures of a pool.
+/// The statistics of a pool.
 pub(crate) struct PoolStats {
     pub size_bytes: usize,
     pub used_bytes: usize,

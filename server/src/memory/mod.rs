@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The budget for all memory that clients make the process use.
 //!
-//! Code that allocates for a client first takes a [`Reservation`] from that client's [`Account`]. The [`MemoryBudget`] is
-//! divided into pools, so that a request never waits for memory that only its own response could free.
+//! Code that allocates for a client first takes a [`Reservation`] from that client's [`Account`]. The [`MemoryBudget`]
+//! is divided into pools, so that a request never waits for memory that only its own response could free.
 //!
 //! Owns      the pools, the shares of connections, addresses and users, and the default size.
 //! Holds     the promises at the top of each file.

@@ -2,7 +2,7 @@
 //! One connection of a server.
 //!
 //! Owns      the open streams, and how a stream closes. `receive` handles frames, `requests` opens streams, `send`
-//!           takes answers, `inflow` has the windows for requests, and `lifecycle` has the timers.
+//!           takes responses, `inflow` has the windows for requests, and `lifecycle` has the timers.
 //! Holds     1. a closed stream keeps nothing: its data is dropped, and its part of the window is free again;
 //!           2. a call for a stream that has closed does nothing, so the owner need not ask first.
 //! Never     keeps the body of a request: the owner does, and says when it has used it.
@@ -38,7 +38,7 @@ use std::{
     time::Instant,
 };
 
-/// A connection without streams keeps room for this many.
+/// A connection without streams keeps capacity for this many.
 const IDLE_CAPACITY: usize = 256;
 
 /// A map by stream. Its hash has a random seed, because the client chooses the numbers.
@@ -55,7 +55,7 @@ pub enum StreamEvent<'a> {
     End,
     /// The data that [`Connection::send`] had to keep is sent, and the stream takes more.
     Drained,
-    /// The stream has closed before its answer was complete.
+    /// The stream has closed before its response was complete.
     Reset,
 }
 
@@ -69,13 +69,13 @@ pub enum InputAction {
     Read,
     /// Lets other connections work, and then calls [`Connection::receive`] without new bytes.
     Yield,
-    /// Waits until this time, or until it has sent an answer.
+    /// Waits until this time, or until it has sent a response.
     WaitUntil(Instant),
     /// Writes the output first.
     Write,
 }
 
-/// What follows data of an answer.
+/// What follows data of a response.
 #[derive(Default, Debug)]
 pub enum AfterData {
     #[default]
@@ -116,8 +116,8 @@ struct StreamState {
 /// The state of one connection.
 ///
 /// Its owner repeats these steps: [`tick`](Self::tick) with the time, [`receive`](Self::receive) with bytes from the
-/// socket, [`respond`](Self::respond) and [`send`](Self::send) with answers, then [`fill`](Self::fill), and a write of
-/// the [`output`](Self::output). At the [`deadline`](Self::deadline) it calls [`expire`](Self::expire).
+/// socket, [`respond`](Self::respond) and [`send`](Self::send) with responses, then [`fill`](Self::fill), and a write
+/// of the [`output`](Self::output). At the [`deadline`](Self::deadline) it calls [`expire`](Self::expire).
 /// After an error it only writes the output and closes the socket.
 pub struct Connection {
     settings: Settings,
@@ -149,7 +149,7 @@ pub struct Connection {
     head_bytes: usize,
 
     output: OutputBuffer,
-    /// The output up to here has parts of answers.
+    /// The output up to here has parts of responses.
     response_bytes: usize,
     has_answered: bool,
     /// The streams that have data and room in their own window, in the order of their turns.
@@ -163,7 +163,7 @@ pub struct Connection {
 
 impl Connection {
     /// With `debts`, the connection has a budget. Connections between members have none, because most of their
-    /// messages get no answer.
+    /// messages get no response.
     pub fn new(settings: Settings, debts: Option<Arc<ListenerDebt>>, now: Instant) -> Connection {
         Connection::with_window(settings, debts, now, CONNECTION_WINDOW_BYTES)
     }

@@ -16,7 +16,7 @@ use crate::{
 
 /// A turn may cost this many units of the budget. A small call costs one or two.
 const PLENTY_UNITS: f64 = 1024.0;
-/// The same for a connection that has a debt, or has had no answer yet.
+/// The same for a connection that has a debt, or has had no response yet.
 const LITTLE_UNITS: f64 = 64.0;
 const OVERFLOW: ConnectionError = ErrorCode::FlowControl.because("a window is larger than 2 GiB");
 

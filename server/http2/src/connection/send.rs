@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Turns answers into frames.
+//! Turns responses into frames.
 //!
 //! Owns      the client's windows, and the turns of the streams.
-//! Holds     1. a stream keeps at most one piece of data, so its owner makes an answer no faster than it is read;
-//!           2. streams send one frame each in turn. A new answer waits for one frame of each other one at most;
+//! Holds     1. a stream keeps at most one piece of data, so its owner makes a response no faster than it is read;
+//!           2. streams send one frame each in turn. A new response waits for one frame of each other one at most;
 //!           3. a stream whose own window is shut holds up no other.
 //! Never     follows the client's priorities. RFC 9113 has withdrawn them.
 
@@ -18,7 +18,7 @@ use bytes::{Buf as _, Bytes};
 use std::{collections::VecDeque, time::Duration};
 
 impl Connection {
-    /// Sends the headers of an answer. With `ends` they are the whole answer.
+    /// Sends the headers of a response. With `ends` they are the whole response.
     pub fn respond(&mut self, id: StreamId, head: &HeaderBlock, ends: bool) {
         if self.streams.contains_key(&id) {
             self.output.headers(id, head, if ends { END_STREAM } else { 0 });
@@ -29,7 +29,7 @@ impl Connection {
         }
     }
 
-    /// Sends data of an answer, which may be empty, and what follows it. Returns true if the stream takes more data
+    /// Sends data of a response, which may be empty, and what follows it. Returns true if the stream takes more data
     /// at once. Otherwise the owner waits for [`StreamEvent::Drained`].
     ///
     /// # Panics
@@ -112,14 +112,14 @@ impl Connection {
         false
     }
 
-    /// Closes a stream whose answer is complete. A client that is still sending is asked to stop.
+    /// Closes a stream whose response is complete. A client that is still sending is asked to stop.
     fn finish(&mut self, id: StreamId) {
         if self.close(id).is_some_and(|stream| stream.receiving.is_some()) {
             self.write_reset(id, ErrorCode::NoError);
         }
     }
 
-    /// Resets the streams of limited patience whose data has not moved for `limit`. It looks at every stream.
+    /// Resets the streams with [`StallPolicy::Limited`] whose data has not moved for `limit`. It looks at every stream.
     pub fn abandon(&mut self, limit: Duration, events: Events<'_>) {
         for id in self.stalled(limit, |stream| stream.stall_policy == StallPolicy::Limited) {
             self.reset(id, ErrorCode::Cancel);
@@ -183,7 +183,7 @@ impl Connection {
         self.unsent_bytes
     }
 
-    /// Returns true if any answer has had data.
+    /// Returns true if any response has had data.
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Encodes the header blocks of answers.
+//! Encodes the header blocks of responses.
 //!
-//! Owns      the server's dynamic table. It only ever gets the two fields that every good gRPC answer has.
-//! Holds     such an answer has three bytes of headers and trailers, from the second one on.
-//! Never     stores another field, so the size of an answer tells nothing about earlier ones.
+//! Owns      the server's dynamic table. It only ever gets the two fields that every good gRPC response has.
+//! Holds     such a response has three bytes of headers and trailers, from the second one on.
+//! Never     stores another field, so the size of a response tells nothing about earlier ones.
 
 use super::TABLE_BYTES;
 
-/// The headers or the trailers of an answer.
+/// The headers or the trailers of a response.
 #[derive(Debug)]
 pub enum HeaderBlock {
     /// `:status: 200` and `content-type: application/grpc`.

@@ -24,7 +24,7 @@ const LONGEST: usize = 30;
 struct HuffmanTable {
     /// The bytes in the order of their codes.
     bytes: [u8; 256],
-    /// For each length, the first value after its codes, and the first place in `bytes` after theirs.
+    /// For each length, the first value after its codes, and the first index in `bytes` after theirs.
     ends: [(u64, usize); LONGEST + 1],
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Owns      both directions, and the list of fields that comes out of a block.
 //! Holds     names and values are any bytes.
-//! Never     judges a field: `head` does.
+//! Never     validates a field: `head` does.
 
 mod decode;
 mod encode;

@@ -2,7 +2,8 @@
 //! Chooses the handler of each call: a function of the direct way, or a tonic service.
 //!
 //! Owns      the handler of each route.
-//! Holds     every direct unary handler begins with `UnaryRequest::decode`, which refuses a caller without the permission.
+//! Holds     every direct unary handler begins with `UnaryRequest::decode`, which refuses a caller without the
+//!           permission.
 //! Never     does the work itself.
 
 use super::{
@@ -26,7 +27,7 @@ use crate::{
 use cairn_proto::{errors, etcdserverpb as pb};
 
 impl GrpcCall {
-    /// Answers a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
+    /// Serves a unary call. The futures of rare calls are on the heap, so that they do not make this one larger.
     pub(super) async fn dispatch(&self, unary: &mut UnaryRequest) -> Result<FramedResponse, RpcStatus> {
         let (member, account) = (&self.member, &self.account);
         match self.route.rpc {

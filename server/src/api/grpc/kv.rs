@@ -3,7 +3,7 @@
 //!
 //! Owns      the encoding of responses to ranges and transactions if they may be large, and the chunks of
 //!           `RangeStream`.
-//! Holds     1. pairs that are read before the client reads anything are few, or have a share of the room for
+//! Holds     1. pairs that are read before the client reads anything are few, or have a reservation from the pool for
 //!              responses;
 //!           2. a compressed response is made as a whole. If it is too large for that, or finds no memory, it is
 //!              sent uncompressed.
@@ -30,12 +30,12 @@ use cairn_proto::{
 use futures_util::{Stream, stream};
 use prost::Message as _;
 
-/// This much of the ranges is read at once, if the room for responses allows it.
+/// This much of the ranges is read at once, if the memory budget allows it.
 const FIRST_BYTES: usize = 64 << 10;
 /// A larger response is not compressed.
 const COMPRESSED_BYTES_MAX: u64 = 16 << 20;
 
-/// Takes room for the first pairs, just before they are read. Returns how many bytes to read.
+/// Reserves memory for the first pairs, just before they are read. Returns how many bytes to read.
 fn reserve_first_read(account: &Account, wanted: usize, share: &mut Option<ResponseShare>) -> usize {
     *share = account.try_reserve_response(wanted);
     if share.is_some() { wanted } else { FREE_BYTES }

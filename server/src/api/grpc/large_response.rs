@@ -3,8 +3,7 @@
 //!
 //! Owns      the message as a list of parts with known lengths, and its encoding in pieces.
 //! Holds     1. the joined pieces are exactly the bytes that prost would write;
-//!           2. pairs are only read after the client has read the ones before, and if the room for responses allows
-//!              it.
+//!           2. pairs are only read after the client has read the ones before, and if the memory budget allows it.
 //! Never     knows the structure of a message: its caller writes it from its end to its beginning.
 
 use super::message::{HEAD_BYTES, frame_header};
@@ -21,8 +20,8 @@ use std::{collections::VecDeque, sync::Arc};
 const PIECE_BYTES: usize = 64 << 10;
 /// This much of a range is read at a time.
 const READ_BYTES: usize = 256 << 10;
-/// While the room is ample, this much is read at a time. Most pages of a list then need one walk, and one change of
-/// thread.
+/// While little memory is reserved, this much is read at a time. Most pages of a list then need one walk, and one
+/// change of thread.
 pub(super) const AMPLE_READ_BYTES: usize = 1 << 20;
 /// Larger parts become pieces of their own, without a copy.
 const SHARED_BYTES_MIN: usize = 16 << 10;
@@ -160,7 +159,7 @@ impl LargeResponse {
         }
     }
 
-    /// Reads the next pairs, once the room for responses allows it.
+    /// Reads the next pairs, once the memory budget allows it.
     async fn read_next_pairs(&mut self, range: RangeParts) -> Result<(), RpcStatus> {
         self.share = None;
         let bytes = if self.account.may_read_ahead() { AMPLE_READ_BYTES } else { READ_BYTES };

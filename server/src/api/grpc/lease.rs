@@ -9,7 +9,7 @@ use crate::member::Member;
 use cairn_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures_util::{Stream, stream};
 
-/// Answers each renewal. The stream succeeds after the client's last one (LEASE-14).
+/// Serves each renewal. The stream succeeds after the client's last one (LEASE-14).
 pub fn keep_alive(
     member: Member,
     messages: RequestStream<LeaseKeepAliveRequest>,

@@ -4,11 +4,12 @@
 //! Owns      how fast one address may guess, and how many of its logins may run at once.
 //! Holds     1. an attempt counts before its password is compared, so a caller that disconnects early has still used
 //!              it. If the password was right, the attempt is given back. So only wrong guesses slow an address down;
-//!           2. an address gets at most as many places as are still free, so that the next address also gets one;
+//!           2. an address gets at most as many permits as are still free, so that the next address also gets one;
 //!           3. the number of remembered addresses is bounded.
 //! Never     looks at a name or a password.
 
 use super::auth::FAILURES_BURST;
+use crate::net::transport::buckets::address;
 use std::{
     collections::HashMap,
     sync::{
@@ -78,7 +79,7 @@ impl AttemptBucket {
     }
 }
 
-/// An active login. Dropping it frees its place, but its attempt still counts.
+/// An active login. Dropping it frees its permit, but its attempt still counts.
 pub struct LoginPermit<'a> {
     logins: &'a LoginLimiter,
     address: Arc<AddressLogins>,
@@ -96,7 +97,7 @@ impl LoginLimiter {
         LoginLimiter { rate, taken: AtomicUsize::new(0), by_address: Mutex::default() }
     }
 
-    /// Gives a login a place. Returns `None` if its address has its share, or if no place is free.
+    /// Gives a login a permit. Returns `None` if its address has its share, or if no permit is free.
     pub fn begin(&self, remote: &str) -> Option<LoginPermit<'_>> {
         let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
         let address = address(remote);
@@ -104,7 +105,7 @@ impl LoginLimiter {
             self.forget(&mut by_address);
         }
         let address = by_address.entry(address.into()).or_default().clone();
-        // This lock keeps other logins from taking a place meanwhile.
+        // This lock keeps other logins from taking a permit meanwhile.
         let free = PERMITS.saturating_sub(self.taken.load(Relaxed));
         if address.taken.load(Relaxed) >= free {
             return None;
@@ -161,11 +162,6 @@ impl LoginPermit<'_> {
         self.address.bucket().refund();
         self.address.refunded.notify_one();
     }
-}
-
-/// Returns the address without its port, because the port changes with each connection.
-fn address(remote: &str) -> &str {
-    remote.rsplit_once(':').map_or(remote, |(address, _)| address)
 }
 
 #[cfg(test)]

@@ -305,7 +305,7 @@ impl<Q> RequestStream<Q> {
     }
 }
 
-/// Turns tonic's refusal into grpc-go's code and words (LIMIT-2). tonic only gives the cause in its text.
+/// Turns tonic's error into grpc-go's code and words (LIMIT-2). tonic only gives the cause in its text.
 pub(super) fn translate_tonic_error(status: &tonic::Status, bytes_max: usize) -> RpcStatus {
     let found = status.message().split_once("too large: found ").map(|(_, rest)| rest);
     match (status.code(), found.and_then(|rest| rest.split(' ').next()).and_then(|n| n.parse().ok())) {

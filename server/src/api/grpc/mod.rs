@@ -158,7 +158,7 @@ pub(super) async fn run(call: &Result<GrpcCall, RpcStatus>, upload: IncomingBody
     reply.unwrap_or_else(|status| stopping::failure_response(call.as_ref().ok(), status).into())
 }
 
-/// Lets a refused call send the frame that follows its headers. Some clients lose an answer that comes before that.
+/// Lets a refused call send the frame that follows its headers. Some clients lose a response that comes before that.
 async fn wait_for_first_frame(mut upload: IncomingBody) {
     // The client may send no frame. Then this gives up after the time limit.
     drop(timeout(FIRST_FRAME_TIMEOUT, upload.frame()).await);

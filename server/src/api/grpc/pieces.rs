@@ -4,7 +4,8 @@
 //! Owns      the pieces of the message, and its trailers.
 //! Holds     1. the body ends with exactly one block of trailers. It counts the result of its call even if the client
 //!              leaves first;
-//!           2. if the message cannot be completed, the stream is reset, so the client never takes a part for the whole.
+//!           2. if the message cannot be completed, the stream is reset, so the client never takes a part for the
+//!              whole.
 //! Never     interprets the content.
 
 use super::recorder::CallRecorder;
@@ -19,7 +20,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// A part of a large response, with its share of the room for responses.
+/// A part of a large response, with its reservation.
 pub type Piece = (Bytes, Option<Arc<ResponseShare>>);
 
 /// A large message with its header, made in pieces as the client reads it, and then the trailers of a success.

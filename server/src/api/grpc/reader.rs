@@ -6,7 +6,7 @@
 //!              message is asked for, or until the reader is dropped;
 //!           2. each message has a buffer of its own, so an idle stream keeps nothing of a large one;
 //!           3. [`MessageReader::next`] may be dropped at any await and called again.
-//! Never     decodes a message. tonic decompresses it, and judges one that is malformed or too large.
+//! Never     decodes a message. tonic decompresses it, and rejects one that is malformed or too large.
 
 use super::{
     GrpcCall,
@@ -147,7 +147,7 @@ impl MessageReader {
     }
 
     /// Returns the only message of a call with its reservation, once the request has ended. Some clients send the end
-    /// in a frame of its own. An earlier answer would have to reset the stream, and some clients then lose it.
+    /// in a frame of its own. An earlier response would have to reset the stream, and some clients then lose it.
     pub async fn only(&mut self) -> Result<(Bytes, Option<Reservation>), RpcStatus> {
         let message = self.next().await?.ok_or(NO_MESSAGE)?;
         // The call is served even if its request does not end properly.

@@ -7,7 +7,7 @@
 //! Owns      the choice between the two, which follows from the table of methods.
 //! Holds     only a call that was not executed, or that does no harm if it is executed twice, gets
 //!           [`RETRY_ELSEWHERE`].
-//! Never     decides whether a write was proposed: the member's refusal says that.
+//! Never     decides whether a write was proposed: the member's error says that.
 
 use super::{GrpcCall, routes::Rpc, status::RpcStatus};
 use crate::net::transport::{body::ResponseBody, reply::RefuseStream};

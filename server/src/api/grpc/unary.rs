@@ -45,16 +45,16 @@ const DENIED_BYTES_MAX: usize = 16 << 10;
 /// A request with more fields is not decoded, for the same reason. Transactions have a bound of their own.
 const FIELDS_MAX: usize = 4096;
 
-/// The message that answers a call.
+/// The response of a unary call.
 pub enum UnaryResponse<M> {
     Whole(M),
-    /// A whole message with its share of the room for responses.
+    /// A whole message with its reservation.
     Sharing(M, ResponseShare),
     /// A large message, made in pieces as the client reads it.
     Pieces(LargeResponse),
 }
 
-/// An answer whose message is encoded, with its header.
+/// A response whose message is encoded, with its header.
 pub(super) type FramedResponse = UnaryResponse<Bytes>;
 
 impl<M: Message> UnaryResponse<M> {
@@ -188,7 +188,7 @@ impl GrpcCall {
         }
     }
 
-    /// Returns the answer, or an error once the deadline has passed. Reports where the time went.
+    /// Returns the response, or an error once the deadline has passed. Reports where the time went.
     async fn run_timed(
         &self,
         mut upload: IncomingBody,

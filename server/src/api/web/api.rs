@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The door of the HTTP paths that read or change something: the JSON gateway, plain values, the level of the log.
+//! The entry to the HTTP paths that read or change something: the JSON gateway, plain values, the level of the log.
 //!
 //! Owns      the checks that all of them share: host (S02), origin (S01), and a certificate with a name (S03).
 //! Holds     a page of another site cannot make a browser call them, unless `--cors` allows that site.
@@ -54,7 +54,7 @@ impl HttpApi {
         connection: Arc<ConnectionState>,
         request: Request<IncomingBody>,
     ) -> Response<ResponseBody> {
-        // On HTTP/1 an earlier answer may have been dropped half read, as after a HEAD. Its wait is over.
+        // On HTTP/1 an earlier response may have been dropped half read, as after a HEAD. Its wait is over.
         waits_for_client(false);
         if let Some(rejection) = self.check_request(&api, &remote, &request) {
             upload::discard(request.into_body()).await;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The places for calls over plain HTTP, on all connections together.
+//! The permits for calls over plain HTTP, on all connections together.
 //!
-//! Owns      the share of an address, and the time for which a call waits for a place.
-//! Holds     1. calls that may last for ever have places of their own, so they never hold up one that ends;
-//!           2. an address takes no more places than it leaves free.
+//! Owns      the share of an address, and the time for which a call waits for a permit.
+//! Holds     1. calls that may last for ever have permits of their own, so they never hold up one that ends;
+//!           2. an address takes no more permits than it leaves free.
 //! Never     makes a call.
 
 use std::{
@@ -35,13 +35,13 @@ struct PermitCounts {
 #[derive(Default)]
 struct AddressShare {
     held: usize,
-    /// The calls that have a place or wait for one.
+    /// The calls that have a permit or wait for one.
     calls: usize,
-    /// Only the holder looks for a place, so a release wakes one call of each address.
+    /// Only the holder looks for a permit, so a release wakes one call of each address.
     first: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The place of a call. Dropping it frees it.
+/// The permit of a call. Dropping it frees it.
 pub(super) struct CallPermit {
     pool: Arc<PermitPool>,
     address: Box<str>,
@@ -49,7 +49,7 @@ pub(super) struct CallPermit {
 }
 
 impl HttpCallLimiter {
-    /// Makes `count` places of each kind.
+    /// Makes `count` permits of each kind.
     pub fn new(count: usize) -> HttpCallLimiter {
         let pool = || {
             let state = Mutex::new(PermitCounts { free: count, addresses: HashMap::new() });
@@ -58,7 +58,7 @@ impl HttpCallLimiter {
         HttpCallLimiter { finite: pool(), endless: pool() }
     }
 
-    /// Waits for a place. The address has no port.
+    /// Waits for a permit. The address has no port.
     pub(super) async fn acquire(&self, address: &str, is_endless: bool) -> Result<CallPermit, Status> {
         let pool = if is_endless { &self.endless } else { &self.finite };
         let first = {

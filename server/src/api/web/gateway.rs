@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The JSON gateway over plain requests (`tests/rules/gateway.md`).
 //!
-//! Owns      the status, the headers and the framing of its answers.
+//! Owns      the status, the headers and the framing of its responses.
 //! Holds     1. the status goes out after the first message, so an early failure has its own status;
-//!           2. a large answer is translated while the client reads it. If it fails in the middle of a message, the
+//!           2. a large response is translated while the client reads it. If it fails in the middle of a message, the
 //!              response breaks off, so the client never takes a part for the whole;
 //!           3. each message of a stream is a chunk of its own, because etcd3gw parses each chunk as one value.
 //! Never     knows a field of a message: `cairn-json` does.
@@ -103,7 +103,7 @@ pub fn error_line(status: &Status) -> String {
     routes::error_line(status.code() as u32, status.message())
 }
 
-/// An answer on its way from frames to JSON.
+/// A response on its way from frames to JSON.
 pub struct JsonResponses {
     reply: LocalResponse,
     printer: JsonPrinter,

@@ -2,7 +2,7 @@
 //! `/health`, `/livez` and `/readyz`.
 //!
 //! Owns      the checks, and the texts of their failures.
-//! Holds     they also answer while the member starts, with a failure.
+//! Holds     they also respond while the member starts, with a failure.
 //! Never     fails for lack of permission: the checks run with root's rights (HT-4).
 
 use super::{NOSNIFF, TEXT, error, text_response};
@@ -47,7 +47,7 @@ enum ProbeError {
     NoSpace(DiskShortage),
 }
 
-/// Answers `/health` (HT-2).
+/// Serves `/health` (HT-2).
 pub async fn health(api: &ApiState, query: Option<&str>) -> Response<ResponseBody> {
     let reason = match api.member() {
         None => Some("RAFT NO LEADER".to_owned()),
@@ -121,7 +121,7 @@ fn path_of(check: &HealthCheck) -> String {
     format!("/{}/{}", check.kind, check.name)
 }
 
-/// Answers `/livez`, `/readyz` and their single checks (HT-3).
+/// Serves `/livez`, `/readyz` and their single checks (HT-3).
 pub async fn checks(api: &ApiState, path: &str, query: Option<&str>) -> Response<ResponseBody> {
     let query = query.unwrap_or("");
     let verbose = values(query, "verbose").next().is_some();

@@ -66,7 +66,7 @@ pub struct LocalClient {
     account: Account,
 }
 
-/// The answer of a call.
+/// The response of a call.
 pub struct LocalResponse {
     body: ResponseBody,
     account: Account,
@@ -185,7 +185,7 @@ impl LocalClient {
         self.call(method, PaidRequest::encode(message, cost, reservation)).await
     }
 
-    /// Makes a call whose answer is one message of a bounded size.
+    /// Makes a call whose response is one message of a bounded size.
     pub async fn unary<M: Message + Default>(
         &self,
         method: &'static str,
@@ -217,7 +217,7 @@ impl LocalResponse {
         CountedText::new(&self.account, text)
     }
 
-    /// Returns the only message of an answer.
+    /// Returns the only message of a response.
     pub async fn only<M: Message + Default>(mut self) -> Result<M, Status> {
         let message = self.message().await?;
         self.bytes().await?;

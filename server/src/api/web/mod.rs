@@ -72,7 +72,7 @@ pub(super) fn decode_path<B>(api: &ApiState, request: &mut Request<B>) {
     }
 }
 
-/// Answers within the account in the request's extensions. The requests of members have none.
+/// Serves within the account in the request's extensions. The requests of members have none.
 async fn serve_counted<B>(
     api: &ApiState,
     role: ListenerRole,
@@ -171,7 +171,7 @@ fn wrong_method(allowed: &'static str) -> Response<ResponseBody> {
     response
 }
 
-/// Answers `/version` (VE-1, HT-7).
+/// Serves `/version` (VE-1, HT-7).
 fn version_of(api: &ApiState) -> Response<ResponseBody> {
     let status = api.running().map(|member| member.status());
     let format_version =
@@ -191,7 +191,7 @@ async fn variables(api: &ApiState) -> Response<ResponseBody> {
         "file_descriptor_limit": crate::telemetry::metrics::descriptor_limit(),
     });
     if let Some(member) = api.member() {
-        // The replica answers in its next turn. If it stops or hangs, the page shows `null`.
+        // The replica responds in its next turn. If it stops or hangs, the page shows `null`.
         let matched = timeout(PROGRESS_TIMEOUT, member.progress()).await.unwrap_or(Err(errors::TIMEOUT));
         let matched =
             matched.inspect_err(|error| debug!(%error, "/debug/vars lacks the progress of peers")).ok();
@@ -213,12 +213,12 @@ async fn variables(api: &ApiState) -> Response<ResponseBody> {
     text_response(StatusCode::OK, JSON_UTF8, format!("{variables:#}\n"))
 }
 
-/// Answers peers while the member does not run yet.
+/// Serves peers while the member does not run yet.
 pub fn starting() -> Response<ResponseBody> {
     error(StatusCode::SERVICE_UNAVAILABLE, STARTING)
 }
 
-/// Answers with the members of the cluster, in the order of their ids (CL-15).
+/// Responds with the members of the cluster, in the order of their ids (CL-15).
 async fn members(api: &ApiState) -> Response<ResponseBody> {
     let Some(member) = api.running() else { return starting() };
     let list = match member.member_list(MemberListRequest { linearizable: false }).await {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The requests of inner calls, each with its reservation.
+//! The requests of local calls, each with its reservation.
 //!
 //! Owns      what a request in JSON costs, and the search for requests in the text of a stream.
 //! Holds     1. a [`PaidRequest`] can only be made with a reservation, and a call takes nothing else;
@@ -79,11 +79,11 @@ impl JsonParser {
 
     /// Returns the requests in the body of a stream.
     pub async fn read_many(self, mut body: RequestBody) -> Result<JsonRequests<RequestBody>, Status> {
-        // A client that names the length has all its requests ready. Any other may wait for answers between them.
+        // A client that names the length has all its requests ready. Any other may wait for responses between them.
         if body.announced_len().is_some() {
             let ReservedBody { mut bytes, .. } = body.read(self.bytes_max, |len| len).await?;
             if bytes.len() > FREE_TEXT_BYTES {
-                // The text stays for as long as the client does not read the answers.
+                // The text stays for as long as the client does not read the responses.
                 let reservation = self.account.try_reserve(MemoryPool::Streams, bytes.len());
                 bytes = reservation.ok_or_else(|| self.refuse_stream())?.attach(bytes);
             }

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The streams of the JSON gateway over WebSocket. Each answer is one message. A client's message may hold several
+//! The streams of the JSON gateway over WebSocket. Each response is one message. A client's message may hold several
 //! requests, or a part of one.
 //!
 //! Owns      the handshake, the places where a browser can put a token (S26), and the session.
 //! Holds     1. a session runs in its connection's task, so it counts as that connection and ends with the listener;
-//!           2. it makes no answer while one is unsent, and ends like any connection of HTTP/1 that is not read.
+//!           2. it makes no response while one is unsent, and ends like any connection of HTTP/1 that is not read.
 //! Never     parses a frame of WebSocket: `frames` does.
 
 use super::{
@@ -142,7 +142,7 @@ async fn receive(
     requests.discard().await
 }
 
-/// Makes the call, and returns each answer as a line.
+/// Makes the call, and returns each response as a line.
 fn lines(
     caller: &LocalClient,
     route: &'static GatewayRoute,

@@ -2,7 +2,7 @@
 //! The bodies of responses, plain and gRPC.
 //!
 //! Owns      one type for all of them.
-//! Holds     a body keeps its request counted, and its share of the room, until the client has read it.
+//! Holds     a body keeps its request counted, and its reservation, until the client has read it.
 //! Never     interprets the content.
 
 use super::{
@@ -41,7 +41,7 @@ pub struct ResponseBody {
     /// True if the stream must end when its client reads nothing for a long time.
     ends_when_unread: bool,
     pub(super) is_pausable: bool,
-    /// The response's share of the room for responses, and the bytes that were handed out last.
+    /// The response's reservation, and the bytes that were handed out last.
     share: Option<Arc<ResponseShare>>,
     in_flight: InFlightBytes,
 }
@@ -81,7 +81,7 @@ impl ResponseBody {
         if self.is_pausable { WhenUnread::Pause } else { WhenUnread::Wait }
     }
 
-    /// Keeps a share of the room for responses until the client has read the body.
+    /// Keeps a reservation until the client has read the body.
     pub fn sharing(mut self, share: Option<ResponseShare>) -> ResponseBody {
         self.share = share.map(Arc::new);
         self

@@ -3,7 +3,7 @@
 //! whether the other end has shown a certificate or has stopped sending, and whether the connection was abused.
 //!
 //! Owns      its account of memory, a counter, four flags, and the work that continues the connection after an upgrade.
-//! Never     judges a ping or a flood: `cairn-http2` does.
+//! Never     detects a flood: `cairn-http2` does.
 
 use crate::memory::Account;
 use futures_util::future::BoxFuture;
@@ -29,7 +29,7 @@ pub struct ConnectionState {
     account: Option<Account>,
     /// The number of all requests so far in the upper half, and of active ones in the lower half.
     requests: AtomicU64,
-    /// True once a request got an answer that is not a refusal.
+    /// True once a request got a response that is not a rejection.
     served: AtomicBool,
     /// True if the connection was ended for a flood.
     condemned: AtomicBool,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Notices that a client of HTTP/1 has stopped sending while its request is active.
 //!
-//! A client that waits for its answer and a client that is gone end their sending in the same way. hyper either drops
+//! A client that waits for its response and a client that is gone end their sending in the same way. hyper either drops
 //! the request of both, or does not read during a request at all. So this file reads ahead for it.
 //!
 //! Owns      the bytes that were read ahead, and the time that a half-closed connection may stay silent.

@@ -5,7 +5,7 @@
 //!           its client stops sending.
 //! Holds     1. a connection ends if a head takes too long (S19). Between requests it may be idle;
 //!           2. no gRPC call reaches a handler. A browser could send one, and gRPC has no check of origin or host;
-//!           3. a client that closes its sending side gets its answer, unless it waits too long for it.
+//!           3. a client that closes its sending side gets its response, unless it waits too long for it.
 //! Never     parses a request.
 
 use super::{

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a service answers.
+//! The response of a service.
 //!
 //! Owns      the short forms for gRPC, whose headers HTTP/2 has ready, and their long form as a `Response`.
 //! Holds     both forms give a client the same fields and bytes.

@@ -3,8 +3,8 @@
 //!
 //! Owns      how long a stream may wait for its client, and the timer for that on HTTP/1.
 //! Holds     1. a stream ends if its client has read nothing of a ready response for [`UNREAD_TIMEOUT`], or for
-//!              [`CONTENDED_UNREAD_TIMEOUT`] if other clients wait for room;
-//!           2. a watch that is not read ends only if other clients wait for its room, after [`IDLE_HOLD_TIMEOUT`];
+//!              [`CONTENDED_UNREAD_TIMEOUT`] if other clients wait for memory;
+//!           2. a watch that is not read ends only if other clients wait for its memory, after [`IDLE_HOLD_TIMEOUT`];
 //!           3. a stream without a ready response is left alone, and so are other streams of the connection.
 //! Never     ends a connection of HTTP/2. One of HTTP/1 is its only stream, and ends like one.
 
@@ -23,7 +23,7 @@ pub use crate::compat::aliases::net_transport_slow_reader::*;
 
 /// A client may read nothing of a response for this long.
 pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same if other clients wait for room.
+/// The same if other clients wait for memory.
 pub const CONTENDED_UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same if only responses of the same connection wait, and for a watch if other clients wait.
 pub(super) const IDLE_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +79,7 @@ pub(crate) async fn until_abandoned<F: Future>(stream: F, account: &Account) -> 
 #[derive(Default)]
 struct UnreadTimer {
     since: Option<Instant>,
-    /// Since when the connection has held room without giving any back, and how often it had done so before.
+    /// Since when the connection has held memory without giving any back, and how often it had done so before.
     holding: Option<(Instant, u64)>,
     next_check: Option<Pin<Box<Sleep>>>,
 }
@@ -140,7 +140,7 @@ mod tests {
         let idle = until_abandoned(sleep(10 * UNREAD_TIMEOUT), room.account());
         assert_eq!(idle.await, Some(()), "nothing is there for its client to take");
 
-        // Another response waits for room.
+        // Another response waits for memory.
         let all = room.take(ROOM_BYTES).await;
         let waiting = tokio::spawn({
             let room = room.clone();

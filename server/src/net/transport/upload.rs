@@ -149,7 +149,7 @@ impl PipeWriter {
         self.change(|pipe| {
             pipe.buffer.extend_from_slice(bytes);
             if !has_reader {
-                // Otherwise the bytes would keep their part of the connection's window until the answer ends.
+                // Otherwise the bytes would keep their part of the connection's window until the response ends.
                 pipe.consume(pipe.unread().len());
             }
         });

@@ -186,7 +186,7 @@ impl LeaderObserver {
         let header = range.header.unwrap_or_default();
         match range.kvs.first().and_then(decode_pair) {
             Some(kv) => {
-                // The answer keeps the header of this read, and the watch begins right after its revision.
+                // The response keeps the header of this read, and the watch begins right after its revision.
                 let watch = open_watch(&self.member, kv.key.clone(), Bytes::new(), header.revision + 1).await;
                 let Some(kv) = self.pair_at(&kv.key, header.revision).await? else { return Ok(()) };
                 self.ready.push_back(LeaderResponse { header: Some(header), kv });

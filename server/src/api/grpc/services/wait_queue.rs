@@ -105,7 +105,7 @@ pub fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() }
 }
 
-/// Returns the first pair of the range at this place in a transaction's response.
+/// Returns the first pair of the range at this index in a transaction's response.
 pub fn pair_at_index(response: &TxnResponse, index: usize) -> Option<KeyValue> {
     match response.responses.get(index)?.response.as_ref()? {
         Response::ResponseRange(range) => decode_pair(range.kvs.first()?),
@@ -147,7 +147,7 @@ impl QueueEntry {
                 leave(owned, owned_key, revision_of(&response)).await;
             }
         });
-        // The task always answers, unless the process is ending.
+        // The task always sends, unless the process is ending.
         let response = receiver.await.map_err(|_| RpcStatus::from(errors::STOPPED))??;
         let created = if response.succeeded {
             revision_of(&response)

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets a `tower` service answer on an HTTP/2 connection.
+//! Lets a `tower` service respond on an HTTP/2 connection.
 //!
 //! Owns      the translation between header blocks and the types of the crate `http`.
 //! Holds     1. `:authority` reaches the service as the header `host`, because a URI cannot hold what clients send

@@ -2,7 +2,7 @@
 //! The task of an HTTP/2 connection: moves bytes between a socket and `cairn-http2`, and runs the requests.
 //!
 //! Owns      the socket, the clock, and the turn: read what is there, work on each stream that is ready, and write
-//!           all answers with one call.
+//!           all responses with one call.
 //! Holds     1. a turn is short. After it the thread looks at its other sockets;
 //!           2. an idle connection has no buffer for reading.
 //! Never     parses a frame, or knows what a request means.

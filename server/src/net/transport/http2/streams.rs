@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Runs the requests of one connection inside its task.
 //!
-//! Owns      each request from its headers to its last byte: the future that answers it, then the body of the answer.
+//! Owns      each request from its headers to its last byte: the future that serves it, then the body of the response.
 //! Holds     1. a request begins after the read that brought it. So most are whole, and one that the client resets at
 //!              once costs no work;
 //!           2. a future is polled even if its client reads nothing, because it may hold something that others need;
@@ -41,9 +41,9 @@ use tokio::{task::coop::has_budget_remaining, time::Instant};
 pub const UNSENT_BYTES_MAX: usize = 64 << 20;
 /// A stream that its client does not read may keep others paused for this long.
 pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection keeps this many places for futures, so that a request need not allocate one.
+/// A connection keeps this many slots for futures, so that a request need not allocate one.
 const FREE_SLOTS_MAX: usize = 8;
-/// A connection without streams keeps room for this many.
+/// A connection without streams keeps capacity for this many.
 const IDLE_CAPACITY: usize = 64;
 
 type FutureSlot<F> = Pin<Box<Option<F>>>;
@@ -172,14 +172,14 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
         }
     }
 
-    /// Ready once the machine has the whole answer.
+    /// Ready once the machine has the whole response.
     fn work(&mut self, id: StreamId, machine: &mut Connection) -> Poll<()> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Pending };
         if let StreamStage::Sending { body, is_blocked: false } = &stream.stage
             && body.is_pausable
             && machine.unsent_bytes() >= UNSENT_BYTES_MAX
         {
-            // Its bell stays silent until it is polled, so it is not listed twice.
+            // Its waker does nothing until it is polled, so it is not listed twice.
             self.paused.push_back(id);
             return Poll::Pending;
         }
@@ -249,7 +249,7 @@ impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
         }
     }
 
-    /// Ready once the headers of the answer are sent.
+    /// Ready once the headers of the response are sent.
     fn poll_response(
         &mut self,
         machine: &mut Connection,
@@ -304,7 +304,7 @@ impl<F: Future<Output = ServiceResponse>> StreamTask<F> {
     }
 }
 
-/// Sends the beginning of an answer. Returns the rest.
+/// Sends the beginning of a response. Returns the rest.
 fn respond(machine: &mut Connection, id: StreamId, reply: ServiceResponse) -> Option<ResponseBody> {
     match reply {
         ServiceResponse::Message(message) => {
