@@ -165,6 +165,7 @@ pub mod log {
 }
 
 pub mod member {
+    pub use crate::compat::member_config::MemberConfig;
     #[deprecated = "use `MemberFailure`"] pub type Failure = crate::member::MemberFailure;
     #[deprecated = "use `PeerStats`"] pub type PeerFigures = crate::member::PeerStats;
     #[deprecated = "use `RpcError`"] pub type Refusal = crate::member::RpcError;
@@ -181,6 +182,7 @@ pub mod member_config {
 }
 
 pub mod member_peers {
+    pub use crate::compat::member_peers::serve;
     #[deprecated = "use `PeerIdentity`"] pub type Names = crate::member::peers::PeerIdentity;
     #[deprecated = "use `PeerStats`"] pub type PeerFigures = crate::member::peers::PeerStats;
     #[deprecated = "use `cairn::member::peers::dialer`"] pub use crate::member::peers::dialer as reach;
@@ -213,6 +215,7 @@ pub mod member_peers_http {
 }
 
 pub mod member_peers_members {
+    pub use crate::compat::member_peers::{ask_to_promote, serve_members as serve};
     #[deprecated = "use `fetch_members`"] pub use crate::member::peers::members::fetch_members as ask_for_members;
     #[deprecated = "use `request_promotion`"] pub use crate::member::peers::members::request_promotion as ask_to_promote_as;
 }

@@ -11,7 +11,6 @@ mod auth;
 mod cluster;
 pub mod config;
 mod disk;
-mod flat;
 mod limits;
 pub mod peers;
 mod requests;
@@ -30,8 +29,6 @@ pub use config::{
 };
 pub use disk::logwrite::HungWrite;
 pub use disk::space::DiskShortage;
-#[expect(deprecated, reason = "released")]
-pub use flat::MemberConfig;
 pub(crate) use limits::paced;
 pub use peers::PeerStats;
 pub(crate) use requests::admission::AdmissionMetrics;

@@ -45,7 +45,7 @@ impl PeerIdentity {
 
 /// A caller that was admitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum CallerKind {
+pub(crate) enum CallerKind {
     /// The caller has named itself, and is a member.
     Member,
     /// The caller may be a member with an older build.

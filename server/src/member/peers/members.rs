@@ -42,15 +42,8 @@ pub fn is_ours(path: &str) -> bool {
     path == HASH_KV || path == PROMOTE || path.strip_prefix(PROMOTE).is_some_and(|id| id.starts_with('/'))
 }
 
-/// Serves a request without a check that a member has sent it.
-#[deprecated(note = "use `peers::serve_from`")]
-pub async fn serve(member: &Member, request: Request<impl Into<IncomingBody>>) -> Response<ResponseBody> {
-    let request: Request<IncomingBody> = request.map(Into::into);
-    serve_to(member, CallerKind::Unnamed, request).await
-}
-
 /// Serves a request of a peer.
-pub(super) async fn serve_to(
+pub(crate) async fn serve_to(
     member: &Member,
     caller_kind: CallerKind,
     request: Request<IncomingBody>,
@@ -236,17 +229,6 @@ pub async fn request_promotion(
     let headers: Vec<_> = identity.into_iter().flat_map(|identity| identity.headers()).chain(token).collect();
     let path = format!("{PROMOTE}/{id}");
     http::request_peer(dialer, url, Method::POST, &path, &headers, Bytes::new(), PROMOTE_TIMEOUT).await
-}
-
-/// Asks for a promotion without naming the member that asks.
-#[deprecated(note = "use `ask_to_promote_as`")]
-pub async fn ask_to_promote(
-    dialer: &PeerDialer,
-    url: &str,
-    id: u64,
-    token: Option<&str>,
-) -> Result<PeerResponse, ConnectError> {
-    request_promotion(dialer, url, None, id, token).await
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ use cairn_core::replica::{
     Input,
     message::{MessageKind, PeerMessage},
 };
+pub(crate) use callers::CallerKind;
 use callers::PeerFeatures;
 pub use callers::PeerIdentity;
 use inbound::InboundConnections;
@@ -66,13 +67,6 @@ pub use crate::compat::aliases::member_peers::*;
 /// Returns whether this module serves `path` of the peer port.
 pub fn is_ours(path: &str) -> bool {
     accept::is_ours(path) || leases::is_ours(path) || members::is_ours(path) || path == disk_space::DISK_SPACE
-}
-
-/// Serves a request of a caller whose address and certificate are not known.
-#[deprecated(note = "use `serve_from`")]
-pub async fn serve(member: &Member, request: Request<impl Into<IncomingBody>>) -> Response<ResponseBody> {
-    let request: Request<IncomingBody> = request.map(Into::into);
-    serve_from(member, "", false, request).await
 }
 
 /// Serves a request from `address`. `is_certified` says that the caller has shown a member's certificate.

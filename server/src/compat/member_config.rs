@@ -4,9 +4,10 @@
 //! Owns      the old type and its conversion.
 //! Holds     settings that came later have their defaults.
 //! Never     gets a new field, or serves the daemon itself.
-#![expect(deprecated, reason = "this file implements a deprecated type")]
 
-use super::{AuthConfig, AutoCompaction, CompareConfig, StartMode, config, peers::dialer::PeerDialer};
+use crate::member::{
+    AuthConfig, AutoCompaction, CompareConfig, StartMode, config, peers::dialer::PeerDialer,
+};
 use cairn_engine::io::Vfs;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
