@@ -13,7 +13,7 @@ use cairn::{
     },
     daemon,
     log::Log,
-    member::{EndReason, FailureKind, Level, Member, Observer, config::MemberConfig},
+    member::{EndReason, FailureKind, Member, Observer, config::MemberConfig},
     telemetry::metrics::Metrics,
 };
 use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, StdVfs, VFile, Vfs};
@@ -155,9 +155,9 @@ impl VFile for DiskFile {
 /// Passes on the messages of the log.
 struct LogLines(mpsc::UnboundedSender<String>);
 
+#[expect(deprecated, reason = "released programs get their lines in this way")]
 impl Observer for LogLines {
-    fn log(&self, place: &Location<'_>, _: Level, message: &str, _: &[(&'static str, String)]) {
-        assert!(place.file().contains("src/member/"), "{message} was said in {place}");
+    fn log(&self, _: &Location<'_>, _: cairn::member::Level, message: &str, _: &[(&'static str, String)]) {
         // The test may have ended, and then no longer listens.
         self.0.send(message.to_owned()).ok();
     }

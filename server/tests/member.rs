@@ -6,19 +6,15 @@
 //! Never     sleeps: it waits for the expected event, within a time limit.
 
 use bytes::Bytes;
-use cairn::member::{
-    Caller, EndReason, Level, Member, Observer, StartError, WatchStream, config::MemberConfig,
-};
+use cairn::member::{Caller, EndReason, Member, Observer, StartError, WatchStream, config::MemberConfig};
 use cairn_proto::{etcdserverpb as pb, mvccpb, serve};
 use pb::{request_op::Request, watch_request::RequestUnion};
 use prost::Message;
-use std::{future::Future, panic::Location, path::Path, sync::Arc, time::Duration};
+use std::{future::Future, path::Path, sync::Arc, time::Duration};
 
 struct Quiet;
 
-impl Observer for Quiet {
-    fn log(&self, _: &Location<'_>, _: Level, _: &str, _: &[(&'static str, String)]) {}
-}
+impl Observer for Quiet {}
 
 fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

@@ -5,7 +5,7 @@
 //! Never     sleeps: it waits for the member's reports, within a time limit.
 
 use bytes::Bytes;
-use cairn::member::{Level, Member, Observer, config::MemberConfig};
+use cairn::member::{Member, Observer, config::MemberConfig};
 use cairn_engine::ScrubStep;
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::{
@@ -29,9 +29,16 @@ struct ScrubEvents {
     passes: mpsc::UnboundedSender<()>,
 }
 
+#[expect(deprecated, reason = "released programs get their lines in this way")]
 impl Observer for ScrubEvents {
-    fn log(&self, _: &Location<'_>, level: Level, message: &str, fields: &[(&'static str, String)]) {
-        if level == Level::Error {
+    fn log(
+        &self,
+        _: &Location<'_>,
+        level: cairn::member::Level,
+        message: &str,
+        fields: &[(&'static str, String)],
+    ) {
+        if level == cairn::member::Level::Error {
             self.errors.lock().expect("no panic").push(format!("{message} {fields:?}"));
         }
     }

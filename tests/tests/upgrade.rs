@@ -130,7 +130,7 @@ async fn a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_only
         let (raised, used) = (log.find(r#""to":"3.8""#), log.find(LATER));
         assert!(raised.expect("it says so") < used.expect("it says so"), "{log}");
         // Members of the two versions used the older protocol with each other, and now use the newer one.
-        assert!(log.contains(r#""protocol":"1""#) && log.contains(r#""protocol":"2""#), "{log}");
+        assert!(log.contains(r#""protocol":1"#) && log.contains(r#""protocol":2"#), "{log}");
     }
 
     // A member of the old version refuses to start on data that it may not understand.

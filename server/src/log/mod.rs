@@ -21,7 +21,7 @@ mod throttle;
 pub use config::{LogConfig, LogOutput, LogRotation};
 pub use line::timestamp;
 pub use serde_json::Value;
-pub(crate) use subscriber::json;
+pub(crate) use subscriber::{LINE_HOOK, json};
 pub use text::{key, sent};
 pub use throttle::LogThrottle;
 

@@ -23,6 +23,10 @@ use tracing::{
 
 static SUBSCRIBER: OnceLock<Arc<LogSubscriber>> = OnceLock::new();
 
+/// Sees each line before the log, and returns whether it has taken the line. Only released programs need one.
+pub(crate) static LINE_HOOK: OnceLock<LineHook> = OnceLock::new();
+type LineHook = fn(&Metadata<'_>, LogLevel, &str, &[Field<'static>]) -> bool;
+
 impl Log {
     /// Makes this log the target of the `tracing` events of Cairn's crates, in the whole process. If the program has
     /// set a subscriber of its own, that one keeps the events.
@@ -41,6 +45,9 @@ impl Log {
     /// Makes this log the target of the current thread's events, until the guard is dropped.
     #[cfg(test)]
     pub(crate) fn install_on_thread(&self) -> tracing::subscriber::DefaultGuard {
+        // With only one subscriber, `tracing` caches for all threads what the current thread's subscriber wants.
+        static SECOND: OnceLock<tracing::Dispatch> = OnceLock::new();
+        SECOND.get_or_init(|| tracing::subscriber::NoSubscriber::new().into());
         tracing::subscriber::set_default(LogSubscriber(RwLock::new(self.clone())))
     }
 }
@@ -93,6 +100,9 @@ impl Subscriber for LogSubscriber {
         let Some(level) = line_level(site) else { return };
         let mut line = EventFields::default();
         event.record(&mut line);
+        if LINE_HOOK.get().is_some_and(|hook| hook(site, level, &line.message, &line.fields)) {
+            return;
+        }
         let caller = (site.file().unwrap_or_default(), site.line().unwrap_or_default());
         self.log().write_line(level, caller, &line.message, &line.fields);
     }

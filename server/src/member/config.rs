@@ -33,6 +33,9 @@ use std::{
 };
 
 #[doc(hidden)]
+#[expect(deprecated, reason = "released")]
+pub use super::compat::Level;
+#[doc(hidden)]
 pub use crate::compat::aliases::member_config::*;
 
 /// The quota if `--quota-backend-bytes` is 0.
@@ -289,10 +292,15 @@ impl From<HistoryError> for MemberFailure {
     }
 }
 
-/// Receives log lines and figures from the member's threads, for the daemon.
+/// Receives measurements from the member's threads, for the daemon.
 pub trait Observer: Send + Sync + 'static {
-    /// Writes a line to the log. `place` is the code that reports it.
-    fn log(&self, place: &Location<'_>, level: Level, message: &str, fields: &[(&'static str, String)]);
+    /// Receives the member's log lines in place of the log. All values are text.
+    #[doc(hidden)]
+    #[deprecated = "subscribe to `tracing`, or call `Log::install`"]
+    #[expect(deprecated, reason = "released")]
+    fn log(&self, _: &Location<'_>, _: Level, _message: &str, _fields: &[(&'static str, String)]) {
+        super::compat::decline_lines();
+    }
     /// A group commit of the log was synced in this time.
     fn wal_synced(&self, _seconds: f64) {}
     /// A committed batch was applied.
@@ -339,15 +347,6 @@ pub enum RequestKind {
     Range,
     ReadonlyTxn,
     Proposal(CommandKind),
-}
-
-/// How important a log line is.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
-    Debug,
-    Info,
-    Warn,
-    Error,
 }
 
 /// The member's figures for Status, health and metrics. They cost a few loads and locks.

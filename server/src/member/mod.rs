@@ -9,6 +9,7 @@
 
 mod auth;
 mod cluster;
+mod compat;
 pub mod config;
 mod disk;
 mod limits;
@@ -24,9 +25,7 @@ pub use cairn_core::{
 };
 pub use cluster::compare::{AtStart, CompareConfig};
 pub use cluster::events::CompactionGuard;
-pub use config::{
-    EndReason, FailureKind, Level, MemberFailure, MemberStatus, Observer, RequestKind, StartError,
-};
+pub use config::{EndReason, FailureKind, MemberFailure, MemberStatus, Observer, RequestKind, StartError};
 pub use disk::logwrite::HungWrite;
 pub use disk::space::DiskShortage;
 pub(crate) use limits::paced;
@@ -71,9 +70,13 @@ use tokio::{
     runtime::Handle,
     sync::{Notify, oneshot, watch as watch_channel},
 };
+use tracing::{debug, info, warn};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::member::*;
+#[doc(hidden)]
+#[expect(deprecated, reason = "released")]
+pub use compat::Level;
 
 /// How long a stop waits for requests under way. The SD rules bound the whole stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -193,8 +196,9 @@ impl Member {
         config: impl Into<config::MemberConfig>,
         observer: Arc<dyn Observer>,
     ) -> Result<Member, StartError> {
+        compat::forward_lines(&observer);
         let mut config = config.into();
-        config.options.vfs = Arc::new(slow::TimedVfs::new(config.options.vfs.clone(), observer.clone()));
+        config.options.vfs = Arc::new(slow::TimedVfs::new(config.options.vfs.clone()));
         let task = tokio::task::spawn_blocking(move || open(config));
         let opened = match task.await {
             Ok(opened) => opened?,
@@ -202,7 +206,7 @@ impl Member {
         };
         let startup_check = compare::StartupCheck::new(&opened);
         if let Some(startup_check) = startup_check {
-            startup_check.check(&*observer).await?;
+            startup_check.check().await?;
         }
         Member::run(opened, observer, Handle::current())
     }
@@ -231,21 +235,20 @@ impl Member {
             if let Some(reason) = self.shared.life.ended.get() {
                 return Err(ended(reason.clone()).await);
             }
-            let fields = [("error", error.text.to_owned())];
-            self.shared.log(Level::Warn, "failed to publish local member to cluster through raft", &fields);
+            warn!(error = error.text, "failed to publish local member to cluster through raft");
             // A follower without room cannot catch up. It still has its reads and its status to offer.
             if self.shared.disk.space.is_short() && self.is_published() {
-                self.shared.log(Level::Warn, "the disk is full: this member serves what it has", &[]);
+                warn!("the disk is full: this member serves what it has");
                 return Ok(());
             }
         }
-        let fields = [
-            ("local-member-id", self.shared.member_id.to_string()),
-            ("name", self.shared.config.name.clone()),
-            ("client-urls", self.shared.config.advertise_client.join(",")),
-            ("cluster-id", self.shared.cluster_id.to_string()),
-        ];
-        self.shared.log(Level::Info, "published local member to cluster through raft", &fields);
+        info!(
+            "local-member-id" = %self.shared.member_id,
+            name = self.shared.config.name,
+            "client-urls" = self.shared.config.advertise_client.join(","),
+            "cluster-id" = %self.shared.cluster_id,
+            "published local member to cluster through raft"
+        );
         Ok(())
     }
 
@@ -297,16 +300,15 @@ impl Member {
             disk: MemberDisk::new(dir, db, wal, overlay_bytes, space),
         });
         if let Some(commit) = forced {
-            let fields = [
-                ("cluster-id", cluster_id.to_string()),
-                ("local-member-id", member_id.to_string()),
-                ("commit-index", commit.to_string()),
-            ];
-            shared.log(Level::Info, "forcing restart member", &fields);
+            info!(
+                "cluster-id" = %cluster_id,
+                "local-member-id" = %member_id,
+                "commit-index" = commit,
+                "forcing restart member"
+            );
         }
         for damage in shared.disk.wal.passed_over() {
-            let fields = [("error", damage.to_string())];
-            shared.log(Level::Warn, "an old segment of the log is damaged, and nothing needs it", &fields);
+            warn!(error = %damage, "an old segment of the log is damaged, and nothing needs it");
         }
         shared.update_cluster(state.cluster());
         let is_removed = state.cluster().members.is_removed(member_id.0);
@@ -386,7 +388,10 @@ impl Member {
         let Some((_, to)) = connected.min() else {
             return Err("skipped leadership transfer for single voting member cluster");
         };
-        self.move_leader(to).await.map_err(|_| "leadership transfer failed")
+        self.move_leader(to).await.map_err(|error| {
+            debug!(error = error.text, "the new leader did not take over");
+            "leadership transfer failed"
+        })
     }
 
     /// Refuses a data directory that etcd made, before anything is written into it.

@@ -5,14 +5,13 @@
 //! Never     blocks the thread that reports an event.
 
 use crate::{
-    log::{self, Log, Value},
-    member::{CommandKind, LeaseChanges, Level, Observer, RequestKind, config::PeerTime},
+    log::Log,
+    member::{CommandKind, LeaseChanges, Observer, RequestKind, config::PeerTime},
     telemetry::metrics::{self, Metrics},
 };
 use cairn_engine::ScrubStep;
 use cairn_syntax::format_duration;
 use std::{
-    panic::Location,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -25,17 +24,6 @@ pub struct MetricsObserver {
 }
 
 impl Observer for MetricsObserver {
-    fn log(&self, location: &Location<'_>, level: Level, message: &str, fields: &[(&'static str, String)]) {
-        let level = match level {
-            Level::Debug => log::LogLevel::Debug,
-            Level::Info => log::LogLevel::Info,
-            Level::Warn => log::LogLevel::Warn,
-            Level::Error => log::LogLevel::Error,
-        };
-        let fields: Vec<_> = fields.iter().map(|(key, value)| (*key, Value::from(value.as_str()))).collect();
-        self.log.write(level, location, message, &fields);
-    }
-
     fn wal_synced(&self, seconds: f64) {
         self.metrics.wal_sync_seconds.observe(seconds);
     }
@@ -110,28 +98,5 @@ impl Observer for MetricsObserver {
         self.metrics.compaction_ms.observe(seconds * 1000.0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.metrics.compacted_last_s.set(now.as_secs() as i64);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::{LogConfig, LogOutput};
-
-    // rule: LG-1
-    #[test]
-    fn a_line_of_the_member_says_where_it_was_said() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("log");
-        let outputs = vec![LogOutput::File(path.clone())];
-        let log = Log::new(&LogConfig { level: log::LogLevel::Info, console: false, outputs });
-        let metrics = Arc::new(Metrics::new(false));
-        let watcher = MetricsObserver { log: log.expect("open"), metrics, warn_apply: Duration::ZERO };
-        watcher.log(Location::caller(), Level::Warn, "m", &[("file", "f".to_owned())]);
-        let text = std::fs::read_to_string(path).expect("read");
-        let line: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-        let caller = line["caller"].as_str().expect("text");
-        assert!(caller.starts_with("src/telemetry/observer.rs:"), "{caller}");
-        assert_eq!((&line["level"], &line["msg"], &line["file"]), (&"warn".into(), &"m".into(), &"f".into()));
     }
 }

@@ -163,21 +163,21 @@ fn a_member_that_starts_passes_over_most_of_its_wait_for_a_leader_once_another_i
         let mut trio = Members::start_each(MEMBERS, |i| if i == 2 { off } else { &[] });
         let ticks = |daemon: &Daemon, message: &str| {
             let line = daemon.log.iter().find(|line| line["msg"] == message).expect("it says so");
-            line["forward-ticks"].as_str().map(str::to_owned)
+            line["forward-ticks"].as_u64()
         };
         trio.member(0).wait_for(FORWARD);
-        assert_eq!(ticks(trio.member(0), FORWARD).as_deref(), Some("9"));
+        assert_eq!(ticks(trio.member(0), FORWARD), Some(9));
         trio.member(2).wait_for("skipping initial election tick advance");
         assert!(!trio.member(2).has_logged(FORWARD));
         let dir = trio.kill(0);
         trio.restart(0, dir);
         trio.member(0).wait_for(FORWARD);
-        assert_eq!(ticks(trio.member(0), FORWARD).as_deref(), Some("8"), "one that was there before");
+        assert_eq!(ticks(trio.member(0), FORWARD), Some(8), "one that was there before");
 
         let mut alone = Daemon::start(&[]);
         let single = "started as single-node; fast-forwarding election ticks";
         alone.wait_for(single);
-        assert_eq!(ticks(&alone, single).as_deref(), Some("9"));
+        assert_eq!(ticks(&alone, single), Some(9));
     });
 }
 

@@ -23,13 +23,15 @@ const FLAGS: [&str; 3] =
 const LEADERLESS: &str = "there is no leader: writes and linearizable reads wait";
 
 /// Returns the line with this message and this field. Checks that it is the only one.
-fn only<'a>(log: &'a [Value], message: &str, field: &str, value: &str) -> &'a Value {
+fn only<'a>(log: &'a [Value], message: &str, field: &str, value: impl Into<Value>) -> &'a Value {
+    let value = value.into();
     let found: Vec<&Value> = log.iter().filter(|l| l["msg"] == message && l[field] == value).collect();
     assert_eq!(found.len(), 1, "{message} with {field} {value}: {found:#?}");
     found[0]
 }
 
-fn wait_for(daemon: &mut Daemon, message: &str, field: &str, value: &str) {
+fn wait_for(daemon: &mut Daemon, message: &str, field: &str, value: impl Into<Value>) {
+    let value = value.into();
     block_in_place(|| daemon.wait_for_line(message, |line| line["msg"] == message && line[field] == value));
 }
 
@@ -110,18 +112,18 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
         let id = format!("{id:x}");
         let peers = [0, 1, 2].map(|i| members.urls(i).peer);
         let daemon = members.member(reader);
-        wait_for(daemon, "promote member", "peer-id", &id);
-        wait_for(daemon, "finished scheduled compaction", "compact-revision", &revision.to_string());
+        wait_for(daemon, "promote member", "peer-id", &*id);
+        wait_for(daemon, "finished scheduled compaction", "compact-revision", revision);
         let log = &daemon.log;
         only(log, "alarm raised", "alarm", "NOSPACE");
-        only(log, "alarm disarmed", "from", &format!("{raised_by:x}"));
-        let compacted = only(log, "finished scheduled compaction", "compact-revision", &revision.to_string());
-        assert_eq!(compacted["entries"], "9", "{compacted}");
+        only(log, "alarm disarmed", "from", format!("{raised_by:x}"));
+        let compacted = only(log, "finished scheduled compaction", "compact-revision", revision);
+        assert_eq!(compacted["entries"], 9, "{compacted}");
         assert!(compacted["asked-by"].as_str().is_some_and(|by| by.starts_with("client 127.0.0.1:")));
-        let removed = only(log, "removed member", "peer-id", &format!("{gone:x}"));
+        let removed = only(log, "removed member", "peer-id", format!("{gone:x}"));
         assert_eq!(removed["peer-name"], format!("m{other}"));
-        only(log, "added member", "peer-id", &id);
-        let promoted = only(log, "promote member", "peer-id", &id);
+        only(log, "added member", "peer-id", &*id);
+        let promoted = only(log, "promote member", "peer-id", &*id);
         assert_eq!(promoted["peer-name"], "new");
 
         // The log has one line for each new leader, with its name, and one for each lost leader.
@@ -130,7 +132,7 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
         for (i, line) in leaders.iter().enumerate() {
             let says = if i % 2 == 0 { "elected leader" } else { "lost leader" };
             let id = line["leader-id"].as_str().expect("an id");
-            let text = format!("{says} {id} at term {}", line["term"].as_str().expect("a term"));
+            let text = format!("{says} {id} at term {}", line["term"].as_u64().expect("a term"));
             assert!(line["msg"].as_str().is_some_and(|message| message.ends_with(&text)), "{leaders:#?}");
             let name = ids.iter().position(|known| known == id).map_or("new".into(), |i| format!("m{i}"));
             assert_eq!(line["leader-name"], name);

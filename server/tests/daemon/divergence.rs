@@ -200,7 +200,13 @@ fn a_member_that_holds_something_else_than_most_does_not_start() {
 }
 
 /// Reads a member's log until it has this message with this field, or the time is over.
-fn wait_for_field(daemon: &mut Daemon, message: &str, field: &str, value: &str, wait: Duration) -> bool {
+fn wait_for_field(
+    daemon: &mut Daemon,
+    message: &str,
+    field: &str,
+    value: serde_json::Value,
+    wait: Duration,
+) -> bool {
     let begin = Instant::now();
     while begin.elapsed() < wait {
         let from = daemon.log.len();
@@ -252,11 +258,10 @@ fn compactions_lagging_and_restarted_members_raise_no_alarm() {
         loop {
             let revision = put_somehow(&urls, "last").await;
             compact(&urls, revision).await.expect("compacted");
-            let revision = revision.to_string();
             let wait = Duration::from_secs(4);
             let said = tokio::task::block_in_place(|| {
                 let message = "finished compaction hash check";
-                wait_for_field(trio.member(leader), message, "revision", &revision, wait)
+                wait_for_field(trio.member(leader), message, "revision", revision.into(), wait)
             });
             if said {
                 break;
@@ -264,7 +269,7 @@ fn compactions_lagging_and_restarted_members_raise_no_alarm() {
             assert!(begin.elapsed() < WAIT, "no compaction was compared: {:#?}", trio.member(leader).log);
         }
         let whole = tokio::task::block_in_place(|| {
-            wait_for_field(trio.member(leader), "finished peer corruption check", "equal", "true", WAIT)
+            wait_for_field(trio.member(leader), "finished peer corruption check", "equal", true.into(), WAIT)
         });
         assert!(whole, "no stores were compared: {:#?}", trio.member(leader).log);
         assert_eq!(alarms(&urls).await, []);

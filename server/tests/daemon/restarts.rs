@@ -22,7 +22,7 @@ use cairn::{
         raw::{Invocation, RawConfig},
     },
     log::Log,
-    member::{Level, Member, Observer},
+    member::{Member, Observer},
     telemetry::metrics::Metrics,
 };
 use cairn_proto::{
@@ -41,7 +41,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 use rustix::process::Signal;
-use std::{cell::Cell, panic::Location, path::Path, sync::Arc};
+use std::{cell::Cell, path::Path, sync::Arc};
 use tokio::{
     net::TcpStream,
     runtime::Handle,
@@ -80,9 +80,7 @@ impl Outcome {
 
 struct Quiet;
 
-impl Observer for Quiet {
-    fn log(&self, _: &Location<'_>, _: Level, _: &str, _: &[(&'static str, String)]) {}
-}
+impl Observer for Quiet {}
 
 /// A member in this process, and a connection to it.
 struct Embedded {

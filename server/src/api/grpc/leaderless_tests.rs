@@ -18,14 +18,13 @@ use crate::{
         raw::{Invocation, RawConfig},
     },
     log::Log,
-    member::{Level, Member, Observer, config::MemberConfig},
+    member::{Member, Observer, config::MemberConfig},
     telemetry::metrics::Metrics,
 };
 use cairn_proto::errors;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::{
-    panic::Location,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -35,9 +34,7 @@ use std::{
 
 struct Quiet;
 
-impl Observer for Quiet {
-    fn log(&self, _: &Location<'_>, _: Level, _: &str, _: &[(&'static str, String)]) {}
-}
+impl Observer for Quiet {}
 
 fn api_state() -> Arc<ApiState> {
     let Ok(Invocation::Serve(flags)) = RawConfig::read(&[], std::iter::empty()) else { panic!("no flags") };

@@ -11,7 +11,7 @@
 
 use crate::member::{
     Member, OpenMember,
-    config::{Level, Observer, StartError},
+    config::StartError,
     peers::{
         dialer::PeerDialer,
         hashes::{HashKind, HashQuery, PeerAddress, other_members},
@@ -24,8 +24,9 @@ use cairn_core::{
 };
 use cairn_mvcc::{HASHED_STORE_BYTES_MAX, HashDone, OpError, Reader};
 use cairn_proto::etcdserverpb as pb;
-use std::{panic::Location, time::Duration};
+use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
+use tracing::{debug, error, info, warn};
 
 /// What is compared, and how often.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -149,8 +150,7 @@ impl Member {
                 self.raise_alarms(&decision, &first, &peer_hashes).await;
             }
             Err(error) => {
-                let fields = [("error", error.text.to_owned())];
-                self.shared.log(Level::Warn, "failed to check hash KV", &fields);
+                warn!(error = error.text, "failed to check hash KV");
             }
         }
     }
@@ -177,8 +177,7 @@ impl Member {
         };
         let peer_hashes = query.fetch(peers).await.into_iter().map(|(id, response)| {
             let response = response.inspect_err(|error| {
-                let fields = [("remote-peer-id", format!("{id:x}")), ("error", error.clone())];
-                self.shared.log(Level::Debug, "a peer told no hash to compare with", &fields);
+                debug!("remote-peer-id" = %MemberId(id), error, "a peer told no hash to compare with");
             });
             (id, response.ok())
         });
@@ -186,13 +185,13 @@ impl Member {
     }
 
     fn log_decision(&self, message: &str, own: &HashDone, decision: &HashComparison) {
-        let fields = [
-            ("revision", own.hash_revision.to_string()),
-            ("compact-revision", own.compact_revision.to_string()),
-            ("hash", own.hash.to_string()),
-            ("equal", matches!(decision, HashComparison::Equal | HashComparison::Open).to_string()),
-        ];
-        self.shared.log(Level::Info, message, &fields);
+        info!(
+            revision = own.hash_revision,
+            "compact-revision" = own.compact_revision,
+            hash = own.hash,
+            equal = matches!(decision, HashComparison::Equal | HashComparison::Open),
+            "{message}"
+        );
         self.shared.observer.compared(!decision.blamed().is_empty());
     }
 
@@ -215,11 +214,11 @@ impl Member {
             });
             format!("{id:x}={done}")
         });
-        let fields = [
-            ("corrupt-member-ids", blamed.iter().map(hex).collect::<Vec<_>>().join(",")),
-            ("hashes", hashes.collect::<Vec<_>>().join(", ")),
-        ];
-        self.shared.log(Level::Error, "members hold different data", &fields);
+        error!(
+            "corrupt-member-ids" = blamed.iter().map(hex).collect::<Vec<_>>().join(","),
+            hashes = hashes.collect::<Vec<_>>().join(", "),
+            "members hold different data"
+        );
         for &member_id in blamed {
             if self.shared.cluster().alarms.is_on(member_id, pb::AlarmType::Corrupt) {
                 continue;
@@ -230,8 +229,7 @@ impl Member {
                 alarm: pb::AlarmType::Corrupt as i32,
             };
             if let Err(error) = self.propose_by(Command::Alarm(alarm), None).await {
-                let fields = [("error", error.text.to_owned())];
-                self.shared.log(Level::Warn, "failed to raise the alarm CORRUPT", &fields);
+                warn!(error = error.text, "failed to raise the alarm CORRUPT");
                 return false;
             }
         }
@@ -288,25 +286,18 @@ impl StartupCheck {
     ///
     /// # Errors
     /// [`StartError::Diverged`] if the member must not start.
-    pub(in crate::member) async fn check(self, observer: &dyn Observer) -> Result<(), StartError> {
+    pub(in crate::member) async fn check(self) -> Result<(), StartError> {
         let (reader, strict) = (self.reader.clone(), self.at_start == AtStart::Anyone);
         let hashing = move || -> Result<Option<HashDone>, OpError> {
             let wanted = strict || reader.live_bytes()? < HASHED_STORE_BYTES_MAX;
             wanted.then(|| reader.hash_kv_anew(0)).transpose()
-        };
-        let log = |level: Level, message: &str, fields: &[(&'static str, String)]| {
-            observer.log(Location::caller(), level, message, fields);
         };
         let own = match tokio::task::spawn_blocking(hashing).await {
             Ok(Ok(Some(own))) => own,
             Ok(Ok(None)) => return Ok(()),
             // A later read of the same data fails again, and ends the member.
             Ok(Err(error)) => {
-                log(
-                    Level::Warn,
-                    "failed to hash the store before the start",
-                    &[("error", error.to_string())],
-                );
+                warn!(%error, "failed to hash the store before the start");
                 return Ok(());
             }
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
@@ -322,8 +313,7 @@ impl StartupCheck {
         let mut peer_hashes = Vec::new();
         for (id, response) in query.fetch(&self.peers).await {
             if let Err(error) = &response {
-                let fields = [("remote-peer-id", format!("{id:x}")), ("error", error.clone())];
-                log(Level::Warn, "a peer told no hash to compare with", &fields);
+                warn!("remote-peer-id" = %MemberId(id), error, "a peer told no hash to compare with");
             }
             peer_hashes.push((id, response.ok()));
         }
@@ -338,10 +328,13 @@ impl StartupCheck {
             });
         }
         if decision.differs_from.is_empty() {
-            log(Level::Info, "initial corruption checking passed; no corruption", &[]);
+            info!("initial corruption checking passed; no corruption");
         } else {
-            let fields = [("peers", differs_from), ("revision", own.hash_revision.to_string())];
-            log(Level::Error, "members hold different data; this one is not known to be wrong", &fields);
+            error!(
+                peers = differs_from,
+                revision = own.hash_revision,
+                "members hold different data; this one is not known to be wrong"
+            );
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 //! Never     decides when: the core reports the events, and the state's thread brings them here.
 
 use crate::{
-    member::{Member, config::Level, shared::SharedState},
+    member::{Member, shared::SharedState},
     value::format_duration,
 };
 use cairn_core::{
@@ -23,6 +23,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
+use tracing::{info, warn};
 
 /// A wait without a leader is reported after ten election timeouts, but no later than after this time.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
@@ -100,34 +101,36 @@ impl SharedState {
 
     pub fn log_leader_event(&self, event: LeaderEvent) {
         let own = self.member_id;
-        let (level, text, leader, term) = match event {
+        let (text, leader, term) = match event {
             LeaderEvent::Lost { leader, term } => {
-                (Level::Warn, format!("raft.node: {own} lost leader {leader:x} at term {term}"), leader, term)
+                (format!("raft.node: {own} lost leader {leader:x}"), leader, term)
             }
-            LeaderEvent::Elected { leader, term } => (
-                Level::Info,
-                format!("raft.node: {own} elected leader {leader:x} at term {term}"),
-                leader,
-                term,
-            ),
-            LeaderEvent::Leads { term } => {
-                (Level::Info, format!("{own} became leader at term {term}"), own.0, term)
+            LeaderEvent::Elected { leader, term } => {
+                (format!("raft.node: {own} elected leader {leader:x}"), leader, term)
             }
+            LeaderEvent::Leads { term } => (format!("{own} became leader"), own.0, term),
             LeaderEvent::Follows { term } => {
-                return self.log(
-                    Level::Info,
-                    &format!("{own} became follower at term {term}"),
-                    &[("local-member-id", own.to_string()), ("term", term.to_string())],
-                );
+                return info!("local-member-id" = %own, term, "{own} became follower at term {term}");
             }
         };
-        let fields = [
-            ("local-member-id", own.to_string()),
-            ("leader-id", format!("{leader:x}")),
-            ("leader-name", self.name_of_id(&self.cluster(), leader)),
-            ("term", term.to_string()),
-        ];
-        self.log(level, &text, &fields);
+        let (id, name) = (MemberId(leader), self.name_of_id(&self.cluster(), leader));
+        if matches!(event, LeaderEvent::Lost { .. }) {
+            warn!(
+                "local-member-id" = %own,
+                "leader-id" = %id,
+                "leader-name" = name,
+                term,
+                "{text} at term {term}"
+            );
+        } else {
+            info!(
+                "local-member-id" = %own,
+                "leader-id" = %id,
+                "leader-name" = name,
+                term,
+                "{text} at term {term}"
+            );
+        }
     }
 
     /// Reports that there has been no leader for this time.
@@ -145,23 +148,23 @@ impl SharedState {
             let missing: Vec<String> = missing.into_iter().map(|member| self.describe(member)).collect();
             if missing.is_empty() { "an election".to_owned() } else { missing.join(", ") }
         };
-        let fields = [
-            ("local-member-id", self.member_id.to_string()),
-            ("waited", format_duration(Duration::from_millis(waited_ms))),
-            ("waits-for", waits_for),
-        ];
-        self.log(Level::Warn, "there is no leader: writes and linearizable reads wait", &fields);
+        warn!(
+            "local-member-id" = %self.member_id,
+            waited = format_duration(Duration::from_millis(waited_ms)),
+            "waits-for" = waits_for,
+            "there is no leader: writes and linearizable reads wait"
+        );
     }
 
     pub fn log_alarm(&self, change: &AlarmChange) {
         let alarm = AlarmType::try_from(change.alarm).map(|alarm| alarm.as_str_name().to_owned());
-        let fields = [
-            ("alarm", alarm.unwrap_or_else(|_| change.alarm.to_string())),
-            ("from", format!("{:x}", change.member_id)),
-            ("name", self.name_of_id(&self.cluster(), change.member_id)),
-        ];
         let text = if change.raised { "alarm raised" } else { "alarm disarmed" };
-        self.log(Level::Warn, text, &fields);
+        warn!(
+            alarm = alarm.unwrap_or_else(|_| change.alarm.to_string()),
+            from = %MemberId(change.member_id),
+            name = self.name_of_id(&self.cluster(), change.member_id),
+            "{text}"
+        );
     }
 
     /// Returns the source of a compaction: a client, this member's auto-compaction, or the member that received the
@@ -184,16 +187,6 @@ impl SharedState {
         user.iter().map(|user| format!("user {user}")).chain([source]).collect::<Vec<_>>().join(", ")
     }
 
-    pub fn log_compaction(&self, revision: i64, entries: u64, took: Duration, source: String) {
-        let fields = [
-            ("compact-revision", revision.to_string()),
-            ("entries", entries.to_string()),
-            ("took", format_duration(took)),
-            ("asked-by", source),
-        ];
-        self.log(Level::Info, "finished scheduled compaction", &fields);
-    }
-
     /// Reports a change of the membership. `before` is the cluster before the change, which still has the name of a
     /// removed member.
     pub fn log_member_change(&self, change: &ConfChange, before: &ClusterView) {
@@ -204,15 +197,15 @@ impl SharedState {
             ChangeKind::Promote => "promote member",
         };
         let member = change.member.as_ref().or_else(|| before.members.get(change.member_id));
-        let fields = [
-            ("cluster-id", self.cluster_id.to_string()),
-            ("local-member-id", self.member_id.to_string()),
-            ("peer-id", format!("{:x}", change.member_id)),
-            ("peer-name", member.map(|member| self.name_of(member)).unwrap_or_default()),
-            ("peer-urls", member.map(|member| urls_of(member).join(",")).unwrap_or_default()),
-            ("is-learner", (change.kind == ChangeKind::AddLearner).to_string()),
-        ];
-        self.log(Level::Info, message, &fields);
+        info!(
+            "cluster-id" = %self.cluster_id,
+            "local-member-id" = %self.member_id,
+            "peer-id" = %MemberId(change.member_id),
+            "peer-name" = member.map(|member| self.name_of(member)).unwrap_or_default(),
+            "peer-urls" = member.map(|member| urls_of(member).join(",")).unwrap_or_default(),
+            "is-learner" = (change.kind == ChangeKind::AddLearner),
+            "{message}"
+        );
     }
 }
 

@@ -4,9 +4,10 @@
 //! Owns      the ticks that are skipped once there is another member to vote.
 //! Never     starts an election: the rest of the wait is as random as ever.
 
-use crate::member::{Level, Member};
+use crate::member::Member;
 use cairn_core::replica::Input;
 use std::time::Duration;
+use tracing::info;
 
 /// How long this member waits for another one.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,8 +36,7 @@ impl Member {
             );
         }
         if !wanted {
-            let fields = [("election-ticks", election_ticks.to_string())];
-            return shared.log(Level::Info, "skipping initial election tick advance", &fields);
+            return info!("election-ticks" = election_ticks, "skipping initial election tick advance");
         }
         let connected = async {
             while shared.peers.counts().1 == 0 {
@@ -55,12 +55,12 @@ impl Member {
 
     fn log_ticks(&self, message: &str, ticks: u64) {
         let config = &self.shared.config;
-        let fields = [
-            ("local-member-id", self.shared.member_id.to_string()),
-            ("forward-ticks", ticks.to_string()),
-            ("forward-duration", format!("{}ms", ticks * config.heartbeat_ms)),
-            ("election-ticks", config.election_ticks().to_string()),
-        ];
-        self.shared.log(Level::Info, message, &fields);
+        info!(
+            "local-member-id" = %self.shared.member_id,
+            "forward-ticks" = ticks,
+            "forward-duration" = format!("{}ms", ticks * config.heartbeat_ms),
+            "election-ticks" = config.election_ticks(),
+            "{message}"
+        );
     }
 }

@@ -12,7 +12,6 @@ use crate::{
     member::{
         Caller, Member, RpcError,
         auth::wall_s,
-        config::Level,
         peers::members,
         requests::maintenance::record,
         shared::{ReplicaMessage, ReplyTo},
@@ -38,6 +37,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{runtime::Handle, sync::oneshot, time::timeout};
+use tracing::{debug, error, warn};
 
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
@@ -143,8 +143,7 @@ impl Member {
         let Some(of_leader) = matched(self.shared.member_id.0) else { return Err(errors::NOT_LEADER) };
         let Some(of_learner) = matched(id) else { return Err(errors::MEMBER_NOT_FOUND) };
         if u128::from(of_learner) * 100 < u128::from(of_leader) * u128::from(READY_PERCENT) {
-            let fields = [("learner-id", format!("{id:x}"))];
-            self.shared.log(Level::Error, "rejecting promote learner: learner is not ready", &fields);
+            error!("learner-id" = %MemberId(id), "rejecting promote learner: learner is not ready");
             return Err(errors::LEARNER_NOT_READY);
         }
         self.check_quorum("promote", ChangeKind::Promote, id)?;
@@ -163,8 +162,12 @@ impl Member {
         let names = self.shared.identity_for(leader);
         for url in self.shared.peers.urls_of(leader) {
             let dialer = &self.shared.config.reach;
-            let Ok(response) = members::request_promotion(dialer, &url, Some(names), id, token).await else {
-                continue;
+            let response = match members::request_promotion(dialer, &url, Some(names), id, token).await {
+                Ok(response) => response,
+                Err(error) => {
+                    debug!(url, %error, "failed to forward a promotion to the leader");
+                    continue;
+                }
             };
             let text = String::from_utf8_lossy(&response.body);
             match response.status {
@@ -218,9 +221,11 @@ impl Member {
         let seen =
             ClusterHealth { members: &cluster.members, own: shared.member_id.0, connected_ms: &connected_ms };
         seen.check(kind, id).inspect_err(|error| {
-            let text = format!("rejecting member {what} request; not enough healthy members");
-            let fields = [("member-id", format!("{id:x}")), ("error", error.text.to_owned())];
-            shared.log(Level::Warn, &text, &fields);
+            warn!(
+                "member-id" = %MemberId(id),
+                error = error.text,
+                "rejecting member {what} request; not enough healthy members"
+            );
         })
     }
 

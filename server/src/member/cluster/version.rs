@@ -9,14 +9,13 @@
 
 use crate::member::{
     Member, RpcError,
-    config::Level,
     peers::{
         hashes::other_members,
         versions::{PeerVersions, fetch_all_versions},
     },
     shared::{CheckpointMessage, SharedState},
 };
-use cairn_core::{Command, Version, state::ClusterView, version::decide};
+use cairn_core::{Command, MemberId, Version, state::ClusterView, version::decide};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use pb::downgrade_request::DowngradeAction;
 use std::{
@@ -27,6 +26,7 @@ use tokio::{
     sync::{Notify, oneshot},
     time::{Interval, MissedTickBehavior, interval},
 };
+use tracing::{debug, error, info, warn};
 
 /// How often a leader checks the members' versions (VE-2).
 const CHECK_INTERVAL: Duration = Duration::from_secs(4);
@@ -59,23 +59,22 @@ impl SharedState {
     pub(in crate::member) fn update_version(&self, before: &ClusterView, now: &ClusterView) {
         #[cfg(feature = "next")]
         if before.next_number != now.next_number {
-            let fields = [("number", now.next_number.to_string())];
-            self.log(Level::Info, "applied a request of the next version", &fields);
+            info!(number = now.next_number, "applied a request of the next version");
         }
         if (before.version, before.downgrade) == (now.version, now.downgrade) {
             return;
         }
         if let Some(version) = now.version.filter(|version| before.version != Some(*version)) {
-            let mut fields = vec![
-                ("cluster-id", self.cluster_id.to_string()),
-                ("local-member-id", self.member_id.to_string()),
-            ];
-            if let Some(from) = before.version {
-                fields.extend([("from", from.short()), ("to", version.short())]);
-                self.log(Level::Info, "updated cluster version", &fields);
+            let (cluster, own, to) = (self.cluster_id, self.member_id, version.short());
+            if let Some(from) = before.version.map(Version::short) {
+                info!("cluster-id" = %cluster, "local-member-id" = %own, from, to, "updated cluster version");
             } else {
-                fields.push(("cluster-version", version.short()));
-                self.log(Level::Info, "set initial cluster version", &fields);
+                info!(
+                    "cluster-id" = %cluster,
+                    "local-member-id" = %own,
+                    "cluster-version" = to,
+                    "set initial cluster version"
+                );
             }
             if version >= STORAGE_VERSION_SINCE
                 && self.cluster.versions.storage().is_none_or(|storage| storage < version)
@@ -104,16 +103,14 @@ impl Member {
             DowngradeAction::Validate => self.admit_downgrade(&request.version).await.map(drop)?,
             DowngradeAction::Enable => {
                 let target = self.admit_downgrade(&request.version).await.inspect_err(|error| {
-                    let fields = [("error", error.text.to_owned())];
-                    self.shared.log(Level::Warn, "reject downgrade request", &fields);
+                    warn!(error = error.text, "reject downgrade request");
                 })?;
                 self.set_downgrade(Some(target)).await?;
             }
             DowngradeAction::Cancel => {
                 // Apply decides in the order of the log whether a downgrade is under way.
                 if let Err(error) = self.set_downgrade(None).await {
-                    let fields = [("error", error.text.to_owned())];
-                    self.shared.log(Level::Error, "failed to cancel downgrade", &fields);
+                    error!(error = error.text, "failed to cancel downgrade");
                     // The caller must not take a downgrade for cancelled because this member stops.
                     if matches!(error, errors::STOPPED | cairn_core::RETRY_ELSEWHERE) {
                         return Err(error);
@@ -175,8 +172,9 @@ impl Member {
         let cluster = self.shared.cluster();
         if cluster.version.is_some_and(|version| version >= cairn_core::next::SINCE) {
             let number = cluster.next_number + 1;
-            // If this fails, it is tried again after a while.
-            self.propose_by(Command::Next { number }, None).await.ok();
+            if let Err(error) = self.propose_by(Command::Next { number }, None).await {
+                debug!(error = error.text, "failed to propose a request; the next round retries it");
+            }
         }
     }
 
@@ -196,8 +194,7 @@ impl Member {
             && done.await.is_ok()
         {
             shared.cluster.versions.set_storage(version);
-            let fields = [("cluster-version", version.short())];
-            shared.log(Level::Info, "The server is ready to downgrade", &fields);
+            info!("cluster-version" = version.short(), "The server is ready to downgrade");
         }
     }
 
@@ -210,8 +207,7 @@ impl Member {
         let set = membershippb::ClusterVersionSetRequest { ver: version.to_string() };
         // Another leader may have decided meanwhile.
         if let Err(error) = self.propose_by(Command::ClusterVersion(set), None).await {
-            let fields = [("version", version.short()), ("error", error.text.to_owned())];
-            self.shared.log(Level::Warn, "failed to update cluster version", &fields);
+            warn!(version = version.short(), error = error.text, "failed to update cluster version");
         }
     }
 
@@ -223,8 +219,7 @@ impl Member {
         let versions = fetch_all_versions(&shared.config.reach, &peers, VERSION_TIMEOUT).await;
         let server_version = |(id, versions): (u64, Option<PeerVersions>)| {
             if versions.is_none() {
-                let fields = [("remote-member-id", format!("{id:x}"))];
-                shared.log(Level::Debug, "failed to get version", &fields);
+                debug!("remote-member-id" = %MemberId(id), "failed to get version");
             }
             versions.map(|versions| versions.server)
         };
@@ -244,11 +239,9 @@ impl Member {
                 continue;
             }
             if self.versions_of_all().await.iter().all(|version| *version == Some(target)) {
-                let fields = [("cluster-version", target.short())];
-                self.shared.log(Level::Info, "the cluster has been downgraded", &fields);
+                info!("cluster-version" = target.short(), "the cluster has been downgraded");
                 if let Err(error) = self.set_downgrade(None).await {
-                    let fields = [("error", error.text.to_owned())];
-                    self.shared.log(Level::Warn, "failed to cancel downgrade", &fields);
+                    warn!(error = error.text, "failed to cancel downgrade");
                 }
             }
         }

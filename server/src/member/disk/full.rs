@@ -15,6 +15,7 @@ use crate::member::{
 use cairn_core::Command;
 use cairn_proto::etcdserverpb::AlarmType;
 use std::time::Duration;
+use tracing::debug;
 
 /// How often this member asks the others while it has no room.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,13 +55,15 @@ impl Member {
         if with_space.len() > voters.len() / 2 {
             let connected =
                 with_space.iter().filter_map(|id| Some((shared.peers.connected_since(*id)?, *id)));
-            if let Some((_, to)) = connected.min().filter(|_| self.leads()) {
-                // A transfer that fails is tried again in the next round.
-                self.move_leader(to).await.ok();
+            if let Some((_, to)) = connected.min().filter(|_| self.leads())
+                && let Err(error) = self.move_leader(to).await
+            {
+                debug!(error = error.text, "the leader transfer failed; the next round retries it");
             }
-        } else if !cluster.alarms.is_on(own, AlarmType::Nospace) {
-            // A proposal that fails, too.
-            self.propose_by(Command::NoRoom { member_id: own }, None).await.ok();
+        } else if !cluster.alarms.is_on(own, AlarmType::Nospace)
+            && let Err(error) = self.propose_by(Command::NoRoom { member_id: own }, None).await
+        {
+            debug!(error = error.text, "failed to raise the alarm NOSPACE; the next round retries it");
         }
     }
 }

@@ -9,7 +9,6 @@
 
 use crate::member::{
     Member, RpcError,
-    config::Level,
     shared::{CheckpointMessage, ReplyTo, SharedState},
 };
 use cairn_core::{
@@ -26,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
+use tracing::warn;
 
 /// How long a write waits for the room that a compaction makes.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -229,12 +229,12 @@ fn log_usage(shared: &SharedState, usage: QuotaUsage, percent: u64) {
     let describe = |share: Share| format!("{} ({}%)", share.prefix.escape_ascii(), share.percent);
     // Damage is reported by the read that serves the damaged data.
     let heaviest = shared.reads.reader.heaviest_prefixes(PREFIXES).unwrap_or_default();
-    let fields = [
-        ("quota-percent", percent.to_string()),
-        ("in-use-bytes", usage.held_bytes.to_string()),
-        ("quota-backend-bytes", usage.quota_bytes.to_string()),
-        ("largest-prefixes", heaviest.into_iter().map(describe).collect::<Vec<_>>().join(", ")),
-        ("advice", "delete keys and compact, or raise --quota-backend-bytes".to_owned()),
-    ];
-    shared.log(Level::Warn, "the store nears its quota", &fields);
+    warn!(
+        "quota-percent" = percent,
+        "in-use-bytes" = usage.held_bytes,
+        "quota-backend-bytes" = usage.quota_bytes,
+        "largest-prefixes" = heaviest.into_iter().map(describe).collect::<Vec<_>>().join(", "),
+        advice = "delete keys and compact, or raise --quota-backend-bytes",
+        "the store nears its quota"
+    );
 }

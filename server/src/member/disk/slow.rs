@@ -5,19 +5,16 @@
 //! Holds     a call that takes longer than a second leaves one line, with etcd's message if it is a sync (WA-7).
 //! Never     changes what a call does or returns.
 
-use crate::{
-    member::config::{Level, Observer},
-    value::format_duration,
-};
+use crate::value::format_duration;
 use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
 use std::{
     fmt,
     io::{self, IoSlice},
-    panic::Location,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
+use tracing::warn;
 
 /// The time after which etcd reports a slow sync.
 const SLOW: Duration = Duration::from_secs(1);
@@ -35,15 +32,14 @@ struct TimedFile {
 }
 
 /// Times calls and reports the slow ones.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 struct CallTimer {
-    observer: Arc<dyn Observer>,
     slow: Duration,
 }
 
 impl TimedVfs {
-    pub fn new(inner: Arc<dyn Vfs>, observer: Arc<dyn Observer>) -> TimedVfs {
-        TimedVfs { inner, timer: CallTimer { observer, slow: SLOW } }
+    pub fn new(inner: Arc<dyn Vfs>) -> TimedVfs {
+        TimedVfs { inner, timer: CallTimer { slow: SLOW } }
     }
 }
 
@@ -66,28 +62,25 @@ fn part_of(path: &Path) -> &'static str {
 
 impl CallTimer {
     /// Runs the call, and reports it if it was slow.
-    #[track_caller]
     fn time<T>(&self, what: &str, path: &Path, call: impl FnOnce() -> T) -> T {
-        let location = Location::caller();
         let since = Instant::now();
         let done = call();
         let took = since.elapsed();
         if took > self.slow {
             let text = if what == "sync" { "slow fdatasync" } else { "slow disk" };
-            let fields = [
-                ("took", format_duration(took)),
-                ("expected-duration", format_duration(self.slow)),
-                ("stage", format!("{what} of the {}", part_of(path))),
-                ("file", path.display().to_string()),
-            ];
-            self.observer.log(location, Level::Warn, text, &fields);
+            warn!(
+                took = format_duration(took),
+                "expected-duration" = format_duration(self.slow),
+                stage = format!("{what} of the {}", part_of(path)),
+                file = %path.display(),
+                "{text}"
+            );
         }
         done
     }
 }
 
 impl TimedFile {
-    #[track_caller]
     fn time<T>(&self, what: &str, call: impl FnOnce() -> T) -> T {
         self.timer.time(what, &self.path, call)
     }
@@ -96,7 +89,7 @@ impl TimedFile {
 impl Vfs for TimedVfs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
         let inner = self.timer.time("opening", path, || self.inner.open(path, how))?;
-        Ok(Arc::new(TimedFile { inner, path: path.to_path_buf(), timer: self.timer.clone() }))
+        Ok(Arc::new(TimedFile { inner, path: path.to_path_buf(), timer: self.timer }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -181,40 +174,34 @@ impl VFile for TimedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::{Log, LogConfig, LogLevel, LogOutput, Value};
     use cairn_engine::io::StdVfs;
-    use std::sync::Mutex;
-
-    /// The message and the stage of each line.
-    #[derive(Default)]
-    struct Lines(Mutex<Vec<(String, String)>>);
-
-    impl Observer for Lines {
-        fn log(&self, _: &Location<'_>, _: Level, message: &str, fields: &[(&'static str, String)]) {
-            let stage = fields.iter().find(|(key, _)| *key == "stage").expect("it names the stage");
-            self.0.lock().expect("no panic").push((message.to_owned(), stage.1.clone()));
-        }
-    }
 
     // rule: WA-7
     #[test]
     fn a_slow_call_leaves_a_line_with_the_stage_that_was_slow_and_a_fast_one_none() {
         let dir = tempfile::tempdir().expect("a directory");
         for (slow, lines) in [(SLOW, 0), (Duration::ZERO, 5)] {
-            let observer = Arc::new(Lines::default());
-            let timer = CallTimer { observer: observer.clone(), slow };
-            let disk = TimedVfs { inner: Arc::new(StdVfs), timer };
+            let path = dir.path().join(format!("lines-{lines}"));
+            let outputs = vec![LogOutput::File(path.clone())];
+            let target =
+                Log::open(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
+            let _guard = target.install_on_thread();
+            let disk = TimedVfs { inner: Arc::new(StdVfs), timer: CallTimer { slow } };
             let log = disk.open(&dir.path().join("1-1.wal"), OpenHow::Create).expect("open");
             log.write_all_at(b"x", 0).expect("written");
             log.sync_data().expect("synced");
             let store = disk.open(&dir.path().join("engine.db"), OpenHow::Create).expect("open");
             store.sync_data().expect("synced");
-            let logged = observer.0.lock().expect("no panic");
+            let text = std::fs::read_to_string(path).expect("read");
+            let logged: Vec<Value> =
+                text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
             assert_eq!(logged.len(), lines, "{logged:?}");
             for (message, stage) in
                 [("slow disk", "write of the log"), ("slow fdatasync", "sync of the store")]
             {
-                let line = (message.to_owned(), stage.to_owned());
-                assert_eq!(logged.contains(&line), lines > 0, "{stage}: {logged:?}");
+                let is_logged = logged.iter().any(|line| line["msg"] == message && line["stage"] == stage);
+                assert_eq!(is_logged, lines > 0, "{stage}: {logged:?}");
             }
         }
     }

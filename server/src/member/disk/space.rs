@@ -10,7 +10,7 @@
 //! Never     frees anything: the checkpointer does, by the figures from here.
 
 use super::{datadir::DataDir, reserve::ReserveFiles};
-use crate::member::{RpcError, config::Level, shared::SharedState};
+use crate::member::{RpcError, shared::SharedState};
 use cairn_engine::{Options, io::Vfs, wal::WalOptions};
 use cairn_proto::errors;
 use std::{
@@ -25,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
+use tracing::{error, info};
 
 /// The reserve is this part of the file system, within the bounds `RESERVE_BYTES`.
 const RESERVE_PART: u64 = 16;
@@ -400,7 +401,7 @@ impl SharedState {
             let Some(ShortageLog { over, .. }) = &mut *logged else { return };
             if now.duration_since(*over.get_or_insert(now)) >= OVER_AFTER {
                 *logged = None;
-                self.log(Level::Info, "there is room on the disk again: writes go on", &[]);
+                info!("there is room on the disk again: writes go on");
             }
             return;
         };
@@ -409,13 +410,13 @@ impl SharedState {
             return;
         }
         *logged = Some(ShortageLog { at: now, over: None });
-        let fields = [
-            ("file-system", file_system.display().to_string()),
-            ("free-bytes", free_bytes.to_string()),
-            ("wanted-bytes", wanted_bytes.to_string()),
-            ("advice", "free some space there, or delete keys and compact: both go through".to_owned()),
-        ];
-        self.log(Level::Error, "no space left on the disk: writes are refused", &fields);
+        error!(
+            "file-system" = %file_system.display(),
+            "free-bytes" = free_bytes,
+            "wanted-bytes" = wanted_bytes,
+            advice = "free some space there, or delete keys and compact: both go through",
+            "no space left on the disk: writes are refused"
+        );
     }
 }
 

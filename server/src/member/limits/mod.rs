@@ -10,12 +10,13 @@ mod rates;
 
 pub(crate) use rates::paced;
 
-use super::{Level, Member, RpcError};
+use super::{Member, RpcError};
 use cairn_core::{
     auth::Identity,
     limits::{ChangeRequest, LimitList, LimitStatus, Subject, entry::LimitEntry, unsupported_by},
 };
 use cairn_proto::errors;
+use tracing::{info, warn};
 
 impl Member {
     /// Sets or removes a limit. Returns once a new limit of a prefix has counted its keys.
@@ -51,8 +52,7 @@ impl Member {
     pub(in crate::member) async fn finish_counts(&self) {
         while self.shared.limits.is_counting() {
             if let Err(error) = self.propose_limit_entry(LimitEntry::Count(()), None).await {
-                let fields = [("error", error.text.to_owned())];
-                return self.shared.log(Level::Warn, "failed to count the keys of a limit", &fields);
+                return warn!(error = error.text, "failed to count the keys of a limit");
             }
         }
     }
@@ -82,17 +82,23 @@ impl Member {
     }
 
     fn log_change(&self, subject: &Subject, by: Option<&Identity>) {
-        let kind = if subject.is_prefix() { "prefix" } else { "user" };
-        let mut fields = vec![(kind, subject.name.escape_ascii().to_string())];
-        fields.extend(by.map(|by| ("changed-by", by.user.to_string())));
+        let name = subject.name.escape_ascii().to_string();
+        let (prefix, user) = if subject.is_prefix() { (Some(name), None) } else { (None, Some(name)) };
+        let by = by.map(|by| &*by.user);
         let Some(LimitStatus { limit, .. }) = self.limit_of(subject) else {
-            return self.shared.log(Level::Info, "removed a limit", &fields);
+            return info!(prefix, user, "changed-by" = by, "removed a limit");
         };
-        fields.extend([
-            (if subject.is_prefix() { "keys" } else { "requests" }, limit.count_max.to_string()),
-            ("bytes", limit.bytes_max.to_string()),
-            ("only-reports", limit.only_reports.to_string()),
-        ]);
-        self.shared.log(Level::Info, "set a limit", &fields);
+        let count = Some(limit.count_max);
+        let (keys, requests) = if subject.is_prefix() { (count, None) } else { (None, count) };
+        info!(
+            prefix,
+            user,
+            "changed-by" = by,
+            keys,
+            requests,
+            bytes = limit.bytes_max,
+            "only-reports" = limit.only_reports,
+            "set a limit"
+        );
     }
 }

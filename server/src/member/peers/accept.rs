@@ -86,7 +86,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let hello = match greeted.await {
         Ok(hello) => hello,
         Err(rejection) => {
-            shared.peers.refuse_caller(shared, from, &rejection.1);
+            shared.peers.refuse_caller(from, &rejection.1);
             return rejection.into();
         }
     };
@@ -189,7 +189,7 @@ async fn read(shared: &SharedState, hello: &Hello, frames: &mut FrameReader<Inco
         counters.received_failures.fetch_add(1, Relaxed);
         // A connection may break at any time. That is not the peer's fault.
         if !matches!(error, FrameError::Body(_)) {
-            shared.peers.accuse(shared, hello.from, &error.to_string());
+            shared.peers.accuse(hello.from, &error.to_string());
         }
     }
 }

@@ -16,7 +16,6 @@ use super::{
     wire::{FrameError, FrameReader, Hello, MessageBatch, PROTOCOLS, TALK, Welcome, body, frame},
 };
 use crate::member::{
-    Level,
     config::{EndReason, PeerTime},
     shared::SharedState,
 };
@@ -36,6 +35,7 @@ use std::{
     time::Duration,
 };
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use tracing::{info, warn};
 
 /// The pause between two tries.
 const RETRY: Duration = Duration::from_millis(100);
@@ -234,9 +234,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
         }
         let text = error.to_string();
         if lane == Lane::Urgent && logged.as_ref() != Some(&text) {
-            let fields =
-                [("remote-peer-id", format!("{:x}", peer.id)), ("url", url.clone()), ("error", text.clone())];
-            shared.log(Level::Warn, "no connection to a peer", &fields);
+            warn!("remote-peer-id" = %MemberId(peer.id), url, error = text, "no connection to a peer");
             logged = Some(text);
         }
         // There is no pause after a connection that lasted: the peer may have ended it because this member was
@@ -268,12 +266,7 @@ async fn stream_messages(
     let outbox = peer.outbox(lane);
     outbox.set_open(true);
     if lane == Lane::Urgent {
-        let fields = [
-            ("remote-peer-id", format!("{:x}", peer.id)),
-            ("url", url.to_owned()),
-            ("protocol", protocol.to_string()),
-        ];
-        shared.log(Level::Info, "established connection to a peer", &fields);
+        info!("remote-peer-id" = %MemberId(peer.id), url, protocol, "established connection to a peer");
     }
     let mut probes = std::pin::pin!(probe(shared, peer.id, &connection));
     loop {

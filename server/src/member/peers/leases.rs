@@ -17,6 +17,7 @@ use cairn_proto::{errors, etcdserverpb as pb, leasepb};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use prost::Message;
 use std::{sync::atomic::Ordering, time::Duration};
+use tracing::debug;
 
 const RENEW: &str = "/leases";
 const TIME_LEFT: &str = "/leases/internal";
@@ -146,7 +147,10 @@ impl Member {
             match connection.call(dialer, &url, path, identity, body.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(response) if response.status == StatusCode::OK => return Some(Some(response.body)),
                 Ok(response) if response.status == StatusCode::NOT_FOUND => return Some(None),
-                Ok(_) | Err(_) => {}
+                Ok(response) => {
+                    debug!(url, status = response.status.as_u16(), "the leader refused a lease request")
+                }
+                Err(error) => debug!(url, %error, "failed to forward a lease request to the leader"),
             }
         }
         tokio::time::sleep(RETRY).await;

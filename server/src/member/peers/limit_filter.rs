@@ -8,11 +8,9 @@
 //! Never     holds back a heartbeat or a vote. To Raft, a shortened message is like a slow link.
 
 use super::snapshot;
-use crate::member::{
-    Level,
-    shared::{CheckpointMessage, SharedState},
-};
+use crate::member::shared::{CheckpointMessage, SharedState};
 use cairn_core::{
+    MemberId,
     limits::entry::LimitEntry,
     replica::message::{MessageKind, PeerMessage},
 };
@@ -21,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{sync::oneshot, task::JoinHandle};
+use tracing::warn;
 
 /// The least time between two warnings or snapshots for one peer.
 const RETRY: Duration = Duration::from_secs(10);
@@ -44,8 +43,10 @@ impl LimitFilter {
         if cut_entries(messages, has_limits) && knows_limits == Some(false) && self.is_due() {
             self.acted_at = Some(Instant::now());
             if has_limits {
-                let text = "a member's version has no limits, so it gets no entries: upgrade or remove it";
-                shared.log(Level::Warn, text, &[("remote-peer-id", format!("{peer:x}"))]);
+                warn!(
+                    "remote-peer-id" = %MemberId(peer),
+                    "a member's version has no limits, so it gets no entries: upgrade or remove it"
+                );
             } else {
                 self.transfer = Some(tokio::spawn(send_new_snapshot(shared.clone(), peer)));
             }

@@ -37,9 +37,12 @@ use super::{
 use crate::net::transport::body::ResponseBody;
 use crate::net::transport::upload::IncomingBody;
 use ::http::{Request, Response};
-use cairn_core::replica::{
-    Input,
-    message::{MessageKind, PeerMessage},
+use cairn_core::{
+    MemberId,
+    replica::{
+        Input,
+        message::{MessageKind, PeerMessage},
+    },
 };
 pub(crate) use callers::CallerKind;
 use callers::PeerFeatures;
@@ -60,6 +63,7 @@ use tokio::{
     sync::{Notify, Semaphore},
     task::JoinHandle,
 };
+use tracing::{info, warn};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::member_peers::*;
@@ -85,7 +89,7 @@ pub async fn serve_from(
         Ok(_) if path == disk_space::DISK_SPACE => disk_space::serve(member),
         Ok(caller_kind) => members::serve_to(member, caller_kind, request).await,
         Err(rejection) => {
-            shared.peers.refuse_caller(shared, None, &rejection.1);
+            shared.peers.refuse_caller(None, &rejection.1);
             rejection.into()
         }
     }
@@ -264,7 +268,7 @@ impl Peers {
         wanted.append(&mut self.pending.others(members, shared.member_id.0));
         wanted.remove(&shared.member_id.0);
         for (id, peer) in table.extract_if(.., |id, _| !wanted.contains_key(id)) {
-            shared.log(super::Level::Info, "removed remote peer", &[("remote-peer-id", format!("{id:x}"))]);
+            info!("remote-peer-id" = %MemberId(id), "removed remote peer");
             self.runtime.spawn(async move {
                 tokio::time::sleep(FAREWELL).await;
                 peer.hang_up();
@@ -366,14 +370,8 @@ impl Peers {
     }
 
     /// Counts a refused caller, and logs some of the refusals.
-    fn refuse_caller(&self, shared: &SharedState, from: Option<u64>, reason: &str) {
-        log_rejection(
-            shared,
-            &self.refused_handshakes,
-            "refused a caller at the port for peers",
-            from,
-            reason,
-        );
+    fn refuse_caller(&self, from: Option<u64>, reason: &str) {
+        log_rejection(&self.refused_handshakes, "refused a caller at the port for peers", from, reason);
     }
 
     /// Ends the connections from a removed member. It learns of its removal when it connects again (CL-5).
@@ -382,9 +380,9 @@ impl Peers {
     }
 
     /// Ends the connections from a peer that sent something no member sends.
-    pub(super) fn accuse(&self, shared: &SharedState, from: u64, reason: &str) {
+    pub(super) fn accuse(&self, from: u64, reason: &str) {
         self.inbound.cut(from);
-        log_rejection(shared, &self.refused_messages, "refused a message of a peer", Some(from), reason);
+        log_rejection(&self.refused_messages, "refused a message of a peer", Some(from), reason);
     }
 
     /// Returns the number of refused callers, and of refused messages.
@@ -421,17 +419,10 @@ impl Peers {
     }
 }
 
-fn log_rejection(
-    shared: &SharedState,
-    rejections: &RejectionCounter,
-    message: &str,
-    from: Option<u64>,
-    reason: &str,
-) {
+fn log_rejection(rejections: &RejectionCounter, message: &str, from: Option<u64>, reason: &str) {
     if let Some(count) = rejections.add(Instant::now()) {
         let from = from.map_or_else(|| "unknown".to_owned(), |from| format!("{from:x}"));
-        let fields = [("remote-peer-id", from), ("error", reason.to_owned()), ("refused", count.to_string())];
-        shared.log(super::Level::Warn, message, &fields);
+        warn!("remote-peer-id" = from, error = reason, refused = count, "{message}");
     }
 }
 

@@ -11,12 +11,9 @@
 //! Never     makes a caller a member: for Raft and for clients nothing changes.
 
 use super::{accept::PeerRejection, address_limiter::AddressLimiter, members::fetch_members, wire::Hello};
-use crate::{
-    member::{Level, shared::SharedState},
-    net::transport::buckets,
-};
+use crate::{member::shared::SharedState, net::transport::buckets};
 use ::http::StatusCode;
-use cairn_core::state::members::Members;
+use cairn_core::{MemberId, state::members::Members};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,6 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
+use tracing::info;
 
 /// Most callers of each kind that are remembered.
 const CALLERS_MAX: usize = 64;
@@ -175,8 +173,11 @@ pub async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> R
                     format!("{} has heard of too many members that it has not applied", shared.member_id);
                 return Err(PeerRejection(StatusCode::SERVICE_UNAVAILABLE, text));
             }
-            let fields = [("remote-peer-id", format!("{from:x}")), ("urls", urls.join(","))];
-            shared.log(Level::Info, "heard of a member that is not applied here yet", &fields);
+            info!(
+                "remote-peer-id" = %MemberId(from),
+                urls = urls.join(","),
+                "heard of a member that is not applied here yet"
+            );
             peers.follow(shared);
             Ok(())
         }

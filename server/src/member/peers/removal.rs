@@ -9,12 +9,11 @@
 //! Never     decides who is a member: it asks members that have applied the changes.
 
 use super::{dialer::PeerDialer, members::fetch_members};
-use crate::{
-    member::{Level, shared::SharedState},
-    security::tls::settings::ServerTrust,
-};
+use crate::{member::shared::SharedState, security::tls::settings::ServerTrust};
+use cairn_core::MemberId;
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
+use tracing::warn;
 
 /// A member must answer within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,11 +74,10 @@ pub(super) async fn is_confirmed(shared: &SharedState, peer: u64, url: &str) -> 
         return true;
     }
     if claim.begun == now {
-        let fields = [("remote-peer-id", format!("{peer:x}")), ("url", url.to_owned())];
-        shared.log(
-            Level::Warn,
-            "a peer says that this member was removed, and no other has said so yet",
-            &fields,
+        warn!(
+            "remote-peer-id" = %MemberId(peer),
+            url,
+            "a peer says that this member was removed, and no other has said so yet"
         );
     } else if now.duration_since(claim.begun) >= HASTE {
         tokio::time::sleep(PAUSE).await;

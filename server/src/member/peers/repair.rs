@@ -22,7 +22,7 @@ use super::{
 use crate::net::transport::upload::IncomingBody;
 use crate::{
     member::{
-        Level, Member,
+        Member, compat,
         config::{MemberConfig, Observer, StartError},
         disk::datadir::DataDir,
         shared::{CheckpointMessage, SharedState},
@@ -39,7 +39,6 @@ use cairn_engine::{InstallId, Options, snapshot::SnapshotReceiver};
 use cairn_proto::etcdserverpb as pb;
 use std::{
     collections::BTreeSet,
-    panic::Location,
     path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -48,6 +47,7 @@ use tokio::{
     sync::{Mutex, mpsc},
     time::{sleep, timeout},
 };
+use tracing::{debug, error, info, warn};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::member_peers_repair::*;
@@ -204,7 +204,10 @@ impl StoreReceiver {
         let endpoint = self.clone();
         tokio::spawn(async move {
             // A transfer that broke off stays in the slot, and its sender knows that it has to continue.
-            if let Ok(receiver) = incoming.fill(&mut slot, &mut frames).await {
+            let filled = incoming.fill(&mut slot, &mut frames).await;
+            if let Ok(receiver) =
+                filled.inspect_err(|error| debug!(%error, "the transfer of a store ended early"))
+            {
                 responses.send(frame(&endpoint.welcome(protocol))).await.ok();
                 // This fails only if the process ends, and then nothing needs the store.
                 endpoint.taken.send(receiver).await.ok();
@@ -217,7 +220,6 @@ impl StoreReceiver {
 /// One repair under way.
 struct StoreRepair<'a> {
     config: &'a MemberConfig,
-    observer: &'a dyn Observer,
     dir: &'a DataDir,
     log: KnownLog,
     endpoint: Arc<StoreReceiver>,
@@ -265,54 +267,54 @@ impl Member {
         observer: &dyn Observer,
         on_ready: impl FnOnce(Arc<StoreReceiver>),
     ) -> Result<(), StartError> {
-        let config: &MemberConfig = &config.clone().into();
-        let dir = DataDir::take(config)?;
-        let reading = {
-            let (vfs, wal) = (config.options.vfs.clone(), dir.wal.clone());
-            move || KnownLog::read(&*vfs, &wal)
-        };
-        let log = tokio::task::spawn_blocking(reading).await.expect("reading a log does not panic");
-        let log = log.map_err(|error| match error {
-            damaged if damaged.is_corrupt() => BootError::LogDamaged(damaged),
-            other => other.into(),
-        })?;
-        let log_line = |level, text: &str, fields: &[(&'static str, String)]| {
-            observer.log(Location::caller(), level, text, fields);
-        };
-        let (member_id, mut rounds) = (MemberId(log.member_id), 0);
-        let cluster_id = loop {
-            if let Some((cluster_id, _)) = find_cluster(config, urls, member_id).await {
-                break cluster_id;
-            }
-            if rounds % ROUNDS_SILENT == 0 {
-                let fields = [("urls", urls.join(","))];
-                log_line(
-                    Level::Warn,
-                    "waiting for a peer that knows this member and can send it a store",
-                    &fields,
-                );
-            }
-            rounds += 1;
-            sleep(ROUND).await;
-        };
-        let mut options = Options::default();
-        options.vfs = config.options.vfs.clone();
-        let (taken, stores) = mpsc::channel(1);
-        let file = dir.member.join("incoming.tmp");
-        let endpoint = Arc::new(StoreReceiver {
-            cluster_id,
-            member_id,
-            file,
-            options,
-            frame_bytes_max: frame_bytes_max(config),
-            slot: Arc::default(),
-            taken,
-            requested: Default::default(),
-        });
-        on_ready(endpoint.clone());
-        let wanted = log.wanted();
-        StoreRepair { config, observer, dir: &dir, log, endpoint, stores, wanted }.run(urls).await
+        compat::with_lines(observer, fetch_store(&config.clone().into(), urls, on_ready)).await
     }
+}
+
+/// Gets a store from a peer, and installs it.
+async fn fetch_store(
+    config: &MemberConfig,
+    urls: &[String],
+    on_ready: impl FnOnce(Arc<StoreReceiver>),
+) -> Result<(), StartError> {
+    let dir = DataDir::take(config)?;
+    let reading = {
+        let (vfs, wal) = (config.options.vfs.clone(), dir.wal.clone());
+        move || KnownLog::read(&*vfs, &wal)
+    };
+    let log = tokio::task::spawn_blocking(reading).await.expect("reading a log does not panic");
+    let log = log.map_err(|error| match error {
+        damaged if damaged.is_corrupt() => BootError::LogDamaged(damaged),
+        other => other.into(),
+    })?;
+    let (member_id, mut rounds) = (MemberId(log.member_id), 0);
+    let cluster_id = loop {
+        if let Some((cluster_id, _)) = find_cluster(config, urls, member_id).await {
+            break cluster_id;
+        }
+        if rounds % ROUNDS_SILENT == 0 {
+            warn!(urls = urls.join(","), "waiting for a peer that knows this member and can send it a store");
+        }
+        rounds += 1;
+        sleep(ROUND).await;
+    };
+    let mut options = Options::default();
+    options.vfs = config.options.vfs.clone();
+    let (taken, stores) = mpsc::channel(1);
+    let file = dir.member.join("incoming.tmp");
+    let endpoint = Arc::new(StoreReceiver {
+        cluster_id,
+        member_id,
+        file,
+        options,
+        frame_bytes_max: frame_bytes_max(config),
+        slot: Arc::default(),
+        taken,
+        requested: Default::default(),
+    });
+    on_ready(endpoint.clone());
+    let wanted = log.wanted();
+    StoreRepair { config, dir: &dir, log, endpoint, stores, wanted }.run(urls).await
 }
 
 /// Returns the cluster of the first member that answers and knows this one, with the other members of that cluster.
@@ -334,11 +336,6 @@ async fn find_cluster(
 }
 
 impl StoreRepair<'_> {
-    #[track_caller]
-    fn log_line(&self, level: Level, text: &str, fields: &[(&'static str, String)]) {
-        self.observer.log(Location::caller(), level, text, fields);
-    }
-
     async fn run(mut self, urls: &[String]) -> Result<(), StartError> {
         let mut urls = urls.to_vec();
         loop {
@@ -358,20 +355,21 @@ impl StoreRepair<'_> {
 
     /// Asks a peer for its store. Returns whether the peer will send it.
     async fn request_store(&self, peer: &pb::Member) -> bool {
-        let fields = |error: String| [("remote-peer-id", format!("{:x}", peer.id)), ("error", error)];
         for url in &peer.peer_urls {
             match timeout(REQUEST_TIMEOUT, self.request_store_at(peer.id, url))
                 .await
                 .unwrap_or(Err(DialError::Late))
             {
                 Ok(()) => {
-                    let wanted =
-                        [("remote-peer-id", format!("{:x}", peer.id)), ("wanted", self.wanted.to_string())];
-                    self.log_line(Level::Info, "asked a peer for a store", &wanted);
+                    info!(
+                        "remote-peer-id" = %MemberId(peer.id),
+                        wanted = self.wanted,
+                        "asked a peer for a store"
+                    );
                     return true;
                 }
                 Err(error) => {
-                    self.log_line(Level::Warn, "a peer does not send its store", &fields(error.to_string()));
+                    warn!("remote-peer-id" = %MemberId(peer.id), %error, "a peer does not send its store");
                 }
             }
         }
@@ -413,28 +411,34 @@ impl StoreRepair<'_> {
             }
             Ok::<_, cairn_engine::Error>((index, fit))
         };
-        let fields = |error: String| [("remote-peer-id", format!("{peer:x}")), ("error", error)];
         match tokio::task::spawn_blocking(installing).await.expect("a store that is installed does not panic")
         {
             Ok((index, StoreFit::Install(_))) => {
-                let fields = [("remote-peer-id", format!("{peer:x}")), ("applied-index", index.to_string())];
-                self.log_line(Level::Info, "a peer's store takes the place of the damaged one", &fields);
+                info!(
+                    "remote-peer-id" = %MemberId(peer),
+                    "applied-index" = index,
+                    "a peer's store takes the place of the damaged one"
+                );
                 Ok(true)
             }
             Ok((index, StoreFit::TooOld { wanted })) => {
                 self.wanted = wanted;
                 let reason = format!("it ends at {index}, and the log begins behind {wanted}");
-                self.log_line(Level::Info, "the store of a peer is too old", &fields(reason));
+                info!("remote-peer-id" = %MemberId(peer), error = reason, "the store of a peer is too old");
                 Ok(false)
             }
             Ok((index, StoreFit::Foreign)) => {
                 let reason = format!("entry {index} differs from this member's committed entry");
-                self.log_line(Level::Error, "the store of a peer is of another history", &fields(reason));
+                error!(
+                    "remote-peer-id" = %MemberId(peer),
+                    error = reason,
+                    "the store of a peer is of another history"
+                );
                 Ok(false)
             }
             // The sender's own store is damaged. Another peer may have a good one.
             Err(error) if error.is_corrupt() => {
-                self.log_line(Level::Error, "the store of a peer is damaged", &fields(error.to_string()));
+                error!("remote-peer-id" = %MemberId(peer), %error, "the store of a peer is damaged");
                 Ok(false)
             }
             Err(error) => Err(StartError::Boot(error.into())),

@@ -19,14 +19,13 @@ use super::{
 use crate::net::transport::upload::IncomingBody;
 use crate::{
     member::{
-        Level,
         config::PeerTime,
         shared::{ReplicaMessage, SharedState},
     },
     net::transport::body::ResponseBody,
 };
 use ::http::{Response, StatusCode};
-use cairn_core::{boot::draw, replica::Input};
+use cairn_core::{MemberId, boot::draw, replica::Input};
 use cairn_engine::{
     Error as EngineError, Options,
     failpoints::failpoint,
@@ -41,6 +40,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
+use tracing::{info, warn};
 
 /// How often one transfer is tried.
 const TRIES: u32 = 5;
@@ -136,8 +136,7 @@ pub(super) async fn send(shared: Arc<SharedState>, peer: u64) {
         }
         Err(error) => {
             counters.snapshot_send_failures.fetch_add(1, Relaxed);
-            let fields = [("to", format!("{peer:x}")), ("error", error)];
-            shared.log(Level::Warn, "failed to send database snapshot", &fields);
+            warn!(to = %MemberId(peer), error, "failed to send database snapshot");
             false
         }
     };
@@ -154,8 +153,7 @@ async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), String> {
     let snapshot = Arc::new(snapshot.map_err(|e| e.to_string())?);
     let index = snapshot.header().meta.applied_index;
     shared.peers.hold_log(peer, index, None);
-    let fields = [("to", format!("{peer:x}")), ("applied-index", index.to_string())];
-    shared.log(Level::Info, "sending database snapshot", &fields);
+    info!(to = %MemberId(peer), "applied-index" = index, "sending database snapshot");
     let number = draw(shared.config.seed, shared.now_ms() ^ peer);
     let mut result = Err("it has no address".to_owned());
     for attempt in 0..TRIES {
@@ -169,7 +167,7 @@ async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), String> {
     }
     shared.peers.hold_log(peer, index, Some(Instant::now() + CATCH_UP));
     if result.is_ok() {
-        shared.log(Level::Info, "sent database snapshot", &fields);
+        info!(to = %MemberId(peer), "applied-index" = index, "sent database snapshot");
     }
     result
 }
@@ -249,9 +247,8 @@ pub(super) async fn receive(
     let last_frame = frame(&make_welcome(shared, hello));
     let (shared, from) = (shared.clone(), hello.from);
     tokio::spawn(async move {
-        let fields = [("from", format!("{from:x}"))];
         shared.life.snapshots_arriving.fetch_add(1, Relaxed);
-        shared.log(Level::Info, "receiving database snapshot", &fields);
+        info!(from = %MemberId(from), "receiving database snapshot");
         let counters = shared.peers.counters_of(from);
         let under_way = InFlightGuard::begin(&counters.snapshots_receiving);
         let since = Instant::now();
@@ -271,8 +268,7 @@ pub(super) async fn receive(
             }
             Err(error) => {
                 counters.snapshot_receive_failures.fetch_add(1, Relaxed);
-                let fields = [("from", format!("{from:x}")), ("error", error)];
-                shared.log(Level::Warn, "failed to receive database snapshot", &fields);
+                warn!(from = %MemberId(from), error, "failed to receive database snapshot");
             }
         }
         shared.life.snapshots_arriving.fetch_sub(1, Relaxed);
@@ -305,8 +301,7 @@ async fn take(
     }
     match decision.await {
         Ok(true) => {
-            let fields = [("applied-index", index.to_string())];
-            shared.log(Level::Info, "a snapshot takes the place of the store", &fields);
+            info!("applied-index" = index, "a snapshot takes the place of the store");
             Ok(Some(receiver))
         }
         Ok(false) => receiver.abandon().map(|()| None).map_err(|e| e.to_string()),

@@ -8,7 +8,7 @@
 //!           3. a mirror that has only a part of its source's data gives no image.
 //! Never     stops a writer: the image is read from a view.
 
-use crate::member::{Member, RpcError, config::Level, shared::SharedState};
+use crate::member::{Member, RpcError, shared::SharedState};
 use bytes::Bytes;
 use cairn_core::{
     Version,
@@ -26,6 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::{Semaphore, mpsc};
+use tracing::{info, warn};
 
 /// The size of a message, which is the same as etcd's.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -59,8 +60,7 @@ impl Member {
             if let Err(error) = send(&shared, &sender)
                 && !sender.is_closed()
             {
-                let fields = [("error", error.to_string())];
-                shared.log(Level::Warn, "failed to send database snapshot to client", &fields);
+                warn!(%error, "failed to send database snapshot to client");
                 // This fails only if the caller has gone.
                 drop(sender.blocking_send(Err(errors::CORRUPT)));
             }
@@ -85,22 +85,24 @@ fn send(
         !caller.is_closed()
     };
     let image = DatabaseImage::at(moment, storage.unwrap_or(Version::OWN), Box::new(wanted))?;
-    let version = storage.map(|version| version.to_string()).unwrap_or_default();
-    let fields = [("total-bytes", image.bytes().to_string()), ("storage-version", version.clone())];
-    shared.log(Level::Info, "sending database snapshot to client", &fields);
-    let slow_after = SLOW.max(Duration::from_secs(image.bytes() / SLOW_BYTES_PER_S));
+    let (total, version) = (image.bytes(), storage.map(|version| version.to_string()).unwrap_or_default());
+    info!("total-bytes" = total, "storage-version" = version, "sending database snapshot to client");
+    let slow_after = SLOW.max(Duration::from_secs(total / SLOW_BYTES_PER_S));
     let mut out = ChunkWriter {
         sender,
-        version,
+        version: version.clone(),
         chunk: Vec::with_capacity(CHUNK_BYTES),
-        remaining: image.bytes(),
+        remaining: total,
         hash: Sha256::new(),
         slow_at: Some(Instant::now() + slow_after),
-        shared,
     };
     image.write(&mut out)?;
     out.finish().map_err(cairn_bbolt::WriteError::from)?;
-    shared.log(Level::Info, "successfully sent database snapshot to client", &fields);
+    info!(
+        "total-bytes" = total,
+        "storage-version" = version,
+        "successfully sent database snapshot to client"
+    );
     Ok(())
 }
 
@@ -155,7 +157,6 @@ struct ChunkWriter<'a> {
     hash: Sha256,
     /// When the log reports that the transfer is slow. `None` after that.
     slow_at: Option<Instant>,
-    shared: &'a SharedState,
 }
 
 impl ChunkWriter<'_> {
@@ -165,8 +166,7 @@ impl ChunkWriter<'_> {
         self.remaining -= blob.len() as u64;
         if self.slow_at.is_some_and(|at| Instant::now() >= at) {
             self.slow_at = None;
-            let fields = [("remaining-bytes", self.remaining.to_string())];
-            self.shared.log(Level::Warn, "snapshotting taking too long to transfer", &fields);
+            warn!("remaining-bytes" = self.remaining, "snapshotting taking too long to transfer");
         }
         self.send(blob)
     }
@@ -186,7 +186,7 @@ impl ChunkWriter<'_> {
         if !self.chunk.is_empty() {
             self.send_chunk()?;
         }
-        self.shared.log(Level::Info, "sending database sha256 checksum to client", &[]);
+        info!("sending database sha256 checksum to client");
         let hash = self.hash.clone().finalize();
         self.send(hash.to_vec())
     }

@@ -8,16 +8,14 @@
 
 use super::hashing::HashRequest;
 use crate::member::{
-    Caller, Member, RpcError,
-    config::{Level, MemberStatus},
-    peers::hashes::HashKind,
-    shared::CheckpointMessage,
+    Caller, Member, RpcError, config::MemberStatus, peers::hashes::HashKind, shared::CheckpointMessage,
 };
 use cairn_core::{ClusterId, Command, MemberId, replica::Input, state::ApplyResult};
 use cairn_mvcc::{HashDone, Reader};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use std::{sync::atomic::Ordering, time::Duration};
 use tokio::sync::oneshot;
+use tracing::info;
 
 /// How often this member checks whether leadership has moved.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
@@ -147,8 +145,7 @@ impl Member {
         if !shared.cluster().members.voters_and_learners().0.contains(&to) {
             return Err(errors::BAD_LEADER_TRANSFEREE);
         }
-        let fields = [("transferee-member-id", format!("{to:x}"))];
-        shared.log(Level::Info, "leadership transfer starting", &fields);
+        info!("transferee-member-id" = %MemberId(to), "leadership transfer starting");
         if shared.queues.replica.push(Input::Transfer { to }.into()).is_err() {
             return Err(cairn_core::RETRY_ELSEWHERE);
         }
@@ -162,7 +159,7 @@ impl Member {
             moved = tokio::time::timeout(timeout, moved) => moved.map_err(|_| errors::TIMEOUT_LEADER_TRANSFER)?,
             _ = shared.wait_ended() => return Err(errors::STOPPED),
         }
-        shared.log(Level::Info, "leadership transfer finished", &fields);
+        info!("transferee-member-id" = %MemberId(to), "leadership transfer finished");
         Ok(())
     }
 

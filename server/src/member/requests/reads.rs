@@ -343,15 +343,13 @@ impl RangeChunks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::{Level, Observer, config::MemberConfig};
+    use crate::member::{Observer, config::MemberConfig};
     use cairn_mvcc::{Compare, CompareResult, CompareTarget, KeyRange, SortOrder};
-    use std::{panic::Location, sync::Arc};
+    use std::sync::Arc;
 
     struct Quiet;
 
-    impl Observer for Quiet {
-        fn log(&self, _: &Location<'_>, _: Level, _: &str, _: &[(&'static str, String)]) {}
-    }
+    impl Observer for Quiet {}
 
     /// Puts the keys from number `from` to number `to`.
     async fn fill(member: &Member, from: usize, to: usize) {

@@ -7,7 +7,7 @@
 
 use super::SharedState;
 use crate::member::{
-    config::{EndReason, FailureKind, Level, MemberFailure},
+    config::{EndReason, FailureKind, MemberFailure},
     disk::{
         datadir::DataDir,
         logwrite::{HungWrite, LogWrite},
@@ -21,6 +21,7 @@ use std::{
     sync::{Arc, Mutex, atomic::AtomicBool},
     time::{Duration, Instant},
 };
+use tracing::warn;
 
 /// The file into which a snapshot is received.
 pub(in crate::member) const SNAPSHOT_FILE: &str = "incoming.tmp";
@@ -71,7 +72,7 @@ impl SharedState {
         if let Some(hung) =
             self.disk.log_write.detect_hang(Instant::now(), limit, || self.disk.wal.segment_path())
         {
-            self.log(Level::Warn, "a write of the log hangs", &[("file", hung.file.display().to_string())]);
+            warn!(file = %hung.file.display(), "a write of the log hangs");
             return true;
         }
         false
@@ -101,8 +102,7 @@ impl SharedState {
         let done = write(&self.disk.wal);
         if let Some(HungWrite { file, since }) = self.disk.log_write.end() {
             let took = format!("{:?}", since.elapsed());
-            let fields = [("file", file.display().to_string()), ("took", took)];
-            self.log(Level::Warn, "a write of the log ended late", &fields);
+            warn!(file = %file.display(), took, "a write of the log ended late");
         }
         done
     }

@@ -6,7 +6,10 @@
 //! Never     waits for a thread: `Member::join` does.
 
 use super::SharedState;
-use crate::member::config::{EndReason, FailureKind, MemberFailure};
+use crate::member::{
+    compat,
+    config::{EndReason, FailureKind, MemberFailure},
+};
 use cairn_engine::Error;
 use std::{
     sync::{
@@ -86,8 +89,9 @@ pub(in crate::member) fn spawn(
     name: &'static str,
     run: impl FnOnce(&Arc<SharedState>) + Send + 'static,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
-    let shared = shared.clone();
+    let (shared, bind_thread) = (shared.clone(), compat::thread_binder());
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        bind_thread();
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&shared)));
         if let Err(panic) = result {
             let text = panic.downcast_ref::<String>().map(String::as_str);

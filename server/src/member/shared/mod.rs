@@ -24,7 +24,7 @@ pub(super) use raft::RaftStatus;
 use super::{
     auth::passwords::PasswordHasher,
     cluster::{events::CompactionClients, removed::RemovalLog, version::StorageVersion},
-    config::{Level, MemberConfig, Observer},
+    config::{MemberConfig, Observer},
     peers::{PeerIdentity, Peers},
     requests::{admission::AdmissionQueue, hashing::HashScheduler, scans::ScanScheduler},
 };
@@ -42,7 +42,6 @@ use cairn_core::{
 use cairn_mvcc::Reader;
 use std::{
     mem,
-    panic::Location,
     sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
     task::Waker,
     time::{Duration, Instant},
@@ -114,11 +113,6 @@ impl SharedState {
     /// Returns the milliseconds since the member started. This is the only clock of the core.
     pub fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
-    }
-
-    #[track_caller]
-    pub fn log(&self, level: Level, message: &str, fields: &[(&'static str, String)]) {
-        self.observer.log(Location::caller(), level, message, fields);
     }
 
     pub fn hub(&self) -> MutexGuard<'_, Hub> {

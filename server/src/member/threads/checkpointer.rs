@@ -12,7 +12,7 @@
 
 use super::{backlog::OverlayBacklog, defragment::Defragmentation, scrubber::Scrubber};
 use crate::member::{
-    config::{EndReason, Level},
+    config::EndReason,
     disk::{quota::QuotaMonitor, reserve::SurplusPolicy, space::SpaceNeeds},
     shared::{CheckpointMessage, SharedState, StateMessage},
 };
@@ -27,6 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::oneshot;
+use tracing::{info, warn};
 
 /// How often the thread looks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -166,8 +167,7 @@ impl CheckpointScheduler {
         db.note_readers(shared.now_ms());
         let ended = db.limit_snapshots(shared.now_ms(), SNAPSHOTS);
         if ended > 0 {
-            let fields = [("snapshots", ended.to_string())];
-            shared.log(Level::Warn, "a snapshot held space for too long and was ended", &fields);
+            warn!(snapshots = ended, "a snapshot held space for too long and was ended");
         }
         step = StepTimer::begin();
         let holes = db.punch(shared.now_ms(), STEP)?;
@@ -243,8 +243,7 @@ pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Res
     let surplus = if tight { SurplusPolicy::Free } else { surplus };
     if let Some(error) = space.reserves.fit(shared.store_reserve(tight), surplus) {
         let advice = "the member may not start on a full disk: mend the cause, and start it again";
-        let fields = [("error", error.to_string()), ("advice", advice.to_owned())];
-        shared.log(Level::Warn, "cannot keep a reserve of disk space", &fields);
+        warn!(%error, advice, "cannot keep a reserve of disk space");
     }
     Ok(())
 }
@@ -321,9 +320,9 @@ fn log_checkpoint_result(shared: &SharedState, error: Option<&Error>) {
     let failed = shared.disk.checkpoint_failed.swap(error.is_some(), Ordering::Relaxed);
     match error {
         Some(error) if !failed => {
-            shared.log(Level::Warn, "checkpoint failed", &[("error", error.to_string())]);
+            warn!(%error, "checkpoint failed");
         }
-        None if failed => shared.log(Level::Info, "checkpoints succeed again", &[]),
+        None if failed => info!("checkpoints succeed again"),
         _ => {}
     }
 }
@@ -367,8 +366,7 @@ fn last_checkpoint(shared: &SharedState) -> Result<(), Error> {
     shared.disk.db.freeze()?;
     while shared.disk.db.checkpoint_step(STEP)? == Progress::More {
         if Instant::now() > until {
-            let text = "no time was left for a last checkpoint; the next start replays the log";
-            shared.log(Level::Info, text, &[]);
+            info!("no time was left for a last checkpoint; the next start replays the log");
             return Ok(());
         }
     }

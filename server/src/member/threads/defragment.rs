@@ -9,13 +9,14 @@
 //! Never     has a thread: the checkpointer calls it.
 
 use super::checkpointer::{CheckpointPace, checkpoint, confirm, keep_reserves};
-use crate::member::{config::Level, disk::reserve::SurplusPolicy, shared::SharedState};
+use crate::member::{disk::reserve::SurplusPolicy, shared::SharedState};
 use cairn_engine::{
     Error, ShrinkStep, ShrinkUrgency,
     failpoints::{failpoint, returned},
     io::Progress,
 };
 use tokio::sync::oneshot;
+use tracing::info;
 
 /// A defragmentation begins with this many checkpoints. Only later checkpoints give space back: the third one frees
 /// what the first one replaced.
@@ -112,11 +113,10 @@ impl Defragmentation {
         if is_full || self.moves == self.moves_max {
             db.stop_shrinking();
             let reason = if is_full { "the disk has no room to move pages" } else { "its tail stays in use" };
-            let fields = [("reason", reason.to_owned()), ("checkpoints", self.moves.to_string())];
-            shared.log(
-                Level::Info,
-                "the tree file keeps its length, and its free pages become holes",
-                &fields,
+            info!(
+                reason,
+                checkpoints = self.moves,
+                "the tree file keeps its length, and its free pages become holes"
             );
             return Ok(Progress::Done);
         }

@@ -194,7 +194,7 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
         shared.peers.send_snapshot(shared, peer);
     }
     for (from, reason) in effects.misbehaved.drain(..) {
-        shared.peers.accuse(shared, from, reason);
+        shared.peers.accuse(from, reason);
     }
     let mut messages = Vec::new();
     if let Some(leadership) = effects.leadership.take() {

@@ -9,7 +9,7 @@
 //! Never     ends a member that is alone: its clients may never read the damaged part.
 
 use crate::member::{
-    config::{EndReason, Level},
+    config::EndReason,
     shared::{ReplyTo, SharedState},
 };
 use cairn_core::{Command, repair};
@@ -18,6 +18,7 @@ use cairn_engine::{
     io::{Budget, Pacer},
 };
 use cairn_proto::etcdserverpb as pb;
+use tracing::error;
 
 /// A pass begins at least this long after the previous one began.
 const PASS_EVERY_MS: u64 = 3_600_000;
@@ -74,7 +75,7 @@ impl Scrubber {
             self.due_ms = self.began_ms;
         }
         for damage in &step.damage {
-            log_damage(shared, damage);
+            log_damage(damage);
             if repair::is_of_store(&damage.error) && shared.has_quorum_without_self() {
                 shared.end(EndReason::Damaged(damage.error.clone().into()));
             } else {
@@ -103,13 +104,14 @@ impl Scrubber {
     }
 }
 
-fn log_damage(shared: &SharedState, damage: &Damage) {
-    let mut fields = vec![("error", damage.error.to_string())];
-    if let Some((tree, keys)) = &damage.keys {
-        let printed = |key: &[u8]| key[..key.len().min(LOGGED_KEY_BYTES_MAX)].escape_ascii().to_string();
-        fields.push(("tree", (*tree).to_owned()));
-        fields.push(("from-key", printed(&keys.low)));
-        fields.push(("to-key", keys.high.as_deref().map_or_else(String::new, printed)));
-    }
-    shared.log(Level::Error, "the scrub found damage", &fields);
+fn log_damage(damage: &Damage) {
+    let printed = |key: &[u8]| key[..key.len().min(LOGGED_KEY_BYTES_MAX)].escape_ascii().to_string();
+    let keys = damage.keys.as_ref();
+    error!(
+        error = %damage.error,
+        tree = keys.map(|(tree, _)| *tree),
+        "from-key" = keys.map(|(_, keys)| printed(&keys.low)),
+        "to-key" = keys.map(|(_, keys)| keys.high.as_deref().map_or_else(String::new, printed)),
+        "the scrub found damage"
+    );
 }

@@ -12,11 +12,11 @@ use crate::{
     member::stages::RequestStage,
     member::{
         auth::cancel_reason,
-        config::Level,
         shared::{
             CheckpointMessage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage, wake_all,
         },
     },
+    value::format_duration,
 };
 use cairn_core::{
     Command, EntryId, LogIndex, RpcError, Term,
@@ -36,6 +36,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::runtime::Handle;
+use tracing::info;
 
 /// Most entries that are applied as one transaction. The rest waits for the next one.
 const ENTRIES_PER_BATCH: usize = 4096;
@@ -340,8 +341,7 @@ impl StateThread<'_> {
                 ReplyTo::Compaction(revision) => {
                     if result.is_ok() || result.as_ref().err() == Some(&errors::COMPACTED) {
                         self.compactor.succeeded(self.shared.now_ms(), revision);
-                        let fields = [("revision", revision.to_string())];
-                        self.shared.log(Level::Info, "completed auto compaction", &fields);
+                        info!(revision, "completed auto compaction");
                     }
                 }
                 ReplyTo::Nobody => {}
@@ -496,7 +496,13 @@ impl StateThread<'_> {
             let entries = purged - std::mem::replace(&mut self.purged, purged);
             let took = done.since.elapsed();
             self.shared.observer.compacted(took.as_secs_f64());
-            self.shared.log_compaction(done.revision, entries, took, done.source);
+            info!(
+                "compact-revision" = done.revision,
+                entries,
+                took = format_duration(took),
+                "asked-by" = done.source,
+                "finished scheduled compaction"
+            );
         }
     }
 }
