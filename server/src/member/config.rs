@@ -150,6 +150,10 @@ impl MemberConfig {
         request_timeout_ms(self.heartbeat_ms, self.election_ms)
     }
 
+    pub(super) fn request_timeout(&self) -> Duration {
+        Duration::from_millis(self.request_timeout_ms())
+    }
+
     /// Returns the size above which a watch response is cut into fragments, if the client asked for that (WATCH-32).
     pub(super) fn fragment_bytes(&self) -> usize {
         self.max_request_bytes + (512 << 10)

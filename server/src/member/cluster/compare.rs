@@ -10,21 +10,23 @@
 //! Never     judges the hashes, which `cairn_core::divergence` does, and never repairs data.
 
 use crate::member::{
-    Member, OpenMember,
-    config::StartError,
+    config::{MemberConfig, Observer, StartError},
+    open::OpenMember,
     peers::{
         dialer::PeerDialer,
         hashes::{HashKind, HashQuery, PeerAddress, other_members},
     },
+    requests::{linearizer::Linearizer, proposer::Proposer, reads::StoreReader},
+    shared::{ClusterState, Lifecycle},
 };
 use cairn_core::{
     ClusterId, Command, MemberId, RpcError,
-    boot::request_timeout_ms,
+    admission::ClientId,
     divergence::{HashComparison, compare_at_start, compare_compaction, compare_stores},
 };
 use cairn_mvcc::{HASHED_STORE_BYTES_MAX, HashDone, OpError, Reader};
 use cairn_proto::etcdserverpb as pb;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
 use tracing::{debug, error, info, warn};
 
@@ -69,17 +71,28 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a member that starts waits for its peers to hash stores below 256 MiB.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Member {
+/// Compares the data of a running member with its peers'.
+pub(in crate::member) struct CorruptionChecker {
+    pub config: Arc<MemberConfig>,
+    pub observer: Arc<dyn Observer>,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    pub linearizer: Arc<Linearizer>,
+    pub reads: Arc<StoreReader>,
+    pub proposer: Arc<Proposer>,
+}
+
+impl CorruptionChecker {
     /// Compares this member's data with its peers' whenever it leads, until the caller drops this future.
-    pub async fn compare_with_peers(self) {
+    pub async fn compare_with_peers(&self) {
         // Both run at the same time, because a peer needs long to hash its whole store.
         tokio::join!(self.watch_compactions(), self.watch_stores());
     }
 
     async fn watch_compactions(&self) {
-        let Some(period) = self.shared.config.compare.compactions_every else { return };
+        let Some(period) = self.config.compare.compactions_every else { return };
         let mut due = every(period);
-        let mut purged = self.shared.reads.purged.subscribe();
+        let mut purged = self.reads.purged.subscribe();
         let mut checked = 0;
         loop {
             tokio::select! {
@@ -88,18 +101,18 @@ impl Member {
                 _ = due.tick() => {}
             }
             purged.mark_unchanged();
-            if *self.shared.life.ready.borrow() {
+            if *self.life.ready.borrow() {
                 checked = self.compare_compactions(checked).await;
             }
         }
     }
 
     async fn watch_stores(&self) {
-        let Some(period) = self.shared.config.compare.stores_every else { return };
+        let Some(period) = self.config.compare.stores_every else { return };
         let mut due = every(period);
         loop {
             due.tick().await;
-            if *self.shared.life.ready.borrow() {
+            if *self.life.ready.borrow() {
                 self.compare_stores().await;
             }
         }
@@ -109,12 +122,12 @@ impl Member {
     /// comparison is done: that of a compaction where the members were found to be equal, or to differ (CO-4).
     async fn compare_compactions(&self, checked: i64) -> i64 {
         let peers = self.peers_to_compare();
-        let hashes = self.shared.reads.reader.compaction_hashes();
+        let hashes = self.reads.reader.compaction_hashes();
         let unchecked = hashes.into_iter().rev().filter(|own| own.hash_revision > checked);
         for own in unchecked.take_while(|_| !peers.is_empty()) {
             let peer_hashes =
                 self.fetch_hashes(own.hash_revision, HashKind::Remembered, REMEMBERED_TIMEOUT, &peers).await;
-            let decision = compare_compaction((self.member_id().0, own), &peer_hashes);
+            let decision = compare_compaction((self.cluster.member_id.0, own), &peer_hashes);
             if decision == HashComparison::Open {
                 continue;
             }
@@ -135,17 +148,17 @@ impl Member {
             return;
         }
         let compared = async {
-            let first = self.hash_store(0, true).await?;
+            let first = self.reads.hash_store(ClientId::default(), 0, true).await?;
             let peer_hashes =
                 self.fetch_hashes(first.hash_revision, HashKind::Anew, STORE_TIMEOUT, &peers).await;
             // After this, a peer that is ahead of this member is ahead of everything that was committed.
-            self.linearize().await?;
-            let second = self.hash_store(0, true).await?;
+            self.linearizer.linearize().await?;
+            let second = self.reads.hash_store(ClientId::default(), 0, true).await?;
             Ok::<_, RpcError>((first, second, peer_hashes))
         };
         match compared.await {
             Ok((first, second, peer_hashes)) => {
-                let decision = compare_stores((self.member_id().0, first), second, &peer_hashes);
+                let decision = compare_stores((self.cluster.member_id.0, first), second, &peer_hashes);
                 self.log_decision("finished peer corruption check", &first, &decision);
                 self.raise_alarms(&decision, &first, &peer_hashes).await;
             }
@@ -156,7 +169,7 @@ impl Member {
     }
 
     fn peers_to_compare(&self) -> Vec<PeerAddress> {
-        other_members(&self.shared.cluster(), self.member_id().0)
+        other_members(&self.cluster.view(), self.cluster.member_id.0)
     }
 
     async fn fetch_hashes(
@@ -166,11 +179,11 @@ impl Member {
         timeout: Duration,
         peers: &[PeerAddress],
     ) -> Vec<(u64, Option<HashDone>)> {
-        let dialer = self.shared.config.reach.clone();
+        let dialer = self.config.reach.clone();
         let query = HashQuery {
             reach: dialer,
-            cluster: self.cluster_id(),
-            own: self.member_id(),
+            cluster: self.cluster.cluster_id,
+            own: self.cluster.member_id,
             revision,
             which,
             patience: timeout,
@@ -192,7 +205,7 @@ impl Member {
             equal = matches!(decision, HashComparison::Equal | HashComparison::Open),
             "{message}"
         );
-        self.shared.observer.compared(!decision.blamed().is_empty());
+        self.observer.compared(!decision.blamed().is_empty());
     }
 
     /// Raises the alarm for the members with wrong data. Returns false if the caller should try again.
@@ -207,7 +220,7 @@ impl Member {
             return true;
         }
         let hex = |id: &u64| format!("{id:x}");
-        let hashes = [(self.member_id().0, Some(*own))].into_iter().chain(peer_hashes.iter().copied());
+        let hashes = [(self.cluster.member_id.0, Some(*own))].into_iter().chain(peer_hashes.iter().copied());
         let hashes = hashes.map(|(id, done)| {
             let done = done.map_or("none".to_owned(), |done| {
                 format!("{} of {} above {}", done.hash, done.hash_revision, done.compact_revision)
@@ -220,7 +233,7 @@ impl Member {
             "members hold different data"
         );
         for &member_id in blamed {
-            if self.shared.cluster().alarms.is_on(member_id, pb::AlarmType::Corrupt) {
+            if self.cluster.view().alarms.is_on(member_id, pb::AlarmType::Corrupt) {
                 continue;
             }
             let alarm = pb::AlarmRequest {
@@ -228,7 +241,9 @@ impl Member {
                 member_id,
                 alarm: pb::AlarmType::Corrupt as i32,
             };
-            if let Err(error) = self.propose_by(Command::Alarm(alarm), None).await {
+            if let Err(error) =
+                self.proposer.propose_as_member(ClientId::default(), Command::Alarm(alarm)).await
+            {
                 warn!(error = error.text, "failed to raise the alarm CORRUPT");
                 return false;
             }
@@ -262,9 +277,7 @@ impl StartupCheck {
         let timeout = match at_start {
             AtStart::Never => return None,
             AtStart::Majority => START_TIMEOUT,
-            AtStart::Anyone => {
-                Duration::from_millis(request_timeout_ms(config.heartbeat_ms, config.election_ms))
-            }
+            AtStart::Anyone => config.request_timeout(),
         };
         let (member_id, cluster_id) = (booted.member_id, booted.cluster_id);
         let cluster = booted.state.cluster();

@@ -6,10 +6,7 @@
 //! Holds     each event is one line on each member that notices it.
 //! Never     decides when: the core reports the events, and the state's thread brings them here.
 
-use crate::{
-    member::{Member, shared::SharedState},
-    value::format_duration,
-};
+use crate::{member::shared::SharedState, value::format_duration};
 use cairn_core::{
     MemberId,
     ids::is_drawn_by,
@@ -34,6 +31,12 @@ const LEADERLESS_ELECTIONS: u64 = 10;
 pub(in crate::member) struct CompactionClients(Mutex<BTreeMap<i64, Arc<str>>>);
 
 impl CompactionClients {
+    /// Remembers which client requests a compaction, until the guard is dropped.
+    pub fn track(&self, revision: i64, address: &Arc<str>) -> CompactionGuard<'_> {
+        self.by_revision().insert(revision, address.clone());
+        CompactionGuard { clients: self, revision }
+    }
+
     fn by_revision(&self) -> MutexGuard<'_, BTreeMap<i64, Arc<str>>> {
         self.0.lock().expect("nothing fails under this lock")
     }
@@ -48,15 +51,6 @@ pub struct CompactionGuard<'a> {
 impl Drop for CompactionGuard<'_> {
     fn drop(&mut self) {
         self.clients.by_revision().remove(&self.revision);
-    }
-}
-
-impl Member {
-    /// Remembers which client asks for a compaction, for the line about it, until the value it returns is dropped.
-    pub fn track_compaction(&self, revision: i64, address: &Arc<str>) -> CompactionGuard<'_> {
-        let clients = &self.shared.writes.compaction_clients;
-        clients.by_revision().insert(revision, address.clone());
-        CompactionGuard { clients, revision }
     }
 }
 
@@ -113,7 +107,7 @@ impl SharedState {
                 return info!("local-member-id" = %own, term, "{own} became follower at term {term}");
             }
         };
-        let (id, name) = (MemberId(leader), self.name_of_id(&self.cluster(), leader));
+        let (id, name) = (MemberId(leader), self.name_of_id(&self.cluster.view(), leader));
         if matches!(event, LeaderEvent::Lost { .. }) {
             warn!(
                 "local-member-id" = %own,
@@ -135,7 +129,7 @@ impl SharedState {
 
     /// Reports that there has been no leader for this time.
     pub fn log_leaderless(&self, waited_ms: u64) {
-        let cluster = self.cluster();
+        let cluster = self.cluster.view();
         let hung = self.disk.log_write.hung().borrow().as_ref().map(ToString::to_string);
         let waits_for = if let Some(hung) = hung {
             hung
@@ -162,7 +156,7 @@ impl SharedState {
         warn!(
             alarm = alarm.unwrap_or_else(|_| change.alarm.to_string()),
             from = %MemberId(change.member_id),
-            name = self.name_of_id(&self.cluster(), change.member_id),
+            name = self.name_of_id(&self.cluster.view(), change.member_id),
             "{text}"
         );
     }
@@ -172,13 +166,12 @@ impl SharedState {
     pub fn compaction_source(&self, compacted: &AppliedCompaction, auto: Option<i64>) -> String {
         let AppliedCompaction { revision, user, request_id } = compacted;
         let own = is_drawn_by(*request_id, self.member_id);
-        let client =
-            own.then(|| self.writes.compaction_clients.by_revision().get(revision).cloned()).flatten();
+        let client = own.then(|| self.compaction_clients.by_revision().get(revision).cloned()).flatten();
         let source = match client {
             Some(address) => format!("client {address}"),
             None if own && auto == Some(*revision) => "auto-compaction".to_owned(),
             None => {
-                let cluster = self.cluster();
+                let cluster = self.cluster.view();
                 let mut members = cluster.members.iter();
                 let proposer = members.find(|member| is_drawn_by(*request_id, MemberId(member.id)));
                 format!("member {}", proposer.map(|member| self.describe(member)).unwrap_or_default())

@@ -4,7 +4,7 @@
 //! Owns      the ticks that are skipped once there is another member to vote.
 //! Never     starts an election: the rest of the wait is as random as ever.
 
-use crate::member::Member;
+use crate::member::shared::SharedState;
 use cairn_core::replica::Input;
 use std::time::Duration;
 use tracing::info;
@@ -13,54 +13,52 @@ use tracing::info;
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
 
-impl Member {
-    /// Skips most of the first wait for a leader. `fresh` says that this start made the member.
-    pub async fn advance_ticks(&self, wanted: bool, fresh: bool) {
-        let shared = &self.shared;
-        let election_ticks = shared.config.election_ticks();
-        let known = async {
-            // A member that has data, but has applied nothing yet, knows no other member.
-            while !self.has_peers() && shared.cluster().members.is_empty() {
-                tokio::time::sleep(POLL).await;
-            }
-        };
-        tokio::select! {
-            _ = tokio::time::timeout(PEER_TIMEOUT, known) => {}
-            _ = shared.wait_ended() => return,
+/// Skips most of the first wait for a leader. `fresh` says that this start made the member.
+pub(in crate::member) async fn advance_ticks(shared: &SharedState, wanted: bool, fresh: bool) {
+    let election_ticks = shared.config.election_ticks();
+    let known = async {
+        // A member that has data, but has applied nothing yet, knows no other member.
+        while !shared.cluster.has_peers() && shared.cluster.view().members.is_empty() {
+            tokio::time::sleep(POLL).await;
         }
-        if !self.has_peers() {
-            // A member that is alone starts an election at once.
-            return self.log_ticks(
-                "started as single-node; fast-forwarding election ticks",
-                election_ticks.saturating_sub(1),
-            );
-        }
-        if !wanted {
-            return info!("election-ticks" = election_ticks, "skipping initial election tick advance");
-        }
-        let connected = async {
-            while shared.peers.counts().1 == 0 {
-                tokio::time::sleep(POLL).await;
-            }
-        };
-        tokio::select! {
-            connected = tokio::time::timeout(PEER_TIMEOUT, connected) => if connected.is_err() { return },
-            _ = shared.wait_ended() => return,
-        }
-        let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });
-        self.log_ticks("initialized peer connections; fast-forwarding election ticks", ticks);
-        // A closed queue means that the member ends.
-        shared.queues.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
+    };
+    tokio::select! {
+        _ = tokio::time::timeout(PEER_TIMEOUT, known) => {}
+        _ = shared.life.wait_ended() => return,
     }
-
-    fn log_ticks(&self, message: &str, ticks: u64) {
-        let config = &self.shared.config;
-        info!(
-            "local-member-id" = %self.shared.member_id,
-            "forward-ticks" = ticks,
-            "forward-duration" = format!("{}ms", ticks * config.heartbeat_ms),
-            "election-ticks" = config.election_ticks(),
-            "{message}"
+    if !shared.cluster.has_peers() {
+        // A member that is alone starts an election at once.
+        return log_ticks(
+            shared,
+            "started as single-node; fast-forwarding election ticks",
+            election_ticks.saturating_sub(1),
         );
     }
+    if !wanted {
+        return info!("election-ticks" = election_ticks, "skipping initial election tick advance");
+    }
+    let connected = async {
+        while shared.peers.counts().1 == 0 {
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    tokio::select! {
+        connected = tokio::time::timeout(PEER_TIMEOUT, connected) => if connected.is_err() { return },
+        _ = shared.life.wait_ended() => return,
+    }
+    let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });
+    log_ticks(shared, "initialized peer connections; fast-forwarding election ticks", ticks);
+    // A closed queue means that the member ends.
+    shared.queues.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
+}
+
+fn log_ticks(shared: &SharedState, message: &str, ticks: u64) {
+    let config = &shared.config;
+    info!(
+        "local-member-id" = %shared.member_id,
+        "forward-ticks" = ticks,
+        "forward-duration" = format!("{}ms", ticks * config.heartbeat_ms),
+        "election-ticks" = config.election_ticks(),
+        "{message}"
+    );
 }

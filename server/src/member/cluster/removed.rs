@@ -8,7 +8,7 @@
 //!           and which needs the vote of the member that ended.
 //! Never     decides who is a member.
 
-use crate::member::shared::SharedState;
+use crate::member::shared::ClusterState;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -61,14 +61,14 @@ pub(in crate::member) enum NodeStatus {
     Unknown,
 }
 
-impl SharedState {
+impl ClusterState {
     pub fn node_status(&self, member_id: u64) -> NodeStatus {
-        let cluster = self.cluster();
+        let cluster = self.view();
         if cluster.members.get(member_id).is_some() {
             NodeStatus::Member
         } else if !cluster.members.is_removed(member_id) {
             NodeStatus::Unknown
-        } else if self.cluster.removals.is_durable(member_id) {
+        } else if self.removals.is_durable(member_id) {
             NodeStatus::Removed
         } else {
             NodeStatus::Member

@@ -8,18 +8,22 @@
 //! Never     decides about a version: `cairn_core::version` does, and apply checks that again.
 
 use crate::member::{
-    Member, RpcError,
+    ClientContext, RpcError,
+    auth::Authorizer,
+    config::MemberConfig,
+    limits::LimitHandler,
     peers::{
         hashes::other_members,
         versions::{PeerVersions, fetch_all_versions},
     },
-    shared::{CheckpointMessage, SharedState},
+    requests::{linearizer::Linearizer, proposer::Proposer, reads::StoreReader},
+    shared::{CheckpointMessage, ClusterState, Lifecycle, ThreadQueues},
 };
-use cairn_core::{Command, MemberId, Version, state::ClusterView, version::decide};
+use cairn_core::{Command, MemberId, Version, admission::ClientId, state::ClusterView, version::decide};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use pb::downgrade_request::DowngradeAction;
 use std::{
-    sync::{Mutex, atomic::Ordering},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::{
@@ -54,7 +58,7 @@ impl StorageVersion {
     }
 }
 
-impl SharedState {
+impl ClusterState {
     /// Follows the cluster's version as it is applied. For a higher version the store needs no change.
     pub(in crate::member) fn update_version(&self, before: &ClusterView, now: &ClusterView) {
         #[cfg(feature = "next")]
@@ -77,27 +81,39 @@ impl SharedState {
                 );
             }
             if version >= STORAGE_VERSION_SINCE
-                && self.cluster.versions.storage().is_none_or(|storage| storage < version)
+                && self.versions.storage().is_none_or(|storage| storage < version)
             {
-                self.cluster.versions.set_storage(version);
+                self.versions.set_storage(version);
             }
         }
-        self.cluster.versions.changed.notify_one();
+        self.versions.changed.notify_one();
     }
 }
 
-impl Member {
-    /// Returns whether the cluster is on its way to a lower version.
-    pub fn is_downgraded(&self) -> bool {
-        self.shared.cluster().downgrade.is_some()
-    }
+/// Decides the cluster's version, and serves downgrades.
+pub(in crate::member) struct VersionHandler {
+    pub config: Arc<MemberConfig>,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    pub queues: Arc<ThreadQueues>,
+    pub linearizer: Arc<Linearizer>,
+    pub auth: Arc<Authorizer>,
+    pub reads: Arc<StoreReader>,
+    pub proposer: Arc<Proposer>,
+    pub limiter: Arc<LimitHandler>,
+}
 
+impl VersionHandler {
     /// Checks, begins or cancels a downgrade (VE-5, VE-6, VE-7).
     ///
     /// # Errors
     /// If the version is invalid, if it is not the one below the cluster's, or if a downgrade is under way.
-    pub async fn downgrade(&self, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, RpcError> {
-        self.check_root_now().await?;
+    pub async fn downgrade(
+        &self,
+        client: &ClientContext,
+        request: pb::DowngradeRequest,
+    ) -> Result<pb::DowngradeResponse, RpcError> {
+        self.auth.check_root_now(client).await?;
         let action = DowngradeAction::try_from(request.action).map_err(|_| errors::UNKNOWN_METHOD)?;
         match action {
             DowngradeAction::Validate => self.admit_downgrade(&request.version).await.map(drop)?,
@@ -105,11 +121,11 @@ impl Member {
                 let target = self.admit_downgrade(&request.version).await.inspect_err(|error| {
                     warn!(error = error.text, "reject downgrade request");
                 })?;
-                self.set_downgrade(Some(target)).await?;
+                self.set_downgrade(client.id, Some(target)).await?;
             }
             DowngradeAction::Cancel => {
                 // Apply decides in the order of the log whether a downgrade is under way.
-                if let Err(error) = self.set_downgrade(None).await {
+                if let Err(error) = self.set_downgrade(client.id, None).await {
                     error!(error = error.text, "failed to cancel downgrade");
                     // The caller must not take a downgrade for cancelled because this member stops.
                     if matches!(error, errors::STOPPED | cairn_core::RETRY_ELSEWHERE) {
@@ -118,48 +134,47 @@ impl Member {
                 }
             }
         }
-        let version = self.shared.cluster().version.map(Version::short).unwrap_or_default();
-        Ok(pb::DowngradeResponse { header: Some(self.header()), version })
+        let version = self.cluster.view().version.map(Version::short).unwrap_or_default();
+        Ok(pb::DowngradeResponse { header: Some(self.reads.header()), version })
     }
 
     async fn admit_downgrade(&self, text: &str) -> Result<Version, RpcError> {
         let target = Version::parse(text).ok_or(errors::WRONG_DOWNGRADE_VERSION_FORMAT)?;
-        if self.shared.cluster().version.is_none() {
+        if self.cluster.view().version.is_none() {
             return Err(errors::CLUSTER_VERSION_UNAVAILABLE);
         }
-        self.catch_up().await?;
-        self.shared.cluster().admits_downgrade(target)?;
+        self.linearizer.catch_up().await?;
+        self.cluster.view().admits_downgrade(target)?;
         Ok(target)
     }
 
-    async fn set_downgrade(&self, target: Option<Version>) -> Result<(), RpcError> {
+    async fn set_downgrade(&self, client: ClientId, target: Option<Version>) -> Result<(), RpcError> {
         let ver = target.map(|target| target.to_string()).unwrap_or_default();
         let set = membershippb::DowngradeInfoSetRequest { enabled: target.is_some(), ver };
-        self.propose_by(Command::Downgrade(set), None).await.map(drop)
+        self.proposer.propose_as_member(client, Command::Downgrade(set)).await.map(drop)
     }
 
     /// Looks after versions, and after unfinished counts of limits, until the caller drops this future.
-    pub async fn watch_versions(self) {
+    pub async fn watch_versions(&self) {
         tokio::join!(self.keep_version(), self.end_downgrades());
     }
 
     async fn keep_version(&self) {
-        let shared = &self.shared;
         let mut due = every(CHECK_INTERVAL);
-        let mut led = shared.life.ready.subscribe();
+        let mut led = self.life.ready.subscribe();
         loop {
             tokio::select! {
                 _ = due.tick() => {}
-                () = shared.cluster.versions.changed.notified() => {}
+                () = self.cluster.versions.changed.notified() => {}
                 // The sender belongs to this member.
                 _ = led.changed() => {}
-                _ = shared.wait_ended() => return,
+                _ = self.life.wait_ended() => return,
             }
             let leads = *led.borrow_and_update();
             self.follow_down().await;
             if leads {
                 self.decide_version().await;
-                self.finish_counts().await;
+                self.limiter.finish_counts().await;
                 #[cfg(feature = "next")]
                 self.use_next().await;
             }
@@ -169,10 +184,12 @@ impl Member {
     /// Uses a request of the next version, once the cluster has that version.
     #[cfg(feature = "next")]
     async fn use_next(&self) {
-        let cluster = self.shared.cluster();
+        let cluster = self.cluster.view();
         if cluster.version.is_some_and(|version| version >= cairn_core::next::SINCE) {
             let number = cluster.next_number + 1;
-            if let Err(error) = self.propose_by(Command::Next { number }, None).await {
+            if let Err(error) =
+                self.proposer.propose_as_member(ClientId::default(), Command::Next { number }).await
+            {
                 debug!(error = error.text, "failed to propose a request; the next round retries it");
             }
         }
@@ -181,8 +198,7 @@ impl Member {
     /// Makes a durable checkpoint after the cluster went to a lower version. The store then has nothing that an older
     /// build does not know (VE-6).
     async fn follow_down(&self) {
-        let shared = &self.shared;
-        let (Some(storage), Some(version)) = (shared.cluster.versions.storage(), shared.cluster().version)
+        let (Some(storage), Some(version)) = (self.cluster.versions.storage(), self.cluster.view().version)
         else {
             return;
         };
@@ -190,23 +206,25 @@ impl Member {
             return;
         }
         let (to, done) = oneshot::channel();
-        if shared.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)).is_ok()
+        if self.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)).is_ok()
             && done.await.is_ok()
         {
-            shared.cluster.versions.set_storage(version);
+            self.cluster.versions.set_storage(version);
             info!("cluster-version" = version.short(), "The server is ready to downgrade");
         }
     }
 
     /// Proposes a new version for the cluster, if it needs one.
-    pub(in crate::member) async fn decide_version(&self) {
-        let cluster = self.shared.cluster();
+    pub async fn decide_version(&self) {
+        let cluster = self.cluster.view();
         let versions = self.versions_of_all().await;
         let least = versions.iter().copied().min().flatten();
         let Some(version) = decide(cluster.version, cluster.downgrade, least) else { return };
         let set = membershippb::ClusterVersionSetRequest { ver: version.to_string() };
         // Another leader may have decided meanwhile.
-        if let Err(error) = self.propose_by(Command::ClusterVersion(set), None).await {
+        if let Err(error) =
+            self.proposer.propose_as_member(ClientId::default(), Command::ClusterVersion(set)).await
+        {
             warn!(version = version.short(), error = error.text, "failed to update cluster version");
         }
     }
@@ -214,9 +232,8 @@ impl Member {
     /// Returns the version of each member's build, beginning with this member's. It is `None` for members that did
     /// not report one.
     async fn versions_of_all(&self) -> Vec<Option<Version>> {
-        let shared = &self.shared;
-        let peers = other_members(&shared.cluster(), shared.member_id.0);
-        let versions = fetch_all_versions(&shared.config.reach, &peers, VERSION_TIMEOUT).await;
+        let peers = other_members(&self.cluster.view(), self.cluster.member_id.0);
+        let versions = fetch_all_versions(&self.config.reach, &peers, VERSION_TIMEOUT).await;
         let server_version = |(id, versions): (u64, Option<PeerVersions>)| {
             if versions.is_none() {
                 debug!("remote-member-id" = %MemberId(id), "failed to get version");
@@ -228,19 +245,19 @@ impl Member {
 
     /// Ends a downgrade once all members run the lower version (VE-8).
     async fn end_downgrades(&self) {
-        let Some(period) = Some(self.shared.config.downgrade_check).filter(|period| !period.is_zero()) else {
+        let Some(period) = Some(self.config.downgrade_check).filter(|period| !period.is_zero()) else {
             return;
         };
         let mut due = every(period);
         loop {
             due.tick().await;
-            let Some(target) = self.shared.cluster().downgrade else { continue };
-            if !self.shared.raft.leads.load(Ordering::Acquire) {
+            let Some(target) = self.cluster.view().downgrade else { continue };
+            if !self.cluster.leads() {
                 continue;
             }
             if self.versions_of_all().await.iter().all(|version| *version == Some(target)) {
                 info!("cluster-version" = target.short(), "the cluster has been downgraded");
-                if let Err(error) = self.set_downgrade(None).await {
+                if let Err(error) = self.set_downgrade(ClientId::default(), None).await {
                     warn!(error = error.text, "failed to cancel downgrade");
                 }
             }

@@ -8,10 +8,7 @@
 //!           3. no member begins where a restore or a similar command has not finished.
 //! Never     opens a store or a log.
 
-use crate::member::{
-    Member,
-    config::{MemberConfig, StartError},
-};
+use crate::member::config::{MemberConfig, StartError};
 use cairn_core::{
     boot::BootError,
     data_dir_owner::{self, UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG},
@@ -68,23 +65,18 @@ impl DataDir {
         Ok(DataDir { member, wal, _lock: lock })
     }
 
+    /// Empties the directories of a stopped member.
+    pub fn clear(config: &MemberConfig) -> Result<(), StartError> {
+        let dir = DataDir::take(config)?;
+        data_dir_owner::abandon(&*config.options.vfs, &dir.member, &dir.wal)
+            .map_err(|error| BootError::from(error).into())
+    }
+
     /// Returns a file of the running member that no longer exists: its store, or `segment`, which its log is writing.
     pub fn missing(&self, vfs: &dyn Vfs, segment: &Path) -> Option<PathBuf> {
         let files = [store_file(&self.member), segment.to_path_buf()];
         // A disk that does not answer does not mean that the file is gone.
         files.into_iter().find(|file| matches!(vfs.exists(file), Ok(false)))
-    }
-}
-
-impl Member {
-    /// Empties the data directory of a stopped member, so that another member can begin there.
-    ///
-    /// # Errors
-    /// If another process uses the directory, or the disk fails.
-    pub fn clear_data_dir(config: &MemberConfig) -> Result<(), StartError> {
-        let dir = DataDir::take(config)?;
-        data_dir_owner::abandon(&*config.options.vfs, &dir.member, &dir.wal)
-            .map_err(|error| BootError::from(error).into())
     }
 }
 

@@ -9,12 +9,15 @@
 //! Never     ends the alarm: `quota` does.
 
 use crate::member::{
-    Member,
+    cluster::membership::MembershipHandler,
+    config::MemberConfig,
     peers::{disk_space::peers_with_space, hashes::other_members},
+    requests::proposer::Proposer,
+    shared::{ClusterState, Lifecycle, MemberDisk},
 };
-use cairn_core::Command;
+use cairn_core::{Command, admission::ClientId};
 use cairn_proto::etcdserverpb::AlarmType;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tracing::debug;
 
 /// How often this member asks the others while it has no room.
@@ -22,46 +25,56 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for a member to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Member {
+/// Hands leadership over or raises the alarm while the disk is full.
+pub(in crate::member) struct FullDiskMonitor {
+    pub config: Arc<MemberConfig>,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    pub proposer: Arc<Proposer>,
+    pub membership: Arc<MembershipHandler>,
+    pub disk: Arc<MemberDisk>,
+}
+
+impl FullDiskMonitor {
     /// Reacts whenever the disk is full, until the member has ended.
-    pub async fn monitor_disk_space(self) {
-        let mut short = self.shortage();
+    pub async fn monitor_disk_space(&self) {
+        let mut short = self.disk.space.shortage();
         loop {
             tokio::select! {
                 // The sender lives as long as the member.
                 found = short.wait_for(Option::is_some) => drop(found),
-                _ = self.shared.wait_ended() => return,
+                _ = self.life.wait_ended() => return,
             }
             self.handle_full_disk().await;
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
-                _ = self.shared.wait_ended() => return,
+                _ = self.life.wait_ended() => return,
             }
         }
     }
 
     async fn handle_full_disk(&self) {
-        let (shared, own) = (&self.shared, self.shared.member_id.0);
-        let cluster = shared.cluster();
+        let own = self.cluster.member_id.0;
+        let cluster = self.cluster.view();
         let (voters, _) = cluster.members.voters_and_learners();
         if !voters.contains(&own) {
             return;
         }
         let mut peers = other_members(&cluster, own);
         peers.retain(|peer| voters.contains(&peer.id));
-        let dialer = &shared.config.reach;
+        let dialer = &self.config.reach;
         let with_space =
-            peers_with_space(dialer, shared.cluster_id, shared.member_id, &peers, PEER_TIMEOUT).await;
+            peers_with_space(dialer, self.cluster.cluster_id, self.cluster.member_id, &peers, PEER_TIMEOUT)
+                .await;
         if with_space.len() > voters.len() / 2 {
-            let connected =
-                with_space.iter().filter_map(|id| Some((shared.peers.connected_since(*id)?, *id)));
-            if let Some((_, to)) = connected.min().filter(|_| self.leads())
-                && let Err(error) = self.move_leader(to).await
+            if let Some(to) = self.cluster.longest_connected(&with_space).filter(|_| self.cluster.leads())
+                && let Err(error) = self.membership.move_leader(to).await
             {
                 debug!(error = error.text, "the leader transfer failed; the next round retries it");
             }
         } else if !cluster.alarms.is_on(own, AlarmType::Nospace)
-            && let Err(error) = self.propose_by(Command::NoRoom { member_id: own }, None).await
+            && let Err(error) =
+                self.proposer.propose_as_member(ClientId::default(), Command::NoRoom { member_id: own }).await
         {
             debug!(error = error.text, "failed to raise the alarm NOSPACE; the next round retries it");
         }

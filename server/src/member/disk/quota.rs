@@ -8,8 +8,10 @@
 //! Never     counts room that can be used again: `Db::held_bytes` leaves it out.
 
 use crate::member::{
-    Member, RpcError,
-    shared::{CheckpointMessage, ReplyTo, SharedState},
+    ClientContext, RpcError,
+    config::MemberConfig,
+    requests::proposer::Proposer,
+    shared::{CheckpointMessage, ClusterState, Lifecycle, MemberDisk, ReplyTo, SharedState, ThreadQueues},
 };
 use cairn_core::{
     Command,
@@ -19,7 +21,7 @@ use cairn_mvcc::Share;
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::{
     sync::{
-        Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -78,68 +80,78 @@ impl QuotaState {
     }
 }
 
-impl SharedState {
+impl MemberDisk {
     /// Returns how much of its quota the store holds, or `None` without a quota.
-    pub fn usage(&self) -> Option<QuotaUsage> {
+    fn usage(&self) -> Option<QuotaUsage> {
         let quota_bytes = self.config.quota()?;
-        Some(QuotaUsage { held_bytes: self.disk.db.held_bytes(), quota_bytes })
+        Some(QuotaUsage { held_bytes: self.db.held_bytes(), quota_bytes })
     }
 
     /// Returns whether the overlays take a large part of the quota.
     fn overlay_counts(&self, usage: QuotaUsage) -> bool {
-        self.disk.db.overlay_bytes() > (usage.quota_bytes / OVERLAY_PART).max(OVERLAY_BYTES)
+        self.db.overlay_bytes() > (usage.quota_bytes / OVERLAY_PART).max(OVERLAY_BYTES)
     }
 }
 
-impl Member {
+/// Refuses the writes that do not fit into the quota or on the disk.
+pub(in crate::member) struct QuotaEnforcer {
+    pub config: Arc<MemberConfig>,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    pub queues: Arc<ThreadQueues>,
+    pub proposer: Arc<Proposer>,
+    pub disk: Arc<MemberDisk>,
+}
+
+impl QuotaEnforcer {
     /// Refuses a write that would exceed the quota, and raises the alarm if the store is full (ALARM-1, ALARM-2).
     /// etcd checks again at apply, and may then do a write that it refuses (ALARM-3). This member does not.
-    pub(in crate::member) async fn check_quota(&self, cost: u64) -> Result<(), RpcError> {
-        let shared = &self.shared;
+    pub async fn check_quota(&self, client: &ClientContext, cost: u64) -> Result<(), RpcError> {
         if cost == 0 {
             return Ok(());
         }
-        shared.admit_growth(cost)?;
-        let Some(usage) = shared.usage() else { return Ok(()) };
-        if usage.admits(cost) && !shared.disk.quota.alarmed.load(Ordering::Acquire) {
+        self.disk.admit_growth(cost)?;
+        let Some(usage) = self.disk.usage() else { return Ok(()) };
+        if usage.admits(cost) && !self.disk.quota.alarmed.load(Ordering::Acquire) {
             return Ok(());
         }
-        Box::pin(self.reclaim_space(cost, usage)).await
+        Box::pin(self.reclaim_space(client, cost, usage)).await
     }
 
-    async fn reclaim_space(&self, cost: u64, usage: QuotaUsage) -> Result<(), RpcError> {
-        let shared = &self.shared;
-        if !usage.admits(cost) && shared.overlay_counts(usage) {
-            shared.disk.quota.lock().get_or_insert_with(Instant::now);
-            shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+    async fn reclaim_space(
+        &self,
+        client: &ClientContext,
+        cost: u64,
+        usage: QuotaUsage,
+    ) -> Result<(), RpcError> {
+        if !usage.admits(cost) && self.disk.overlay_counts(usage) {
+            self.disk.quota.lock().get_or_insert_with(Instant::now);
+            self.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
         }
         self.wait_for_space(cost).await;
-        let Some(usage) = shared.usage().filter(|usage| !usage.admits(cost)) else {
+        let Some(usage) = self.disk.usage().filter(|usage| !usage.admits(cost)) else {
             // If an alarm is still on, apply refuses the write.
             return Ok(());
         };
         // etcd raises the alarm again with each refusal. One entry in the log is enough.
-        let raised = shared.cluster().alarms.is_on(shared.member_id.0, pb::AlarmType::Nospace);
+        let raised = self.cluster.view().alarms.is_on(self.cluster.member_id.0, pb::AlarmType::Nospace);
         // A write that is too large for the room that is left does not stop smaller ones.
-        if raised || shared.config.quota_auto_disarm && !usage.is_full() {
+        if raised || self.config.quota_auto_disarm && !usage.is_full() {
             return Err(errors::NO_SPACE);
         }
-        self.propose_by(shared.nospace_alarm(), None).await?;
+        self.proposer.propose_as_member(client.id, self.nospace_alarm()).await?;
         Err(errors::NO_SPACE)
     }
 
     /// Returns when the write fits and no alarm forbids it, or when no more room will come.
     async fn wait_for_space(&self, cost: u64) {
-        let QuotaState { checked, alarmed, .. } = &self.shared.disk.quota;
+        let QuotaState { checked, alarmed, .. } = &self.disk.quota;
         let mut checked = checked.subscribe();
         let decided = async {
             loop {
-                let fits = self.shared.usage().is_none_or(|usage| usage.admits(cost));
+                let fits = self.disk.usage().is_none_or(|usage| usage.admits(cost));
                 let free = fits && !alarmed.load(Ordering::Acquire);
-                if free
-                    || self.shared.disk.quota.reclaiming_since().is_none()
-                    || checked.changed().await.is_err()
-                {
+                if free || self.disk.quota.reclaiming_since().is_none() || checked.changed().await.is_err() {
                     return;
                 }
             }
@@ -147,26 +159,18 @@ impl Member {
         tokio::select! {
             // After too long a wait the caller decides by the current figures.
             _ = tokio::time::timeout(RECLAIM_TIMEOUT, decided) => {}
-            _ = self.shared.wait_ended() => {}
+            _ = self.life.wait_ended() => {}
         }
     }
-}
 
-impl SharedState {
     /// Returns the command that raises this member's own alarm.
-    pub fn nospace_alarm(&self) -> Command {
-        let member_id = self.member_id.0;
+    fn nospace_alarm(&self) -> Command {
+        let member_id = self.cluster.member_id.0;
         if self.config.quota_auto_disarm {
             return Command::NoRoom { member_id };
         }
         let action = pb::alarm_request::AlarmAction::Activate as i32;
         Command::Alarm(pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Nospace as i32 })
-    }
-
-    fn end_nospace(&self, member_id: u64) {
-        let action = pb::alarm_request::AlarmAction::Deactivate as i32;
-        let alarm = pb::AlarmRequest { action, member_id, alarm: pb::AlarmType::Nospace as i32 };
-        self.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
     }
 }
 
@@ -182,7 +186,7 @@ impl QuotaMonitor {
     /// Warns, ends alarms that are over, and wakes the writes that wait for room. Returns whether a write waits for a
     /// checkpoint.
     pub fn check(&mut self, shared: &SharedState) -> bool {
-        let usage = shared.usage();
+        let usage = shared.disk.usage();
         if let Some(usage) = usage
             && let Some(percent) = self.warnings.next(usage)
         {
@@ -198,8 +202,10 @@ impl QuotaMonitor {
             return;
         }
         let leads = shared.raft.leads.load(Ordering::Acquire);
-        for member in alarms_over(&shared.cluster(), shared.member_id, leads, has_space) {
-            shared.end_nospace(member);
+        for member in alarms_over(&shared.cluster.view(), shared.member_id, leads, has_space) {
+            let action = pb::alarm_request::AlarmAction::Deactivate as i32;
+            let alarm = pb::AlarmRequest { action, member_id: member, alarm: pb::AlarmType::Nospace as i32 };
+            shared.proposer.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
             self.ended = Some(Instant::now());
         }
     }
@@ -210,11 +216,11 @@ impl QuotaMonitor {
 fn reclaim(shared: &SharedState, usage: Option<QuotaUsage>, has_space: bool) -> bool {
     let quota = &shared.disk.quota;
     let alarmed = quota.alarmed.load(Ordering::Acquire);
-    let own = shared.cluster().alarms.is_on(shared.member_id.0, pb::AlarmType::Nospace);
+    let own = shared.cluster.view().alarms.is_on(shared.member_id.0, pb::AlarmType::Nospace);
     // If this member has room, it ends its own alarm through the log. Every other member judges its own.
     let alarm_ends = alarmed && (has_space || !own);
     let folds =
-        shared.disk.db.purges_waiting() > 0 || usage.is_some_and(|usage| shared.overlay_counts(usage));
+        shared.disk.db.purges_waiting() > 0 || usage.is_some_and(|usage| shared.disk.overlay_counts(usage));
     let more = alarm_ends || folds || !quota.purged.load(Ordering::Acquire);
     let late = quota.reclaiming_since().is_some_and(|since| since.elapsed() > RECLAIM_TIMEOUT);
     if late || !more {

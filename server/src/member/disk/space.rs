@@ -10,7 +10,7 @@
 //! Never     frees anything: the checkpointer does, by the figures from here.
 
 use super::{datadir::DataDir, reserve::ReserveFiles};
-use crate::member::{RpcError, shared::SharedState};
+use crate::member::{RpcError, shared::MemberDisk};
 use cairn_engine::{Options, io::Vfs, wal::WalOptions};
 use cairn_proto::errors;
 use std::{
@@ -90,7 +90,7 @@ pub(in crate::member) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mu
 
 /// The room of a member. See the module.
 #[derive(Debug)]
-pub(in crate::member) struct DiskSpace {
+pub(in crate::member) struct SpaceTracker {
     /// The files that hold a part of the reserve.
     pub reserves: Arc<ReserveFiles>,
     reserve_bytes: u64,
@@ -122,10 +122,10 @@ struct ShortageLog {
     over: Option<Instant>,
 }
 
-impl DiskSpace {
-    pub fn new(reserve_bytes: u64, reserves: Arc<ReserveFiles>, dir: &DataDir) -> DiskSpace {
+impl SpaceTracker {
+    pub fn new(reserve_bytes: u64, reserves: Arc<ReserveFiles>, dir: &DataDir) -> SpaceTracker {
         let device = |dir: &Path| metadata(dir).ok().map(|found| found.dev());
-        DiskSpace {
+        SpaceTracker {
             reserves,
             reserve_bytes,
             one_disk: device(&dir.member) == device(&dir.wal),
@@ -297,11 +297,11 @@ impl SpaceNeeds {
     }
 }
 
-impl SharedState {
+impl MemberDisk {
     /// Refuses a write at once if there is no room for it.
     pub fn admit_growth(&self, cost: u64) -> Result<(), RpcError> {
         let cost = signed(cost * COPIES + BLOCKS_BYTES);
-        let space = &self.disk.space;
+        let space = &self.space;
         if space.left.fetch_sub(cost, Ordering::AcqRel) >= cost {
             return Ok(());
         }
@@ -316,7 +316,7 @@ impl SharedState {
     /// Measures the room, for a caller that wants to write `wanted` bytes. Logs a shortage that begins, lasts or
     /// ends.
     pub fn measure_space(&self, wanted: i64) -> SpaceNeeds {
-        let (space, needs) = (&self.disk.space, self.needs());
+        let (space, needs) = (&self.space, self.needs());
         let left = if space.waits() { -1 } else { needs.left_bytes() };
         let calm = signed(space.reserve_bytes / CALM_PART);
         // One very large write does not stop the others.
@@ -335,14 +335,14 @@ impl SharedState {
     }
 
     fn needs(&self) -> SpaceNeeds {
-        let space = &self.disk.space;
-        let (log, store) = (self.disk.wal.stats(), self.disk.db.stats());
-        let on_its_way = self.writes.admission.bytes() * COPIES;
+        let space = &self.space;
+        let (log, store) = (self.wal.stats(), self.db.stats());
+        let on_its_way = self.admission.bytes() * COPIES;
         let tree_has = store.free_bytes.saturating_sub(store.hole_bytes) + space.reserves.store_bytes();
         let fold = store.overlay_bytes.max(space.fold_bytes.load(Ordering::Relaxed));
         let free =
             |dir: &Path| self.config.options.vfs.room(dir).ok().flatten().map(|found| found.free_bytes);
-        let (log_free, tree_free) = (free(&self.disk.dir.wal), free(&self.disk.dir.member));
+        let (log_free, tree_free) = (free(&self.dir.wal), free(&self.dir.member));
         // If the file system does not report its free space, a refused spare segment shows that it is full.
         let of_log = if space.spare_refused.load(Ordering::Acquire) { 0 } else { u64::MAX };
         let mut log_disk =
@@ -363,7 +363,7 @@ impl SharedState {
     /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that
     /// the store needs. Otherwise it follows the size of the store, so that a small store holds little.
     pub fn store_reserve(&self, tight: bool) -> StoreReserve {
-        let (space, needs, store) = (&self.disk.space, self.needs(), self.disk.db.stats());
+        let (space, needs, store) = (&self.space, self.needs(), self.db.stats());
         let held = space.reserves.store_bytes();
         let needed = (held + needs.tree.lacks_bytes).saturating_sub(needs.tree.spare_bytes);
         // The overlay may grow before the file does.
@@ -388,14 +388,14 @@ impl SharedState {
     fn shortage_of(&self, needs: &SpaceNeeds) -> DiskShortage {
         let (disk, is_log) = needs.worst();
         DiskShortage {
-            file_system: mount_of(if is_log { &self.disk.dir.wal } else { &self.disk.dir.member }),
+            file_system: mount_of(if is_log { &self.dir.wal } else { &self.dir.member }),
             free_bytes: disk.free_bytes,
-            wanted_bytes: disk.lacks_bytes + self.disk.space.reserve_bytes / CALM_PART,
+            wanted_bytes: disk.lacks_bytes + self.space.reserve_bytes / CALM_PART,
         }
     }
 
     fn log_shortage(&self, shortage: Option<DiskShortage>) {
-        let mut logged = self.disk.space.logged.lock().expect("nothing fails under this lock");
+        let mut logged = self.space.logged.lock().expect("nothing fails under this lock");
         let now = Instant::now();
         let Some(DiskShortage { file_system, free_bytes, wanted_bytes }) = shortage else {
             let Some(ShortageLog { over, .. }) = &mut *logged else { return };

@@ -8,50 +8,75 @@
 
 mod rates;
 
-pub(crate) use rates::paced;
+pub(crate) use rates::{RateAccount, paced};
 
-use super::{Member, RpcError};
+use super::{
+    ClientContext, RpcError,
+    auth::Authorizer,
+    requests::{linearizer::Linearizer, proposer::Proposer},
+    shared::{ClusterState, MemberClock},
+};
 use cairn_core::{
+    admission::ClientId,
     auth::Identity,
-    limits::{ChangeRequest, LimitList, LimitStatus, Subject, entry::LimitEntry, unsupported_by},
+    limits::{
+        ChangeRequest, LimitList, LimitStatus, Subject, cell::LimitsCell, entry::LimitEntry, unsupported_by,
+    },
 };
 use cairn_proto::errors;
+use std::sync::Arc;
 use tracing::{info, warn};
 
-impl Member {
+/// Serves the Limits service, and holds users to their rates.
+pub(in crate::member) struct LimitHandler {
+    pub clock: MemberClock,
+    pub cluster: Arc<ClusterState>,
+    pub linearizer: Arc<Linearizer>,
+    pub auth: Arc<Authorizer>,
+    pub proposer: Arc<Proposer>,
+    pub limits: Arc<LimitsCell>,
+}
+
+impl LimitHandler {
     /// Sets or removes a limit. Returns once a new limit of a prefix has counted its keys.
-    pub(crate) async fn change_limit(&self, request: ChangeRequest) -> Result<LimitList, RpcError> {
-        self.check_can_respond().await?;
-        self.catch_up().await.map_err(|error| self.read_error(error))?;
+    pub async fn change_limit(
+        &self,
+        client: &ClientContext,
+        request: ChangeRequest,
+    ) -> Result<LimitList, RpcError> {
+        self.linearizer.check_can_respond().await?;
+        self.linearizer.catch_up().await.map_err(|error| self.linearizer.read_error(error))?;
         let (subject, before) = (request.subject.clone(), self.limit_of(&request.subject));
         request.applied_to(before.as_ref().map(|status| &status.limit))?;
-        if self.shared.limits.is_empty() {
+        if self.limits.is_empty() {
             self.check_first_limit(&subject)?;
         }
-        let by = self.identity().await?;
-        self.propose_limit_entry(LimitEntry::Change(request), by.as_ref()).await?;
+        let by = self.auth.identity(client).await?;
+        self.propose_limit_entry(client.id, LimitEntry::Change(request), by.as_ref()).await?;
         self.log_change(&subject, by.as_ref());
         while self.limit_of(&subject).is_some_and(|status| status.is_counting) {
-            self.propose_limit_entry(LimitEntry::Count(()), None).await?;
+            self.propose_limit_entry(client.id, LimitEntry::Count(()), None).await?;
         }
-        Ok(LimitList::new(self.limit_of(&subject).into_iter().collect(), self.auth_enabled()))
+        Ok(LimitList::new(self.limit_of(&subject).into_iter().collect(), self.auth.users.enabled()))
     }
 
     /// Lists the limits. The usage of prefixes includes every write that was answered before.
-    pub(crate) async fn list_limits(&self) -> Result<LimitList, RpcError> {
-        self.catch_up().await?;
-        Ok(LimitList::new(self.limit_statuses(), self.auth_enabled()))
+    pub async fn list_limits(&self) -> Result<LimitList, RpcError> {
+        self.linearizer.catch_up().await?;
+        Ok(LimitList::new(self.limit_statuses(), self.auth.users.enabled()))
     }
 
     /// Returns the limits as this member has applied them.
-    pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
-        self.shared.limits.list(self.shared.now_ns())
+    pub fn limit_statuses(&self) -> Vec<LimitStatus> {
+        self.limits.list(self.clock.now_ns())
     }
 
     /// Ends the counts whose requests were given up. A leader calls this from time to time.
-    pub(in crate::member) async fn finish_counts(&self) {
-        while self.shared.limits.is_counting() {
-            if let Err(error) = self.propose_limit_entry(LimitEntry::Count(()), None).await {
+    pub async fn finish_counts(&self) {
+        while self.limits.is_counting() {
+            if let Err(error) =
+                self.propose_limit_entry(ClientId::default(), LimitEntry::Count(()), None).await
+            {
                 return warn!(error = error.text, "failed to count the keys of a limit");
             }
         }
@@ -63,22 +88,25 @@ impl Member {
 
     /// Checks that every member can apply a first limit, and that apply will not refuse it.
     fn check_first_limit(&self, subject: &Subject) -> Result<(), RpcError> {
-        let shared = &self.shared;
-        if !subject.is_prefix() && !shared.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name))
-        {
+        if !subject.is_prefix() && !self.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name)) {
             return Err(errors::USER_NOT_FOUND);
         }
         let is_ready = |id: u64| {
-            id == shared.member_id.0
-                || shared.peers.knows_limits(id) && shared.peers.connected_since(id).is_some()
+            id == self.cluster.member_id.0
+                || self.cluster.peers.knows_limits(id) && self.cluster.peers.connected_since(id).is_some()
         };
-        let unready = shared.cluster().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
+        let unready = self.cluster.view().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
         unready.map_or(Ok(()), |id| Err(unsupported_by(id)))
     }
 
-    async fn propose_limit_entry(&self, entry: LimitEntry, by: Option<&Identity>) -> Result<(), RpcError> {
-        let id = self.shared.writes.ids.draw();
-        self.propose_bytes(id, entry.encode_by(id, by)).await.map(drop)
+    async fn propose_limit_entry(
+        &self,
+        client: ClientId,
+        entry: LimitEntry,
+        by: Option<&Identity>,
+    ) -> Result<(), RpcError> {
+        let id = self.proposer.ids.draw();
+        self.proposer.propose_bytes(client, id, entry.encode_by(id, by)).await.map(drop)
     }
 
     fn log_change(&self, subject: &Subject, by: Option<&Identity>) {

@@ -8,7 +8,8 @@
 //!           3. a stream waits before it makes its next message, so it holds none meanwhile.
 //! Never     refuses a caller without a valid identity: the check of its permissions does.
 
-use crate::member::{Member, shared::SharedState};
+use super::LimitHandler;
+use crate::member::ClientContext;
 use cairn_core::limits::rate::{Delay, RateExceeded, Throttle};
 use cairn_proto::methods::{Method, MethodKind};
 use futures_util::{Stream, StreamExt as _, stream};
@@ -23,7 +24,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// The user who pays for the responses of a call.
 pub(crate) struct RateAccount {
-    shared: Arc<SharedState>,
+    handler: Arc<LimitHandler>,
     user: Arc<str>,
 }
 
@@ -31,13 +32,13 @@ impl RateAccount {
     /// Takes the bytes of a response from the user's rate.
     pub(crate) fn charge(&self, bytes: usize) {
         if let Some(throttle) = self.throttle() {
-            throttle.charge(self.shared.now_ns(), bytes as u64);
+            throttle.charge(self.handler.clock.now_ns(), bytes as u64);
         }
     }
 
     /// Looks the limit up each time, because a stream may be older than it.
     fn throttle(&self) -> Option<Arc<Throttle>> {
-        self.shared.limits.throttle_of(&self.user)
+        self.handler.limits.throttle_of(&self.user)
     }
 
     fn poll_paid(&self, wait: &mut Option<(Pin<Box<Sleep>>, Delay)>, context: &mut Context<'_>) -> Poll<()> {
@@ -45,7 +46,8 @@ impl RateAccount {
             if let Some((sleep, _)) = wait {
                 ready!(sleep.as_mut().poll(context));
             }
-            let delay = self.throttle().and_then(|throttle| throttle.stream_delay(self.shared.now_ns()));
+            let delay =
+                self.throttle().and_then(|throttle| throttle.stream_delay(self.handler.clock.now_ns()));
             *wait = delay.map(|delay| (Box::pin(sleep(delay.duration())), delay));
             if wait.is_none() {
                 return Poll::Ready(());
@@ -54,32 +56,28 @@ impl RateAccount {
     }
 }
 
-impl SharedState {
-    pub(super) fn now_ns(&self) -> u64 {
-        self.started.elapsed().as_nanos() as u64
-    }
-}
-
-impl Member {
+impl LimitHandler {
     /// Waits until the caller's rate allows a request of `bytes`. Returns the account for its responses, if they may
     /// count.
     ///
     /// # Errors
     /// If the wait would be too long, or would pass the deadline.
-    pub(crate) async fn wait_for_rate(
-        &self,
+    pub async fn wait_for_rate(
+        self: &Arc<Self>,
+        client: &ClientContext,
         method: &Method,
         bytes: usize,
         deadline: Option<Instant>,
     ) -> Result<Option<RateAccount>, RateExceeded> {
-        if method.kind == MethodKind::Unary && !self.shared.limits.has_users() {
+        if method.kind == MethodKind::Unary && !self.limits.has_users() {
             return Ok(None);
         }
-        Box::pin(self.wait_as_user(method, bytes, deadline)).await
+        Box::pin(self.wait_as_user(client, method, bytes, deadline)).await
     }
 
     async fn wait_as_user(
-        &self,
+        self: &Arc<Self>,
+        client: &ClientContext,
         method: &Method,
         bytes: usize,
         deadline: Option<Instant>,
@@ -87,11 +85,11 @@ impl Member {
         if is_exempt(method) {
             return Ok(None);
         }
-        let Ok(Some(identity)) = self.identity().await else { return Ok(None) };
-        let account = RateAccount { shared: self.shared.clone(), user: identity.user };
+        let Ok(Some(identity)) = self.auth.identity(client).await else { return Ok(None) };
+        let account = RateAccount { handler: self.clone(), user: identity.user };
         if let Some(throttle) = account.throttle() {
             let timeout = deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
-            if let Some(delay) = throttle.admit(self.shared.now_ns(), bytes as u64, timeout)? {
+            if let Some(delay) = throttle.admit(self.clock.now_ns(), bytes as u64, timeout)? {
                 sleep(delay.duration()).await;
             }
         }
@@ -119,7 +117,7 @@ pub(crate) fn paced<M: Message, E>(
         }
         let next = ready!(responses.poll_next_unpin(context));
         if let Some(Ok(message)) = &next
-            && account.shared.limits.has_users()
+            && account.handler.limits.has_users()
         {
             account.charge(message.encoded_len());
             has_paid = false;

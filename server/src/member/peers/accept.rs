@@ -71,7 +71,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     if request.method() != Method::POST {
         return PeerRejection(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed".to_owned()).into();
     }
-    let shared = &member.shared;
+    let shared = member.shared();
     let path = request.uri().path().to_owned();
     let names_itself = request.headers().contains_key(NAMES_ITSELF);
     let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
@@ -114,7 +114,7 @@ pub(super) async fn read_hello(frames: &mut FrameReader<IncomingBody>) -> Result
 /// Admits members of this cluster. Refuses removed members (CL-5), members of other clusters, and strangers.
 async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> Result<(), PeerRejection> {
     check_addressed(hello, shared.cluster_id, shared.member_id)?;
-    match shared.node_status(hello.from) {
+    match shared.cluster.node_status(hello.from) {
         NodeStatus::Member => Ok(()),
         NodeStatus::Removed => Err(PeerRejection(StatusCode::FORBIDDEN, REMOVED.to_owned())),
         NodeStatus::Unknown => pending::admit(shared, address, hello).await,
@@ -172,7 +172,7 @@ async fn serve_stream(
         tokio::select! {
             () = read(&shared, &hello, &mut frames) => {}
             () = line.is_cut() => {}
-            _ = shared.wait_ended() => {}
+            _ = shared.life.wait_ended() => {}
         }
         // Dropping the sender ends the answer.
         drop(responses);
@@ -215,7 +215,7 @@ async fn receive_batches(
         }
         // The peer may have been removed meanwhile. Then the connection ends, and the answer to the next handshake
         // says why (CL-5).
-        let goes_on = match shared.node_status(hello.from) {
+        let goes_on = match shared.cluster.node_status(hello.from) {
             NodeStatus::Member => true,
             NodeStatus::Removed => false,
             NodeStatus::Unknown => shared.peers.get(hello.from).is_some(),

@@ -101,7 +101,7 @@ pub(super) fn admit(
         let text = headers.get(name).map(|id| id.to_str().unwrap_or_default());
         text.map(|text| u64::from_str_radix(text, 16).unwrap_or_default())
     };
-    let cluster = shared.cluster();
+    let cluster = shared.cluster.view();
     let (Some(from), Some(to)) = (id(FROM), id(TO)) else {
         let own = shared.member_id.0;
         let is_open = is_certified || !shared.peers.features.all_name_themselves(&cluster.members, own);
@@ -116,7 +116,7 @@ pub(super) fn admit(
     let cluster_id = id(CLUSTER).unwrap_or(shared.cluster_id.0);
     let hello = Hello { cluster_id, from, to, protocol_min, protocol_max, ..Hello::default() };
     check_addressed(&hello, shared.cluster_id, shared.member_id)?;
-    match shared.node_status(from) {
+    match shared.cluster.node_status(from) {
         NodeStatus::Member => Ok(CallerKind::Member),
         NodeStatus::Removed => Err(forbidden(REMOVED)),
         // Another member has vouched for the caller.

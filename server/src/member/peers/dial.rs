@@ -208,7 +208,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
     let mut attempt = 0;
     let mut logged = None;
     let mut filter = LimitFilter::default();
-    while !shared.is_ended() {
+    while !shared.life.is_ended() {
         let urls = peer.urls();
         let Some(url) = urls.get(attempt % urls.len().max(1)) else {
             // The member has no URL. A later update may give it one (CL-6).
@@ -229,7 +229,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
             logged = None;
         }
         if error.is_removal() && removal::is_confirmed(&shared, peer.id, url).await {
-            shared.end(EndReason::Removed);
+            shared.life.end(EndReason::Removed);
             return;
         }
         let text = error.to_string();

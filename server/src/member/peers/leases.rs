@@ -8,7 +8,7 @@
 use super::http::reply;
 use crate::net::transport::upload::IncomingBody;
 use crate::{
-    member::{Caller, Member, RpcError},
+    member::{Caller, ClientContext, Member, RpcError, config::MemberConfig, shared::ClusterState},
     net::transport::body::ResponseBody,
     process::failpoints::pass,
 };
@@ -16,7 +16,10 @@ use ::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use cairn_proto::{errors, etcdserverpb as pb, leasepb};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use prost::Message;
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tracing::debug;
 
 const RENEW: &str = "/leases";
@@ -76,7 +79,12 @@ fn http_error(error: RpcError, status: StatusCode) -> (StatusCode, &'static str)
 
 async fn renew(member: &Member, body: &[u8]) -> LeaseReply {
     let pb::LeaseKeepAliveRequest { id } = Message::decode(body).map_err(|_| NO_REQUEST)?;
-    let ttl = member.renew_here(id).await.map_err(|error| http_error(error, StatusCode::BAD_REQUEST))?;
+    let ttl = member
+        .parts
+        .leases
+        .renew_here(&member.client, id)
+        .await
+        .map_err(|error| http_error(error, StatusCode::BAD_REQUEST))?;
     if ttl == 0 {
         return Err(NO_LEASE);
     }
@@ -87,34 +95,32 @@ async fn time_left(member: &Member, body: &[u8]) -> LeaseReply {
     let request: leasepb::LeaseInternalRequest = Message::decode(body).map_err(|_| NO_REQUEST)?;
     let ttl_request = request.lease_time_to_live_request.ok_or(NO_REQUEST)?;
     let failed = |error| http_error(error, StatusCode::INTERNAL_SERVER_ERROR);
-    if !member.leads() {
+    if !member.shared().cluster.leads() {
         return Err(failed(errors::NOT_PRIMARY));
     }
     // Only a member that surely leads knows when a lease ends (R18).
     member.linearize().await.map_err(failed)?;
     pass!("beforeLookupWhenForwardLeaseTimeToLive");
+    let itself = ClientContext { caller: Caller::Itself, id: member.client.id };
     // The member that passed the question on knows the client. It checks the client's rights when it gets this answer
     // (AUTH-8).
-    let response = member.called_by(Caller::Itself).time_to_live_here(ttl_request).await.map_err(failed)?;
+    let response = member.parts.leases.time_to_live_here(&itself, ttl_request).await.map_err(failed)?;
     if response.ttl < 0 {
         return Err(NO_LEASE);
     }
     Ok(leasepb::LeaseInternalResponse { lease_time_to_live_response: Some(response) }.encode_to_vec())
 }
 
-impl Member {
-    pub(in crate::member) fn leads(&self) -> bool {
-        self.shared.raft.leads.load(Ordering::Acquire)
-    }
+/// Passes requests about leases on to the leader.
+pub(in crate::member) struct LeaseForwarder {
+    pub config: Arc<MemberConfig>,
+    pub cluster: Arc<ClusterState>,
+}
 
-    /// Returns whether there are other members. One of them may lead.
-    pub(in crate::member) fn has_peers(&self) -> bool {
-        self.shared.peers.counts().0 > 0
-    }
-
+impl LeaseForwarder {
     /// Asks the leader to renew a lease, and returns the new TTL, or 0 if the leader does not know the lease. Returns
     /// `None` without an answer. Another leader may answer soon.
-    pub(in crate::member) async fn renew_at_leader(&self, id: i64) -> Option<i64> {
+    pub async fn renew_at_leader(&self, id: i64) -> Option<i64> {
         let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
         match self.call_leader(RENEW, body).await? {
             None => Some(0),
@@ -124,7 +130,7 @@ impl Member {
 
     /// Asks the leader how long a lease has left. Returns `Some(None)` if the leader does not know the lease, and
     /// `None` without an answer.
-    pub(in crate::member) async fn time_left_at_leader(
+    pub async fn time_left_at_leader(
         &self,
         ttl_request: pb::LeaseTimeToLiveRequest,
     ) -> Option<Option<pb::LeaseTimeToLiveResponse>> {
@@ -139,11 +145,11 @@ impl Member {
     }
 
     async fn call_leader(&self, path: &str, body: Vec<u8>) -> Option<Option<bytes::Bytes>> {
-        let leader = self.shared.raft.leader.load(Ordering::Acquire);
+        let leader = self.cluster.raft.leader.load(Ordering::Acquire);
         let body = bytes::Bytes::from(body);
-        for url in self.shared.peers.urls_of(leader) {
-            let (dialer, connection) = (&self.shared.config.reach, &self.shared.peers.to_leader);
-            let identity = self.shared.identity_for(leader);
+        for url in self.cluster.peers.urls_of(leader) {
+            let (dialer, connection) = (&self.config.reach, &self.cluster.peers.to_leader);
+            let identity = self.cluster.identity_for(leader);
             match connection.call(dialer, &url, path, identity, body.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(response) if response.status == StatusCode::OK => return Some(Some(response.body)),
                 Ok(response) if response.status == StatusCode::NOT_FOUND => return Some(None),

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::net::transport::upload::IncomingBody;
 use crate::{
-    member::{Caller, Member},
+    member::{Caller, ClientContext, Member},
     net::transport::body::ResponseBody,
 };
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -87,10 +87,10 @@ async fn promote(
         (None, CallerKind::Member) => Caller::Itself,
         (None, CallerKind::Unnamed) => Caller::Nobody,
     };
-    let member = member.called_by(caller);
+    let client = ClientContext { caller, id: member.client.id };
     let promoted = async {
-        member.check_root().await?;
-        member.promote_here(id).await
+        member.shared().auth.check_root(&client).await?;
+        member.parts.membership.promote_here(&client, id).await
     };
     match promoted.await {
         Ok(members) => json_reply(format!("{}\n", records(members))),
@@ -131,7 +131,7 @@ async fn hash_kv(member: &Member, request: Request<IncomingBody>) -> Response<Re
         Some(false) => Some(HashKind::Anew),
         None => None,
     };
-    match member.hash_for_peer(revision, which).await {
+    match member.parts.maintenance.hash_for_peer(&member.client, revision, which).await {
         Ok(done) => json_reply(hash_json(&done).to_string()),
         Err(error) => {
             let text = error.text.strip_prefix("etcdserver: ").unwrap_or(error.text);

@@ -80,7 +80,7 @@ pub async fn serve_from(
     is_certified: bool,
     request: Request<IncomingBody>,
 ) -> Response<ResponseBody> {
-    let (shared, path) = (&member.shared, request.uri().path());
+    let (shared, path) = (member.shared(), request.uri().path());
     if accept::is_ours(path) {
         return accept::serve(member, address, request).await;
     }
@@ -259,7 +259,7 @@ impl Peers {
     pub(super) fn follow(&self, shared: &Arc<SharedState>) {
         // Lock before reading the members: then the last caller has the newest ones.
         let mut table = self.table.write().expect("nothing fails under this lock");
-        let cluster = shared.cluster();
+        let cluster = shared.cluster.view();
         let members = &cluster.members;
         let urls = |m: &cairn_proto::membershippb::Member| {
             m.raft_attributes.as_ref().map(|attributes| attributes.peer_urls.clone()).unwrap_or_default()

@@ -146,7 +146,7 @@ pub async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> R
     if peers.get(from).is_some() {
         return Ok(());
     }
-    let cluster = shared.cluster();
+    let cluster = shared.cluster.view();
     let lookup_urls = peers.pending.lookup_urls(&cluster.members, own);
     if lookup_urls.is_empty() && cluster.members.get(own).is_none() {
         peers.pending.admit_guest(hello);

@@ -56,7 +56,7 @@ pub(super) async fn is_confirmed(shared: &SharedState, peer: u64, url: &str) -> 
     if has_certificate(&shared.config.reach, url) {
         return true;
     }
-    let cluster = shared.cluster();
+    let cluster = shared.cluster.view();
     let others = cluster.members.iter().filter(|other| other.id != peer && other.id != shared.member_id.0);
     let others: Vec<&String> =
         others.filter_map(|other| other.raft_attributes.as_ref()).flat_map(|raft| &raft.peer_urls).collect();

@@ -22,8 +22,7 @@ use super::{
 use crate::net::transport::upload::IncomingBody;
 use crate::{
     member::{
-        Member, compat,
-        config::{MemberConfig, Observer, StartError},
+        config::{MemberConfig, StartError},
         disk::datadir::DataDir,
         shared::{CheckpointMessage, SharedState},
     },
@@ -68,7 +67,7 @@ const CHECKPOINTS_AWAITED: u32 = 50;
 /// Answers a member of the cluster that has no store and asks for one.
 pub(super) async fn serve_request(shared: &Arc<SharedState>, hello: &Hello) -> Response<ResponseBody> {
     let (peer, wanted) = (hello.from, hello.wanted);
-    if shared.cluster().members.get(peer).is_none() {
+    if shared.cluster.view().members.get(peer).is_none() {
         let text = format!("{} is no member of this cluster", MemberId(peer));
         return PeerRejection(StatusCode::FORBIDDEN, text).into();
     }
@@ -115,7 +114,7 @@ async fn await_checkpoint(shared: &Arc<SharedState>, wanted: u64) {
         let db = shared.disk.db.clone();
         let newest = move || db.snapshot().map(|snapshot| snapshot.header().meta.applied_index);
         match tokio::task::spawn_blocking(newest).await {
-            Ok(Ok(index)) if index < wanted && !shared.is_ended() => {
+            Ok(Ok(index)) if index < wanted && !shared.life.is_ended() => {
                 shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
                 sleep(CHECKPOINT).await;
             }
@@ -227,52 +226,30 @@ struct StoreRepair<'a> {
     wanted: u64,
 }
 
-impl Member {
-    /// Moves the store of a stopped member aside, so that [`Member::repair`] can replace it. Does nothing if that was
-    /// done before. Returns where the old store is.
-    ///
-    /// # Errors
-    /// If the data directory is in use, or the file cannot be renamed.
-    pub fn quarantine_store(config: &(impl Clone + Into<MemberConfig>)) -> Result<PathBuf, StartError> {
-        let config: &MemberConfig = &config.clone().into();
-        let dir = DataDir::take(config)?;
-        let rename = || {
-            if repair::is_quarantined(&*config.options.vfs, &dir.member)? {
-                return Ok(repair::quarantine_file(&dir.member));
-            }
-            repair::quarantine(&*config.options.vfs, &dir.member)
-        };
-        rename().map_err(|error| StartError::Boot(error.into()))
-    }
+/// Renames the store of a stopped member, unless that is done. Returns its new path.
+pub(in crate::member) fn quarantine_store(config: &MemberConfig) -> Result<PathBuf, StartError> {
+    let dir = DataDir::take(config)?;
+    let rename = || {
+        if repair::is_quarantined(&*config.options.vfs, &dir.member)? {
+            return Ok(repair::quarantine_file(&dir.member));
+        }
+        repair::quarantine(&*config.options.vfs, &dir.member)
+    };
+    rename().map_err(|error| StartError::Boot(error.into()))
+}
 
-    /// Returns the peer URLs of the other members, as far as the damaged store can still tell.
-    pub fn peer_urls_in_store(config: &(impl Clone + Into<MemberConfig>)) -> Vec<String> {
-        let config: &MemberConfig = &config.clone().into();
-        let members = repair::recorded_members(&config.options.vfs, &config.data_dir.join("member"));
-        let urls = |member: cairn_proto::membershippb::Member| {
-            member.raft_attributes.map(|raft| raft.peer_urls).unwrap_or_default()
-        };
-        let own = |url: &String| config.peer_urls.contains(url);
-        members.into_iter().flat_map(urls).filter(|url| !own(url)).collect()
-    }
-
-    /// Asks the members at `urls`, and the members that these know, for a store. Installs it in place of the store
-    /// that was set aside. Gives `on_ready` the [`StoreReceiver`] that answers peers meanwhile.
-    ///
-    /// # Errors
-    /// If this member's log or disk fails. If no peer answers, this waits and does not fail.
-    pub async fn repair(
-        config: &(impl Clone + Into<MemberConfig>),
-        urls: &[String],
-        observer: &dyn Observer,
-        on_ready: impl FnOnce(Arc<StoreReceiver>),
-    ) -> Result<(), StartError> {
-        compat::with_lines(observer, fetch_store(&config.clone().into(), urls, on_ready)).await
-    }
+/// Reads the peer URLs of the other members from a damaged store.
+pub(in crate::member) fn peer_urls_in_store(config: &MemberConfig) -> Vec<String> {
+    let members = repair::recorded_members(&config.options.vfs, &config.data_dir.join("member"));
+    let urls = |member: cairn_proto::membershippb::Member| {
+        member.raft_attributes.map(|raft| raft.peer_urls).unwrap_or_default()
+    };
+    let own = |url: &String| config.peer_urls.contains(url);
+    members.into_iter().flat_map(urls).filter(|url| !own(url)).collect()
 }
 
 /// Gets a store from a peer, and installs it.
-async fn fetch_store(
+pub(in crate::member) async fn fetch_store(
     config: &MemberConfig,
     urls: &[String],
     on_ready: impl FnOnce(Arc<StoreReceiver>),

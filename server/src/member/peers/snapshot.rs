@@ -160,7 +160,7 @@ async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), String> {
         let urls = shared.peers.urls_of(peer);
         let Some(url) = urls.get(attempt as usize % urls.len().max(1)) else { break };
         result = stream_snapshot(shared, peer, url, &snapshot, number).await.map_err(|e| e.to_string());
-        if result.is_ok() || shared.is_ended() {
+        if result.is_ok() || shared.life.is_ended() {
             break;
         }
         tokio::time::sleep(RETRY).await;
@@ -235,7 +235,7 @@ pub(super) async fn receive(
     let Ok(mut slot) = shared.peers.incoming.clone().try_lock_owned() else {
         return PeerRejection(StatusCode::CONFLICT, "another snapshot is coming in".to_owned()).into();
     };
-    let (file, options) = (shared.snapshot_file(), || shared.engine_options());
+    let (file, options) = (shared.disk.snapshot_file(), || shared.disk.engine_options());
     let incoming = match IncomingSnapshot::resume_or_begin(slot.take(), hello.transfer, &file, options) {
         Ok(incoming) => incoming,
         Err(error) => return PeerRejection(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into(),

@@ -8,7 +8,7 @@
 //!           3. a mirror that has only a part of its source's data gives no image.
 //! Never     stops a writer: the image is read from a view.
 
-use crate::member::{Member, RpcError, shared::SharedState};
+use crate::member::{RpcError, shared::SharedState};
 use bytes::Bytes;
 use cairn_core::{
     Version,
@@ -46,27 +46,25 @@ static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::
 /// The messages of an image.
 pub type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;
 
-impl Member {
-    /// Begins an image of the store as it is now.
-    ///
-    /// # Errors
-    /// If the member stops.
-    pub async fn snapshot(&self) -> Result<SnapshotChunks, RpcError> {
-        let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
-        let (sender, chunks) = mpsc::channel(CHUNKS_WAITING_MAX);
-        let shared = self.shared.clone();
-        tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            if let Err(error) = send(&shared, &sender)
-                && !sender.is_closed()
-            {
-                warn!(%error, "failed to send database snapshot to client");
-                // This fails only if the caller has gone.
-                drop(sender.blocking_send(Err(errors::CORRUPT)));
-            }
-        });
-        Ok(chunks)
-    }
+/// Begins an image of the store as it is now.
+///
+/// # Errors
+/// If the member stops.
+pub(in crate::member) async fn begin_image(shared: &Arc<SharedState>) -> Result<SnapshotChunks, RpcError> {
+    let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
+    let (sender, chunks) = mpsc::channel(CHUNKS_WAITING_MAX);
+    let shared = shared.clone();
+    tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        if let Err(error) = send(&shared, &sender)
+            && !sender.is_closed()
+        {
+            warn!(%error, "failed to send database snapshot to client");
+            // This fails only if the caller has gone.
+            drop(sender.blocking_send(Err(errors::CORRUPT)));
+        }
+    });
+    Ok(chunks)
 }
 
 fn send(
@@ -109,8 +107,8 @@ fn send(
 /// Captures the state between two batches: the thread `state` holds the lessor while it applies one.
 /// Returns `None` for a half-copied mirror.
 fn moment(shared: &SharedState) -> Result<Option<StateCapture>, SaveError> {
-    let may_be_mirror = shared.cluster().mirror.is_active();
-    let lessor = shared.lessor();
+    let may_be_mirror = shared.cluster.view().mirror.is_active();
+    let lessor = shared.leases.lessor();
     let (stored, leases) = (shared.reads.reader.stored()?, lessor.stored());
     if may_be_mirror {
         // The published view of the cluster may be a batch behind the store.

@@ -6,21 +6,33 @@
 //!           (LEASE-13).
 //! Never     measures time: the lessor does.
 
+use super::{linearizer::Linearizer, proposer::Proposer, reads::StoreReader};
 use crate::{
-    member::{Member, RpcError},
+    member::{
+        ClientContext, RpcError,
+        auth::Authorizer,
+        config::{MemberConfig, Observer},
+        disk::quota::QuotaEnforcer,
+        peers::leases::LeaseForwarder,
+        shared::{ClusterState, Lifecycle, MemberClock},
+    },
     process::failpoints::pass,
 };
 use bytes::Bytes;
 use cairn_core::{
     Command, RETRY_ELSEWHERE,
     auth::{needs, needs::AccessChecker},
-    lessor::{KeepAlive, TimeLeft},
+    lessor::{KeepAlive, Lessor, TimeLeft},
     state::ApplyResult,
     validate,
 };
 use cairn_mvcc::{OpError, Reader};
 use cairn_proto::{errors, etcdserverpb as pb};
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+use tokio::sync::Notify;
 
 /// Why the keys of a lease could not be checked: the caller may not read one of them, or the read failed.
 enum KeyCheckError {
@@ -43,21 +55,51 @@ impl From<OpError> for KeyCheckError {
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
 
-impl Member {
+/// The leases, as the state's thread and the requests share them.
+pub(in crate::member) struct LeaseTable {
+    pub lessor: Arc<Mutex<Lessor>>,
+    /// Notified each time a revoke is applied.
+    pub revoked: Notify,
+}
+
+impl LeaseTable {
+    pub fn lessor(&self) -> MutexGuard<'_, Lessor> {
+        self.lessor.lock().expect("a failure under the lessor's lock ends the member")
+    }
+}
+
+/// Serves the Lease service.
+pub(in crate::member) struct LeaseHandler {
+    pub config: Arc<MemberConfig>,
+    pub observer: Arc<dyn Observer>,
+    pub clock: MemberClock,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    pub linearizer: Arc<Linearizer>,
+    pub auth: Arc<Authorizer>,
+    pub reads: Arc<StoreReader>,
+    pub proposer: Arc<Proposer>,
+    pub quota: Arc<QuotaEnforcer>,
+    pub leases: Arc<LeaseTable>,
+    pub forwarder: Arc<LeaseForwarder>,
+}
+
+impl LeaseHandler {
     pub async fn lease_grant(
         &self,
+        client: &ClientContext,
         mut request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, RpcError> {
-        self.check_quota(validate::lease_grant_cost()).await?;
-        self.check_known().await?;
+        self.quota.check_quota(client, validate::lease_grant_cost()).await?;
+        self.auth.check_known(client).await?;
         if request.id == 0 {
-            request.id = self.shared.writes.ids.draw_lease();
+            request.id = self.proposer.ids.draw_lease();
         }
         // A TTL that is too large is proposed unchanged. Apply refuses it, after it has checked the alarms.
-        request.ttl = self.shared.lessor().effective_ttl_s(request.ttl).unwrap_or(request.ttl);
-        match self.propose(Command::LeaseGrant(request)).await? {
+        request.ttl = self.leases.lessor().effective_ttl_s(request.ttl).unwrap_or(request.ttl);
+        match self.proposer.propose(client, Command::LeaseGrant(request)).await? {
             ApplyResult::LeaseGrant { revision, id, ttl_s } => Ok(pb::LeaseGrantResponse {
-                header: Some(self.header_at(revision)),
+                header: Some(self.cluster.header_at(revision)),
                 id,
                 ttl: ttl_s,
                 error: String::new(),
@@ -68,72 +110,77 @@ impl Member {
 
     pub async fn lease_revoke(
         &self,
+        client: &ClientContext,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, RpcError> {
-        self.check_known().await?;
-        match self.propose(Command::LeaseRevoke(request)).await? {
+        self.auth.check_known(client).await?;
+        match self.proposer.propose(client, Command::LeaseRevoke(request)).await? {
             ApplyResult::LeaseRevoke { revision } => {
-                Ok(pb::LeaseRevokeResponse { header: Some(self.header_at(revision)) })
+                Ok(pb::LeaseRevokeResponse { header: Some(self.cluster.header_at(revision)) })
             }
             other => unreachable!("a revoke came to {other:?}"),
         }
     }
 
     /// Renews one lease. The header is from before the renewal (HDR-6). The TTL of an unknown lease is 0.
-    pub async fn lease_keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
-        let header = self.header();
-        self.check_attached(id).await?;
-        let timeout = Duration::from_millis(self.shared.config.request_timeout_ms());
+    pub async fn lease_keep_alive(
+        &self,
+        client: &ClientContext,
+        id: i64,
+    ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
+        let header = self.reads.header();
+        self.check_attached(client, id).await?;
+        let timeout = self.config.request_timeout();
         let ttl = tokio::select! {
-            ttl = tokio::time::timeout(timeout, self.renew(id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
-            _ = self.shared.wait_ended() => return Err(RETRY_ELSEWHERE),
+            ttl = tokio::time::timeout(timeout, self.renew(client, id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
+            _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })
     }
 
     /// Checks that the caller may write the keys of a lease, because renewing the lease keeps them (AUTH-7).
-    async fn check_attached(&self, id: i64) -> Result<(), RpcError> {
-        let Some(auth_context) = self.auth_context().await? else { return Ok(()) };
-        self.check_known().await?;
+    async fn check_attached(&self, client: &ClientContext, id: i64) -> Result<(), RpcError> {
+        let Some(auth_context) = self.auth.auth_context(client).await? else { return Ok(()) };
+        self.auth.check_known(client).await?;
         let mut next = |lease, from: &[u8]| {
-            let key = self.shared.reads.reader.next_key_of_lease(lease, from);
-            key.map_err(|error| self.error(error))
+            let key = self.reads.reader.next_key_of_lease(lease, from);
+            key.map_err(|error| self.reads.rpc_error(error))
         };
         AccessChecker::new(&auth_context.grants(), &mut next).write_attached(id)
     }
 
-    async fn renew(&self, id: i64) -> Result<i64, RpcError> {
+    async fn renew(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {
         loop {
-            if self.leads() || !self.has_peers() {
-                match self.renew_here(id).await {
+            if self.cluster.leads() || !self.cluster.has_peers() {
+                match self.renew_here(client, id).await {
                     // Another member may lead by now.
-                    Err(errors::NOT_PRIMARY | errors::LEADER_CHANGED) if self.has_peers() => {
+                    Err(errors::NOT_PRIMARY | errors::LEADER_CHANGED) if self.cluster.has_peers() => {
                         tokio::time::sleep(RETRY).await
                     }
                     result => return result,
                 }
-            } else if let Some(ttl) = self.renew_at_leader(id).await {
+            } else if let Some(ttl) = self.forwarder.renew_at_leader(id).await {
                 return Ok(ttl);
             }
         }
     }
 
     /// Renews a lease on the leader. Returns the TTL, or 0 if there is no such lease.
-    pub(in crate::member) async fn renew_here(&self, id: i64) -> Result<i64, RpcError> {
+    pub async fn renew_here(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {
         loop {
-            if self.leads() {
+            if self.cluster.leads() {
                 // This member may have lost leadership without knowing it. Then it must not promise anything (R18).
-                self.linearize().await?;
+                self.linearizer.linearize().await?;
             }
             pass!("beforeCheckpointInLeaseRenew");
-            let revoked = self.shared.leases.revoked.notified();
+            let revoked = self.leases.revoked.notified();
             tokio::pin!(revoked);
             revoked.as_mut().enable();
-            let now_ms = self.shared.now_ms();
-            let outcome = self.shared.lessor().keep_alive(now_ms, id);
+            let now_ms = self.clock.now_ms();
+            let outcome = self.leases.lessor().keep_alive(now_ms, id);
             match outcome {
                 KeepAlive::Renewed { ttl_s } => {
-                    self.shared.observer.lease_renewed();
+                    self.observer.lease_renewed();
                     return Ok(ttl_s);
                 }
                 KeepAlive::NotFound => return Ok(0),
@@ -142,7 +189,7 @@ impl Member {
                 KeepAlive::ClearCheckpoint => {
                     let checkpoints = vec![pb::LeaseCheckpoint { id, remaining_ttl: 0 }];
                     let clear = pb::LeaseCheckpointRequest { checkpoints };
-                    self.propose_by(Command::LeaseCheckpoint(clear), None).await?;
+                    self.proposer.propose_as_member(client.id, Command::LeaseCheckpoint(clear)).await?;
                 }
             }
         }
@@ -150,50 +197,55 @@ impl Member {
 
     pub async fn lease_time_to_live(
         &self,
+        client: &ClientContext,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
-        self.check_known().await?;
-        self.catch_up().await?;
-        if self.leads() || !self.has_peers() {
+        self.auth.check_known(client).await?;
+        self.linearizer.catch_up().await?;
+        if self.cluster.leads() || !self.cluster.has_peers() {
             pass!("beforeLookupWhenLeaseTimeToLive");
-            return self.time_to_live_here(request).await;
+            return self.time_to_live_here(client, request).await;
         }
-        let timeout = Duration::from_millis(self.shared.config.request_timeout_ms());
+        let timeout = self.config.request_timeout();
         let forwarding = async {
             loop {
-                if let Some(response) = self.time_left_at_leader(request).await {
+                if let Some(response) = self.forwarder.time_left_at_leader(request).await {
                     return response;
                 }
             }
         };
         let response = tokio::select! {
             response = tokio::time::timeout(timeout, forwarding) => response.map_err(|_| errors::TIMEOUT)?,
-            _ = self.shared.wait_ended() => return Err(RETRY_ELSEWHERE),
+            _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         let none = || pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
         let response = response.unwrap_or_else(none);
         // The leader does not know the client, so its rights are checked here.
-        if let Some(auth_context) = self.auth_context().await? {
+        if let Some(auth_context) = self.auth.auth_context(client).await? {
             needs::read_all(&auth_context.grants(), &response.keys)?;
         }
-        Ok(pb::LeaseTimeToLiveResponse { header: Some(self.header()), ..response })
+        Ok(pb::LeaseTimeToLiveResponse { header: Some(self.reads.header()), ..response })
     }
 
     /// Returns how long a lease has left. Only the leader knows that.
-    pub(in crate::member) async fn time_to_live_here(
+    pub async fn time_to_live_here(
         &self,
+        client: &ClientContext,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
-        let left = self.shared.lessor().time_left(self.shared.now_ms(), request.id);
-        let mut response =
-            pb::LeaseTimeToLiveResponse { header: Some(self.header()), id: request.id, ..Default::default() };
+        let left = self.leases.lessor().time_left(self.clock.now_ms(), request.id);
+        let mut response = pb::LeaseTimeToLiveResponse {
+            header: Some(self.reads.header()),
+            id: request.id,
+            ..Default::default()
+        };
         match left {
             None => response.ttl = -1,
             Some(TimeLeft { ttl_s, granted_ttl_s }) => {
                 response.ttl = ttl_s;
                 response.granted_ttl = granted_ttl_s;
                 if request.keys {
-                    response.keys = self.attached_keys(request.id).await?;
+                    response.keys = self.attached_keys(client, request.id).await?;
                 }
             }
         }
@@ -201,24 +253,24 @@ impl Member {
     }
 
     /// Returns the keys of a lease, if the caller may read each of them (AUTH-8).
-    async fn attached_keys(&self, id: i64) -> Result<Vec<Bytes>, RpcError> {
-        let auth_context = self.auth_context().await?;
-        let keys = self.read(true, move |reader| reader.keys_of_lease(id)).await?;
+    async fn attached_keys(&self, client: &ClientContext, id: i64) -> Result<Vec<Bytes>, RpcError> {
+        let auth_context = self.auth.auth_context(client).await?;
+        let keys = self.reads.read(client.id, true, move |reader| reader.keys_of_lease(id)).await?;
         if let Some(auth_context) = auth_context {
             needs::read_all(&auth_context.grants(), &keys)?;
             // The caller may have lost a right while the keys were read.
-            let auth = self.shared.auth.users.auth();
+            let auth = self.auth.users.auth();
             needs::read_all(&auth_context.grants_in(&auth), &keys)?;
         }
         Ok(keys)
     }
 
     /// Returns all leases, if the caller may read each key of each lease (AUTH-8).
-    pub async fn leases(&self) -> Result<pb::LeaseLeasesResponse, RpcError> {
-        self.check_known().await?;
+    pub async fn leases(&self, client: &ClientContext) -> Result<pb::LeaseLeasesResponse, RpcError> {
+        self.auth.check_known(client).await?;
         let read = |()| async {
-            let ids = self.shared.lessor().ids();
-            let Some(auth_context) = self.auth_context().await? else { return Ok(ids) };
+            let ids = self.leases.lessor().ids();
+            let Some(auth_context) = self.auth.auth_context(client).await? else { return Ok(ids) };
             let check = move |reader: &Reader| {
                 let mut next = |lease, from: &[u8]| Ok(reader.next_key_of_lease(lease, from)?);
                 match ids.iter().try_for_each(|id| {
@@ -229,10 +281,10 @@ impl Member {
                     Err(KeyCheckError::Failed(error)) => Err(error),
                 }
             };
-            self.read(true, check).await?
+            self.reads.read(client.id, true, check).await?
         };
-        let ids = self.guarded((), |_, ()| Ok(()), read).await?;
+        let ids = self.auth.guarded(client, (), |_, ()| Ok(()), read).await?;
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
-        Ok(pb::LeaseLeasesResponse { header: Some(self.header()), leases })
+        Ok(pb::LeaseLeasesResponse { header: Some(self.reads.header()), leases })
     }
 }

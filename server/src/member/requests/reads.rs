@@ -8,18 +8,24 @@
 //!           2. a long read ends soon after its caller has gone.
 //! Never     writes, or decides who may read.
 
-use crate::{
-    member::stages::{self, RequestStage},
-    member::{Member, RpcError, auth::AuthContext},
+use super::{
+    hashing::{HashRequest, HashScheduler},
+    scans::ScanScheduler,
 };
-use bytes::Bytes;
-use cairn_core::auth::needs;
+use crate::member::{
+    Member, Observer, RpcError,
+    auth::AuthContext,
+    shared::{ClusterState, Lifecycle},
+    stages::{self, RequestStage},
+};
+use cairn_core::{admission::ClientId, auth::needs, convert, validate};
 use cairn_mvcc::{
-    Op, OpDone, OpError, Pairs, RangeChunk, RangeEnd, RangeOp, RangeParts, RangeStream, RangeTotals, Reader,
-    SortTarget, TxnDone, TxnOp,
+    HashDone, Op, OpDone, OpError, Pairs, RangeChunk, RangeEnd, RangeOp, RangeParts, RangeStream,
+    RangeTotals, Reader, SortTarget, TxnDone, TxnOp,
 };
-use cairn_proto::{etcdserverpb as pb, serve};
-use std::time::Instant;
+use cairn_proto::{errors, etcdserverpb as pb, serve};
+use std::{sync::Arc, time::Instant};
+use tokio::sync::watch;
 
 /// A range of at most this many pairs is read on the spot.
 const PAIRS_ON_THE_SPOT: i64 = 64;
@@ -72,97 +78,132 @@ impl ReadCost {
     }
 }
 
-impl Member {
-    /// Reads the next pairs of an answer: at least one, if there are any.
-    pub async fn next_pairs(
-        &self,
-        parts: RangeParts,
-        bytes_max: usize,
-    ) -> Result<(Vec<Bytes>, RangeParts), RpcError> {
-        let (pairs, parts) = self.next_part(parts, bytes_max).await?;
-        Ok((pairs.into_messages(), parts))
+/// Reads the store: short reads on the spot, and long ones on threads of their own.
+pub(in crate::member) struct StoreReader {
+    pub observer: Arc<dyn Observer>,
+    pub cluster: Arc<ClusterState>,
+    pub life: Arc<Lifecycle>,
+    pub reader: Reader,
+    pub scans: ScanScheduler,
+    pub hashing: Arc<HashScheduler>,
+    /// Everything up to this compact revision is purged.
+    pub purged: watch::Sender<i64>,
+}
+
+impl StoreReader {
+    /// Returns the full header for an answer that is given now (HDR-3).
+    pub fn header(&self) -> pb::ResponseHeader {
+        self.cluster.header_at(self.reader.revision().unwrap_or_default())
     }
 
-    /// Does the same as [`Member::next_pairs`], and leaves the pairs in one buffer.
+    /// Reads the next pairs of a response into one buffer: at least one, if there are any.
     pub async fn next_part(
         &self,
+        client: ClientId,
         mut parts: RangeParts,
         bytes_max: usize,
     ) -> Result<(Pairs, RangeParts), RpcError> {
         let long = parts.left() > PAIRS_ON_THE_SPOT as usize;
-        self.read(long, move |reader| Ok((reader.next_part(&mut parts, bytes_max)?, parts))).await
+        self.read(client, long, move |reader| Ok((reader.next_part(&mut parts, bytes_max)?, parts))).await
     }
 
-    pub(in crate::member) async fn read_range(
+    pub async fn read_range(
         &self,
+        client: ClientId,
         op: RangeOp,
         first_bytes_max: usize,
     ) -> Result<RangeParts, RpcError> {
         let (cost, since) = (ReadCost::for_range(&op), Instant::now());
-        let done = self.read_with_cost(cost, move |reader| reader.range_in_parts(&op, first_bytes_max)).await;
-        self.shared.observer.ranged(done.is_ok(), since.elapsed().as_secs_f64());
+        let done = self
+            .read_with_cost(client, cost, move |reader| reader.range_in_parts(&op, first_bytes_max))
+            .await;
+        self.observer.ranged(done.is_ok(), since.elapsed().as_secs_f64());
         done
     }
 
-    /// Runs a transaction, and reads no more than `first_bytes_max` bytes of its ranges now.
-    pub async fn txn_in_parts(
+    /// Reads no more than `first_bytes_max` bytes of the ranges of a transaction that is done.
+    pub async fn read_txn_ranges(
         &self,
-        request: pb::TxnRequest,
+        client: ClientId,
+        done: TxnDone,
         first_bytes_max: usize,
     ) -> Result<TxnResult, RpcError> {
-        self.txn_in_parts_with(request, || first_bytes_max).await
-    }
-
-    /// As [`Member::txn_in_parts`], but asks for the size once the transaction is done.
-    pub(crate) async fn txn_in_parts_with(
-        &self,
-        request: pb::TxnRequest,
-        first_bytes_max: impl FnOnce() -> usize,
-    ) -> Result<TxnResult, RpcError> {
-        let writes = cairn_core::validate::txn_path(&request) == cairn_core::validate::TxnPath::Propose;
-        let done = self.txn_done(request).await?;
-        let (header, cost) = (self.header_at(done.revision), ReadCost::for_responses(&done));
-        let first_bytes_max = first_bytes_max();
+        let (header, cost) = (self.cluster.header_at(done.revision), ReadCost::for_responses(&done));
         let read = move |reader: &Reader| {
             let mut range_reader = TxnRangeReader { reader, first_bytes_max, scanned: 0, ranges: Vec::new() };
             let complete = range_reader.read(&done)?;
             Ok(complete.then_some(TxnResult { header, ranges: range_reader.ranges, done }))
         };
-        let response = self.read_with_cost(cost, read).await;
-        response
-            .map_err(|error| if writes { error } else { self.read_error(error) })?
-            .ok_or(TXN_SCANS_TOO_MUCH)
+        self.read_with_cost(client, cost, read).await?.ok_or(TXN_SCANS_TOO_MUCH)
     }
 
     /// Reads from a view. A long read runs outside the runtime's own threads.
-    pub(in crate::member) async fn read<T: Send + 'static>(
+    pub fn read<T: Send + 'static>(
         &self,
+        client: ClientId,
         long: bool,
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
-    ) -> Result<T, RpcError> {
-        self.read_with_cost(if long { ReadCost::Long } else { ReadCost::Short }, read).await
+    ) -> impl Future<Output = Result<T, RpcError>> {
+        self.read_with_cost(client, if long { ReadCost::Long } else { ReadCost::Short }, read)
     }
 
     /// Reads from a view, where `cost` decides how. A long read ends soon after its caller has gone.
-    pub(in crate::member) async fn read_with_cost<T: Send + 'static>(
+    pub async fn read_with_cost<T: Send + 'static>(
         &self,
+        client: ClientId,
         cost: ReadCost,
         read: impl FnOnce(&Reader) -> Result<T, OpError> + Send + 'static,
     ) -> Result<T, RpcError> {
         stages::enter(RequestStage::Apply);
         if cost == ReadCost::Short {
-            return read(&self.shared.reads.reader).map_err(|error| self.error(error));
+            return read(&self.reader).map_err(|error| self.rpc_error(error));
         }
-        let permit = self.shared.reads.walks.acquire(self.client, cost == ReadCost::Sorting).await;
-        let (walk, _waiting) = self.shared.reads.walks.begin(self.client);
-        let reader = self.shared.reads.reader.with_scheduler(walk.clone());
+        let permit = self.scans.acquire(client, cost == ReadCost::Sorting).await;
+        let (scan, _waiting) = self.scans.begin(client);
+        let reader = self.reader.with_scheduler(scan.clone());
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            walk.run(|| read(&reader))
+            scan.run(|| read(&reader))
         });
         match task.await {
-            Ok(done) => done.map_err(|error| self.error(error)),
+            Ok(done) => done.map_err(|error| self.rpc_error(error)),
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
+        }
+    }
+
+    /// Returns the hash at a revision, where 0 is the current one. One hash is made at a time, and callers with the
+    /// same question share it. A hash that a compaction left is returned at once, unless `anew` is set.
+    pub async fn hash_store(
+        self: &Arc<Self>,
+        client: ClientId,
+        revision: i64,
+        anew: bool,
+    ) -> Result<HashDone, RpcError> {
+        let is_of_revision = |done: &HashDone| done.hash_revision == revision && revision != 0;
+        if !anew && self.reader.compaction_hashes().iter().any(is_of_revision) {
+            return self.read(client, true, move |reader| reader.hash_kv(revision)).await;
+        }
+        let reads = self.clone();
+        let make = move |permit| async move {
+            let scan = move |reader: &Reader| {
+                let done = if anew { reader.hash_kv_anew(revision) } else { reader.hash_kv(revision) };
+                drop(permit);
+                done
+            };
+            reads.read(client, true, scan).await
+        };
+        self.hashing.request(HashRequest { revision, anew }, make).await
+    }
+
+    /// Returns the refusal for a failed read. Damaged data are never served: the member ends, and its reason names
+    /// the place.
+    pub fn rpc_error(&self, error: OpError) -> RpcError {
+        match convert::rpc_error(error) {
+            Ok(error) => error,
+            Err(engine) => {
+                self.life.fail(engine);
+                errors::STOPPED
+            }
         }
     }
 }
@@ -262,18 +303,30 @@ impl ChunkSource {
 
 impl RangeChunks {
     pub(in crate::member) async fn begin(
-        member: Member,
-        guard: Option<(AuthContext, pb::RangeRequest)>,
-        op: RangeOp,
+        member: &Member,
+        request: pb::RangeRequest,
     ) -> Result<RangeChunks, RpcError> {
+        let (kv, client) = (&member.parts.kv, &member.client);
+        validate::check_range_stream(&request)?;
+        if !request.serializable {
+            kv.linearizer.catch_up().await?;
+        }
+        let auth_context = kv.auth.auth_context(client).await?;
+        if let Some(auth_context) = &auth_context {
+            needs::range(&auth_context.grants(), &request)?;
+        }
+        let guard = auth_context.map(|auth_context| (auth_context, request.clone()));
+        let op = convert::range_op(request);
         let (count_only, counts_long) = (op.count_only, op.revision > 0);
         let source = if op.sort_target == SortTarget::Key {
-            ChunkSource::InKeyOrder(member.read(false, move |reader| reader.range_stream(&op)).await?)
+            ChunkSource::InKeyOrder(
+                kv.reads.read(client.id, false, move |reader| reader.range_stream(&op)).await?,
+            )
         } else {
-            ChunkSource::Ranked(member.read_range(op, 0).await?)
+            ChunkSource::Ranked(kv.reads.read_range(client.id, op, 0).await?)
         };
         Ok(RangeChunks {
-            member,
+            member: member.clone(),
             guard,
             source: Some(source),
             keys: FIRST_CHUNK_KEYS,
@@ -293,13 +346,8 @@ impl RangeChunks {
         let mut source = self.source.take()?;
         let keys = self.keys;
         let long = self.counts_long || keys > PAIRS_ON_THE_SPOT as usize;
-        let chunk = self
-            .member
-            .read(long, move |reader| {
-                let chunk = source.chunk(reader, keys)?;
-                Ok((chunk, source))
-            })
-            .await;
+        let read = move |reader: &Reader| Ok((source.chunk(reader, keys)?, source));
+        let chunk = self.member.shared().reads.read(self.member.client.id, long, read).await;
         let (chunk, source) = match chunk {
             Ok((Some(chunk), source)) => (chunk, source),
             Ok((None, _)) => return None,
@@ -307,7 +355,7 @@ impl RangeChunks {
         };
         if let Some((auth_context, request)) = &self.guard {
             // If the caller loses its right meanwhile, the answer ends.
-            let auth = self.member.shared.auth.users.auth();
+            let auth = self.member.shared().auth.users.auth();
             if !auth_context.is_of(&auth)
                 && let Err(error) = needs::range(&auth_context.grants_in(&auth), request)
             {
@@ -319,7 +367,7 @@ impl RangeChunks {
         let mut response = serve::RangeResponse { kvs: chunk.kvs, ..Default::default() };
         match chunk.totals {
             Some(totals) => {
-                response.header = Some(self.member.header_at(totals.revision));
+                response.header = Some(self.member.shared().cluster.header_at(totals.revision));
                 response.count = totals.count;
                 response.more = totals.more && !self.count_only;
             }
@@ -331,7 +379,7 @@ impl RangeChunks {
     /// Doubles the keys of a chunk while chunks are small, and halves them after a large one (KV-30).
     fn adapt(&mut self) {
         let bytes = self.bytes;
-        let max = self.member.shared.config.max_request_bytes;
+        let max = self.member.shared().config.max_request_bytes;
         if bytes < max / 2 {
             self.keys = self.keys.saturating_mul(2);
         } else if bytes > max * 2 {
@@ -343,9 +391,8 @@ impl RangeChunks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::{Observer, config::MemberConfig};
+    use crate::member::config::MemberConfig;
     use cairn_mvcc::{Compare, CompareResult, CompareTarget, KeyRange, SortOrder};
-    use std::sync::Arc;
 
     struct Quiet;
 
@@ -392,7 +439,7 @@ mod tests {
             fill(&member, keys, size).await;
             keys = size;
             let scanned = ranges().into_iter().map(|op| {
-                let parts = member.shared.reads.reader.range_in_parts(&op, usize::MAX).expect("reads");
+                let parts = member.shared().reads.reader.range_in_parts(&op, usize::MAX).expect("reads");
                 parts.looked()
             });
             costs.push(scanned.collect::<Vec<_>>());

@@ -5,7 +5,7 @@
 //!           LIMIT-6).
 //! Never     says that the proposal was not done: it may still be applied (LIMIT-8).
 
-use crate::member::{Member, RpcError};
+use crate::member::{RpcError, config::MemberConfig, shared::ClusterState};
 use cairn_proto::errors;
 use std::{
     sync::atomic::Ordering,
@@ -36,23 +36,20 @@ impl TimeoutEvidence {
     }
 }
 
-impl Member {
+impl ClusterState {
     /// Returns why a proposal from the time `started` is late.
-    pub fn timeout_error(&self, started: Instant) -> RpcError {
-        let shared = &self.shared;
-        let (own, leader) = (shared.member_id.0, shared.raft.leader.load(Ordering::Acquire));
+    pub fn timeout_error(&self, config: &MemberConfig, started: Instant) -> RpcError {
+        let (own, leader) = (self.member_id.0, self.raft.leader.load(Ordering::Acquire));
         let connected =
-            |id: u64| id == own || shared.peers.connected_since(id).is_some_and(|since| since <= started);
+            |id: u64| id == own || self.peers.connected_since(id).is_some_and(|since| since <= started);
         let quorum = || {
-            let voters = shared.cluster().members.voters_and_learners().0;
+            let voters = self.view().members.voters_and_learners().0;
             voters.iter().filter(|id| connected(**id)).count() > voters.len() / 2
         };
         let evidence = TimeoutEvidence {
             started,
-            elected: *shared.raft.elected.lock().expect("nothing fails under this lock"),
-            leaderless: Duration::from_millis(
-                2 * shared.config.election_ticks() * shared.config.heartbeat_ms,
-            ),
+            elected: *self.raft.elected.lock().expect("nothing fails under this lock"),
+            leaderless: Duration::from_millis(2 * config.election_ticks() * config.heartbeat_ms),
             has_leader: leader != 0,
             connected: if leader == own { quorum() } else { connected(leader) },
         };

@@ -22,7 +22,6 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     sync::{Arc, Mutex, MutexGuard, OnceLock},
-    time::Duration,
 };
 use tokio::time::timeout_at;
 
@@ -36,32 +35,21 @@ pub struct WatchStream {
     failure: OnceLock<RpcError>,
 }
 
-impl Member {
-    /// Sets whether a busy stream may send several revisions of a synced watcher in one response (WATCH-25).
-    pub(crate) fn set_watch_gathering(&self, gathering: bool) {
-        self.shared.hub().set_gathering(gathering);
-    }
-
-    /// Sets the bound for the events that wait in all streams together.
-    pub(crate) fn set_event_bytes_max(&self, bytes: usize) {
-        self.shared.hub().bound_outboxes(bytes);
-    }
-
+impl WatchStream {
     /// Opens a stream without watchers.
-    pub fn watch_stream(&self) -> WatchStream {
-        let catchup = self.shared.queues.catchup.clone();
+    pub(in crate::member) fn open(member: &Member) -> WatchStream {
+        let shared = member.shared();
+        let catchup = shared.queues.catchup.clone();
         let on_capacity = Arc::new(move || catchup.extend([()]));
-        let (id, outbox) = self.shared.hub().open_stream(self.shared.now_ms(), on_capacity);
+        let (id, outbox) = shared.hub().open_stream(shared.now_ms(), on_capacity);
         // The state's thread may be asleep until after the stream's first progress notification is due.
-        self.shared.queues.state.extend([StateMessage::Wake]);
-        if self.shared.is_ended() {
+        shared.queues.state.extend([StateMessage::Wake]);
+        if shared.life.is_ended() {
             outbox.close();
         }
-        WatchStream { member: self.clone(), id, outbox, unsent: Mutex::default(), failure: OnceLock::new() }
+        WatchStream { member: member.clone(), id, outbox, unsent: Mutex::default(), failure: OnceLock::new() }
     }
-}
 
-impl WatchStream {
     /// Handles one request of the client. The answer comes out of [`WatchStream::next`].
     pub async fn request(&self, request: pb::WatchRequest) {
         poll_fn(|cx| self.outbox.poll_answerable(cx)).await;
@@ -86,7 +74,11 @@ impl WatchStream {
     /// so if the right ends later, the watcher is already there to be ended.
     async fn create(&self, create: &pb::WatchCreateRequest) {
         let auth = &self.shared().auth.users;
-        let by = if create.start_revision < 0 { Ok(None) } else { self.member.identity().await };
+        let by = if create.start_revision < 0 {
+            Ok(None)
+        } else {
+            self.shared().auth.identity(&self.member.client).await
+        };
         // The token may be good, but the member could not catch up to find it. Clients give up a watcher that is
         // refused, and resume those of a stream that ends as unavailable.
         if let Err(error) = by
@@ -116,7 +108,7 @@ impl WatchStream {
             return Some(message);
         }
         if let Some(end_ms) = self.outbox.pause(self.shared().now_ms()) {
-            let end = self.shared().started + Duration::from_millis(end_ms);
+            let end = self.shared().clock.instant_at(end_ms);
             timeout_at(end.into(), poll_fn(|cx| self.outbox.poll_urgent(cx))).await.ok();
             self.outbox.join();
         }
@@ -138,7 +130,7 @@ impl WatchStream {
 
     /// Returns the first message of a response, and keeps the others for later.
     fn respond(&self, out: OutboxItem) -> Option<serve::WatchResponse> {
-        let (shared, header, mut unsent) = (self.shared(), self.member.header_at(0), self.unsent());
+        let (shared, header, mut unsent) = (self.shared(), self.shared().cluster.header_at(0), self.unsent());
         let send = |out: OutboxItem| out.respond(header, shared.config.fragment_bytes(), &mut unsent);
         self.outbox.split(out, || shared.now_ms(), send);
         unsent.pop_front()
@@ -149,7 +141,7 @@ impl WatchStream {
     }
 
     fn shared(&self) -> &SharedState {
-        &self.member.shared
+        self.member.shared()
     }
 
     /// Runs a change of the hub. `now` is the store's revision. It is read under the hub's lock, so no revision falls
@@ -171,12 +163,12 @@ impl WatchStream {
 impl Drop for WatchStream {
     fn drop(&mut self) {
         // The hub's lock is only poisoned once the member has failed.
-        let Ok(mut hub) = self.member.shared.hub.lock() else { return };
+        let Ok(mut hub) = self.shared().hub.lock() else { return };
         hub.close_stream(self.id);
         let more = hub.wants_plan();
         drop(hub);
         if more {
-            self.member.shared.queues.catchup.extend([()]);
+            self.shared().queues.catchup.extend([()]);
         }
     }
 }

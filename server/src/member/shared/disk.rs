@@ -7,15 +7,16 @@
 
 use super::SharedState;
 use crate::member::{
-    config::{EndReason, FailureKind, MemberFailure},
+    config::{EndReason, FailureKind, MemberConfig, MemberFailure},
     disk::{
         datadir::DataDir,
         logwrite::{HungWrite, LogWrite},
         quota::QuotaState,
-        space::DiskSpace,
+        space::SpaceTracker,
     },
+    requests::admission::AdmissionQueue,
 };
-use cairn_engine::{Db, Options, snapshot::SnapshotReceiver, wal::Wal};
+use cairn_engine::{Db, Error, Options, snapshot::SnapshotReceiver, wal::Wal};
 use std::{
     path::PathBuf,
     sync::{Arc, Mutex, atomic::AtomicBool},
@@ -28,6 +29,9 @@ pub(in crate::member) const SNAPSHOT_FILE: &str = "incoming.tmp";
 
 /// The member's files, and what is known of the disks under them.
 pub(in crate::member) struct MemberDisk {
+    pub config: Arc<MemberConfig>,
+    /// The writes in it will need space.
+    pub admission: Arc<AdmissionQueue>,
     pub db: Db,
     pub wal: Arc<Wal>,
     pub log_write: LogWrite,
@@ -35,7 +39,7 @@ pub(in crate::member) struct MemberDisk {
     pub overlay_bytes: u64,
     /// The last checkpoint failed.
     pub checkpoint_failed: AtomicBool,
-    pub space: DiskSpace,
+    pub space: SpaceTracker,
     pub quota: QuotaState,
     /// The received store that replaces the current one once every part of the member has ended.
     pub received_store: Mutex<Option<SnapshotReceiver>>,
@@ -44,8 +48,18 @@ pub(in crate::member) struct MemberDisk {
 }
 
 impl MemberDisk {
-    pub fn new(dir: DataDir, db: Db, wal: Arc<Wal>, overlay_bytes: u64, space: DiskSpace) -> MemberDisk {
+    pub fn new(
+        config: Arc<MemberConfig>,
+        admission: Arc<AdmissionQueue>,
+        dir: DataDir,
+        db: Db,
+        wal: Arc<Wal>,
+        overlay_bytes: u64,
+        space: SpaceTracker,
+    ) -> MemberDisk {
         MemberDisk {
+            config,
+            admission,
             db,
             wal,
             log_write: LogWrite::default(),
@@ -57,21 +71,11 @@ impl MemberDisk {
             dir,
         }
     }
-}
-
-impl SharedState {
-    /// Returns the size that clients see: a high-water mark (QU-6). Space below it that became free still counts,
-    /// even after a restart. Only a defragmentation lowers it.
-    pub fn db_size(&self) -> u64 {
-        self.disk.db.size()
-    }
 
     /// Logs a write of the log that hangs. Returns whether one has begun to hang since the last call.
     pub fn detect_hung_write(&self) -> bool {
         let limit = Duration::from_millis(self.config.election_ms);
-        if let Some(hung) =
-            self.disk.log_write.detect_hang(Instant::now(), limit, || self.disk.wal.segment_path())
-        {
+        if let Some(hung) = self.log_write.detect_hang(Instant::now(), limit, || self.wal.segment_path()) {
             warn!(file = %hung.file.display(), "a write of the log hangs");
             return true;
         }
@@ -87,20 +91,14 @@ impl SharedState {
 
     /// Returns the file into which a snapshot is received.
     pub fn snapshot_file(&self) -> PathBuf {
-        self.disk.dir.member.join(SNAPSHOT_FILE)
-    }
-
-    /// Ends the member, so that a received snapshot can replace its store.
-    pub fn replace_store(&self, received: SnapshotReceiver) {
-        *self.disk.received_store.lock().expect("nothing fails under this lock") = Some(received);
-        self.end(EndReason::Replaced);
+        self.dir.member.join(SNAPSHOT_FILE)
     }
 
     /// Runs a call of the log that waits for the disk, and measures its time.
     pub fn time_log_write<T>(&self, write: impl FnOnce(&Wal) -> T) -> T {
-        self.disk.log_write.begin(Instant::now());
-        let done = write(&self.disk.wal);
-        if let Some(HungWrite { file, since }) = self.disk.log_write.end() {
+        self.log_write.begin(Instant::now());
+        let done = write(&self.wal);
+        if let Some(HungWrite { file, since }) = self.log_write.end() {
             let took = format!("{:?}", since.elapsed());
             warn!(file = %file.display(), took, "a write of the log ended late");
         }
@@ -109,12 +107,25 @@ impl SharedState {
 
     /// Returns a failure if the files of the running member were removed.
     pub fn check_files_exist(&self) -> Option<MemberFailure> {
-        let file = self.disk.dir.missing(&*self.config.options.vfs, &self.disk.wal.segment_path())?;
+        let file = self.dir.missing(&*self.config.options.vfs, &self.wal.segment_path())?;
         let text = format!(
             "{} was removed while the member ran: its writes since the last backup are lost; restore the backup, or \
              remove the member from its cluster and add it again",
             file.display()
         );
         Some(MemberFailure { kind: FailureKind::FilesGone, text })
+    }
+}
+
+impl SharedState {
+    /// Ends the member, so that a received snapshot can replace its store.
+    pub fn replace_store(&self, received: SnapshotReceiver) {
+        *self.disk.received_store.lock().expect("nothing fails under this lock") = Some(received);
+        self.life.end(EndReason::Replaced);
+    }
+
+    /// Ends the member because a call on its files failed. If the files were removed, that is the reason it gives.
+    pub fn fail_on_files(&self, error: Error) {
+        self.life.fail(self.disk.check_files_exist().unwrap_or_else(|| error.into()));
     }
 }

@@ -5,12 +5,12 @@
 //! Holds     the first failure is the reason for the end, and no request is answered as done after it.
 //! Never     waits for a thread: `Member::join` does.
 
-use super::SharedState;
+use super::{ClusterState, SharedState, ThreadQueues};
 use crate::member::{
     compat,
     config::{EndReason, FailureKind, MemberFailure},
+    requests::admission::AdmissionQueue,
 };
-use cairn_engine::Error;
 use std::{
     sync::{
         Arc, OnceLock,
@@ -21,7 +21,6 @@ use std::{
 use tokio::sync::{Notify, watch};
 
 /// How far the member is on its way from its start to its end.
-#[derive(Default)]
 pub(in crate::member) struct Lifecycle {
     /// The member leads and has applied everything before its term.
     pub ready: watch::Sender<bool>,
@@ -34,27 +33,51 @@ pub(in crate::member) struct Lifecycle {
     /// The snapshots that are being received or checked. The member restarts if it takes one.
     pub snapshots_arriving: AtomicUsize,
     pub ended: OnceLock<EndReason>,
-    pub ended_notify: Notify,
+    ended_notify: Notify,
+    // The end stops these three.
+    cluster: Arc<ClusterState>,
+    admission: Arc<AdmissionQueue>,
+    queues: Arc<ThreadQueues>,
 }
 
-impl SharedState {
+impl Lifecycle {
+    pub fn new(
+        cluster: Arc<ClusterState>,
+        admission: Arc<AdmissionQueue>,
+        queues: Arc<ThreadQueues>,
+    ) -> Lifecycle {
+        let (ready, led, stop_by, stopping, snapshots_arriving, ended, ended_notify) = Default::default();
+        Lifecycle {
+            ready,
+            led,
+            stop_by,
+            stopping,
+            snapshots_arriving,
+            ended,
+            ended_notify,
+            cluster,
+            admission,
+            queues,
+        }
+    }
+
     pub fn is_ended(&self) -> bool {
-        self.life.ended.get().is_some()
+        self.ended.get().is_some()
     }
 
     /// Returns whether the member ended because of a failure. Then nothing more is written.
     pub fn has_failed(&self) -> bool {
-        matches!(self.life.ended.get(), Some(EndReason::Failed(_) | EndReason::Damaged(_)))
+        matches!(self.ended.get(), Some(EndReason::Failed(_) | EndReason::Damaged(_)))
     }
 
     /// Ends the member. The first reason stays.
     pub fn end(&self, reason: EndReason) {
-        self.life.stopping.store(true, Ordering::Release);
-        if self.life.ended.set(reason).is_ok() {
-            self.raft.reads_alone.store(false, Ordering::Release);
-            self.peers.hang_up();
-            self.life.ended_notify.notify_waiters();
-            self.writes.admission.close();
+        self.stopping.store(true, Ordering::Release);
+        if self.ended.set(reason).is_ok() {
+            self.cluster.raft.reads_alone.store(false, Ordering::Release);
+            self.cluster.peers.hang_up();
+            self.ended_notify.notify_waiters();
+            self.admission.close();
         }
         self.queues.replica.close();
     }
@@ -62,20 +85,15 @@ impl SharedState {
     /// Ends the member because of a failure. No request is answered as done after it.
     pub fn fail(&self, reason: impl Into<MemberFailure>) {
         let reason = reason.into();
-        let replaced = reason.kind == FailureKind::StoreDamaged && self.has_quorum_without_self();
+        let replaced = reason.kind == FailureKind::StoreDamaged && self.cluster.has_quorum_without_self();
         self.end(if replaced { EndReason::Damaged(reason) } else { EndReason::Failed(reason) });
-    }
-
-    /// Ends the member because a call on its files failed. If the files were removed, that is the reason it gives.
-    pub fn fail_on_files(&self, error: Error) {
-        self.fail(self.check_files_exist().unwrap_or_else(|| error.into()));
     }
 
     /// Waits until the member has ended.
     pub async fn wait_ended(&self) -> EndReason {
         loop {
-            let notified = self.life.ended_notify.notified();
-            if let Some(ended) = self.life.ended.get() {
+            let notified = self.ended_notify.notified();
+            if let Some(ended) = self.ended.get() {
                 return ended.clone();
             }
             notified.await;
@@ -96,7 +114,9 @@ pub(in crate::member) fn spawn(
         if let Err(panic) = result {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-            shared.fail(MemberFailure::other(format!("the {name} thread panicked: {text}; this is a bug")));
+            shared
+                .life
+                .fail(MemberFailure::other(format!("the {name} thread panicked: {text}; this is a bug")));
         }
     })
 }

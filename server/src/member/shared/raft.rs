@@ -7,11 +7,12 @@
 //! Never     decides anything.
 
 use crate::member::stages::RecentSyncs;
+use cairn_core::EntryId;
 use std::{
     collections::BTreeMap,
     sync::{
         Mutex,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Instant,
 };
@@ -43,4 +44,11 @@ pub(in crate::member) struct RaftStatus {
     pub learners_promoted: AtomicU64,
     /// Refused promotions by the text of the refusal. There are only a few texts.
     pub promotions_refused: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+impl RaftStatus {
+    pub fn set_applied(&self, last: EntryId) {
+        self.applied_term.store(last.term.0, Ordering::Release);
+        self.applied_index.store(last.index.0, Ordering::Release);
+    }
 }

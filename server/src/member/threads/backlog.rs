@@ -69,7 +69,7 @@ pub(super) fn wait_for_overlay(shared: &SharedState, mut before: OverlayBacklog)
     loop {
         let now = OverlayBacklog::measure(shared);
         let Some(pause) = now.pause(before) else { return };
-        if shared.has_failed() || shared.disk.space.is_short() {
+        if shared.life.has_failed() || shared.disk.space.is_short() {
             return;
         }
         shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);

@@ -12,16 +12,16 @@ use std::sync::Arc;
 pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     let history = ReaderHistory::new(shared.reads.reader.clone());
     let mut wakes = Vec::new();
-    while shared.queues.catchup.drain(&mut wakes, IDLE) && !shared.is_ended() {
+    while shared.queues.catchup.drain(&mut wakes, IDLE) && !shared.life.is_ended() {
         wakes.clear();
         if let Err(error) = catch_up(shared, &history) {
-            shared.fail(error);
+            shared.life.fail(error);
         }
     }
 }
 
 fn catch_up(shared: &SharedState, history: &ReaderHistory) -> Result<(), HistoryError> {
-    while !shared.is_ended() {
+    while !shared.life.is_ended() {
         let (step, wakers) = {
             let mut hub = shared.hub();
             (hub.plan(history)?, hub.take_wakers())

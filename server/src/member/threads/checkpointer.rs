@@ -71,7 +71,7 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     let mut timeout = Duration::ZERO;
     loop {
         let open = shared.queues.checkpointer.drain(&mut messages, timeout);
-        if !open || shared.has_failed() {
+        if !open || shared.life.has_failed() {
             break;
         }
         let mut waiters = Vec::new();
@@ -142,7 +142,7 @@ impl CheckpointScheduler {
         self.check_directory(shared);
         let db = &shared.disk.db;
         keep_reserves(shared, SurplusPolicy::Keep)?;
-        let needs = shared.measure_space(0);
+        let needs = shared.disk.measure_space(0);
         let tight = needs.is_tight() || shared.disk.space.is_short();
         db.set_tight(tight);
         if shared.disk.space.is_short() {
@@ -210,8 +210,8 @@ impl CheckpointScheduler {
             return;
         }
         self.seen = Instant::now();
-        if let Some(gone) = shared.check_files_exist() {
-            shared.fail(gone);
+        if let Some(gone) = shared.disk.check_files_exist() {
+            shared.life.fail(gone);
         }
     }
 }
@@ -231,7 +231,7 @@ fn prepare_spare(shared: &SharedState, needs: &SpaceNeeds) -> Result<Progress, E
 pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Result<(), Error> {
     let space = &shared.disk.space;
     space.set_deletion_bytes(shared.reads.reader.deletion_bytes()?);
-    let needs = shared.measure_space(0);
+    let needs = shared.disk.measure_space(0);
     let tight = needs.is_tight() || space.is_short();
     if tight {
         release(shared, tight)?;
@@ -241,7 +241,7 @@ pub(super) fn keep_reserves(shared: &SharedState, surplus: SurplusPolicy) -> Res
         shared.disk.db.give_back(shared.now_ms(), RELEASED_BYTES_MAX)?;
     }
     let surplus = if tight { SurplusPolicy::Free } else { surplus };
-    if let Some(error) = space.reserves.fit(shared.store_reserve(tight), surplus) {
+    if let Some(error) = space.reserves.fit(shared.disk.store_reserve(tight), surplus) {
         let advice = "the member may not start on a full disk: mend the cause, and start it again";
         warn!(%error, advice, "cannot keep a reserve of disk space");
     }
@@ -393,7 +393,7 @@ fn release(shared: &SharedState, tight: bool) -> Result<(), Error> {
     let applied = shared.raft.applied_index.load(Ordering::Acquire);
     let wal = &shared.disk.wal;
     let for_followers = applied.saturating_sub(shared.config.catch_up_entries);
-    let floor = if shared.cluster().members.iter().count() == 1 {
+    let floor = if shared.cluster.view().members.iter().count() == 1 {
         if tight || wal.stats().log_bytes > LONE_LOG_BYTES { applied } else { for_followers }
     } else if tight {
         for_followers.max(wal.floor_within(shared.disk.space.log_bytes_max()))

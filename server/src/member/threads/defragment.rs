@@ -60,7 +60,7 @@ impl Defragmentation {
             Ok(Progress::Done) => self.respond(&Ok(())),
             Err(Error::NoSpace { .. }) => self.respond(&Err(format!(
                 "cannot defragment: {}; nothing is lost: free some space there, and the member continues by itself",
-                shared.present_shortage()
+                shared.disk.present_shortage()
             ))),
             Err(error) => self.respond(&Err(error.to_string())),
         }

@@ -32,11 +32,11 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>) {
             sealed = true;
             seal(shared);
         }
-        if !open || shared.has_failed() {
+        if !open || shared.life.has_failed() {
             break;
         }
     }
-    if !shared.has_failed() {
+    if !shared.life.has_failed() {
         sync(shared);
         seal(shared);
     }
@@ -46,7 +46,7 @@ fn sync(shared: &SharedState) {
     let started = Instant::now();
     let mut failures: u32 = 0;
     loop {
-        match shared.time_log_write(Wal::sync) {
+        match shared.disk.time_log_write(Wal::sync) {
             Ok(point) => {
                 shared.disk.space.set_log_waits(false);
                 shared.disk.space.reserves.log_failed(0);
@@ -70,11 +70,11 @@ fn sync(shared: &SharedState) {
             // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
             Err(error @ Error::NoSpace { .. }) => {
                 shared.disk.space.set_log_waits(true);
-                shared.measure_space(0);
+                shared.disk.measure_space(0);
                 // The checkpointer knows what can be given back.
                 shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-                if shared.is_ended() {
-                    return shared.fail(error);
+                if shared.life.is_ended() {
+                    return shared.life.fail(error);
                 }
                 std::thread::sleep(FULL_RETRY);
                 failures = failures.saturating_add(1);
@@ -86,7 +86,7 @@ fn sync(shared: &SharedState) {
 }
 
 fn seal(shared: &SharedState) {
-    match shared.time_log_write(Wal::seal) {
+    match shared.disk.time_log_write(Wal::seal) {
         Ok(()) => {}
         Err(Error::NoSpace { .. }) => {}
         Err(error) => shared.fail_on_files(error),

@@ -51,7 +51,7 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberRepli
     let mut effects = Effects::default();
     let mut applied = 0;
     loop {
-        let due = replica.due_ms().map(|ms| shared.started + Duration::from_millis(ms));
+        let due = replica.due_ms().map(|ms| shared.clock.instant_at(ms));
         let wakes = due.map_or(next_tick, |due| due.min(next_tick));
         let timeout = wakes.saturating_duration_since(Instant::now());
         let open = shared.queues.replica.drain(&mut messages, timeout);
@@ -80,7 +80,7 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberRepli
         }
         if Instant::now() >= next_tick {
             step(Input::Tick);
-            if shared.detect_hung_write() {
+            if shared.disk.detect_hung_write() {
                 step(Input::LogHangs);
             }
             next_tick = (next_tick + tick).max(Instant::now());
@@ -98,7 +98,7 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberRepli
             to.send(replica.progress().collect()).ok();
         }
         if std::mem::take(&mut effects.removed) {
-            shared.end(EndReason::Removed);
+            shared.life.end(EndReason::Removed);
         }
         shared.raft.committed.store(replica.committed(), Ordering::Release);
         for removed in shared.cluster.removals.durable(replica.durable_commit()) {
@@ -107,7 +107,7 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberRepli
         shared.raft.proposals.store(replica.proposals() as u64, Ordering::Relaxed);
         perform(shared, &mut effects);
         failpoint("raftBeforeAdvance");
-        if !open || shared.is_ended() {
+        if !open || shared.life.is_ended() {
             break;
         }
     }
@@ -176,7 +176,7 @@ fn time_election(shared: &SharedState, now: Leadership) {
 
 fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadWaiter>) {
     if let Some(reason) = effects.failed.take() {
-        shared.fail(reason);
+        shared.life.fail(reason);
     }
     if std::mem::take(&mut effects.sync) {
         failpoint("raftBeforeSave");
@@ -228,7 +228,7 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
     shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
     for (context, error) in effects.refused.drain(..) {
         if let ReplyTo::Client { to, permit, .. } = context.answer {
-            shared.writes.admission.release(permit);
+            shared.proposer.admission.release(permit);
             // The caller may be gone.
             to.send(Err(error)).ok();
         }

@@ -76,8 +76,8 @@ impl Scrubber {
         }
         for damage in &step.damage {
             log_damage(damage);
-            if repair::is_of_store(&damage.error) && shared.has_quorum_without_self() {
-                shared.end(EndReason::Damaged(damage.error.clone().into()));
+            if repair::is_of_store(&damage.error) && shared.cluster.has_quorum_without_self() {
+                shared.life.end(EndReason::Damaged(damage.error.clone().into()));
             } else {
                 self.alarm_wanted = true;
             }
@@ -90,7 +90,7 @@ impl Scrubber {
         if !self.alarm_wanted {
             return;
         }
-        if shared.cluster().alarms.is_on(shared.member_id.0, pb::AlarmType::Corrupt) {
+        if shared.cluster.view().alarms.is_on(shared.member_id.0, pb::AlarmType::Corrupt) {
             (self.alarm_wanted, self.alarm_proposed_ms) = (false, None);
         } else if self.alarm_proposed_ms.is_none_or(|proposed_ms| now_ms >= proposed_ms + ALARM_EVERY_MS) {
             self.alarm_proposed_ms = Some(now_ms);
@@ -99,7 +99,7 @@ impl Scrubber {
                 member_id: shared.member_id.0,
                 alarm: pb::AlarmType::Corrupt as i32,
             };
-            shared.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
+            shared.proposer.propose_own(Command::Alarm(alarm), ReplyTo::Nobody);
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     value::format_duration,
 };
 use cairn_core::{
-    Command, EntryId, LogIndex, RpcError, Term,
+    Command, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
     compactor::Compactor,
     leaders::LeaderTracker,
@@ -116,9 +116,9 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, state: State) {
     loop {
         let open = shared.queues.state.drain(&mut messages, thread.idle_timeout());
         if let Err(fatal) = thread.handle_messages(&mut messages) {
-            shared.fail(fatal);
+            shared.life.fail(fatal);
         }
-        if !open || shared.has_failed() {
+        if !open || shared.life.has_failed() {
             break;
         }
     }
@@ -187,7 +187,7 @@ impl StateThread<'_> {
             wait_for_overlay(self.shared, before);
         }
         if self.is_paced {
-            self.shared.writes.admission.set_headroom(self.headroom());
+            self.shared.proposer.admission.set_headroom(self.headroom());
         }
         self.complete_reads();
         self.timers();
@@ -204,8 +204,7 @@ impl StateThread<'_> {
             let took = now.duration_since(std::mem::replace(&mut since, now));
             self.shared.observer.request_applied(kind, succeeded, took.as_secs_f64());
         })?;
-        let EntryId { index: LogIndex(index), term: Term(term) } = self.state.last_applied();
-        let before = self.shared.cluster();
+        let before = self.shared.cluster.view();
         let removed = || {
             let changes = outcome.conf.iter().filter_map(|(index, change)| Some((*index, change.as_ref()?)));
             changes
@@ -225,14 +224,13 @@ impl StateThread<'_> {
         if outcome.auth_changed {
             self.end_watchers_without_rights();
         }
-        self.shared.raft.applied_term.store(term, Ordering::Release);
-        self.shared.raft.applied_index.store(index, Ordering::Release);
+        self.shared.raft.set_applied(self.state.last_applied());
         self.shared.disk.db.raise_size();
         self.publish(&outcome.events, outcome.skipped)?;
         self.lead_if_due();
         if outcome.leases.revoked > 0 {
             self.shared.leases.revoked.notify_waiters();
-            if self.shared.lessor().has_backlog(self.shared.now_ms()) {
+            if self.shared.leases.lessor().has_backlog(self.shared.now_ms()) {
                 self.next_scan_ms = 0;
             }
         }
@@ -247,7 +245,7 @@ impl StateThread<'_> {
             });
         }
         let permits = self.respond(outcome.answers);
-        self.shared.writes.admission.applied(entries, bytes, permits, self.headroom());
+        self.shared.proposer.admission.applied(entries, bytes, permits, self.headroom());
         for change in outcome.conf.iter().filter_map(|(_, change)| change.as_ref()) {
             self.shared.log_member_change(change, &before);
         }
@@ -377,7 +375,7 @@ impl StateThread<'_> {
         }
         let led = std::mem::replace(&mut self.leadership, leadership).leads;
         if led && !leadership.leads {
-            self.shared.lessor().demote();
+            self.shared.leases.lessor().demote();
             self.shared.life.ready.send_replace(false);
         }
     }
@@ -389,7 +387,7 @@ impl StateThread<'_> {
         if !self.leadership.leads || term != self.leadership.term || *self.shared.life.ready.borrow() {
             return;
         }
-        self.shared.lessor().promote(self.shared.now_ms(), self.shared.config.election_ms);
+        self.shared.leases.lessor().promote(self.shared.now_ms(), self.shared.config.election_ms);
         self.shared.raft.reads_alone.store(self.leadership.alone, Ordering::Release);
         self.shared.life.ready.send_replace(true);
     }
@@ -408,7 +406,7 @@ impl StateThread<'_> {
             if let Some(revision) = self.compactor.tick(now_ms, revision(self.shared), leads) {
                 self.auto_compacts = Some(revision);
                 let command = Command::Compact(pb::CompactionRequest { revision, physical: false });
-                self.shared.propose_own(command, ReplyTo::Compaction(revision));
+                self.shared.proposer.propose_own(command, ReplyTo::Compaction(revision));
             }
         }
         let wakers = {
@@ -427,7 +425,7 @@ impl StateThread<'_> {
         // While this alarm is on, entries that end leases are refused, and would only fill the log.
         let refused = self.state.cluster().alarms.has(pb::AlarmType::Corrupt);
         let (expired, checkpoints) = {
-            let mut lessor = self.shared.lessor();
+            let mut lessor = self.shared.leases.lessor();
             let expired = if refused {
                 Vec::new()
             } else {
@@ -437,13 +435,13 @@ impl StateThread<'_> {
         };
         if !expired.is_empty() {
             let end = |(id, granted_index)| (Command::LeaseEnd { id, granted_index }, ReplyTo::Nobody);
-            self.shared.propose_together(expired.into_iter().map(end));
+            self.shared.proposer.propose_together(expired.into_iter().map(end));
         }
         if !checkpoints.is_empty() {
             let one = |(id, remaining_ttl)| pb::LeaseCheckpoint { id, remaining_ttl };
             let checkpoints = checkpoints.into_iter().map(one).collect();
             let command = Command::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
-            self.shared.propose_own(command, ReplyTo::Nobody);
+            self.shared.proposer.propose_own(command, ReplyTo::Nobody);
         }
     }
 

@@ -1,0 +1,187 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Builds the parts of a member, and starts its threads.
+//!
+//! Owns      which part uses which.
+//! Holds     a part uses only parts that were built before it, and no part knows the `Member`.
+//! Never     serves a request.
+
+use super::{
+    auth::{Authorizer, passwords::PasswordHasher, users::AuthHandler},
+    cluster::{compare::CorruptionChecker, membership::MembershipHandler, version::VersionHandler},
+    config::{EndReason, MemberFailure, Observer, StartError},
+    disk::{full::FullDiskMonitor, quota::QuotaEnforcer},
+    limits::LimitHandler,
+    open::OpenMember,
+    peers::{Peers, leases::LeaseForwarder},
+    requests::{
+        admission::AdmissionQueue,
+        kv::KvHandler,
+        lease::{LeaseHandler, LeaseTable},
+        linearizer::Linearizer,
+        maintenance::MaintenanceHandler,
+        proposer::Proposer,
+        reads::StoreReader,
+    },
+    shared::{
+        ClusterState, Lifecycle, LocalProposal, MemberClock, MemberDisk, RaftStatus, ReadWaiter, SharedState,
+        ThreadQueues, spawn,
+    },
+    threads,
+};
+use cairn_core::{
+    boot::{BootError, BootedMember, draw},
+    ids::RequestIds,
+    replica::Replica,
+    state::State,
+    watch::{Hub, HubOptions},
+};
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    thread::JoinHandle,
+    time::{Instant, SystemTime, UNIX_EPOCH},
+};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, watch},
+};
+use tracing::{info, warn};
+
+/// The parts that serve requests. Each holds only the parts that it uses.
+pub(super) struct MemberParts {
+    pub linearizer: Arc<Linearizer>,
+    pub auth: Arc<Authorizer>,
+    pub kv: Arc<KvHandler>,
+    pub leases: Arc<LeaseHandler>,
+    pub users: Arc<AuthHandler>,
+    pub membership: Arc<MembershipHandler>,
+    pub maintenance: Arc<MaintenanceHandler>,
+    pub limiter: Arc<LimitHandler>,
+    pub versions: Arc<VersionHandler>,
+    pub checker: Arc<CorruptionChecker>,
+    pub full_disk: Arc<FullDiskMonitor>,
+    pub threads: Mutex<Vec<JoinHandle<()>>>,
+    /// The last field, because it keeps the directory locked.
+    pub shared: Arc<SharedState>,
+}
+
+/// Builds a part from clones of the variables that have the names of its fields.
+macro_rules! part {
+    ($type:ident: $($field:ident),*) => {
+        Arc::new($type { $($field: $field.clone()),* })
+    };
+}
+
+impl MemberParts {
+    /// Builds the parts, and starts the threads.
+    pub fn start(opened: OpenMember, observer: Arc<dyn Observer>) -> Result<MemberParts, StartError> {
+        let failed = |text: String| StartError::Ended(MemberFailure::other(text));
+        let passwords = PasswordHasher::new(opened.config.auth.bcrypt_cost)
+            .map_err(|error| failed(format!("cannot draw random bytes: {error}")))?;
+        let forced = opened.booted.forced;
+        let (shared, state, replica) = build_shared(opened, observer)?;
+        if let Some(commit) = forced {
+            info!(
+                "cluster-id" = %shared.cluster_id,
+                "local-member-id" = %shared.member_id,
+                "commit-index" = commit,
+                "forcing restart member"
+            );
+        }
+        for damage in shared.disk.wal.passed_over() {
+            warn!(error = %damage, "an old segment of the log is damaged, and nothing needs it");
+        }
+        shared.update_cluster(state.cluster());
+        let is_removed = state.cluster().members.is_removed(shared.member_id.0);
+        let threads = start_threads(&shared, state, replica)
+            .map_err(|error| failed(format!("cannot start a thread: {error}")))?;
+        if is_removed {
+            // The member had learned of its removal before it ended (CL-4).
+            shared.life.end(EndReason::Removed);
+        }
+        Ok(MemberParts::new(shared, Arc::new(passwords), threads))
+    }
+
+    #[rustfmt::skip]
+    fn new(shared: Arc<SharedState>, passwords: Arc<PasswordHasher>, threads: Vec<JoinHandle<()>>) -> MemberParts {
+        let SharedState {
+            config, observer, clock, cluster, life, queues, auth, reads, proposer, leases, limits, disk, ..
+        } = &*shared;
+        let linearizer = &proposer.linearizer;
+        let quota = part!(QuotaEnforcer: config, cluster, life, queues, proposer, disk);
+        let forwarder = part!(LeaseForwarder: config, cluster);
+        let limiter = part!(LimitHandler: clock, cluster, linearizer, auth, proposer, limits);
+        let membership = part!(MembershipHandler: config, cluster, life, queues, linearizer, auth, proposer);
+        MemberParts {
+            kv: part!(KvHandler: config, observer, cluster, life, linearizer, auth, reads, proposer, quota),
+            leases: part!(LeaseHandler:
+                config, observer, clock, cluster, life, linearizer, auth, reads, proposer, quota, leases, forwarder),
+            users: part!(AuthHandler: config, cluster, linearizer, auth, reads, proposer, passwords),
+            maintenance: part!(MaintenanceHandler: cluster, queues, auth, reads, proposer),
+            versions: part!(VersionHandler: config, cluster, life, queues, linearizer, auth, reads, proposer, limiter),
+            checker: part!(CorruptionChecker: config, observer, cluster, life, linearizer, reads, proposer),
+            full_disk: part!(FullDiskMonitor: config, cluster, life, proposer, membership, disk),
+            linearizer: linearizer.clone(),
+            auth: auth.clone(),
+            threads: Mutex::new(threads),
+            limiter, membership, shared,
+        }
+    }
+}
+
+type MemberReplica = Replica<LocalProposal, ReadWaiter>;
+
+/// Builds the parts that the threads use too. Returns them with the two machines that threads will own.
+#[rustfmt::skip]
+fn build_shared(
+    opened: OpenMember,
+    observer: Arc<dyn Observer>,
+) -> Result<(Arc<SharedState>, State, MemberReplica), StartError> {
+    let OpenMember { config, dir, overlay_bytes, space, booted, jwt } = opened;
+    let BootedMember { member_id, cluster_id, db, wal, mut state, lessor, replica, .. } = booted;
+    let (config, jwt, clock) = (Arc::new(config), jwt.map(Arc::new), MemberClock(Instant::now()));
+    let (reader, users, limits) = (state.reader(), state.auth_cell(), state.limits_cell());
+    let revision = reader.revision().map_err(|error| BootError::State(error.into()))?;
+    let progress_interval_ms = config.progress_interval.as_millis() as u64;
+    let hub_options = HubOptions { progress_interval_ms, seed: draw(config.seed, 4), ..HubOptions::default() };
+    let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    let ids = Arc::new(RequestIds::new(member_id, wall_ms));
+    let (admission, queues) = (Arc::<AdmissionQueue>::default(), Arc::<ThreadQueues>::default());
+
+    let raft = Arc::new(RaftStatus::default());
+    raft.set_applied(state.last_applied());
+    let peers = Arc::new(Peers::new(Handle::current(), config.known_peers.clone(), config.named_peers.clone()));
+    let cluster = Arc::new(ClusterState::new(member_id, cluster_id, raft.clone(), peers.clone()));
+    let life = Arc::new(Lifecycle::new(cluster.clone(), admission.clone(), queues.clone()));
+    let linearizer = part!(Linearizer: config, cluster, life, queues);
+    let auth = part!(Authorizer: config, clock, cluster, linearizer, users, jwt);
+    let proposer = part!(Proposer: config, observer, cluster, life, queues, linearizer, auth, admission, ids, reader);
+    let reads = Arc::new(StoreReader {
+        observer: observer.clone(), cluster: cluster.clone(), life: life.clone(), reader,
+        scans: Default::default(),
+        hashing: Default::default(),
+        purged: watch::Sender::new(state.store_mut().purged_revision()),
+    });
+    let shared = SharedState {
+        hub: Mutex::new(Hub::new(revision, hub_options)),
+        leases: Arc::new(LeaseTable { lessor, revoked: Notify::new() }),
+        disk: Arc::new(MemberDisk::new(config.clone(), admission, dir, db, wal, overlay_bytes, space)),
+        compaction_clients: Default::default(),
+        config, observer, member_id, cluster_id, clock, raft, peers, queues, reads, proposer, auth, limits, cluster, life,
+    };
+    Ok((Arc::new(shared), state, replica))
+}
+
+fn start_threads(
+    shared: &Arc<SharedState>,
+    state: State,
+    replica: MemberReplica,
+) -> io::Result<Vec<JoinHandle<()>>> {
+    Ok(vec![
+        spawn(shared, "log", threads::log::run)?,
+        spawn(shared, "checkpointer", threads::checkpointer::run)?,
+        spawn(shared, "catchup", threads::catchup::run)?,
+        spawn(shared, "state", |shared| threads::state::run(shared, state))?,
+        spawn(shared, "replica", |shared| threads::replica::run(shared, replica))?,
+    ])
+}

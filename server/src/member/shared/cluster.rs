@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The cluster as this member sees it.
+//!
+//! Owns      the member's identity, and the members, alarms and versions that it has applied.
+//! Holds     a view never changes: the state's thread replaces it.
+//! Never     proposes a change.
+
+use super::RaftStatus;
+use crate::member::{
+    cluster::{removed::RemovalLog, version::StorageVersion},
+    peers::{PeerIdentity, Peers},
+};
+use cairn_core::{ClusterId, MemberId, state::ClusterView};
+use cairn_proto::etcdserverpb as pb;
+use std::{
+    mem,
+    sync::{Arc, Mutex, atomic::Ordering},
+};
+
+pub(in crate::member) struct ClusterState {
+    pub member_id: MemberId,
+    pub cluster_id: ClusterId,
+    pub raft: Arc<RaftStatus>,
+    pub peers: Arc<Peers>,
+    pub versions: StorageVersion,
+    pub removals: RemovalLog,
+    view: Mutex<Arc<ClusterView>>,
+}
+
+impl ClusterState {
+    pub fn new(
+        member_id: MemberId,
+        cluster_id: ClusterId,
+        raft: Arc<RaftStatus>,
+        peers: Arc<Peers>,
+    ) -> ClusterState {
+        let (versions, removals, view) = Default::default();
+        ClusterState { member_id, cluster_id, raft, peers, versions, removals, view }
+    }
+
+    /// Returns the cluster as it is applied here.
+    pub fn view(&self) -> Arc<ClusterView> {
+        self.view.lock().expect("nothing fails under this lock").clone()
+    }
+
+    /// Publishes a new view, and returns the one before it.
+    pub fn replace_view(&self, view: ClusterView) -> Arc<ClusterView> {
+        let view = Arc::new(view);
+        mem::replace(&mut *self.view.lock().expect("nothing fails under this lock"), view)
+    }
+
+    pub fn header_at(&self, revision: i64) -> pb::ResponseHeader {
+        pb::ResponseHeader {
+            cluster_id: self.cluster_id.0,
+            member_id: self.member_id.0,
+            revision,
+            raft_term: self.raft.term.load(Ordering::Relaxed),
+        }
+    }
+
+    pub fn leads(&self) -> bool {
+        self.raft.leads.load(Ordering::Acquire)
+    }
+
+    /// Returns whether there are other members. One of them may lead.
+    pub fn has_peers(&self) -> bool {
+        self.peers.counts().0 > 0
+    }
+
+    /// Returns the names that a plain request to another member carries.
+    pub fn identity_for(&self, to: u64) -> PeerIdentity {
+        PeerIdentity { cluster: self.cluster_id, from: self.member_id, to: MemberId(to) }
+    }
+
+    /// Returns whether the other voters that are connected are a majority without this member. Then it may leave them
+    /// for a while. So no more than a minority is ever without a store.
+    pub fn has_quorum_without_self(&self) -> bool {
+        let voters = self.view().members.voters_and_learners().0;
+        let others = voters.iter().filter(|id| **id != self.member_id.0);
+        others.filter(|id| self.peers.connected_since(**id).is_some()).count() > voters.len() / 2
+    }
+
+    /// Returns the one of these peers that has been connected for the longest time.
+    pub fn longest_connected(&self, ids: &[u64]) -> Option<u64> {
+        let connected = ids.iter().filter_map(|id| Some((self.peers.connected_since(*id)?, *id)));
+        connected.min().map(|(_, id)| id)
+    }
+}
