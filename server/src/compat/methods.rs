@@ -48,8 +48,8 @@ impl crate::member::peers::Peers {
 }
 
 impl crate::member::peers::hashes::HashQuery {
-    #[doc(hidden)] #[deprecated = "use `fetch`"]
-    pub async fn ask(&self, peers: &[crate::member::peers::hashes::PeerAddress]) -> Vec<(u64, Result<cairn_mvcc::HashDone, String>)> { self.fetch(peers).await }
+    #[doc(hidden)] #[deprecated = "a member compares hashes by itself"]
+    pub async fn ask(&self, peers: &[crate::member::peers::hashes::PeerAddress]) -> Vec<(u64, Result<cairn_mvcc::HashDone, String>)> { self.fetch(peers).await.into_iter().map(|(id, hash)| (id, hash.map_err(|error| error.to_string()))).collect() }
 }
 
 impl crate::security::jwt::JwtProvider {

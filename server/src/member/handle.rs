@@ -262,7 +262,7 @@ impl Member {
 
     /// Makes the tree file as small as it can be. The error is the text for a status with code Unknown (MT-3).
     pub async fn defragment(&self) -> Result<(), String> {
-        self.parts.maintenance.defragment().await
+        self.parts.maintenance.defragment().await.map_err(|error| error.to_string())
     }
 
     /// Loads the keys for tokens again if their files have changed, and returns whether it did. Waits for the disk.

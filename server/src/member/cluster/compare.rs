@@ -190,7 +190,7 @@ impl CorruptionChecker {
         };
         let peer_hashes = query.fetch(peers).await.into_iter().map(|(id, response)| {
             let response = response.inspect_err(|error| {
-                debug!("remote-peer-id" = %MemberId(id), error, "a peer told no hash to compare with");
+                debug!("remote-peer-id" = %MemberId(id), %error, "a peer told no hash to compare with");
             });
             (id, response.ok())
         });
@@ -326,7 +326,7 @@ impl StartupCheck {
         let mut peer_hashes = Vec::new();
         for (id, response) in query.fetch(&self.peers).await {
             if let Err(error) = &response {
-                warn!("remote-peer-id" = %MemberId(id), error, "a peer told no hash to compare with");
+                warn!("remote-peer-id" = %MemberId(id), %error, "a peer told no hash to compare with");
             }
             peer_hashes.push((id, response.ok()));
         }

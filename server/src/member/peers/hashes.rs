@@ -8,7 +8,7 @@
 
 use super::{
     callers::PeerIdentity,
-    dialer::PeerDialer,
+    dialer::{ConnectError, PeerDialer},
     http::{self, PeerResponse},
     members::{CLUSTER_ID, HASH_KV},
 };
@@ -31,12 +31,12 @@ pub struct PeerAddress {
 
 /// Returns all members except this one.
 pub fn other_members(cluster: &ClusterView, own: u64) -> Vec<PeerAddress> {
-    let other_members = cluster.members.iter().filter(|member| member.id != own);
-    let request = other_members.map(|member| {
+    let others = cluster.members.iter().filter(|member| member.id != own);
+    let addresses = others.map(|member| {
         let urls = member.raft_attributes.as_ref().map(|attributes| attributes.peer_urls.clone());
         PeerAddress { id: member.id, urls: urls.unwrap_or_default() }
     });
-    request.collect()
+    addresses.collect()
 }
 
 /// Which hash is asked for. Without this choice a peer may answer with the hash that a compaction left. That hash can
@@ -60,39 +60,58 @@ pub struct HashQuery {
     pub patience: Duration,
 }
 
+/// Why there is no hash of a peer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HashError {
+    #[error("it has no address")]
+    NoAddress,
+    #[error("{url}: {cause}")]
+    AtUrl { url: String, cause: Box<HashError> },
+    #[error("{0}")]
+    Connect(#[from] ConnectError),
+    #[error("{} {text}", status.as_u16())]
+    Rejected { status: StatusCode, text: String },
+    #[error("it is of cluster {0}")]
+    OtherCluster(String),
+    #[error("the answer cannot be read")]
+    Malformed,
+    #[error("it answers for revision {0}")]
+    OtherRevision(i64),
+}
+
 impl HashQuery {
     /// Asks all peers at once. Returns the hash of each, or a short reason why there is none.
-    pub async fn fetch(&self, peers: &[PeerAddress]) -> Vec<(u64, Result<HashDone, String>)> {
+    pub(crate) async fn fetch(&self, peers: &[PeerAddress]) -> Vec<(u64, Result<HashDone, HashError>)> {
         join_all(peers.iter().map(|peer| async move { (peer.id, self.fetch_one(peer).await) })).await
     }
 
-    async fn fetch_one(&self, peer: &PeerAddress) -> Result<HashDone, String> {
+    async fn fetch_one(&self, peer: &PeerAddress) -> Result<HashDone, HashError> {
         let identity = PeerIdentity { cluster: self.cluster, from: self.own, to: MemberId(peer.id) };
         let mut headers = vec![("content-type", "application/json".to_owned())];
         headers.extend(identity.headers());
         let body = json!({ "revision": self.revision, "remembered": self.which == HashKind::Remembered });
         let body = Bytes::from(body.to_string());
-        let mut reason = "it has no address".to_owned();
+        let mut reason = HashError::NoAddress;
         for url in &peer.urls {
             let (dialer, body) = (&self.reach, body.clone());
             let request =
                 http::request_peer(dialer, url, Method::GET, HASH_KV, &headers, body, self.patience);
-            match request.await.map_err(|error| error.to_string()).and_then(|response| self.read(&response)) {
+            match request.await.map_err(HashError::from).and_then(|response| self.read(&response)) {
                 Ok(done) => return Ok(done),
-                Err(error) => reason = format!("{url}: {error}"),
+                Err(error) => reason = HashError::AtUrl { url: url.clone(), cause: Box::new(error) },
             }
         }
         Err(reason)
     }
 
-    fn read(&self, response: &PeerResponse) -> Result<HashDone, String> {
+    fn read(&self, response: &PeerResponse) -> Result<HashDone, HashError> {
         if response.status != StatusCode::OK {
             let text = String::from_utf8_lossy(&response.body[..response.body.len().min(QUOTED_BYTES_MAX)]);
-            return Err(format!("{} {}", response.status.as_u16(), text.trim_end()));
+            return Err(HashError::Rejected { status: response.status, text: text.trim_end().to_owned() });
         }
         let of = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
         if of != Some(&self.cluster.to_string()) {
-            return Err(format!("it is of cluster {}", of.unwrap_or("unknown")));
+            return Err(HashError::OtherCluster(of.unwrap_or("unknown").to_owned()));
         }
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let done = || {
@@ -103,9 +122,9 @@ impl HashQuery {
                 hash_revision: body["hash_revision"].as_i64()?,
             })
         };
-        let done = done().ok_or("the answer cannot be read")?;
+        let done = done().ok_or(HashError::Malformed)?;
         if done.hash_revision != self.revision {
-            return Err(format!("it answers for revision {}", done.hash_revision));
+            return Err(HashError::OtherRevision(done.hash_revision));
         }
         Ok(done)
     }
@@ -139,7 +158,9 @@ mod tests {
                 headers.insert(CLUSTER_ID, HeaderValue::from_static(id));
             }
             let status = StatusCode::from_u16(status).expect("a status");
-            query.read(&PeerResponse { status, headers, body: Bytes::from(body.to_owned()) })
+            query
+                .read(&PeerResponse { status, headers, body: Bytes::from(body.to_owned()) })
+                .map_err(|error| error.to_string())
         };
         let sound =
             "{\"header\":{\"revision\":9},\"hash\":4294967295,\"compact_revision\":-1,\"hash_revision\":7}";

@@ -38,6 +38,7 @@ use std::{
 };
 use tokio::{
     sync::{mpsc, oneshot},
+    task::JoinError,
     time::timeout,
 };
 use tracing::{info, warn};
@@ -57,6 +58,28 @@ const FRAMES_AHEAD: usize = 2;
 const CATCH_UP: Duration = Duration::from_secs(60);
 /// Time for the last answer to leave.
 const FAREWELL: Duration = Duration::from_millis(100);
+
+/// Why a snapshot was not sent or not received.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TransferError {
+    #[error("it has no address")]
+    NoAddress,
+    #[error("it broke off")]
+    BrokenOff,
+    #[error("the member ends")]
+    MemberEnds,
+    #[error("{0}")]
+    Dial(#[from] DialError),
+    #[error("{0}")]
+    Frame(FrameError),
+    #[error("{0}")]
+    Engine(#[from] EngineError),
+    /// A write failed, and so did the removal of the partial file.
+    #[error("{write}; {removal}")]
+    NotRemoved { write: Box<EngineError>, removal: EngineError },
+    #[error("{0}")]
+    Task(#[from] JoinError),
+}
 
 /// A store that is coming in. It is kept between two connections.
 pub(super) struct IncomingSnapshot {
@@ -92,7 +115,7 @@ impl IncomingSnapshot {
         mut self,
         slot: &mut Option<IncomingSnapshot>,
         frames: &mut FrameReader<IncomingBody>,
-    ) -> Result<SnapshotReceiver, String> {
+    ) -> Result<SnapshotReceiver, TransferError> {
         self.receiver.broken_off();
         while !self.receiver.is_complete() {
             let next = timeout(STALL, frames.next()).await.unwrap_or(Err(FrameError::Broken));
@@ -100,20 +123,20 @@ impl IncomingSnapshot {
                 Ok(Some(piece)) => piece,
                 ended => {
                     *slot = Some(self);
-                    return Err(ended.err().map_or("it broke off".to_owned(), |e| e.to_string()));
+                    return Err(ended.err().map_or(TransferError::BrokenOff, TransferError::Frame));
                 }
             };
             let pushing = move || {
                 let pushed = self.receiver.push(&piece);
                 (self, pushed)
             };
-            let (back, pushed) = tokio::task::spawn_blocking(pushing).await.map_err(|e| e.to_string())?;
+            let (back, pushed) = tokio::task::spawn_blocking(pushing).await?;
             self = back;
             if let Err(error) = pushed {
                 // No connection continues this transfer, and its file may have filled the disk.
                 return Err(match self.receiver.abandon() {
-                    Ok(()) => error.to_string(),
-                    Err(removal) => format!("{error}; {removal}"),
+                    Ok(()) => error.into(),
+                    Err(removal) => TransferError::NotRemoved { write: Box::new(error), removal },
                 });
             }
         }
@@ -136,7 +159,7 @@ pub(super) async fn send(shared: Arc<SharedState>, peer: u64) {
         }
         Err(error) => {
             counters.snapshot_send_failures.fetch_add(1, Relaxed);
-            warn!(to = %MemberId(peer), error, "failed to send database snapshot");
+            warn!(to = %MemberId(peer), %error, "failed to send database snapshot");
             false
         }
     };
@@ -144,22 +167,22 @@ pub(super) async fn send(shared: Arc<SharedState>, peer: u64) {
     shared.queues.replica.push(Input::SnapshotEnded { peer, installed }.into()).ok();
 }
 
-async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), String> {
+async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), TransferError> {
     let pinning = {
         let db = shared.disk.db.clone();
         move || db.snapshot()
     };
-    let snapshot = tokio::task::spawn_blocking(pinning).await.map_err(|e| e.to_string())?;
-    let snapshot = Arc::new(snapshot.map_err(|e| e.to_string())?);
+    let snapshot = tokio::task::spawn_blocking(pinning).await?;
+    let snapshot = Arc::new(snapshot?);
     let index = snapshot.header().meta.applied_index;
     shared.peers.hold_log(peer, index, None);
     info!(to = %MemberId(peer), "applied-index" = index, "sending database snapshot");
     let number = draw(shared.config.seed, shared.now_ms() ^ peer);
-    let mut result = Err("it has no address".to_owned());
+    let mut result = Err(TransferError::NoAddress);
     for attempt in 0..TRIES {
         let urls = shared.peers.urls_of(peer);
         let Some(url) = urls.get(attempt as usize % urls.len().max(1)) else { break };
-        result = stream_snapshot(shared, peer, url, &snapshot, number).await.map_err(|e| e.to_string());
+        result = stream_snapshot(shared, peer, url, &snapshot, number).await.map_err(TransferError::from);
         if result.is_ok() || shared.life.is_ended() {
             break;
         }
@@ -268,7 +291,7 @@ pub(super) async fn receive(
             }
             Err(error) => {
                 counters.snapshot_receive_failures.fetch_add(1, Relaxed);
-                warn!(from = %MemberId(from), error, "failed to receive database snapshot");
+                warn!(from = %MemberId(from), %error, "failed to receive database snapshot");
             }
         }
         shared.life.snapshots_arriving.fetch_sub(1, Relaxed);
@@ -281,7 +304,7 @@ async fn take(
     slot: &mut Option<IncomingSnapshot>,
     incoming: IncomingSnapshot,
     mut frames: FrameReader<IncomingBody>,
-) -> Result<Option<SnapshotReceiver>, String> {
+) -> Result<Option<SnapshotReceiver>, TransferError> {
     let mut receiver = incoming.fill(slot, &mut frames).await?;
     shared.observer.installing(true);
     let verifying = move || {
@@ -293,18 +316,18 @@ async fn take(
         failpoint("raftAfterSaveSnap");
         (receiver, meta)
     };
-    let (receiver, meta) = tokio::task::spawn_blocking(verifying).await.map_err(|e| e.to_string())?;
-    let (index, term) = meta.map_err(|e| e.to_string())?;
+    let (receiver, meta) = tokio::task::spawn_blocking(verifying).await?;
+    let (index, term) = meta?;
     let (to, decision) = oneshot::channel();
     if shared.queues.replica.push(ReplicaMessage::CheckSnapshot { last: (index, term).into(), to }).is_err() {
-        return Err("the member ends".to_owned());
+        return Err(TransferError::MemberEnds);
     }
     match decision.await {
         Ok(true) => {
             info!("applied-index" = index, "a snapshot takes the place of the store");
             Ok(Some(receiver))
         }
-        Ok(false) => receiver.abandon().map(|()| None).map_err(|e| e.to_string()),
-        Err(_) => Err("the member ends".to_owned()),
+        Ok(false) => receiver.abandon().map(|()| None).map_err(TransferError::from),
+        Err(_) => Err(TransferError::MemberEnds),
     }
 }

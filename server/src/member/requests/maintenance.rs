@@ -11,6 +11,7 @@ use crate::member::{
     auth::Authorizer,
     peers::hashes::HashKind,
     shared::{CheckpointMessage, ClusterState, ThreadQueues},
+    threads::defragment::DefragmentError,
 };
 use cairn_core::{Command, state::ApplyResult};
 use cairn_mvcc::HashDone;
@@ -101,14 +102,11 @@ impl MaintenanceHandler {
 
     /// Folds the changes in memory into the tree file, and gives the free space at its end back. Readers and writers
     /// continue meanwhile.
-    ///
-    /// # Errors
-    /// The engine's text, for a status with code Unknown (MT-3).
-    pub async fn defragment(&self) -> Result<(), String> {
+    pub async fn defragment(&self) -> Result<(), DefragmentError> {
         let (to, done) = oneshot::channel();
         if self.queues.checkpointer.push(CheckpointMessage::Defragment(to)).is_err() {
-            return Err(errors::STOPPED.text.to_owned());
+            return Err(DefragmentError::Stopped);
         }
-        done.await.unwrap_or_else(|_| Err(errors::STOPPED.text.to_owned()))
+        done.await.unwrap_or(Err(DefragmentError::Stopped))
     }
 }

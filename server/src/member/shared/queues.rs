@@ -6,7 +6,7 @@
 //! Never     handles a message.
 
 use super::inbox::Inbox;
-use crate::member::stages::Stopwatch;
+use crate::member::{stages::Stopwatch, threads::defragment::DefragmentError};
 use cairn_core::{
     EntryId, RpcError,
     admission::Permit,
@@ -101,7 +101,7 @@ pub(in crate::member) enum CheckpointMessage {
     /// A caller waits for a checkpoint that no crash can undo.
     DurableCheckpoint(oneshot::Sender<()>),
     /// Fold everything, and give free space back.
-    Defragment(oneshot::Sender<Result<(), String>>),
+    Defragment(oneshot::Sender<Result<(), DefragmentError>>),
 }
 
 /// A wake-up without a message.

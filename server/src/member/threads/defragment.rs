@@ -9,12 +9,13 @@
 //! Never     has a thread: the checkpointer calls it.
 
 use super::checkpointer::{CheckpointPace, checkpoint, confirm, keep_reserves};
-use crate::member::{disk::reserve::SurplusPolicy, shared::SharedState};
+use crate::member::{DiskShortage, disk::reserve::SurplusPolicy, shared::SharedState};
 use cairn_engine::{
     Error, ShrinkStep, ShrinkUrgency,
     failpoints::{failpoint, returned},
     io::Progress,
 };
+use cairn_proto::errors;
 use tokio::sync::oneshot;
 use tracing::info;
 
@@ -25,10 +26,25 @@ const FOLDS: u32 = 3;
 const MOVES_MIN: u64 = 64;
 const BYTES_A_MOVE: u64 = 1 << 20;
 
-/// See the module.
+/// Why a defragmentation did not finish. Clients get the text.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(in crate::member) enum DefragmentError {
+    #[error(
+        "cannot defragment: {0}; nothing is lost: free some space there, and the member continues by itself"
+    )]
+    NoSpace(DiskShortage),
+    #[error("{0}")]
+    Engine(Error),
+    #[error("{0}")]
+    Failpoint(String),
+    #[error("{}", errors::STOPPED.text)]
+    Stopped,
+}
+
+/// The defragmentation that callers wait for, if there are any.
 #[derive(Default)]
 pub(super) struct Defragmentation {
-    waiters: Vec<oneshot::Sender<Result<(), String>>>,
+    waiters: Vec<oneshot::Sender<Result<(), DefragmentError>>>,
     folds_left: u32,
     /// The checkpoints that were made to move pages, and their bound.
     moves: u64,
@@ -36,7 +52,7 @@ pub(super) struct Defragmentation {
 }
 
 impl Defragmentation {
-    pub fn request(&mut self, to: oneshot::Sender<Result<(), String>>) {
+    pub fn request(&mut self, to: oneshot::Sender<Result<(), DefragmentError>>) {
         self.waiters.push(to);
         (self.folds_left, self.moves, self.moves_max) = (FOLDS, 0, 0);
     }
@@ -51,18 +67,17 @@ impl Defragmentation {
             return Ok(Progress::Done);
         }
         if let Some(reason) = self.planted() {
-            self.respond(&Err(reason));
+            self.respond(&Err(DefragmentError::Failpoint(reason)));
             return Ok(Progress::Done);
         }
         let result = self.checkpoint(shared);
         match &result {
             Ok(Progress::More) => {}
             Ok(Progress::Done) => self.respond(&Ok(())),
-            Err(Error::NoSpace { .. }) => self.respond(&Err(format!(
-                "cannot defragment: {}; nothing is lost: free some space there, and the member continues by itself",
-                shared.disk.present_shortage()
-            ))),
-            Err(error) => self.respond(&Err(error.to_string())),
+            Err(Error::NoSpace { .. }) => {
+                self.respond(&Err(DefragmentError::NoSpace(shared.disk.present_shortage())))
+            }
+            Err(error) => self.respond(&Err(DefragmentError::Engine(error.clone()))),
         }
         result
     }
@@ -76,7 +91,7 @@ impl Defragmentation {
         returned("defragdbFail")
     }
 
-    fn respond(&mut self, result: &Result<(), String>) {
+    fn respond(&mut self, result: &Result<(), DefragmentError>) {
         for to in self.waiters.drain(..) {
             // The caller may be gone.
             to.send(result.clone()).ok();

@@ -12,7 +12,7 @@
 mod backlog;
 pub(super) mod catchup;
 pub(super) mod checkpointer;
-mod defragment;
+pub(super) mod defragment;
 pub(super) mod log;
 pub(super) mod replica;
 mod scrubber;
