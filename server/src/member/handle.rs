@@ -244,7 +244,7 @@ impl Member {
 
     /// Makes another voter the leader (MT-8).
     pub fn move_leader(&self, to: u64) -> impl Future<Output = Result<(), RpcError>> {
-        self.parts.membership.move_leader(to)
+        self.parts.membership.move_leader(MemberId(to))
     }
 
     /// Hands leadership over before a stop (SD-6). If it does not, returns the reason as a sentence.

@@ -87,12 +87,12 @@ impl MembershipHandler {
             return Err(errors::TOO_MANY_LEARNERS);
         }
         urls.sort_unstable();
-        let id = MemberId::when_added(&urls, wall_s()).0;
+        let id = MemberId::when_added(&urls, wall_s());
         let kind = if request.is_learner { ChangeKind::AddLearner } else { ChangeKind::AddVoter };
         self.linearizer.check_can_respond().await?;
         self.check_quorum("add", kind, id)?;
         let members = self.change(client, kind, id, Some(urls)).await?;
-        let member = members.iter().find(|member| member.id == id).cloned();
+        let member = members.iter().find(|member| member.id == id.0).cloned();
         Ok(pb::MemberAddResponse { header: Some(self.cluster.header_at(0)), member, members })
     }
 
@@ -102,8 +102,8 @@ impl MembershipHandler {
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, RpcError> {
         self.linearizer.check_can_respond().await?;
-        self.check_quorum("remove", ChangeKind::Remove, request.id)?;
-        let members = self.change(client, ChangeKind::Remove, request.id, None).await?;
+        self.check_quorum("remove", ChangeKind::Remove, MemberId(request.id))?;
+        let members = self.change(client, ChangeKind::Remove, MemberId(request.id), None).await?;
         Ok(pb::MemberRemoveResponse { header: Some(self.cluster.header_at(0)), members })
     }
 
@@ -114,7 +114,8 @@ impl MembershipHandler {
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, RpcError> {
         self.linearizer.check_can_respond().await?;
-        let members = self.change(client, ChangeKind::Update, request.id, Some(request.peer_urls)).await?;
+        let members =
+            self.change(client, ChangeKind::Update, MemberId(request.id), Some(request.peer_urls)).await?;
         Ok(pb::MemberUpdateResponse { header: Some(self.cluster.header_at(0)), members })
     }
 
@@ -129,10 +130,10 @@ impl MembershipHandler {
             loop {
                 let alone = !self.cluster.has_peers();
                 let promoted = if self.cluster.leads() || alone {
-                    Some(self.promote_here(client, request.id).await)
+                    Some(self.promote_here(client, MemberId(request.id)).await)
                         .filter(|done| alone || *done != Err(errors::NOT_LEADER))
                 } else {
-                    self.promote_at_leader(client, request.id).await
+                    self.promote_at_leader(client, MemberId(request.id)).await
                 };
                 if let Some(done) = promoted {
                     return done;
@@ -149,7 +150,11 @@ impl MembershipHandler {
     }
 
     /// Promotes a learner on the leader (CL-8).
-    pub async fn promote_here(&self, client: &ClientContext, id: u64) -> Result<Vec<pb::Member>, RpcError> {
+    pub async fn promote_here(
+        &self,
+        client: &ClientContext,
+        id: MemberId,
+    ) -> Result<Vec<pb::Member>, RpcError> {
         let done = self.promote_if_ready(client, id).await;
         let raft = &self.cluster.raft;
         match &done {
@@ -162,14 +167,20 @@ impl MembershipHandler {
         done
     }
 
-    async fn promote_if_ready(&self, client: &ClientContext, id: u64) -> Result<Vec<pb::Member>, RpcError> {
+    async fn promote_if_ready(
+        &self,
+        client: &ClientContext,
+        id: MemberId,
+    ) -> Result<Vec<pb::Member>, RpcError> {
         self.wait_applied().await?;
         let progress = self.progress().await?;
-        let matched = |id: u64| progress.iter().find(|(peer, _)| *peer == id).map(|(_, matched)| *matched);
-        let Some(of_leader) = matched(self.cluster.member_id.0) else { return Err(errors::NOT_LEADER) };
+        let matched = |MemberId(peer_id)| {
+            progress.iter().find(|(peer, _)| *peer == peer_id).map(|(_, matched)| *matched)
+        };
+        let Some(of_leader) = matched(self.cluster.member_id) else { return Err(errors::NOT_LEADER) };
         let Some(of_learner) = matched(id) else { return Err(errors::MEMBER_NOT_FOUND) };
         if u128::from(of_learner) * 100 < u128::from(of_leader) * u128::from(READY_PERCENT) {
-            error!("learner-id" = %MemberId(id), "rejecting promote learner: learner is not ready");
+            error!("learner-id" = %id, "rejecting promote learner: learner is not ready");
             return Err(errors::LEARNER_NOT_READY);
         }
         self.check_quorum("promote", ChangeKind::Promote, id)?;
@@ -180,7 +191,7 @@ impl MembershipHandler {
     async fn promote_at_leader(
         &self,
         client: &ClientContext,
-        id: u64,
+        id: MemberId,
     ) -> Option<Result<Vec<pb::Member>, RpcError>> {
         let leader = self.cluster.raft.leader.load(Ordering::Acquire);
         let token = match &client.caller {
@@ -189,10 +200,10 @@ impl MembershipHandler {
             Caller::Token(token) if !self.cluster.peers.names_itself(leader) => Some(token.as_str()),
             _ => None,
         };
-        let names = self.cluster.identity_for(leader);
+        let identity = self.cluster.identity_for(MemberId(leader));
         for url in self.cluster.peers.urls_of(leader) {
             let dialer = &self.config.reach;
-            let response = match members::request_promotion(dialer, &url, Some(names), id, token).await {
+            let response = match members::request_promotion(dialer, &url, Some(identity), id.0, token).await {
                 Ok(response) => response,
                 Err(error) => {
                     debug!(url, %error, "failed to forward a promotion to the leader");
@@ -237,7 +248,7 @@ impl MembershipHandler {
         response.await.map_err(|_| RETRY_ELSEWHERE)
     }
 
-    fn check_quorum(&self, what: &str, kind: ChangeKind, id: u64) -> Result<(), RpcError> {
+    fn check_quorum(&self, what: &str, kind: ChangeKind, id: MemberId) -> Result<(), RpcError> {
         if !self.config.strict_reconfig {
             return Ok(());
         }
@@ -247,14 +258,14 @@ impl MembershipHandler {
             Some(now.saturating_duration_since(since).as_millis() as u64)
         };
         let cluster = self.cluster.view();
-        let seen = ClusterHealth {
+        let health = ClusterHealth {
             members: &cluster.members,
             own: self.cluster.member_id.0,
             connected_ms: &connected_ms,
         };
-        seen.check(kind, id).inspect_err(|error| {
+        health.check(kind, id.0).inspect_err(|error| {
             warn!(
-                "member-id" = %MemberId(id),
+                "member-id" = %id,
                 error = error.text,
                 "rejecting member {what} request; not enough healthy members"
             );
@@ -267,7 +278,7 @@ impl MembershipHandler {
         &self,
         client: &ClientContext,
         kind: ChangeKind,
-        member_id: u64,
+        MemberId(member_id): MemberId,
         urls: Option<Vec<String>>,
     ) -> Result<Vec<pb::Member>, RpcError> {
         self.auth.check_root_now(client).await?;
@@ -288,19 +299,19 @@ impl MembershipHandler {
     ///
     /// # Errors
     /// If this member does not lead, if the other member cannot, or if it takes too long.
-    pub async fn move_leader(&self, to: u64) -> Result<(), RpcError> {
+    pub async fn move_leader(&self, to: MemberId) -> Result<(), RpcError> {
         if !self.cluster.leads() {
             return Err(errors::NOT_LEADER);
         }
-        if !self.cluster.view().members.voters_and_learners().0.contains(&to) {
+        if !self.cluster.view().members.voters_and_learners().0.contains(&to.0) {
             return Err(errors::BAD_LEADER_TRANSFEREE);
         }
-        info!("transferee-member-id" = %MemberId(to), "leadership transfer starting");
-        if self.queues.replica.push(Input::Transfer { to }.into()).is_err() {
+        info!("transferee-member-id" = %to, "leadership transfer starting");
+        if self.queues.replica.push(Input::Transfer { to: to.0 }.into()).is_err() {
             return Err(RETRY_ELSEWHERE);
         }
         let moved = async {
-            while self.cluster.raft.leader.load(Ordering::Acquire) != to {
+            while self.cluster.raft.leader.load(Ordering::Acquire) != to.0 {
                 tokio::time::sleep(TRANSFER_POLL).await;
             }
         };
@@ -308,7 +319,7 @@ impl MembershipHandler {
             moved = timeout(self.config.request_timeout(), moved) => moved.map_err(|_| errors::TIMEOUT_LEADER_TRANSFER)?,
             _ = self.life.wait_ended() => return Err(errors::STOPPED),
         }
-        info!("transferee-member-id" = %MemberId(to), "leadership transfer finished");
+        info!("transferee-member-id" = %to, "leadership transfer finished");
         Ok(())
     }
 

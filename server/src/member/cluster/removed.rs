@@ -9,6 +9,7 @@
 //! Never     decides who is a member.
 
 use crate::member::shared::ClusterState;
+use cairn_core::{LogIndex, MemberId};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -22,31 +23,31 @@ use std::{
 pub(in crate::member) struct RemovalLog {
     /// The index of each removal, by member. A removal that is not here was applied by an earlier run, and its commit
     /// is durable.
-    at: Mutex<BTreeMap<u64, u64>>,
+    at: Mutex<BTreeMap<MemberId, LogIndex>>,
     durable_commit: AtomicU64,
 }
 
 impl RemovalLog {
     /// Notes that the entry at `index` removed a member.
-    pub fn applied(&self, member_id: u64, index: u64) {
+    pub fn applied(&self, member_id: MemberId, index: LogIndex) {
         self.at.lock().expect("nothing fails under this lock").insert(member_id, index);
     }
 
     /// Notes that a restart would know everything up to `commit` as committed. Returns the members whose removal has
     /// become durable with that, so that the caller can inform them. Each is returned once.
-    pub fn durable(&self, commit: u64) -> Vec<u64> {
+    pub fn durable(&self, LogIndex(commit): LogIndex) -> Vec<MemberId> {
         let before = self.durable_commit.swap(commit, Ordering::AcqRel);
         if before == commit {
             return Vec::new();
         }
         let at = self.at.lock().expect("nothing fails under this lock");
-        at.iter().filter(|(_, index)| (before + 1..=commit).contains(index)).map(|(id, _)| *id).collect()
+        at.iter().filter(|(_, index)| (before + 1..=commit).contains(&index.0)).map(|(id, _)| *id).collect()
     }
 
     /// Returns whether the removal of a member would survive a crash.
-    pub fn is_durable(&self, member_id: u64) -> bool {
+    pub fn is_durable(&self, member_id: MemberId) -> bool {
         let at = self.at.lock().expect("nothing fails under this lock").get(&member_id).copied();
-        at.is_none_or(|index| index <= self.durable_commit.load(Ordering::Acquire))
+        at.is_none_or(|index| index.0 <= self.durable_commit.load(Ordering::Acquire))
     }
 }
 
@@ -62,11 +63,11 @@ pub(in crate::member) enum NodeStatus {
 }
 
 impl ClusterState {
-    pub fn node_status(&self, member_id: u64) -> NodeStatus {
+    pub fn node_status(&self, member_id: MemberId) -> NodeStatus {
         let cluster = self.view();
-        if cluster.members.get(member_id).is_some() {
+        if cluster.members.get(member_id.0).is_some() {
             NodeStatus::Member
-        } else if !cluster.members.is_removed(member_id) {
+        } else if !cluster.members.is_removed(member_id.0) {
             NodeStatus::Unknown
         } else if self.removals.is_durable(member_id) {
             NodeStatus::Removed
@@ -84,12 +85,12 @@ mod tests {
     #[test]
     fn a_removal_is_reported_once_its_commit_is_durable_here() {
         let removals = RemovalLog::default();
-        assert!(removals.is_durable(7), "of an earlier run");
-        assert!(removals.durable(11).is_empty());
-        removals.applied(7, 12);
-        assert!(!removals.is_durable(7), "a crash now would forget that it is committed");
-        assert!(removals.is_durable(8));
-        assert_eq!(removals.durable(12), [7], "it is to hear of it now");
-        assert!(removals.is_durable(7) && removals.durable(13).is_empty());
+        assert!(removals.is_durable(MemberId(7)), "of an earlier run");
+        assert!(removals.durable(LogIndex(11)).is_empty());
+        removals.applied(MemberId(7), LogIndex(12));
+        assert!(!removals.is_durable(MemberId(7)), "a crash now would forget that it is committed");
+        assert!(removals.is_durable(MemberId(8)));
+        assert_eq!(removals.durable(LogIndex(12)), [MemberId(7)], "it is to hear of it now");
+        assert!(removals.is_durable(MemberId(7)) && removals.durable(LogIndex(13)).is_empty());
     }
 }

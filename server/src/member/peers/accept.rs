@@ -79,7 +79,7 @@ pub async fn serve(member: &Member, address: &str, request: Request<IncomingBody
     let mut from = None;
     let greeted = async {
         let hello = read_hello(&mut frames).await?;
-        from = Some(hello.from);
+        from = Some(MemberId(hello.from));
         admit(shared, address, &hello).await?;
         Ok::<_, PeerRejection>(hello)
     };
@@ -114,7 +114,7 @@ pub(super) async fn read_hello(frames: &mut FrameReader<IncomingBody>) -> Result
 /// Admits members of this cluster. Refuses removed members (CL-5), members of other clusters, and strangers.
 async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> Result<(), PeerRejection> {
     check_addressed(hello, shared.cluster_id, shared.member_id)?;
-    match shared.cluster.node_status(hello.from) {
+    match shared.cluster.node_status(MemberId(hello.from)) {
         NodeStatus::Member => Ok(()),
         NodeStatus::Removed => Err(PeerRejection(StatusCode::FORBIDDEN, REMOVED.to_owned())),
         NodeStatus::Unknown => pending::admit(shared, address, hello).await,
@@ -164,7 +164,7 @@ async fn serve_stream(
     let (listing, mut listed) = mpsc::channel::<()>(1);
     let shared = shared.clone();
     tokio::spawn(async move {
-        let line = shared.peers.inbound.open(hello.from);
+        let line = shared.peers.inbound.open(MemberId(hello.from));
         drop(listing);
         if responses.send(frame(&make_welcome(&shared, &hello))).await.is_err() {
             return;
@@ -184,12 +184,12 @@ async fn serve_stream(
 
 /// Reads until the connection ends, or until the peer sends something that no member sends.
 async fn read(shared: &SharedState, hello: &Hello, frames: &mut FrameReader<IncomingBody>) {
-    let counters = shared.peers.counters_of(hello.from);
+    let counters = shared.peers.counters_of(MemberId(hello.from));
     if let Err(error) = receive_batches(shared, hello, frames, &counters).await {
         counters.received_failures.fetch_add(1, Relaxed);
         // A connection may break at any time. That is not the peer's fault.
         if !matches!(error, FrameError::Body(_)) {
-            shared.peers.accuse(hello.from, &error.to_string());
+            shared.peers.accuse(MemberId(hello.from), &error.to_string());
         }
     }
 }
@@ -215,7 +215,7 @@ async fn receive_batches(
         }
         // The peer may have been removed meanwhile. Then the connection ends, and the answer to the next handshake
         // says why (CL-5).
-        let goes_on = match shared.cluster.node_status(hello.from) {
+        let goes_on = match shared.cluster.node_status(MemberId(hello.from)) {
             NodeStatus::Member => true,
             NodeStatus::Removed => false,
             NodeStatus::Unknown => shared.peers.get(hello.from).is_some(),

@@ -116,7 +116,7 @@ pub(super) fn admit(
     let cluster_id = id(CLUSTER).unwrap_or(shared.cluster_id.0);
     let hello = Hello { cluster_id, from, to, protocol_min, protocol_max, ..Hello::default() };
     check_addressed(&hello, shared.cluster_id, shared.member_id)?;
-    match shared.cluster.node_status(from) {
+    match shared.cluster.node_status(MemberId(from)) {
         NodeStatus::Member => Ok(CallerKind::Member),
         NodeStatus::Removed => Err(forbidden(REMOVED)),
         // Another member has vouched for the caller.

@@ -180,21 +180,21 @@ impl PeerConnection {
     }
 }
 
-pub(super) fn hello(shared: &SharedState, to: u64, transfer: u64) -> Hello {
+pub(super) fn hello(shared: &SharedState, to: MemberId, transfer: u64) -> Hello {
     let peer_urls = shared.own_peer_urls();
-    Hello { transfer, peer_urls, ..Hello::new(shared.cluster_id.0, shared.member_id.0, to) }
+    Hello { transfer, peer_urls, ..Hello::new(shared.cluster_id.0, shared.member_id.0, to.0) }
 }
 
 /// Reads the first frame of an answer, and checks that it is from member `to` of this cluster.
 pub(super) async fn read_welcome(
     cluster: ClusterId,
-    to: u64,
+    to: MemberId,
     response: Response<Incoming>,
 ) -> Result<(Welcome, FrameReader<Incoming>), DialError> {
     let mut responses = FrameReader::new(response.into_body(), RESPONSE_BYTES_MAX);
     let welcome: Welcome = responses.expect().await?;
     let Welcome { cluster_id, member_id, protocol, .. } = welcome;
-    if (cluster_id, member_id) != (cluster.0, to) {
+    if (cluster_id, member_id) != (cluster.0, to.0) {
         return Err(DialError::Other { cluster_id, member_id });
     }
     if !PROTOCOLS.contains(&protocol) {
@@ -225,7 +225,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
             peer.outbox(lane).set_open(false);
             peer.counters.disconnects.fetch_add(1, Relaxed);
             // A closed queue means that the member ends.
-            shared.queues.replica.push(Input::Unreachable { peer: peer.id }.into()).ok();
+            shared.queues.replica.push(Input::Unreachable { peer: peer.id.0 }.into()).ok();
             logged = None;
         }
         if error.is_removal() && removal::is_confirmed(&shared, peer.id, url).await {
@@ -234,7 +234,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
         }
         let text = error.to_string();
         if lane == Lane::Urgent && logged.as_ref() != Some(&text) {
-            warn!("remote-peer-id" = %MemberId(peer.id), url, error = text, "no connection to a peer");
+            warn!("remote-peer-id" = %peer.id, url, error = text, "no connection to a peer");
             logged = Some(text);
         }
         // There is no pause after a connection that lasted: the peer may have ended it because this member was
@@ -266,7 +266,7 @@ async fn stream_messages(
     let outbox = peer.outbox(lane);
     outbox.set_open(true);
     if lane == Lane::Urgent {
-        info!("remote-peer-id" = %MemberId(peer.id), url, protocol, "established connection to a peer");
+        info!("remote-peer-id" = %peer.id, url, protocol, "established connection to a peer");
     }
     let mut probes = std::pin::pin!(probe(shared, peer.id, &connection));
     loop {
@@ -289,13 +289,12 @@ async fn stream_messages(
 }
 
 /// Measures round trips. Any answer counts, so it asks for a path that costs the peer nothing, whatever its version.
-async fn probe(shared: &SharedState, peer: u64, connection: &PeerConnection) -> Infallible {
+async fn probe(shared: &SharedState, peer: MemberId, connection: &PeerConnection) -> Infallible {
     loop {
-        let identity =
-            PeerIdentity { cluster: shared.cluster_id, from: shared.member_id, to: MemberId(peer) };
+        let identity = shared.cluster.identity_for(peer);
         let since = std::time::Instant::now();
         if connection.call("/raft/probing", identity, Bytes::new()).await.is_ok() {
-            shared.observer.peer_timed(peer, PeerTime::RoundTrip, since.elapsed().as_secs_f64());
+            shared.observer.peer_timed(peer.0, PeerTime::RoundTrip, since.elapsed().as_secs_f64());
         }
         tokio::time::sleep(PROBE_EVERY).await;
     }

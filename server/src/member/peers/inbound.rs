@@ -6,6 +6,7 @@
 //!           the caller has given up may look alive here for long.
 //! Never     reads from a connection.
 
+use cairn_core::MemberId;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard},
@@ -19,23 +20,23 @@ pub const CONNECTIONS_MAX: usize = 4;
 /// The open connections, by caller. See the module.
 #[derive(Default)]
 pub struct InboundConnections {
-    open: Mutex<BTreeMap<u64, VecDeque<Arc<Notify>>>>,
+    open: Mutex<BTreeMap<MemberId, VecDeque<Arc<Notify>>>>,
 }
 
 /// One open connection. Dropping this takes it off the list.
 pub struct InboundConnection<'a> {
     connections: &'a InboundConnections,
-    from: u64,
+    from: MemberId,
     end: Arc<Notify>,
 }
 
 impl InboundConnections {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<u64, VecDeque<Arc<Notify>>>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<MemberId, VecDeque<Arc<Notify>>>> {
         self.open.lock().expect("nothing fails under this lock")
     }
 
     /// Adds a connection of a caller. Ends the caller's oldest connection if there are too many.
-    pub fn open(&self, from: u64) -> InboundConnection<'_> {
+    pub fn open(&self, from: MemberId) -> InboundConnection<'_> {
         let end = Arc::new(Notify::new());
         let mut all = self.all();
         let of_caller = all.entry(from).or_default();
@@ -49,7 +50,7 @@ impl InboundConnections {
     }
 
     /// Ends all connections of a caller.
-    pub fn cut(&self, from: u64) {
+    pub fn cut(&self, from: MemberId) {
         for end in self.all().remove(&from).into_iter().flatten() {
             end.notify_one();
         }
@@ -83,12 +84,12 @@ mod tests {
     #[test]
     fn the_newest_lines_of_a_caller_stay_and_all_end_when_it_is_cut() {
         let connections = InboundConnections::default();
-        let other = connections.open(7);
-        let of_one: Vec<_> = (0..CONNECTIONS_MAX + 2).map(|_| connections.open(1)).collect();
+        let other = connections.open(MemberId(7));
+        let of_one: Vec<_> = (0..CONNECTIONS_MAX + 2).map(|_| connections.open(MemberId(1))).collect();
         let ended = |connection: &InboundConnection<'_>| connection.is_cut().now_or_never().is_some();
         let ends: Vec<bool> = of_one.iter().map(ended).collect();
         assert_eq!(ends, [true, true, false, false, false, false]);
-        connections.cut(1);
+        connections.cut(MemberId(1));
         assert!(of_one[2..].iter().all(ended), "also of those that nobody waited for yet");
         assert!(!ended(&other));
         drop((of_one, other));

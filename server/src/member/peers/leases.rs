@@ -8,7 +8,7 @@
 use super::http::reply;
 use crate::net::transport::upload::IncomingBody;
 use crate::{
-    member::{Caller, ClientContext, Member, RpcError, config::MemberConfig, shared::ClusterState},
+    member::{Caller, ClientContext, Member, MemberId, RpcError, config::MemberConfig, shared::ClusterState},
     net::transport::body::ResponseBody,
     process::failpoints::pass,
 };
@@ -149,7 +149,7 @@ impl LeaseForwarder {
         let body = bytes::Bytes::from(body);
         for url in self.cluster.peers.urls_of(leader) {
             let (dialer, connection) = (&self.config.reach, &self.cluster.peers.to_leader);
-            let identity = self.cluster.identity_for(leader);
+            let identity = self.cluster.identity_for(MemberId(leader));
             match connection.call(dialer, &url, path, identity, body.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(response) if response.status == StatusCode::OK => return Some(Some(response.body)),
                 Ok(response) if response.status == StatusCode::NOT_FOUND => return Some(None),

@@ -33,8 +33,8 @@ pub(super) struct LimitFilter {
 
 impl LimitFilter {
     /// Removes the entries that the peer must not get.
-    pub fn apply(&mut self, shared: &Arc<SharedState>, peer: u64, messages: &mut [PeerMessage]) {
-        let knows_limits = shared.peers.features.knows_limits(peer);
+    pub fn apply(&mut self, shared: &Arc<SharedState>, peer: MemberId, messages: &mut [PeerMessage]) {
+        let knows_limits = shared.peers.features.knows_limits(peer.0);
         if knows_limits == Some(true) {
             return;
         }
@@ -44,7 +44,7 @@ impl LimitFilter {
             self.acted_at = Some(Instant::now());
             if has_limits {
                 warn!(
-                    "remote-peer-id" = %MemberId(peer),
+                    "remote-peer-id" = %peer,
                     "a member's version has no limits, so it gets no entries: upgrade or remove it"
                 );
             } else {
@@ -74,7 +74,7 @@ fn cut_entries(messages: &mut [PeerMessage], cuts_all: bool) -> bool {
 }
 
 /// Sends a checkpoint that is newer than the removal of the last limit.
-async fn send_new_snapshot(shared: Arc<SharedState>, peer: u64) {
+async fn send_new_snapshot(shared: Arc<SharedState>, peer: MemberId) {
     let (to, done) = oneshot::channel();
     // Both fail only when the member ends.
     if shared.queues.checkpointer.push(CheckpointMessage::DurableCheckpoint(to)).is_ok()

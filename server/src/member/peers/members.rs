@@ -13,7 +13,7 @@ use super::{
 };
 use crate::net::transport::upload::IncomingBody;
 use crate::{
-    member::{Caller, ClientContext, Member},
+    member::{Caller, ClientContext, Member, MemberId},
     net::transport::body::ResponseBody,
 };
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
@@ -90,7 +90,7 @@ async fn promote(
     let client = ClientContext { caller, id: member.client.id };
     let promoted = async {
         member.shared().auth.check_root(&client).await?;
-        member.parts.membership.promote_here(&client, id).await
+        member.parts.membership.promote_here(&client, MemberId(id)).await
     };
     match promoted.await {
         Ok(members) => json_reply(format!("{}\n", records(members))),

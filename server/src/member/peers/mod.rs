@@ -38,7 +38,7 @@ use crate::net::transport::body::ResponseBody;
 use crate::net::transport::upload::IncomingBody;
 use ::http::{Request, Response};
 use cairn_core::{
-    MemberId,
+    LogIndex, MemberId,
     replica::{
         Input,
         message::{MessageKind, PeerMessage},
@@ -182,7 +182,7 @@ impl PeerOutbox {
 
 /// One other member.
 struct Peer {
-    id: u64,
+    id: MemberId,
     urls: Mutex<Vec<String>>,
     data: PeerOutbox,
     urgent: PeerOutbox,
@@ -227,9 +227,9 @@ pub struct Peers {
     incoming: Arc<tokio::sync::Mutex<Option<snapshot::IncomingSnapshot>>>,
     /// By peer that is sent a snapshot: the log keeps the entries after this index until this time. `None` means
     /// until the transfer ends.
-    holds: Mutex<BTreeMap<u64, (u64, Option<Instant>)>>,
+    holds: Mutex<BTreeMap<MemberId, (LogIndex, Option<Instant>)>>,
     /// Peers that asked for a store and are being sent one.
-    repairing: Mutex<BTreeSet<u64>>,
+    repairing: Mutex<BTreeSet<MemberId>>,
 }
 
 impl Peers {
@@ -286,7 +286,7 @@ impl Peers {
         let counters =
             self.counters.lock().expect("nothing fails under this lock").entry(id).or_default().clone();
         let peer = Arc::new(Peer {
-            id,
+            id: MemberId(id),
             urls: Mutex::new(urls),
             data: PeerOutbox::default(),
             urgent: PeerOutbox::default(),
@@ -370,17 +370,17 @@ impl Peers {
     }
 
     /// Counts a refused caller, and logs some of the refusals.
-    fn refuse_caller(&self, from: Option<u64>, reason: &str) {
+    fn refuse_caller(&self, from: Option<MemberId>, reason: &str) {
         log_rejection(&self.refused_handshakes, "refused a caller at the port for peers", from, reason);
     }
 
     /// Ends the connections from a removed member. It learns of its removal when it connects again (CL-5).
-    pub(super) fn notify_removed(&self, id: u64) {
+    pub(super) fn notify_removed(&self, id: MemberId) {
         self.inbound.cut(id);
     }
 
     /// Ends the connections from a peer that sent something no member sends.
-    pub(super) fn accuse(&self, from: u64, reason: &str) {
+    pub(super) fn accuse(&self, from: MemberId, reason: &str) {
         self.inbound.cut(from);
         log_rejection(&self.refused_messages, "refused a message of a peer", Some(from), reason);
     }
@@ -390,8 +390,8 @@ impl Peers {
         (self.refused_handshakes.count(), self.refused_messages.count())
     }
 
-    fn counters_of(&self, id: u64) -> Arc<PeerCounters> {
-        let known = self.counters.lock().expect("nothing fails under this lock").get(&id).cloned();
+    fn counters_of(&self, id: MemberId) -> Arc<PeerCounters> {
+        let known = self.counters.lock().expect("nothing fails under this lock").get(&id.0).cloned();
         known.unwrap_or_default()
     }
 
@@ -406,22 +406,22 @@ impl Peers {
         let mut holds = self.holds.lock().expect("nothing fails under this lock");
         let now = Instant::now();
         holds.retain(|_, (_, until)| until.is_none_or(|until| until > now));
-        holds.values().map(|(index, _)| *index).min().unwrap_or(u64::MAX)
+        holds.values().map(|(index, _)| index.0).min().unwrap_or(u64::MAX)
     }
 
-    fn hold_log(&self, peer: u64, index: u64, until: Option<Instant>) {
+    fn hold_log(&self, peer: MemberId, index: LogIndex, until: Option<Instant>) {
         self.holds.lock().expect("nothing fails under this lock").insert(peer, (index, until));
     }
 
     /// Begins to send a peer the newest checkpoint.
-    pub(super) fn send_snapshot(&self, shared: &Arc<SharedState>, peer: u64) {
+    pub(super) fn send_snapshot(&self, shared: &Arc<SharedState>, peer: MemberId) {
         self.runtime.spawn(snapshot::send(shared.clone(), peer));
     }
 }
 
-fn log_rejection(rejections: &RejectionCounter, message: &str, from: Option<u64>, reason: &str) {
+fn log_rejection(rejections: &RejectionCounter, message: &str, from: Option<MemberId>, reason: &str) {
     if let Some(count) = rejections.add(Instant::now()) {
-        let from = from.map_or_else(|| "unknown".to_owned(), |from| format!("{from:x}"));
+        let from = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         warn!("remote-peer-id" = from, error = reason, refused = count, "{message}");
     }
 }

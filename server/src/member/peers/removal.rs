@@ -52,12 +52,12 @@ impl RemovalClaim {
 }
 
 /// Returns whether this member was removed, as the peer at `url` claims.
-pub(super) async fn is_confirmed(shared: &SharedState, peer: u64, url: &str) -> bool {
+pub(super) async fn is_confirmed(shared: &SharedState, peer: MemberId, url: &str) -> bool {
     if has_certificate(&shared.config.reach, url) {
         return true;
     }
     let cluster = shared.cluster.view();
-    let others = cluster.members.iter().filter(|other| other.id != peer && other.id != shared.member_id.0);
+    let others = cluster.members.iter().filter(|other| other.id != peer.0 && other.id != shared.member_id.0);
     let others: Vec<&String> =
         others.filter_map(|other| other.raft_attributes.as_ref()).flat_map(|raft| &raft.peer_urls).collect();
     let requests = join_all(others.iter().map(|url| lookup(shared, url)));
@@ -75,7 +75,7 @@ pub(super) async fn is_confirmed(shared: &SharedState, peer: u64, url: &str) -> 
     }
     if claim.begun == now {
         warn!(
-            "remote-peer-id" = %MemberId(peer),
+            "remote-peer-id" = %peer,
             url,
             "a peer says that this member was removed, and no other has said so yet"
         );

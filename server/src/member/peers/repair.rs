@@ -66,14 +66,14 @@ const CHECKPOINTS_AWAITED: u32 = 50;
 
 /// Answers a member of the cluster that has no store and asks for one.
 pub(super) async fn serve_request(shared: &Arc<SharedState>, hello: &Hello) -> Response<ResponseBody> {
-    let (peer, wanted) = (hello.from, hello.wanted);
-    if shared.cluster.view().members.get(peer).is_none() {
-        let text = format!("{} is no member of this cluster", MemberId(peer));
+    let (peer, wanted) = (MemberId(hello.from), LogIndex(hello.wanted));
+    if shared.cluster.view().members.get(peer.0).is_none() {
+        let text = format!("{peer} is no member of this cluster");
         return PeerRejection(StatusCode::FORBIDDEN, text).into();
     }
     // A running member has a store. No other program may ask for one in its name.
-    if shared.peers.connected_since(peer).is_some() {
-        let text = format!("member {} runs", MemberId(peer));
+    if shared.peers.connected_since(peer.0).is_some() {
+        let text = format!("member {peer} runs");
         return PeerRejection(StatusCode::CONFLICT, text).into();
     }
     if let Some(transfer) = TransferGuard::begin(shared, peer) {
@@ -91,12 +91,12 @@ pub(super) async fn serve_request(shared: &Arc<SharedState>, hello: &Hello) -> R
 /// Marks a peer as being sent a store until this is dropped, however the transfer ends.
 struct TransferGuard {
     shared: Arc<SharedState>,
-    peer: u64,
+    peer: MemberId,
 }
 
 impl TransferGuard {
     /// Returns `None` if the peer is already being sent a store.
-    fn begin(shared: &Arc<SharedState>, peer: u64) -> Option<TransferGuard> {
+    fn begin(shared: &Arc<SharedState>, peer: MemberId) -> Option<TransferGuard> {
         let begins = shared.peers.repairing.lock().expect("nothing fails under this lock").insert(peer);
         begins.then(|| TransferGuard { shared: shared.clone(), peer })
     }
@@ -109,12 +109,12 @@ impl Drop for TransferGuard {
 }
 
 /// Waits a limited time until the newest checkpoint holds the entry `wanted`.
-async fn await_checkpoint(shared: &Arc<SharedState>, wanted: u64) {
+async fn await_checkpoint(shared: &Arc<SharedState>, wanted: LogIndex) {
     for _ in 0..CHECKPOINTS_AWAITED {
         let db = shared.disk.db.clone();
         let newest = move || db.snapshot().map(|snapshot| snapshot.header().meta.applied_index);
         match tokio::task::spawn_blocking(newest).await {
-            Ok(Ok(index)) if index < wanted && !shared.life.is_ended() => {
+            Ok(Ok(index)) if index < wanted.0 && !shared.life.is_ended() => {
                 shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
                 sleep(CHECKPOINT).await;
             }
@@ -138,7 +138,7 @@ pub struct StoreReceiver {
     slot: Arc<Mutex<Option<IncomingSnapshot>>>,
     taken: mpsc::Sender<SnapshotReceiver>,
     /// The peers that were asked. A store from any other peer is refused.
-    requested: std::sync::Mutex<BTreeSet<u64>>,
+    requested: std::sync::Mutex<BTreeSet<MemberId>>,
 }
 
 impl StoreReceiver {
@@ -175,7 +175,7 @@ impl StoreReceiver {
     {
         let hello = read_hello(frames).await?;
         check_addressed(&hello, self.cluster_id, self.member_id)?;
-        if !self.requested.lock().expect("nothing fails under this lock").contains(&hello.from) {
+        if !self.requested.lock().expect("nothing fails under this lock").contains(&MemberId(hello.from)) {
             let text = format!("{} was not asked for a store", MemberId(hello.from));
             return Err(PeerRejection(StatusCode::FORBIDDEN, text));
         }
@@ -322,7 +322,7 @@ impl StoreRepair<'_> {
                 urls.extend(
                     member.peer_urls.iter().filter(|url| !urls.contains(url)).cloned().collect::<Vec<_>>(),
                 );
-                if self.request_store(&member).await && self.take(member.id).await? {
+                if self.request_store(&member).await && self.take(MemberId(member.id)).await? {
                     return Ok(());
                 }
             }
@@ -333,7 +333,7 @@ impl StoreRepair<'_> {
     /// Asks a peer for its store. Returns whether the peer will send it.
     async fn request_store(&self, peer: &pb::Member) -> bool {
         for url in &peer.peer_urls {
-            match timeout(REQUEST_TIMEOUT, self.request_store_at(peer.id, url))
+            match timeout(REQUEST_TIMEOUT, self.request_store_at(MemberId(peer.id), url))
                 .await
                 .unwrap_or(Err(DialError::Late))
             {
@@ -353,10 +353,10 @@ impl StoreRepair<'_> {
         false
     }
 
-    async fn request_store_at(&self, peer: u64, url: &str) -> Result<(), DialError> {
+    async fn request_store_at(&self, peer: MemberId, url: &str) -> Result<(), DialError> {
         let endpoint = &self.endpoint;
         let hello =
-            Hello { wanted: self.wanted, ..Hello::new(endpoint.cluster_id.0, endpoint.member_id.0, peer) };
+            Hello { wanted: self.wanted, ..Hello::new(endpoint.cluster_id.0, endpoint.member_id.0, peer.0) };
         self.endpoint.requested.lock().expect("nothing fails under this lock").insert(peer);
         let (frames, body) = mpsc::channel(1);
         let mut connection = PeerConnection::open(&self.config.reach, url).await?;
@@ -367,7 +367,7 @@ impl StoreRepair<'_> {
     }
 
     /// Waits for the store of a peer that was asked, and installs it if it fits. Returns whether it did.
-    async fn take(&mut self, peer: u64) -> Result<bool, StartError> {
+    async fn take(&mut self, peer: MemberId) -> Result<bool, StartError> {
         let receiver = loop {
             match timeout(BEGIN_TIMEOUT, self.stores.recv()).await {
                 Ok(receiver) => break receiver.expect("the sender lives as long as the taker"),
@@ -392,7 +392,7 @@ impl StoreRepair<'_> {
         {
             Ok((index, StoreFit::Install(_))) => {
                 info!(
-                    "remote-peer-id" = %MemberId(peer),
+                    "remote-peer-id" = %peer,
                     "applied-index" = index,
                     "a peer's store takes the place of the damaged one"
                 );
@@ -401,21 +401,17 @@ impl StoreRepair<'_> {
             Ok((index, StoreFit::TooOld { wanted })) => {
                 self.wanted = wanted;
                 let reason = format!("it ends at {index}, and the log begins behind {wanted}");
-                info!("remote-peer-id" = %MemberId(peer), error = reason, "the store of a peer is too old");
+                info!("remote-peer-id" = %peer, error = reason, "the store of a peer is too old");
                 Ok(false)
             }
             Ok((index, StoreFit::Foreign)) => {
                 let reason = format!("entry {index} differs from this member's committed entry");
-                error!(
-                    "remote-peer-id" = %MemberId(peer),
-                    error = reason,
-                    "the store of a peer is of another history"
-                );
+                error!("remote-peer-id" = %peer, error = reason, "the store of a peer is of another history");
                 Ok(false)
             }
             // The sender's own store is damaged. Another peer may have a good one.
             Err(error) if error.is_corrupt() => {
-                error!("remote-peer-id" = %MemberId(peer), %error, "the store of a peer is damaged");
+                error!("remote-peer-id" = %peer, %error, "the store of a peer is damaged");
                 Ok(false)
             }
             Err(error) => Err(StartError::Boot(error.into())),

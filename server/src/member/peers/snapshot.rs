@@ -25,7 +25,7 @@ use crate::{
     net::transport::body::ResponseBody,
 };
 use ::http::{Response, StatusCode};
-use cairn_core::{MemberId, boot::draw, replica::Input};
+use cairn_core::{LogIndex, MemberId, boot::draw, replica::Input};
 use cairn_engine::{
     Error as EngineError, Options,
     failpoints::failpoint,
@@ -145,7 +145,7 @@ impl IncomingSnapshot {
 }
 
 /// Sends a peer the newest checkpoint, and reports to the replica whether the peer has it.
-pub(super) async fn send(shared: Arc<SharedState>, peer: u64) {
+pub(super) async fn send(shared: Arc<SharedState>, peer: MemberId) {
     let counters = shared.peers.counters_of(peer);
     let under_way = InFlightGuard::begin(&counters.snapshots_sending);
     let since = Instant::now();
@@ -154,20 +154,20 @@ pub(super) async fn send(shared: Arc<SharedState>, peer: u64) {
     let installed = match sent {
         Ok(()) => {
             counters.snapshots_sent.fetch_add(1, Relaxed);
-            shared.observer.peer_timed(peer, PeerTime::SnapshotSent, since.elapsed().as_secs_f64());
+            shared.observer.peer_timed(peer.0, PeerTime::SnapshotSent, since.elapsed().as_secs_f64());
             true
         }
         Err(error) => {
             counters.snapshot_send_failures.fetch_add(1, Relaxed);
-            warn!(to = %MemberId(peer), %error, "failed to send database snapshot");
+            warn!(to = %peer, %error, "failed to send database snapshot");
             false
         }
     };
     // A closed queue means that the member ends.
-    shared.queues.replica.push(Input::SnapshotEnded { peer, installed }.into()).ok();
+    shared.queues.replica.push(Input::SnapshotEnded { peer: peer.0, installed }.into()).ok();
 }
 
-async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), TransferError> {
+async fn transfer(shared: &Arc<SharedState>, peer: MemberId) -> Result<(), TransferError> {
     let pinning = {
         let db = shared.disk.db.clone();
         move || db.snapshot()
@@ -175,12 +175,12 @@ async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), TransferEr
     let snapshot = tokio::task::spawn_blocking(pinning).await?;
     let snapshot = Arc::new(snapshot?);
     let index = snapshot.header().meta.applied_index;
-    shared.peers.hold_log(peer, index, None);
-    info!(to = %MemberId(peer), "applied-index" = index, "sending database snapshot");
-    let number = draw(shared.config.seed, shared.now_ms() ^ peer);
+    shared.peers.hold_log(peer, LogIndex(index), None);
+    info!(to = %peer, "applied-index" = index, "sending database snapshot");
+    let number = draw(shared.config.seed, shared.now_ms() ^ peer.0);
     let mut result = Err(TransferError::NoAddress);
     for attempt in 0..TRIES {
-        let urls = shared.peers.urls_of(peer);
+        let urls = shared.peers.urls_of(peer.0);
         let Some(url) = urls.get(attempt as usize % urls.len().max(1)) else { break };
         result = stream_snapshot(shared, peer, url, &snapshot, number).await.map_err(TransferError::from);
         if result.is_ok() || shared.life.is_ended() {
@@ -188,9 +188,9 @@ async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), TransferEr
         }
         tokio::time::sleep(RETRY).await;
     }
-    shared.peers.hold_log(peer, index, Some(Instant::now() + CATCH_UP));
+    shared.peers.hold_log(peer, LogIndex(index), Some(Instant::now() + CATCH_UP));
     if result.is_ok() {
-        info!(to = %MemberId(peer), "applied-index" = index, "sent database snapshot");
+        info!(to = %peer, "applied-index" = index, "sent database snapshot");
     }
     result
 }
@@ -198,7 +198,7 @@ async fn transfer(shared: &Arc<SharedState>, peer: u64) -> Result<(), TransferEr
 /// Sends over one connection everything that the receiver does not have yet.
 async fn stream_snapshot(
     shared: &SharedState,
-    peer: u64,
+    peer: MemberId,
     url: &str,
     snapshot: &Arc<Snapshot>,
     number: u64,
@@ -268,10 +268,10 @@ pub(super) async fn receive(
     // The channel has room for the first frame.
     responses.send(frame(&Welcome { position, ..make_welcome(shared, hello) })).await.ok();
     let last_frame = frame(&make_welcome(shared, hello));
-    let (shared, from) = (shared.clone(), hello.from);
+    let (shared, from) = (shared.clone(), MemberId(hello.from));
     tokio::spawn(async move {
         shared.life.snapshots_arriving.fetch_add(1, Relaxed);
-        info!(from = %MemberId(from), "receiving database snapshot");
+        info!(from = %from, "receiving database snapshot");
         let counters = shared.peers.counters_of(from);
         let under_way = InFlightGuard::begin(&counters.snapshots_receiving);
         let since = Instant::now();
@@ -281,7 +281,7 @@ pub(super) async fn receive(
         match taken {
             Ok(taken) => {
                 counters.snapshots_received.fetch_add(1, Relaxed);
-                shared.observer.peer_timed(from, PeerTime::SnapshotReceived, since.elapsed().as_secs_f64());
+                shared.observer.peer_timed(from.0, PeerTime::SnapshotReceived, since.elapsed().as_secs_f64());
                 // The sender may be gone. If not, it gets the answer before this member ends.
                 responses.send(last_frame).await.ok();
                 tokio::time::sleep(FAREWELL).await;
@@ -291,7 +291,7 @@ pub(super) async fn receive(
             }
             Err(error) => {
                 counters.snapshot_receive_failures.fetch_add(1, Relaxed);
-                warn!(from = %MemberId(from), %error, "failed to receive database snapshot");
+                warn!(from = %from, %error, "failed to receive database snapshot");
             }
         }
         shared.life.snapshots_arriving.fetch_sub(1, Relaxed);

@@ -68,8 +68,8 @@ impl ClusterState {
     }
 
     /// Returns the names that a plain request to another member carries.
-    pub fn identity_for(&self, to: u64) -> PeerIdentity {
-        PeerIdentity { cluster: self.cluster_id, from: self.member_id, to: MemberId(to) }
+    pub fn identity_for(&self, to: MemberId) -> PeerIdentity {
+        PeerIdentity { cluster: self.cluster_id, from: self.member_id, to }
     }
 
     /// Returns whether the other voters that are connected are a majority without this member. Then it may leave them
@@ -81,8 +81,8 @@ impl ClusterState {
     }
 
     /// Returns the one of these peers that has been connected for the longest time.
-    pub fn longest_connected(&self, ids: &[u64]) -> Option<u64> {
+    pub fn longest_connected(&self, ids: &[u64]) -> Option<MemberId> {
         let connected = ids.iter().filter_map(|id| Some((self.peers.connected_since(*id)?, *id)));
-        connected.min().map(|(_, id)| id)
+        connected.min().map(|(_, id)| MemberId(id))
     }
 }

@@ -8,7 +8,7 @@
 use super::inbox::Inbox;
 use crate::member::{stages::Stopwatch, threads::defragment::DefragmentError};
 use cairn_core::{
-    EntryId, RpcError,
+    EntryId, LogIndex, RpcError,
     admission::Permit,
     replica::{CommittedEntry, Input, Leadership, message::PeerMessage},
     state::{ApplyResult, ProposalContext},
@@ -88,7 +88,7 @@ impl From<ReplicaInput> for ReplicaMessage {
 pub(in crate::member) enum StateMessage {
     Committed(Vec<CommittedEntry<LocalProposal>>),
     /// Reads that are answered once this index is applied.
-    Reads(u64, Vec<ReadWaiter>),
+    Reads(LogIndex, Vec<ReadWaiter>),
     Leadership(Leadership),
     /// A checkpoint was made, so a purge may continue; or a new watch stream has a timer.
     Wake,

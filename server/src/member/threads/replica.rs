@@ -17,7 +17,7 @@ use crate::{
     },
 };
 use cairn_core::{
-    EntryId, LogIndex, RETRY_ELSEWHERE, Term,
+    EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
     replica::{Effects, Input, Leadership, Proposal, Replica},
 };
 use cairn_engine::failpoints::{self, failpoint};
@@ -101,7 +101,7 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberRepli
             shared.life.end(EndReason::Removed);
         }
         shared.raft.committed.store(replica.committed(), Ordering::Release);
-        for removed in shared.cluster.removals.durable(replica.durable_commit()) {
+        for removed in shared.cluster.removals.durable(LogIndex(replica.durable_commit())) {
             shared.peers.notify_removed(removed);
         }
         shared.raft.proposals.store(replica.proposals() as u64, Ordering::Relaxed);
@@ -191,10 +191,10 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
         shared.queues.replica.extend(not_sent);
     }
     for peer in effects.snapshots.drain(..) {
-        shared.peers.send_snapshot(shared, peer);
+        shared.peers.send_snapshot(shared, MemberId(peer));
     }
     for (from, reason) in effects.misbehaved.drain(..) {
-        shared.peers.accuse(from, reason);
+        shared.peers.accuse(MemberId(from), reason);
     }
     let mut messages = Vec::new();
     if let Some(leadership) = effects.leadership.take() {
@@ -219,7 +219,9 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
         time_commits(shared, effects);
         messages.push(StateMessage::Committed(std::mem::take(&mut effects.committed)));
     }
-    messages.extend(effects.reads.drain(..).map(|(index, waiting)| StateMessage::Reads(index, waiting)));
+    messages.extend(
+        effects.reads.drain(..).map(|(index, waiting)| StateMessage::Reads(LogIndex(index), waiting)),
+    );
     if !messages.is_empty() {
         shared.queues.state.extend(messages);
     }

@@ -19,7 +19,7 @@ use crate::{
     value::format_duration,
 };
 use cairn_core::{
-    Command, RpcError,
+    Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
     compactor::Compactor,
     leaders::LeaderTracker,
@@ -58,7 +58,7 @@ struct StateThread<'a> {
     auto_compacts: Option<i64>,
     leadership: Leadership,
     /// Reads that wait until an index is applied, by index.
-    reads: BTreeMap<u64, Vec<ReadWaiter>>,
+    reads: BTreeMap<LogIndex, Vec<ReadWaiter>>,
     next_scan_ms: u64,
     purge: PurgeState,
     /// How many entries the next slice of the purge looks at.
@@ -209,7 +209,7 @@ impl StateThread<'_> {
             let changes = outcome.conf.iter().filter_map(|(index, change)| Some((*index, change.as_ref()?)));
             changes
                 .filter(|(_, change)| change.kind == ChangeKind::Remove)
-                .map(|(at, change)| (at, change.member_id))
+                .map(|(at, change)| (LogIndex(at), MemberId(change.member_id)))
         };
         // Before any other thread can see that the members are gone.
         removed().for_each(|(index, id)| self.shared.cluster.removals.applied(id, index));
@@ -358,7 +358,7 @@ impl StateThread<'_> {
     }
 
     fn complete_reads(&mut self) {
-        let index = self.state.last_applied().index.0;
+        let index = self.state.last_applied().index;
         while let Some(first) = self.reads.first_entry() {
             if *first.key() > index {
                 break;
