@@ -55,7 +55,7 @@ pub struct MemberConfig {
     pub advertise_client: Vec<String>,
     /// The URLs of other members by id. They are used until this member has applied its own membership.
     pub known_peers: BTreeMap<u64, Vec<String>>,
-    /// `--initial-cluster`: the URLs of the other members. They may vouch for members that this one does not know
+    /// `--initial-cluster`: the URLs of the other members. They may confirm members that this one does not know
     /// yet.
     pub named_peers: Vec<String>,
     /// `--initial-cluster`: the name of the member at each URL. Log lines use it until the member has published its
@@ -212,8 +212,8 @@ pub enum EndReason {
     /// A snapshot has to replace the store: the caller runs [`super::Member::install`], and then starts the member
     /// again.
     Replaced,
-    /// The store is damaged, and the other members can continue without this one. The caller has to set the store
-    /// aside. The next start then gets one from a peer.
+    /// The store is damaged, and the other members can continue without this one. The caller has to quarantine the
+    /// store. The next start then gets one from a peer.
     Damaged(MemberFailure),
     Failed(MemberFailure),
 }
@@ -353,7 +353,7 @@ pub enum RequestKind {
     Proposal(CommandKind),
 }
 
-/// The member's figures for Status, health and metrics. They cost a few loads and locks.
+/// The member's statistics for Status, health and metrics. They cost a few loads and locks.
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
     pub cluster_id: ClusterId,
@@ -407,7 +407,7 @@ pub struct MemberStatus {
     pub counts: Counts,
     /// Bytes that were written to the log since the start.
     pub wal_written_bytes: u64,
-    /// The storage engine's figures.
+    /// The storage engine's statistics.
     pub store: Stats,
     /// Set while the disk has no room for writes.
     pub shortage: Option<DiskShortage>,

@@ -397,7 +397,7 @@ impl Member {
         DataDir::clear(config)
     }
 
-    /// Moves the store of a stopped member aside, so that [`Member::repair`] can replace it. Does nothing if that was
+    /// Quarantines the store of a stopped member, so that [`Member::repair`] can replace it. Does nothing if that was
     /// done before. Returns where the old store is.
     ///
     /// # Errors
@@ -412,7 +412,7 @@ impl Member {
     }
 
     /// Asks the members at `urls`, and the members that these know, for a store. Installs it in place of the store
-    /// that was set aside. Gives `on_ready` the [`StoreReceiver`] that answers peers meanwhile.
+    /// that was quarantined. Gives `on_ready` the [`StoreReceiver`] that answers peers meanwhile.
     ///
     /// # Errors
     /// If this member's log or disk fails. If no peer answers, this waits and does not fail.

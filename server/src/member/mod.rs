@@ -157,7 +157,7 @@ impl Member {
         Ok(())
     }
 
-    /// Replaces the store by the snapshot that was received, after [`Ended::Replaced`]. This member has ended. A
+    /// Replaces the store by the snapshot that was received, after [`EndReason::Replaced`]. This member has ended. A
     /// member that is opened now begins where the snapshot ends.
     ///
     /// # Errors
@@ -182,7 +182,7 @@ impl Member {
         installed.map_err(|e| MemberFailure::other(e.to_string()))?.map_err(MemberFailure::from)
     }
 
-    /// Sets the store aside, after [`Ended::Damaged`]. Returns where it is now.
+    /// Quarantines the store, after [`EndReason::Damaged`]. Returns where it is now.
     ///
     /// # Errors
     /// If the file cannot be renamed.

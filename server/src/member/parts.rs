@@ -167,7 +167,8 @@ fn build_shared(
         leases: Arc::new(LeaseTable { lessor, revoked: Notify::new() }),
         disk: Arc::new(MemberDisk::new(config.clone(), admission, dir, db, wal, overlay_bytes, space)),
         compaction_clients: Default::default(),
-        config, observer, member_id, cluster_id, clock, raft, peers, queues, reads, proposer, auth, limits, cluster, life,
+        config, observer, member_id, cluster_id, clock, raft, peers, queues,
+        reads, proposer, auth, limits, cluster, life,
     };
     Ok((Arc::new(shared), state, replica))
 }

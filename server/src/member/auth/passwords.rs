@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Hashes and compares passwords, a limited number at a time.
 //!
-//! Owns      the turns for bcrypt, which runs outside the runtime's own threads, the credentials that were found
+//! Owns      the permits for bcrypt, which runs outside the runtime's own threads, the credentials that were found
 //!           good, and the letters of tokens.
 //! Holds     1. a login costs one comparison, even for a user that does not exist or has no password;
 //!           2. a good password is remembered only as a keyed digest in memory, which is valid for one hash and one
@@ -26,12 +26,12 @@ use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
 /// Most callers that wait for bcrypt. More are refused at once. Logins of clients have a lower limit, and each
-/// address has a share of it (`front::grpc::logins`).
+/// address has a share of it (`api::grpc::logins`).
 const WAITING_MAX: usize = 4096;
 /// Most good credentials that are remembered.
 const REMEMBERED_MAX: usize = 4096;
 
-/// The hashing and comparing of a member. See the module.
+/// The hashing and comparing of a member.
 pub(in crate::member) struct PasswordHasher {
     cost: u32,
     permits: Arc<Semaphore>,
@@ -50,7 +50,7 @@ struct CredentialCache {
     digests: HashSet<[u8; 32]>,
 }
 
-/// A place in the queue. Dropping this frees it.
+/// A slot in the queue. Dropping this frees it.
 struct QueueSlot<'a>(&'a AtomicUsize);
 
 impl Drop for QueueSlot<'_> {
@@ -140,7 +140,7 @@ impl PasswordHasher {
         Ok(self.nobody.get_or_init(|| hash).clone())
     }
 
-    /// Waits for a turn, and runs bcrypt on a thread that may block.
+    /// Waits for a permit, and runs bcrypt on a thread that may block.
     async fn run_bcrypt<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

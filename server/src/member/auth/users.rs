@@ -65,7 +65,8 @@ impl AuthHandler {
         role_add: AuthRoleAddRequest => RoleAdd => AuthRoleAddResponse;
         role_delete: AuthRoleDeleteRequest => RoleDelete => AuthRoleDeleteResponse;
         role_grant_permission: AuthRoleGrantPermissionRequest => RoleGrantPermission => AuthRoleGrantPermissionResponse;
-        role_revoke_permission: AuthRoleRevokePermissionRequest => RoleRevokePermission => AuthRoleRevokePermissionResponse;
+        role_revoke_permission: AuthRoleRevokePermissionRequest
+            => RoleRevokePermission => AuthRoleRevokePermissionResponse;
     }
 
     pub async fn auth_status(&self, client: &ClientContext) -> Result<pb::AuthStatusResponse, RpcError> {

@@ -6,7 +6,7 @@
 //! Holds     each event is one line on each member that notices it.
 //! Never     decides when: the core reports the events, and the state's thread brings them here.
 
-use crate::{member::shared::SharedState, value::format_duration};
+use crate::member::shared::SharedState;
 use cairn_core::{
     MemberId,
     ids::is_drawn_by,
@@ -15,6 +15,7 @@ use cairn_core::{
     state::{AlarmChange, AppliedCompaction, ClusterView},
 };
 use cairn_proto::{etcdserverpb::AlarmType, membershippb::Member as Record};
+use cairn_syntax::format_duration;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard},

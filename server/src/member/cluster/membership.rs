@@ -315,8 +315,9 @@ impl MembershipHandler {
                 tokio::time::sleep(TRANSFER_POLL).await;
             }
         };
+        let moved = timeout(self.config.request_timeout(), moved);
         tokio::select! {
-            moved = timeout(self.config.request_timeout(), moved) => moved.map_err(|_| errors::TIMEOUT_LEADER_TRANSFER)?,
+            moved = moved => moved.map_err(|_| errors::TIMEOUT_LEADER_TRANSFER)?,
             _ = self.life.wait_ended() => return Err(errors::STOPPED),
         }
         info!("transferee-member-id" = %to, "leadership transfer finished");

@@ -2,7 +2,7 @@
 //! Which nodes are members, as far as this one has applied changes, and when a removed member may learn of its
 //! removal (CL-5).
 //!
-//! Owns      the places in the log of the removals that this run has applied.
+//! Owns      the log indexes of the removals that this run has applied.
 //! Holds     a removed member learns of its removal, and ends, only once the commit of the removal is durable here.
 //!           Otherwise a crash of this member could leave a cluster in which no running member knows of the removal,
 //!           and which needs the vote of the member that ended.
@@ -18,7 +18,7 @@ use std::{
     },
 };
 
-/// The removals of this run. See the module.
+/// The removals of this run.
 #[derive(Default)]
 pub(in crate::member) struct RemovalLog {
     /// The index of each removal, by member. A removal that is not here was applied by an earlier run, and its commit

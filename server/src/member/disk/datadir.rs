@@ -29,7 +29,7 @@ const MARK: &str = "CAIRN";
 /// A note of an unfinished command is read up to this length.
 const NOTE_BYTES_MAX: u64 = 64 << 10;
 
-/// The directories of a member. See the module.
+/// The directories of a member.
 #[derive(Debug)]
 pub(in crate::member) struct DataDir {
     pub member: PathBuf,
@@ -39,7 +39,8 @@ pub(in crate::member) struct DataDir {
 }
 
 impl DataDir {
-    /// Refuses a directory that etcd made, or that is unfinished. This is for callers that write into it before the member starts.
+    /// Refuses a directory that etcd made, or that is unfinished. This is for callers that write into it
+    /// before the member starts.
     pub fn check_owner(config: &MemberConfig) -> Result<(), StartError> {
         let member = config.data_dir.join("member");
         let wal = config.wal_dir.clone().unwrap_or_else(|| member.join("wal"));

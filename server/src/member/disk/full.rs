@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A member of a cluster whose disk is full. It steps aside for members with room, or raises an alarm.
+//! A member of a cluster whose disk is full. It hands over to members with space, or raises an alarm.
 //!
 //! Owns      the question whether the others can do without this member, and what follows.
 //! Holds     1. while most voters have room, writes continue through them: a leader without room hands over, and a

@@ -28,7 +28,7 @@ impl fmt::Display for HungWrite {
     }
 }
 
-/// The current write. See the module.
+/// The current write.
 #[derive(Default)]
 pub(in crate::member) struct LogWrite {
     since: Mutex<Option<Instant>>,

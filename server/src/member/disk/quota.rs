@@ -40,7 +40,7 @@ const OVERLAY_BYTES: u64 = 64 << 10;
 /// The pause before the end of an alarm is proposed again.
 const END_RETRY: Duration = Duration::from_secs(2);
 
-/// What a member knows about its quota. See the module.
+/// What a member knows about its quota.
 #[derive(Default)]
 pub(in crate::member) struct QuotaState {
     /// Since when room is being made.
@@ -157,7 +157,7 @@ impl QuotaEnforcer {
             }
         };
         tokio::select! {
-            // After too long a wait the caller decides by the current figures.
+            // After too long a wait the caller decides by the current numbers.
             _ = tokio::time::timeout(RECLAIM_TIMEOUT, decided) => {}
             _ = self.life.wait_ended() => {}
         }

@@ -58,7 +58,7 @@ pub(in crate::member) enum SurplusPolicy {
     Free,
 }
 
-/// The reserve files of a member. See the module.
+/// The reserve files of a member.
 #[derive(Debug)]
 pub(in crate::member) struct ReserveFiles {
     log: ReserveFile,

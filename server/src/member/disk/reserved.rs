@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-/// See the module.
+/// A file system that draws on the reserve files when the disk is full.
 #[derive(Debug)]
 pub(in crate::member) struct ReservedVfs {
     inner: Arc<dyn Vfs>,

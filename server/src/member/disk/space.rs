@@ -7,7 +7,7 @@
 //!              deletion of all keys and the reserve. So an admitted write never waits for the disk;
 //!           2. deletions, compactions, alarms and changes of the membership are not checked, and use the reserve;
 //!           3. writes continue without an operator once there is room.
-//! Never     frees anything: the checkpointer does, by the figures from here.
+//! Never     frees anything: the checkpointer does, by the numbers from here.
 
 use super::{datadir::DataDir, reserve::ReserveFiles};
 use crate::member::{RpcError, shared::MemberDisk};
@@ -88,7 +88,7 @@ pub(in crate::member) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mu
     options.growth.step_bytes_max = options.growth.step_bytes_max.min(RESERVE_PART * reserve_bytes);
 }
 
-/// The room of a member. See the module.
+/// The room of a member.
 #[derive(Debug)]
 pub(in crate::member) struct SpaceTracker {
     /// The files that hold a part of the reserve.
@@ -215,7 +215,7 @@ pub(in crate::member) struct FileSpace {
 }
 
 impl FileSpace {
-    /// Returns the figures for a file that needs `wants` bytes and can already write to `has` bytes.
+    /// Returns the numbers for a file that needs `wants` bytes and can already write to `has` bytes.
     fn new(free_bytes: u64, wants: u64, has: u64) -> FileSpace {
         FileSpace {
             free_bytes,

@@ -111,7 +111,7 @@ pub(super) async fn read_hello(frames: &mut FrameReader<IncomingBody>) -> Result
     Ok(hello.map_err(|_| PeerRejection(StatusCode::REQUEST_TIMEOUT, "no handshake".to_owned()))??)
 }
 
-/// Admits members of this cluster. Refuses removed members (CL-5), members of other clusters, and strangers.
+/// Admits members of this cluster. Refuses removed members (CL-5), members of other clusters, and unknown callers.
 async fn admit(shared: &Arc<SharedState>, address: &str, hello: &Hello) -> Result<(), PeerRejection> {
     check_addressed(hello, shared.cluster_id, shared.member_id)?;
     match shared.cluster.node_status(MemberId(hello.from)) {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Turns for callers, so that a limited number is served at a time.
+//! Bounds how many callers are served at a time.
 //!
-//! Owns      the number of turns, and how many of them one address may have.
-//! Holds     an address with many callers takes no turn from other addresses.
+//! Owns      the number of permits, and how many of them one address may have.
+//! Holds     an address with many callers takes no permit from other addresses.
 //! Never     bounds how long a caller waits: the caller does that.
 
 use std::{
@@ -11,15 +11,15 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The turns. See the module.
+/// A semaphore with a lower limit for each address.
 pub(super) struct AddressLimiter {
     all: Arc<Semaphore>,
     of_one: usize,
-    /// The turns of each address whose callers have one or wait for one.
+    /// The permits of each address whose callers have one or wait for one.
     by_address: Mutex<HashMap<Box<str>, Arc<Semaphore>>>,
 }
 
-/// One turn. Dropping it frees the turn.
+/// One permit. Dropping it frees the permit.
 pub(super) struct AddressPermit {
     _permit: OwnedSemaphorePermit,
     _of_address: OwnedSemaphorePermit,
@@ -30,11 +30,11 @@ impl AddressLimiter {
         AddressLimiter { all: Arc::new(Semaphore::new(all)), of_one, by_address: Mutex::default() }
     }
 
-    /// Waits for a turn for a caller from this address.
+    /// Waits for a permit for a caller from this address.
     pub async fn acquire(&self, address: &str) -> AddressPermit {
         let own = {
             let mut by_address = self.by_address.lock().expect("nothing fails under this lock");
-            // Each turn and each waiting caller holds a reference. Without any the address can be forgotten.
+            // Each permit and each waiting caller holds a reference. Without any the address can be forgotten.
             by_address.retain(|_, limiter| Arc::strong_count(limiter) > 1);
             let own =
                 by_address.entry(address.into()).or_insert_with(|| Arc::new(Semaphore::new(self.of_one)));

@@ -119,7 +119,7 @@ pub(super) fn admit(
     match shared.cluster.node_status(MemberId(from)) {
         NodeStatus::Member => Ok(CallerKind::Member),
         NodeStatus::Removed => Err(forbidden(REMOVED)),
-        // Another member has vouched for the caller.
+        // Another member has confirmed the caller.
         NodeStatus::Unknown if shared.peers.get(from).is_some() => Ok(CallerKind::Member),
         NodeStatus::Unknown => Err(forbidden(&format!("{from:x} is no member of this cluster"))),
     }

@@ -2,8 +2,8 @@
 //! The connections that other members have opened to this one.
 //!
 //! Owns      the number of connections of each caller, and their end.
-//! Holds     a caller never has more than [`CONNECTIONS_MAX`] connections. The newest ones stay, because a connection that
-//!           the caller has given up may look alive here for long.
+//! Holds     a caller never has more than [`CONNECTIONS_MAX`] connections. The newest ones stay, because a connection
+//!           that the caller has given up may look alive here for long.
 //! Never     reads from a connection.
 
 use cairn_core::MemberId;
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 /// have arrived in part.
 pub const CONNECTIONS_MAX: usize = 4;
 
-/// The open connections, by caller. See the module.
+/// The open connections, by caller.
 #[derive(Default)]
 pub struct InboundConnections {
     open: Mutex<BTreeMap<MemberId, VecDeque<Arc<Notify>>>>,

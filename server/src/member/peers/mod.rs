@@ -208,7 +208,7 @@ impl Peer {
     }
 }
 
-/// The peers of this member. See the module.
+/// The peers of this member.
 pub struct Peers {
     runtime: Handle,
     pending: PendingPeers,
@@ -234,7 +234,7 @@ pub struct Peers {
 
 impl Peers {
     /// Makes an empty table. `known` are the peers that are known from the start. The members at the URLs `named` may
-    /// vouch for others.
+    /// confirm others.
     pub fn new(runtime: Handle, known: PeerUrls, named: Vec<String>) -> Peers {
         Peers {
             runtime,
@@ -254,8 +254,8 @@ impl Peers {
         }
     }
 
-    /// Brings the table up to date with the members of the cluster, and with the peers that `PendingPeers` adds. Calls new
-    /// peers, and stops calling peers that left.
+    /// Brings the table up to date with the members of the cluster, and with the peers that `PendingPeers` adds. Calls
+    /// new peers, and stops calling peers that left.
     pub(super) fn follow(&self, shared: &Arc<SharedState>) {
         // Lock before reading the members: then the last caller has the newest ones.
         let mut table = self.table.write().expect("nothing fails under this lock");

@@ -32,14 +32,14 @@ const LOOKUPS_OF_ADDRESS_MAX: usize = 2;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// All questions about a caller end within this time, because the caller waits no longer.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
-/// A caller that no member vouched for is not asked about again for this long. The time is short, because the others
+/// A caller that no member confirmed is not asked about again for this long. The time is short, because the others
 /// may only be late in applying its membership.
 const DENIAL_TIME: Duration = Duration::from_millis(300);
 
 /// The URLs of members, by id.
 pub type PeerUrls = BTreeMap<u64, Vec<String>>;
 
-/// The members that this one has heard of. See the module.
+/// The members that this one has heard of.
 pub struct PendingPeers {
     /// Members given at the start. They count until this member has applied its own membership.
     known: PeerUrls,
@@ -51,11 +51,11 @@ pub struct PendingPeers {
 
 #[derive(Default)]
 struct PendingCallers {
-    /// Callers that a member has vouched for.
+    /// Callers that a member has confirmed.
     confirmed: PeerUrls,
     /// Callers that were admitted on their own word. They count until this member has applied its own membership.
     guests: PeerUrls,
-    /// Callers that no member vouched for, and until when they are refused without a question.
+    /// Callers that no member confirmed, and until when they are refused without a question.
     denied: BTreeMap<u64, Instant>,
 }
 
@@ -116,7 +116,7 @@ impl PendingPeers {
         }
     }
 
-    /// Remembers a caller that a member has vouched for. Returns false if there are too many.
+    /// Remembers a caller that a member has confirmed. Returns false if there are too many.
     fn confirm(&self, id: u64, urls: Vec<String>) -> bool {
         let confirmed = &mut self.callers().confirmed;
         let fits = confirmed.len() < CALLERS_MAX || confirmed.contains_key(&id);

@@ -370,7 +370,7 @@ impl StoreRepair<'_> {
     async fn take(&mut self, peer: MemberId) -> Result<bool, StartError> {
         let receiver = loop {
             match timeout(BEGIN_TIMEOUT, self.stores.recv()).await {
-                Ok(receiver) => break receiver.expect("the sender lives as long as the taker"),
+                Ok(receiver) => break receiver.expect("the sender lives as long as the endpoint"),
                 Err(_) if self.endpoint.is_busy() => {}
                 Err(_) => return Ok(false),
             }

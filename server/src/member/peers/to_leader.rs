@@ -19,7 +19,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// The shared connection. See the module.
+/// The shared connection.
 #[derive(Default)]
 pub(super) struct LeaderConnection {
     /// Locked while a connection is opened. Callers that come meanwhile wait, and then use it too.

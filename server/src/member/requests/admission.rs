@@ -35,7 +35,7 @@ struct AdmissionState {
     waited_seconds: f64,
 }
 
-/// The figures of admission, for metrics.
+/// The statistics of admission, for metrics.
 pub(crate) struct AdmissionMetrics {
     pub stats: AdmissionStats,
     /// Writes that have waited for their turn, and their time together.

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A number of places for which clients take turns.
+//! A semaphore that serves its clients in turn.
 //!
-//! Owns      the places, and the callers that wait for one.
-//! Holds     a client that has no place may take a spare one, so it need not wait for the end of another's work.
-//! Never     knows what a place is for.
+//! Owns      the permits, and the callers that wait for one.
+//! Holds     a client that has no permit may take a spare one, so it need not wait for the end of another's work.
+//! Never     knows what a permit is for.
 
 use cairn_core::admission::{ClientId, FairQueue, Ticket};
 use std::{
@@ -12,19 +12,19 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Clones share the places.
+/// Clones share the permits.
 #[derive(Clone)]
 pub(super) struct FairSemaphore(Arc<Mutex<SemaphoreState>>);
 
 struct SemaphoreState {
-    /// The number of places without the spare ones, and with them.
+    /// The number of permits without the spare ones, and with them.
     limits: (usize, usize),
     taken: usize,
     by_client: BTreeMap<ClientId, usize>,
     waiting: FairQueue<oneshot::Sender<()>>,
 }
 
-/// A place, or the wait for one. Dropping it ends either.
+/// A permit, or the wait for one. Dropping it ends either.
 pub(super) struct FairPermit {
     semaphore: FairSemaphore,
     client: ClientId,
@@ -59,7 +59,7 @@ impl FairSemaphore {
             permit.ticket = Some(state.waiting.push(client, 1, sender));
             receiver
         };
-        receiver.await.expect("the queue lives as long as the place");
+        receiver.await.expect("the queue lives as long as the permit");
         permit
     }
 
@@ -93,7 +93,7 @@ impl Drop for FairPermit {
             && let Some((client, _, sender)) = state.waiting.pop()
         {
             state.grant(client);
-            // A caller that has gone gives the place back when its `FairPermit` is dropped.
+            // A caller that has gone gives the permit back when its `FairPermit` is dropped.
             sender.send(()).ok();
         }
     }
@@ -111,7 +111,7 @@ mod tests {
         let held = [semaphore.acquire(greedy).await, semaphore.acquire(greedy).await];
         let mut queue = Vec::from_iter((0..100).map(|_| Box::pin(semaphore.acquire(greedy))));
         assert!(queue.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
-        let spare = semaphore.acquire(modest).now_or_never().expect("the spare place");
+        let spare = semaphore.acquire(modest).now_or_never().expect("the spare permit");
         let mut last = Box::pin(semaphore.acquire(third));
         assert!(last.as_mut().now_or_never().is_none());
         drop((spare, held));

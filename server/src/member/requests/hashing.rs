@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Hashes of the store. One is made at a time, and callers with the same question share it.
+//! Hashes of the store. One is made at a time, and callers with the same request share it.
 //!
-//! Owns      the turn in which hashes are made, and the questions that wait for it.
+//! Owns      the permit to make a hash, and the requests that wait for it.
 //! Holds     1. one hash is made at a time, however many callers there are, and even if they have gone meanwhile: it
 //!              reads the whole store;
-//!           2. an answer is never older than its question: a caller does not share a hash that was begun before it
+//!           2. a hash is never older than its request: a caller does not share a hash that was begun before it
 //!              asked.
-//! Never     remembers an answer.
+//! Never     remembers a hash.
 
 use crate::member::RpcError;
 use cairn_mvcc::HashDone;
@@ -32,15 +32,15 @@ pub(in crate::member) struct HashRequest {
 type HashResult = Result<HashDone, RpcError>;
 type HashFuture = BoxFuture<'static, HashResult>;
 
-/// The turn and the questions. See the module.
+/// Lets one hash run at a time, and joins equal requests.
 pub(in crate::member) struct HashScheduler {
     permit: Arc<Semaphore>,
-    /// Questions that have not begun. There are never more than callers, because a question ends with its last
+    /// Requests that have not begun. There are never more than callers, because a request ends with its last
     /// caller.
     waiting: Mutex<HashMap<HashRequest, WeakShared<HashFuture>>>,
 }
 
-/// The turn. The code that makes a hash drops it once the store is read, and not before.
+/// The permit to hash. The code that makes a hash drops it once the store is read, and not before.
 pub(in crate::member) type HashPermit = OwnedSemaphorePermit;
 
 impl Default for HashScheduler {
@@ -50,7 +50,7 @@ impl Default for HashScheduler {
 }
 
 impl HashScheduler {
-    /// Returns the answer to a question. `make` finds it, once it has the turn.
+    /// Returns the hash for a request. `make` computes it, once it has the permit.
     pub async fn request<F>(
         self: &Arc<Self>,
         request: HashRequest,

@@ -68,7 +68,7 @@ impl KvHandler {
             .unwrap_or(usize::MAX))
     }
 
-    /// Answers a range in parts. Reads no more than `first_bytes_max` bytes now, and calls that once the read can begin.
+    /// Answers a range in parts. Once the read can begin, `first_bytes_max` gives the most bytes to read now.
     pub async fn range_in_parts_with(
         &self,
         client: &ClientContext,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairnpb.Mirror/Step`: takes the steps of a live migration.
 //!
-//! Owns      the path of a step through the member, and the standing that answers it.
+//! Owns      the path of a step through the member, and the status in its response.
 //! Holds     steps that bring keys count against the quota like any write.
 //! Never     judges a step: the state does, when it applies it.
 

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What clients ask of a member: keys, leases, watches and maintenance.
+//! The requests of clients: keys, leases, watches and maintenance.
 //!
-//! Owns      the way of each request from the member's handle to its answer.
+//! Owns      the way of each request from the member's handle to its response.
 //! Holds     the promises at the top of each file.
-//! Never     knows gRPC or HTTP: `front` does.
+//! Never     knows gRPC or HTTP: `api` does.
 
 pub(super) mod admission;
 mod fair_semaphore;

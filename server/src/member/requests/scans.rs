@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Long reads: how many there are at a time, and which of them runs next.
 //!
-//! Owns      the places for long reads outside the runtime's own threads, and the turns in which they share the
+//! Owns      the permits for long reads outside the runtime's own threads, and the turns in which they share the
 //!           processors.
-//! Holds     1. at most [`SCANS_MAX`] and [`SPARE_SCANS`] long reads have begun, and half of the processors are free for
-//!              other work;
+//! Holds     1. at most [`SCANS_MAX`] and [`SPARE_SCANS`] long reads have begun, and half of the processors are free
+//!              for other work;
 //!           2. clients take turns, however many reads each has: a new one waits for a turn, and not for an end;
 //!           3. a read whose caller has gone ends with its turn.
 //! Never     reads anything itself.
@@ -28,7 +28,7 @@ const SPARE_SCANS: usize = 8;
 /// Most long reads that sort by something else than the key. Each keeps a rank for every key in its interval.
 const SORTS: usize = 2;
 
-/// The places and the turns. See the module.
+/// Bounds the number of long reads, and shares the processors among their clients.
 pub(in crate::member) struct ScanScheduler {
     permits: FairSemaphore,
     sorts: FairSemaphore,
@@ -46,7 +46,7 @@ impl Default for ScanScheduler {
     }
 }
 
-/// The permission to begin a read. Dropping it frees its places.
+/// The permission to begin a read. Dropping it frees its permits.
 pub(in crate::member) struct ScanPermit {
     _scan: FairPermit,
     _sort: Option<FairPermit>,
@@ -58,7 +58,7 @@ impl ScanScheduler {
         self.permits.taken() as u64
     }
 
-    /// Waits for a place.
+    /// Waits for a permit.
     pub async fn acquire(&self, client: ClientId, sorts: bool) -> ScanPermit {
         let sort = if sorts { Some(self.sorts.acquire(client).await) } else { None };
         ScanPermit { _sort: sort, _scan: self.permits.acquire(client).await }

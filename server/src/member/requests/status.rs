@@ -22,7 +22,7 @@ pub(in crate::member) fn member_status(shared: &SharedState) -> MemberStatus {
     let record = cluster.members.get(member_id.0);
     let (peer_callers_refused, peer_messages_refused) = shared.peers.refused();
     let db_size = shared.disk.db.size().max(STORE_BYTES_MIN);
-    // This is what the quota counts. The two figures change one after the other, so the second is capped.
+    // This is what the quota counts. The two numbers change one after the other, so the second is capped.
     let db_size_in_use = shared.disk.db.held_bytes().clamp(STORE_BYTES_MIN, db_size);
     let promotions = raft.promotions_refused.lock().expect("nothing fails under this lock").clone();
     MemberStatus {

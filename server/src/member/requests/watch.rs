@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One Watch stream, as the gRPC service uses it.
 //!
-//! Owns      the stream's place in the hub, and the messages of a response that are not sent yet.
+//! Owns      the stream's entry in the hub, and the messages of a response that are not sent yet.
 //! Holds     1. requests are answered in their order (WATCH-2), and no more are read while the client leaves too many
 //!              answers unread;
 //!           2. dropping a stream ends its watchers.

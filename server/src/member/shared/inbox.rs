@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-/// One queue. See the module.
+/// One queue.
 pub struct Inbox<T> {
     inner: Mutex<InboxState<T>>,
     filled: Condvar,
@@ -209,7 +209,7 @@ mod tests {
             move || {
                 let mut batch = Vec::new();
                 inbox.wait(Duration::from_secs(600));
-                // An item that is already there ends the wait at once, whatever the patience.
+                // An item that is already there ends the wait at once, whatever the timeout.
                 inbox.wait(Duration::from_secs(600));
                 let open = inbox.drain(&mut batch, Duration::ZERO);
                 (open, batch)

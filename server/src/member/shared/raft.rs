@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Raft's figures, for threads that cannot ask the replica.
+//! Raft's statistics, for threads that cannot ask the replica.
 //!
 //! Owns      the term, the leader, the indexes, and the counts of proposals and reads.
 //! Holds     `applied_index` rises only after the view with that index is published, so a reader that sees the index
@@ -17,7 +17,7 @@ use std::{
     time::Instant,
 };
 
-/// Raft's figures for other threads. The replica's and the state's threads write them.
+/// Raft's statistics for other threads. The replica's and the state's threads write them.
 #[derive(Default)]
 pub(in crate::member) struct RaftStatus {
     pub term: AtomicU64,

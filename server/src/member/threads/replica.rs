@@ -36,7 +36,7 @@ struct InputBatch {
     reads: Vec<ReadWaiter>,
     durable: Option<u64>,
     conf: Vec<ReplicaInput>,
-    /// Messages from peers, and news about them.
+    /// Messages from peers, and events about them.
     inputs: Vec<ReplicaInput>,
     /// The room that messages from peers have in the queue. It is free once the replica has taken them in.
     permits: Vec<OwnedSemaphorePermit>,

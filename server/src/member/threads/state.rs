@@ -8,15 +8,12 @@
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
 use super::backlog::{OverlayBacklog, headroom, wait_for_overlay};
-use crate::{
-    member::stages::RequestStage,
-    member::{
-        auth::cancel_reason,
-        shared::{
-            CheckpointMessage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage, wake_all,
-        },
+use crate::member::{
+    auth::cancel_reason,
+    shared::{
+        CheckpointMessage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage, wake_all,
     },
-    value::format_duration,
+    stages::RequestStage,
 };
 use cairn_core::{
     Command, LogIndex, MemberId, RpcError,
@@ -30,6 +27,7 @@ use cairn_core::{
 };
 use cairn_mvcc::{PurgeBudget, PurgeProgress, RevisionEvents};
 use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_syntax::format_duration;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, atomic::Ordering},
