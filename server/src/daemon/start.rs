@@ -108,8 +108,7 @@ async fn start_member(
     tasks: &mut JoinSet<()>,
 ) -> Result<Member, StartAbort> {
     let (log, config, fresh) = (&api.log, &api.config, plan.fresh);
-    let observer =
-        MetricsObserver { log: log.clone(), metrics: api.metrics.clone(), warn_apply: config.warn_apply };
+    let observer = MetricsObserver { metrics: api.metrics.clone(), warn_apply: config.warn_apply };
     if config.auth.tokens == TokenKind::Simple {
         warn!("simple token is not cryptographically signed");
     }

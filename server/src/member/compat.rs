@@ -83,7 +83,7 @@ fn hook_if_wanted(observer: &dyn Observer) -> bool {
     LINE_HOOK.get_or_init(|| take_line);
     if dispatcher::get_default(|current| current.is::<NoSubscriber>()) {
         let config = LogConfig { level: LogLevel::Debug, console: false, outputs: Vec::new() };
-        Log::open(&config).expect("it has no output to open").install();
+        Log::new(&config).expect("it has no output to open").install();
     }
     true
 }

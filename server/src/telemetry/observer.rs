@@ -5,7 +5,6 @@
 //! Never     blocks the thread that reports an event.
 
 use crate::{
-    log::Log,
     member::{CommandKind, LeaseChanges, Observer, RequestKind, config::PeerTime},
     telemetry::metrics::{self, Metrics},
 };
@@ -18,7 +17,6 @@ use std::{
 use tracing::warn;
 
 pub struct MetricsObserver {
-    pub log: Log,
     pub metrics: Arc<Metrics>,
     pub warn_apply: Duration,
 }

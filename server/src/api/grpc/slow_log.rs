@@ -10,10 +10,10 @@ use super::{GrpcCall, status::RpcStatus};
 use crate::{
     log,
     member::stages::{RequestStage, StageTimes},
-    value::format_duration,
 };
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_syntax::format_duration;
 use std::time::SystemTime;
 use tracing::{Level, event};
 

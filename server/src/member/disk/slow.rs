@@ -185,7 +185,7 @@ mod tests {
             let path = dir.path().join(format!("lines-{lines}"));
             let outputs = vec![LogOutput::File(path.clone())];
             let target =
-                Log::open(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
+                Log::new(&LogConfig { level: LogLevel::Info, console: false, outputs }).expect("open");
             let _guard = target.install_on_thread();
             let disk = TimedVfs { inner: Arc::new(StdVfs), timer: CallTimer { slow } };
             let log = disk.open(&dir.path().join("1-1.wal"), OpenHow::Create).expect("open");
