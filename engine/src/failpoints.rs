@@ -33,6 +33,10 @@ pub const fn returned(_name: &'static str) -> Option<String> {
 
 #[cfg(feature = "failpoints")]
 pub use there::*;
+#[cfg(feature = "failpoints")]
+#[doc(hidden)]
+#[deprecated = "use `FailAction`, `FailTerm` and `FailpointError`"]
+pub use there::{FailAction as Act, FailTerm as Term, FailpointError as Missing};
 
 #[cfg(feature = "failpoints")]
 mod there {

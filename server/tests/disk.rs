@@ -252,14 +252,14 @@ fn a_checkpoint_that_fails_is_a_line_and_so_is_the_next_that_succeeds() {
             running.member.put(put("k", 1 << 20)).await.expect("the log has room");
         }
         disk.set(Full::Growth);
-        let refused = running.member.defragment().await.expect_err("the store has none");
+        let refused = running.member.defragment_store().await.expect_err("the store has none").to_string();
         assert!(
             refused.starts_with("cannot defragment: no space: ") && refused.contains("free some"),
             "{refused}"
         );
         running.wait_for("checkpoint failed").await;
         disk.set(Full::Nowhere);
-        running.member.defragment().await.expect("there is room");
+        running.member.defragment_store().await.expect("there is room");
         running.wait_for("checkpoints succeed again").await;
         running.member.stop().await;
     });
@@ -286,7 +286,7 @@ fn a_write_of_the_tree_file_that_finds_no_room_ends_the_member_as_full() {
         let running = RunningMember::start(dir.path(), &disk).await;
         running.member.put(put("k", 1)).await.expect("put");
         disk.set(Full::Writes("engine.db"));
-        running.member.defragment().await.expect_err("no checkpoint");
+        running.member.defragment_store().await.expect_err("no checkpoint");
         running.ends_and_starts_again(dir.path(), &disk, FailureKind::DiskFull).await;
     });
 }

@@ -318,7 +318,7 @@ fn a_physical_compaction_of_a_compacted_revision_is_refused_at_once_after_a_rest
         member.compact(request).await.expect("compact");
         // The first start may find the purge unfinished. The later ones find nothing to do.
         for _ in 0..3 {
-            member.defragment().await.expect("defragment");
+            member.defragment_store().await.expect("defragment");
             member.stop().await;
             drop(member);
             member = start(config(dir.path())).await;
@@ -348,7 +348,7 @@ fn the_size_in_use_counts_the_history_that_is_kept_and_never_exceeds_the_size() 
         assert!(in_use() > (256 << 10) * 85 / 100, "{} bytes in a full store", in_use());
         compact_all(&member).await;
         while in_use() > 128 << 10 {
-            member.defragment().await.expect("defragment");
+            member.defragment_store().await.expect("defragment");
         }
         member.stop().await;
     });
@@ -418,7 +418,7 @@ fn a_restart_alone_makes_no_room_and_does_not_take_back_what_a_defragmentation_m
 
         let member = start(config(dir.path())).await;
         assert!(member.status().db_size >= full, "{} after {full} bytes", member.status().db_size);
-        member.defragment().await.expect("defragment");
+        member.defragment_store().await.expect("defragment");
         let small = member.status().db_size;
         assert!(small < full / 2, "{small} after {full} bytes");
         member.stop().await;
@@ -442,7 +442,7 @@ fn a_defragmentation_of_a_member_at_rest_takes_a_few_checkpoints() {
                 member.put(put(&format!("k{round}-{n}"), &big)).await.expect("put");
             }
             let before = checkpoints();
-            member.defragment().await.expect("defragment");
+            member.defragment_store().await.expect("defragment");
             let made = checkpoints() - before;
             assert!(made <= 60, "{made} checkpoints in round {round}");
         }
@@ -462,13 +462,13 @@ fn a_defragmentation_holds_up_nobody_and_is_answered_once_the_file_is_small() {
             }
         }
         // All versions are in the file before most of them are compacted.
-        member.defragment().await.expect("defragment");
+        member.defragment_store().await.expect("defragment");
         let revision = member.header().revision;
         member.compact(pb::CompactionRequest { revision, physical: true }).await.expect("compact");
         let before = member.status().store;
         let defragmented = std::cell::Cell::new(false);
         let defragment = async {
-            member.defragment().await.expect("defragment");
+            member.defragment_store().await.expect("defragment");
             defragmented.set(true);
             member.status().store
         };
@@ -619,7 +619,7 @@ fn many_writers_at_once_lose_nothing_and_share_syncs() {
             writer.await.expect("no panic");
         }
         assert_eq!(member.header().revision, 1 + (WRITERS * EACH) as i64);
-        member.defragment().await.expect("defragment");
+        member.defragment_store().await.expect("defragment");
         member.stop().await;
         drop(member);
         let restarted = start(config(dir.path())).await;

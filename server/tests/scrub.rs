@@ -87,7 +87,7 @@ async fn filled() -> tempfile::TempDir {
     for n in 0..KEYS {
         member.put(put(n)).await.expect("put");
     }
-    member.defragment().await.expect("a checkpoint");
+    member.defragment_store().await.expect("a checkpoint");
     member.stop().await;
     dir
 }
@@ -124,7 +124,7 @@ fn a_sound_store_is_read_whole_and_then_left_in_peace() {
         assert!(member.status().alarms.is_empty());
         // The scrubbing thread also does defragmentations. So when this one is done, the thread had time for another
         // step.
-        member.defragment().await.expect("done");
+        member.defragment_store().await.expect("done");
         assert!(passes.try_recv().is_err(), "the next pass is an hour away");
         member.stop().await;
     });

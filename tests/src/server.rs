@@ -3,7 +3,7 @@
 //!
 //! Owns      its directory, its ports and its flags, over all its starts.
 //! Holds     1. when `start` returns, the server has answered a request;
-//!           2. the server ends with the test, and after [`LIFE_S`] seconds at the latest, even if the test is
+//!           2. the server ends with the test, and after `LIFE_S` seconds at the latest, even if the test is
 //!              killed.
 //! Never     reads the format of a log: etcd must start in the same way.
 

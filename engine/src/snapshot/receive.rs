@@ -348,6 +348,12 @@ impl ReceivedSnapshot<'_> {
     }
 }
 
+/// Makes the name `path` durable.
+pub(super) fn sync_parent(vfs: &dyn Vfs, path: &Path) -> Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    vfs.sync_dir(dir).map_err(|e| Error::io("sync", dir, None, e))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -373,10 +379,4 @@ mod tests {
         assert_eq!(why.what, "end of a frame in a file that is nearly empty");
         assert_eq!(receiver.live, LivePages::default());
     }
-}
-
-/// Makes the name `path` durable.
-pub(super) fn sync_parent(vfs: &dyn Vfs, path: &Path) -> Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    vfs.sync_dir(dir).map_err(|e| Error::io("sync", dir, None, e))
 }

@@ -242,7 +242,7 @@ async fn defragment_if_worth_it(config: &Config, member: &Member) {
         "{message}"
     );
     if free >= threshold {
-        match member.defragment().await {
+        match member.defragment_store().await {
             Ok(()) => info!("finished defragment"),
             Err(error) => warn!(%error, "failed to defragment"),
         }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Passes log lines to released programs that implement `Observer::log`.
+//! The released parts of the member that need its private ones: `Observer::log`, and `Member::defragment`.
 //!
 //! Owns      the list of these observers, and the choice of the one that gets a line.
 //! Holds     a line goes to the observers of the runtime that it comes from, or to all if that runtime has none.
@@ -31,7 +31,10 @@ pub enum Level {
 
 type Line = (Level, String, Vec<(&'static str, String)>);
 
-static OBSERVERS: Mutex<Vec<(Option<Id>, Weak<dyn Observer>)>> = Mutex::new(Vec::new());
+/// An observer, and the runtime in which its member was opened.
+type Registration = (Option<Id>, Weak<dyn Observer>);
+
+static OBSERVERS: Mutex<Vec<Registration>> = Mutex::new(Vec::new());
 
 thread_local! {
     static HAS_DECLINED: Cell<bool> = const { Cell::new(false) };
@@ -39,6 +42,14 @@ thread_local! {
     static RUNTIME: Cell<Option<Id>> = const { Cell::new(None) };
     /// The lines of the future that [`with_lines`] is polling.
     static COLLECTED: RefCell<Option<Vec<Line>>> = const { RefCell::new(None) };
+}
+
+impl super::Member {
+    #[doc(hidden)]
+    #[deprecated = "use `defragment_store`"]
+    pub async fn defragment(&self) -> Result<(), String> {
+        self.defragment_store().await.map_err(|error| error.to_string())
+    }
 }
 
 /// Sends the lines of members to `observer` as long as it lives, if it takes lines.

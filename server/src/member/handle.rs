@@ -6,8 +6,9 @@
 //! Never     does the work itself.
 
 use super::{
-    AdmissionMetrics, Caller, ClientContext, ClusterId, CompactionGuard, DiskShortage, HungWrite, Member,
-    MemberId, MemberStatus, Observer, RangeChunks, RpcError, StartError, TxnResult, WatchStream,
+    AdmissionMetrics, Caller, ClientContext, ClusterId, CompactionGuard, DefragmentError, DiskShortage,
+    HungWrite, Member, MemberId, MemberStatus, Observer, RangeChunks, RpcError, StartError, TxnResult,
+    WatchStream,
     cluster::first_election,
     compat,
     config::MemberConfig,
@@ -260,9 +261,9 @@ impl Member {
         self.parts.limiter.list_limits()
     }
 
-    /// Makes the tree file as small as it can be. The error is the text for a status with code Unknown (MT-3).
-    pub async fn defragment(&self) -> Result<(), String> {
-        self.parts.maintenance.defragment().await.map_err(|error| error.to_string())
+    /// Makes the tree file as small as it can be (MT-3).
+    pub fn defragment_store(&self) -> impl Future<Output = Result<(), DefragmentError>> {
+        self.parts.maintenance.defragment()
     }
 
     /// Loads the keys for tokens again if their files have changed, and returns whether it did. Waits for the disk.

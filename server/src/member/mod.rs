@@ -36,6 +36,7 @@ pub use peers::PeerStats;
 pub(crate) use requests::admission::AdmissionMetrics;
 pub use requests::reads::{RangeChunks, TxnResult};
 pub use requests::watch::WatchStream;
+pub use threads::defragment::DefragmentError;
 
 use crate::process::failpoints::pass;
 use cairn_core::{admission::ClientId, boot::draw, repair};

@@ -68,7 +68,7 @@ pub(crate) enum HashError {
     #[error("{url}: {cause}")]
     AtUrl { url: String, cause: Box<HashError> },
     #[error("{0}")]
-    Connect(#[from] ConnectError),
+    Connect(#[from] Box<ConnectError>),
     #[error("{} {text}", status.as_u16())]
     Rejected { status: StatusCode, text: String },
     #[error("it is of cluster {0}")]
@@ -96,7 +96,11 @@ impl HashQuery {
             let (dialer, body) = (&self.reach, body.clone());
             let request =
                 http::request_peer(dialer, url, Method::GET, HASH_KV, &headers, body, self.patience);
-            match request.await.map_err(HashError::from).and_then(|response| self.read(&response)) {
+            match request
+                .await
+                .map_err(|error| HashError::Connect(error.into()))
+                .and_then(|response| self.read(&response))
+            {
                 Ok(done) => return Ok(done),
                 Err(error) => reason = HashError::AtUrl { url: url.clone(), cause: Box::new(error) },
             }

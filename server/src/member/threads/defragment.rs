@@ -28,7 +28,8 @@ const BYTES_A_MOVE: u64 = 1 << 20;
 
 /// Why a defragmentation did not finish. Clients get the text.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(in crate::member) enum DefragmentError {
+#[non_exhaustive]
+pub enum DefragmentError {
     #[error(
         "cannot defragment: {0}; nothing is lost: free some space there, and the member continues by itself"
     )]

@@ -4,7 +4,7 @@
 //! Owns      how long a stream may wait for its client, and the timer for that on HTTP/1.
 //! Holds     1. a stream ends if its client has read nothing of a ready response for [`UNREAD_TIMEOUT`], or for
 //!              [`CONTENDED_UNREAD_TIMEOUT`] if other clients wait for memory;
-//!           2. a watch that is not read ends only if other clients wait for its memory, after [`IDLE_HOLD_TIMEOUT`];
+//!           2. a watch that is not read ends only if other clients wait for its memory, after `IDLE_HOLD_TIMEOUT`;
 //!           3. a stream without a ready response is left alone, and so are other streams of the connection.
 //! Never     ends a connection of HTTP/2. One of HTTP/1 is its only stream, and ends like one.
 

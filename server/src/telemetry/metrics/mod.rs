@@ -61,7 +61,7 @@ pub struct Metrics {
     pub client_sent_bytes: Counter,
     pub health_good: Counter,
     pub health_bad: Counter,
-    /// In the order of [`CHECKS`].
+    /// In the order of `CHECKS`.
     pub checks: Vec<CheckMetrics>,
     pub wal_sync_seconds: Histogram,
     pub checkpoint_seconds: Histogram,

@@ -75,7 +75,7 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let json = json(values)?;
     let resets_password = new.is_some() && values.switch(RESET_ROOT_PASSWORD.name);
     let password = resets_password.then(new_password).transpose()?;
-    Ok(tasks::recover_cluster(&survivors, new.as_ref(), password.as_ref().map(|text| text.as_str()), json)?)
+    Ok(tasks::recover_cluster(&survivors, new.as_ref(), password.as_deref(), json)?)
 }
 
 /// Asks twice at a terminal. Otherwise reads one line.

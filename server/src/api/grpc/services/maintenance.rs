@@ -126,7 +126,7 @@ async fn defragment(api: &ApiState, member: &Member) -> Result<DefragmentRespons
     info!("starting defragment");
     api.metrics.defrag_inflight.set(1);
     let since = std::time::Instant::now();
-    let result = member.defragment().await;
+    let result = member.defragment_store().await;
     api.metrics.defrag_inflight.set(0);
     api.metrics.defrag_seconds.observe(since.elapsed().as_secs_f64());
     if affects_health {
@@ -137,5 +137,7 @@ async fn defragment(api: &ApiState, member: &Member) -> Result<DefragmentRespons
         Err(error) => warn!(%error, "failed to defragment"),
     }
     // The member's text is sent on without a code (MT-3).
-    result.map(|()| DefragmentResponse { header: None }).map_err(|error| RpcStatus::new(UNKNOWN, error))
+    result
+        .map(|()| DefragmentResponse { header: None })
+        .map_err(|error| RpcStatus::new(UNKNOWN, error.to_string()))
 }
