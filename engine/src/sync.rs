@@ -21,35 +21,33 @@ pub(crate) use loom::sync::atomic::{AtomicU64, AtomicUsize};
 mod once {
     use std::fmt;
 
+    use loom::sync::Mutex;
     use loom::sync::atomic::{AtomicBool, Ordering};
-    use loom::sync::{Mutex, MutexGuard};
 
     /// Works like `std::sync::OnceLock`: a thread that sees the cell set also sees its value, and nothing more is
-    /// promised. The value is never freed, because a model is small.
-    pub(crate) struct OnceLock<T: 'static> {
+    /// promised. Only writers take the lock. With readers under it, loom would try each order of their reads too.
+    pub(crate) struct OnceLock<T> {
         is_set: AtomicBool,
-        value: Mutex<Option<&'static T>>,
+        writer: Mutex<()>,
+        value: std::sync::OnceLock<T>,
     }
 
     impl<T> OnceLock<T> {
         pub(crate) fn new() -> OnceLock<T> {
-            OnceLock { is_set: AtomicBool::new(false), value: Mutex::new(None) }
-        }
-
-        fn value(&self) -> MutexGuard<'_, Option<&'static T>> {
-            self.value.lock().expect("no one panics while setting a cell")
+            OnceLock {
+                is_set: AtomicBool::new(false),
+                writer: Mutex::new(()),
+                value: std::sync::OnceLock::new(),
+            }
         }
 
         pub(crate) fn get(&self) -> Option<&T> {
-            if self.is_set.load(Ordering::Acquire) { *self.value() } else { None }
+            if self.is_set.load(Ordering::Acquire) { self.value.get() } else { None }
         }
 
         pub(crate) fn set(&self, value: T) -> Result<(), T> {
-            let mut slot = self.value();
-            if slot.is_some() {
-                return Err(value);
-            }
-            *slot = Some(Box::leak(Box::new(value)));
+            let _writer = self.writer.lock().expect("no one panics while setting a cell");
+            self.value.set(value)?;
             self.is_set.store(true, Ordering::Release);
             Ok(())
         }
@@ -58,8 +56,8 @@ mod once {
             if let Some(value) = self.get() {
                 return value;
             }
-            let mut slot = self.value();
-            let value = *slot.get_or_insert_with(|| Box::leak(Box::new(init())));
+            let _writer = self.writer.lock().expect("no one panics while setting a cell");
+            let value = self.value.get_or_init(init);
             self.is_set.store(true, Ordering::Release);
             value
         }
