@@ -4,11 +4,11 @@
 //! list of test files, and the places of unsafe code.
 
 use cairn_tests::scale;
-use xtask::rules::Report;
+use xtask::rules::RuleCoverage;
 
 #[test]
 fn every_rule_has_a_test_or_a_reason() {
-    let report = Report::read(&xtask::root()).expect("the rules and the sources are read");
+    let report = RuleCoverage::read(&xtask::root()).expect("the rules and the sources are read");
     println!("{}", report.table());
     let problems = report.problems();
     assert!(problems.is_empty(), "{} problems:\n{}", problems.len(), problems.join("\n"));

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use crate::runner::{self, Ran, Tally, at, cargo};
+use crate::runner::{self, CheckResult, TestCounts, at, cargo};
 use crate::{Outcome, parts, root};
 
 /// One line of `tests/full.tsv`.
@@ -29,11 +29,11 @@ struct Row {
 
 /// The result of a row's last run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct State {
+struct RowResult {
     commit: String,
     date: String,
     seconds: u64,
-    tally: Tally,
+    counts: TestCounts,
     scores: Vec<String>,
 }
 
@@ -51,31 +51,31 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
     let mut all_passed = true;
     for row in &rows {
         let named = only == Some(&row.name);
-        let done = load(&root, row)?.is_some_and(|s| clean && s.commit == commit && passed(s.tally));
+        let done = load(&root, row)?.is_some_and(|s| clean && s.commit == commit && passed(s.counts));
         if !named && (only.is_some() || done) {
             continue;
         }
         println!("==== {}: {}", row.name, row.what);
         let state = run_row(&root, row, &commit)?;
-        println!("==== {}: {} in {} s", row.name, state.tally, state.seconds);
-        all_passed &= passed(state.tally);
+        println!("==== {}: {} in {} s", row.name, state.counts, state.seconds);
+        all_passed &= passed(state.counts);
         save(&root, row, &state)?;
         write_scorecard(&root, &rows)?;
     }
     Ok(all_passed)
 }
 
-fn passed(tally: Tally) -> bool {
-    tally.failed == 0 && tally.skipped == 0 && tally.passed > 0
+fn passed(counts: TestCounts) -> bool {
+    counts.failed == 0 && counts.skipped == 0 && counts.passed > 0
 }
 
-fn run_row(root: &Path, row: &Row, commit: &str) -> Outcome<State> {
+fn run_row(root: &Path, row: &Row, commit: &str) -> Outcome<RowResult> {
     let begin = Instant::now();
-    let mut ran = Ran::default();
+    let mut ran = CheckResult::default();
     if row.daemon {
-        ran.tally.failed += parts::build_daemon(root)?.tally.failed;
+        ran.counts.failed += parts::build_daemon(root)?.counts.failed;
     }
-    if ran.tally.failed == 0 {
+    if ran.counts.failed == 0 {
         let mut command = cargo(
             root,
             &["test", "--release", "--package", &row.package, "--no-fail-fast", "--", "--show-output"],
@@ -83,15 +83,15 @@ fn run_row(root: &Path, row: &Row, commit: &str) -> Outcome<State> {
         command.args(row.filter.split(' ')).env("CAIRN_FULL", "1");
         ran = runner::tests(root, command)?;
     }
-    if ran.tally == Tally::default() {
+    if ran.counts == TestCounts::default() {
         println!("no test of {} matches {:?}", row.package, row.filter);
-        ran.tally.failed = 1;
+        ran.counts.failed = 1;
     }
-    Ok(State {
+    Ok(RowResult {
         commit: commit.to_owned(),
         date: today(),
         seconds: begin.elapsed().as_secs(),
-        tally: ran.tally,
+        counts: ran.counts,
         scores: ran.scores,
     })
 }
@@ -136,24 +136,24 @@ fn state_path(root: &Path, row: &Row) -> PathBuf {
     root.join("target/full").join(&row.name)
 }
 
-fn load(root: &Path, row: &Row) -> Outcome<Option<State>> {
+fn load(root: &Path, row: &Row) -> Outcome<Option<RowResult>> {
     let path = state_path(root, row);
     match fs::read_to_string(&path) {
-        Ok(text) => Ok(State::parse(&text)),
+        Ok(text) => Ok(RowResult::parse(&text)),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(at(&path, &e)),
     }
 }
 
-fn save(root: &Path, row: &Row, state: &State) -> Outcome<()> {
+fn save(root: &Path, row: &Row, state: &RowResult) -> Outcome<()> {
     let path = state_path(root, row);
     let dir = path.parent().expect("a state file is in a directory");
     fs::create_dir_all(dir).and_then(|()| fs::write(&path, state.text())).map_err(|e| at(&path, &e))
 }
 
-impl State {
+impl RowResult {
     fn text(&self) -> String {
-        let Tally { passed, failed, skipped } = self.tally;
+        let TestCounts { passed, failed, skipped } = self.counts;
         let mut text =
             format!("{}\t{}\t{}\t{passed}\t{failed}\t{skipped}\n", self.commit, self.date, self.seconds);
         for score in &self.scores {
@@ -164,20 +164,20 @@ impl State {
     }
 
     /// Parses a result. Returns `None` for a file of another layout, so that the row runs again.
-    fn parse(text: &str) -> Option<State> {
+    fn parse(text: &str) -> Option<RowResult> {
         let mut lines = text.lines();
         let head: Vec<&str> = lines.next()?.split('\t').collect();
         let [commit, date, seconds, passed, failed, skipped] = head.as_slice() else { return None };
-        let tally = Tally {
+        let counts = TestCounts {
             passed: passed.parse().ok()?,
             failed: failed.parse().ok()?,
             skipped: skipped.parse().ok()?,
         };
-        Some(State {
+        Some(RowResult {
             commit: (*commit).to_owned(),
             date: (*date).to_owned(),
             seconds: seconds.parse().ok()?,
-            tally,
+            counts,
             scores: lines.map(str::to_owned).collect(),
         })
     }
@@ -191,7 +191,7 @@ fn write_scorecard(root: &Path, rows: &[Row]) -> Outcome<()> {
     fs::write(&path, scorecard(rows, &states, &before)).map_err(|e| at(&path, &e))
 }
 
-fn scorecard(rows: &[Row], states: &[Option<State>], before: &str) -> String {
+fn scorecard(rows: &[Row], states: &[Option<RowResult>], before: &str) -> String {
     let mut out = String::from(
         "# Scorecard\n\nWritten by `cargo xtask full`. A figure is the test's own: name, value, target, ok or miss.\n\n\
          | row | what | result | figures | commit | date | seconds |\n|---|---|---|---|---|---|---|\n",
@@ -204,7 +204,7 @@ fn scorecard(rows: &[Row], states: &[Option<State>], before: &str) -> String {
             None if line().is_some() => writeln!(out, "{}", line().unwrap_or_default()),
             None => writeln!(out, "| {name} | {what} | not run | | | | |"),
             Some(s) => {
-                let result = if passed(s.tally) { "ok".to_owned() } else { s.tally.to_string() };
+                let result = if passed(s.counts) { "ok".to_owned() } else { s.counts.to_string() };
                 let figures = s.scores.join("<br>");
                 writeln!(
                     out,
@@ -252,16 +252,16 @@ mod tests {
 
     #[test]
     fn a_state_is_read_back_as_it_was_written_and_rubbish_is_not_a_state() {
-        let state = State {
+        let state = RowResult {
             commit: "0123456789".into(),
             date: "2026-11-24".into(),
             seconds: 90,
-            tally: Tally { passed: 2, failed: 0, skipped: 0 },
+            counts: TestCounts { passed: 2, failed: 0, skipped: 0 },
             scores: vec!["requests 100000 100000 ok".into()],
         };
-        assert_eq!(State::parse(&state.text()), Some(state));
+        assert_eq!(RowResult::parse(&state.text()), Some(state));
         for rubbish in ["", "a\tb\n", "c\td\tx\t1\t2\t3\n"] {
-            assert_eq!(State::parse(rubbish), None, "{rubbish:?}");
+            assert_eq!(RowResult::parse(rubbish), None, "{rubbish:?}");
         }
     }
 
@@ -274,11 +274,11 @@ mod tests {
             daemon: false,
             what: "w".into(),
         };
-        let failed = State {
+        let failed = RowResult {
             commit: "c".into(),
             date: "d".into(),
             seconds: 1,
-            tally: Tally { passed: 1, failed: 1, skipped: 0 },
+            counts: TestCounts { passed: 1, failed: 1, skipped: 0 },
             scores: vec!["x 1 2 miss".into()],
         };
         let text = scorecard(&[row("a"), row("b")], &[Some(failed), None], "");

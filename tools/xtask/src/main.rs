@@ -43,7 +43,7 @@ fn main() -> ExitCode {
 }
 
 fn print_rules() -> Outcome<bool> {
-    let report = rules::Report::read(&root())?;
+    let report = rules::RuleCoverage::read(&root())?;
     println!("{}", report.table());
     let problems = report.problems();
     for problem in &problems {

@@ -15,8 +15,8 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::programs::{self, Profile, Program, Programs, Variables};
-use crate::runner::Failure;
-use crate::runner::{self, Ran, Tally, cargo};
+use crate::runner::TestFailure;
+use crate::runner::{self, CheckResult, TestCounts, cargo};
 use crate::timings::{Timing, Timings};
 use crate::{Outcome, prefetch, root, sources, supply};
 
@@ -25,7 +25,7 @@ struct Part {
     lane: Lane,
     /// How long it takes on two cores. Only the estimate of the time left uses this.
     minutes: u64,
-    work: Work,
+    work: PartWork,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,27 +37,27 @@ enum Lane {
     Background,
 }
 
-enum Work {
-    Check(fn(&Path) -> Outcome<Ran>),
+enum PartWork {
+    Check(fn(&Path) -> Outcome<CheckResult>),
     /// A check that compiles the code.
-    Cargo(fn(&Path, Profile) -> Outcome<(Ran, Timing)>),
+    Cargo(fn(&Path, Profile) -> Outcome<(CheckResult, Timing)>),
     /// The test programs that [`part_of`] gives to this part.
     Tests,
 }
 
 #[rustfmt::skip]
 const PARTS: &[Part] = &[
-    Part { name: "licence", lane: Lane::First,      minutes: 0, work: Work::Check(licence) },
-    Part { name: "supply",  lane: Lane::First,      minutes: 0, work: Work::Check(supply::run) },
-    Part { name: "fmt",     lane: Lane::First,      minutes: 0, work: Work::Check(fmt) },
-    Part { name: "unit",    lane: Lane::Foreground, minutes: 5, work: Work::Tests },
-    Part { name: "daemon",  lane: Lane::Foreground, minutes: 5, work: Work::Tests },
-    Part { name: "process", lane: Lane::Foreground, minutes: 17, work: Work::Tests },
-    Part { name: "fuzz",    lane: Lane::Background, minutes: 2, work: Work::Tests },
-    Part { name: "loom",    lane: Lane::Background, minutes: 1, work: Work::Cargo(loom) },
-    Part { name: "lint",    lane: Lane::Background, minutes: 2, work: Work::Cargo(lint) },
-    Part { name: "sim",     lane: Lane::Background, minutes: 5, work: Work::Tests },
-    Part { name: "doc",     lane: Lane::Background, minutes: 0, work: Work::Cargo(doc) },
+    Part { name: "licence", lane: Lane::First,      minutes: 0, work: PartWork::Check(licence) },
+    Part { name: "supply",  lane: Lane::First,      minutes: 0, work: PartWork::Check(supply::run) },
+    Part { name: "fmt",     lane: Lane::First,      minutes: 0, work: PartWork::Check(fmt) },
+    Part { name: "unit",    lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
+    Part { name: "daemon",  lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
+    Part { name: "process", lane: Lane::Foreground, minutes: 17, work: PartWork::Tests },
+    Part { name: "fuzz",    lane: Lane::Background, minutes: 2, work: PartWork::Tests },
+    Part { name: "loom",    lane: Lane::Background, minutes: 1, work: PartWork::Cargo(loom) },
+    Part { name: "lint",    lane: Lane::Background, minutes: 2, work: PartWork::Cargo(lint) },
+    Part { name: "sim",     lane: Lane::Background, minutes: 5, work: PartWork::Tests },
+    Part { name: "doc",     lane: Lane::Background, minutes: 0, work: PartWork::Cargo(doc) },
 ];
 
 /// The parts of `cargo xtask test quick`.
@@ -78,7 +78,7 @@ fn part_of(test: &Program) -> &'static str {
 }
 
 /// A part that has run: its name, its time and its result.
-type Done = (&'static str, Duration, Ran);
+type PartResult = (&'static str, Duration, CheckResult);
 
 /// Runs one part, the quick ones, or all. Returns true if nothing failed and something passed.
 pub fn run(only: Option<&str>) -> Outcome<bool> {
@@ -93,7 +93,7 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
         return Err(format!("no part {:?}; there are: quick {}", only.unwrap_or_default(), names.join(" ")));
     }
     let begin = Instant::now();
-    let mut run = Run {
+    let mut run = TestRun {
         root: root(),
         chosen,
         profile: if only.is_none() { Profile::Ci } else { Profile::Dev },
@@ -112,7 +112,7 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
     Ok(sum_up(done))
 }
 
-struct Run {
+struct TestRun {
     root: PathBuf,
     chosen: Vec<&'static Part>,
     profile: Profile,
@@ -121,10 +121,10 @@ struct Run {
     timings: Timings,
 }
 
-impl Run {
+impl TestRun {
     /// Builds the programs that the chosen parts need, if they need any.
-    fn build(&mut self) -> Outcome<Option<Done>> {
-        if !self.chosen.iter().any(|part| matches!(part.work, Work::Tests)) {
+    fn build(&mut self) -> Outcome<Option<PartResult>> {
+        if !self.chosen.iter().any(|part| matches!(part.work, PartWork::Tests)) {
             return Ok(None);
         }
         let minutes =
@@ -135,7 +135,11 @@ impl Run {
         );
         let begin = Instant::now();
         self.programs = Programs::build(&self.root, self.profile, &self.timings)?;
-        Ok(Some(("build", begin.elapsed(), Ran { tally: Tally::one(true), ..Ran::default() })))
+        Ok(Some((
+            "build",
+            begin.elapsed(),
+            CheckResult { counts: TestCounts::one(true), ..CheckResult::default() },
+        )))
     }
 
     /// Returns the daemons for the process tests. The first call builds them, and other calls wait for it.
@@ -144,7 +148,7 @@ impl Run {
     }
 
     /// Runs the chosen parts of one lane, one after the other.
-    fn lane(&self, lane: Lane) -> Outcome<Vec<Done>> {
+    fn lane(&self, lane: Lane) -> Outcome<Vec<PartResult>> {
         let parts = || self.chosen.iter().filter(|part| part.lane == lane);
         let mut minutes_after: u64 = parts().map(|part| part.minutes).sum();
         let mut done = Vec::new();
@@ -156,7 +160,7 @@ impl Run {
     }
 
     /// Builds what the process tests need, and runs the chosen parts of the background, all with a low priority.
-    fn background(&self) -> Outcome<Vec<Done>> {
+    fn background(&self) -> Outcome<Vec<PartResult>> {
         // On Linux this concerns only this thread, and the threads and programs that it starts.
         rustix::process::setpriority_process(None, NICEST).map_err(|e| format!("setpriority: {e}"))?;
         let has_process_tests = self.chosen.iter().any(|part| part.name == "process");
@@ -174,13 +178,13 @@ impl Run {
             }
             (work(), second.join().expect("a part does not panic"))
         });
-        let mut done: Vec<Done> = first?.into_iter().chain(second?).collect();
+        let mut done: Vec<PartResult> = first?.into_iter().chain(second?).collect();
         done.sort_by_key(|(name, ..)| PARTS.iter().position(|part| part.name == *name));
         Ok(done)
     }
 
     /// Runs one part. The parts after it in its lane take `minutes_after`.
-    fn part(&self, part: &Part, minutes_after: u64) -> Outcome<Done> {
+    fn part(&self, part: &Part, minutes_after: u64) -> Outcome<PartResult> {
         let daemons = if part.name == "process" { self.daemons()? } else { Variables::new() };
         let begin = Instant::now();
         let announce = |step: &str| {
@@ -191,23 +195,23 @@ impl Run {
                 Lane::Background => println!("==== {}{step}, in the background", part.name),
             }
         };
-        let ran = match part.work {
-            Work::Check(check) => {
+        let result = match part.work {
+            PartWork::Check(check) => {
                 announce("");
                 check(&self.root)?
             }
-            Work::Cargo(check) => {
+            PartWork::Cargo(check) => {
                 announce("");
-                let (ran, timing) = check(&self.root, self.profile)?;
+                let (result, timing) = check(&self.root, self.profile)?;
                 self.timings.record(part.name, timing);
-                ran
+                result
             }
-            Work::Tests => self.tests(part, &daemons, announce)?,
+            PartWork::Tests => self.tests(part, &daemons, announce)?,
         };
-        Ok((part.name, begin.elapsed(), ran))
+        Ok((part.name, begin.elapsed(), result))
     }
 
-    fn tests(&self, part: &Part, daemons: &Variables, announce: impl Fn(&str)) -> Outcome<Ran> {
+    fn tests(&self, part: &Part, daemons: &Variables, announce: impl Fn(&str)) -> Outcome<CheckResult> {
         let mut tests: Vec<&Program> =
             self.programs.tests.iter().filter(|test| part_of(test) == part.name).collect();
         if tests.is_empty() {
@@ -216,48 +220,48 @@ impl Run {
         tests.sort_by_key(|test| prefetch::USERS.contains(&test.name.as_str()));
         let run =
             if part.lane == Lane::Background { runner::tests_in_background } else { runner::timed_tests };
-        let mut sum = Ran::default();
+        let mut sum = CheckResult::default();
         for (test, number) in tests.iter().zip(1..) {
             let name = format!("{} in {}", test.name, test.folder);
             announce(&format!(" {number} of {}: {name}", tests.len()));
             let mut command = self.programs.command(&self.root, test);
             command.envs(daemons.clone());
-            let (mut ran, timing) = run(&self.root, command)?;
+            let (mut result, timing) = run(&self.root, command)?;
             self.timings.record(&format!("{}: {name}", part.name), timing);
-            if ran.tally.failed > 0 && ran.failures.is_empty() {
+            if result.counts.failed > 0 && result.failures.is_empty() {
                 // The program crashed before it could name a test.
-                ran.failures.push(Failure { name, panicked: Vec::new(), said: VecDeque::new() });
+                result.failures.push(TestFailure { name, panic: Vec::new(), tail: VecDeque::new() });
             }
-            sum += ran;
+            sum += result;
         }
         Ok(sum)
     }
 }
 
 /// Prints the scorecard, a line for each part, and the sum. Returns true if nothing failed and something passed.
-fn sum_up(done: Vec<Done>) -> bool {
-    let (mut sum, mut lines) = (Ran::default(), Vec::new());
-    for (name, took, ran) in done {
-        lines.push(line(name, took, &ran));
-        sum += ran;
+fn sum_up(done: Vec<PartResult>) -> bool {
+    let (mut sum, mut lines) = (CheckResult::default(), Vec::new());
+    for (name, took, result) in done {
+        lines.push(line(name, took, &result));
+        sum += result;
     }
     if !sum.scores.is_empty() {
         println!("==== scorecard\n{}", scorecard(&sum.scores));
     }
-    println!("====\n{}\n{}", lines.join("\n"), sum.tally);
-    sum.tally.failed == 0 && sum.tally.passed > 0
+    println!("====\n{}\n{}", lines.join("\n"), sum.counts);
+    sum.counts.failed == 0 && sum.counts.passed > 0
 }
 
-fn line(name: &str, took: Duration, ran: &Ran) -> String {
-    let mut line = format!("{name:<8} {:>7.1} s  {}", took.as_secs_f64(), ran.tally);
-    for skip in &ran.skips {
+fn line(name: &str, took: Duration, result: &CheckResult) -> String {
+    let mut line = format!("{name:<8} {:>7.1} s  {}", took.as_secs_f64(), result.counts);
+    for skip in &result.skips {
         line.push_str("\n         skipped: ");
         line.push_str(skip);
     }
-    for failure in &ran.failures {
+    for failure in &result.failures {
         line.push_str("\n         failed: ");
         line.push_str(&failure.name);
-        for said in failure.panicked.iter().chain(&failure.said) {
+        for said in failure.panic.iter().chain(&failure.tail) {
             line.push_str("\n             ");
             line.push_str(said);
         }
@@ -285,25 +289,25 @@ fn cells(score: &str) -> [String; 4] {
 }
 
 /// Checks that each source file names its licence.
-fn licence(root: &Path) -> Outcome<Ran> {
+fn licence(root: &Path) -> Outcome<CheckResult> {
     let files = sources::tracked(root)?;
     let without = sources::without_licence(root, &files)?;
     for file in &without {
         println!("{file}: no SPDX-License-Identifier in its first lines");
     }
-    Ok(Ran { tally: Tally::one(without.is_empty()), ..Ran::default() })
+    Ok(CheckResult { counts: TestCounts::one(without.is_empty()), ..CheckResult::default() })
 }
 
-fn fmt(root: &Path) -> Outcome<Ran> {
+fn fmt(root: &Path) -> Outcome<CheckResult> {
     runner::check(cargo(root, &["fmt", "--all", "--check"]))
 }
 
 /// Runs the examples in comments.
-fn doc(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
+fn doc(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
     runner::tests_in_background(root, profile.cargo(root, &["test", "--quiet", "--workspace", "--doc"]))
 }
 
-fn lint(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
+fn lint(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
     let mut command = profile.cargo(root, &["clippy", "--workspace", "--all-targets", "--quiet"]);
     command.args(["--", "-D", "warnings"]);
     runner::timed_check(command)
@@ -311,19 +315,19 @@ fn lint(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
 
 /// Tests the lock-free parts of the engine in every order of events. This needs a build of its own, because its
 /// configuration differs.
-fn loom(root: &Path, profile: Profile) -> Outcome<(Ran, Timing)> {
+fn loom(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
     let mut command = profile.cargo(root, &["test", "--quiet", "--package=cairn-engine", "--lib"]);
     command.args(["--target-dir=target/loom", "loom_tests"]).env("RUSTFLAGS", "--cfg loom");
-    let (mut ran, timing) = runner::tests_in_background(root, command)?;
-    if ran.tally == Tally::default() {
+    let (mut result, timing) = runner::tests_in_background(root, command)?;
+    if result.counts == TestCounts::default() {
         println!("no test is called loom_tests");
-        ran.tally.failed = 1;
+        result.counts.failed = 1;
     }
-    Ok((ran, timing))
+    Ok((result, timing))
 }
 
 /// Builds the release daemon for the process tests.
-pub fn build_daemon(root: &Path) -> Outcome<Ran> {
+pub fn build_daemon(root: &Path) -> Outcome<CheckResult> {
     runner::check(cargo(root, &["build", "--release", "--package", "cairn", "--bin", "cairn"]))
 }
 

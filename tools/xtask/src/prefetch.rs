@@ -27,7 +27,7 @@ pub fn run(root: &Path, timings: &Timings) {
         let reason = match runner::timed_check(command) {
             Ok((ran, timing)) => {
                 timings.record(&format!("build: {name}"), timing);
-                (ran.tally.failed > 0).then(|| "the build failed".to_owned())
+                (ran.counts.failed > 0).then(|| "the build failed".to_owned())
             }
             Err(reason) => Some(reason),
         };

@@ -30,7 +30,7 @@ const EXEMPT: &str = "tests/rules/exempt.tsv";
 const OPEN: &str = "tests/rules/open.tsv";
 
 /// The tests of each rule, and the rules without tests.
-pub struct Report {
+pub struct RuleCoverage {
     /// The rules in the order of the pages.
     rules: Vec<String>,
     /// Rule → tests, as `file::test`.
@@ -42,9 +42,9 @@ pub struct Report {
     bad_lines: Vec<String>,
 }
 
-impl Report {
+impl RuleCoverage {
     /// Reads the rules and the sources of the repository.
-    pub fn read(root: &Path) -> Outcome<Report> {
+    pub fn read(root: &Path) -> Outcome<RuleCoverage> {
         let read = |name: &str| {
             let path = root.join(name);
             fs::read(&path).map(|b| String::from_utf8_lossy(&b).into_owned()).map_err(|e| at(&path, &e))
@@ -75,7 +75,7 @@ impl Report {
         let (exempt, mut bad_lines) = reasons(EXEMPT, &read(EXEMPT)?);
         let (open, mut bad) = reasons(OPEN, &read(OPEN)?);
         bad_lines.append(&mut bad);
-        Ok(Report { rules, tests, exempt, open, bad_lines })
+        Ok(RuleCoverage { rules, tests, exempt, open, bad_lines })
     }
 
     /// A line for each rule: its tests, or why it has none.
@@ -190,12 +190,12 @@ fn citations(text: &str, prefixes: &BTreeSet<String>) -> BTreeSet<String> {
 }
 
 /// One test function, with all the text that counts as part of it.
-struct Test {
+struct TestFunction {
     name: String,
     text: String,
 }
 
-impl Test {
+impl TestFunction {
     fn names_file(&self, path: &str) -> bool {
         let file = path.rsplit('/').next().unwrap_or(path);
         self.text.contains(file)
@@ -204,7 +204,7 @@ impl Test {
 
 /// Returns the test functions of a file. Relies on the format of `cargo fmt`: the last line of an item has the same
 /// indent as its first.
-fn tests_of(source: &str) -> Vec<Test> {
+fn tests_of(source: &str) -> Vec<TestFunction> {
     let lines: Vec<&str> = source.lines().collect();
     let constants = constants_of(&lines);
     let mut tests = Vec::new();
@@ -223,7 +223,7 @@ fn tests_of(source: &str) -> Vec<Test> {
                 text.push_str(body);
             }
         }
-        tests.push(Test { name, text });
+        tests.push(TestFunction { name, text });
     }
     tests
 }

@@ -38,7 +38,7 @@ mod inner {
 }
 "#;
 
-fn cited(test: &Test) -> Vec<String> {
+fn cited(test: &TestFunction) -> Vec<String> {
     citations(&test.text, &BTreeSet::from(["XX".to_owned()])).into_iter().collect()
 }
 
@@ -65,11 +65,11 @@ fn a_word_that_only_holds_an_id_is_no_citation() {
     assert_eq!(found.into_iter().collect::<Vec<_>>(), ["XX-5", "XX-6", "XX-7"]);
 }
 
-fn report(tests: &[(&str, &str)], exempt: &str) -> Report {
+fn report(tests: &[(&str, &str)], exempt: &str) -> RuleCoverage {
     report_of(tests, exempt, "rule\tmissing")
 }
 
-fn report_of(tests: &[(&str, &str)], exempt: &str, open: &str) -> Report {
+fn report_of(tests: &[(&str, &str)], exempt: &str, open: &str) -> RuleCoverage {
     let (exempt, mut bad_lines) = reasons(EXEMPT, exempt);
     let (open, mut bad) = reasons(OPEN, open);
     bad_lines.append(&mut bad);
@@ -78,7 +78,7 @@ fn report_of(tests: &[(&str, &str)], exempt: &str, open: &str) -> Report {
         map.entry((*rule).to_owned()).or_default().insert((*test).to_owned());
     }
     let rules = rules_of("- **XX-1** a\n- **XX-2** b\ntext XX-3", &[]);
-    Report { rules, tests: map, exempt, open, bad_lines }
+    RuleCoverage { rules, tests: map, exempt, open, bad_lines }
 }
 
 #[test]

@@ -28,20 +28,20 @@ pub const SCORE: &str = "score: ";
 pub const SABOTAGE: &str = "sabotage: ";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Tally {
+pub struct TestCounts {
     pub passed: u64,
     pub failed: u64,
     pub skipped: u64,
 }
 
-impl Tally {
-    /// The tally of a check without tests.
-    pub fn one(passed: bool) -> Tally {
-        Tally { passed: u64::from(passed), failed: u64::from(!passed), skipped: 0 }
+impl TestCounts {
+    /// The counts of a check without tests.
+    pub fn one(passed: bool) -> TestCounts {
+        TestCounts { passed: u64::from(passed), failed: u64::from(!passed), skipped: 0 }
     }
 
     /// Parses the counts of a line `test result: ok. 15 passed; 0 failed; 0 ignored; …`.
-    pub fn of_result_line(line: &str) -> Option<Tally> {
+    pub fn parse_result_line(line: &str) -> Option<TestCounts> {
         let (_, counts) = line.strip_prefix("test result: ")?.split_once(". ")?;
         let count = |what: &str| {
             counts
@@ -49,19 +49,19 @@ impl Tally {
                 .find_map(|part| part.strip_suffix(what))
                 .and_then(|n| n.trim().parse::<u64>().ok())
         };
-        Some(Tally { passed: count("passed")?, failed: count("failed")?, skipped: count("ignored")? })
+        Some(TestCounts { passed: count("passed")?, failed: count("failed")?, skipped: count("ignored")? })
     }
 }
 
-impl AddAssign for Tally {
-    fn add_assign(&mut self, other: Tally) {
+impl AddAssign for TestCounts {
+    fn add_assign(&mut self, other: TestCounts) {
         self.passed += other.passed;
         self.failed += other.failed;
         self.skipped += other.skipped;
     }
 }
 
-impl std::fmt::Display for Tally {
+impl std::fmt::Display for TestCounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
     }
@@ -69,8 +69,8 @@ impl std::fmt::Display for Tally {
 
 /// The result of one command.
 #[derive(Default, Debug)]
-pub struct Ran {
-    pub tally: Tally,
+pub struct CheckResult {
+    pub counts: TestCounts,
     /// The text after [`SCORE`] in each such line of its output.
     pub scores: Vec<String>,
     /// The text after [`SABOTAGE`] in each such line.
@@ -78,12 +78,12 @@ pub struct Ran {
     /// The reasons of skipped tests.
     pub skips: Vec<String>,
     /// The tests that failed.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<TestFailure>,
 }
 
-impl AddAssign for Ran {
-    fn add_assign(&mut self, other: Ran) {
-        self.tally += other.tally;
+impl AddAssign for CheckResult {
+    fn add_assign(&mut self, other: CheckResult) {
+        self.counts += other.counts;
         self.scores.extend(other.scores);
         self.sabotage.extend(other.sabotage);
         self.skips.extend(other.skips);
@@ -93,51 +93,55 @@ impl AddAssign for Ran {
 
 /// A test that failed.
 #[derive(PartialEq, Eq, Debug)]
-pub struct Failure {
+pub struct TestFailure {
     pub name: String,
     /// Its first panic and the lines after that.
-    pub panicked: Vec<String>,
-    /// The end of its output, unless `panicked` has it.
-    pub said: VecDeque<String>,
+    pub panic: Vec<String>,
+    /// The end of its output, unless `panic` has it.
+    pub tail: VecDeque<String>,
 }
 
 /// Number of output lines kept of a failed test from its panic on. Logs of servers follow the panic.
 const PANIC_LINES: usize = 40;
 /// Number of lines kept at the end of its output.
-const SAID_LINES: usize = 20;
+const TAIL_LINES: usize = 20;
 
-impl Failure {
-    fn take(&mut self, line: &str) {
+impl TestFailure {
+    fn push_line(&mut self, line: &str) {
         let panics = line.starts_with("thread '") && line.contains(" panicked at ");
-        if (panics || !self.panicked.is_empty()) && self.panicked.len() < PANIC_LINES {
-            self.panicked.push(line.to_owned());
+        if (panics || !self.panic.is_empty()) && self.panic.len() < PANIC_LINES {
+            self.panic.push(line.to_owned());
             return;
         }
-        if self.said.len() == SAID_LINES {
-            self.said.pop_front();
+        if self.tail.len() == TAIL_LINES {
+            self.tail.pop_front();
         }
-        self.said.push_back(line.to_owned());
+        self.tail.push_back(line.to_owned());
     }
 }
 
 /// Reads the lines of libtest. It names a failed test first, and prints the test's output after all tests have run.
 #[derive(Default)]
-struct Failures {
-    found: Vec<Failure>,
+struct FailureParser {
+    failures: Vec<TestFailure>,
     /// The test whose output is being read.
-    speaks: Option<usize>,
+    current: Option<usize>,
 }
 
-impl Failures {
-    fn take(&mut self, line: &str) {
+impl FailureParser {
+    fn push_line(&mut self, line: &str) {
         if let Some(name) = line.strip_prefix("test ").and_then(|l| l.strip_suffix(" ... FAILED")) {
-            self.found.push(Failure { name: name.to_owned(), panicked: Vec::new(), said: VecDeque::new() });
+            self.failures.push(TestFailure {
+                name: name.to_owned(),
+                panic: Vec::new(),
+                tail: VecDeque::new(),
+            });
         } else if let Some(name) = line.strip_prefix("---- ").and_then(|l| l.strip_suffix(" stdout ----")) {
-            self.speaks = self.found.iter().rposition(|f| f.name == name);
+            self.current = self.failures.iter().rposition(|f| f.name == name);
         } else if line == "failures:" || line == "successes:" {
-            self.speaks = None;
-        } else if let Some(failure) = self.speaks.map(|at| &mut self.found[at]) {
-            failure.take(line);
+            self.current = None;
+        } else if let Some(failure) = self.current.map(|at| &mut self.failures[at]) {
+            failure.push_line(line);
         }
     }
 }
@@ -150,67 +154,71 @@ pub fn cargo(root: &Path, args: &[&str]) -> Command {
 }
 
 /// Runs a command that is one check. It passes if the command succeeds.
-pub fn check(command: Command) -> Outcome<Ran> {
-    timed_check(command).map(|(ran, _)| ran)
+pub fn check(command: Command) -> Outcome<CheckResult> {
+    timed_check(command).map(|(result, _)| result)
 }
 
 /// Does the same, and returns its time too.
-pub(crate) fn timed_check(mut command: Command) -> Outcome<(Ran, Timing)> {
+pub(crate) fn timed_check(mut command: Command) -> Outcome<(CheckResult, Timing)> {
     let begin = Instant::now();
     let ended = command.spawn().and_then(|child| timings::wait(child, begin));
     let (status, timing) = ended.map_err(|e| format!("{command:?}: {e}"))?;
-    Ok((Ran { tally: Tally::one(status.success()), ..Ran::default() }, timing))
+    Ok((CheckResult { counts: TestCounts::one(status.success()), ..CheckResult::default() }, timing))
 }
 
 /// Runs a `cargo test` command, shows its output, and counts its tests.
-pub fn tests(root: &Path, command: Command) -> Outcome<Ran> {
-    timed_tests(root, command).map(|(ran, _)| ran)
+pub fn tests(root: &Path, command: Command) -> Outcome<CheckResult> {
+    timed_tests(root, command).map(|(result, _)| result)
 }
 
 /// Does the same, and returns its time too.
-pub(crate) fn timed_tests(root: &Path, command: Command) -> Outcome<(Ran, Timing)> {
-    count(root, command, |line| println!("{line}"))
+pub(crate) fn timed_tests(root: &Path, command: Command) -> Outcome<(CheckResult, Timing)> {
+    run_and_count(root, command, |line| println!("{line}"))
 }
 
 /// Does the same, but shows the output in one piece at the end, because another command prints meanwhile.
-pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<(Ran, Timing)> {
+pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<(CheckResult, Timing)> {
     let mut output = String::new();
-    let ran = count(root, command, |line| output.extend([line, "\n"]));
+    let result = run_and_count(root, command, |line| output.extend([line, "\n"]));
     print!("{output}");
-    ran
+    result
 }
 
 /// Does the same, and passes each line to `show`.
-fn count(root: &Path, mut command: Command, mut show: impl FnMut(&str)) -> Outcome<(Ran, Timing)> {
+fn run_and_count(
+    root: &Path,
+    mut command: Command,
+    mut show: impl FnMut(&str),
+) -> Outcome<(CheckResult, Timing)> {
     let begin = Instant::now();
     let skip_log = SkipLog::begin(root)?;
     command.env(SKIP_LOG, &skip_log.path).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|e| format!("{command:?}: {e}"))?;
     let output = child.stdout.take().expect("stdout is piped");
-    let mut ran = Ran::default();
-    let mut failures = Failures::default();
+    let mut result = CheckResult::default();
+    let mut parser = FailureParser::default();
     for line in BufReader::new(output).lines() {
         let line = line.map_err(|e| format!("output of {command:?}: {e}"))?;
         show(&line);
-        failures.take(&line);
-        if let Some(tally) = Tally::of_result_line(&line) {
-            ran.tally += tally;
+        parser.push_line(&line);
+        if let Some(counts) = TestCounts::parse_result_line(&line) {
+            result.counts += counts;
         } else if let Some(score) = line.strip_prefix(SCORE) {
-            ran.scores.push(score.to_owned());
-        } else if let Some((_, hunt)) = line.split_once(SABOTAGE) {
-            ran.sabotage.push(hunt.to_owned());
+            result.scores.push(score.to_owned());
+        } else if let Some((_, search)) = line.split_once(SABOTAGE) {
+            result.sabotage.push(search.to_owned());
         }
     }
     let (status, timing) = timings::wait(child, begin).map_err(|e| format!("{command:?}: {e}"))?;
-    if !status.success() && ran.tally.failed == 0 {
-        ran.tally.failed = 1;
+    if !status.success() && result.counts.failed == 0 {
+        result.counts.failed = 1;
     }
-    ran.failures = failures.found;
-    ran.skips = skip_log.end()?;
-    let skipped = ran.skips.len() as u64;
-    ran.tally.passed = ran.tally.passed.saturating_sub(skipped);
-    ran.tally.skipped += skipped;
-    Ok((ran, timing))
+    result.failures = parser.failures;
+    result.skips = skip_log.end()?;
+    let skipped = result.skips.len() as u64;
+    result.counts.passed = result.counts.passed.saturating_sub(skipped);
+    result.counts.skipped += skipped;
+    Ok((result, timing))
 }
 
 struct SkipLog {
@@ -220,8 +228,9 @@ struct SkipLog {
 impl SkipLog {
     fn begin(root: &Path) -> Outcome<SkipLog> {
         // Commands may run at the same time, so each has its own file.
-        static BEGUN: AtomicU64 = AtomicU64::new(0);
-        let name = format!("skipped-{}-{}.log", std::process::id(), BEGUN.fetch_add(1, Ordering::Relaxed));
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let name =
+            format!("skipped-{}-{}.log", std::process::id(), NEXT_NUMBER.fetch_add(1, Ordering::Relaxed));
         let path = root.join("target").join(name);
         fs::create_dir_all(root.join("target"))
             .and_then(|()| fs::write(&path, ""))
@@ -248,9 +257,12 @@ mod tests {
     #[test]
     fn a_result_line_is_counted_and_other_lines_are_not() {
         let line = "test result: FAILED. 14 passed; 1 failed; 2 ignored; 0 measured; 3 filtered out; finished in 0.0s";
-        assert_eq!(Tally::of_result_line(line), Some(Tally { passed: 14, failed: 1, skipped: 2 }));
+        assert_eq!(
+            TestCounts::parse_result_line(line),
+            Some(TestCounts { passed: 14, failed: 1, skipped: 2 })
+        );
         for other in ["test result: ", "test a::b ... ok", "", "passed; failed; ignored"] {
-            assert_eq!(Tally::of_result_line(other), None, "{other}");
+            assert_eq!(TestCounts::parse_result_line(other), None, "{other}");
         }
     }
 
@@ -262,10 +274,10 @@ mod tests {
             "-c",
             "echo 'test result: ok. 2 passed; 0 failed; 0 ignored'; echo 'score: x 1 2 miss'; exit 1",
         ]);
-        let (ran, _) = count(&dir, command, |_| ()).expect("sh runs");
+        let (result, _) = run_and_count(&dir, command, |_| ()).expect("sh runs");
         fs::remove_dir_all(&dir).expect("the test made it");
-        assert_eq!(ran.tally, Tally { passed: 2, failed: 1, skipped: 0 });
-        assert_eq!(ran.scores, ["x 1 2 miss"]);
+        assert_eq!(result.counts, TestCounts { passed: 2, failed: 1, skipped: 0 });
+        assert_eq!(result.scores, ["x 1 2 miss"]);
     }
 
     #[test]
@@ -275,10 +287,10 @@ mod tests {
         let script =
             format!("echo no etcd >> \"${SKIP_LOG}\"; echo 'test result: ok. 2 passed; 0 failed; 0 ignored'");
         command.args(["-c", &script]);
-        let (ran, _) = count(&dir, command, |_| ()).expect("sh runs");
+        let (result, _) = run_and_count(&dir, command, |_| ()).expect("sh runs");
         fs::remove_dir_all(&dir).expect("the test made it");
-        assert_eq!(ran.tally, Tally { passed: 1, failed: 0, skipped: 1 });
-        assert_eq!(ran.skips, ["no etcd"]);
+        assert_eq!(result.counts, TestCounts { passed: 1, failed: 0, skipped: 1 });
+        assert_eq!(result.skips, ["no etcd"]);
     }
 
     #[test]
@@ -286,24 +298,24 @@ mod tests {
         let script = "test a::good ... ok\ntest a::bad ... FAILED\n\nsuccesses:\n\n---- a::good stdout ----\nfine\n\n\
                       successes:\n    a::good\n\nfailures:\n\n---- a::bad stdout ----\n\
                       before\nthread 'a::bad' (7) panicked at a.rs:1:2:\nleft: 1\nfailures:\n    a::bad\n";
-        let mut failures = Failures::default();
-        script.lines().for_each(|line| failures.take(line));
+        let mut parser = FailureParser::default();
+        script.lines().for_each(|line| parser.push_line(line));
         let lines = |lines: &[&str]| lines.iter().map(|&line| line.to_owned()).collect::<Vec<_>>();
-        let panicked = lines(&["thread 'a::bad' (7) panicked at a.rs:1:2:", "left: 1"]);
-        let bad = Failure { name: "a::bad".to_owned(), panicked, said: lines(&["before"]).into() };
-        assert_eq!(failures.found, [bad]);
+        let panic = lines(&["thread 'a::bad' (7) panicked at a.rs:1:2:", "left: 1"]);
+        let bad = TestFailure { name: "a::bad".to_owned(), panic, tail: lines(&["before"]).into() };
+        assert_eq!(parser.failures, [bad]);
 
-        let mut failures = Failures::default();
-        failures.take("test b ... FAILED");
-        failures.take("---- b stdout ----");
-        failures.take("thread 'b' (7) panicked at b.rs:1:2:");
-        (1..PANIC_LINES + SAID_LINES + 5).for_each(|n| failures.take(&n.to_string()));
-        let kept = &failures.found[0];
+        let mut parser = FailureParser::default();
+        parser.push_line("test b ... FAILED");
+        parser.push_line("---- b stdout ----");
+        parser.push_line("thread 'b' (7) panicked at b.rs:1:2:");
+        (1..PANIC_LINES + TAIL_LINES + 5).for_each(|n| parser.push_line(&n.to_string()));
+        let failure = &parser.failures[0];
         assert_eq!(
-            (kept.panicked.len(), kept.said.len()),
-            (PANIC_LINES, SAID_LINES),
+            (failure.panic.len(), failure.tail.len()),
+            (PANIC_LINES, TAIL_LINES),
             "the log is cut between"
         );
-        assert_eq!(kept.said[0], (PANIC_LINES + 5).to_string());
+        assert_eq!(failure.tail[0], (PANIC_LINES + 5).to_string());
     }
 }

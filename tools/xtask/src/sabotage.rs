@@ -27,12 +27,12 @@ const ONLY: &str = "CAIRN_MUTANT";
 
 /// One search for one mistake.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Hunt {
+struct MutantSearch {
     mistake: String,
     by: String,
     seconds: String,
     /// The place where the mistake showed. `None` if it did not.
-    place: Option<String>,
+    location: Option<String>,
 }
 
 /// Printed by a test whose search found nothing.
@@ -52,16 +52,16 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
         command.env(ONLY, name);
     }
     let ran = runner::tests(&root, command)?;
-    let hunts = ran.sabotage.iter().map(|line| Hunt::parse(line)).collect::<Outcome<Vec<_>>>()?;
-    if let (Some(name), true) = (only, hunts.is_empty()) {
+    let searches = ran.sabotage.iter().map(|line| MutantSearch::parse(line)).collect::<Outcome<Vec<_>>>()?;
+    if let (Some(name), true) = (only, searches.is_empty()) {
         return Err(format!("no mistake is called {name:?}; there are:\n{}", listed.join("\n")));
     }
     let wanted: Vec<&str> =
         listed.iter().map(String::as_str).filter(|n| only.is_none_or(|o| o == *n)).collect();
-    print!("{}", table(&wanted, &hunts));
-    let missed = missed(&wanted, &hunts);
-    println!("{} mistakes, {} not caught", mistakes(&wanted, &hunts).len(), missed.len());
-    Ok(missed.is_empty() && ran.tally.failed == 0)
+    print!("{}", table(&wanted, &searches));
+    let missed = missed(&wanted, &searches);
+    println!("{} mistakes, {} not caught", mistakes(&wanted, &searches).len(), missed.len());
+    Ok(missed.is_empty() && ran.counts.failed == 0)
 }
 
 /// Returns the names in all lists.
@@ -91,76 +91,76 @@ fn names_in(source: &str) -> Vec<String> {
         .collect()
 }
 
-impl Hunt {
-    fn parse(line: &str) -> Outcome<Hunt> {
+impl MutantSearch {
+    fn parse(line: &str) -> Outcome<MutantSearch> {
         let cells: Vec<&str> = line.split('\t').collect();
-        let [mistake, by, seconds, place] = cells.as_slice() else {
+        let [mistake, by, seconds, location] = cells.as_slice() else {
             return Err(format!("four cells, not {line:?}"));
         };
-        let place = (*place != NOT_CAUGHT).then(|| (*place).to_owned());
-        Ok(Hunt {
+        let location = (*location != NOT_CAUGHT).then(|| (*location).to_owned());
+        Ok(MutantSearch {
             mistake: (*mistake).to_owned(),
             by: (*by).to_owned(),
             seconds: (*seconds).to_owned(),
-            place,
+            location,
         })
     }
 }
 
 /// Returns the listed mistakes in their order, then those that only tests name.
-fn mistakes<'a>(listed: &[&'a str], hunts: &'a [Hunt]) -> Vec<&'a str> {
+fn mistakes<'a>(listed: &[&'a str], searches: &'a [MutantSearch]) -> Vec<&'a str> {
     let mut all = listed.to_vec();
-    for hunt in hunts {
-        if !all.contains(&hunt.mistake.as_str()) {
-            all.push(&hunt.mistake);
+    for search in searches {
+        if !all.contains(&search.mistake.as_str()) {
+            all.push(&search.mistake);
         }
     }
     all
 }
 
 /// Returns the mistakes that a search missed, or that no test searched for.
-fn missed<'a>(listed: &[&'a str], hunts: &'a [Hunt]) -> Vec<&'a str> {
+fn missed<'a>(listed: &[&'a str], searches: &'a [MutantSearch]) -> Vec<&'a str> {
     let caught = |name: &str| {
-        let mut of = hunts.iter().filter(|hunt| hunt.mistake == name).peekable();
-        of.peek().is_some() && of.all(|hunt| hunt.place.is_some())
+        let mut of = searches.iter().filter(|search| search.mistake == name).peekable();
+        of.peek().is_some() && of.all(|search| search.location.is_some())
     };
-    mistakes(listed, hunts).into_iter().filter(|name| !caught(name)).collect()
+    mistakes(listed, searches).into_iter().filter(|name| !caught(name)).collect()
 }
 
 /// Formats one line for each search, grouped by mistake.
-fn table(listed: &[&str], hunts: &[Hunt]) -> String {
+fn table(listed: &[&str], searches: &[MutantSearch]) -> String {
     let mut rows = vec![["mistake", "caught by", "seconds", "first seen"].map(str::to_owned)];
-    for name in mistakes(listed, hunts) {
-        let mut looked = false;
-        for hunt in hunts.iter().filter(|hunt| hunt.mistake == name) {
-            looked = true;
-            let place = hunt.place.as_deref().unwrap_or(NOT_CAUGHT);
-            rows.push([name, &hunt.by, &hunt.seconds, place].map(str::to_owned));
+    for name in mistakes(listed, searches) {
+        let mut was_searched = false;
+        for search in searches.iter().filter(|search| search.mistake == name) {
+            was_searched = true;
+            let location = search.location.as_deref().unwrap_or(NOT_CAUGHT);
+            rows.push([name, &search.by, &search.seconds, location].map(str::to_owned));
         }
-        if !looked {
+        if !was_searched {
             rows.push([name, "-", "-", NOT_CAUGHT].map(str::to_owned));
         }
     }
     let width = |cell: usize| rows.iter().map(|row| row[cell].chars().count()).max().unwrap_or(0);
     let (name, by, seconds) = (width(0), width(1), width(2));
     let mut out = String::new();
-    for [mistake, who, took, place] in &rows {
-        let place: String = place.chars().take(PLACE_CHARS_MAX).collect();
-        writeln!(out, "{mistake:<name$}  {who:<by$}  {took:>seconds$}  {place}")
+    for [mistake, who, took, location] in &rows {
+        let location: String = location.chars().take(LOCATION_CHARS_MAX).collect();
+        writeln!(out, "{mistake:<name$}  {who:<by$}  {took:>seconds$}  {location}")
             .expect("a string takes all that is written");
     }
     out
 }
 
-/// Most characters shown of a place. The test's own output has all of it.
-const PLACE_CHARS_MAX: usize = 120;
+/// Most characters shown of a location. The test's own output has all of it.
+const LOCATION_CHARS_MAX: usize = 120;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn hunts(lines: &[&str]) -> Vec<Hunt> {
-        lines.iter().map(|line| Hunt::parse(line).expect("four cells")).collect()
+    fn searches(lines: &[&str]) -> Vec<MutantSearch> {
+        lines.iter().map(|line| MutantSearch::parse(line).expect("four cells")).collect()
     }
 
     #[test]
@@ -199,16 +199,20 @@ mod tests {
 
     #[test]
     fn what_nobody_looked_for_and_what_one_search_missed_is_not_caught() {
-        let hunts =
-            hunts(&["a\tx\t1.0\tseed 1", "b\tx\t1.0\tseed 2", "b\ty\t2.0\tNOT CAUGHT", "h\tz\t0.1\tseed 3"]);
-        assert_eq!(missed(&["a", "b", "c"], &hunts), ["b", "c"]);
-        assert_eq!(missed(&["a"], &hunts[..1]), [""; 0]);
-        Hunt::parse("a\tb").expect_err("two cells");
+        let searches = searches(&[
+            "a\tx\t1.0\tseed 1",
+            "b\tx\t1.0\tseed 2",
+            "b\ty\t2.0\tNOT CAUGHT",
+            "h\tz\t0.1\tseed 3",
+        ]);
+        assert_eq!(missed(&["a", "b", "c"], &searches), ["b", "c"]);
+        assert_eq!(missed(&["a"], &searches[..1]), [""; 0]);
+        MutantSearch::parse("a\tb").expect_err("two cells");
     }
 
     #[test]
     fn the_table_has_a_line_for_each_search() {
-        let text = table(&["a", "c"], &hunts(&["a\tcrash\t12.5\tseed 1", "hh\tsim\t0.1\tseed 3"]));
+        let text = table(&["a", "c"], &searches(&["a\tcrash\t12.5\tseed 1", "hh\tsim\t0.1\tseed 3"]));
         let lines = [
             "mistake  caught by  seconds  first seen",
             "a        crash         12.5  seed 1",

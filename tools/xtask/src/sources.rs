@@ -36,16 +36,16 @@ pub fn tracked(root: &Path) -> Outcome<Vec<String>> {
 /// Returns the files that should have a licence line but lack one.
 pub fn without_licence(root: &Path, files: &[String]) -> Outcome<Vec<String>> {
     let mut without = Vec::new();
-    let mut looked_at = 0;
+    let mut checked = 0;
     for name in files.iter().filter(|name| is_source(name)) {
         let path = root.join(name);
         let bytes = fs::read(&path).map_err(|e| at(&path, &e))?;
-        looked_at += 1;
+        checked += 1;
         if !has_licence(&String::from_utf8_lossy(&bytes)) {
             without.push(name.clone());
         }
     }
-    if looked_at == 0 { Err("no source file was found to look at".to_owned()) } else { Ok(without) }
+    if checked == 0 { Err("no source file was found to look at".to_owned()) } else { Ok(without) }
 }
 
 /// Returns the Rust files whose code uses the word `unsafe`, and how often.

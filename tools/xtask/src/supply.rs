@@ -12,7 +12,7 @@ use std::process::Command;
 use crate::Outcome;
 use serde_json::Value;
 
-use crate::runner::{Ran, Tally, at, cargo, check};
+use crate::runner::{CheckResult, TestCounts, at, cargo, check};
 
 /// The target of `deny.toml` that most builds are for.
 const TARGET: &str = "x86_64-unknown-linux-gnu";
@@ -150,7 +150,7 @@ impl Policy {
 }
 
 /// Runs the part `supply` of `cargo xtask test`.
-pub fn run(root: &Path) -> Outcome<Ran> {
+pub fn run(root: &Path) -> Outcome<CheckResult> {
     let path = root.join("deny.toml");
     let policy = Policy::read(&std::fs::read_to_string(&path).map_err(|e| at(&path, &e))?);
     let (packages, brings) = packages(root)?;
@@ -159,18 +159,21 @@ pub fn run(root: &Path) -> Outcome<Ran> {
         println!("{problem}");
     }
     println!("licences, sources, bans, duplicates: {} packages, {} problems", packages.len(), problems.len());
-    let mut ran = Ran { tally: Tally::one(problems.is_empty() && packages.len() > 50), ..Ran::default() };
+    let mut ran = CheckResult {
+        counts: TestCounts::one(problems.is_empty() && packages.len() > 50),
+        ..CheckResult::default()
+    };
     match advisories(root) {
         Some(command) => {
             let looked = check(command)?;
-            println!("advisories: {}", if looked.tally.failed == 0 { "ok" } else { "miss" });
-            ran.tally += looked.tally;
+            println!("advisories: {}", if looked.counts.failed == 0 { "ok" } else { "miss" });
+            ran.counts += looked.counts;
         }
         None => {
             let why = "advisories: not run, there is no `cargo deny` with a database here";
             println!("{why}");
             ran.skips.push(why.into());
-            ran.tally.skipped += 1;
+            ran.counts.skipped += 1;
         }
     }
     Ok(ran)

@@ -16,7 +16,7 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 /// The unit of the times in `/proc/PID/stat`.
 const TICK: Duration = Duration::from_millis(10);
 /// The table leaves out steps that are shorter.
-const SHOWN_MIN: Duration = Duration::from_secs(10);
+const WALL_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// The time that one command took.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ impl Timings {
     pub fn table(&self, wall: Duration) -> String {
         let mut steps = self.0.lock().expect("nothing panics under this lock").clone();
         let sum = Timing { wall, cpu: steps.iter().map(|(_, timing)| timing.cpu).sum() };
-        steps.retain(|(_, timing)| timing.wall >= SHOWN_MIN);
+        steps.retain(|(_, timing)| timing.wall >= WALL_TIME_MIN);
         steps.sort_by_key(|(_, timing)| Reverse(timing.wall));
         let mut lines = vec!["wall s   CPU s  step".to_owned()];
         lines.extend(steps.iter().map(|(step, timing)| row(step, *timing)));

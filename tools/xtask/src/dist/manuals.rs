@@ -29,10 +29,13 @@ const SHELLS: [(&str, &str, &str); 3] = [
 pub fn make(release: &Release, engine_docs: &Path) -> Outcome<()> {
     let share = release.tree.join("share");
     copy(&engine_docs.join("man1"), &share.join("man/man1"))?;
-    for (shell, place, of_engine) in SHELLS {
-        copy(&engine_docs.join("completions").join(of_engine), &share.join(place.replace("NAME", "engine")))?;
+    for (shell, script_path, engine_script) in SHELLS {
+        copy(
+            &engine_docs.join("completions").join(engine_script),
+            &share.join(script_path.replace("NAME", "engine")),
+        )?;
         let script = output(Command::new(release.program("cairnctl")).args(["completion", shell]))?;
-        write(&share.join(place.replace("NAME", "cairnctl")), &script)?;
+        write(&share.join(script_path.replace("NAME", "cairnctl")), &script)?;
     }
     for (name, purpose, commands) in DESCRIBED {
         let mut helps = Vec::new();
