@@ -16,7 +16,7 @@ const APART: [&str; 6] = ["--net", "--pid", "--mount", "--fork", "--kill-child",
 const LIMIT_S: &str = "1200";
 
 fn must(command: &mut Command) {
-    let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}; .ci/run names the packages"));
+    let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{command:?}:\n{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -34,8 +34,17 @@ fn allowed(line: &str, what: &str) -> bool {
     allowed
 }
 
+/// Counts the calling test as skipped unless `probe` finds these packages of Debian.
+fn has_packages(probe: &str, packages: &str) -> bool {
+    let found = Command::new("sh").args(["-ec", probe]).output().is_ok_and(|done| done.status.success());
+    if !found {
+        tools::skip(&format!("it needs Debian's {packages}"));
+    }
+    found
+}
+
 fn runs() -> bool {
-    allowed("ip link set lo up", "namespaces")
+    allowed("ip link set lo up", "namespaces") && has_packages("test -x /usr/bin/python3", "python3")
 }
 
 fn runs_in_full() -> bool {
@@ -87,7 +96,10 @@ fn every_command_in_every_format_equals_that_of_etcds_tools() {
 #[test]
 fn a_fresh_debian_installs_runs_upgrades_and_removes_the_package() {
     let probe = "mount -t cgroup2 none /mnt; rmdir $(mktemp -dp /mnt$(sed -n s/^0:://p /proc/self/cgroup))";
-    if !allowed(probe, "the namespaces and the control group that systemd needs") {
+    let programs = "type mmdebstrap; type dpkg-shlibdeps; type pgrep; test -x /usr/bin/python3";
+    if !allowed(probe, "the namespaces and the control group that systemd needs")
+        || !has_packages(programs, "mmdebstrap, dpkg-dev, procps and python3")
+    {
         return;
     }
     let (dir, debian) = (tempdir().expect("a directory"), tools::target().join("debian.tar"));
@@ -104,7 +116,7 @@ fn a_fresh_debian_installs_runs_upgrades_and_removes_the_package() {
 
 #[test]
 fn the_image_runs_the_pods_as_an_ordinary_user_on_a_read_only_root() {
-    if runs() {
+    if runs() && has_packages("type umoci; /usr/bin/python3 -c 'import yaml'", "umoci and python3-yaml") {
         let dir = tempdir().expect("a directory");
         check("image.py", &[&tools::release(dir.path()).image().expect("the image is made")]);
     }

@@ -12,6 +12,7 @@ mod programs;
 pub mod rules;
 pub mod runner;
 pub mod sabotage;
+mod setup;
 pub mod sources;
 pub mod supply;
 mod timings;

@@ -18,7 +18,7 @@ use crate::programs::{self, Profile, Program, Programs, Variables};
 use crate::runner::TestFailure;
 use crate::runner::{self, CheckResult, TestCounts, cargo};
 use crate::timings::{Timing, Timings};
-use crate::{Outcome, prefetch, root, sources, supply};
+use crate::{Outcome, prefetch, root, setup, sources, supply};
 
 struct Part {
     name: &'static str,
@@ -93,6 +93,7 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
         return Err(format!("no part {:?}; there are: quick {}", only.unwrap_or_default(), names.join(" ")));
     }
     let begin = Instant::now();
+    setup::install_for(&chosen.iter().map(|part| part.name).collect::<Vec<_>>())?;
     let mut run = TestRun {
         root: root(),
         chosen,
@@ -225,7 +226,7 @@ impl TestRun {
             let name = format!("{} in {}", test.name, test.folder);
             announce(&format!(" {number} of {}: {name}", tests.len()));
             let mut command = self.programs.command(&self.root, test);
-            command.envs(daemons.clone());
+            command.envs(daemons.clone()).env("PATH", setup::search_path());
             let (mut result, timing) = run(&self.root, command)?;
             self.timings.record(&format!("{}: {name}", part.name), timing);
             if result.counts.failed > 0 && result.failures.is_empty() {

@@ -23,7 +23,8 @@ pub fn run(root: &Path, timings: &Timings) {
     rust.arg(root.join("target/clients/rust"));
     let builds = [("the Go client", go), ("the Rust client", rust)];
     let cargo_deb = crate::dist::cargo_deb_install().map(|install| ("cargo deb", install));
-    for (name, command) in builds.into_iter().chain(cargo_deb) {
+    for (name, mut command) in builds.into_iter().chain(cargo_deb) {
+        command.env("PATH", crate::setup::search_path());
         let reason = match runner::timed_check(command) {
             Ok((ran, timing)) => {
                 timings.record(&format!("build: {name}"), timing);
