@@ -14,7 +14,7 @@ pub mod runner;
 pub mod sabotage;
 mod setup;
 pub mod sources;
-pub mod supply;
+mod supply;
 mod timings;
 
 use std::path::{Path, PathBuf};

@@ -136,11 +136,7 @@ impl TestRun {
         );
         let begin = Instant::now();
         self.programs = Programs::build(&self.root, self.profile, &self.timings)?;
-        Ok(Some((
-            "build",
-            begin.elapsed(),
-            CheckResult { counts: TestCounts::one(true), ..CheckResult::default() },
-        )))
+        Ok(Some(("build", begin.elapsed(), CheckResult::one(true))))
     }
 
     /// Returns the daemons for the process tests. The first call builds them, and other calls wait for it.
@@ -296,7 +292,7 @@ fn licence(root: &Path) -> Outcome<CheckResult> {
     for file in &without {
         println!("{file}: no SPDX-License-Identifier in its first lines");
     }
-    Ok(CheckResult { counts: TestCounts::one(without.is_empty()), ..CheckResult::default() })
+    Ok(CheckResult::one(without.is_empty()))
 }
 
 fn fmt(root: &Path) -> Outcome<CheckResult> {

@@ -81,6 +81,19 @@ pub struct CheckResult {
     pub failures: Vec<TestFailure>,
 }
 
+impl CheckResult {
+    /// The result of a check without tests.
+    pub fn one(passed: bool) -> CheckResult {
+        CheckResult { counts: TestCounts::one(passed), ..CheckResult::default() }
+    }
+
+    /// The result of a check that cannot run on this machine.
+    pub fn skipped(reason: &str) -> CheckResult {
+        let counts = TestCounts { skipped: 1, ..TestCounts::default() };
+        CheckResult { counts, skips: vec![reason.to_owned()], ..CheckResult::default() }
+    }
+}
+
 impl AddAssign for CheckResult {
     fn add_assign(&mut self, other: CheckResult) {
         self.counts += other.counts;
@@ -163,7 +176,7 @@ pub(crate) fn timed_check(mut command: Command) -> Outcome<(CheckResult, Timing)
     let begin = Instant::now();
     let ended = command.spawn().and_then(|child| timings::wait(child, begin));
     let (status, timing) = ended.map_err(|e| format!("{command:?}: {e}"))?;
-    Ok((CheckResult { counts: TestCounts::one(status.success()), ..CheckResult::default() }, timing))
+    Ok((CheckResult::one(status.success()), timing))
 }
 
 /// Runs a `cargo test` command, shows its output, and counts its tests.
