@@ -14,6 +14,7 @@ pub mod runner;
 pub mod sabotage;
 mod setup;
 pub mod sources;
+mod summary;
 mod supply;
 mod timings;
 

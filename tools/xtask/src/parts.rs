@@ -3,20 +3,16 @@
 //!
 //! Owns      the list of parts, and when each runs. Tests of servers mostly wait, so the parts that only compute
 //!           run at the same time with a low priority, and so does the build of the release daemon.
-//! Holds     1. all parts run, even after one has failed, unless the code does not compile;
-//!           2. the output of each failed test is repeated at the end, where a truncated log still has it;
-//!           3. the scorecard figures that tests print stand together, above the results of the parts;
-//!           4. the last line is `N passed, N failed, N skipped` over all parts.
+//! Holds     all parts run, even after one has failed, unless a tool is missing or the code does not compile.
 //! Never     runs the large numbers: `full` does.
 
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::programs::{self, Profile, Program, Programs, Variables};
-use crate::runner::TestFailure;
-use crate::runner::{self, CheckResult, TestCounts, cargo};
+use crate::runner::{self, CheckResult, TestCounts, TestFailure, cargo};
+use crate::summary::{PartResult, summarize};
 use crate::timings::{Timing, Timings};
 use crate::{Outcome, prefetch, root, setup, sources, supply};
 
@@ -77,9 +73,6 @@ fn part_of(test: &Program) -> &'static str {
     }
 }
 
-/// A part that has run: its name, its time and its result.
-type PartResult = (&'static str, Duration, CheckResult);
-
 /// Runs one part, the quick ones, or all. Returns true if nothing failed and something passed.
 pub fn run(only: Option<&str>) -> Outcome<bool> {
     let wanted = |part: &&Part| match only {
@@ -110,7 +103,9 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
     });
     done.extend(foreground?.into_iter().chain(background?));
     println!("==== the slowest steps\n{}", run.timings.table(begin.elapsed()));
-    Ok(sum_up(done))
+    let (summary, counts) = summarize(done);
+    println!("{summary}");
+    Ok(counts.failed == 0 && counts.passed > 0)
 }
 
 struct TestRun {
@@ -227,62 +222,12 @@ impl TestRun {
             self.timings.record(&format!("{}: {name}", part.name), timing);
             if result.counts.failed > 0 && result.failures.is_empty() {
                 // The program crashed before it could name a test.
-                result.failures.push(TestFailure { name, panic: Vec::new(), tail: VecDeque::new() });
+                result.failures.push(TestFailure::new(name));
             }
             sum += result;
         }
         Ok(sum)
     }
-}
-
-/// Prints the scorecard, a line for each part, and the sum. Returns true if nothing failed and something passed.
-fn sum_up(done: Vec<PartResult>) -> bool {
-    let (mut sum, mut lines) = (CheckResult::default(), Vec::new());
-    for (name, took, result) in done {
-        lines.push(line(name, took, &result));
-        sum += result;
-    }
-    if !sum.scores.is_empty() {
-        println!("==== scorecard\n{}", scorecard(&sum.scores));
-    }
-    println!("====\n{}\n{}", lines.join("\n"), sum.counts);
-    sum.counts.failed == 0 && sum.counts.passed > 0
-}
-
-fn line(name: &str, took: Duration, result: &CheckResult) -> String {
-    let mut line = format!("{name:<8} {:>7.1} s  {}", took.as_secs_f64(), result.counts);
-    for skip in &result.skips {
-        line.push_str("\n         skipped: ");
-        line.push_str(skip);
-    }
-    for failure in &result.failures {
-        line.push_str("\n         failed: ");
-        line.push_str(&failure.name);
-        for said in failure.panic.iter().chain(&failure.tail) {
-            line.push_str("\n             ");
-            line.push_str(said);
-        }
-    }
-    line
-}
-
-/// Formats figures in columns: name, value, target, and whether the target is met.
-fn scorecard(scores: &[String]) -> String {
-    let rows: Vec<[String; 4]> = scores.iter().map(|score| cells(score)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
-    let (name, value, target) = (width(0), width(1), width(2));
-    let line = |[a, b, c, d]: &[String; 4]| format!("{a:<name$}  {b:>value$}  {c:<target$}  {d}");
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
-}
-
-/// Splits a figure into name, value, target and verdict. Value and target may have units: `gap 12 ms <=20 ms ok`.
-fn cells(score: &str) -> [String; 4] {
-    let words: Vec<&str> = score.split(' ').collect();
-    let bound = words.iter().position(|word| word.starts_with(['<', '>'])).unwrap_or(words.len());
-    let number = words[..bound].iter().rposition(|word| word.parse::<f64>().is_ok()).unwrap_or(bound);
-    let verdict = words.len().saturating_sub(1).max(bound);
-    [&words[..number], &words[number..bound], &words[bound..verdict], &words[verdict..]]
-        .map(|part| part.join(" "))
 }
 
 /// Checks that each source file names its licence.
@@ -326,20 +271,4 @@ fn loom(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
 /// Builds the release daemon for the process tests.
 pub fn build_daemon(root: &Path) -> Outcome<CheckResult> {
     runner::check(cargo(root, &["build", "--release", "--package", "cairn", "--bin", "cairn"]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn figures_stand_in_columns_with_their_units() {
-        let scores = ["seeds 30000 >=30000 ok", "gap after kill -9 1238 ms <=2000 ms miss", "nothing"];
-        let wanted = [
-            "seeds                30000  >=30000    ok",
-            "gap after kill -9  1238 ms  <=2000 ms  miss",
-            "nothing                                ",
-        ];
-        assert_eq!(scorecard(&scores.map(str::to_owned)), wanted.join("\n"));
-    }
 }

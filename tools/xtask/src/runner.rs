@@ -120,6 +120,10 @@ const PANIC_LINES: usize = 40;
 const TAIL_LINES: usize = 20;
 
 impl TestFailure {
+    pub fn new(name: String) -> TestFailure {
+        TestFailure { name, panic: Vec::new(), tail: VecDeque::new() }
+    }
+
     fn push_line(&mut self, line: &str) {
         let panics = line.starts_with("thread '") && line.contains(" panicked at ");
         if (panics || !self.panic.is_empty()) && self.panic.len() < PANIC_LINES {
@@ -143,12 +147,10 @@ struct FailureParser {
 
 impl FailureParser {
     fn push_line(&mut self, line: &str) {
-        if let Some(name) = line.strip_prefix("test ").and_then(|l| l.strip_suffix(" ... FAILED")) {
-            self.failures.push(TestFailure {
-                name: name.to_owned(),
-                panic: Vec::new(),
-                tail: VecDeque::new(),
-            });
+        let failed = line.strip_prefix("test ").and_then(|l| l.strip_suffix(" ... FAILED"));
+        // With `--quiet`, libtest prints the second form.
+        if let Some(name) = failed.or_else(|| line.strip_suffix(" --- FAILED")) {
+            self.failures.push(TestFailure::new(name.to_owned()));
         } else if let Some(name) = line.strip_prefix("---- ").and_then(|l| l.strip_suffix(" stdout ----")) {
             self.current = self.failures.iter().rposition(|f| f.name == name);
         } else if line == "failures:" || line == "successes:" {
@@ -319,7 +321,7 @@ mod tests {
         assert_eq!(parser.failures, [bad]);
 
         let mut parser = FailureParser::default();
-        parser.push_line("test b ... FAILED");
+        parser.push_line("b --- FAILED");
         parser.push_line("---- b stdout ----");
         parser.push_line("thread 'b' (7) panicked at b.rs:1:2:");
         (1..PANIC_LINES + TAIL_LINES + 5).for_each(|n| parser.push_line(&n.to_string()));

@@ -1,0 +1,106 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The end of the output of `cargo xtask test`.
+//!
+//! Owns      its order: scorecard, skips, output of failed tests, a line for each part, names of failed tests, sum.
+//! Holds     1. a log that is cut to its last lines still names the failed tests, with the start of their panics;
+//!           2. the last line is `N passed, N failed, N skipped` over all parts.
+//! Never     runs anything.
+
+use std::time::Duration;
+
+use crate::runner::{CheckResult, TestCounts, TestFailure};
+
+/// A part that has run: its name, its time and its result.
+pub type PartResult = (&'static str, Duration, CheckResult);
+
+/// Some CI systems show 25 lines. The list of failures gets those between its heading and the sum.
+const FAILURE_LINES_MAX: usize = 23;
+const LINE_CHARS_MAX: usize = 300;
+
+/// Returns the text, and the counts of all parts together.
+pub fn summarize(parts: Vec<PartResult>) -> (String, TestCounts) {
+    let (mut sum, mut part_lines) = (CheckResult::default(), Vec::new());
+    for (name, took, mut result) in parts {
+        part_lines.push(format!("{name:<8} {:>7.1} s  {}", took.as_secs_f64(), result.counts));
+        if result.counts.failed > 0 && result.failures.is_empty() {
+            result.failures.push(TestFailure::new(format!("the part {name}; its output is further up")));
+        }
+        sum += result;
+    }
+    let with_output = sum.failures.iter().filter(|each| !each.panic.is_empty() || !each.tail.is_empty());
+    let sections = [
+        ("scorecard", scorecard(&sum.scores).lines().map(str::to_owned).collect()),
+        ("skipped", sum.skips),
+        ("the output of failed tests", with_output.flat_map(whole_output).collect()),
+        ("parts", part_lines),
+        ("failed", failure_list(&sum.failures)),
+    ];
+    let sections = sections.iter().filter(|(_, lines)| !lines.is_empty());
+    let text: String =
+        sections.map(|(title, lines)| format!("==== {title}\n{}\n", lines.join("\n"))).collect();
+    (text + &sum.counts.to_string(), sum.counts)
+}
+
+fn whole_output(failure: &TestFailure) -> impl Iterator<Item = String> {
+    let output = failure.panic.iter().chain(&failure.tail).map(|line| format!("    {line}"));
+    std::iter::once(failure.name.clone()).chain(output)
+}
+
+/// Names every failure. The lines that are left show the start of each panic.
+fn failure_list(failures: &[TestFailure]) -> Vec<String> {
+    let lines_each = (FAILURE_LINES_MAX / failures.len().max(1)).clamp(1, 6);
+    let lines = failures.iter().flat_map(|failure| whole_output(failure).take(lines_each));
+    lines.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect()
+}
+
+/// Formats figures in columns: name, value, target, and whether the target is met.
+fn scorecard(scores: &[String]) -> String {
+    let rows: Vec<[String; 4]> = scores.iter().map(|score| cells(score)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or_default();
+    let (name, value, target) = (width(0), width(1), width(2));
+    let line = |[a, b, c, d]: &[String; 4]| format!("{a:<name$}  {b:>value$}  {c:<target$}  {d}");
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Splits a figure into name, value, target and verdict. Value and target may have units: `gap 12 ms <=20 ms ok`.
+fn cells(score: &str) -> [String; 4] {
+    let words: Vec<&str> = score.split(' ').collect();
+    let bound = words.iter().position(|word| word.starts_with(['<', '>'])).unwrap_or(words.len());
+    let number = words[..bound].iter().rposition(|word| word.parse::<f64>().is_ok()).unwrap_or(bound);
+    let verdict = words.len().saturating_sub(1).max(bound);
+    [&words[..number], &words[number..bound], &words[bound..verdict], &words[verdict..]]
+        .map(|part| part.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_stand_in_columns_with_their_units() {
+        let scores = ["seeds 30000 >=30000 ok", "gap after kill -9 1238 ms <=2000 ms miss", "nothing"];
+        let wanted = [
+            "seeds                30000  >=30000    ok",
+            "gap after kill -9  1238 ms  <=2000 ms  miss",
+            "nothing                                ",
+        ];
+        assert_eq!(scorecard(&scores.map(str::to_owned)), wanted.join("\n"));
+    }
+
+    #[test]
+    fn the_last_lines_name_each_failure_with_its_panic_whatever_was_skipped() {
+        let mut tests = CheckResult::one(false);
+        (0..40).for_each(|_| tests += CheckResult::skipped("no root"));
+        for name in ["a", "b", "c", "d", "e"] {
+            let panic = (0..40).map(|line| format!("panic of {name}, line {line}")).collect();
+            tests.failures.push(TestFailure { panic, ..TestFailure::new(format!("test {name}")) });
+        }
+        let parts = vec![("unit", Duration::ZERO, tests), ("lint", Duration::ZERO, CheckResult::one(false))];
+        let (text, _) = summarize(parts);
+        let last: Vec<&str> = text.lines().rev().take(25).collect();
+        assert_eq!(last[..2], ["0 passed, 2 failed, 40 skipped", "the part lint; its output is further up"]);
+        for line in ["==== failed", "test a", "    panic of a, line 1", "test e"] {
+            assert!(last.contains(&line), "{line}: {text}");
+        }
+    }
+}
