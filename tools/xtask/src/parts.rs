@@ -7,6 +7,7 @@
 //! Never     runs the large numbers: `full` does.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Mutex, OnceLock};
 use std::time::Instant;
 
@@ -53,6 +54,7 @@ const PARTS: &[Part] = &[
     Part { name: "loom",    lane: Lane::Background, minutes: 1, work: PartWork::Cargo(loom) },
     Part { name: "lint",    lane: Lane::Background, minutes: 2, work: PartWork::Cargo(lint) },
     Part { name: "sim",     lane: Lane::Background, minutes: 5, work: PartWork::Tests },
+    Part { name: "rustdoc", lane: Lane::Background, minutes: 1, work: PartWork::Cargo(rustdoc) },
     Part { name: "doc",     lane: Lane::Background, minutes: 0, work: PartWork::Cargo(doc) },
 ];
 
@@ -250,9 +252,22 @@ fn doc(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
 }
 
 fn lint(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
-    let mut command = profile.cargo(root, &["clippy", "--workspace", "--all-targets", "--quiet"]);
-    command.args(["--", "-D", "warnings"]);
+    runner::timed_check(with_clippy(root, profile, &["check", "--all-targets"]))
+}
+
+/// Builds the documentation of the libraries, and fails at a warning such as a dead link.
+fn rustdoc(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
+    // With examples among the targets, the dependencies have the same features as for `lint`.
+    let mut command = with_clippy(root, profile, &["doc", "--no-deps", "--lib", "--examples"]);
+    command.env("RUSTDOCFLAGS", "--deny=warnings");
     runner::timed_check(command)
+}
+
+fn with_clippy(root: &Path, profile: Profile, args: &[&str]) -> Command {
+    let mut command = profile.cargo(root, args);
+    command.args(["--workspace", "--quiet", "--keep-going"]);
+    command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/clippy"));
+    command
 }
 
 /// Tests the lock-free parts of the engine in every order of events. This needs a build of its own, because its

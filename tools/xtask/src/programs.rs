@@ -58,7 +58,6 @@ impl Profile {
         command.env("CARGO_TARGET_DIR", root.join(self.dir()));
         if let Profile::Ci = self {
             command.args(["--release", "--config=.ci/profile.toml"]);
-            // Clippy replaces this variable with its own compiler.
             command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/rustc"));
         }
         command

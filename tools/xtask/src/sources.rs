@@ -16,7 +16,7 @@ use crate::runner::at;
 const LICENSED: &[&str] = &["rs", "proto", "py", "js", "mjs", "go", "sh", "c", "h"];
 
 /// Scripts without an extension.
-const SCRIPTS: &[&str] = &[".ci/run", ".ci/rustc"];
+const SCRIPTS: &[&str] = &[".ci/clippy", ".ci/run", ".ci/rustc"];
 
 /// The licence line must be among the first lines. It may follow a `#!` line.
 const HEAD_LINES: usize = 2;
