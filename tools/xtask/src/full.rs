@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cargo xtask full`: runs the tests of `tests/full.tsv` with the large numbers, one row after another.
 //!
-//! Owns      `target/full/ROW` with the result of each row, and `tests/SCORECARD.md`, which is made from all of them.
+//! Owns      `target/full/ROW` with the result of each row, and the table of all of them, `target/full/SCORECARD.md`.
 //! Holds     1. a row that passed at this commit is not run again unless it is named;
 //!           2. a row whose filter matches no test fails.
 //! Never     counts a row as done if it ran with uncommitted changes.
@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use crate::runner::{self, CheckResult, TestCounts, at, cargo};
 use crate::{Outcome, parts, root};
@@ -89,7 +89,7 @@ fn run_row(root: &Path, row: &Row, commit: &str) -> Outcome<RowResult> {
     }
     Ok(RowResult {
         commit: commit.to_owned(),
-        date: today(),
+        date: jiff::Timestamp::now().strftime("%F").to_string(),
         seconds: begin.elapsed().as_secs(),
         counts: ran.counts,
         scores: ran.scores,
@@ -125,12 +125,11 @@ fn commit(root: &Path) -> Outcome<(String, bool)> {
         String::from_utf8(output.stdout).map(|s| s.trim().to_owned()).map_err(|e| format!("git: {e}"))
     };
     let head = git(&["rev-parse", "--short=10", "HEAD"])?;
-    let changes = git(&["status", "--porcelain"])?;
-    let clean = changes.lines().all(|line| line.ends_with(SCORECARD));
+    let clean = git(&["status", "--porcelain"])?.is_empty();
     Ok(if clean { (head, true) } else { (format!("{head}+"), false) })
 }
 
-const SCORECARD: &str = "tests/SCORECARD.md";
+const SCORECARD: &str = "target/full/SCORECARD.md";
 
 fn state_path(root: &Path, row: &Row) -> PathBuf {
     root.join("target/full").join(&row.name)
@@ -183,15 +182,14 @@ impl RowResult {
     }
 }
 
-/// Writes the table of every row's last run. A row that last ran on another machine keeps its line.
+/// Writes the table of every row's last run.
 fn write_scorecard(root: &Path, rows: &[Row]) -> Outcome<()> {
     let states = rows.iter().map(|row| load(root, row)).collect::<Outcome<Vec<_>>>()?;
     let path = root.join(SCORECARD);
-    let before = fs::read_to_string(&path).map_err(|e| at(&path, &e))?;
-    fs::write(&path, scorecard(rows, &states, &before)).map_err(|e| at(&path, &e))
+    fs::write(&path, scorecard(rows, &states)).map_err(|e| at(&path, &e))
 }
 
-fn scorecard(rows: &[Row], states: &[Option<RowResult>], before: &str) -> String {
+fn scorecard(rows: &[Row], states: &[Option<RowResult>]) -> String {
     let mut out = String::from(
         "# Scorecard\n\nWritten by `cargo xtask full`. A figure is the test's own: name, value, target, ok or miss.\n\n\
          | row | what | result | figures | commit | date | seconds |\n|---|---|---|---|---|---|---|\n",
@@ -199,9 +197,7 @@ fn scorecard(rows: &[Row], states: &[Option<RowResult>], before: &str) -> String
     for (row, state) in rows.iter().zip(states) {
         let name = &row.name;
         let what = &row.what;
-        let line = || before.lines().find(|line| line.starts_with(&format!("| {name} | ")));
         match state {
-            None if line().is_some() => writeln!(out, "{}", line().unwrap_or_default()),
             None => writeln!(out, "| {name} | {what} | not run | | | | |"),
             Some(s) => {
                 let result = if passed(s.counts) { "ok".to_owned() } else { s.counts.to_string() };
@@ -218,37 +214,9 @@ fn scorecard(rows: &[Row], states: &[Option<RowResult>], before: &str) -> String
     out
 }
 
-fn today() -> String {
-    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
-    date_of_day(seconds / 86_400)
-}
-
-/// Returns the Gregorian date of a day that is counted from 1970-01-01.
-fn date_of_day(day: u64) -> String {
-    const DAYS_OF_400_YEARS: u64 = 146_097;
-    let from_march_of_0 = day + 719_468;
-    let (era, day_of_era) = (from_march_of_0 / DAYS_OF_400_YEARS, from_march_of_0 % DAYS_OF_400_YEARS);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn days_have_their_dates() {
-        for (day, date) in
-            [(0, "1970-01-01"), (59, "1970-03-01"), (11_016, "2000-02-29"), (20_781, "2026-11-24")]
-        {
-            assert_eq!(date_of_day(day), date);
-        }
-    }
 
     #[test]
     fn a_state_is_read_back_as_it_was_written_and_rubbish_is_not_a_state() {
@@ -281,14 +249,12 @@ mod tests {
             counts: TestCounts { passed: 1, failed: 1, skipped: 0 },
             scores: vec!["x 1 2 miss".into()],
         };
-        let text = scorecard(&[row("a"), row("b")], &[Some(failed), None], "");
+        let text = scorecard(&[row("a"), row("b")], &[Some(failed), None]);
         assert!(
             text.contains("| a | w | 1 passed, 1 failed, 0 skipped | x 1 2 miss | c | d | 1 |\n"),
             "{text}"
         );
         assert!(text.ends_with("| b | w | not run | | | | |\n"), "{text}");
-        let again = scorecard(&[row("a"), row("b"), row("c")], &[None, None, None], &text);
-        assert_eq!(again, text + "| c | w | not run | | | | |\n", "what was run elsewhere stays");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use xtask::{Outcome, dist, full, parts, root, rules, sabotage};
 const USAGE: &str = "\
 cargo xtask test [PART]      every check, or one of: licence supply fmt unit daemon process fuzz loom lint sim rustdoc doc
 cargo xtask test quick       licence, fmt, unit and lint: for between changes
-cargo xtask full [ROW]       the large numbers of tests/full.tsv, resumable; keeps tests/SCORECARD.md
+cargo xtask full [ROW]       the large numbers of tests/full.tsv, resumable; results in target/full/SCORECARD.md
 cargo xtask rules            each rule of tests/rules on keys, clusters, users and TLS with the tests that prove it
 cargo xtask sabotage [NAME]  each planted mistake in the tests that must catch it; fails if one is not caught
 cargo xtask dist             builds the programs; makes archive, Debian package and image in target/packages
