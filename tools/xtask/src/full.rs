@@ -13,7 +13,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use crate::runner::{self, CheckResult, TestCounts, at, cargo};
-use crate::{Outcome, parts, root};
+use crate::{Outcome, TaskError, parts, root};
 
 /// One line of `tests/full.tsv`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +45,10 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
         && !rows.iter().any(|row| row.name == name)
     {
         let names: Vec<&str> = rows.iter().map(|row| row.name.as_str()).collect();
-        return Err(format!("no row {name:?} in tests/full.tsv; there are: {}", names.join(" ")));
+        return Err(TaskError::Usage(format!(
+            "no row {name:?} in tests/full.tsv; there are: {}",
+            names.join(" ")
+        )));
     }
     let (commit, clean) = commit(&root)?;
     let mut all_passed = true;
@@ -104,7 +107,7 @@ fn rows(root: &Path) -> Outcome<Vec<Row>> {
         .map(|line| {
             let cells: Vec<&str> = line.split('\t').collect();
             let [name, package, filter, daemon, what] = cells.as_slice() else {
-                return Err(format!("{}: five cells, not {line:?}", path.display()));
+                return Err(TaskError::Malformed(format!("{}: five cells, not {line:?}", path.display())));
             };
             Ok(Row {
                 name: (*name).to_owned(),
@@ -120,9 +123,12 @@ fn rows(root: &Path) -> Outcome<Vec<Row>> {
 /// Returns the commit, and whether the work tree equals it. The commit has a `+` at its end if it does not.
 fn commit(root: &Path) -> Outcome<(String, bool)> {
     let git = |args: &[&str]| {
-        let output =
-            Command::new("git").args(args).current_dir(root).output().map_err(|e| format!("git: {e}"))?;
-        String::from_utf8(output.stdout).map(|s| s.trim().to_owned()).map_err(|e| format!("git: {e}"))
+        let output = Command::new("git")
+            .args(args)
+            .current_dir(root)
+            .output()
+            .map_err(|e| TaskError::failed("git", e))?;
+        String::from_utf8(output.stdout).map(|s| s.trim().to_owned()).map_err(|e| TaskError::failed("git", e))
     };
     let head = git(&["rev-parse", "--short=10", "HEAD"])?;
     let clean = git(&["status", "--porcelain"])?.is_empty();

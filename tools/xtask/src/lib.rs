@@ -5,6 +5,7 @@
 //! Never     depends on a crate of Cairn: a fresh checkout builds this first, so it should be small.
 
 pub mod dist;
+mod error;
 pub mod full;
 pub mod parts;
 mod prefetch;
@@ -20,8 +21,10 @@ mod timings;
 
 use std::path::{Path, PathBuf};
 
-/// The result of a task, or one line that says why it could not run.
-pub type Outcome<T> = Result<T, String>;
+pub use error::TaskError;
+
+/// The result of a task, or the reason why it could not run.
+pub type Outcome<T> = Result<T, TaskError>;
 
 /// Returns the top directory of the repository.
 pub fn root() -> PathBuf {

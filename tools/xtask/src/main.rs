@@ -6,7 +6,7 @@
 
 use std::process::ExitCode;
 
-use xtask::{Outcome, dist, full, parts, root, rules, sabotage};
+use xtask::{Outcome, TaskError, dist, full, parts, root, rules, sabotage};
 
 const USAGE: &str = "\
 cargo xtask test [PART]      every check, or one of: licence supply fmt unit daemon process fuzz loom lint sim rustdoc doc
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         ["rules"] => print_rules(),
         ["sabotage"] => sabotage::run(None),
         ["sabotage", name] => sabotage::run(Some(name)),
-        _ => Err(USAGE.to_owned()),
+        _ => Err(TaskError::Usage(USAGE.to_owned())),
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,

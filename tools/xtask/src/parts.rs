@@ -15,7 +15,7 @@ use crate::programs::{self, Profile, Program, Programs, Variables};
 use crate::runner::{self, CheckResult, TestCounts, TestFailure, cargo};
 use crate::summary::{PartResult, summarize};
 use crate::timings::{Timing, Timings};
-use crate::{Outcome, prefetch, root, setup, sources, supply};
+use crate::{Outcome, TaskError, prefetch, root, setup, sources, supply};
 
 struct Part {
     name: &'static str,
@@ -85,7 +85,11 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
     let chosen: Vec<&Part> = PARTS.iter().filter(wanted).collect();
     if chosen.is_empty() {
         let names: Vec<&str> = PARTS.iter().map(|p| p.name).collect();
-        return Err(format!("no part {:?}; there are: quick {}", only.unwrap_or_default(), names.join(" ")));
+        return Err(TaskError::Usage(format!(
+            "no part {:?}; there are: quick {}",
+            only.unwrap_or_default(),
+            names.join(" ")
+        )));
     }
     let begin = Instant::now();
     setup::install_for(&chosen.iter().map(|part| part.name).collect::<Vec<_>>())?;
@@ -156,7 +160,8 @@ impl TestRun {
     /// Builds what the process tests need, and runs the chosen parts of the background, all with a low priority.
     fn background(&self) -> Outcome<Vec<PartResult>> {
         // On Linux this concerns only this thread, and the threads and programs that it starts.
-        rustix::process::setpriority_process(None, NICEST).map_err(|e| format!("setpriority: {e}"))?;
+        rustix::process::setpriority_process(None, NICEST)
+            .map_err(|e| TaskError::failed("setpriority", e))?;
         let has_process_tests = self.chosen.iter().any(|part| part.name == "process");
         if has_process_tests {
             // The foreground waits for the daemons, so no other work competes with their build.
@@ -209,7 +214,7 @@ impl TestRun {
         let mut tests: Vec<&Program> =
             self.programs.tests.iter().filter(|test| part_of(test) == part.name).collect();
         if tests.is_empty() {
-            return Err(format!("the part {} has no tests: see `part_of`", part.name));
+            return Err(TaskError::Malformed(format!("the part {} has no tests: see `part_of`", part.name)));
         }
         tests.sort_by_key(|test| prefetch::USERS.contains(&test.name.as_str()));
         let run =

@@ -30,7 +30,7 @@ pub fn run(root: &Path, timings: &Timings) {
                 timings.record(&format!("build: {name}"), timing);
                 (ran.counts.failed > 0).then(|| "the build failed".to_owned())
             }
-            Err(reason) => Some(reason),
+            Err(error) => Some(error.to_string()),
         };
         if let Some(reason) = reason {
             println!("{name}: {reason}; its test will try again");

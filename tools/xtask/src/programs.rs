@@ -141,19 +141,22 @@ fn unless_set(mut variables: Variables) -> Variables {
 fn build(root: &Path, what: &str, mut command: Command, timings: &Timings) -> Outcome<Vec<Program>> {
     let begin = Instant::now();
     command.arg("--message-format=json-render-diagnostics").stdout(Stdio::piped());
-    let mut child = command.spawn().map_err(|e| format!("cargo: {e}"))?;
+    let mut child = command.spawn().map_err(|e| crate::TaskError::failed("cargo", e))?;
     let messages = io::read_to_string(child.stdout.take().expect("stdout is piped"));
-    let (status, timing) = timings::wait(child, begin).map_err(|e| format!("cargo: {e}"))?;
+    let (status, timing) = timings::wait(child, begin).map_err(|e| crate::TaskError::failed("cargo", e))?;
     timings.record(&format!("build: {what}"), timing);
     if !status.success() {
-        return Err(format!("cargo could not build {what}"));
+        return Err(crate::TaskError::failed("cargo", format!("it could not build {what}")));
     }
-    let messages = messages.map_err(|e| format!("the output of cargo: {e}"))?;
+    let messages = messages.map_err(|e| crate::TaskError::failed("the output of cargo", e))?;
     let mut programs = Vec::new();
     for message in serde_json::Deserializer::from_str(&messages).into_iter::<Value>() {
-        let message = message.map_err(|e| format!("a message of cargo: {e}"))?;
+        let message = message.map_err(|e| crate::TaskError::failed("a message of cargo", e))?;
         if !message["executable"].is_null() {
-            programs.push(program(root, &message).ok_or_else(|| format!("cannot read {message}"))?);
+            programs.push(
+                program(root, &message)
+                    .ok_or_else(|| crate::TaskError::Malformed(format!("cannot read {message}")))?,
+            );
         }
     }
     Ok(programs)
@@ -198,7 +201,8 @@ fn selections(list: &str) -> BTreeMap<String, Vec<String>> {
 
 fn file_of(programs: &[Program], name: &str) -> Outcome<PathBuf> {
     let found = programs.iter().find(|program| !program.is_test && program.name == name);
-    found.map(|program| program.file.clone()).ok_or_else(|| format!("cargo built no program {name}"))
+    let missing = || crate::TaskError::Missing(format!("cargo built no program {name}"));
+    found.map(|program| program.file.clone()).ok_or_else(missing)
 }
 
 #[cfg(test)]

@@ -15,8 +15,8 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::Outcome;
 use crate::timings::{self, Timing};
+use crate::{Outcome, TaskError};
 
 /// A test that cannot run appends a line to this file. libtest counts such a test as passed.
 pub const SKIP_LOG: &str = "CAIRN_SKIP_LOG";
@@ -177,7 +177,7 @@ pub fn check(command: Command) -> Outcome<CheckResult> {
 pub(crate) fn timed_check(mut command: Command) -> Outcome<(CheckResult, Timing)> {
     let begin = Instant::now();
     let ended = command.spawn().and_then(|child| timings::wait(child, begin));
-    let (status, timing) = ended.map_err(|e| format!("{command:?}: {e}"))?;
+    let (status, timing) = ended.map_err(|e| TaskError::failed(format!("{command:?}"), e))?;
     Ok((CheckResult::one(status.success()), timing))
 }
 
@@ -208,12 +208,12 @@ fn run_and_count(
     let begin = Instant::now();
     let skip_log = SkipLog::begin(root)?;
     command.env(SKIP_LOG, &skip_log.path).stdout(Stdio::piped());
-    let mut child = command.spawn().map_err(|e| format!("{command:?}: {e}"))?;
+    let mut child = command.spawn().map_err(|e| TaskError::failed(format!("{command:?}"), e))?;
     let output = child.stdout.take().expect("stdout is piped");
     let mut result = CheckResult::default();
     let mut parser = FailureParser::default();
     for line in BufReader::new(output).lines() {
-        let line = line.map_err(|e| format!("output of {command:?}: {e}"))?;
+        let line = line.map_err(|e| TaskError::failed(format!("output of {command:?}"), e))?;
         show(&line);
         parser.push_line(&line);
         if let Some(counts) = TestCounts::parse_result_line(&line) {
@@ -224,7 +224,8 @@ fn run_and_count(
             result.sabotage.push(search.to_owned());
         }
     }
-    let (status, timing) = timings::wait(child, begin).map_err(|e| format!("{command:?}: {e}"))?;
+    let (status, timing) =
+        timings::wait(child, begin).map_err(|e| TaskError::failed(format!("{command:?}"), e))?;
     if !status.success() && result.counts.failed == 0 {
         result.counts.failed = 1;
     }
@@ -260,9 +261,9 @@ impl SkipLog {
     }
 }
 
-/// Formats an I/O error with its file.
-pub fn at(path: &Path, error: &std::io::Error) -> String {
-    format!("{}: {error}", path.display())
+/// Adds the file to an I/O error.
+pub fn at(path: &Path, error: &std::io::Error) -> TaskError {
+    TaskError::failed(path.display(), error)
 }
 
 #[cfg(test)]

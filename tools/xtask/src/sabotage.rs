@@ -13,7 +13,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::runner::{self, at, cargo};
-use crate::{Outcome, root};
+use crate::{Outcome, TaskError, root};
 
 /// The files that list mistakes, and the least number in each.
 const LISTS: &[(&str, usize)] =
@@ -54,7 +54,10 @@ pub fn run(only: Option<&str>) -> Outcome<bool> {
     let ran = runner::tests(&root, command)?;
     let searches = ran.sabotage.iter().map(|line| MutantSearch::parse(line)).collect::<Outcome<Vec<_>>>()?;
     if let (Some(name), true) = (only, searches.is_empty()) {
-        return Err(format!("no mistake is called {name:?}; there are:\n{}", listed.join("\n")));
+        return Err(TaskError::Usage(format!(
+            "no mistake is called {name:?}; there are:\n{}",
+            listed.join("\n")
+        )));
     }
     let wanted: Vec<&str> =
         listed.iter().map(String::as_str).filter(|n| only.is_none_or(|o| o == *n)).collect();
@@ -74,7 +77,7 @@ pub fn names(root: &Path) -> Outcome<Vec<String>> {
         let path = root.join(list);
         let mut names = names_in(&fs::read_to_string(&path).map_err(|e| at(&path, &e))?);
         if names.len() < *least {
-            return Err(format!("{list}: {} mistakes, not {least}", names.len()));
+            return Err(TaskError::Malformed(format!("{list}: {} mistakes, not {least}", names.len())));
         }
         all.append(&mut names);
     }
@@ -95,7 +98,7 @@ impl MutantSearch {
     fn parse(line: &str) -> Outcome<MutantSearch> {
         let cells: Vec<&str> = line.split('\t').collect();
         let [mistake, by, seconds, location] = cells.as_slice() else {
-            return Err(format!("four cells, not {line:?}"));
+            return Err(TaskError::Malformed(format!("four cells, not {line:?}")));
         };
         let location = (*location != NOT_CAUGHT).then(|| (*location).to_owned());
         Ok(MutantSearch {

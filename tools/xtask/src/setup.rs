@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::runner::cargo;
-use crate::{Outcome, root};
+use crate::{Outcome, TaskError, root};
 
 struct Requirement {
     name: &'static str,
@@ -83,7 +83,7 @@ pub fn install_for(parts: &[&str]) -> Outcome<()> {
         let remedies: Vec<String> = requirement.installers.iter().map(Installer::describe).collect();
         let message = format!("{name} is missing. To install it, {}", remedies.join(", or "));
         if is_ci || INDISPENSABLE.contains(&name) {
-            return Err(message);
+            return Err(TaskError::Missing(message));
         }
         println!("{message}. Its tests are skipped.");
     }

@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::Outcome;
 use crate::runner::at;
+use crate::{Outcome, TaskError};
 
 /// Extensions of our own files in languages that have comments.
 const LICENSED: &[&str] = &["rs", "proto", "py", "js", "mjs", "go", "sh", "c", "h"];
@@ -25,11 +25,11 @@ const HEAD_LINES: usize = 2;
 pub fn tracked(root: &Path) -> Outcome<Vec<String>> {
     let mut git = Command::new("git");
     git.args(["ls-files", "--cached", "--others", "--exclude-standard"]).current_dir(root);
-    let output = git.output().map_err(|e| format!("git ls-files: {e}"))?;
+    let output = git.output().map_err(|e| TaskError::failed("git ls-files", e))?;
     if !output.status.success() {
-        return Err(format!("git ls-files: {}", String::from_utf8_lossy(&output.stderr).trim()));
+        return Err(TaskError::failed("git ls-files", String::from_utf8_lossy(&output.stderr).trim()));
     }
-    let names = String::from_utf8(output.stdout).map_err(|e| format!("git ls-files: {e}"))?;
+    let names = String::from_utf8(output.stdout).map_err(|e| TaskError::failed("git ls-files", e))?;
     Ok(names.lines().filter(|name| root.join(name).is_file()).map(str::to_owned).collect())
 }
 
@@ -45,7 +45,7 @@ pub fn without_licence(root: &Path, files: &[String]) -> Outcome<Vec<String>> {
             without.push(name.clone());
         }
     }
-    if checked == 0 { Err("no source file was found to look at".to_owned()) } else { Ok(without) }
+    if checked == 0 { Err(TaskError::failed("git ls-files", "it lists no source file")) } else { Ok(without) }
 }
 
 /// Returns the Rust files whose code uses the word `unsafe`, and how often.

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::runner::{at, cargo};
-use crate::{Outcome, root};
+use crate::{Outcome, TaskError, root};
 
 pub(crate) use debian::cargo_deb_install;
 
@@ -74,11 +74,11 @@ impl Release {
     /// Takes the built [`PROGRAMS`]. It empties the absolute directory `out`, and works there.
     pub fn stage(built: &[PathBuf; 4], out: &Path) -> Outcome<Release> {
         if let Some(missing) = built.iter().find(|file| !file.is_file()) {
-            return Err(format!(
+            return Err(TaskError::Missing(format!(
                 "{} is missing: build the packages {}",
                 missing.display(),
                 PACKAGES.join(", ")
-            ));
+            )));
         }
         if out.exists() {
             fs::remove_dir_all(out).map_err(|e| at(out, &e))?;
@@ -130,9 +130,10 @@ impl Drop for Release {
 
 fn output(command: &mut Command) -> Outcome<String> {
     let done = command.stderr(Stdio::inherit()).output();
-    let done = done.map_err(|e| format!("{}: {e}: install it", command.get_program().display()))?;
+    let done =
+        done.map_err(|e| TaskError::failed(command.get_program().display(), format!("{e}: install it")))?;
     if !done.status.success() {
-        return Err(format!("{command:?}: {}", done.status));
+        return Err(TaskError::failed(format!("{command:?}"), done.status));
     }
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }
