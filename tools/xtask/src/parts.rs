@@ -276,9 +276,11 @@ fn with_clippy(root: &Path, profile: Profile, args: &[&str]) -> Command {
 }
 
 /// Tests the lock-free parts of the engine in every order of events. This needs a build of its own, because its
-/// configuration differs.
-fn loom(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
-    let mut command = profile.cargo(root, &["test", "--quiet", "--package=cairn-engine", "--lib"]);
+/// configuration differs. Optimising that build would take longer than its tests.
+fn loom(root: &Path, _: Profile) -> Outcome<(CheckResult, Timing)> {
+    let mut command = cargo(root, &["test", "--quiet", "--package=cairn-engine", "--lib"]);
+    command
+        .args(["opt-level=0", "package.loom.opt-level=1"].map(|key| format!("--config=profile.dev.{key}")));
     command.args(["--target-dir=target/loom", "loom_tests"]).env("RUSTFLAGS", "--cfg loom");
     let (mut result, timing) = runner::tests_in_background(root, command)?;
     if result.counts == TestCounts::default() {
