@@ -18,7 +18,14 @@ pub const fn failpoint(_name: &'static str) {}
 
 /// The old name of [`failpoint`].
 #[deprecated(note = "use `failpoint`")]
-#[inline(always)]
+#[doc(hidden)]
+#[cfg(not(feature = "failpoints"))]
+pub const fn reach(_name: &'static str) {}
+
+/// The old name of [`failpoint`].
+#[deprecated(note = "use `failpoint`")]
+#[doc(hidden)]
+#[cfg(feature = "failpoints")]
 pub fn reach(name: &'static str) {
     failpoint(name);
 }

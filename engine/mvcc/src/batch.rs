@@ -8,9 +8,9 @@
 //!           3. after an engine error, the batch cannot be committed.
 //! Never     answers a range: it fixes what the range sees, and a reader answers it later.
 
-use std::cell::Cell as StdCell;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use cairn_engine::{CommitMeta, Error, WriteTxn};
@@ -49,7 +49,7 @@ pub struct Batch<'s> {
     changes: Changes,
     tally: BatchCounts,
     /// How many keys, changes and records the requests looked at.
-    scanned: StdCell<u64>,
+    scanned: AtomicU64,
     compactions: Vec<AppliedCompaction>,
     failed: Option<Error>,
     pub(crate) meters: Meters,
@@ -71,7 +71,7 @@ impl<'s> Batch<'s> {
             events: Vec::new(),
             changes: Vec::new(),
             tally: BatchCounts::default(),
-            scanned: StdCell::default(),
+            scanned: AtomicU64::default(),
             compactions: Vec::new(),
             failed: None,
             meters: Meters::default(),
@@ -211,7 +211,7 @@ impl<'s> Batch<'s> {
         }
         let meta = CommitMeta { applied_index, applied_term, owner: self.meta.encode() };
         self.txn.commit(meta, self.meta.revision as u64)?;
-        self.tally.add_scanned(self.scanned.get());
+        self.tally.add_scanned(self.scanned.load(Relaxed));
         self.shared.counters.add(self.tally.counts());
         for compaction in self.compactions {
             self.purger.enqueue(compaction);

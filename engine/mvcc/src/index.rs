@@ -10,6 +10,7 @@
 
 use std::cell::{Cell as StdCell, RefCell};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use cairn_engine::tree::Bounds;
@@ -51,12 +52,13 @@ pub(crate) trait TreeSource {
 /// The view of the only writer, which includes its own uncommitted writes.
 pub(crate) struct WriterView<'b, 's> {
     pub(crate) txn: &'b WriteTxn<'s>,
-    pub(crate) scanned: &'b StdCell<u64>,
+    pub(crate) scanned: &'b AtomicU64,
 }
 
 impl TreeSource for WriterView<'_, '_> {
     fn count_scanned(&self) -> Result<()> {
-        self.scanned.update(|scanned| scanned + 1);
+        // The count is atomic only to keep the batch `Sync`, so this spares the lock of `fetch_add`.
+        self.scanned.store(self.scanned.load(Relaxed) + 1, Relaxed);
         Ok(())
     }
 

@@ -91,6 +91,10 @@ pub struct ApiState {
     tracer: Option<crate::telemetry::traces::Tracer>,
     /// The active logins, and the limit on how fast an address may guess.
     pub logins: LoginLimiter,
+    /// Counts failed logins by address, for a program that does so itself. The daemon does not read it.
+    #[doc(hidden)]
+    #[deprecated = "use `logins`"]
+    pub failures: AbuseLimiter,
     /// Counts abusive connections by address.
     pub abuses: AbuseLimiter,
     budget: Arc<MemoryBudget>,
@@ -133,6 +137,8 @@ impl ApiState {
         let budget = MemoryBudget::new(default_budget_bytes());
         ApiState {
             logins: LoginLimiter::new(config.auth_failures_s),
+            #[allow(deprecated)]
+            failures: AbuseLimiter::new(grpc::auth::FAILURES_BURST, config.auth_failures_s),
             abuses: AbuseLimiter::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
             room: Arc::new(Room::new(Account::unlimited(&budget))),
             budget,

@@ -21,9 +21,11 @@ use crate::{boot::draw, mutants::planted};
 use cairn_mvcc::{Event, EventKind};
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::Waker,
 };
 
@@ -115,7 +117,7 @@ pub(super) struct Watcher {
     pub fragment: bool,
     pub progress_notify: bool,
     /// The watcher got events since the last progress tick (WATCH-36).
-    pub had_events: Cell<bool>,
+    pub had_events: AtomicBool,
     /// The watcher kept up, and lags only because the hub left a revision to the catch-up thread.
     pub postponed: bool,
     pub state: WatcherState,
@@ -336,7 +338,7 @@ impl Hub {
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             progress_notify: request.progress_notify,
-            had_events: Cell::new(false),
+            had_events: AtomicBool::new(false),
             postponed: false,
             state: WatcherState::Ended,
         });
@@ -424,7 +426,7 @@ impl Hub {
             OutboxItem::Events { watch_id: watcher.watch_id, revision, fragment: watcher.fragment, events };
         let taken = stream.outbox.offer(out, stream.watchers.len(), &mut self.wakers);
         if taken {
-            watcher.had_events.set(true);
+            watcher.had_events.store(true, Ordering::Relaxed);
             self.events_delivered += delivered;
         } else {
             stream.full = true;

@@ -26,6 +26,7 @@
 //! | [`response`] | from an outbox entry to messages: headers and fragments |
 
 pub mod catchup;
+mod counter;
 pub mod history;
 pub mod hub;
 pub mod interest;

@@ -11,7 +11,7 @@ use super::{
     outbox::{ANSWERS_MAX, OutboxItem},
 };
 use crate::mutants::planted;
-use std::ops::Bound;
+use std::{ops::Bound, sync::atomic::Ordering::Relaxed};
 
 impl Hub {
     /// Answers a progress request if every watcher of the stream is synced (WATCH-37, WATCH-38).
@@ -62,7 +62,7 @@ impl Hub {
     fn notify(&mut self, id: StreamId, watch_id: i64, key: WatcherKey) {
         let revision = self.revision;
         let watcher = self.watchers.get(key).expect("a stream lists living watchers");
-        if !watcher.progress_notify || watcher.had_events.replace(false) || !watcher.has_all(revision) {
+        if !watcher.progress_notify || watcher.had_events.swap(false, Relaxed) || !watcher.has_all(revision) {
             return;
         }
         let stream = self.stream(id).expect("its watcher lives");

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use cairn_mvcc::RevisionEvents;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::Waker,
 };
 
@@ -267,7 +267,7 @@ impl Hub {
             return;
         }
         if stream.outbox.offer(out(events.clone()), stream.watchers.len(), &mut fan_out.wakers) {
-            watcher.had_events.set(true);
+            watcher.had_events.store(true, Relaxed);
             fan_out.events += events.len() as u64;
         } else if !planted("watch-lagging-dropped") {
             let EventList::Events { first, .. } = list else { unreachable!("it was just seen") };

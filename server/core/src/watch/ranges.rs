@@ -8,12 +8,12 @@
 //!           3. removing a watcher takes O(log n) steps, even if many have the same range.
 //! Never     uses random numbers: the order of insertions determines the shape.
 
+use super::counter::ScanCounter;
 use super::interest::Interest;
 pub use super::interest::{KeyBound, WatchTarget};
 use cairn_engine::random::draw;
 use std::{
     borrow::Borrow,
-    cell::Cell,
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
 };
@@ -28,7 +28,7 @@ pub struct WatcherIndex<W> {
     root: Link<W>,
     inserted: u64,
     /// How many ranges lookups have visited.
-    scanned: Cell<u64>,
+    scanned: ScanCounter,
 }
 
 /// The watchers of one key or range. Most have one watcher, which needs no allocation.
@@ -59,7 +59,7 @@ struct RangeNode<W> {
 
 impl<W> Default for WatcherIndex<W> {
     fn default() -> WatcherIndex<W> {
-        WatcherIndex { keys: BTreeMap::new(), root: None, inserted: 0, scanned: Cell::new(0) }
+        WatcherIndex { keys: BTreeMap::new(), root: None, inserted: 0, scanned: ScanCounter::default() }
     }
 }
 
@@ -124,7 +124,7 @@ impl<W: Copy + Ord> WatcherIndex<W> {
     pub(super) fn sets<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a WatcherSet<W>) -> bool) -> bool {
         let mut scanned = 1;
         let last = self.keys.get(key).is_none_or(&mut *found) && stab(&self.root, key, found, &mut scanned);
-        self.scanned.set(self.scanned.get() + scanned);
+        self.scanned.add(scanned);
         last
     }
 }

@@ -6,7 +6,7 @@
 //!           2. the table grows by whole chunks, so an insertion never moves existing entries.
 //! Never     knows what it stores.
 
-use std::cell::Cell;
+use super::counter::ScanCounter;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::watch_slab::*;
@@ -34,12 +34,12 @@ pub(super) struct Slab<T> {
     chunks: Vec<Vec<SlabSlot<T>>>,
     free: Vec<u32>,
     len: usize,
-    scanned: Cell<u64>,
+    scanned: ScanCounter,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Slab<T> {
-        Slab { chunks: Vec::new(), free: Vec::new(), len: 0, scanned: Cell::new(0) }
+        Slab { chunks: Vec::new(), free: Vec::new(), len: 0, scanned: ScanCounter::default() }
     }
 }
 
@@ -91,7 +91,7 @@ impl<T> Slab<T> {
     }
 
     pub fn get(&self, key: SlabKey) -> Option<&T> {
-        self.scanned.set(self.scanned.get() + 1);
+        self.scanned.add(1);
         let slot = self.chunks.get(key.slot as usize / CHUNK)?.get(key.slot as usize % CHUNK)?;
         slot.tenant.as_ref().filter(|_| slot.generation == key.generation)
     }
@@ -102,14 +102,14 @@ impl<T> Slab<T> {
 
     /// Returns the entry in a place, from 0 to [`Slab::slot_count`].
     pub fn at(&self, slot: usize) -> Option<(SlabKey, &T)> {
-        self.scanned.set(self.scanned.get() + 1);
+        self.scanned.add(1);
         let found = self.chunks.get(slot / CHUNK)?.get(slot % CHUNK)?;
         let key = SlabKey { slot: slot as u32, generation: found.generation };
         found.tenant.as_ref().map(|tenant| (key, tenant))
     }
 
     fn slot_mut(&mut self, key: SlabKey) -> Option<&mut SlabSlot<T>> {
-        self.scanned.set(self.scanned.get() + 1);
+        self.scanned.add(1);
         let slot = self.chunks.get_mut(key.slot as usize / CHUNK)?.get_mut(key.slot as usize % CHUNK)?;
         Some(slot).filter(|slot| slot.generation == key.generation)
     }

@@ -303,9 +303,20 @@ impl Peers {
         self.table.read().expect("nothing fails under this lock").get(&id).cloned()
     }
 
+    /// Sends each message or drops it. Returns the peers that did not get their entries.
+    #[doc(hidden)]
+    #[deprecated = "a member sends its messages itself"]
+    pub fn send(&self, messages: impl Iterator<Item = PeerMessage>) -> Vec<u64> {
+        let unreachable = |message| match message {
+            ReplicaMessage::Input(Input::Unreachable { peer }) => Some(peer),
+            _ => None,
+        };
+        self.dispatch(messages).into_iter().filter_map(unreachable).collect()
+    }
+
     /// Sends each message or drops it. Returns what the replica has to know: proposals that were not sent, and peers
     /// that did not get their entries.
-    pub(super) fn send(&self, messages: impl Iterator<Item = PeerMessage>) -> Vec<ReplicaMessage> {
+    pub(super) fn dispatch(&self, messages: impl Iterator<Item = PeerMessage>) -> Vec<ReplicaMessage> {
         let table = self.table.read().expect("nothing fails under this lock");
         let (mut unreachable, mut feedback) = (Vec::new(), Vec::new());
         for message in messages {

@@ -187,7 +187,7 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
             let leads = shared.raft.leads.load(Ordering::Acquire);
             failpoint(if leads { "raftBeforeLeaderSend" } else { "raftBeforeFollowerSend" });
         }
-        let not_sent = shared.peers.send(effects.messages.drain(..));
+        let not_sent = shared.peers.dispatch(effects.messages.drain(..));
         shared.queues.replica.extend(not_sent);
     }
     for peer in effects.snapshots.drain(..) {

@@ -17,7 +17,7 @@ const _: fn(cairn::config::Config, &[cairn::config::given::Remark], cairn::log::
 const _: fn(&cairn::log::Log, cairn::exit::ExitStatus, &str) -> cairn::daemon::End = cairn::failed::failed;
 const _: fn(&cairn::log::Log, &str) -> cairn::daemon::End = cairn::failed::not_configured;
 const _: fn(&cairn::log::Log, cairn::exit::ExitStatus, &str) -> cairn::daemon::End = cairn::failed::not_started;
-use cairn::front::Front as _;
+const _: () = { fn f(x: cairn::front::Front) { match x { cairn::front::Front { config, log, metrics, failures, abuses, .. } => { is::<cairn::config::Config>(&config); is::<cairn::log::Log>(&log); is::<std::sync::Arc<cairn::metrics::Metrics>>(&metrics); is::<cairn::front::buckets::Buckets>(&failures); is::<cairn::front::buckets::Buckets>(&abuses); } } } };
 use cairn::front::Remote as _;
 use cairn::front::Unhealthy as _;
 use cairn::front::grpc::Answer as _;
@@ -38,6 +38,7 @@ const _: () = { fn f(x0: cairn::member::MemberConfig, x1: std::sync::Arc<dyn cai
 const _: () = { fn f(x0: cairn::member::MemberConfig, x1: std::sync::Arc<dyn cairn::member::Observer>) -> impl Future<Output = Result<cairn::member::Member, cairn::member::StartError>> + Send { cairn::member::Member::open(x0, x1) } };
 const _: fn(&cairn::member::MemberConfig) -> Result<(), cairn::member::StartError> = cairn::member::Member::check_owner;
 use cairn::member::MemberStatus as _;
+const _: () = { fn f(x0: &cairn::member::peers::Peers, x1: impl Iterator<Item = cairn_core::replica::peer::PeerMessage>) -> Vec<u64> { cairn::member::peers::Peers::send(x0, x1) } };
 use cairn::member::peers::hashes::Question as _;
 const _: () = { fn f(x0: &cairn::member::Member, x1: http::Request<hyper::body::Incoming>) -> impl Future<Output = http::Response<cairn::front::body::Body>> + Send { cairn::member::peers::leases::serve(x0, x1) } };
 const _: () = { fn f(x0: &cairn::member::Member, x1: http::Request<hyper::body::Incoming>) -> impl Future<Output = http::Response<cairn::front::body::Body>> + Send { cairn::member::peers::members::serve(x0, x1) } };

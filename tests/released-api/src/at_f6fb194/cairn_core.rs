@@ -17,7 +17,9 @@ const _: () = { fn f(x: cairn_core::watch::hub::WatcherKey) { match x { cairn_co
 use cairn_core::watch::outbox::Out as _;
 const _: () = { fn f() where cairn_core::boot::BootConfig: Clone + Send + Sync + Unpin + std::fmt::Debug {} };
 const _: () = { fn f() where cairn_core::replica::log::LogEntry: Clone + Eq + PartialEq + Send + Sync + Unpin + std::fmt::Debug {} };
+const _: () = { fn f() where cairn_core::watch::Hub: Send + Sync + Unpin {} };
 const _: () = { fn f() where cairn_core::watch::Outbox: Send + Sync + Unpin {} };
 const _: () = { fn f() where cairn_core::watch::hub::WatcherKey: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + Unpin + std::fmt::Debug {} };
+const _: () = { trait Has<W>: Sync where W: Sync {} impl<W> Has<W> for cairn_core::watch::ranges::Ranges<W> where W: Sync {} };
 const _: () = { trait Has<W>: Unpin {} impl<W> Has<W> for cairn_core::watch::ranges::Ranges<W> {} };
 const _: () = { trait Has<W: Copy + PartialEq>: Default {} impl<W: Copy + PartialEq> Has<W> for cairn_core::watch::ranges::Ranges<W> {} };

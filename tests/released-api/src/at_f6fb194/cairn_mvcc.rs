@@ -15,4 +15,5 @@ const _: fn(&cairn_mvcc::Stored, cairn_mvcc::SmallTree) -> cairn_engine::Result<
 const _: () = { fn f<E: From<cairn_mvcc::OpError>>(x0: &cairn_mvcc::Stored, x1: cairn_mvcc::Revision, x2: impl FnMut(cairn_mvcc::Change<'_>) -> cairn_engine::Result<std::ops::ControlFlow<()>, E>) -> cairn_engine::Result<(), E> { cairn_mvcc::Stored::changes::<E>(x0, x1, x2) } };
 const _: () = { fn f<E: From<cairn_mvcc::OpError>>(x0: &cairn_mvcc::Stored, x1: &[u8], x2: impl FnMut(cairn_mvcc::Change<'_>) -> cairn_engine::Result<(), E>) -> cairn_engine::Result<(), E> { cairn_mvcc::Stored::changes_of::<E>(x0, x1, x2) } };
 const _: fn(&cairn_mvcc::Stored, &mut (dyn FnMut() -> cairn_engine::Result<()>), &mut (dyn FnMut(cairn_engine::Corruption))) -> cairn_engine::Result<cairn_mvcc::ContentCheck> = cairn_mvcc::Stored::check;
+const _: () = { trait Has<'s>: Sync + Unpin {} impl<'s> Has<'s> for cairn_mvcc::Batch<'s> {} };
 const _: () = { fn f() where cairn_mvcc::Stored: Send + Sync + Unpin {} };
