@@ -87,7 +87,9 @@ class Release:
     """The library crates of one commit, and the public paths of their items."""
 
     def __init__(self, folder: Path) -> None:
-        self.crates = {file.stem: Crate(file.stem, json.loads(file.read_text())) for file in sorted(folder.glob("*.json"))}
+        self.crates = {
+            file.stem: Crate(file.stem, json.loads(file.read_text())) for file in sorted(folder.glob("*.json"))
+        }
         self.definitions: dict[Key, tuple[Crate, Json]] = {}
         for crate in self.crates.values():
             if crate.json["format_version"] != FORMAT_VERSION:
@@ -158,7 +160,9 @@ class Printer:
 
     def constraint(self, constraint: Json) -> str:
         kind, value = split(constraint["binding"])
-        return f"{constraint['name']}" + (f" = {self.type(value['type'])}" if kind == "equality" else f": {self.bounds(value)}")
+        return f"{constraint['name']}" + (
+            f" = {self.type(value['type'])}" if kind == "equality" else f": {self.bounds(value)}"
+        )
 
     def result(self, output: Json | None) -> str:
         return f" -> {self.type(output)}" if output else ""
@@ -223,7 +227,11 @@ class Printer:
         args = (value["trait"]["args"] or {}).get("angle_bracketed")
         if args and args["args"] and not args["constraints"]:
             self.traits[value["trait"]["id"]] = value["trait"]
-        return self.binder(value["generic_params"]) + "?" * (value["modifier"] == "maybe") + self.path(value["trait"])
+        return (
+            self.binder(value["generic_params"])
+            + ("?" if value["modifier"] == "maybe" else "")
+            + self.path(value["trait"])
+        )
 
     def generics(self, generics: Json) -> "Generics":
         result = Generics()
@@ -298,7 +306,9 @@ class Writer:
         if kind == "trait":
             return self.trait(path + angled(generics.names()), usual, inner, generics)
         if kind == "type_alias":
-            return block(generics.function(f"x: {path}{angled(generics.names())}", f"is::<{printer.type(inner['type'])}>(&x)"))
+            return block(
+                generics.function(f"x: {path}{angled(generics.names())}", f"is::<{printer.type(inner['type'])}>(&x)")
+            )
         traits = [self.crate.item(each)["inner"]["impl"]["trait"] for each in inner["impls"]]
         binding = "ref " * any(each and each["path"] == "Drop" for each in traits)
         if kind == "struct":
@@ -313,7 +323,11 @@ class Writer:
         """Returns a match arm for a struct or a variant. It is exhaustive where a program could write a literal."""
         shape, content = split(split(item["inner"])[1]["kind"])
         ids = content if shape == "tuple" else content["fields"] if content else []
-        is_open = "non_exhaustive" in item["attrs"] or None in ids or (isinstance(content, dict) and content["has_stripped_fields"])
+        is_open = (
+            "non_exhaustive" in item["attrs"]
+            or None in ids
+            or (isinstance(content, dict) and content["has_stripped_fields"])
+        )
         fields = [self.crate.item(each) for each in ids if each is not None]
         names = [identifier(each["name"]) for each in fields]
         variables = [f"x{name}" if name.isdigit() else name for name in names]
@@ -367,7 +381,9 @@ class Writer:
             elif kind == "assoc_const" and inner["value"] is None:
                 required.append(f"const {name}: {printer.type(inner['type'])} = Base::{name};")
             elif kind == "function" and not inner["has_body"]:
-                inputs = [f"{'self' if each == 'self' else '_'}: {printer.type(of)}" for each, of in inner["sig"]["inputs"]]
+                inputs = [
+                    f"{'self' if each == 'self' else '_'}: {printer.type(of)}" for each, of in inner["sig"]["inputs"]
+                ]
                 result = printer.result(inner["sig"]["output"])
                 arguments = ", ".join("any()" for _ in inputs)
                 body = f"Base::{name}({arguments})" if "impl " in result else "any()"
@@ -406,7 +422,9 @@ class Writer:
         if kind == "function":
             return self.function(path, inner, generics, self_type)
         if kind == "assoc_const":
-            return block("const " + generics.function("", path, self.printer(self_type, "'static").result(inner["type"])))
+            return block(
+                "const " + generics.function("", path, self.printer(self_type, "'static").result(inner["type"]))
+            )
         return block(generics.function(f"_: &{path}", ""))
 
     def impl_header(self, implementation: Json) -> tuple[Generics, str]:
@@ -427,7 +445,9 @@ class Writer:
                 generics, self_type = self.impl_header(inner)
                 printer = self.printer(self_type, "'any")
                 types = [each for each in map(self.crate.item, inner["items"]) if "assoc_type" in each["inner"]]
-                bindings = tuple(f"{each['name']} = {printer.type(each['inner']['assoc_type']['type'])}" for each in types)
+                bindings = tuple(
+                    f"{each['name']} = {printer.type(each['inner']['assoc_type']['type'])}" for each in types
+                )
                 bound = printer.path(inner["trait"], bindings)
             except UnnameableError:
                 continue  # No program can ask for this implementation.
@@ -441,7 +461,9 @@ class Writer:
             groups.setdefault((self_type, repr(generics)), (generics, []))[1].append(bound)
         for (self_type, _), (generics, bounds) in sorted(groups.items()):
             joined = " + ".join(sorted(set(bounds)))
-            yield block(generics.implies(self_type, joined) if generics.params else f"fn f() where {self_type}: {joined} {{}}")
+            yield block(
+                generics.implies(self_type, joined) if generics.params else f"fn f() where {self_type}: {joined} {{}}"
+            )
 
 
 def crate_lines(release: Release, name: str, excepted: set[str]) -> Iterator[str]:
