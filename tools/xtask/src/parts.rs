@@ -14,7 +14,7 @@ use std::time::Instant;
 use crate::programs::{self, Profile, Program, Programs, Variables};
 use crate::runner::{self, CheckResult, TestCounts, TestFailure, cargo};
 use crate::summary::{PartResult, summarize};
-use crate::timings::{Timing, Timings};
+use crate::timings::{StepTime, Timings};
 use crate::{Outcome, TaskError, prefetch, root, setup, sources, supply};
 
 struct Part {
@@ -37,7 +37,7 @@ enum Lane {
 enum PartWork {
     Check(fn(&Path) -> Outcome<CheckResult>),
     /// A check that compiles the code.
-    Cargo(fn(&Path, Profile) -> Outcome<(CheckResult, Timing)>),
+    Cargo(fn(&Path, Profile) -> Outcome<(CheckResult, StepTime)>),
     /// The test programs that [`part_of`] gives to this part.
     Tests,
 }
@@ -252,16 +252,16 @@ fn fmt(root: &Path) -> Outcome<CheckResult> {
 }
 
 /// Runs the examples in comments.
-fn doc(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
+fn doc(root: &Path, profile: Profile) -> Outcome<(CheckResult, StepTime)> {
     runner::tests_in_background(root, profile.cargo(root, &["test", "--quiet", "--workspace", "--doc"]))
 }
 
-fn lint(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
+fn lint(root: &Path, profile: Profile) -> Outcome<(CheckResult, StepTime)> {
     runner::timed_check(with_clippy(root, profile, &["check", "--all-targets"]))
 }
 
 /// Builds the documentation of the libraries, and fails at a warning such as a dead link.
-fn rustdoc(root: &Path, profile: Profile) -> Outcome<(CheckResult, Timing)> {
+fn rustdoc(root: &Path, profile: Profile) -> Outcome<(CheckResult, StepTime)> {
     // With examples among the targets, the dependencies have the same features as for `lint`.
     let mut command = with_clippy(root, profile, &["doc", "--no-deps", "--lib", "--examples"]);
     command.env("RUSTDOCFLAGS", "--deny=warnings");
@@ -277,7 +277,7 @@ fn with_clippy(root: &Path, profile: Profile, args: &[&str]) -> Command {
 
 /// Tests the lock-free parts of the engine in every order of events. This needs a build of its own, because its
 /// configuration differs. Optimising that build would take longer than its tests.
-fn loom(root: &Path, _: Profile) -> Outcome<(CheckResult, Timing)> {
+fn loom(root: &Path, _: Profile) -> Outcome<(CheckResult, StepTime)> {
     let mut command = cargo(root, &["test", "--quiet", "--package=cairn-engine", "--lib"]);
     command
         .args(["opt-level=0", "package.loom.opt-level=1"].map(|key| format!("--config=profile.dev.{key}")));

@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::timings::{self, Timing};
+use crate::timings::{self, StepTime};
 use crate::{Outcome, TaskError};
 
 /// A test that cannot run appends a line to this file. libtest counts such a test as passed.
@@ -174,7 +174,7 @@ pub fn check(command: Command) -> Outcome<CheckResult> {
 }
 
 /// Does the same, and returns its time too.
-pub(crate) fn timed_check(mut command: Command) -> Outcome<(CheckResult, Timing)> {
+pub(crate) fn timed_check(mut command: Command) -> Outcome<(CheckResult, StepTime)> {
     let begin = Instant::now();
     let ended = command.spawn().and_then(|child| timings::wait(child, begin));
     let (status, timing) = ended.map_err(|e| TaskError::failed(format!("{command:?}"), e))?;
@@ -187,12 +187,12 @@ pub fn tests(root: &Path, command: Command) -> Outcome<CheckResult> {
 }
 
 /// Does the same, and returns its time too.
-pub(crate) fn timed_tests(root: &Path, command: Command) -> Outcome<(CheckResult, Timing)> {
+pub(crate) fn timed_tests(root: &Path, command: Command) -> Outcome<(CheckResult, StepTime)> {
     run_and_count(root, command, |line| println!("{line}"))
 }
 
 /// Does the same, but shows the output in one piece at the end, because another command prints meanwhile.
-pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<(CheckResult, Timing)> {
+pub(crate) fn tests_in_background(root: &Path, command: Command) -> Outcome<(CheckResult, StepTime)> {
     let mut output = String::new();
     let result = run_and_count(root, command, |line| output.extend([line, "\n"]));
     print!("{output}");
@@ -204,7 +204,7 @@ fn run_and_count(
     root: &Path,
     mut command: Command,
     mut show: impl FnMut(&str),
-) -> Outcome<(CheckResult, Timing)> {
+) -> Outcome<(CheckResult, StepTime)> {
     let begin = Instant::now();
     let skip_log = SkipLog::begin(root)?;
     command.env(SKIP_LOG, &skip_log.path).stdout(Stdio::piped());

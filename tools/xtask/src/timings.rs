@@ -20,24 +20,24 @@ const WALL_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// The time that one command took.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct StepTime {
     wall: Duration,
     cpu: Option<Duration>,
 }
 
 /// The steps of a run. Several threads add to it.
 #[derive(Default)]
-pub struct Timings(Mutex<Vec<(String, Timing)>>);
+pub struct Timings(Mutex<Vec<(String, StepTime)>>);
 
 impl Timings {
-    pub fn record(&self, step: &str, timing: Timing) {
+    pub fn record(&self, step: &str, timing: StepTime) {
         self.0.lock().expect("nothing panics under this lock").push((step.to_owned(), timing));
     }
 
     /// Formats the slowest steps, and the sum for a run that took `wall`.
     pub fn table(&self, wall: Duration) -> String {
         let mut steps = self.0.lock().expect("nothing panics under this lock").clone();
-        let sum = Timing { wall, cpu: steps.iter().map(|(_, timing)| timing.cpu).sum() };
+        let sum = StepTime { wall, cpu: steps.iter().map(|(_, timing)| timing.cpu).sum() };
         steps.retain(|(_, timing)| timing.wall >= WALL_TIME_MIN);
         steps.sort_by_key(|(_, timing)| Reverse(timing.wall));
         let mut lines = vec!["wall s   CPU s  step".to_owned()];
@@ -48,11 +48,11 @@ impl Timings {
 }
 
 /// Waits for a command that started at `begin`.
-pub fn wait(mut child: Child, begin: Instant) -> io::Result<(ExitStatus, Timing)> {
+pub fn wait(mut child: Child, begin: Instant) -> io::Result<(ExitStatus, StepTime)> {
     // Linux keeps the times of a process that has ended until its parent takes the exit status.
     waitid(WaitId::Pid(Pid::from_child(&child)), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
     let cpu = fs::read_to_string(format!("/proc/{}/stat", child.id())).ok().and_then(|stat| cpu_time(&stat));
-    Ok((child.wait()?, Timing { wall: begin.elapsed(), cpu }))
+    Ok((child.wait()?, StepTime { wall: begin.elapsed(), cpu }))
 }
 
 /// Adds up the fields `utime`, `stime`, `cutime` and `cstime`.
@@ -62,7 +62,7 @@ fn cpu_time(stat: &str) -> Option<Duration> {
     fields.get(11..15)?.iter().map(|ticks| Some(TICK * ticks.parse::<u32>().ok()?)).sum()
 }
 
-fn row(step: &str, timing: Timing) -> String {
+fn row(step: &str, timing: StepTime) -> String {
     let cpu = timing.cpu.map_or_else(|| "?".to_owned(), |cpu| cpu.as_secs().to_string());
     format!("{:>6}  {cpu:>6}  {step}", timing.wall.as_secs())
 }
@@ -96,7 +96,7 @@ mod tests {
         for (step, wall, cpu) in [("slow", 20, 1), ("short", 2, 3), ("slowest", 300, 590)] {
             timings.record(
                 step,
-                Timing { wall: Duration::from_secs(wall), cpu: Some(Duration::from_secs(cpu)) },
+                StepTime { wall: Duration::from_secs(wall), cpu: Some(Duration::from_secs(cpu)) },
             );
         }
         let wanted = [
