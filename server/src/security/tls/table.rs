@@ -69,7 +69,7 @@ mod tests {
     /// Both refuse these, but Cairn gives another reason.
     const OWN_WORDS: [&str; 2] = ["version 1 as a server's", "policies that are asked for and missing"];
 
-    fn verify(row: &ChainCase, now: UnixTime) -> Result<(), String> {
+    fn verify(row: &ChainCase, now: UnixTime) -> Result<(), Box<HandshakeError>> {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let authorities = TrustStore::new(row.file.clone(), provider).expect("they can be read");
         let (leaf, others) = row.presented.split_first().expect("a certificate");
@@ -79,7 +79,7 @@ mod tests {
                 .check(leaf, others, ConnectionSide::Server, now)
                 .and_then(|()| check_host(leaf, &ServerName::try_from(host).expect("a host"))),
         };
-        verified.map_err(|error| HandshakeError::from(&io::Error::other(error)).error)
+        verified.map_err(|error| Box::new(HandshakeError::from(&io::Error::other(error))))
     }
 
     // rule: TL-14
@@ -89,7 +89,7 @@ mod tests {
         assert!(rows.len() >= 80, "{} rows", rows.len());
         let mut wrong = Vec::new();
         for row in &rows {
-            let ours = verify(row, now);
+            let ours = verify(row, now).map_err(|rejection| rejection.error);
             let is_exception = EXCEPTIONS.iter().any(|(rule, _)| *rule == row.rule);
             if (ours.is_ok() == (row.go_result == "ok")) == is_exception {
                 wrong.push(format!(
@@ -107,7 +107,7 @@ mod tests {
         let (now, rows) = table();
         let (mut wrong, mut compared) = (Vec::new(), 0);
         for row in rows.iter().filter(|row| row.go_result != "ok" && !OWN_WORDS.contains(&row.rule)) {
-            let Err(ours) = verify(row, now) else { continue };
+            let Err(ours) = verify(row, now).map_err(|rejection| rejection.error) else { continue };
             // The rest of Go's text is its search for a hint.
             let reason = row.go_result.split([':', '(']).nth(1).expect("a reason").trim();
             compared += 1;
