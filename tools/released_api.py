@@ -25,11 +25,12 @@ FORMAT_VERSION = 57
 IGNORED_TRAITS = {"Drop", "Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"}
 # rustdoc does not say whether a future is `Send`. These are not, in the releases either.
 LOCAL_FUTURES = {"cairn::member::Member::publish_itself", "cairn::member::Member::start"}
-PRELUDE = set(
-    "AsMut AsRef Box Clone Copy Default DoubleEndedIterator Eq ExactSizeIterator Extend Fn FnMut FnOnce From "
-    "FromIterator Future Into IntoIterator Iterator Option Ord PartialEq PartialOrd Result Send Sized String Sync "
-    "ToString TryFrom TryInto Unpin Vec".split()
-)
+PRELUDE = {
+    "AsMut", "AsRef", "Box", "Clone", "Copy", "Default", "DoubleEndedIterator", "Eq", "ExactSizeIterator", "Extend",
+    "Fn", "FnMut", "FnOnce", "From", "FromIterator", "Future", "Into", "IntoIterator", "Iterator", "Option", "Ord",
+    "PartialEq", "PartialOrd", "Result", "Send", "Sized", "String", "Sync", "ToString", "TryFrom", "TryInto",
+    "Unpin", "Vec",
+}
 # rustdoc gives the path of a definition, which may lead through private modules. The first rule that matches
 # gives the public module. Without a rule, an item of std is in its top module, and any other in its crate's root.
 PUBLIC_MODULES = [

@@ -39,8 +39,8 @@ def draw_chart(rows: list[tuple[str, str, float]]) -> str:
         draw_text(ETCD_X + 14, 20, "Cairn is better →", "start"),
     ]
     for step in range(-2, 4):
-        x = ETCD_X + step * DOUBLING
-        parts.append(f'<path d="M{x} {TOP - 6}V{height - 8}" stroke="{"#e4e4e4" if step else "#222"}"/>')
+        x: float = ETCD_X + step * DOUBLING
+        parts.append(f'<path d="M{x:.0f} {TOP - 6}V{height - 8}" stroke="{"#e4e4e4" if step else "#222"}"/>')
         parts.append(draw_text(x, TOP - 12, f"{2 ** abs(step)}×", "middle", "#666"))
     for at, (workload, figure, gain) in enumerate(rows):
         y, length = TOP + at * ROW, abs(math.log2(gain)) * DOUBLING

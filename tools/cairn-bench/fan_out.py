@@ -64,12 +64,14 @@ def one_round(program: str) -> tuple[float, float]:
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         client, peer = (f"http://127.0.0.1:{free.getsockname()[1]}" for free in (one, other))
     urls = ["--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer]
-    with tempfile.TemporaryDirectory() as data:
-        with subprocess.Popen([program, "--data-dir", data, "--log-level", "fatal", *urls]) as server:
-            try:
-                return asyncio.run(asyncio.wait_for(measure(client.removeprefix("http://")), ROUND_MAX_S))
-            finally:
-                server.kill()
+    with (
+        tempfile.TemporaryDirectory() as data,
+        subprocess.Popen([program, "--data-dir", data, "--log-level", "fatal", *urls]) as server,
+    ):
+        try:
+            return asyncio.run(asyncio.wait_for(measure(client.removeprefix("http://")), ROUND_MAX_S))
+        finally:
+            server.kill()
 
 
 def main() -> None:

@@ -47,6 +47,7 @@ const PARTS: &[Part] = &[
     Part { name: "licence", lane: Lane::First,      minutes: 0, work: PartWork::Check(licence) },
     Part { name: "supply",  lane: Lane::First,      minutes: 0, work: PartWork::Check(supply::run) },
     Part { name: "fmt",     lane: Lane::First,      minutes: 0, work: PartWork::Check(fmt) },
+    Part { name: "python",  lane: Lane::First,      minutes: 0, work: PartWork::Check(python) },
     Part { name: "unit",    lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
     Part { name: "daemon",  lane: Lane::Foreground, minutes: 5, work: PartWork::Tests },
     Part { name: "process", lane: Lane::Foreground, minutes: 17, work: PartWork::Tests },
@@ -249,6 +250,22 @@ fn licence(root: &Path) -> Outcome<CheckResult> {
 
 fn fmt(root: &Path) -> Outcome<CheckResult> {
     runner::check(cargo(root, &["fmt", "--all", "--check"]))
+}
+
+/// Checks the types of the Python programs under `tools`, and lints them.
+fn python(root: &Path) -> Outcome<CheckResult> {
+    if !setup::is_installed("mypy") {
+        return Ok(CheckResult::skipped("python: mypy or ruff is missing"));
+    }
+    let mut result = CheckResult::default();
+    let mypy = ["mypy", "--strict", "--ignore-missing-imports", "--cache-dir=target/mypy"];
+    for words in [&mypy[..], &["ruff", "check", "--no-cache"]] {
+        // The private copies have the versions that these sources pass.
+        let mut command = Command::new(setup::private_program("mypy", words[0]));
+        command.args(&words[1..]).arg("tools").current_dir(root);
+        result += runner::check(command)?;
+    }
+    Ok(result)
 }
 
 /// Runs the examples in comments.

@@ -31,10 +31,12 @@ enum Installer {
     Conda(&'static str),
     /// A program of crates.io.
     Cargo(&'static str),
+    /// Packages of PyPI, with spaces between them.
+    Pip(&'static str),
     /// A component of the toolchain.
     Rustup(&'static str),
 }
-use Installer::{Apt, Cargo, Conda, Rustup};
+use Installer::{Apt, Cargo, Conda, Pip, Rustup};
 
 /// Too many tests use these programs to go on without them.
 const INDISPENSABLE: [&str; 4] = ["rustfmt", "clippy", "python3", "curl"];
@@ -44,9 +46,10 @@ const REQUIREMENTS: &[Requirement] = &[
     Requirement { name: "rustfmt",    parts: &["fmt"],               probe: "cargo fmt --version",    installers: &[Rustup("rustfmt")] },
     Requirement { name: "clippy",     parts: &["lint", "rustdoc"],   probe: "cargo clippy --version", installers: &[Rustup("clippy")] },
     Requirement { name: "cargo-deny", parts: &["supply"],            probe: "cargo-deny --version",   installers: &[Conda("cargo-deny=0.19"), Cargo("cargo-deny@0.19.0")] },
-    Requirement { name: "python3",    parts: &["unit", "process"],   probe: "python3 --version",      installers: &[Apt("python3")] },
+    Requirement { name: "python3",    parts: &["python", "unit", "process"], probe: "python3 --version",      installers: &[Apt("python3")] },
     Requirement { name: "curl",       parts: &["daemon", "process"], probe: "curl --version",         installers: &[Apt("curl"), Conda("curl")] },
-    process_needs("venv", "python3 -c 'import venv, ensurepip'", &[Apt("python3-venv")]),
+    Requirement { name: "venv",       parts: &["python", "process"], probe: "python3 -c 'import venv, ensurepip'", installers: &[Apt("python3-venv")] },
+    Requirement { name: "mypy",       parts: &["python"],            probe: "target/tools/mypy/bin/ruff --version", installers: &[Pip("mypy==2.5.0 ruff==0.17.8")] },
     // Debian's Go is too old for etcd's client.
     process_needs("go", "go version", &[Conda("go-nocgo")]),
     process_needs("npm", "node --version && npm --version", &[Conda("nodejs"), Apt("nodejs npm")]),
@@ -95,6 +98,15 @@ pub fn is_installed(name: &str) -> bool {
     REQUIREMENTS.iter().any(|requirement| requirement.name == name && requirement.is_met())
 }
 
+/// Returns the path of a program in the private copy of a requirement.
+pub fn private_program(requirement: &str, program: &str) -> PathBuf {
+    home_of(requirement).join("bin").join(program)
+}
+
+fn home_of(requirement: &str) -> PathBuf {
+    root().join("target/tools").join(requirement)
+}
+
 /// Returns `PATH` with the private copies at its end.
 pub fn search_path() -> OsString {
     let mut path = env::var_os("PATH").unwrap_or_default();
@@ -118,7 +130,7 @@ impl Requirement {
     }
 
     fn home(&self) -> PathBuf {
-        root().join("target/tools").join(self.name)
+        home_of(self.name)
     }
 }
 
@@ -146,6 +158,12 @@ impl Installer {
                 let mut install = cargo(&root(), &["install", "--quiet", "--locked", "--debug", package]);
                 succeeds(install.arg("--root").arg(home).env("CARGO_PROFILE_DEV_DEBUG", "false"))
             }
+            Pip(packages) => {
+                succeeds(Command::new("python3").args(["-m", "venv"]).arg(home))
+                    && succeeds(
+                        Command::new(home.join("bin/pip")).args(["install", "-qq"]).args(packages.split(' ')),
+                    )
+            }
             Rustup(component) => {
                 succeeds(Command::new("rustup").args(["component", "add", component]).current_dir(root()))
             }
@@ -157,6 +175,7 @@ impl Installer {
             Apt(packages) => format!("run `apt-get install {packages}` as root"),
             Conda(package) => format!("put `micromamba` on the PATH, which fetches `{package}`"),
             Cargo(package) => format!("run `cargo install --locked {package}`"),
+            Pip(packages) => format!("let `pip` in a virtual environment fetch `{packages}`"),
             Rustup(component) => format!("run `rustup component add {component}`"),
         }
     }
