@@ -55,7 +55,7 @@ impl Client {
     /// # Errors
     /// If nothing answers there.
     pub async fn connect(url: &str) -> Result<Client, tonic::transport::Error> {
-        Ok(Client::of(endpoint(url)?.connect().await?))
+        Ok(Client::from_channel(endpoint(url)?.connect().await?))
     }
 
     /// Returns a client that connects when it is first used, and reconnects when it has to.
@@ -63,10 +63,10 @@ impl Client {
     /// # Panics
     /// If `url` is no URL.
     pub fn lazy(url: &str) -> Client {
-        Client::of(endpoint(url).expect("a URL").connect_timeout(CONNECT).connect_lazy())
+        Client::from_channel(endpoint(url).expect("a URL").connect_timeout(CONNECT).connect_lazy())
     }
 
-    fn of(channel: Channel) -> Client {
+    fn from_channel(channel: Channel) -> Client {
         Client {
             kv: on!(channel, KvClient),
             watch: on!(channel, WatchClient),

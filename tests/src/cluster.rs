@@ -153,7 +153,7 @@ pub async fn everything(client: &Client, start_revision: i64) -> Vec<Event> {
     while events.last().is_none_or(|event| event.revision < newest) {
         let answer = tokio::time::timeout(HUNG, responses.next()).await;
         let answer = answer.expect("the history comes").expect("the stream goes on").expect("an answer");
-        events.extend(answer.events.iter().map(Event::of));
+        events.extend(answer.events.iter().map(Event::from_wire));
     }
     events
 }

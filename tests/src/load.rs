@@ -271,7 +271,7 @@ async fn ask(mut client: Client, request: &Request) -> Result<Answer, Status> {
             let serializable = matches!(request, Request::Stale { .. });
             let get = RangeRequest { key: key.clone().into(), serializable, ..Default::default() };
             let answer = client.kv.range(timed(get, REQUEST_TIMEOUT)).await?.into_inner();
-            Ok(Answer::Read(revision(answer.header), answer.kvs.first().map(LiveKey::of)))
+            Ok(Answer::Read(revision(answer.header), answer.kvs.first().map(LiveKey::from_pair)))
         }
     }
 }
@@ -323,7 +323,7 @@ async fn observe(shared: Arc<LoadState>, number: usize) -> Vec<Event> {
         let mut responses = opened.into_inner();
         // A silent stream may be cut off, so ask the next member.
         while let Ok(Some(Ok(answer))) = tokio::time::timeout(REQUEST_TIMEOUT, responses.next()).await {
-            seen.extend(answer.events.iter().map(Event::of));
+            seen.extend(answer.events.iter().map(Event::from_wire));
             next = seen.last().map_or(next, |last| last.revision + 1);
             if answer.canceled || !is_behind(next) {
                 break;

@@ -7,11 +7,11 @@
 
 mod auth;
 mod cluster;
-mod door;
+mod data_dir_owner;
 mod etcd;
 mod force;
 mod mirror;
 mod replica;
 mod state;
+mod validate;
 mod watch;
-mod whose;

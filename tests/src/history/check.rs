@@ -31,7 +31,7 @@ pub struct HistoryCounts {
 /// The first contradiction.
 pub fn check(ops: &[Op], events: &[Event]) -> Result<HistoryCounts, Contradiction> {
     let past = KeyHistory::replay(events)?;
-    let index = EventIndex::of(events);
+    let index = EventIndex::from_events(events);
     let mut checked = HistoryCounts::default();
     // Operations with a known place in the order of revisions: each with its revision, and whether it made that
     // revision.
@@ -84,7 +84,7 @@ struct EventIndex<'e> {
 }
 
 impl<'e> EventIndex<'e> {
-    fn of(events: &'e [Event]) -> EventIndex<'e> {
+    fn from_events(events: &'e [Event]) -> EventIndex<'e> {
         let mut index = EventIndex { by_revision: HashMap::new(), by_value: HashMap::new() };
         for event in events {
             index.by_revision.entry(event.revision).or_default().push(event);

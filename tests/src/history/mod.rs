@@ -98,7 +98,7 @@ impl LiveKey {
     ///
     /// # Panics
     /// If the value is not text. All clients here write text.
-    pub fn of(kv: &mvccpb::KeyValue) -> LiveKey {
+    pub fn from_pair(kv: &mvccpb::KeyValue) -> LiveKey {
         LiveKey {
             value: text(&kv.value),
             created: kv.create_revision,
@@ -113,9 +113,9 @@ impl Event {
     ///
     /// # Panics
     /// If it has no pair, or the pair is not text.
-    pub fn of(event: &mvccpb::Event) -> Event {
+    pub fn from_wire(event: &mvccpb::Event) -> Event {
         let kv = event.kv.as_ref().expect("an event has its pair");
-        let put = (event.r#type() == mvccpb::event::EventType::Put).then(|| LiveKey::of(kv));
+        let put = (event.r#type() == mvccpb::event::EventType::Put).then(|| LiveKey::from_pair(kv));
         Event { revision: kv.mod_revision, key: text(&kv.key), put }
     }
 }

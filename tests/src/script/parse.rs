@@ -29,7 +29,7 @@ pub struct Words {
 }
 
 impl Words {
-    pub fn of(line: &str) -> Words {
+    pub fn parse(line: &str) -> Words {
         Words { line: line.to_owned(), words: split(line) }
     }
 
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn quotes_escapes_and_options_are_read() {
-        let mut words = Words::of(r#"get "a\x00\"b" end="\0" keys_only limit=-3"#);
+        let mut words = Words::parse(r#"get "a\x00\"b" end="\0" keys_only limit=-3"#);
         assert_eq!(words.text(), "get");
         let range = range(&mut words);
         words.end();
@@ -315,8 +315,9 @@ mod tests {
 
     #[test]
     fn transactions_nest() {
-        let mut words =
-            Words::of("if (value a = x; mod b > 3 end=c) then (put a 1; txn then (2 times get a)) else ()");
+        let mut words = Words::parse(
+            "if (value a = x; mod b > 3 end=c) then (put a 1; txn then (2 times get a)) else ()",
+        );
         let txn = txn(&mut words);
         words.end();
         assert_eq!((txn.compare.len(), txn.success.len(), txn.failure.len()), (2, 2, 0));
@@ -328,7 +329,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "not understood")]
     fn a_word_too_many_is_refused() {
-        let mut words = Words::of("a keysonly");
+        let mut words = Words::parse("a keysonly");
         range(&mut words);
         words.end();
     }

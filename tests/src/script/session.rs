@@ -92,7 +92,7 @@ impl Session {
     }
 
     async fn once(&mut self, line: &str) -> Lines {
-        let mut words = Words::of(line);
+        let mut words = Words::parse(line);
         let outcome = timeout(RESPONSE_TIMEOUT, self.command(&mut words)).await;
         let outcome = outcome.unwrap_or_else(|_| panic!("{line:?}: no answer in {RESPONSE_TIMEOUT:?}"));
         words.end();
@@ -108,7 +108,7 @@ impl Session {
             "restart" => self.restart(words).await,
             "bg" => {
                 let (id, mut rest, client) = (words.text(), words.clone(), self.client.clone());
-                *words = Words::of("");
+                *words = Words::parse("");
                 let call = async move {
                     let command = rest.text();
                     let answer = unary(&client, &command, &mut rest).await;

@@ -80,7 +80,7 @@ async fn watcher(mut client: Client, start_revision: i64, seen: Arc<Mutex<Vec<Ev
     let mut answers =
         client.watch.watch(create.chain(tokio_stream::pending())).await.expect("a stream").into_inner();
     while let Ok(Some(response)) = answers.message().await {
-        seen.lock().expect("no panic").extend(response.events.iter().map(Event::of));
+        seen.lock().expect("no panic").extend(response.events.iter().map(Event::from_wire));
     }
 }
 

@@ -56,7 +56,7 @@ impl LatencyHistogram {
 mod tests {
     use super::*;
 
-    fn of(values: impl IntoIterator<Item = u64>) -> LatencyHistogram {
+    fn from_values(values: impl IntoIterator<Item = u64>) -> LatencyHistogram {
         let mut histogram = LatencyHistogram::default();
         for ns in values {
             histogram.record(Duration::from_nanos(ns));
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_quantile_is_at_most_one_part_in_1000_too_high() {
-        let histogram = of((1..=1000).map(|n| n * 1_000));
+        let histogram = from_values((1..=1000).map(|n| n * 1_000));
         for (q, exact) in [(0.5, 500_000), (0.9, 900_000), (0.99, 990_000), (0.999, 999_000)] {
             let reported = histogram.quantile(q).as_nanos() as u64;
             assert!((exact..=exact + exact / 1000).contains(&reported), "{q}: {reported} for {exact}");
@@ -77,14 +77,14 @@ mod tests {
 
     #[test]
     fn no_values_and_one_value_have_quantiles() {
-        assert_eq!(of([]).quantile(0.99), Duration::ZERO);
-        assert_eq!(of([7]).quantile(0.0), Duration::from_nanos(7));
-        assert_eq!(of([7]).quantile(1.0), Duration::from_nanos(7));
+        assert_eq!(from_values([]).quantile(0.99), Duration::ZERO);
+        assert_eq!(from_values([7]).quantile(0.0), Duration::from_nanos(7));
+        assert_eq!(from_values([7]).quantile(1.0), Duration::from_nanos(7));
     }
 
     #[test]
     fn a_value_past_the_last_bucket_is_counted_and_kept_as_maximum() {
-        let histogram = of([5, u64::MAX]);
+        let histogram = from_values([5, u64::MAX]);
         assert_eq!(histogram.count(), 2);
         assert_eq!(histogram.max(), Duration::from_nanos(u64::MAX));
     }

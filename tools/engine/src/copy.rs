@@ -29,7 +29,7 @@ pub struct StoppedMemberLock {
 
 impl StoppedMemberLock {
     /// Makes sure that no member runs in `dir`, and that none starts there while the result exists.
-    pub fn of(dir: &Path) -> Outcome<StoppedMemberLock> {
+    pub fn acquire(dir: &Path) -> Outcome<StoppedMemberLock> {
         let mut held = Vec::new();
         for name in LOCKS {
             let path = dir.join(name);

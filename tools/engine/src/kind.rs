@@ -74,7 +74,7 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    pub fn of(path: &Path) -> Outcome<FileKind> {
+    pub fn detect(path: &Path) -> Outcome<FileKind> {
         let format = File::open(path).and_then(|file| FileFormat::of_file(&file));
         Ok(match format.map_err(|e| Failure::io("read", path, &e))? {
             FileFormat::Backup => FileKind::Backup,

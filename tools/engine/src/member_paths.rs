@@ -43,7 +43,7 @@ impl MemberPaths {
             return MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref());
         }
         let file = &args.dir;
-        match FileKind::of(file)? {
+        match FileKind::detect(file)? {
             FileKind::Backup if args.wal_dir.is_some() => {
                 let file = file.display();
                 Err(Failure::Usage(format!(

@@ -56,7 +56,7 @@ impl Soundness {
         }
     }
 
-    pub fn of(damages: u64) -> Soundness {
+    pub fn from_damages(damages: u64) -> Soundness {
         if damages == 0 { Soundness::Sound } else { Soundness::Damaged }
     }
 }

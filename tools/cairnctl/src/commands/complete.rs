@@ -85,7 +85,7 @@ pub async fn candidates(line: &[String]) -> Outcome {
 }
 
 async fn offers(words: Vec<String>, begun: &str) -> Outcome<Vec<String>> {
-    let found = CommandMatch::of(&words);
+    let found = CommandMatch::find(&words);
     let (flags, path, words) = (found.flags(), &found.path[1..], &found.rest);
     if begun.starts_with('-') {
         return Ok(flags

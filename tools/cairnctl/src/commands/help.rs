@@ -20,7 +20,7 @@ pub const HELP: CommandSpec = CommandSpec {
     about: "Describes a command",
     flags: &[],
     run: CommandAction::Leaf(|call| {
-        Box::pin(async move { print::write(page(&CommandMatch::of(&call.arguments)).as_bytes()) })
+        Box::pin(async move { print::write(page(&CommandMatch::find(&call.arguments)).as_bytes()) })
     }),
 };
 

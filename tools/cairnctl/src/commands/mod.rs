@@ -321,7 +321,7 @@ struct CommandMatch {
 }
 
 impl CommandMatch {
-    fn of(words: &[String]) -> CommandMatch {
+    fn find(words: &[String]) -> CommandMatch {
         let mut found =
             CommandMatch { path: vec![ProgramName::called().name()], command: None, rest: words.to_vec() };
         while let Some((at, name)) = next_name(&found.rest)
@@ -363,7 +363,7 @@ pub async fn run(arguments: &[String]) -> Outcome {
     {
         return complete::candidates(words).await;
     }
-    let found = CommandMatch::of(arguments);
+    let found = CommandMatch::find(arguments);
     execute(&found).await.map_err(|failure| match failure.usage {
         true if stands_in() => Failure::error(format!("{failure}\n{}", help::page(&found))),
         true => Failure::error(format!("{failure}\nFor the usage, run `{} --help`.", found.path.join(" "))),
@@ -488,7 +488,7 @@ mod tests {
     // rule: CV-2
     #[test]
     fn a_command_is_found_by_a_beginning_that_no_other_has() {
-        let found = |name: &str| CommandMatch::of(&[name.to_owned()]).command.map(|command| command.name);
+        let found = |name: &str| CommandMatch::find(&[name.to_owned()]).command.map(|command| command.name);
         assert_eq!(found("compact"), Some("compaction"));
         assert_eq!(found("ep"), None);
         assert_eq!((found("end"), found("mem")), (Some("endpoint"), Some("member")));

@@ -82,7 +82,7 @@ pub fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
     } else {
         print(&report, args, output)?;
     }
-    Ok(Soundness::of(report.damages))
+    Ok(Soundness::from_damages(report.damages))
 }
 
 /// Finds everything that is wrong with a store and its log.
@@ -103,7 +103,7 @@ pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
             Err(other) => return Err(other.into()),
         }
     }
-    report.verdict = Soundness::of(report.damages).word();
+    report.verdict = Soundness::from_damages(report.damages).word();
     Ok(report)
 }
 

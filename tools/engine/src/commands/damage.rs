@@ -49,7 +49,7 @@ pub enum TreeKey {
 }
 
 impl TreeKey {
-    pub fn of(kind: TreeKind, key: &[u8]) -> TreeKey {
+    pub fn decode(kind: TreeKind, key: &[u8]) -> TreeKey {
         match (kind, key.first_chunk(), key.last_chunk()) {
             (TreeKind::Append, Some(main), Some(sub)) if key.len() == 16 => {
                 TreeKey::Revision(u64::from_be_bytes(*main), u64::from_be_bytes(*sub))
@@ -81,22 +81,22 @@ impl DamageReport {
             Error::Corrupt(corruption) => DamageReport::from(&**corruption),
             Error::Io(failure) => DamageReport {
                 offset: failure.offset,
-                ..DamageReport::of(
+                ..DamageReport::for_file(
                     failure.file.display().to_string(),
                     format!("cannot be read: {}", failure.source),
                 )
             },
-            other => DamageReport::of(String::new(), other.to_string()),
+            other => DamageReport::for_file(String::new(), other.to_string()),
         };
         let tree = schema.iter().find(|tree| damage.tree.as_deref() == Some(tree.name));
         damage.keys = keys.zip(tree).map(|(keys, tree)| KeyRange {
-            low: TreeKey::of(tree.kind, &keys.low),
-            high: keys.high.as_ref().map(|high| TreeKey::of(tree.kind, high)),
+            low: TreeKey::decode(tree.kind, &keys.low),
+            high: keys.high.as_ref().map(|high| TreeKey::decode(tree.kind, high)),
         });
         damage
     }
 
-    fn of(file: String, what: String) -> DamageReport {
+    fn for_file(file: String, what: String) -> DamageReport {
         let (offset, page, tree, expected, found, keys) = Default::default();
         DamageReport { file, offset, page, tree, what, expected, found, keys }
     }
@@ -136,7 +136,7 @@ impl From<&Corruption> for DamageReport {
             tree,
             expected,
             found,
-            ..DamageReport::of(file.display().to_string(), what)
+            ..DamageReport::for_file(file.display().to_string(), what)
         }
     }
 }

@@ -44,7 +44,7 @@ struct StoreSizes {
 }
 
 impl StoreSizes {
-    fn of(store: &Store) -> Result<StoreSizes, Error> {
+    fn measure(store: &Store) -> Result<StoreSizes, Error> {
         let used = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());
         Ok(StoreSizes { file_bytes: store.file_pages() * PAGE, used_pages: used })
     }
@@ -60,7 +60,7 @@ pub fn run(args: &cli::DefragArgs, output: &mut Output) -> Outcome {
     if paths.log.is_none() {
         return Err(paths.without_log());
     }
-    let _at_rest = StoppedMemberLock::of(&paths.store)?;
+    let _at_rest = StoppedMemberLock::acquire(&paths.store)?;
     let target = NewDataDir::begin(&args.to)?;
     let store = Store::open(&vfs(), &paths.store, SCHEMA)?;
     let part = log_behind(&paths, &store)?;
@@ -74,10 +74,10 @@ pub fn run(args: &cli::DefragArgs, output: &mut Output) -> Outcome {
     let report = DefragReport {
         from: args.place.dir.display().to_string(),
         to: args.to.display().to_string(),
-        checkpoint: CheckpointReport::of(&made)?,
+        checkpoint: CheckpointReport::from_store(&made)?,
         entries,
-        before: StoreSizes::of(&store)?,
-        after: StoreSizes::of(&made)?,
+        before: StoreSizes::measure(&store)?,
+        after: StoreSizes::measure(&made)?,
     };
     drop(made);
     target.finish()?;

@@ -89,10 +89,10 @@ pub fn run(
     args: &cli::RestoreArgs,
     output: &mut Output,
 ) -> Outcome {
-    let founding = ClusterPlan::of(args)?;
+    let founding = ClusterPlan::from_args(args)?;
     let _locks =
         member_dirs.iter().map(|member_dir| lock(&member_dir.dir)).collect::<Outcome<Vec<File>>>()?;
-    let comparison = DirComparison::of(member_dirs)?;
+    let comparison = DirComparison::from_dirs(member_dirs)?;
     let newest = &comparison.directories[0];
     let position = format!("{:x}-{}-{}", newest.tail.owner.cluster_id, newest.term, newest.last_index);
     let log = EtcdLog { entries: &newest.tail.entries, release, position };
@@ -115,7 +115,7 @@ pub fn run(
 }
 
 impl DirComparison {
-    fn of(member_dirs: &[cli::MemberArgs]) -> Outcome<DirComparison> {
+    fn from_dirs(member_dirs: &[cli::MemberArgs]) -> Outcome<DirComparison> {
         let (mut members, mut damaged) = (Vec::new(), Vec::new());
         for member_dir in member_dirs {
             match EtcdMember::read(member_dir) {

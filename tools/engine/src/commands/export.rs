@@ -146,7 +146,7 @@ fn lines(
             None => {
                 let begun = begin(args, stored)?;
                 // Everything is read before the first line, because a step that is overtaken runs again.
-                let auth = AuthJson::of(&stored_auth(stored.small_scan(SmallTree::Auth)?)?);
+                let auth = AuthJson::from_auth(&stored_auth(stored.small_scan(SmallTree::Auth)?)?);
                 let leases = leases(stored)?;
                 summary = auth.as_ref().map(AuthJson::summary).unwrap_or_default();
                 line(&json(&HeadLine { head: begun, auth }))?;

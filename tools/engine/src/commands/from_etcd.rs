@@ -66,7 +66,7 @@ pub(super) struct EtcdLog<'a> {
 }
 
 pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
-    let founding = ClusterPlan::of(args)?;
+    let founding = ClusterPlan::from_args(args)?;
     let file = args.file.as_path();
     let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
     // A compressed snapshot is unpacked on the volume of the new directory.

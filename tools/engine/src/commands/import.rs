@@ -131,7 +131,7 @@ pub fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
         changes: read.changes,
         auth: summary,
         keys_without_their_lease: without_lease,
-        checkpoint: CheckpointReport::of(&made)?,
+        checkpoint: CheckpointReport::from_store(&made)?,
     };
     drop(made);
     target.finish()?;

@@ -117,7 +117,7 @@ pub fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
     } else {
         print(&report, damages, output)?;
     }
-    Ok(Soundness::of(damages))
+    Ok(Soundness::from_damages(damages))
 }
 
 /// Returns the revisions after the whole log is applied.

@@ -113,7 +113,7 @@ pub fn run(args: &cli::MapArgs, output: &mut Output) -> Outcome {
         None => draw(&map, args, output)?,
     }
     damage::print_to_stderr(&findings);
-    Ok(Soundness::of(findings.count))
+    Ok(Soundness::from_damages(findings.count))
 }
 
 /// Writes the picture. Refuses a path in the directory that the command only reads.

@@ -59,7 +59,7 @@ struct CheckpointReport {
 }
 
 impl CheckpointReport {
-    fn of(store: &Store) -> Outcome<CheckpointReport> {
+    fn from_store(store: &Store) -> Outcome<CheckpointReport> {
         let stored = InspectedStore::new(store.view()).map_err(|error| store.classify_error(error))?;
         let slot = store.slot();
         Ok(CheckpointReport {

@@ -124,7 +124,7 @@ pub fn run(args: &cli::PageArgs, output: &mut Output) -> Outcome {
                 print(&report, output)?;
             }
             let damaged = report.fault.is_some() && report.in_use != Some(false);
-            Ok(Soundness::of(damaged.into()))
+            Ok(Soundness::from_damages(damaged.into()))
         }
     }
 }
@@ -231,7 +231,7 @@ fn node(extent: &ExtentInfo, kind: TreeKind, report: &mut ExtentReport) -> Resul
     let prefix = layout.prefix(bytes)?;
     for index in 0..layout.count() {
         let cell = layout.key(bytes, index)?;
-        let key = TreeKey::of(kind, &[prefix, cell.suffix].concat());
+        let key = TreeKey::decode(kind, &[prefix, cell.suffix].concat());
         if extent.header.kind == HeaderKind::Branch {
             let child = layout.child(bytes, index)?;
             report.children.push(ChildReport {

@@ -89,7 +89,7 @@ pub fn run(args: &cli::PagesArgs, output: &mut Output) -> Outcome {
         table.end(output)?;
     }
     damage::print_to_stderr(&findings);
-    Ok(Soundness::of(findings.count))
+    Ok(Soundness::from_damages(findings.count))
 }
 
 /// Returns all extents of one tree or of all, in the order of the file.

@@ -103,14 +103,14 @@ pub fn run(
     let (mut survivors, mut damaged, mut locks) = (Vec::new(), Vec::new(), Vec::new());
     for member in dirs {
         let (paths, dir) = (MemberPaths::find(member)?, member.dir.display().to_string());
-        locks.push(StoppedMemberLock::of(&paths.store)?);
+        locks.push(StoppedMemberLock::acquire(&paths.store)?);
         match Survivor::read(paths, dir.clone()) {
             Ok(survivor) => survivors.push(survivor),
             Err(Failure::Damage(damage)) => damaged.push(DamagedDir { dir, damage }),
             Err(other) => return Err(other),
         }
     }
-    let mut report = RecoveryReport::of(survivors, damaged)?;
+    let mut report = RecoveryReport::from_survivors(survivors, damaged)?;
     report.print_comparison(new, output)?;
     if let Some(args) = new {
         let newest = &report.survivors[0];
@@ -194,7 +194,7 @@ fn founding(
         reset.map(|reset| format!("root={}", reset.hash())),
         args.initial_cluster_token.as_ref().map(|token| format!("token={token}")),
     ];
-    ClusterPlan::of(&cli::RestoreArgs {
+    ClusterPlan::from_args(&cli::RestoreArgs {
         file: args.file.clone(),
         dir: args.dir.clone(),
         wal_dir: args.wal_dir.clone(),
@@ -207,7 +207,7 @@ fn founding(
 }
 
 impl RecoveryReport {
-    fn of(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<RecoveryReport> {
+    fn from_survivors(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<RecoveryReport> {
         survivors.sort_by_key(|survivor| std::cmp::Reverse((survivor.term, survivor.index)));
         let Some(newest) = survivors.first() else {
             let all: Vec<&str> = damaged.iter().map(|damaged| damaged.damage.as_str()).collect();

@@ -100,10 +100,14 @@ impl ClusterPlan {
             ..
         } = args;
         let flags = [name, initial_cluster, initial_cluster_token, initial_advertise_peer_urls];
-        if flags.iter().all(|flag| flag.is_none()) { Ok(None) } else { ClusterPlan::of(args).map(Some) }
+        if flags.iter().all(|flag| flag.is_none()) {
+            Ok(None)
+        } else {
+            ClusterPlan::from_args(args).map(Some)
+        }
     }
 
-    pub(super) fn of(args: &cli::RestoreArgs) -> Outcome<ClusterPlan> {
+    pub(super) fn from_args(args: &cli::RestoreArgs) -> Outcome<ClusterPlan> {
         ClusterPlan::with_default_token(args, CLUSTER_TOKEN)
     }
 
@@ -172,7 +176,7 @@ pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
         return Err(Failure::Unable(format!("{} is no file", file.display())));
     }
     // The code for snapshots also names whatever is neither a backup nor a snapshot.
-    if file.is_dir() || FileKind::of(file)? != FileKind::Backup {
+    if file.is_dir() || FileKind::detect(file)? != FileKind::Backup {
         return from_etcd::run(args, output);
     }
     let from_flags = ClusterPlan::from_flags(args)?;
@@ -201,7 +205,7 @@ pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     let store = Store::open(&vfs(), target.store(), SCHEMA)?;
     let backup = BackupReport::new(file, &copied, &part, &InspectedStore::new(store.view())?);
     let founding = match from_flags {
-        None if members_in(&store, &part)? > 1 => Some(ClusterPlan::of(args)?),
+        None if members_in(&store, &part)? > 1 => Some(ClusterPlan::from_args(args)?),
         given => given,
     };
     drop(store);

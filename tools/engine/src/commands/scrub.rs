@@ -83,7 +83,7 @@ pub fn run(args: &cli::ScrubArgs, output: &mut Output) -> Outcome {
         reread: pass.reread,
         damage: damage::list(&pass.findings, SCHEMA),
         damages: pass.findings.count,
-        verdict: Soundness::of(pass.findings.count).word(),
+        verdict: Soundness::from_damages(pass.findings.count).word(),
     };
     drop(pass);
     if output.json {
@@ -91,7 +91,7 @@ pub fn run(args: &cli::ScrubArgs, output: &mut Output) -> Outcome {
     } else {
         print(&report, output)?;
     }
-    Ok(Soundness::of(report.damages))
+    Ok(Soundness::from_damages(report.damages))
 }
 
 impl ScrubPass<'_> {

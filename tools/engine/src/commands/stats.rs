@@ -110,7 +110,7 @@ fn show(args: &cli::StatsArgs, contents: &mut MemberContents, output: &mut Outpu
     } else {
         print(&report, output)?;
     }
-    Ok(Soundness::of(report.damages))
+    Ok(Soundness::from_damages(report.damages))
 }
 
 fn walk(store: &Store) -> Result<StatsReport, Error> {

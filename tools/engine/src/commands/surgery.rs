@@ -83,7 +83,7 @@ struct SurgeryResult {
 impl SurgeryJob<'_> {
     fn begin(args: &cli::SurgeryArgs) -> Outcome<SurgeryJob<'_>> {
         let paths = MemberPaths::find(&args.place)?;
-        let at_rest = StoppedMemberLock::of(&paths.store)?;
+        let at_rest = StoppedMemberLock::acquire(&paths.store)?;
         Ok(SurgeryJob { args, target: NewDataDir::begin(&args.to)?, paths, _at_rest: at_rest })
     }
 
@@ -107,7 +107,7 @@ impl SurgeryJob<'_> {
         let log = Some(self.target.log()).filter(|log| log.is_dir());
         let made = MemberPaths::in_dirs(self.target.store(), log);
         let store = Store::open(&vfs(), &made.store, SCHEMA)?;
-        let checkpoint = CheckpointReport::of(&store)?;
+        let checkpoint = CheckpointReport::from_store(&store)?;
         drop(store);
         let found = check::examine(&made, false)?;
         let log = found.log.as_ref().filter(|log| !log.void);
@@ -135,7 +135,7 @@ impl SurgeryJob<'_> {
         } else {
             print(&report, output)?;
         }
-        Ok(Soundness::of(report.damages))
+        Ok(Soundness::from_damages(report.damages))
     }
 }
 
@@ -170,7 +170,7 @@ fn entries(n: u64) -> String {
 
 pub fn previous_slot(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     let case = SurgeryJob::begin(args)?;
-    let left = CheckpointReport::of(&Store::open(&vfs(), &case.paths.store, SCHEMA)?)?;
+    let left = CheckpointReport::from_store(&Store::open(&vfs(), &case.paths.store, SCHEMA)?)?;
     case.copy_store()?;
     case.copy_log()?;
     surgery::previous_slot(case.target.store(), &Options::default())?;

@@ -81,9 +81,9 @@ pub enum AuthError {
 
 impl AuthJson {
     /// Returns `None` for a store that has neither users nor roles.
-    pub fn of(auth: &Auth) -> Option<AuthJson> {
-        let users: Vec<_> = auth.users().map(UserJson::of).collect();
-        let roles: Vec<_> = auth.roles().map(RoleJson::of).collect();
+    pub fn from_auth(auth: &Auth) -> Option<AuthJson> {
+        let users: Vec<_> = auth.users().map(UserJson::from_user).collect();
+        let roles: Vec<_> = auth.roles().map(RoleJson::from_role).collect();
         let is_used = !users.is_empty() || !roles.is_empty();
         is_used.then_some(AuthJson { enabled: auth.enabled(), revision: auth.revision(), users, roles })
     }
@@ -119,7 +119,7 @@ impl AuthSummary {
 }
 
 impl UserJson {
-    fn of(user: &authpb::User) -> UserJson {
+    fn from_user(user: &authpb::User) -> UserJson {
         let (password_hash, password_hash_base64) = encode(&user.password);
         UserJson {
             name: String::from_utf8_lossy(&user.name).into_owned(),
@@ -144,7 +144,7 @@ impl UserJson {
 }
 
 impl RoleJson {
-    fn of(role: &authpb::Role) -> RoleJson {
+    fn from_role(role: &authpb::Role) -> RoleJson {
         let permissions = role.key_permission.iter().map(|permission| {
             let ((key, key_base64), (range_end, range_end_base64)) =
                 (encode(&permission.key), encode(&permission.range_end));

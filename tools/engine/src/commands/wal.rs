@@ -199,7 +199,7 @@ pub fn verify(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
         Err(error @ Error::Corrupt(_)) => (None, Some(DamageReport::new(&error, None, &[]))),
         Err(other) => return Err(other.into()),
     };
-    let verdict = Soundness::of(u64::from(damage.is_some()));
+    let verdict = Soundness::from_damages(u64::from(damage.is_some()));
     let damage: Vec<DamageReport> = damage.into_iter().collect();
     if output.json {
         output.json(&VerifyReport { log: report, damage, verdict: verdict.word() })?;
