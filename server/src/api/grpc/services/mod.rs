@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The services off the hot path. Each implements the trait that tonic generates for it.
 //!
-//! A new RPC needs its messages in `proto/proto`, a row in `cairn_proto::methods`, and a method in its service. That
-//! method begins with [`authorize`], and ends with [`respond`] or [`respond_with_stream`].
+//! A method begins with [`authorize`], and ends with [`respond`] or [`respond_with_stream`]. CONTRIBUTING.md lists the
+//! steps for a new RPC.
 //!
 //! Owns      the way from a received message through tonic's generated servers, and back.
 //! Holds     1. a server gets only a whole, uncompressed message that has its reservation. `unary` and `streams` apply
