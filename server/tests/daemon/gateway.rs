@@ -184,12 +184,14 @@ fn a_request_in_a_chunked_body_is_answered_before_the_next_one_comes() {
 fn a_stream_beyond_the_share_of_its_address_waits_and_holds_up_no_other_call() {
     run(async {
         let daemon = Daemon::start(&["--max-concurrent-streams=2"]);
-        let watch = send(&daemon, "POST /v3/watch", &[], WATCH).await;
-        let mut second = Box::pin(send(&daemon, "POST /v3/watch", &[], WATCH));
-        assert!(tokio::time::timeout(Duration::from_millis(200), &mut second).await.is_err());
+        let watch = || send(&daemon, "POST /v3/watch", &[], WATCH);
+        let (first, second) = (watch().await, watch().await);
+        assert_eq!((first.status, second.status), (200, 200), "an address gets as many as the flag says");
+        let mut third = Box::pin(watch());
+        assert!(tokio::time::timeout(Duration::from_millis(200), &mut third).await.is_err());
         assert_eq!(send(&daemon, "POST /v3/kv/range", &[], KEY).await.status, 200);
-        drop(watch);
-        assert_eq!(second.await.status, 200);
+        drop(first);
+        assert_eq!(third.await.status, 200);
     });
 }
 

@@ -49,10 +49,10 @@ pub(super) struct CallPermit {
 }
 
 impl HttpCallLimiter {
-    /// Makes `count` permits of each kind.
+    /// Makes so many permits of each kind that an address alone gets `count`, as it does in etcd.
     pub fn new(count: usize) -> HttpCallLimiter {
         let pool = || {
-            let state = Mutex::new(PermitCounts { free: count, addresses: HashMap::new() });
+            let state = Mutex::new(PermitCounts { free: 2 * count, addresses: HashMap::new() });
             Arc::new(PermitPool { state, released: Notify::new() })
         };
         HttpCallLimiter { finite: pool(), endless: pool() }
@@ -125,8 +125,8 @@ mod tests {
     use tokio::time::Instant;
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_gets_half_of_the_permits_and_waits_a_limited_time_for_more() {
-        let (calls, start) = (HttpCallLimiter::new(8), Instant::now());
+    async fn an_address_alone_gets_the_whole_count_and_waits_a_limited_time_for_more() {
+        let (calls, start) = (HttpCallLimiter::new(4), Instant::now());
         let greedy = join_all((0..8).map(|_| calls.acquire("a", true))).await;
         assert_eq!((greedy.iter().flatten().count(), start.elapsed()), (4, WAIT_TIMEOUT));
         assert!(calls.acquire("b", true).await.is_ok() && calls.acquire("a", false).await.is_ok());
