@@ -194,7 +194,7 @@ impl Shrinker {
         if urgency == ShrinkUrgency::Goal { self.go_on(space, target, urgency) } else { ShrinkStep::Done }
     }
 
-    /// Gives up the present attempt. The time for which the file is too large starts anew.
+    /// Ends the present attempt, and restarts the clock that measures how long the file has been too large.
     pub(crate) fn stop(&mut self, space: &mut SpaceMap) {
         self.end_attempt(space);
         self.over_since_ms = None;

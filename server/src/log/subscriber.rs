@@ -29,7 +29,7 @@ type LineHook = fn(&Metadata<'_>, LogLevel, &str, &[Field<'static>]) -> bool;
 
 impl Log {
     /// Makes this log the target of the `tracing` events of Cairn's crates, in the whole process. If the program has
-    /// set a subscriber of its own, that one keeps the events.
+    /// set its own subscriber, that subscriber keeps the events.
     pub fn install(&self) {
         let subscriber = SUBSCRIBER.get_or_init(|| {
             let subscriber = Arc::new(LogSubscriber(RwLock::new(self.clone())));

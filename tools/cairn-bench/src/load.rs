@@ -68,7 +68,7 @@ pub fn measure_footprint(server: &Server) -> Result<Metrics> {
     Ok(bytes.map(|(metric, bytes)| (metric, as_mib(bytes))).into())
 }
 
-/// Does some work, and also returns the most anonymous memory that one of the processes had meanwhile.
+/// Runs `work`. Also returns the peak anonymous memory of the largest process during that time.
 pub async fn with_peak_memory<T>(
     pids: &[u32],
     interval: Duration,

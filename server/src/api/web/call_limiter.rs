@@ -49,7 +49,7 @@ pub(super) struct CallPermit {
 }
 
 impl HttpCallLimiter {
-    /// Makes so many permits of each kind that an address alone gets `count`, as it does in etcd.
+    /// Makes twice `count` permits of each kind. An address alone takes half, so it gets `count`, as in etcd.
     pub fn new(count: usize) -> HttpCallLimiter {
         let pool = || {
             let state = Mutex::new(PermitCounts { free: 2 * count, addresses: HashMap::new() });

@@ -42,7 +42,7 @@ pub(super) struct RemovalClaim {
 }
 
 impl RemovalClaim {
-    /// Notes that the claim was repeated. Begins anew if the last one is older than `SILENCE_MAX`.
+    /// Records a repeated claim. Starts over if the last claim is older than `SILENCE_MAX`.
     fn next(before: Option<RemovalClaim>, is_known: bool, now: Instant) -> RemovalClaim {
         let before = before.filter(|claim| now.duration_since(claim.last) < SILENCE_MAX);
         let RemovalClaim { begun, known, .. } =
