@@ -23,7 +23,7 @@ mod proposing;
 mod reads;
 mod receiving;
 
-use crate::{LogIndex, MemberId, Term, mutants::planted};
+use crate::{EntryId, LogIndex, MemberId, Term, mutants::planted};
 use bytes::Bytes;
 use cairn_proto::errors;
 use conf::ConfChange;
@@ -146,6 +146,8 @@ pub struct Replica<W, R> {
     /// The leader may not know how far our log reaches, for example after a snapshot. This member then reports it
     /// with each heartbeat until the leader sends entries.
     announcing: bool,
+    /// The index of the last acknowledgement of an append, and the term in which it was made.
+    acknowledged: Option<EntryId>,
     /// Peers that are being sent a snapshot. Once a peer has it, the number is the ticks that remain for its first
     /// answer.
     sending: BTreeMap<u64, Option<usize>>,
@@ -214,6 +216,7 @@ impl<W, R> Replica<W, R> {
             applied: config.applied,
             campaign_at: Some(promise.commit),
             announcing: true,
+            acknowledged: None,
             sending: BTreeMap::new(),
             installing: false,
         };

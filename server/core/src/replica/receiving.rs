@@ -11,8 +11,11 @@ use super::{
     log::EntryKind,
     message::{HOPS_MAX, LocalState, MessageDecision, MessageKind, PeerMessage, validate},
 };
-use crate::{LogIndex, Term, mutants::planted};
-use raft::StateRole;
+use crate::{EntryId, LogIndex, Term, mutants::planted};
+use raft::{
+    StateRole,
+    eraftpb::{Message, MessageType},
+};
 use std::collections::btree_map::Entry;
 
 impl<W, R> Replica<W, R> {
@@ -66,8 +69,12 @@ impl<W, R> Replica<W, R> {
         // If the leader sent this message before our log got its new start, the message is refused. The leader learns
         // nothing from that, so this member keeps reporting.
         let fits = self.announcing && raft.raft_log.match_term(message.index, message.log_term);
+        let committed = raft.raft_log.committed;
         // An error means that the message is outdated. Raft sends another.
         self.node.step(message.into_raft(kind)).ok();
+        if kind == MessageKind::Append {
+            self.drop_repeated_acknowledgement(committed);
+        }
         let followed = term == self.node.raft.term && from == self.node.raft.leader_id;
         self.leader_unreachable &= !followed;
         if followed && matches!(kind, MessageKind::Append | MessageKind::Heartbeat) {
@@ -77,6 +84,18 @@ impl<W, R> Replica<W, R> {
             MessageKind::Append if followed && fits => self.announcing = false,
             MessageKind::Heartbeat if followed && self.announcing => self.announce(from, effects),
             _ => {}
+        }
+    }
+
+    /// Takes back the answer to an append that only raised the commit index above `committed`. The leader has been
+    /// sent that acknowledgement before. If it was lost, the leader asks again after its next heartbeat.
+    fn drop_repeated_acknowledgement(&mut self, committed: u64) {
+        let raft = &mut self.node.raft;
+        let is_acknowledgement = |m: &&Message| m.msg_type == MessageType::MsgAppendResponse && !m.reject;
+        let Some(answer) = raft.msgs.last().filter(is_acknowledgement) else { return };
+        let entry = EntryId::from((answer.index, answer.term));
+        if self.acknowledged.replace(entry) == Some(entry) && raft.raft_log.committed > committed {
+            raft.msgs.pop();
         }
     }
 
