@@ -2,7 +2,7 @@
 //! The tasks that accept connections, and the threads that serve them.
 //!
 //! Owns      one runtime for each processor, and the order in which listeners close.
-//! Holds     a connection stays on one thread, so its requests never wait for another one.
+//! Holds     a connection belongs to one thread, so its requests never wait for another one.
 //! Never     reads a request.
 
 use crate::{

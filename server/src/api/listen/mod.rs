@@ -11,6 +11,7 @@ pub use crate::compat::aliases::api_listen::*;
 
 use crate::api::{ApiState, ListenerRole, RemoteClient, wait_until_true};
 use crate::log::LogThrottle;
+use crate::net::inline::InlineTask;
 use crate::net::stream::{MaybeTlsStream, RawSocket};
 use crate::net::transport::connection::ConnectionState;
 use crate::net::transport::response_memory::Room;
@@ -278,7 +279,8 @@ impl Listener {
             next_worker += 1;
             let (api, closing, begins) = (api.clone(), closing.clone(), (self.role, self.protection));
             let debts = (self.role != ListenerRole::Peer).then(|| self.debts.clone());
-            connections.spawn_on(async move { connection.serve(api, begins, debts, closing).await }, worker);
+            let serving = async move { connection.serve(api, begins, debts, closing).await };
+            connections.spawn_on(InlineTask::new(serving), worker);
         }
         drop(self.socket);
         while connections.join_next().await.is_some() {}

@@ -19,6 +19,7 @@ use crate::member::{
     config::{EndReason, PeerTime},
     shared::SharedState,
 };
+use crate::net::inline::{InlineExecutor, return_to_runtime};
 use ::http::{Request, Response, StatusCode, header};
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId, replica::Input};
@@ -27,7 +28,7 @@ use hyper::{
     body::Incoming,
     client::conn::http2::{Builder, SendRequest},
 };
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
     convert::Infallible,
     io,
@@ -112,7 +113,7 @@ impl Drop for PeerConnection {
 impl PeerConnection {
     pub async fn open(dialer: &PeerDialer, url: &str) -> Result<PeerConnection, ConnectError> {
         let PeerSocket { stream, authority, said: tls_failure } = dialer.connect(url, "h2").await?;
-        let (send, driven) = Builder::new(TokioExecutor::new())
+        let (send, driven) = Builder::new(InlineExecutor)
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_TIMEOUT)
@@ -220,6 +221,8 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
             Ok(never) => match never {},
             Err(error) => error,
         };
+        // The replica may be polling this task. It must not write the log's line, or read certificates.
+        return_to_runtime().await;
         let open = peer.outbox(lane).queue().open;
         if open.is_some() {
             peer.outbox(lane).set_open(false);

@@ -34,6 +34,7 @@ use super::{
     Member,
     shared::{ReplicaMessage, SharedState},
 };
+use crate::net::inline::InlineTask;
 use crate::net::transport::body::ResponseBody;
 use crate::net::transport::upload::IncomingBody;
 use ::http::{Request, Response};
@@ -294,7 +295,7 @@ impl Peers {
             tasks: Mutex::default(),
         });
         let tasks = [Lane::Data, Lane::Urgent]
-            .map(|lane| self.runtime.spawn(dial::run(shared.clone(), peer.clone(), lane)));
+            .map(|lane| self.runtime.spawn(InlineTask::new(dial::run(shared.clone(), peer.clone(), lane))));
         peer.tasks.lock().expect("nothing fails under this lock").extend(tasks);
         peer
     }
