@@ -38,6 +38,13 @@ pub const fn returned(_name: &'static str) -> Option<String> {
     None
 }
 
+/// Returns whether any point has terms.
+#[cfg(not(feature = "failpoints"))]
+#[inline(always)]
+pub const fn any_set() -> bool {
+    false
+}
+
 #[cfg(feature = "failpoints")]
 pub use there::*;
 #[cfg(feature = "failpoints")]
@@ -163,6 +170,11 @@ mod there {
         let chain = chain.into_iter().map(|term| term.act).collect();
         set.insert(name, ActiveTerms { terms: terms.to_owned(), chain, executed: 0 });
         Ok(())
+    }
+
+    /// Returns whether any point has terms.
+    pub fn any_set() -> bool {
+        !set_now().is_empty()
     }
 
     /// Clears a point's terms.

@@ -19,6 +19,7 @@ mod etcdctl;
 mod failpoints;
 mod families;
 mod findings;
+mod handovers;
 mod hostile;
 mod http;
 mod imports;

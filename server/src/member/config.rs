@@ -325,7 +325,7 @@ pub trait Observer: Send + Sync + 'static {
     fn scrubbed(&self, _step: &ScrubStep) {}
     /// This member's data were compared with its peers'.
     fn compared(&self, _differ: bool) {}
-    /// A slice of a purge held up the state's thread for this time.
+    /// A slice of a purge held up the state's stage for this time.
     fn purge_slice(&self, _seconds: f64) {}
     /// A compaction was purged, this long after it was applied.
     fn compacted(&self, _seconds: f64) {}

@@ -178,11 +178,15 @@ fn start_threads(
     state: State,
     replica: MemberReplica,
 ) -> io::Result<Vec<JoinHandle<()>>> {
-    Ok(vec![
-        spawn(shared, "log", threads::log::run)?,
+    let threads = vec![
         spawn(shared, "checkpointer", threads::checkpointer::run)?,
         spawn(shared, "catchup", threads::catchup::run)?,
-        spawn(shared, "state", |shared| threads::state::run(shared, state))?,
-        spawn(shared, "replica", |shared| threads::replica::run(shared, replica))?,
-    ])
+        spawn(shared, "storage-0", |shared| shared.queues.log.pool().work(0))?,
+        spawn(shared, "storage-1", |shared| shared.queues.log.pool().work(1))?,
+        spawn(shared, "replica", |shared| shared.queues.replica.pool().work(0))?,
+    ];
+    threads::log::start(shared);
+    threads::state::start(shared, state);
+    threads::replica::start(shared, replica);
+    Ok(threads)
 }

@@ -4,7 +4,7 @@
 //! Owns      the words of these lines, which are etcd's if etcd has such a line (LG-8), and the clients that asked
 //!           for compactions.
 //! Holds     each event is one line on each member that notices it.
-//! Never     decides when: the core reports the events, and the state's thread brings them here.
+//! Never     decides when: the core reports the events, and the state's stage brings them here.
 
 use crate::member::shared::SharedState;
 use cairn_core::{

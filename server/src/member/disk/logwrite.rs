@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The current write of the log, and whether it hangs.
 //!
-//! Owns      the time since which the log's thread has waited for the disk.
+//! Owns      the time since which the log's stage has waited for the disk.
 //! Holds     a write that waits longer than its limit is reported once, with its file, and so is its end.
 //! Never     ends the member: it still answers reads, and nothing is lost if the disk comes back.
 

@@ -45,7 +45,7 @@ const END_RETRY: Duration = Duration::from_secs(2);
 pub(in crate::member) struct QuotaState {
     /// Since when room is being made.
     reclaiming: Mutex<Option<Instant>>,
-    /// The state's thread has purged everything that was compacted. False until it has looked for the first time.
+    /// The state's stage has purged everything that was compacted. False until it has looked for the first time.
     purged: AtomicBool,
     /// An alarm is on that ends on its own.
     alarmed: AtomicBool,

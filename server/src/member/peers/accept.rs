@@ -223,7 +223,7 @@ async fn receive_batches(
         if !goes_on {
             return Ok(());
         }
-        if shared.queues.replica.push(ReplicaMessage::FromPeer { messages, permit }).is_err() {
+        if shared.queues.replica.push_as_guest(ReplicaMessage::FromPeer { messages, permit }).is_err() {
             return Ok(());
         }
     }

@@ -55,7 +55,7 @@ impl From<OpError> for KeyCheckError {
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// The leases, as the state's thread and the requests share them.
+/// The leases, as the state's stage and the requests share them.
 pub(in crate::member) struct LeaseTable {
     pub lessor: Arc<Mutex<Lessor>>,
     /// Notified each time a revoke is applied.

@@ -44,9 +44,12 @@ impl Linearizer {
         }
         stages::enter(RequestStage::Raft);
         let (waiter, receiver) = oneshot::channel();
-        if self.queues.replica.push(Input::Read(vec![waiter]).into()).is_err() {
+        let Ok(turn) = self.queues.replica.push_as_guest(Input::Read(vec![waiter]).into()) else {
             return Err(RETRY_ELSEWHERE);
-        }
+        };
+        // Other tasks that are ready on this thread ask first: one round then serves all of them.
+        tokio::task::yield_now().await;
+        drop(turn);
         let outcome = match tokio::time::timeout(self.read_timeout(), receiver).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(errors::STOPPED),

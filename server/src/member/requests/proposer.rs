@@ -183,12 +183,12 @@ impl Proposer {
         started: Instant,
         deadline: Instant,
     ) -> Result<ApplyResult, RpcError> {
-        let Ok(wake) = self.queues.replica.push_deferred(Input::Propose(vec![proposal]).into()) else {
+        let Ok(turn) = self.queues.replica.push_as_guest(Input::Propose(vec![proposal]).into()) else {
             return Err(RETRY_ELSEWHERE);
         };
-        // Other tasks that are ready on this thread propose first: one wake-up and one sync then serve all of them.
+        // Other tasks that are ready on this thread propose first: one turn and one sync then serve all of them.
         tokio::task::yield_now().await;
-        drop(wake);
+        drop(turn);
         match timeout_at(deadline.into(), receiver).await {
             Ok(result) => self.explain(result.ok(), started),
             Err(_) => Err(self.timed_out(started)),

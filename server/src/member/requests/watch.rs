@@ -42,7 +42,7 @@ impl WatchStream {
         let catchup = shared.queues.catchup.clone();
         let on_capacity = Arc::new(move || catchup.extend([()]));
         let (id, outbox) = shared.hub().open_stream(shared.now_ms(), on_capacity);
-        // The state's thread may be asleep until after the stream's first progress notification is due.
+        // The state's stage may be asleep until after the stream's first progress notification is due.
         shared.queues.state.extend([StateMessage::Wake]);
         if shared.life.is_ended() {
             outbox.close();

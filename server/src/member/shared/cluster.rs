@@ -2,7 +2,7 @@
 //! The cluster as this member sees it.
 //!
 //! Owns      the member's identity, and the members, alarms and versions that it has applied.
-//! Holds     a view never changes: the state's thread replaces it.
+//! Holds     a view never changes: the state's stage replaces it.
 //! Never     proposes a change.
 
 use super::RaftStatus;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The queues between the threads of a member: many threads put items in, and one takes all of them out at once.
+//! The queues of a member's background threads: many threads put items in, and one takes all of them out at once.
 //!
 //! Owns      the waiting of the consumer, and how many wake-ups it costs.
 //! Holds     1. items come out in the order in which they went in;
@@ -48,17 +48,6 @@ impl<T> Inbox<T> {
         inner.items.push(item);
         self.wake(inner);
         Ok(())
-    }
-
-    /// Adds an item. The consumer is woken only when the returned value is dropped, so one wake-up can serve many
-    /// items. Returns the item if the queue is closed.
-    pub fn push_deferred(&self, item: T) -> Result<WakeGuard<'_, T>, T> {
-        let mut inner = self.lock();
-        if inner.closed {
-            return Err(item);
-        }
-        inner.items.push(item);
-        Ok(WakeGuard(self))
     }
 
     /// Adds several items with at most one wake-up. A closed queue drops them: its consumer has ended, and with it
@@ -122,15 +111,6 @@ impl<T> Inbox<T> {
     }
 }
 
-/// Wakes the consumer when it is dropped, unless another wake-up came first.
-pub struct WakeGuard<'a, T>(&'a Inbox<T>);
-
-impl<T> Drop for WakeGuard<'_, T> {
-    fn drop(&mut self) {
-        self.0.wake(self.0.lock());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,30 +155,6 @@ mod tests {
         inbox.abandon();
         assert!(response.recv().is_err(), "nobody answers");
         assert!(inbox.push(std::sync::mpsc::channel().0).is_err(), "and nobody else can ask");
-    }
-
-    #[test]
-    fn a_late_wake_wakes_once_whoever_gives_it() {
-        let inbox = Arc::new(Inbox::default());
-        let consumer = thread::spawn({
-            let inbox = inbox.clone();
-            move || {
-                let mut batch = Vec::new();
-                let open = inbox.drain(&mut batch, Duration::from_secs(600));
-                (open, batch)
-            }
-        });
-        while !inbox.lock().waiting {
-            thread::yield_now();
-        }
-        let first = inbox.push_deferred(1).expect("it is open");
-        let second = inbox.push_deferred(2).expect("it is open");
-        assert!(inbox.lock().waiting, "woken before anything was dropped");
-        drop(second);
-        assert_eq!(consumer.join().expect("no panic"), (true, vec![1, 2]));
-        drop(first);
-        inbox.close();
-        assert_eq!(inbox.push_deferred(3).err(), Some(3));
     }
 
     #[test]

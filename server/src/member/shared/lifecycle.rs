@@ -5,7 +5,10 @@
 //! Holds     the first failure is the reason for the end, and no request is answered as done after it.
 //! Never     waits for a thread: `Member::join` does.
 
-use super::{ClusterState, SharedState, ThreadQueues};
+use super::{
+    ClusterState, SharedState, ThreadQueues,
+    stage::{NextTurn, Runner, Stage},
+};
 use crate::member::{
     compat,
     config::{EndReason, FailureKind, MemberFailure},
@@ -89,6 +92,18 @@ impl Lifecycle {
         self.end(if replaced { EndReason::Damaged(reason) } else { EndReason::Failed(reason) });
     }
 
+    /// Runs `work`, and ends the member if it panics.
+    fn catch_panic<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
+        let panic = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {
+            Ok(result) => return Some(result),
+            Err(panic) => panic,
+        };
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        self.fail(MemberFailure::other(format!("the {name} thread panicked: {text}; this is a bug")));
+        None
+    }
+
     /// Waits until the member has ended.
     pub async fn wait_ended(&self) -> EndReason {
         loop {
@@ -110,13 +125,19 @@ pub(in crate::member) fn spawn(
     let (shared, bind_thread) = (shared.clone(), compat::thread_binder());
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         bind_thread();
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(&shared)));
-        if let Err(panic) = result {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-            shared
-                .life
-                .fail(MemberFailure::other(format!("the {name} thread panicked: {text}; this is a bug")));
-        }
+        shared.life.catch_panic(name, || run(&shared));
     })
+}
+
+/// A stage whose panic ends the member, on whichever thread it runs.
+pub(in crate::member) struct GuardedStage<S> {
+    pub name: &'static str,
+    pub life: Arc<Lifecycle>,
+    pub stage: S,
+}
+
+impl<S: Stage> Stage for GuardedStage<S> {
+    fn turn(&mut self, runner: Runner) -> NextTurn {
+        self.life.catch_panic(self.name, || self.stage.turn(runner)).unwrap_or(NextTurn::Never)
+    }
 }

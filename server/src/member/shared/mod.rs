@@ -3,7 +3,7 @@
 //!
 //! Owns      the member's identity and clock, and one part for each subject.
 //! Holds     every part has its own locks.
-//! Never     holds one of its locks while it takes another, with two exceptions: the state's thread takes the
+//! Never     holds one of its locks while it takes another, with two exceptions: the state's stage takes the
 //!           lessor's lock during its turn, and the locks of `auth` may be taken while another is held, because
 //!           nothing else happens under them.
 
@@ -13,10 +13,11 @@ pub(super) mod inbox;
 mod lifecycle;
 mod queues;
 mod raft;
+pub(super) mod stage;
 
 pub(super) use cluster::ClusterState;
 pub(super) use disk::{MemberDisk, SNAPSHOT_FILE};
-pub(super) use lifecycle::{Lifecycle, spawn};
+pub(super) use lifecycle::{GuardedStage, Lifecycle, spawn};
 pub(super) use queues::{
     CheckpointMessage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage,
     ThreadQueues,

@@ -1,11 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the threads of a member send each other.
 //!
-//! Owns      each thread's queue, and the messages in it.
-//! Holds     only one thread takes messages out of a queue.
+//! Owns      the queue of each stage and of each background thread, and the messages in it.
+//! Holds     the replica has a pool of its own, so its timers never depend on a thread that waits for the disk.
 //! Never     handles a message.
 
-use super::inbox::Inbox;
+use super::{
+    inbox::Inbox,
+    stage::{StagePool, StageQueue},
+};
 use crate::member::{stages::Stopwatch, threads::defragment::DefragmentError};
 use cairn_core::{
     EntryId, LogIndex, RpcError,
@@ -19,16 +22,29 @@ use tokio::{
     sync::{OwnedSemaphorePermit, oneshot},
 };
 
-/// The queue of each thread.
-#[derive(Default)]
+/// The queue of each stage and of each background thread.
 pub(in crate::member) struct ThreadQueues {
-    pub replica: Inbox<ReplicaMessage>,
-    pub state: Inbox<StateMessage>,
-    pub log: Signal,
+    pub replica: StageQueue<ReplicaMessage>,
+    pub state: StageQueue<StateMessage>,
+    pub log: StageQueue<()>,
     pub checkpointer: Inbox<CheckpointMessage>,
     pub catchup: Arc<Signal>,
     /// Signalled after each checkpoint.
     pub overlay_freed: Signal,
+}
+
+impl Default for ThreadQueues {
+    fn default() -> ThreadQueues {
+        let storage = StagePool::new(2);
+        ThreadQueues {
+            replica: StagePool::new(1).queue(0),
+            log: storage.queue(0),
+            state: storage.queue(1),
+            checkpointer: Inbox::default(),
+            catchup: Arc::default(),
+            overlay_freed: Signal::default(),
+        }
+    }
 }
 
 /// Where the outcome of a request goes.
@@ -61,7 +77,7 @@ pub(in crate::member) type ReplicaInput = Input<LocalProposal, ReadWaiter>;
 
 pub(in crate::member) type ReadWaiter = oneshot::Sender<Result<(), RpcError>>;
 
-/// Messages to the replica's thread.
+/// Messages to the replica.
 pub(in crate::member) enum ReplicaMessage {
     Input(ReplicaInput),
     /// Messages from a peer, with their room in the queue. The room is free once the replica has taken them in.
@@ -84,7 +100,7 @@ impl From<ReplicaInput> for ReplicaMessage {
     }
 }
 
-/// Messages to the state's thread.
+/// Messages to the state.
 pub(in crate::member) enum StateMessage {
     Committed(Vec<CommittedEntry<LocalProposal>>),
     /// Reads that are answered once this index is applied.

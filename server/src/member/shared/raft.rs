@@ -32,6 +32,8 @@ pub(in crate::member) struct RaftStatus {
     pub committed: AtomicU64,
     pub applied_index: AtomicU64,
     pub applied_term: AtomicU64,
+    /// The state has done all that follows from the entries up to here, so reads that wait for them are answered.
+    pub readable_index: AtomicU64,
     /// This member leads alone and has applied the first entry of its term. Nothing newer exists than what it has
     /// applied, so a linearizable read needs no round.
     pub reads_alone: AtomicBool,

@@ -1,11 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The log's thread: makes one write and one sync for everything that was appended since the last one.
+//! The log's stage: makes one write and one sync for everything that was appended since the last one.
 //!
 //! Owns      the calls of `Wal::sync` and `Wal::seal`.
 //! Holds     an entry is reported as durable only after a sync that covers it.
 //! Never     continues after a failed write, unless the disk was full: the member ends, and recovers from the log.
 
-use crate::member::shared::{CheckpointMessage, IDLE, SharedState};
+use crate::member::shared::{
+    CheckpointMessage, GuardedStage, IDLE, SharedState,
+    stage::{NextTurn, Runner, Stage},
+};
 use cairn_core::replica::Input;
 use cairn_engine::{Error, wal::Wal};
 use std::{
@@ -18,31 +21,50 @@ const QUIET: Duration = Duration::from_millis(100);
 /// The pause before the next try on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 
-pub(in crate::member) fn run(shared: &Arc<SharedState>) {
-    let mut wakes = Vec::new();
-    let mut sealed = true;
-    loop {
-        wakes.clear();
-        let timeout = if sealed { IDLE } else { QUIET };
-        let open = shared.queues.log.drain(&mut wakes, timeout);
-        if !wakes.is_empty() {
-            sealed = false;
+struct LogStage {
+    shared: Arc<SharedState>,
+    requests: Vec<()>,
+    /// When to seal the newest batch. `None` if it is sealed.
+    seal_at: Option<Instant>,
+}
+
+pub(in crate::member) fn start(shared: &Arc<SharedState>) {
+    let stage = LogStage { shared: shared.clone(), requests: Vec::new(), seal_at: None };
+    shared
+        .queues
+        .log
+        .start(Box::new(GuardedStage { name: "log", life: shared.life.clone(), stage }), NextTurn::Now);
+}
+
+impl Stage for LogStage {
+    fn turn(&mut self, _: Runner) -> NextTurn {
+        let shared = &*self.shared;
+        self.requests.clear();
+        let is_open = shared.queues.log.drain(&mut self.requests);
+        if shared.life.has_failed() {
+            return NextTurn::Never;
+        }
+        if !is_open {
             sync(shared);
-        } else if !sealed {
-            sealed = true;
+            seal(shared);
+            return NextTurn::Never;
+        }
+        if !self.requests.is_empty() {
+            if let Some(batch) = sync(shared) {
+                shared.queues.log.end_turn_soon();
+                // A closed queue means that the member ends, and then no stage needs this message.
+                shared.queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
+            }
+            self.seal_at = Some(Instant::now() + QUIET);
+        } else if self.seal_at.take_if(|time| *time <= Instant::now()).is_some() {
             seal(shared);
         }
-        if !open || shared.life.has_failed() {
-            break;
-        }
-    }
-    if !shared.life.has_failed() {
-        sync(shared);
-        seal(shared);
+        NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))
     }
 }
 
-fn sync(shared: &SharedState) {
+/// Returns the number of the newest durable batch, or `None` if the member has failed.
+fn sync(shared: &SharedState) -> Option<u64> {
     let started = Instant::now();
     let mut failures: u32 = 0;
     loop {
@@ -58,9 +80,7 @@ fn sync(shared: &SharedState) {
                     .expect("nothing fails under this lock")
                     .record(point.last_index, started..Instant::now());
                 shared.disk.db.log_durable(point.last_index);
-                // A closed queue means that the member ends, and then no thread needs this message.
-                shared.queues.replica.push(Input::Durable { batch: point.batch_no.0 }.into()).ok();
-                return;
+                return Some(point.batch_no.0);
             }
             // The next try may take room from the reserve.
             Err(Error::NoSpace { .. }) if failures == 0 => {
@@ -74,13 +94,17 @@ fn sync(shared: &SharedState) {
                 // The checkpointer knows what can be given back.
                 shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
                 if shared.life.is_ended() {
-                    return shared.life.fail(error);
+                    shared.life.fail(error);
+                    return None;
                 }
                 std::thread::sleep(FULL_RETRY);
                 failures = failures.saturating_add(1);
                 shared.disk.space.reserves.log_failed(failures);
             }
-            Err(error) => return shared.fail_on_files(error),
+            Err(error) => {
+                shared.fail_on_files(error);
+                return None;
+            }
         }
     }
 }

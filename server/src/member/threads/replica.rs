@@ -1,24 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The replica's thread. It handles all messages that came since its last turn at once, so they cost one append, and
-//! one message to each peer.
+//! The replica's stage. It handles all messages that came since its last turn at once, so they cost one append, and one
+//! message to each peer.
 //!
-//! Owns      the replica and its ticks.
-//! Holds     effects are performed in the order in which the replica gave them.
-//! Never     waits for anything except its queue, its next tick, and the time when the replica sends what it has
-//!           gathered.
+//! Owns      the replica and its ticks, and which turns are short enough for a guest.
+//! Holds     1. effects are performed in the order in which the replica gave them;
+//!           2. a guest runs no turn that may read old entries from the disk.
+//! Never     waits for another stage.
 
+use super::is_small_batch;
 use crate::{
     member::stages::RequestStage,
     member::{
         config::EndReason,
         shared::{
-            LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, SharedState, StateMessage,
+            GuardedStage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, SharedState,
+            StateMessage,
+            stage::{NextTurn, Runner, Stage},
         },
     },
+    net::inline::run_woken,
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
-    replica::{Effects, Input, Leadership, Proposal, Replica},
+    replica::{Effects, Input, Leadership, Proposal, Replica, message::PeerMessage},
 };
 use cairn_engine::failpoints::{self, failpoint};
 use std::{
@@ -28,6 +32,22 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 type MemberReplica = Replica<LocalProposal, ReadWaiter>;
+type MemberEffects = Effects<LocalProposal, ReadWaiter>;
+
+/// A member that is at most this many entries behind needs only entries that the log has in memory.
+const RECENT_ENTRIES: u64 = 64;
+
+struct ReplicaStage {
+    shared: Arc<SharedState>,
+    replica: MemberReplica,
+    tick: Duration,
+    next_tick: Instant,
+    /// The applied index that the replica was told last.
+    applied: u64,
+    /// Messages that left the queue. A guest leaves them here if they are too many.
+    messages: Vec<ReplicaMessage>,
+    effects: MemberEffects,
+}
 
 /// The messages of one turn, by kind.
 #[derive(Default)]
@@ -44,60 +64,108 @@ struct InputBatch {
     progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
 }
 
-pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberReplica) {
+pub(in crate::member) fn start(shared: &Arc<SharedState>, replica: MemberReplica) {
     let tick = Duration::from_millis(shared.config.heartbeat_ms);
-    let mut next_tick = Instant::now() + tick;
-    let mut messages = Vec::new();
-    let mut effects = Effects::default();
-    let mut applied = 0;
-    loop {
-        let due = replica.due_ms().map(|ms| shared.clock.instant_at(ms));
-        let wakes = due.map_or(next_tick, |due| due.min(next_tick));
-        let timeout = wakes.saturating_duration_since(Instant::now());
-        let open = shared.queues.replica.drain(&mut messages, timeout);
-        let mut sorted = sort(&mut messages);
-        time_batch(shared, &replica, &sorted, next_tick + tick);
-        let now_ms = shared.now_ms();
-        let mut step = |input| replica.take_in(now_ms, input, &mut effects);
-        if let Some(batch) = sorted.durable {
+    let (next_tick, messages, effects) = (Instant::now() + tick, Vec::new(), Effects::default());
+    let stage =
+        ReplicaStage { shared: shared.clone(), replica, tick, next_tick, applied: 0, messages, effects };
+    let stage = GuardedStage { name: "replica", life: shared.life.clone(), stage };
+    shared.queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
+}
+
+impl Stage for ReplicaStage {
+    fn turn(&mut self, runner: Runner) -> NextTurn {
+        let is_open = self.shared.queues.replica.drain(&mut self.messages);
+        if runner == Runner::Guest && !self.is_short_turn() {
+            return NextTurn::Now;
+        }
+        let mut batch = sort(&mut self.messages);
+        time_batch(&self.shared, &self.replica, &batch, self.next_tick + self.tick);
+        let now_ms = self.shared.now_ms();
+        self.take_in(now_ms, &mut batch);
+        self.answer_queries(now_ms, batch);
+        self.publish_status();
+        perform(&self.shared, &mut self.effects);
+        failpoint("raftBeforeAdvance");
+        if !is_open || self.shared.life.is_ended() {
+            self.close();
+            return NextTurn::Never;
+        }
+        let due = self.replica.due_ms().map(|ms| self.shared.clock.instant_at(ms));
+        NextTurn::At(due.map_or(self.next_tick, |due| due.min(self.next_tick)))
+    }
+}
+
+impl ReplicaStage {
+    /// Returns whether the messages are few and small, and neither this member nor a sender is far behind.
+    fn is_short_turn(&self) -> bool {
+        let last = self.shared.disk.wal.last_index();
+        let is_recent = |index: u64| last <= index + RECENT_ENTRIES;
+        let is_behind = |id| self.replica.progress().any(|(peer, index)| peer == id && !is_recent(index));
+        let size = |message: &ReplicaMessage| match message {
+            ReplicaMessage::Input(Input::Propose(all)) => Some(all.iter().map(|one| one.data.len()).sum()),
+            ReplicaMessage::Input(Input::Read(_) | Input::Durable { .. }) => Some(0),
+            ReplicaMessage::FromPeer { messages, .. } => {
+                let is_short = is_small(messages) && !messages.iter().any(|message| is_behind(message.from));
+                is_short.then(|| messages.iter().map(entry_bytes).sum())
+            }
+            _ => None,
+        };
+        is_recent(self.shared.raft.applied_index.load(Ordering::Relaxed))
+            && is_small_batch(self.messages.iter().map(|message| size(message).unwrap_or(u32::MAX as usize)))
+            // A failpoint may sleep.
+            && !failpoints::any_set()
+    }
+
+    /// Gives the replica the inputs of a batch, and a tick if one is due.
+    fn take_in(&mut self, now_ms: u64, batch: &mut InputBatch) {
+        let mut step = |input| self.replica.take_in(now_ms, input, &mut self.effects);
+        if let Some(batch) = batch.durable {
             failpoint("raftAfterSave");
             step(Input::Durable { batch });
         }
-        let index = shared.raft.applied_index.load(Ordering::Acquire);
-        if index > applied && sorted.conf.is_empty() {
-            applied = index;
+        let index = self.shared.raft.applied_index.load(Ordering::Acquire);
+        if index > self.applied && batch.conf.is_empty() {
+            self.applied = index;
             step(Input::Applied { index });
         }
-        for input in sorted.conf.drain(..).chain(sorted.inputs.drain(..)) {
+        for input in batch.conf.drain(..).chain(batch.inputs.drain(..)) {
             step(input);
         }
-        sorted.permits.clear();
-        if !sorted.reads.is_empty() {
-            step(Input::Read(std::mem::take(&mut sorted.reads)));
+        batch.permits.clear();
+        if !batch.reads.is_empty() {
+            step(Input::Read(std::mem::take(&mut batch.reads)));
         }
-        if !sorted.proposals.is_empty() {
-            step(Input::Propose(std::mem::take(&mut sorted.proposals)));
+        if !batch.proposals.is_empty() {
+            step(Input::Propose(std::mem::take(&mut batch.proposals)));
         }
-        if Instant::now() >= next_tick {
+        if Instant::now() >= self.next_tick {
             step(Input::Tick);
-            if shared.disk.detect_hung_write() {
+            if self.shared.disk.detect_hung_write() {
                 step(Input::LogHangs);
             }
-            next_tick = (next_tick + tick).max(Instant::now());
+            self.next_tick = (self.next_tick + self.tick).max(Instant::now());
         }
-        replica.settle(now_ms, &mut effects);
-        for (EntryId { index: LogIndex(index), term: Term(term) }, to) in sorted.snapshots {
+        self.replica.settle(now_ms, &mut self.effects);
+    }
+
+    fn answer_queries(&mut self, now_ms: u64, batch: InputBatch) {
+        for (EntryId { index: LogIndex(index), term: Term(term) }, to) in batch.snapshots {
             failpoint("raftBeforeApplySnap");
-            replica.step(now_ms, Input::SnapshotReceived { index, term }, &mut effects);
+            self.replica.step(now_ms, Input::SnapshotReceived { index, term }, &mut self.effects);
             failpoint("raftAfterApplySnap");
             // The receiver is gone if the member ends.
-            to.send(std::mem::take(&mut effects.install)).ok();
+            to.send(std::mem::take(&mut self.effects.install)).ok();
         }
-        for to in sorted.progress {
+        for to in batch.progress {
             // The caller may be gone.
-            to.send(replica.progress().collect()).ok();
+            to.send(self.replica.progress().collect()).ok();
         }
-        if std::mem::take(&mut effects.removed) {
+    }
+
+    fn publish_status(&mut self) {
+        let (shared, replica) = (&self.shared, &self.replica);
+        if std::mem::take(&mut self.effects.removed) {
             shared.life.end(EndReason::Removed);
         }
         shared.raft.committed.store(replica.committed(), Ordering::Release);
@@ -105,20 +173,28 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, mut replica: MemberRepli
             shared.peers.notify_removed(removed);
         }
         shared.raft.proposals.store(replica.proposals() as u64, Ordering::Relaxed);
-        perform(shared, &mut effects);
-        failpoint("raftBeforeAdvance");
-        if !open || shared.life.is_ended() {
-            break;
-        }
     }
-    shared.queues.replica.close();
-    shared.queues.replica.drain(&mut messages, Duration::ZERO);
-    let unseen = sort(&mut messages).proposals;
-    effects.refused.extend(unseen.into_iter().map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
-    replica.drain(&mut effects);
-    perform(shared, &mut effects);
-    shared.queues.state.close();
-    shared.queues.log.close();
+
+    /// Refuses all that waits, and ends the stages that follow.
+    fn close(&mut self) {
+        let queues = &self.shared.queues;
+        queues.replica.close();
+        queues.replica.drain(&mut self.messages);
+        let unseen = sort(&mut self.messages).proposals;
+        self.effects.refused.extend(unseen.into_iter().map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
+        self.replica.drain(&mut self.effects);
+        perform(&self.shared, &mut self.effects);
+        queues.state.close();
+        queues.log.close();
+    }
+}
+
+fn entry_bytes(message: &PeerMessage) -> usize {
+    message.entries.iter().map(|entry| entry.data.len()).sum()
+}
+
+fn is_small(messages: &[PeerMessage]) -> bool {
+    is_small_batch(messages.iter().map(entry_bytes))
 }
 
 fn sort(messages: &mut Vec<ReplicaMessage>) -> InputBatch {
@@ -154,7 +230,7 @@ fn time_batch(shared: &SharedState, replica: &MemberReplica, sorted: &InputBatch
     }
 }
 
-fn time_commits(shared: &SharedState, effects: &Effects<LocalProposal, ReadWaiter>) {
+fn time_commits(shared: &SharedState, effects: &MemberEffects) {
     let (syncs, now) = (shared.raft.syncs.lock().expect("nothing fails under this lock"), Instant::now());
     for committed in &effects.committed {
         if let Some(stopwatch) = committed.carried.as_ref().and_then(|context| context.answer.stopwatch()) {
@@ -174,7 +250,7 @@ fn time_election(shared: &SharedState, now: Leadership) {
     }
 }
 
-fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadWaiter>) {
+fn perform(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
     if let Some(reason) = effects.failed.take() {
         shared.life.fail(reason);
     }
@@ -182,6 +258,21 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
         failpoint("raftBeforeSave");
         shared.queues.log.extend([()]);
     }
+    let is_direct = !effects.messages.is_empty() && is_small(&effects.messages);
+    let mut pass_on = || {
+        send_to_peers(shared, effects);
+        send_to_state(shared, effects);
+    };
+    // A turn may write to the sockets of peers. It never polls a client's connection, whose work may be long.
+    if is_direct {
+        run_woken(pass_on)
+    } else {
+        pass_on()
+    }
+    respond(shared, effects);
+}
+
+fn send_to_peers(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
     if !effects.messages.is_empty() {
         if failpoints::ON {
             let leads = shared.raft.leads.load(Ordering::Acquire);
@@ -196,6 +287,9 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
     for (from, reason) in effects.misbehaved.drain(..) {
         shared.peers.accuse(MemberId(from), reason);
     }
+}
+
+fn send_to_state(shared: &SharedState, effects: &mut MemberEffects) {
     let mut messages = Vec::new();
     if let Some(leadership) = effects.leadership.take() {
         time_election(shared, leadership);
@@ -219,11 +313,19 @@ fn perform(shared: &Arc<SharedState>, effects: &mut Effects<LocalProposal, ReadW
         time_commits(shared, effects);
         messages.push(StateMessage::Committed(std::mem::take(&mut effects.committed)));
     }
-    messages.extend(
-        effects.reads.drain(..).map(|(index, waiting)| StateMessage::Reads(LogIndex(index), waiting)),
-    );
+    let readable = shared.raft.readable_index.load(Ordering::Acquire);
+    let early = effects.reads.extract_if(.., |(index, _)| *index > readable);
+    messages.extend(early.map(|(index, waiters)| StateMessage::Reads(LogIndex(index), waiters)));
     if !messages.is_empty() {
         shared.queues.state.extend(messages);
+    }
+}
+
+/// Answers the reads that need not wait for the state, and all that the replica has refused.
+fn respond(shared: &SharedState, effects: &mut MemberEffects) {
+    for waiter in effects.reads.drain(..).flat_map(|(_, waiters)| waiters) {
+        // The caller may be gone.
+        waiter.send(Ok(())).ok();
     }
     let (failed, slow) = (effects.refused.len() as u64, std::mem::take(&mut effects.slow_reads));
     shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The state's thread: applies committed entries, sends their events to the watchers, and answers the callers.
+//! The state's stage: applies committed entries, sends their events to the watchers, and answers the callers.
 //! Between batches it revokes leases, compacts and purges.
 //!
 //! Owns      the state, and the timers of leases and auto-compaction.
@@ -7,14 +7,20 @@
 //!           answers. So a client that has its answer finds its write wherever it looks.
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
-use super::backlog::{OverlayBacklog, headroom, wait_for_overlay};
+use super::{
+    backlog::{OverlayBacklog, headroom, wait_for_overlay},
+    is_small_batch,
+};
 use crate::member::{
     auth::cancel_reason,
     shared::{
-        CheckpointMessage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage, wake_all,
+        CheckpointMessage, GuardedStage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage,
+        stage::{NextTurn, Runner, Stage},
+        wake_all,
     },
     stages::RequestStage,
 };
+use crate::net::inline::run_woken;
 use cairn_core::{
     Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
@@ -47,8 +53,9 @@ const WATCHERS_PER_RECHECK: usize = 1000;
 /// A purge that waits for a reader ignores the reader's hold after this time.
 const HOLD_TIMEOUT_MS: u64 = 30_000;
 
-struct StateThread<'a> {
-    shared: &'a Arc<SharedState>,
+struct StateStage {
+    shared: Arc<SharedState>,
+    messages: Vec<StateMessage>,
     state: State,
     history: ReaderHistory,
     compactor: Compactor,
@@ -72,6 +79,15 @@ struct StateThread<'a> {
     is_paced: bool,
 }
 
+/// How the results of a batch reach their connections.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// This thread writes them to the sockets.
+    Direct,
+    /// The threads of the connections write them, while this one applies the next batch.
+    ByRuntime,
+}
+
 /// A compaction that is not purged yet.
 struct PendingCompaction {
     revision: i64,
@@ -89,11 +105,12 @@ enum PurgeState {
     Waiting,
 }
 
-pub(in crate::member) fn run(shared: &Arc<SharedState>, state: State) {
+pub(in crate::member) fn start(shared: &Arc<SharedState>, state: State) {
     let compactor = Compactor::new(shared.config.auto_compaction, shared.now_ms(), revision(shared));
     let history = ReaderHistory::new(shared.reads.reader.clone());
-    let mut thread = StateThread {
-        shared,
+    let stage = StateStage {
+        shared: shared.clone(),
+        messages: Vec::new(),
         state,
         history,
         compactor,
@@ -110,16 +127,30 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>, state: State) {
         held_since_ms: None,
         is_paced: false,
     };
-    let mut messages = Vec::new();
-    loop {
-        let open = shared.queues.state.drain(&mut messages, thread.idle_timeout());
-        if let Err(fatal) = thread.handle_messages(&mut messages) {
-            shared.life.fail(fatal);
+    shared
+        .queues
+        .state
+        .start(Box::new(GuardedStage { name: "state", life: shared.life.clone(), stage }), NextTurn::Now);
+}
+
+impl Stage for StateStage {
+    fn turn(&mut self, _: Runner) -> NextTurn {
+        let mut messages = std::mem::take(&mut self.messages);
+        let is_open = self.shared.queues.state.drain(&mut messages);
+        if let Err(fatal) = self.handle_messages(&mut messages) {
+            self.shared.life.fail(fatal);
         }
-        if !open || shared.life.has_failed() {
-            break;
+        self.messages = messages;
+        if is_open && !self.shared.life.has_failed() {
+            return self.next_turn();
         }
+        close_followers(&self.shared);
+        NextTurn::Never
     }
+}
+
+/// Ends the threads and the watchers that follow the state.
+fn close_followers(shared: &SharedState) {
     shared.queues.checkpointer.close();
     shared.queues.catchup.close();
     let wakers = {
@@ -138,15 +169,19 @@ fn next_slice(entries: usize, took: Duration) -> usize {
     next.clamp(min, max)
 }
 
+fn is_small(batch: &[CommittedEntry<LocalProposal>]) -> bool {
+    is_small_batch(batch.iter().map(|committed| committed.entry.data.len()))
+}
+
 fn revision(shared: &SharedState) -> i64 {
     shared.reads.reader.revision().unwrap_or_default()
 }
 
-impl StateThread<'_> {
-    /// Returns how long the thread has nothing to do unless a message comes.
-    fn idle_timeout(&self) -> Duration {
+impl StateStage {
+    /// Returns when the stage has something to do, unless a message comes first.
+    fn next_turn(&self) -> NextTurn {
         if self.purge == PurgeState::Ready {
-            return Duration::ZERO;
+            return NextTurn::Now;
         }
         let now_ms = self.shared.now_ms();
         let timers = [
@@ -157,7 +192,7 @@ impl StateThread<'_> {
             self.shared.hub().next_tick_ms(),
         ];
         let due_ms = timers.into_iter().flatten().min().unwrap_or(u64::MAX);
-        Duration::from_millis(due_ms.saturating_sub(now_ms)).min(IDLE)
+        NextTurn::At(self.shared.clock.instant_at(due_ms.min(now_ms + IDLE.as_millis() as u64)))
     }
 
     fn handle_messages(&mut self, messages: &mut Vec<StateMessage>) -> Result<(), FatalError> {
@@ -180,19 +215,28 @@ impl StateThread<'_> {
             if batch.is_empty() {
                 break;
             }
-            let before = OverlayBacklog::measure(self.shared);
-            self.apply(batch)?;
-            wait_for_overlay(self.shared, before);
+            let before = OverlayBacklog::measure(&self.shared);
+            if is_small(&batch) && rest.len() == 0 {
+                run_woken(|| self.apply(batch, Delivery::Direct))?;
+            } else {
+                self.apply(batch, Delivery::ByRuntime)?;
+            }
+            wait_for_overlay(&self.shared, before);
         }
         if self.is_paced {
-            self.shared.proposer.admission.set_headroom(self.headroom());
+            let headroom = self.headroom();
+            self.shared.proposer.admission.set_headroom(headroom);
         }
         self.complete_reads();
         self.timers();
         self.purge()
     }
 
-    fn apply(&mut self, batch: Vec<CommittedEntry<LocalProposal>>) -> Result<(), FatalError> {
+    fn apply(
+        &mut self,
+        batch: Vec<CommittedEntry<LocalProposal>>,
+        delivery: Delivery,
+    ) -> Result<(), FatalError> {
         let started = Instant::now();
         let (entries, bytes) = (batch.len(), batch.iter().map(|one| one.entry.data.len() as u64).sum());
         let mut outcome = BatchOutcome::default();
@@ -242,8 +286,9 @@ impl StateThread<'_> {
                 source: self.shared.compaction_source(compacted, self.auto_compacts),
             });
         }
-        let permits = self.respond(outcome.answers);
-        self.shared.proposer.admission.applied(entries, bytes, permits, self.headroom());
+        let permits = self.respond(outcome.answers, delivery);
+        let headroom = self.headroom();
+        self.shared.proposer.admission.applied(entries, bytes, permits, headroom);
         for change in outcome.conf.iter().filter_map(|(_, change)| change.as_ref()) {
             self.shared.log_member_change(change, &before);
         }
@@ -312,13 +357,17 @@ impl StateThread<'_> {
 
     /// Returns what admission may still let in, if checkpoints are behind.
     fn headroom(&mut self) -> Option<u64> {
-        let headroom = headroom(self.shared);
+        let headroom = headroom(&self.shared);
         self.is_paced = headroom.is_some();
         headroom
     }
 
     /// Sends the results to their callers. Returns the permits of these writes.
-    fn respond(&mut self, responses: Vec<(ReplyTo, Result<ApplyResult, RpcError>)>) -> Vec<Permit> {
+    fn respond(
+        &mut self,
+        responses: Vec<(ReplyTo, Result<ApplyResult, RpcError>)>,
+        delivery: Delivery,
+    ) -> Vec<Permit> {
         let mut permits = Vec::with_capacity(responses.len());
         let now = Instant::now();
         let mut clients: Vec<(Handle, Vec<_>)> = Vec::new();
@@ -329,6 +378,11 @@ impl StateThread<'_> {
                         stopwatch.enter(RequestStage::Send, now);
                     }
                     permits.push(permit);
+                    if delivery == Delivery::Direct {
+                        // The caller may be gone.
+                        to.send(result).ok();
+                        continue;
+                    }
                     match clients.iter_mut().find(|(known, _)| known.id() == runtime.id()) {
                         Some((_, results)) => results.push((to, result)),
                         None => clients.push((runtime, vec![(to, result)])),
@@ -357,6 +411,7 @@ impl StateThread<'_> {
 
     fn complete_reads(&mut self) {
         let index = self.state.last_applied().index;
+        self.shared.raft.readable_index.store(index.0, Ordering::Release);
         while let Some(first) = self.reads.first_entry() {
             if *first.key() > index {
                 break;
@@ -401,7 +456,7 @@ impl StateThread<'_> {
         }
         if self.compactor.next_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             let leads = self.leadership.leads;
-            if let Some(revision) = self.compactor.tick(now_ms, revision(self.shared), leads) {
+            if let Some(revision) = self.compactor.tick(now_ms, revision(&self.shared), leads) {
                 self.auto_compacts = Some(revision);
                 let command = Command::Compact(pb::CompactionRequest { revision, physical: false });
                 self.shared.proposer.propose_own(command, ReplyTo::Compaction(revision));
