@@ -13,6 +13,8 @@ use super::{FlagReader, raw::RawConfig};
 pub struct ExtraConfig {
     /// `--watch-gather-revisions`: a busy Watch stream may send several revisions in one response.
     pub gather_revisions: bool,
+    /// `--gather-writes`: under a steady load a write may wait up to 2 ms, to share a sync with the next ones.
+    pub gather_writes: bool,
     /// `--memory-budget-bytes`: the memory for all clients together. 0 follows the memory limit.
     pub memory_budget_bytes: u64,
 }
@@ -22,6 +24,7 @@ impl ExtraConfig {
         let read = FlagReader { raw };
         ExtraConfig {
             gather_revisions: read.bool("watch-gather-revisions"),
+            gather_writes: read.bool("gather-writes"),
             memory_budget_bytes: read.uint("memory-budget-bytes"),
         }
     }
@@ -29,6 +32,6 @@ impl ExtraConfig {
 
 impl Default for ExtraConfig {
     fn default() -> ExtraConfig {
-        ExtraConfig { gather_revisions: true, memory_budget_bytes: 0 }
+        ExtraConfig { gather_revisions: true, gather_writes: true, memory_budget_bytes: 0 }
     }
 }

@@ -116,6 +116,7 @@ async fn run_to_exit(config: Config, extra: &ExtraConfig, log: Log, connections_
         Err(StartAbort::Exit(exit)) => return exit,
     };
     daemon.member.set_watch_gathering(extra.gather_revisions);
+    daemon.member.set_write_gathering(extra.gather_writes);
     daemon.member.set_event_bytes_max(daemon.api.budget().event_bytes());
     let cause = serve::serve(&mut daemon, clients).await;
     stop::stop(&mut daemon).await;

@@ -228,6 +228,11 @@ impl Member {
         self.shared().hub().set_gathering(gathering);
     }
 
+    /// Lets this member, while it leads, hold writes back for a moment so that they share a sync.
+    pub(crate) fn set_write_gathering(&self, is_on: bool) {
+        self.shared().raft.gathers_writes.store(is_on, Ordering::Relaxed);
+    }
+
     /// Sets the bound for the events that wait in all streams together.
     pub(crate) fn set_event_bytes_max(&self, bytes: usize) {
         self.shared().hub().bound_outboxes(bytes);

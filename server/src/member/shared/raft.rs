@@ -17,7 +17,7 @@ use std::{
     time::Instant,
 };
 
-/// Raft's statistics for other threads. The replica's and the state's threads write them.
+/// Raft's statistics for other threads. The replica's and the state's stages write them.
 #[derive(Default)]
 pub(in crate::member) struct RaftStatus {
     pub term: AtomicU64,
@@ -37,6 +37,8 @@ pub(in crate::member) struct RaftStatus {
     /// This member leads alone and has applied the first entry of its term. Nothing newer exists than what it has
     /// applied, so a linearizable read needs no round.
     pub reads_alone: AtomicBool,
+    /// A leader may let writes wait for the next batch.
+    pub gathers_writes: AtomicBool,
     pub syncs: Mutex<RecentSyncs>,
     pub leader_changes: AtomicU64,
     pub proposals: AtomicU64,

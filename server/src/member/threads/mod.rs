@@ -7,7 +7,7 @@
 //!
 //! | name | does | never |
 //! |---|---|---|
-//! | replica | runs Raft and its ticks, appends to the log | applies, or waits for a disk |
+//! | replica | runs Raft and its ticks, gathers writes, appends to the log | applies, or waits for a disk |
 //! | log | writes and syncs what was appended | delays a batch: the next one forms during the sync |
 //! | state | applies committed entries, revokes leases, purges | holds Raft or the log back |
 //! | checkpointer | folds the overlay, prepares and releases log segments, scrubs | holds up other threads |
@@ -17,6 +17,7 @@ mod backlog;
 pub(super) mod catchup;
 pub(super) mod checkpointer;
 pub(super) mod defragment;
+mod gather;
 pub(super) mod log;
 pub(super) mod replica;
 mod scrubber;

@@ -7,7 +7,7 @@
 //!           2. a guest runs no turn that may read old entries from the disk.
 //! Never     waits for another stage.
 
-use super::is_small_batch;
+use super::{gather::WriteGatherer, is_small_batch};
 use crate::{
     member::stages::RequestStage,
     member::{
@@ -22,7 +22,10 @@ use crate::{
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
-    replica::{Effects, Input, Leadership, Proposal, Replica, message::PeerMessage},
+    replica::{
+        Effects, Input, Leadership, Proposal, Replica,
+        message::{MessageKind, PeerMessage},
+    },
 };
 use cairn_engine::failpoints::{self, failpoint};
 use std::{
@@ -46,6 +49,10 @@ struct ReplicaStage {
     applied: u64,
     /// Messages that left the queue. A guest leaves them here if they are too many.
     messages: Vec<ReplicaMessage>,
+    gatherer: WriteGatherer,
+    /// Proposals that wait for the next batch: this member's own, and messages with those of other members.
+    proposals: Vec<Proposal<LocalProposal>>,
+    forwarded: Vec<ReplicaInput>,
     effects: MemberEffects,
 }
 
@@ -66,9 +73,19 @@ struct InputBatch {
 
 pub(in crate::member) fn start(shared: &Arc<SharedState>, replica: MemberReplica) {
     let tick = Duration::from_millis(shared.config.heartbeat_ms);
-    let (next_tick, messages, effects) = (Instant::now() + tick, Vec::new(), Effects::default());
-    let stage =
-        ReplicaStage { shared: shared.clone(), replica, tick, next_tick, applied: 0, messages, effects };
+    let next_tick = Instant::now() + tick;
+    let stage = ReplicaStage {
+        shared: shared.clone(),
+        replica,
+        tick,
+        next_tick,
+        applied: 0,
+        messages: Vec::new(),
+        gatherer: WriteGatherer::new(Instant::now()),
+        proposals: Vec::new(),
+        forwarded: Vec::new(),
+        effects: Effects::default(),
+    };
     let stage = GuardedStage { name: "replica", life: shared.life.clone(), stage };
     shared.queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
 }
@@ -80,6 +97,7 @@ impl Stage for ReplicaStage {
             return NextTurn::Now;
         }
         let mut batch = sort(&mut self.messages);
+        self.gather(&mut batch);
         time_batch(&self.shared, &self.replica, &batch, self.next_tick + self.tick);
         let now_ms = self.shared.now_ms();
         self.take_in(now_ms, &mut batch);
@@ -92,7 +110,7 @@ impl Stage for ReplicaStage {
             return NextTurn::Never;
         }
         let due = self.replica.due_ms().map(|ms| self.shared.clock.instant_at(ms));
-        NextTurn::At(due.map_or(self.next_tick, |due| due.min(self.next_tick)))
+        NextTurn::At(due.into_iter().chain(self.gatherer.deadline()).fold(self.next_tick, Instant::min))
     }
 }
 
@@ -115,6 +133,27 @@ impl ReplicaStage {
             && is_small_batch(self.messages.iter().map(|message| size(message).unwrap_or(u32::MAX as usize)))
             // A failpoint may sleep.
             && !failpoints::any_set()
+    }
+
+    /// Keeps the proposals of a batch back while they should wait, and adds those that have waited enough.
+    fn gather(&mut self, batch: &mut InputBatch) {
+        let now = Instant::now();
+        if self.replica.leadership().leads && self.shared.raft.gathers_writes.load(Ordering::Relaxed) {
+            batch.proposals.iter().for_each(|proposal| self.gatherer.add(now, proposal.data.len()));
+            let forwarded = batch.inputs.extract_if(.., |input| match input {
+                Input::Received(message) if message.kind() == Some(MessageKind::Propose) => {
+                    message.entries.iter().for_each(|entry| self.gatherer.add(now, entry.data.len()));
+                    !message.entries.is_empty()
+                }
+                _ => false,
+            });
+            self.forwarded.extend(forwarded);
+        }
+        self.proposals.append(&mut batch.proposals);
+        if !self.gatherer.should_wait(now) {
+            batch.proposals = std::mem::take(&mut self.proposals);
+            batch.inputs.splice(..0, self.forwarded.drain(..));
+        }
     }
 
     /// Gives the replica the inputs of a batch, and a tick if one is due.
@@ -172,7 +211,7 @@ impl ReplicaStage {
         for removed in shared.cluster.removals.durable(LogIndex(replica.durable_commit())) {
             shared.peers.notify_removed(removed);
         }
-        shared.raft.proposals.store(replica.proposals() as u64, Ordering::Relaxed);
+        shared.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
     }
 
     /// Refuses all that waits, and ends the stages that follow.
@@ -180,8 +219,8 @@ impl ReplicaStage {
         let queues = &self.shared.queues;
         queues.replica.close();
         queues.replica.drain(&mut self.messages);
-        let unseen = sort(&mut self.messages).proposals;
-        self.effects.refused.extend(unseen.into_iter().map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
+        let unseen = self.proposals.drain(..).chain(sort(&mut self.messages).proposals);
+        self.effects.refused.extend(unseen.map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
         self.replica.drain(&mut self.effects);
         perform(&self.shared, &mut self.effects);
         queues.state.close();
