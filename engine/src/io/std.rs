@@ -2,7 +2,7 @@
 //! Real files.
 //!
 //! Owns      the descriptors, and the loops over short and interrupted transfers.
-//! Holds     1. one descriptor a file for writes and syncs, so no other one can consume its error;
+//! Holds     1. one descriptor a file for cached writes and syncs, so no other one can consume its error;
 //!           2. each request makes one sync call: an error is returned, never retried;
 //!           3. files that it makes can be read only by their owner (S28).
 //! Never     buffers data, or closes a file with unsynced writes before its owner drops it.
@@ -41,6 +41,7 @@ struct StdFile {
     path: PathBuf,
     /// A second descriptor that reads past the page cache. It holds `None` if the system does not support this.
     direct: OnceLock<Option<File>>,
+    direct_writer: super::direct::DirectWriter,
 }
 
 impl StdFile {
@@ -108,7 +109,8 @@ impl Vfs for StdVfs {
             OpenHow::Create => options.create(true),
             OpenHow::CreateNew => options.create_new(true),
         };
-        Ok(Arc::new(StdFile { file: options.open(path)?, path: path.to_path_buf(), direct: OnceLock::new() }))
+        let (file, path) = (options.open(path)?, path.to_path_buf());
+        Ok(Arc::new(StdFile { file, path, direct: OnceLock::new(), direct_writer: Default::default() }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -201,6 +203,14 @@ impl VFile for StdFile {
         match sys::begin_writeback(&self.file, offset, bytes) {
             Err(e) if is_unsupported(&e) => Ok(()),
             done => done,
+        }
+    }
+
+    fn write_direct(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        if self.direct_writer.write(&self.file, bytes, offset)? {
+            Ok(())
+        } else {
+            self.write_at(bytes, offset)
         }
     }
 
@@ -358,6 +368,26 @@ mod tests {
             assert_eq!(&read[..5], b"later", "also what is not synced");
             let past = file.read_medium(&mut read, 36_864).expect_err("past the end");
             assert_eq!(past.kind(), io::ErrorKind::UnexpectedEof);
+        }
+    }
+
+    #[test]
+    fn a_direct_write_replaces_cached_bytes_whatever_its_size_and_the_system() {
+        let on_disk = tempfile::tempdir().expect("a temporary directory");
+        let in_memory = tempfile::tempdir_in("/dev/shm").expect("one in memory");
+        for dir in [on_disk.path(), in_memory.path()] {
+            let file = StdVfs.open(&dir.join("f"), OpenHow::CreateNew).expect("create");
+            let mut model = vec![1; 5 << 20];
+            file.write_all_at(&model, 0).expect("write");
+            for (at, len) in [(4096, 4096), (8192, (4 << 20) + 4096), (0, 2 << 20), (5, 4096), (4096, 100)] {
+                let bytes: Vec<u8> = (0..len).map(|n| (n % 251 + at) as u8).collect();
+                let parts: Vec<_> = bytes.chunks(300_001).map(IoSlice::new).collect();
+                file.write_direct(&parts, at as u64).expect("write");
+                model[at..at + len].copy_from_slice(&bytes);
+                let mut read = vec![0; model.len()];
+                file.read_at(&mut read, 0).expect("read");
+                assert!(read == model, "{len} bytes at {at}");
+            }
         }
     }
 

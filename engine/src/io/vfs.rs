@@ -76,6 +76,12 @@ pub trait VFile: Send + Sync + fmt::Debug {
     fn write_behind(&self, _offset: u64, _bytes: u64) -> io::Result<()> {
         Ok(())
     }
+    /// Writes as [`write_at`](VFile::write_at) does, but past the system's cache, as far as the system supports that
+    /// and the range is whole blocks of 4 KiB. It waits for the disk, and makes nothing durable. A type that wraps
+    /// another file should forward this call.
+    fn write_direct(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.write_at(bytes, offset)
+    }
     /// Makes the bytes and the length durable. After an error, a later success proves nothing.
     fn sync_data(&self) -> io::Result<()>;
     /// Cuts the file, or grows it with zeros.

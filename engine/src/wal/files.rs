@@ -8,6 +8,7 @@
 //!           3. a segment is renamed to a spare, durably, before its bytes are changed.
 //! Never     knows what a batch holds.
 
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -16,8 +17,9 @@ use crate::error::{Error, Result};
 use crate::io::{Budget, OpenHow, Progress, VFile, Vfs};
 use crate::mutants::planted;
 
-/// Zeros are written in pieces of this size. Linux caches each piece as a unit, and a later sync visits all its blocks.
-const FILL_BYTES: usize = 64 << 10;
+/// Zeros are written in pieces of this size. If they pass through the page cache, Linux keeps each piece as a unit,
+/// and a later sync visits all its blocks.
+const FILL_BYTES: usize = 256 << 10;
 static ZEROS: [u8; FILL_BYTES] = [0; FILL_BYTES];
 
 /// A file with the name of a segment.
@@ -124,7 +126,10 @@ impl LogFiles {
         blocks: &[u8],
     ) -> Result<SegmentFile> {
         let path = self.dir.join(name);
-        spare.file.write_all_at(blocks, 0).map_err(|e| Error::io("write", &spare.path, Some(0), e))?;
+        spare
+            .file
+            .write_direct(&[IoSlice::new(blocks)], 0)
+            .map_err(|e| Error::io("write", &spare.path, Some(0), e))?;
         if !planted("wal-segment-named-before-sync") {
             spare.file.sync_data().map_err(|e| Error::io("sync", &spare.path, None, e))?;
         }
@@ -231,8 +236,8 @@ fn fill(spare: &SpareFile, from: u64, end: u64) -> Result<()> {
     let mut at = from;
     while at < end {
         let n = (end - at).min(FILL_BYTES as u64);
-        let zeros = &ZEROS[..n as usize];
-        spare.file.write_all_at(zeros, at).map_err(|e| Error::io("write", &spare.path, Some(at), e))?;
+        let zeros = [IoSlice::new(&ZEROS[..n as usize])];
+        spare.file.write_direct(&zeros, at).map_err(|e| Error::io("write", &spare.path, Some(at), e))?;
         at += n;
     }
     spare.file.sync_data().map_err(|e| Error::io("sync", &spare.path, None, e))

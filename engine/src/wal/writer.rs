@@ -360,7 +360,7 @@ impl SegmentWriter {
         self.sealed = false;
         self.segment
             .file
-            .write_at(&slices, start)
+            .write_direct(&slices, start)
             .map_err(|e| Error::io("write", &self.segment.path, Some(start), e))?;
         self.batches += locations.len() as u64;
         self.written_bytes += self.offset - start;
@@ -398,7 +398,7 @@ impl SegmentWriter {
         block.resize(BLOCK_BYTES, 0);
         self.segment
             .file
-            .write_all_at(&block, self.offset)
+            .write_direct(&[IoSlice::new(&block)], self.offset)
             .map_err(|e| Error::io("write", &self.segment.path, Some(self.offset), e))?;
         // Changed only after the write. If the disk has no room, the log stays as it is, and the next batch gets this
         // place.

@@ -104,6 +104,10 @@ impl VFile for ReservedFile {
         self.inner.write_behind(offset, bytes)
     }
 
+    fn write_direct(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.inner.write_direct(bytes, offset)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.inner.sync_data()
     }

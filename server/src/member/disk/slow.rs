@@ -142,6 +142,10 @@ impl VFile for TimedFile {
         self.time("write", || self.inner.write_behind(offset, bytes))
     }
 
+    fn write_direct(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.time("write", || self.inner.write_direct(bytes, offset))
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.time("sync", || self.inner.sync_data())
     }

@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Writes past the page cache, for files that are synced after each write and seldom read.
+//!
+//! Owns      a second descriptor of a file, and the aligned copy that such a write needs.
+//! Holds     1. the descriptor keeps no data and no error back: each write reports its own result;
+//!           2. once the system has refused such a write, it is not asked again for this file.
+//! Never     makes anything durable: the disk's own cache still needs the sync.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, IoSlice};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::fs::OFlags;
+
+/// Memory, offset and length must be multiples of this.
+const BLOCK_BYTES: usize = 4096;
+/// Most bytes of one system call, and so of the aligned copy.
+const PIECE_BYTES_MAX: usize = 2 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct DirectWriter {
+    /// Holds `None` if the file cannot be opened in this way.
+    file: OnceLock<Option<File>>,
+    refused: AtomicBool,
+}
+
+impl DirectWriter {
+    /// Writes all of `bytes` into `file`. Returns `false` if the system refuses this for the file or the range. The
+    /// caller then writes them in the ordinary way.
+    pub(super) fn write(&self, file: &File, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<bool> {
+        let len: usize = bytes.iter().map(|part| part.len()).sum();
+        let is_aligned = len.is_multiple_of(BLOCK_BYTES) && offset.is_multiple_of(BLOCK_BYTES as u64);
+        if !is_aligned || self.refused.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let Some(direct) = self.file.get_or_init(|| reopen(file)) else { return Ok(false) };
+        match write_in_pieces(direct, bytes, offset, len.min(PIECE_BYTES_MAX)) {
+            // The disk has larger blocks, or the file system accepted the flag only at the open.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                self.refused.store(true, Ordering::Relaxed);
+                Ok(false)
+            }
+            done => done.map(|()| true),
+        }
+    }
+}
+
+/// Opens the file through its descriptor, because its name may now belong to another file.
+fn reopen(file: &File) -> Option<File> {
+    let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
+    OpenOptions::new()
+        .write(true)
+        .custom_flags(flags)
+        .open(format!("/proc/self/fd/{}", file.as_raw_fd()))
+        .ok()
+}
+
+fn write_in_pieces(
+    file: &File,
+    bytes: &[IoSlice<'_>],
+    mut offset: u64,
+    piece_bytes: usize,
+) -> io::Result<()> {
+    // The buffer never outgrows this capacity, so it does not move.
+    let mut buffer = Vec::<u8>::with_capacity(piece_bytes + BLOCK_BYTES);
+    let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    buffer.resize(start, 0);
+    for part in bytes {
+        let mut rest = &part[..];
+        while !rest.is_empty() {
+            let (now, later) = rest.split_at(rest.len().min(start + piece_bytes - buffer.len()));
+            buffer.extend_from_slice(now);
+            rest = later;
+            if buffer.len() == start + piece_bytes {
+                file.write_all_at(&buffer[start..], offset)?;
+                offset += piece_bytes as u64;
+                buffer.truncate(start);
+            }
+        }
+    }
+    file.write_all_at(&buffer[start..], offset)
+}
