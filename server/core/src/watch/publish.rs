@@ -200,7 +200,7 @@ impl Hub {
         let main = revision.main();
         assert!(main > self.revision, "revision {main} after {}", self.revision);
         self.revision = main;
-        self.ring.push(revision.clone());
+        self.ring.push(revision.clone(), self.watchers.len() > 0);
     }
 
     /// Makes all watchers of a revision lag, because it has too many events for too many ranges.

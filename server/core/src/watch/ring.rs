@@ -19,6 +19,8 @@ use std::{
 
 /// The memory of an event in the ring, without its pair.
 const EVENT_BYTES: usize = 160;
+/// The ring keeps at most this much while the hub has no watcher.
+const UNWATCHED_BYTES_MAX: usize = 1 << 20;
 
 /// A revision, with its events as far as they have been encoded.
 #[derive(Debug)]
@@ -160,9 +162,10 @@ impl RevisionRing {
         self.revisions.clear();
     }
 
-    pub fn push(&mut self, revision: Arc<EncodedRevision>) {
+    pub fn push(&mut self, revision: Arc<EncodedRevision>, is_watched: bool) {
+        let bytes_max = if is_watched { self.bytes_max } else { self.bytes_max.min(UNWATCHED_BYTES_MAX) };
         self.revisions.push_back(revision);
-        while self.revisions.len() > self.revisions_max || self.bytes() > self.bytes_max {
+        while self.revisions.len() > self.revisions_max || self.bytes() > bytes_max {
             if self.revisions.pop_front().is_none() {
                 break;
             }
