@@ -17,6 +17,7 @@ mod cell;
 mod compares;
 mod compat;
 mod counts;
+mod garbage;
 mod hash;
 mod hash_cache;
 mod hist;
@@ -48,6 +49,7 @@ mod share;
 mod shared;
 mod store;
 mod stream;
+mod sweep;
 mod trees;
 mod txn;
 mod varint;
@@ -80,6 +82,7 @@ pub use scheduler::{ReadScheduler, SCANNED_PER_SLICE};
 pub use share::Share;
 pub use store::Store;
 pub use stream::{RangeChunk, RangeStream, RangeTotals};
+pub use sweep::{PurgeWorker, SweepProgress};
 pub use trees::{SCHEMA, SmallTree};
 
 #[doc(hidden)]

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The purge removes from the trees what compactions made unreadable, one step at a time.
 //!
-//! Owns      the compactions that wait for it, its progress, and the hash that each compaction leaves behind.
+//! Owns      the compactions that wait for it, their phases, and the hash that each compaction leaves behind.
 //! Holds     1. the work is proportional to the garbage: a scan of `hist` up to the compact revision finds every
 //!              superseded record, and nothing else is read;
 //!           2. `hist` is cut only after the records are out of the file. So after a crash at any point, the purge
@@ -10,23 +10,17 @@
 //! Never     changes the result of a read at or above the compact revision.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use cairn_engine::failpoints::failpoint;
-use cairn_engine::{AppendKey, CommitSeq, PurgeRequest, Result, View};
+use cairn_engine::{PurgeRequest, Result, View};
 
-use crate::counts::Counts;
 use crate::hash::{HASHED_STORE_BYTES_MAX, HashScan, compaction_scan};
-use crate::index::{ReaderView, cell_of, entry_of, revision_of};
+use crate::index::{ReaderView, revision_of};
 use crate::meta::{NEVER_COMPACTED, StoreMeta};
-use crate::mutants::planted;
 use crate::revision::Revision;
 use crate::shared::SharedStore;
-use crate::trees::{HIST, IDX, REV};
-
-/// How many records the engine may hold for removal before the purge waits for a checkpoint. Their keys stay in
-/// memory.
-const WAITING_MAX: usize = 1 << 20;
+use crate::sweep::SweepProgress;
+use crate::trees::HIST;
 
 /// Bounds for one step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +40,7 @@ pub enum PurgeProgress {
     More,
     /// A read holds a revision below the compact one. This is the lowest such revision.
     Held(i64),
-    /// The next step needs a checkpoint first.
+    /// The next step needs a checkpoint first, or waits for the [`PurgeWorker`](crate::PurgeWorker).
     AwaitsCheckpoint,
     /// The purge of this compaction is done. If the compaction leaves a hash, it is remembered.
     Done(i64),
@@ -76,12 +70,8 @@ enum PurgePhase {
 /// The purge of a store.
 pub(crate) struct Purger {
     jobs: VecDeque<PurgeJob>,
-    /// The first entry of `hist` that the purge has not looked at.
-    from: Revision,
     /// `hist` can be cut below this revision once the engine has removed all records.
     cut: Option<Revision>,
-    /// How many keys the engine got since it last had nothing to remove.
-    handed: usize,
     finished: i64,
 }
 
@@ -96,9 +86,7 @@ impl Purger {
         let unfinished = first.is_some_and(|first| first.main < meta.compact);
         let mut purger = Purger {
             jobs: VecDeque::new(),
-            from: Revision::default(),
             cut: None,
-            handed: 0,
             finished: if unfinished { NEVER_COMPACTED } else { meta.compact },
         };
         if unfinished {
@@ -120,12 +108,8 @@ impl Purger {
     }
 
     pub(crate) fn step(&mut self, shared: &SharedStore, budget: PurgeBudget) -> Result<PurgeProgress> {
-        let waiting = shared.db.purges_waiting() > 0;
-        if !waiting {
-            self.handed = 0;
-            if let Some(cut) = self.cut.take() {
-                shared.db.purge(&HIST, PurgeRequest::Below(cut.to_key()), shared.db.view().seq());
-            }
+        if let Some(cut) = self.cut.take_if(|_| shared.db.purges_waiting() == 0) {
+            shared.db.purge(&HIST, PurgeRequest::Below(cut.to_key()), shared.db.view().seq());
         }
         let Some(job) = self.jobs.front_mut() else {
             let awaits = self.cut.is_some();
@@ -162,10 +146,11 @@ impl Purger {
                 }
                 Ok(PurgeProgress::More)
             }
-            PurgePhase::Scan if waiting && self.handed >= WAITING_MAX => Ok(PurgeProgress::AwaitsCheckpoint),
             PurgePhase::Scan => {
-                if !self.scan(shared, revision, budget.entries.max(1))? {
-                    return Ok(PurgeProgress::More);
+                match shared.sweep.advance(&shared.db, &shared.counters, revision, budget.entries.max(1))? {
+                    SweepProgress::Idle | SweepProgress::More => return Ok(PurgeProgress::More),
+                    SweepProgress::AwaitsCheckpoint => return Ok(PurgeProgress::AwaitsCheckpoint),
+                    SweepProgress::Done => {}
                 }
                 failpoint("compactBeforeSetFinishedCompact");
                 self.jobs.pop_front();
@@ -176,89 +161,4 @@ impl Purger {
             }
         }
     }
-
-    /// Looks at the next entries of `hist`, and gives the records that they supersede to the engine. Returns `true`
-    /// at the end.
-    fn scan(&mut self, shared: &SharedStore, compact: i64, entries: usize) -> Result<bool> {
-        failpoint("compactAfterAcquiredBatchTxLock");
-        let view = shared.db.view();
-        let mut cursor = view.cursor(&HIST);
-        cursor.seek(&self.from.to_key());
-        let mut garbage: Vec<AppendKey> = Vec::new();
-        let mut dead = DeadKeys::default();
-        let mut next = Revision::end_of(compact);
-        let mut ended = true;
-        for seen in 0.. {
-            let Some((key, value)) = cursor.next()? else { break };
-            let revision = revision_of("hist", key)?;
-            if revision.main > compact {
-                break;
-            }
-            if seen == entries {
-                next = revision;
-                ended = false;
-                break;
-            }
-            let entry = entry_of(revision, value)?;
-            // A put that creates a key links to a tombstone. Below the compact revision, the tombstone's own entry
-            // makes it garbage. In the compact revision, it is garbage because this put supersedes it.
-            let prev = entry.prev.filter(|prev| !entry.creates() || prev.main == compact);
-            garbage.extend(prev.map(Revision::to_key));
-            let early = planted("tombstone-at-the-compact-revision-purged")
-                || planted("revision-from-the-newest-record");
-            if entry.delete && (revision.main < compact || early) {
-                garbage.push(revision.to_key());
-                let key = entry.key.expect("an entry of a delete is decoded with its key");
-                dead.push(key, revision);
-            }
-        }
-        // Entries at the compact revision itself stay for watchers. The next purge looks at them again.
-        self.from = if ended { Revision::new(compact.max(0), 0) } else { next };
-        failpoint("compactBeforeCommitBatch");
-        let after = delete_cells(shared, &view, &dead)?;
-        if !garbage.is_empty() {
-            garbage.sort_unstable();
-            garbage.dedup();
-            self.handed += garbage.len();
-            shared.counters.add(&Counts { purged: garbage.len() as u64, ..Counts::default() });
-            shared.db.purge(&REV, PurgeRequest::Keys(garbage), after);
-        }
-        failpoint("compactAfterCommitBatch");
-        Ok(ended)
-    }
-}
-
-/// The deleted keys that one step has found. They share one buffer.
-#[derive(Default)]
-struct DeadKeys {
-    keys: Vec<u8>,
-    /// The place of each key in `keys`, and the revision of its tombstone.
-    tombstones: Vec<(Range<usize>, Revision)>,
-}
-
-impl DeadKeys {
-    fn push(&mut self, key: &[u8], tombstone: Revision) {
-        let start = self.keys.len();
-        self.keys.extend_from_slice(key);
-        self.tombstones.push((start..self.keys.len(), tombstone));
-    }
-}
-
-/// Deletes the index cells of keys whose newest change is the given tombstone. The records can be removed after the
-/// returned commit.
-fn delete_cells(shared: &SharedStore, view: &View, dead: &DeadKeys) -> Result<CommitSeq> {
-    if dead.tombstones.is_empty() {
-        return Ok(view.seq());
-    }
-    let mut txn = shared.db.begin()?;
-    for (span, tombstone) in &dead.tombstones {
-        let key = &dead.keys[span.clone()];
-        if let Some(cell) = txn.get(&IDX, key)?
-            && cell_of(&cell)?.newest == *tombstone
-        {
-            txn.delete(&IDX, key, 0);
-        }
-    }
-    let (meta, stamp) = (txn.meta().clone(), view.stamp());
-    txn.commit(meta, stamp)
 }

@@ -26,6 +26,7 @@ use crate::outcome::{DeferredRange, OpDone, OpError, TxnDone, check_revision, en
 use crate::revision::Revision;
 use crate::scheduler::ReadScheduler;
 use crate::shared::SharedStore;
+use crate::sweep::PurgeWorker;
 use crate::trees::{IDX, SmallTree};
 
 /// Reads a store. Cheap to clone.
@@ -56,6 +57,14 @@ impl Reader {
     /// Returns a reader for a possibly long read. It asks `scheduler` before it continues.
     pub fn with_scheduler(&self, scheduler: Arc<dyn ReadScheduler>) -> Reader {
         Reader { shared: self.shared.clone(), scheduler: Some(scheduler) }
+    }
+
+    /// Returns the worker that searches for the garbage of compactions from now on, or `None` if the store has one
+    /// already. [`Store::purge_step`](crate::Store::purge_step) calls `wake` when it has work for it, and returns
+    /// [`AwaitsCheckpoint`](crate::PurgeProgress::AwaitsCheckpoint) until that is done.
+    pub fn purge_worker(&self, wake: impl Fn() + Send + Sync + 'static) -> Option<PurgeWorker> {
+        let SharedStore { db, counters, sweep, .. } = self.shared.clone();
+        sweep.delegate(Box::new(wake)).then_some(PurgeWorker { db, counters, sweep })
     }
 
     /// Waits for the next turn of a long read. Returns `false` if the caller no longer waits for the read.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the writer of a store shares with its readers.
 //!
-//! Owns      the handles of the database, the holds, the remembered hashes and the counters.
+//! Owns      the handles of the database, the holds, the remembered hashes, the counters and the sweep.
 //! Holds     a clone refers to the same store.
 //! Never     reads or writes a tree.
 
@@ -12,6 +12,7 @@ use cairn_engine::Db;
 use crate::counts::SharedCounts;
 use crate::hash_cache::HashCache;
 use crate::holds::RevisionHolds;
+use crate::sweep::SharedSweep;
 
 #[derive(Clone)]
 pub(crate) struct SharedStore {
@@ -19,4 +20,5 @@ pub(crate) struct SharedStore {
     pub(crate) holds: Arc<RevisionHolds>,
     pub(crate) hashes: Arc<HashCache>,
     pub(crate) counters: Arc<SharedCounts>,
+    pub(crate) sweep: Arc<SharedSweep>,
 }

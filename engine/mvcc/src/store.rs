@@ -38,7 +38,13 @@ impl Store {
             go_back_to_the_newest_record(&db, &view, meta)?;
         }
         Ok(Store {
-            shared: SharedStore { db, holds, hashes: Arc::default(), counters: Arc::default() },
+            shared: SharedStore {
+                db,
+                holds,
+                hashes: Arc::default(),
+                counters: Arc::default(),
+                sweep: Arc::default(),
+            },
             purger,
         })
     }
@@ -81,7 +87,8 @@ impl Store {
         self.purger.finished()
     }
 
-    /// Purges a bounded part of what compactions have made unreadable.
+    /// Purges a bounded part of what compactions have made unreadable. [`Reader::purge_worker`] moves most of that work
+    /// to another thread.
     ///
     /// # Errors
     /// Any engine error. The caller may repeat the step, except after a failed write.
