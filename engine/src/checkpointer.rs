@@ -33,12 +33,13 @@ use crate::io::{Budget, Progress};
 use crate::marks::hit;
 use crate::mutants::planted;
 use crate::options::Options;
+use crate::overlaysize::{self, CheckpointCost};
 use crate::page::{PAGE_BYTES, PageId};
 use crate::published::FrozenOverlay;
 use crate::shared::{CheckpointStats, DbShared};
 use crate::shrink::{self, ShrinkStep, ShrinkUrgency, Shrinker};
 use crate::space::{self, LoadedMap, SlotMapInfo, SpaceMap};
-use crate::treefile::{TreeFile, count};
+use crate::treefile::{FileSource, TreeFile, count};
 use crate::writequeue::WriteQueue;
 
 /// A slot that was written.
@@ -177,6 +178,23 @@ impl Checkpointer {
         Ok(true)
     }
 
+    /// Begins a checkpoint with the commits of the newest one, if it can purge and no other checkpoint waits.
+    pub(crate) fn begin_purge(&mut self, shared: &DbShared) -> Result<bool> {
+        self.file.healthy()?;
+        self.read_space_map(shared)?;
+        let is_free = self.building.is_none() && shared.published().frozen.is_none();
+        let begins = is_free && shared.purge_ready(shared.folded_seq());
+        if begins {
+            self.begin(shared, shared.nothing_to_fold(), true);
+        }
+        Ok(begins)
+    }
+
+    /// Returns the checkpoint that is being built, if only purges are left to do before its end.
+    pub(crate) fn purging(&mut self) -> Option<&mut CheckpointBuild> {
+        self.building.as_mut().filter(|building| building.at == FoldAt::Purges)
+    }
+
     /// Continues the checkpoint that was begun, and ends it after a failure.
     fn build(&mut self, shared: &DbShared, budget: Budget) -> Result<Progress> {
         let done = self.advance(shared, budget);
@@ -231,6 +249,7 @@ impl Checkpointer {
                 .shrinker
                 .relocation(&self.space, shared.options())
                 .filter(|_| self.cut_short == 0 && !repeats),
+            rewritten_bytes: 0,
             frozen: frozen.captured,
             repeats,
         });
@@ -278,7 +297,13 @@ impl Checkpointer {
                 return Ok(Progress::Done);
             }
             let growth = shared.options().growth;
-            building.slice(FoldContext { trees: &trees, space: &mut self.space, growth })?;
+            let tools = FoldContext { trees: &trees, space: &mut self.space, growth, budget_bytes: left };
+            let purged = building.slice(tools)?;
+            // A purge may read much and write nothing.
+            left = left.saturating_sub(purged);
+            if purged > 0 && left == 0 {
+                return Ok(Progress::More);
+            }
         }
     }
 
@@ -296,6 +321,7 @@ impl Checkpointer {
         if building.relocation.is_none() {
             self.shrinker.checkpoint_took(self.space.taken_pages());
         }
+        let replaced = self.space.released_runs(UNMAPPED_PAGES_MIN);
         for page in self.space.seal(seq) {
             self.file.write(page.page, &[IoSlice::new(&page.bytes)])?;
         }
@@ -327,8 +353,22 @@ impl Checkpointer {
         }
         self.set_log_floor(shared);
         shared.size.saved(slot.size_mark);
+        if !building.repeats {
+            self.size_overlay(shared, building.rewritten_bytes);
+        }
+        let source = building.source.clone();
         self.publish(shared, building, slot);
+        unmap(&source, &replaced);
         Ok(())
+    }
+
+    /// Chooses the size of the overlay at which the next checkpoint is due.
+    fn size_overlay(&self, shared: &DbShared, rewritten_bytes: u64) {
+        let store_bytes = self.space.stats().used * PAGE_BYTES as u64;
+        let cost = CheckpointCost { rewritten_bytes, store_bytes, tight: self.space.is_tight() };
+        let limit =
+            overlaysize::next_limit(shared.options(), shared.overlay_limit.load(Ordering::Relaxed), cost);
+        shared.overlay_limit.store(limit, Ordering::Relaxed);
     }
 
     fn publish(&mut self, shared: &DbShared, building: CheckpointBuild, slot: CommitSlot) {
@@ -459,6 +499,18 @@ impl Checkpointer {
         shared.log_floor.load(Ordering::Acquire) < self.newest().applied
     }
 }
+
+/// Takes runs of replaced pages out of the process's resident memory. Otherwise it would keep every place that the
+/// index has ever had in the file.
+fn unmap(source: &FileSource, runs: &[(u64, u64)]) {
+    let Some(map) = source.map() else { return };
+    for (start, pages) in runs {
+        map.unmap_pages(start * PAGE_BYTES as u64, pages * PAGE_BYTES as u64);
+    }
+}
+
+/// Each run that is unmapped interrupts the other threads, so shorter ones stay.
+const UNMAPPED_PAGES_MIN: u64 = 16;
 
 /// The number of empty checkpoints that frees all pending space. An extent waits for the same number.
 const EMPTY_CHECKPOINTS_MAX: u32 = 3;

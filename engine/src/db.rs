@@ -17,6 +17,7 @@ use crate::io::{Budget, FileLock, Progress};
 use crate::locktimes::LockKind;
 use crate::options::Options;
 use crate::overlay::Overlay;
+use crate::overlaysize;
 use crate::page::PAGE_BYTES;
 use crate::pins::SnapshotPins;
 use crate::published::{FrozenOverlay, OverlayView};
@@ -136,10 +137,11 @@ impl Db {
         if state.frozen.is_some() {
             return Some(CheckpointReason::Frozen);
         }
-        if active.bytes() >= self.shared().options().overlay_bytes {
+        let limit = self.overlay_limit();
+        if active.bytes() >= limit {
             return Some(CheckpointReason::OverlayBytes);
         }
-        if active.entries() >= self.shared().options().overlay_entries {
+        if active.entries() >= overlaysize::entries_limit(self.shared().options(), limit) {
             return Some(CheckpointReason::OverlayEntries);
         }
         if state.seq == self.shared().frozen_seq() {
@@ -243,8 +245,14 @@ impl Db {
         checkpointer.publish_stats(self.shared());
     }
 
+    /// Returns the bytes of the active overlay at which a checkpoint is due. Each checkpoint may change them within
+    /// [`Options::overlay_bytes_min`] and [`Options::overlay_bytes_max`].
+    pub fn overlay_limit(&self) -> u64 {
+        self.shared().overlay_limit.load(Ordering::Relaxed)
+    }
+
     /// Returns the memory of the active and the frozen overlay. The owner slows down its writes as this nears twice
-    /// [`Options::overlay_bytes`].
+    /// [`Options::overlay_bytes`], or twice a higher [`overlay_limit`](Db::overlay_limit).
     pub fn overlay_bytes(&self) -> u64 {
         self.shared().published().overlays().map(|layer| layer.overlay.bytes()).sum()
     }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::options::Growth;
-use crate::page::{PAGE_BYTES, PageId, TreeRoot};
+use crate::page::{PAGE_BYTES, PageId, PageSink, TreeRoot};
 use crate::published::OverlayView;
 use crate::schema::{AppendKey, ResolvedSchema, TreeKind};
 use crate::space::SpaceMap;
@@ -26,6 +26,10 @@ use crate::writequeue::{BuildSource, QueueSink, WriteQueue};
 
 /// A slice of the fold ends once it has written this much.
 const SLICE_BYTES: u64 = 8 << 20;
+
+/// A slice of a purge also ends once it has replaced as much as its step may do, or this much if that is more. Each
+/// slice writes the branches above it again.
+const SLICE_REPLACED_BYTES_MIN: u64 = 4 << 20;
 
 /// A slice of a purge ends after this many keys, because most of them may write nothing.
 const SLICE_KEYS: usize = 1 << 16;
@@ -77,6 +81,8 @@ pub(crate) struct CheckpointBuild {
     pub(crate) purge_budget_rises: bool,
     /// The nodes to move out of the tail of the file, and the position of that walk.
     pub(crate) relocation: Option<Relocation>,
+    /// Bytes of the nodes of ordered trees that the fold has replaced.
+    pub(crate) rewritten_bytes: u64,
 }
 
 /// A walk over all trees that moves their pages out of the tail.
@@ -132,6 +138,8 @@ pub(crate) struct FoldContext<'b> {
     pub(crate) trees: &'b ResolvedSchema,
     pub(crate) space: &'b mut SpaceMap,
     pub(crate) growth: Growth,
+    /// What is left of the budget of the step.
+    pub(crate) budget_bytes: u64,
 }
 
 impl CheckpointBuild {
@@ -139,15 +147,16 @@ impl CheckpointBuild {
         self.at == FoldAt::Done
     }
 
-    /// Does the next slice. The nodes that it builds are queued.
-    pub(crate) fn slice(&mut self, tools: FoldContext<'_>) -> Result<()> {
+    /// Does the next slice. The nodes that it builds are queued. Returns the bytes of the nodes that a purge replaced.
+    pub(crate) fn slice(&mut self, tools: FoldContext<'_>) -> Result<u64> {
         match self.at.clone() {
-            FoldAt::Append(tree_index, from) => self.fold_append(tools, tree_index, from),
-            FoldAt::Ordered(tree_index, after) => self.fold_ordered(tools, tree_index, after),
-            FoldAt::Purges => self.purge(tools),
-            FoldAt::Relocation => self.relocate(tools),
-            FoldAt::Done => Ok(()),
+            FoldAt::Append(tree_index, from) => self.fold_append(tools, tree_index, from)?,
+            FoldAt::Ordered(tree_index, after) => self.fold_ordered(tools, tree_index, after)?,
+            FoldAt::Purges => return self.purge(tools),
+            FoldAt::Relocation => self.relocate(tools)?,
+            FoldAt::Done => {}
         }
+        Ok(0)
     }
 
     fn fold_append(&mut self, tools: FoldContext<'_>, tree_index: usize, from: usize) -> Result<()> {
@@ -195,9 +204,12 @@ impl CheckpointBuild {
             Some((cell.key, cell.value))
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
-        let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let replaced = Cell::new(0);
+        let sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let mut sink = ReplacingSink { sink, replaced: &replaced };
         self.roots[tree_index] =
             tree::merge(&source, &mut sink, &self.ctxs[tree_index], &self.roots[tree_index], changes)?;
+        self.rewritten_bytes += replaced.get();
         self.at = if ended.get() {
             FoldAt::tree(tools.trees, tree_index + 1)
         } else {
@@ -206,15 +218,15 @@ impl CheckpointBuild {
         Ok(())
     }
 
-    /// Does one slice of the last due purge in the list.
-    fn purge(&mut self, tools: FoldContext<'_>) -> Result<()> {
+    /// Does one slice of the last due purge in the list. Returns the bytes of the nodes that it replaced.
+    fn purge(&mut self, tools: FoldContext<'_>) -> Result<u64> {
         if std::mem::take(&mut self.purge_budget_rises) {
             self.purge_bytes_left = self.purge_bytes_left.max(tools.space.taken_pages() * PAGE_BYTES as u64);
         }
         let due = self.purges.iter().rposition(|purge| purge.after <= self.seq);
         let (Some(due), true) = (due, self.purge_bytes_left > 0) else {
             self.at = FoldAt::Relocation;
-            return Ok(());
+            return Ok(0);
         };
         let PendingPurge { tree_index, request, .. } = &self.purges[due];
         let (tree_index, root) = (*tree_index, self.roots[*tree_index]);
@@ -224,15 +236,17 @@ impl CheckpointBuild {
             PurgeRequest::Keys(keys) => keys[..keys.len().min(SLICE_KEYS)].to_vec(),
             PurgeRequest::Below(bound) => self.first_keys(tree_index, bound)?,
         };
-        let (output, done) = (Cell::new(0), Cell::new(0));
+        let (output, replaced, done) = (Cell::new(0), Cell::new(0), Cell::new(0));
         let stop = self.purge_bytes_left.min(SLICE_BYTES);
+        let replaced_max = tools.budget_bytes.max(SLICE_REPLACED_BYTES_MIN);
         let some = keys.iter().map_while(|key| {
-            let more = output.get() < stop;
+            let more = output.get() < stop && replaced.get() < replaced_max;
             done.set(done.get() + usize::from(more));
             more.then_some(key)
         });
         let source = BuildSource { source: &self.source, queue: &self.queue };
-        let mut sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let sink = sink(tools.space, &self.source, &self.queue, tools.growth, &output);
+        let mut sink = ReplacingSink { sink, replaced: &replaced };
         self.roots[tree_index] =
             tree::delete_sorted(&source, &mut sink, &self.ctxs[tree_index], &root, some)?;
         self.purge_bytes_left = self.purge_bytes_left.saturating_sub(output.get());
@@ -246,7 +260,7 @@ impl CheckpointBuild {
         if ended {
             self.purges.remove(due);
         }
-        Ok(())
+        Ok(replaced.get())
     }
 
     /// Returns the first keys of the append tree at `tree_index` that are below `bound`.
@@ -313,6 +327,27 @@ fn sink<'b>(
     output: &'b Cell<u64>,
 ) -> QueueSink<'b> {
     QueueSink { space, file: source.file(), queue, growth, output, spilled: None }
+}
+
+/// A sink that counts the bytes of the extents that a change replaces. The change has read each of them.
+struct ReplacingSink<'b> {
+    sink: QueueSink<'b>,
+    replaced: &'b Cell<u64>,
+}
+
+impl PageSink for ReplacingSink<'_> {
+    fn allocate(&mut self, npages: u32) -> Result<PageId> {
+        self.sink.allocate(npages)
+    }
+
+    fn write(&mut self, first: PageId, bytes: Vec<u8>) -> Result<()> {
+        self.sink.write(first, bytes)
+    }
+
+    fn release(&mut self, first: PageId, npages: u32, birth: u64) {
+        self.replaced.set(self.replaced.get() + u64::from(npages) * PAGE_BYTES as u64);
+        self.sink.release(first, npages, birth);
+    }
 }
 
 /// Joins the due purges of each tree into two: one with the highest bound, and one with all single keys at or above

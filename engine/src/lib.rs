@@ -51,6 +51,7 @@ mod mutants;
 pub mod mutants;
 mod options;
 mod overlay;
+mod overlaysize;
 pub mod page;
 mod pins;
 mod prefetch;

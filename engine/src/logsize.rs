@@ -23,7 +23,7 @@ const LARGE_BYTES: u64 = 16 << 20;
 /// Decides when a log needs a checkpoint, and when it may give space back.
 #[derive(Debug, Default)]
 pub struct LogSize {
-    /// The newest checkpoint, and the bytes that the log had written when it was first seen.
+    /// The newest commit in a checkpoint, and the bytes that the log had written when it was first seen there.
     checkpoint: (u64, u64),
     /// When the present period began, and the bytes that the log had written by then.
     period: (u64, u64),
@@ -37,7 +37,7 @@ impl LogSize {
     /// As [`Wal::rest`].
     pub fn adjust(&mut self, db: &Db, wal: &Wal, now_ms: u64) -> Result<bool> {
         let (log, shared) = (wal.stats(), db.shared());
-        let seq = shared.published().checkpoint.seq.0;
+        let seq = shared.folded_seq().0;
         if seq != self.checkpoint.0 {
             self.checkpoint = (seq, log.written_bytes);
         }

@@ -14,7 +14,7 @@ use crate::checkpointer::Checkpointer;
 use crate::commit::CommitSeq;
 use crate::db::Db;
 use crate::error::{Corruption, Result};
-use crate::fold::{PendingPurge, PurgeRequest};
+use crate::fold::{FoldAt, PendingPurge, PurgeRequest};
 use crate::io::{Budget, Progress};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
@@ -84,6 +84,28 @@ impl Db {
     /// Returns the number of purges that wait for a checkpoint.
     pub fn purges_waiting(&self) -> usize {
         self.shared().purges_waiting()
+    }
+
+    /// Begins a checkpoint that only purges, and leaves the overlay as it is. The owner continues it with
+    /// [`checkpoint_step`](Db::checkpoint_step), and freezes nothing meanwhile. Returns `false` if no purge can be done
+    /// before the overlay is folded, or if another checkpoint is under way.
+    ///
+    /// # Errors
+    /// As [`read_space_map`](Db::read_space_map).
+    pub fn begin_purge_checkpoint(&self) -> Result<bool> {
+        self.checkpointer().begin_purge(self.shared())
+    }
+
+    /// Returns true if the present checkpoint has folded its overlay, and now does purges.
+    pub fn is_purging(&self) -> bool {
+        self.checkpointer().purging().is_some()
+    }
+
+    /// Leaves the remaining purges to later checkpoints, if the present one [`is_purging`](Db::is_purging).
+    pub fn postpone_purges(&self) {
+        if let Some(building) = self.checkpointer().purging() {
+            building.at = FoldAt::Relocation;
+        }
     }
 
     /// Records whether the disk is nearly full. If it is, any space that only later checkpoints free is a reason for

@@ -33,9 +33,14 @@ pub struct Options {
     pub stopwatch: Option<Arc<dyn Stopwatch>>,
     /// Bytes of address space to reserve for the map. A file that outgrows them gets a new map.
     pub map_reserve: u64,
-    /// A checkpoint is due once the active overlay holds this many bytes.
+    /// A checkpoint is due once the active overlay holds this many bytes, unless the next two options allow another
+    /// size. [`Db::overlay_limit`](crate::Db::overlay_limit) returns the size in effect.
     pub overlay_bytes: u64,
-    /// A checkpoint is due once the active overlay holds this many entries.
+    /// If this is below `overlay_bytes`, the size falls as far while the store is small and its checkpoints are cheap.
+    pub overlay_bytes_min: u64,
+    /// If this is above `overlay_bytes`, the size rises as far while checkpoints rewrite more than the overlay holds.
+    pub overlay_bytes_max: u64,
+    /// A checkpoint is due once the active overlay holds this many entries, for each `overlay_bytes` of its size.
     pub overlay_entries: u64,
     /// A checkpoint is due this long after the first commit it would fold.
     pub checkpoint_every_ms: u64,
@@ -93,6 +98,8 @@ impl Default for Options {
             stopwatch: None,
             map_reserve: 1 << 40,
             overlay_bytes: 64 << 20,
+            overlay_bytes_min: u64::MAX,
+            overlay_bytes_max: 0,
             overlay_entries: 200_000,
             checkpoint_every_ms: 60_000,
             growth: Growth { first_bytes: 1 << 20, step_bytes: 4 << 20, step_bytes_max: 1 << 30 },

@@ -14,6 +14,7 @@ use crate::fold::PendingPurge;
 use crate::locktimes::{LockKind, LockTimes};
 use crate::options::Options;
 use crate::overlay::{Overlay, WriteBatch};
+use crate::overlaysize;
 use crate::page::PAGE_BYTES;
 use crate::published::{FrozenOverlay, OverlayView, PublishedState};
 use crate::schema::{AppendKey, ResolvedSchema};
@@ -34,6 +35,8 @@ pub(crate) struct DbShared {
     pub(crate) log_durable: AtomicU64,
     pub(crate) log_floor: AtomicU64,
     pub(crate) size: SizeMark,
+    /// The bytes of the active overlay at which a checkpoint is due.
+    pub(crate) overlay_limit: AtomicU64,
     /// True while the disk is nearly full.
     pub(crate) tight: AtomicBool,
     /// The log is large and takes few writes.
@@ -91,6 +94,7 @@ impl DbShared {
             checkpoint,
         };
         DbShared {
+            overlay_limit: AtomicU64::new(overlaysize::first_limit(&options)),
             options,
             published: RwLock::new(Arc::new(published)),
             writer: Mutex::new(WriterState { last_keys }),

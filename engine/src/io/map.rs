@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use memmap2::{Advice, MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 use rustix::io::Errno;
 
 use super::sys::{self, MapRegistration};
@@ -76,6 +76,22 @@ impl MapView {
     /// Returns the number of reserved address bytes. A file that outgrows them needs a new map.
     pub fn reserved(&self) -> u64 {
         self.0.map.len() as u64
+    }
+
+    /// Takes the range out of the process's resident memory. The page cache keeps it, and a later access maps it again.
+    /// The range may lie anywhere.
+    pub(crate) fn unmap_pages(&self, offset: u64, bytes: u64) {
+        let bytes = bytes.min(self.reserved().saturating_sub(offset));
+        if bytes == 0 {
+            return;
+        }
+        // SAFETY: the range lies inside the mapping. That is shared and read-only, so the advice drops no data: every
+        // reference into it still sees the same bytes of the file.
+        let advised = unsafe {
+            self.0.map.unchecked_advise_range(UncheckedAdvice::DontNeed, offset as usize, bytes as usize)
+        };
+        // If the advice fails, the pages only stay longer.
+        advised.ok();
     }
 
     /// Returns the path of the mapped file.

@@ -224,6 +224,21 @@ impl SpaceMap {
         self.taken.values().sum()
     }
 
+    /// Returns the start and length of each run of `pages_min` or more that the checkpoint being built has released.
+    pub(crate) fn released_runs(&self, pages_min: u64) -> Vec<(u64, u64)> {
+        let mut runs: Vec<_> = self.released.iter().map(|(start, n, _)| (*start, *n)).collect();
+        runs.sort_unstable();
+        runs.dedup_by(|next, run| {
+            let joins = run.0 + run.1 == next.0;
+            if joins {
+                run.1 += next.1;
+            }
+            joins
+        });
+        runs.retain(|(_, n)| *n >= pages_min);
+        runs
+    }
+
     /// Returns true if the newest checkpoint uses any page from `first` on.
     pub(crate) fn is_used_from(&self, first: u64) -> bool {
         self.high_water() > first

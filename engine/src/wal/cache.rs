@@ -15,11 +15,13 @@ pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
+    /// Entries up to this index leave the cache although it has room.
+    pub(super) unwanted: u64,
 }
 
 impl EntryCache {
     pub(super) fn new(bytes_max: usize) -> EntryCache {
-        EntryCache { entries: VecDeque::new(), bytes: 0, bytes_max }
+        EntryCache { entries: VecDeque::new(), bytes: 0, bytes_max, unwanted: 0 }
     }
 
     /// Adds an entry. It voids the entries that have its index or a larger one.
@@ -43,10 +45,12 @@ impl EntryCache {
         self.bytes = 0;
     }
 
-    /// Drops the oldest entries below `from` until the cache is within its bound.
+    /// Drops the oldest entries below `from` until the cache is within its bound and has no unwanted entry.
     pub(super) fn evict_below(&mut self, from: u64) {
-        while self.bytes > self.bytes_max {
-            let Some(first) = self.entries.front().filter(|first| first.index < from) else { return };
+        while let Some(first) = self.entries.front().filter(|first| first.index < from) {
+            if self.bytes <= self.bytes_max && first.index > self.unwanted {
+                return;
+            }
             self.bytes -= cost(first);
             self.entries.pop_front();
         }
@@ -85,6 +89,9 @@ mod tests {
         assert!(cache.get(7).is_none() && cache.get(8).is_some());
         cache.push(entry(9));
         assert!(cache.get(10).is_none(), "voided");
+        cache.unwanted = 9;
+        cache.evict_below(9);
+        assert!(cache.get(8).is_none() && cache.get(9).is_some(), "9 is unwanted, but not written");
         cache.forget_below(10);
         assert_eq!(cache.bytes(), 0);
     }

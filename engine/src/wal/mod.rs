@@ -453,6 +453,12 @@ impl Wal {
         self.files.retire(retired, keeps).map_err(|e| self.poison_unless_full(e))
     }
 
+    /// Says that the entries up to `index` will hardly be read again. They leave the memory with the next write, and
+    /// can still be read from the disk.
+    pub fn uncache_through(&self, index: u64) {
+        self.shared().cache.unwanted = index;
+    }
+
     /// Returns the lowest floor with which [`release`](Wal::release) leaves at most `bytes` of segments, or only the
     /// newest one.
     pub fn floor_within(&self, bytes: u64) -> u64 {

@@ -60,12 +60,13 @@ fn refused(error: impl ToString) -> StartAbort {
 
 /// Returns the running daemon, and its listeners for clients, which are bound and not served yet.
 pub(super) async fn start(
-    config: Config,
+    mut config: Config,
     extra: &ExtraConfig,
     log: &Log,
     connections_max: usize,
 ) -> Result<(RunningDaemon, Vec<Listener>), StartAbort> {
     let budget_bytes = memory::budget_bytes(extra.memory_budget_bytes).map_err(refused)?;
+    config.member.options.overlay_bytes_max = memory::overlay_bytes_max(budget_bytes);
     log_configuration(&config, budget_bytes);
     let bound = listen::bind_all(&config)
         .map_err(|error| StartAbort::Failed(ExitStatus::Listen, error.to_string()))?;

@@ -40,6 +40,8 @@ pub use crate::compat::aliases::member_config::*;
 
 /// The quota if `--quota-backend-bytes` is 0.
 const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
+/// The overlay's size at which a checkpoint is due in a small store.
+const OVERLAY_BYTES_MIN: u64 = 12 << 20;
 
 /// Everything that a member needs to know before it starts. The fields of `boot` can be used as its own.
 #[derive(Clone, PartialEq, Debug)]
@@ -88,7 +90,8 @@ pub struct MemberConfig {
 impl MemberConfig {
     /// Returns etcd's defaults for a member with its files in `data_dir`. Each start needs a fresh `seed`.
     pub fn new(data_dir: PathBuf, seed: u64) -> MemberConfig {
-        let options = Options::default();
+        let mut options = Options::default();
+        options.overlay_bytes_min = OVERLAY_BYTES_MIN;
         let boot = BootConfig {
             dir: data_dir.join("member"),
             wal_dir: data_dir.join("member/wal"),

@@ -15,6 +15,10 @@ const BUDGET_BYTES_MAX: usize = 1 << 50;
 const MEMORY_PART: u64 = 4;
 /// More would only let floods queue for longer.
 const DEFAULT_BYTES_MAX: usize = 1 << 30;
+/// The overlay of a large index may grow to this part of the budget, and at most to `OVERLAY_BYTES_MAX`. More would
+/// make a restart after a crash slow.
+const OVERLAY_PART: usize = 4;
+const OVERLAY_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Debug, thiserror::Error)]
 #[error("--memory-budget-bytes={0} is too small: give at least 64MiB, or 0 to follow the memory limit")]
@@ -27,6 +31,11 @@ pub(crate) fn budget_bytes(flag: u64) -> Result<usize, BudgetTooSmall> {
         1..BUDGET_BYTES_MIN => Err(BudgetTooSmall(flag)),
         bytes => Ok(bytes.min(BUDGET_BYTES_MAX)),
     }
+}
+
+/// Returns the largest size of the overlay at which a checkpoint may become due. That memory is outside the budget.
+pub(crate) fn overlay_bytes_max(budget_bytes: usize) -> u64 {
+    (budget_bytes / OVERLAY_PART).min(OVERLAY_BYTES_MAX) as u64
 }
 
 pub(crate) fn default_budget_bytes() -> usize {

@@ -16,4 +16,4 @@ mod tests;
 
 pub(crate) use account::{Account, Reservation};
 pub(crate) use budget::{MemoryBudget, MemoryPool, PoolStats};
-pub(crate) use limit::{budget_bytes, default_budget_bytes};
+pub(crate) use limit::{budget_bytes, default_budget_bytes, overlay_bytes_max};

@@ -79,7 +79,7 @@ async fn check_log_after_defragment(daemon: &Daemon) {
 #[test]
 fn the_only_member_keeps_no_large_log_for_followers() {
     run(async {
-        // 62 MiB make no checkpoint due, so the defragmentation folds all of them at once.
+        // One load lies just below the size at which the log counts as large, and one above it.
         for mib in [62, 80] {
             let daemon = Daemon::start(&[]);
             put_mib(&daemon, mib).await;

@@ -82,6 +82,9 @@ pub(in crate::member) fn fit(reserve_bytes: u64, options: &mut Options, wal: &mu
     for bytes in [&mut options.overlay_bytes, &mut options.growth.step_bytes] {
         *bytes = (*bytes).min(reserve_bytes);
     }
+    if reserve_bytes < RESERVE_BYTES.1 {
+        options.overlay_bytes_max = 0;
+    }
     for bytes in [&mut options.purge_bytes, &mut options.relocate_bytes] {
         *bytes = (*bytes).min(reserve_bytes / CHECKPOINTS_A_RESERVE);
     }

@@ -35,7 +35,7 @@ pub(in crate::member) struct MemberDisk {
     pub db: Db,
     pub wal: Arc<Wal>,
     pub log_write: LogWrite,
-    /// The overlay's size at which a checkpoint is due.
+    /// The overlay's usual size at which a checkpoint is due. `Db::overlay_limit` has the present one.
     pub overlay_bytes: u64,
     /// The last checkpoint failed.
     pub checkpoint_failed: AtomicBool,

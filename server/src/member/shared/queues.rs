@@ -116,6 +116,8 @@ pub(in crate::member) enum CheckpointMessage {
     Checkpoint,
     /// A caller waits for a checkpoint that no crash can undo.
     DurableCheckpoint(oneshot::Sender<()>),
+    /// A compaction waits for the search for its garbage.
+    Purge,
     /// Fold everything, and give free space back.
     Defragment(oneshot::Sender<Result<(), DefragmentError>>),
 }

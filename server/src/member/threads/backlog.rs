@@ -10,7 +10,8 @@
 use crate::member::shared::{CheckpointMessage, SharedState};
 use std::time::Duration;
 
-/// The overlay's bound is this many times the size at which a checkpoint is due.
+/// The overlay's bound is this many times the size at which a checkpoint is due. If a small store has lowered that
+/// size, the checkpointer hurries sooner, but writers wait only at the usual bound.
 const OVERLAY_TIMES_MAX: u64 = 2;
 /// The checkpointer does not rest, and admission paces writes, once less than this part of the bound is free.
 const HURRY_PART: u64 = 4;
@@ -25,23 +26,28 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 pub(super) struct OverlayBacklog {
     bytes: u64,
     bytes_max: u64,
+    /// The size at which a checkpoint is due.
+    limit: u64,
 }
 
 impl OverlayBacklog {
     pub fn measure(shared: &SharedState) -> OverlayBacklog {
-        OverlayBacklog {
-            bytes: shared.disk.db.overlay_bytes(),
-            bytes_max: shared.disk.overlay_bytes * OVERLAY_TIMES_MAX,
-        }
+        let (bytes, limit) = (shared.disk.db.overlay_bytes(), shared.disk.db.overlay_limit());
+        OverlayBacklog { bytes, bytes_max: limit.max(shared.disk.overlay_bytes) * OVERLAY_TIMES_MAX, limit }
     }
 
     pub fn allows_rest(self) -> bool {
-        self.free_bytes() >= self.bytes_max / HURRY_PART
+        self.is_well_below(self.limit * OVERLAY_TIMES_MAX)
+    }
+
+    fn is_well_below(self, bound: u64) -> bool {
+        self.bytes <= bound - bound / HURRY_PART
     }
 
     /// Returns what admission may let in before apply slows down, or `None` while checkpoints keep up.
     fn headroom(self) -> Option<u64> {
-        (!self.allows_rest()).then(|| self.free_bytes().saturating_sub(self.bytes_max / SLOW_PART))
+        (!self.is_well_below(self.bytes_max))
+            .then(|| self.free_bytes().saturating_sub(self.bytes_max / SLOW_PART))
     }
 
     fn free_bytes(self) -> u64 {
@@ -83,7 +89,14 @@ mod tests {
     use super::*;
 
     fn at(mib: u64) -> OverlayBacklog {
-        OverlayBacklog { bytes: mib << 20, bytes_max: 128 << 20 }
+        OverlayBacklog { bytes: mib << 20, bytes_max: 128 << 20, limit: 64 << 20 }
+    }
+
+    #[test]
+    fn in_a_small_store_the_checkpointer_hurries_and_no_writer_waits() {
+        let small = |mib| OverlayBacklog { limit: 16 << 20, ..at(mib) };
+        let step = |mib| (small(mib).allows_rest(), small(mib).headroom());
+        assert_eq!([24, 25, 96].map(step), [(true, None), (false, None), (false, None)]);
     }
 
     #[test]

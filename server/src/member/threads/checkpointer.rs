@@ -3,14 +3,14 @@
 //! files.
 //!
 //! Owns      when a checkpoint begins, the release of log segments after it, the pace at which the tree file shrinks,
-//!           and the space that is given back on a disk that is nearly full.
+//!           the turns of the purge, and the space that is given back on a disk that is nearly full.
 //! Holds     1. the log keeps what the tree file needs (`Db::log_floor`). While there is room, it also keeps the
 //!              entries that Raft would read for a follower that is a little behind;
 //!           2. after a clean stop the newest checkpoint has everything, if the time was enough.
 //! Never     holds up a writer: it works in short steps, and rests between them while no thread waits for a
 //!           checkpoint.
 
-use super::{backlog::OverlayBacklog, defragment::Defragmentation, scrubber::Scrubber};
+use super::{backlog::OverlayBacklog, defragment::Defragmentation, purger::PurgePacer, scrubber::Scrubber};
 use crate::member::{
     config::EndReason,
     disk::{quota::QuotaMonitor, reserve::SurplusPolicy, space::SpaceNeeds},
@@ -63,7 +63,7 @@ const LONE_LOG_BYTES: u64 = 64 << 20;
 pub(in crate::member) fn run(shared: &Arc<SharedState>) {
     let mut messages = Vec::new();
     let mut scrubber = Scrubber::new(shared.config.scrub_bytes_s, shared.now_ms());
-    let mut scheduler = CheckpointScheduler::new();
+    let mut scheduler = CheckpointScheduler::new(shared);
     let mut defragmentation = Defragmentation::default();
     // Opening the store has postponed this. If it fails here, the first caller that needs the map tries it again.
     fail_on_error(shared, shared.disk.db.read_space_map().map(drop));
@@ -77,9 +77,13 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>) {
         let mut waiters = Vec::new();
         for message in messages.drain(..) {
             match message {
-                CheckpointMessage::Defragment(to) => defragmentation.request(to),
+                CheckpointMessage::Defragment(to) => {
+                    defragmentation.request(to);
+                    scheduler.defragment_after = shared.reads.reader.compact_revision().unwrap_or_default();
+                }
                 CheckpointMessage::Checkpoint => scheduler.wanted = true,
                 CheckpointMessage::DurableCheckpoint(to) => waiters.push(to),
+                CheckpointMessage::Purge => {}
             }
         }
         let rest = scheduler.work(shared, defragmentation.is_requested());
@@ -88,6 +92,9 @@ pub(in crate::member) fn run(shared: &Arc<SharedState>) {
         fail_on_error(shared, durable_checkpoint(shared, waiters));
         if let Some(scrubber) = &mut scrubber {
             scrubber.work(shared);
+        }
+        if scheduler.delays_defragmentation(shared) {
+            continue;
         }
         let progress = defragmentation.step(shared);
         if let Ok(Progress::More) = progress {
@@ -115,6 +122,11 @@ fn fail_on_error(shared: &SharedState, result: Result<(), Error>) {
 struct CheckpointScheduler {
     quota: QuotaMonitor,
     log_size: LogSize,
+    purge: PurgePacer,
+    /// The compact revision when a defragmentation was last asked for.
+    defragment_after: i64,
+    /// A write waits for the room that a purge makes.
+    reclaims: bool,
     /// A caller waits for a checkpoint.
     wanted: bool,
     checkpointed: Instant,
@@ -125,11 +137,14 @@ struct CheckpointScheduler {
 }
 
 impl CheckpointScheduler {
-    fn new() -> CheckpointScheduler {
+    fn new(shared: &SharedState) -> CheckpointScheduler {
         let now = Instant::now();
         CheckpointScheduler {
             quota: QuotaMonitor::default(),
             log_size: LogSize::default(),
+            purge: PurgePacer::new(shared),
+            defragment_after: 0,
+            reclaims: false,
             wanted: false,
             checkpointed: now,
             retry: now,
@@ -152,18 +167,13 @@ impl CheckpointScheduler {
         let mut step = StepTimer::begin();
         let spare = prepare_spare(shared, &needs);
         let mut rest = step.rest();
+        uncache_log(shared);
+        self.purge.adjust(shared, tight || defragments || self.reclaims);
+        let searches = self.purge.search(shared)?;
         // Checked even if there was no room for a spare segment: a checkpoint lets the log release segments.
-        if let Some(pace) = self.due(shared, tight, defragments)? {
-            self.wanted = false;
-            let made = checkpoint(shared, pace, tight);
-            self.checkpointed = Instant::now();
-            if let Err(Error::NoSpace { .. }) = made {
-                self.retry = Instant::now() + FULL_RETRY;
-            }
-            made?;
-            keep_reserves(shared, SurplusPolicy::Keep)?;
-        }
-        self.wanted |= self.quota.check(shared);
+        let made = self.checkpoint_if_due(shared, tight, defragments)?;
+        self.reclaims = self.quota.check(shared);
+        self.wanted |= self.reclaims;
         db.note_readers(shared.now_ms());
         let ended = db.limit_snapshots(shared.now_ms(), SNAPSHOTS);
         if ended > 0 {
@@ -172,7 +182,50 @@ impl CheckpointScheduler {
         step = StepTimer::begin();
         let holes = db.punch(shared.now_ms(), STEP)?;
         rest += step.rest();
-        Ok((spare? == Progress::More || holes == Progress::More).then_some(rest))
+        let purges = made && (self.purge.is_searching() || self.purge.wants_checkpoint(shared));
+        let more = spare? == Progress::More || holes == Progress::More || searches.is_some() || purges;
+        Ok(more.then_some(rest + searches.unwrap_or_default().min(REST_MAX)))
+    }
+
+    /// Makes a checkpoint if one is due, or if the purge has time for one. Returns whether it made one.
+    fn checkpoint_if_due(
+        &mut self,
+        shared: &SharedState,
+        tight: bool,
+        defragments: bool,
+    ) -> Result<bool, Error> {
+        let db = &shared.disk.db;
+        let due = self.due(shared, tight, defragments)?;
+        if due.is_none() && (Instant::now() < self.retry || !self.purge.wants_checkpoint(shared)) {
+            return Ok(false);
+        }
+        let pace = if self.purge.hurries() && db.purges_waiting() > 0 {
+            CheckpointPace::Hurried
+        } else {
+            due.unwrap_or(CheckpointPace::Rested)
+        };
+        let before = db.stats().checkpoints;
+        self.wanted = false;
+        let mut run = CheckpointRun { shared, pace, tight, purge: Some(&mut self.purge) };
+        // An early fold would rewrite the index for few changes. On a nearly full disk it makes room, though.
+        let only_purges = due.is_none() && !tight && db.begin_purge_checkpoint()?;
+        let made = if only_purges { run.purge_alone() } else { run.checkpoint() };
+        self.checkpointed = Instant::now();
+        if let Err(Error::NoSpace { .. }) = made {
+            // Only an ordinary checkpoint frees what can be freed.
+            self.wanted = only_purges;
+            self.retry = Instant::now() + if only_purges { Duration::ZERO } else { FULL_RETRY };
+        }
+        made?;
+        keep_reserves(shared, SurplusPolicy::Keep)?;
+        Ok(db.stats().checkpoints > before)
+    }
+
+    /// Returns whether a defragmentation waits for the purge of an earlier compaction. On a full disk it does not.
+    fn delays_defragmentation(&self, shared: &SharedState) -> bool {
+        self.purge.is_searching()
+            && *shared.reads.purged.borrow() < self.defragment_after
+            && Instant::now() >= self.retry
     }
 
     /// Returns whether a checkpoint is due, and at which pace. During a defragmentation this does not ask the store
@@ -269,18 +322,97 @@ impl StepTimer {
     }
 }
 
-/// Makes one whole checkpoint, and releases the log segments that are no longer needed. If there is no room for it,
-/// frees what can be freed and tries once more.
+/// Makes one whole checkpoint whose purges are not paced.
 pub(super) fn checkpoint(shared: &SharedState, pace: CheckpointPace, tight: bool) -> Result<(), Error> {
-    let mut folded = fold(shared, pace, tight);
-    if matches!(folded, Err(Error::NoSpace { .. })) {
-        free_for_fold(shared)?;
-        folded = fold(shared, CheckpointPace::Hurried, true);
+    CheckpointRun { shared, pace, tight, purge: None }.checkpoint()
+}
+
+/// One checkpoint, and how it is made.
+struct CheckpointRun<'a> {
+    shared: &'a SharedState,
+    pace: CheckpointPace,
+    tight: bool,
+    purge: Option<&'a mut PurgePacer>,
+}
+
+impl CheckpointRun<'_> {
+    /// Makes the whole checkpoint, and releases the log segments that are no longer needed. If there is no room for it,
+    /// frees what can be freed and tries once more.
+    fn checkpoint(&mut self) -> Result<(), Error> {
+        let shared = self.shared;
+        let mut folded = self.fold();
+        if matches!(folded, Err(Error::NoSpace { .. })) {
+            free_for_fold(shared)?;
+            folded = CheckpointRun { shared, pace: CheckpointPace::Hurried, tight: true, purge: None }.fold();
+        }
+        shared.disk.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
+        log_checkpoint_result(shared, folded.as_ref().err());
+        folded?;
+        confirm(shared, self.tight)
     }
-    shared.disk.space.set_fold_waits(matches!(folded, Err(Error::NoSpace { .. })));
-    log_checkpoint_result(shared, folded.as_ref().err());
-    folded?;
-    confirm(shared, tight)
+
+    /// Ends a checkpoint that was begun for purges alone.
+    fn purge_alone(&mut self) -> Result<(), Error> {
+        self.run_steps(true)?;
+        confirm(self.shared, self.tight)
+    }
+
+    /// Freezes the overlay and folds it.
+    fn fold(&mut self) -> Result<(), Error> {
+        let disk = &self.shared.disk;
+        let written = disk.db.stats().bytes_written;
+        disk.db.log_durable(disk.wal.durable().last_index);
+        // If a full disk cut the last checkpoint short, its overlay is still frozen, and this continues with it.
+        disk.db.freeze()?;
+        self.run_steps(false)?;
+        disk.space.folded(disk.db.stats().bytes_written - written);
+        Ok(())
+    }
+
+    /// Does the steps of the checkpoint. Its purges end when their time is used up.
+    fn run_steps(&mut self, only_purges: bool) -> Result<(), Error> {
+        let (shared, db) = (self.shared, &self.shared.disk.db);
+        let (mut worked, mut purged) = (Duration::ZERO, Duration::ZERO);
+        loop {
+            let step = StepTimer::begin();
+            let progress = db.checkpoint_step(STEP)?;
+            let (took, mut rest) = (step.0.elapsed(), step.rest());
+            worked += took;
+            if let Some(purge) = self.purge.as_mut().filter(|_| only_purges || db.is_purging()) {
+                (purged, rest) = (purged + took, purge.spend(took).min(REST_MAX));
+                if !purge.allows(purged) || only_purges && db.checkpoint_due(shared.now_ms()).is_some() {
+                    db.postpone_purges();
+                }
+            }
+            if progress == Progress::Done {
+                break;
+            }
+            if self.pace == CheckpointPace::Rested {
+                self.between_steps(rest)?;
+            }
+        }
+        // The rests do not count: alerts are made from the time that the checkpoint used the disk and the processors.
+        shared.observer.checkpointed(worked.as_secs_f64());
+        Ok(())
+    }
+
+    /// Does the work that cannot wait for the end of a long checkpoint, and rests if the overlay allows it.
+    fn between_steps(&mut self, rest: Duration) -> Result<(), Error> {
+        let shared = self.shared;
+        // The log grows meanwhile, and needs its next segment.
+        match (!self.tight).then(|| shared.disk.wal.prepare_spare(STEP)) {
+            None | Some(Ok(_) | Err(Error::NoSpace { .. })) => {}
+            Some(Err(error)) => return Err(error),
+        }
+        uncache_log(shared);
+        if let Some(purge) = &mut self.purge {
+            purge.search(shared)?;
+        }
+        if OverlayBacklog::measure(shared).allows_rest() {
+            shared.queues.checkpointer.wait(rest);
+        }
+        Ok(())
+    }
 }
 
 /// Frees all the space that the log and the tree file can do without, after a checkpoint found no room.
@@ -327,35 +459,11 @@ fn log_checkpoint_result(shared: &SharedState, error: Option<&Error>) {
     }
 }
 
-/// Folds the frozen overlay in steps.
-fn fold(shared: &SharedState, pace: CheckpointPace, tight: bool) -> Result<(), Error> {
-    let (begin, written) = (Instant::now(), shared.disk.db.stats().bytes_written);
-    let mut rested = Duration::ZERO;
-    shared.disk.db.log_durable(shared.disk.wal.durable().last_index);
-    // If a full disk cut the last checkpoint short, its overlay is still frozen, and this continues with it.
-    shared.disk.db.freeze()?;
-    loop {
-        let step = StepTimer::begin();
-        if shared.disk.db.checkpoint_step(STEP)? == Progress::Done {
-            break;
-        }
-        if pace == CheckpointPace::Rested {
-            // The log grows meanwhile, and needs its next segment.
-            match (!tight).then(|| shared.disk.wal.prepare_spare(STEP)) {
-                None | Some(Ok(_) | Err(Error::NoSpace { .. })) => {}
-                Some(Err(error)) => return Err(error),
-            }
-            if OverlayBacklog::measure(shared).allows_rest() {
-                let rest = Instant::now();
-                shared.queues.checkpointer.wait(step.rest());
-                rested += rest.elapsed();
-            }
-        }
+/// Lets the log of a cluster's only member drop applied entries from its memory. Only followers would read them.
+fn uncache_log(shared: &SharedState) {
+    if shared.cluster.view().members.iter().count() == 1 {
+        shared.disk.wal.uncache_through(shared.raft.applied_index.load(Ordering::Acquire));
     }
-    // The rests do not count: alerts are made from the time that the checkpoint used the disk and the processors.
-    shared.observer.checkpointed((begin.elapsed() - rested).as_secs_f64());
-    shared.disk.space.folded(shared.disk.db.stats().bytes_written - written);
-    Ok(())
 }
 
 /// Makes the last checkpoint of a clean stop. With it the next start has nothing to replay, and the tree file has

@@ -9,8 +9,8 @@
 //! |---|---|---|
 //! | replica | runs Raft and its ticks, gathers writes, appends to the log | applies, or waits for a disk |
 //! | log | writes and syncs what was appended | delays a batch: the next one forms during the sync |
-//! | state | applies committed entries, revokes leases, purges | holds Raft or the log back |
-//! | checkpointer | folds the overlay, prepares and releases log segments, scrubs | holds up other threads |
+//! | state | applies committed entries, revokes leases, begins purges | holds Raft or the log back |
+//! | checkpointer | folds the overlay, purges, prepares and releases log segments, scrubs | holds up other threads |
 //! | catchup | reads the history for watchers that lag | holds the hub's lock while it reads |
 
 mod backlog;
@@ -19,6 +19,7 @@ pub(super) mod checkpointer;
 pub(super) mod defragment;
 mod gather;
 pub(super) mod log;
+mod purger;
 pub(super) mod replica;
 mod scrubber;
 pub(super) mod state;

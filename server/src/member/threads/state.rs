@@ -14,7 +14,7 @@ use super::{
 use crate::member::{
     auth::cancel_reason,
     shared::{
-        CheckpointMessage, GuardedStage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage,
+        GuardedStage, IDLE, LocalProposal, ReadWaiter, ReplyTo, SharedState, StateMessage,
         stage::{NextTurn, Runner, Stage},
         wake_all,
     },
@@ -532,10 +532,8 @@ impl StateStage {
                 self.held_since_ms.get_or_insert(now_ms);
                 PurgeState::Waiting
             }
-            PurgeProgress::AwaitsCheckpoint => {
-                self.shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-                PurgeState::Waiting
-            }
+            // The checkpointer chooses the pace, and sends a message when it has got further.
+            PurgeProgress::AwaitsCheckpoint => PurgeState::Waiting,
         };
         Ok(())
     }
