@@ -10,6 +10,7 @@ mod log;
 mod member;
 mod puts;
 mod reads;
+mod written;
 
 #[global_allocator]
 static ALLOCATOR: alloc::Counting = alloc::Counting;
