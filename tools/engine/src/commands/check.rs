@@ -13,11 +13,12 @@ use serde::Serialize;
 
 use super::PAGE;
 use super::damage::{self, DamageReport};
+use super::follow::MemberContents;
 use super::log::{self, LogReport};
 use crate::bytes::{counted, grouped, percent, size};
 use crate::cli;
 use crate::member_paths::MemberPaths;
-use crate::outcome::{Outcome, Soundness};
+use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
 use crate::progress::{Progress, ProgressUnit};
 
@@ -87,7 +88,7 @@ pub fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
 
 /// Finds everything that is wrong with a store and its log.
 pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
-    let mut report = with_store(&paths.vfs, &paths.store, SCHEMA, |store| pass(store, deep))?;
+    let mut report = examine_store(paths, deep)?;
     report.file = paths.store_file().display().to_string();
     if let Some(dir) = &paths.log {
         match log::inspect(dir, Some(paths)) {
@@ -105,6 +106,17 @@ pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
     }
     report.verdict = Soundness::from_damages(report.damages).word();
     Ok(report)
+}
+
+/// Checks the store, or a private copy of it. A busy member overtakes every pass over a large store.
+fn examine_store(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
+    match MemberContents::new(paths.clone(), false).on_checkpoint(|store| pass(store, deep)) {
+        // A copy ends at the first damage. Only a pass over the store itself lists all of it.
+        Err(damage @ Failure::Damage(_)) => {
+            with_store(&paths.vfs, &paths.store, SCHEMA, |store| pass(store, deep)).map_err(|_| damage)
+        }
+        done => done,
+    }
 }
 
 fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {

@@ -148,7 +148,7 @@ fn fifty_looks_beside_a_writer_find_no_damage_and_change_no_byte() {
 }
 
 #[test]
-fn an_export_and_a_backup_complete_beside_a_writer_that_overtakes_them() {
+fn an_export_a_backup_and_a_check_complete_beside_a_writer_that_overtakes_them() {
     const OLD_KEYS: usize = 4_000;
     const ATTEMPTS_MAX: usize = 30;
     let mut world = World::in_memory(small_steps());
@@ -171,7 +171,7 @@ fn an_export_and_a_backup_complete_beside_a_writer_that_overtakes_them() {
             (0..ATTEMPTS_MAX).map(|n| engine(&dir, &args(n).iter().map(String::as_str).collect::<Vec<_>>()));
         runs.enumerate().find(|(_, ran)| ran.code != 0 || ran.err.contains("private copy"))
     };
-    let (export, backup) = std::thread::scope(|scope| {
+    let (export, backup, check) = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut revision = OLD_KEYS as i64 + 1;
             while !stop.load(Ordering::Acquire) {
@@ -185,9 +185,15 @@ fn an_export_and_a_backup_complete_beside_a_writer_that_overtakes_them() {
         });
         let export = overtaken(&|_| vec!["export".into(), "store".into()]);
         let backup = overtaken(&|n| vec!["backup".into(), "store".into(), made(&format!("backup-{n}"))]);
+        // A check may still give up on a log that changes this fast.
+        let checks = (0..ATTEMPTS_MAX).map(|_| engine(&dir, &["check", "--deep", "--json", "store"]));
+        let check = checks.filter(|ran| ran.code != 2).find(|ran| ran.err.contains("private copy"));
         stop.store(true, Ordering::Release);
-        (export, backup)
+        (export, backup, check)
     });
+    let report = json(&check.expect("a check was overtaken").with(0)).remove(0);
+    assert_eq!((&report["verdict"], &report["space_map"]), (&"sound".into(), &"sound".into()), "{report}");
+    assert!(report["content"]["live_keys"].as_u64() >= Some(OLD_KEYS as u64), "{report}");
     std::fs::write(made("export"), export.expect("an export was overtaken").1.with(0)).expect("writes");
     engine(&dir, &["import", &made("export"), &made("imported")]).with(0);
     assert!(old_keys(&made("imported")) == expected);
