@@ -3,7 +3,7 @@
 //!
 //! Owns      its directory, its ports and its flags, over all its starts.
 //! Holds     1. when `start` returns, the server has answered a request;
-//!           2. the server ends with the test, and after `LIFE_S` seconds at the latest, even if the test is
+//!           2. the server ends with the test, and at the end of its life at the latest, even if the test is
 //!              killed.
 //! Never     reads the format of a log: etcd must start in the same way.
 
@@ -24,7 +24,7 @@ use crate::process::{ServerProcess, append_to, bounded_command, cluster_flags, f
 use crate::proxy::Net;
 use crate::tools::Etcd;
 
-/// The longest life of a server.
+/// The longest life of a server, unless its test sets another.
 const LIFE_S: u32 = 1_800;
 
 /// How long a server may take to answer for the first time.
@@ -117,6 +117,7 @@ pub struct Server {
     net: Option<(Net, usize)>,
     /// The port that its peers dial.
     advertised_port: u16,
+    life_s: u32,
     /// `None` while it does not run.
     process: Option<ServerProcess>,
 }
@@ -137,6 +138,7 @@ impl Server {
             secure_port: 0,
             net: None,
             advertised_port: peer_port,
+            life_s: LIFE_S,
             process: None,
         }
     }
@@ -219,6 +221,11 @@ impl Server {
     /// Adds flags for the next start. If a flag is repeated, the last one counts.
     pub fn give(&mut self, flags: impl IntoIterator<Item = String>) {
         self.program.args.extend(flags);
+    }
+
+    /// Sets how long the server may run, from the next start on.
+    pub fn set_life(&mut self, life: Duration) {
+        self.life_s = life.as_secs().try_into().unwrap_or(u32::MAX);
     }
 
     /// Sets a variable for the next start, or removes it.
@@ -376,7 +383,7 @@ impl Server {
         if self.program.secure {
             client = format!("{client},{}", self.secure_url());
         }
-        let mut command = bounded_command(LIFE_S);
+        let mut command = bounded_command(self.life_s);
         command
             .args(&self.within)
             .arg(&self.program.path)
@@ -458,7 +465,10 @@ impl Server {
     }
 
     /// Returns the exit status if the server has ended. From then on it counts as not running.
-    fn exit_status(&mut self) -> Option<ExitStatus> {
+    ///
+    /// # Panics
+    /// If it counts as not running.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         let status = self.process.as_mut().expect("it was started").try_wait()?;
         self.process = None;
         Some(status)

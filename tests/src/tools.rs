@@ -2,7 +2,7 @@
 //! The programs that tests run: the reference etcd, the daemon under test, and the tool for its files.
 //!
 //! Owns      `target/etcd-3.5.1`, which is fetched once, `target/etcd-3.7.4` and the last release of Cairn, which
-//!           are built once, and the release builds of `cairn`, `cairnctl` and `engine`.
+//!           are built once, and the release builds of `cairn`, `cairnctl`, `engine` and `cairn-bench`.
 //! Holds     1. the reference is exactly the file with the SHA-256 below;
 //!           2. a missing tool counts as a skip, and as a failure under `CI=true`. A test that the machine does not
 //!              allow always counts as a skip.
@@ -120,12 +120,21 @@ pub fn cairnctl() -> PathBuf {
     CAIRNCTL.get_or_init(|| build("CAIRNCTL_BIN", "cairnctl", "cairnctl")).clone()
 }
 
+/// Returns the release build of the load generator: `CAIRN_BENCH_BIN`, or a build made now.
+///
+/// # Panics
+/// If it does not build.
+pub fn cairn_bench() -> PathBuf {
+    static BENCH: OnceLock<PathBuf> = OnceLock::new();
+    BENCH.get_or_init(|| build("CAIRN_BENCH_BIN", "cairn-bench", "cairn-bench")).clone()
+}
+
 /// Stages a release of the programs under test in `out`.
 ///
 /// # Panics
 /// If that fails.
 pub fn release(out: &Path) -> xtask::dist::Release {
-    let programs = [cairn(), cairnctl(), engine(), build("CAIRN_BENCH_BIN", "cairn-bench", "cairn-bench")];
+    let programs = [cairn(), cairnctl(), engine(), cairn_bench()];
     xtask::dist::Release::stage(&programs, out).expect("the release is staged")
 }
 

@@ -24,6 +24,7 @@ mod hostile;
 mod http;
 mod imports;
 mod kill;
+mod large;
 mod moving;
 mod partitions;
 mod reference;

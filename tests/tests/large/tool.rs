@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Runs `cairn-bench` and `engine` beside the test.
+//!
+//! Owns      their processes, and the reading of their output.
+//! Holds     a process ends with its handle, so a step that fails leaves none behind.
+//! Never     judges what they report.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use crate::large::report::progress;
+use crate::large::requests::POLL_INTERVAL;
+
+/// The line with which `cairn-bench kubernetes` begins to measure.
+const LOAD_STARTED: &str = "load: started";
+
+pub struct ToolProcess {
+    child: Child,
+    output: File,
+    has_started: Arc<AtomicBool>,
+}
+
+impl ToolProcess {
+    /// Starts a tool, and prints its standard error as progress.
+    pub fn spawn(command: &mut Command) -> ToolProcess {
+        let output = tempfile::tempfile().expect("a temporary file");
+        command.stdin(Stdio::null()).stdout(output.try_clone().expect("a handle")).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        let lines = BufReader::new(child.stderr.take().expect("a pipe")).lines();
+        let has_started = Arc::new(AtomicBool::new(false));
+        let flag = has_started.clone();
+        std::thread::spawn(move || {
+            for line in lines.map_while(Result::ok) {
+                flag.fetch_or(line.contains(LOAD_STARTED), Relaxed);
+                progress(format_args!("  | {line}"));
+            }
+        });
+        ToolProcess { child, output, has_started }
+    }
+
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("the tool is our child")
+    }
+
+    /// Waits until the load of Kubernetes has made its objects and its lists.
+    pub async fn wait_for_load(&mut self) {
+        while !self.has_started.load(Relaxed) {
+            assert_eq!(self.exit_status(), None, "the load has ended before it began");
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Tells the load of Kubernetes to end, check and report.
+    pub fn end_load(&mut self) {
+        if self.exit_status().is_none() {
+            kill_process(Pid::from_child(&self.child), Signal::USR1).expect("the tool is our child");
+        }
+    }
+
+    /// Waits for the end. Returns the exit status and the output, which is null if it is no JSON.
+    pub async fn wait(mut self) -> (ExitStatus, Value) {
+        let status = loop {
+            match self.exit_status() {
+                Some(status) => break status,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        };
+        let mut text = String::new();
+        self.output
+            .rewind()
+            .and_then(|()| self.output.read_to_string(&mut text))
+            .expect("the output is text");
+        (status, serde_json::from_str(&text).unwrap_or_default())
+    }
+}
+
+impl Drop for ToolProcess {
+    fn drop(&mut self) {
+        self.child.kill().and_then(|()| self.child.wait()).expect("the tool is our child");
+    }
+}
