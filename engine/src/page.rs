@@ -249,6 +249,16 @@ pub trait PageSource {
     /// If the source does not have all of them, or the read fails.
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error>;
 
+    /// Returns a copy of a leaf or a blob if the reader must not load it into a cache. The reader then calls nothing
+    /// else for these pages: it checks the copy itself, and that says nothing about the source's own bytes.
+    ///
+    /// # Errors
+    /// As [`extent`](PageSource::extent).
+    fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
+        let _ = (first, npages);
+        Ok(None)
+    }
+
     /// Called before the first access to pages for which [`is_verified`](PageSource::is_verified) returned false. A
     /// mapped source uses it to turn a fault that would kill the process into an error.
     ///
@@ -272,6 +282,10 @@ impl<S: PageSource + ?Sized> PageSource for &S {
         (**self).extent(first, npages)
     }
 
+    fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
+        (**self).uncached_copy(first, npages)
+    }
+
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
         (**self).probe(first, npages)
     }
@@ -288,6 +302,10 @@ impl<S: PageSource + ?Sized> PageSource for &S {
 impl<S: PageSource + ?Sized> PageSource for Arc<S> {
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         (**self).extent(first, npages)
+    }
+
+    fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
+        (**self).uncached_copy(first, npages)
     }
 
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {

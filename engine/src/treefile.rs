@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::error::{Corruption, Error, Result};
+use crate::io::mode::{self, FileVersion, ReadMode};
 use crate::io::{MapView, VFile};
 use crate::mutants::planted;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
@@ -25,6 +26,12 @@ const REREADS_MAX: u32 = 3;
 
 /// Most pages to cut off the file in one call: a few milliseconds of work for the file system.
 const CUT_PAGES_MAX: u64 = (16 << 20) / PAGE_BYTES as u64;
+
+/// Returns a number that no file of this process has had as its generation.
+fn next_generation() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
 
 /// Counts of what was done to a tree file since it was opened.
 #[derive(Debug, Default)]
@@ -49,6 +56,8 @@ pub(crate) struct TreeFile {
     /// Set by the first failed write or sync. Every later one returns this error.
     poisoned: OnceLock<Error>,
     verified: VerifiedBits,
+    /// Changes with each sync, and so between the last write of a checkpoint and its first reader.
+    generation: AtomicU64,
     pub(crate) counters: FileCounters,
 }
 
@@ -59,6 +68,7 @@ impl TreeFile {
             path: Arc::from(path),
             poisoned: OnceLock::new(),
             verified: VerifiedBits::new(),
+            generation: AtomicU64::new(next_generation()),
             counters: FileCounters::default(),
         }
     }
@@ -80,10 +90,18 @@ impl TreeFile {
 
     /// Reads from `first` until `out` is full. Tries a failed read again, and never reports it as damage.
     pub(crate) fn read(&self, first: PageId, out: &mut [u8]) -> Result<()> {
-        let offset = first.byte_offset();
+        self.with_retries(first.byte_offset(), |offset| self.file.read_at(out, offset))
+    }
+
+    /// Reads as [`TreeFile::read`] does, but leaves the page cache as it was.
+    pub(crate) fn read_uncached(&self, first: PageId, out: &mut [u8]) -> Result<()> {
+        self.with_retries(first.byte_offset(), |offset| self.file.read_uncached(out, offset))
+    }
+
+    fn with_retries(&self, offset: u64, mut read: impl FnMut(u64) -> std::io::Result<()>) -> Result<()> {
         let mut tries = 1;
         loop {
-            match self.file.read_at(out, offset) {
+            match read(offset) {
                 Ok(()) => return Ok(()),
                 Err(source) if tries == READS_MAX => {
                     return Err(Error::io("read", &self.path, Some(offset), source));
@@ -152,6 +170,7 @@ impl TreeFile {
     pub(crate) fn sync(&self) -> Result<()> {
         self.healthy()?;
         count(&self.counters.syncs, 1);
+        self.generation.store(next_generation(), Ordering::Relaxed);
         self.file.sync_data().map_err(|source| self.fatal("sync", None, source))
     }
 
@@ -247,6 +266,24 @@ impl FileSource {
         self.map.as_ref()
     }
 
+    /// Returns a copy of the extent if this thread reads past the cache and the extent is not there. `written` must
+    /// change with each write whose pages the caller may read before the next sync.
+    #[inline]
+    pub(crate) fn copy_if_absent(&self, first: PageId, npages: u32, written: u64) -> Result<Option<PageBuf>> {
+        if mode::current() != ReadMode::Uncached {
+            return Ok(None);
+        }
+        let (offset, len) = (first.byte_offset(), npages as usize * PAGE_BYTES);
+        if self.map_of(first, npages).is_none_or(|map| map.is_resident(offset, len)) {
+            return Ok(None);
+        }
+        let version: FileVersion = (self.file.generation.load(Ordering::Relaxed), written);
+        let read = |out: &mut [u8]| self.file.read_uncached(first, out);
+        let bytes = mode::with_window(version, |window| window.read(offset..offset + len as u64, read))?;
+        count(&self.file.counters.extents_read, 1);
+        Ok(Some(bytes.into()))
+    }
+
     fn map_of(&self, first: PageId, npages: u32) -> Option<&MapView> {
         let end = first.byte_offset() + u64::from(npages) * PAGE_BYTES as u64;
         self.map.as_ref().filter(|map| end <= map.reserved())
@@ -290,6 +327,11 @@ impl PageSource for CountingSource<'_> {
         self.source.bytes_of(first, npages)
     }
 
+    #[inline]
+    fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
+        self.source.uncached_copy(first, npages)
+    }
+
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
         self.source.probe(first, npages)
     }
@@ -310,19 +352,14 @@ impl PageSource for FileSource {
         self.bytes_of(first, npages)
     }
 
+    #[inline]
+    fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
+        self.copy_if_absent(first, npages, 0)
+    }
+
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
         let Some(map) = self.map_of(first, npages) else { return Ok(()) };
-        let offset = first.byte_offset();
-        let mut tries = 1;
-        loop {
-            match map.probe(offset, npages as usize * PAGE_BYTES) {
-                Ok(()) => return Ok(()),
-                Err(source) if tries == READS_MAX => {
-                    return Err(Error::io("read", &self.file.path, Some(offset), source));
-                }
-                Err(_) => tries += 1,
-            }
-        }
+        self.file.with_retries(first.byte_offset(), |offset| map.probe(offset, npages as usize * PAGE_BYTES))
     }
 
     fn is_verified(&self, page: PageId) -> bool {

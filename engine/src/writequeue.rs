@@ -10,6 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::IoSlice;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -161,6 +162,11 @@ impl PageSource for BuildSource<'_> {
             Some(bytes) if bytes.len() == npages as usize * PAGE_BYTES => Ok(bytes.clone().into()),
             _ => self.source.extent(first, npages),
         }
+    }
+
+    fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>> {
+        let written = self.source.file().counters.bytes_written.load(Ordering::Relaxed);
+        if self.queued(first) { Ok(None) } else { self.source.copy_if_absent(first, npages, written) }
     }
 
     fn probe(&self, first: PageId, npages: u32) -> Result<()> {

@@ -10,7 +10,7 @@
 
 use std::fs::File;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +20,9 @@ use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 use rustix::io::Errno;
 
 use super::sys::{self, MapRegistration};
+
+/// Most pages that one system call asks about.
+const PAGES_ASKED_MAX: usize = 256;
 
 /// A whole file, mapped. Clones share the mapping.
 #[derive(Clone, Debug)]
@@ -128,6 +131,12 @@ impl MapView {
         self.0.map.advise_range(Advice::WillNeed, at, len)
     }
 
+    /// Returns true if all of the range is in the page cache, or if the kernel does not tell. Costs one system call.
+    pub(crate) fn is_resident(&self, offset: u64, len: usize) -> bool {
+        let at = self.0.checked(offset, len);
+        absent_ranges(&self.0.map, at..at + len).is_empty()
+    }
+
     /// Asks the processor for the range, if it is in memory. The range needs no probe, and may lie anywhere.
     #[inline]
     pub(crate) fn prefetch(&self, offset: u64, len: usize) {
@@ -170,6 +179,36 @@ impl MappedRegion {
         }
         self.file.read_exact_at(&mut byte, last)
     }
+}
+
+/// Returns the runs of kernel pages that the range of `file` touches and that are not in the page cache.
+pub(super) fn absent_in_file(file: &File, offset: u64, len: usize) -> io::Result<Vec<Range<u64>>> {
+    let start = offset - offset % sys::kernel_page_bytes();
+    let len = (offset - start) as usize + len;
+    let map = MmapOptions::new().offset(start).len(len).map_raw_read_only(file)?;
+    let absent = absent_ranges(&map, 0..len);
+    Ok(absent.into_iter().map(|run| start + run.start as u64..start + run.end as u64).collect())
+}
+
+/// Returns the runs of kernel pages that `range` touches and that are not in the page cache. If the kernel does not
+/// tell, all pages count as present.
+fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
+    let page = sys::kernel_page_bytes() as usize;
+    let (mut absent, end) = (Vec::<Range<usize>>::new(), range.end.div_ceil(page));
+    for first in (range.start / page..end).step_by(PAGES_ASKED_MAX) {
+        let mut states = [0; PAGES_ASKED_MAX];
+        let states = &mut states[..(end - first).min(PAGES_ASKED_MAX)];
+        if sys::find_resident(map.as_ptr().wrapping_add(first * page), states).is_err() {
+            continue;
+        }
+        for (n, _) in (first..).zip(states).filter(|(_, state)| **state & 1 == 0) {
+            match absent.last_mut() {
+                Some(run) if run.end == n * page => run.end += page,
+                _ => absent.push(n * page..(n + 1) * page),
+            }
+        }
+    }
+    absent
 }
 
 impl Deref for MapBytes {

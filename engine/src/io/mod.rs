@@ -8,15 +8,20 @@
 //! Never     knows what a page, a batch or a checkpoint is; retries a failed write or sync.
 
 mod direct;
+mod aligned;
 #[allow(unsafe_code)] // one of the two files that may use `unsafe`: see the top of this file
 mod map;
+pub(crate) mod mode;
 mod pace;
 mod std;
 #[allow(unsafe_code)] // the other one
 mod sys;
 mod vfs;
+pub(crate) mod window;
 
+pub use self::aligned::AlignedBuffer;
 pub use self::map::{MapBytes, MapView};
+pub use self::mode::{cached, uncached};
 pub use self::pace::{Budget, Pacer, Progress};
 pub use self::std::StdVfs;
 pub(crate) use self::sys::prefetch;

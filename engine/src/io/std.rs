@@ -18,8 +18,8 @@ use std::sync::{Arc, OnceLock};
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
 use rustix::io::Errno;
 
-use super::sys;
-use super::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs};
+use super::aligned::DIRECT_ALIGN;
+use super::{AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, map, sys};
 
 /// Buffers given to one `pwritev`. The kernel's own limit is 1024.
 const WRITE_SLICES_MAX: usize = 512;
@@ -27,9 +27,6 @@ const WRITE_SLICES_MAX: usize = 512;
 /// The modes of new files and directories. A umask can only remove permissions.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
-
-/// A read past the page cache needs memory, offset and length that are multiples of this.
-const DIRECT_ALIGN: usize = 4096;
 
 /// The file system of the machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,14 +55,14 @@ impl StdFile {
     /// Reads past the page cache. Returns `false` if the system refuses this for the file or the range.
     fn read_direct(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
         let Some(file) = self.direct() else { return Ok(false) };
-        let mut buffer = vec![0; bytes.len() + DIRECT_ALIGN];
-        let start = buffer.as_ptr().align_offset(DIRECT_ALIGN);
-        let Some(aligned) = buffer.get_mut(start..start + bytes.len()) else { return Ok(false) };
-        match file.read_exact_at(aligned, offset) {
-            Ok(()) => {
-                bytes.copy_from_slice(aligned);
-                Ok(true)
-            }
+        let read = if bytes.as_ptr().addr().is_multiple_of(DIRECT_ALIGN) {
+            file.read_exact_at(bytes, offset)
+        } else {
+            let mut aligned = AlignedBuffer::zeroed(bytes.len());
+            file.read_exact_at(&mut aligned, offset).map(|()| bytes.copy_from_slice(&aligned))
+        };
+        match read {
+            Ok(()) => Ok(true),
             // The range is not aligned, or past the end. An ordinary read then returns the bytes or the right error.
             Err(e) if matches!(e.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::UnexpectedEof) => {
                 Ok(false)
@@ -193,6 +190,24 @@ impl VFile for StdFile {
         // If the system drops the clean pages, the next read gets them from the disk again.
         rustix::fs::fadvise(&self.file, offset, NonZeroU64::new(bytes.len() as u64), Advice::DontNeed)?;
         self.read_at(bytes, offset)
+    }
+
+    fn read_uncached(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        // A file that cannot be mapped does not tell what is in the cache.
+        let absent = map::absent_in_file(&self.file, offset, bytes.len());
+        if !absent.as_ref().is_ok_and(Vec::is_empty) && self.read_direct(bytes, offset)? {
+            return Ok(());
+        }
+        self.read_at(bytes, offset)?;
+        absent.into_iter().flatten().for_each(|run| self.evict(run.start, run.end - run.start));
+        Ok(())
+    }
+
+    fn evict(&self, offset: u64, bytes: u64) {
+        // A length of zero would mean the rest of the file. If the hint fails, the pages only stay longer.
+        if let Some(bytes) = NonZeroU64::new(bytes) {
+            rustix::fs::fadvise(&self.file, offset, Some(bytes), Advice::DontNeed).ok();
+        }
     }
 
     fn write_at(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
@@ -361,6 +376,11 @@ mod tests {
                 let mut read = vec![0; len];
                 file.read_medium(&mut read, at as u64).expect("read");
                 assert!(read == bytes[at..at + len], "{len} bytes at {at}");
+                file.sync_data().expect("sync");
+                file.drop_cache().expect("advice");
+                let mut read = AlignedBuffer::zeroed(len);
+                file.read_uncached(&mut read, at as u64).expect("read");
+                assert!(read[..] == bytes[at..at + len], "{len} bytes at {at}, past the cache");
             }
             file.write_all_at(b"later", 4096).expect("write");
             let mut read = vec![0; 4096];

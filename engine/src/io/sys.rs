@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! System calls that the other crates do not offer: the handler for `SIGBUS`, the kernel's page size, and the start
-//! of writeback. Also the one instruction that safe Rust lacks: the prefetch.
+//! System calls that the other crates do not offer: the handler for `SIGBUS`, the kernel's page size, the start of
+//! writeback, and which pages are in memory. Also the one instruction that safe Rust lacks: the prefetch.
 //!
 //! Owns      the table of mapped address ranges that the signal handler reads.
 //! Holds     1. a `SIGBUS` inside one of the engine's maps ends the process after one line that names file and page;
@@ -39,6 +39,18 @@ pub(super) fn begin_writeback(file: &File, offset: u64, bytes: u64) -> io::Resul
     let (offset, bytes) = (range(offset)?, range(bytes)?);
     // SAFETY: the call takes plain numbers; the descriptor is open for as long as `file` is borrowed.
     if unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
+}
+
+/// Sets the lowest bit of each byte of `pages` if that kernel page, counted from `start`, is in memory. `start` is the
+/// beginning of a page. The call loads nothing.
+pub(super) fn find_resident(start: *const u8, pages: &mut [u8]) -> io::Result<()> {
+    let bytes = pages.len() * kernel_page_bytes() as usize;
+    // SAFETY: the kernel writes one byte for each page of the range, and `pages` has that many. It does not access
+    // the range itself, and returns an error if a part of it is not mapped.
+    if unsafe { libc::mincore(start.cast_mut().cast(), bytes, pages.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(())

@@ -69,6 +69,15 @@ pub trait VFile: Send + Sync + fmt::Debug {
     fn read_medium(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         self.read_at(bytes, offset)
     }
+    /// Reads as [`read_at`](VFile::read_at) does, but leaves the system's cache as it was, as far as the system
+    /// supports that. Nothing is read ahead, so ask for long runs. An [`AlignedBuffer`](super::AlignedBuffer) saves a
+    /// copy. A type that wraps another file must forward this call.
+    fn read_uncached(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_at(bytes, offset)
+    }
+    /// Hints that nobody needs the range soon. The system drops its pages from the cache, unless they are mapped or
+    /// not yet on the disk. A type that wraps another file must forward this call.
+    fn evict(&self, _offset: u64, _bytes: u64) {}
     /// Writes all of `bytes` at `offset`, and grows the file if needed.
     fn write_at(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Asks the system to start writing the range to the disk, and does not wait. A later sync then has little left

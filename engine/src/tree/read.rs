@@ -188,6 +188,8 @@ pub(super) struct ExtentBuf {
     touched: Cell<u64>,
     /// All pages are known to be readable.
     probed: Cell<bool>,
+    /// The bytes are an uncached copy, so what the source remembers about its pages does not apply.
+    is_copy: bool,
 }
 
 impl ExtentBuf {
@@ -211,7 +213,9 @@ impl ExtentBuf {
         if want.birth > parent_birth {
             return Err(bad("birth of a pointer's target", parent_birth, want.birth));
         }
-        let buf = src.extent(want.page, want.npages.into())?;
+        let copy = if want.level == 0 { src.uncached_copy(want.page, want.npages.into())? } else { None };
+        let is_copy = copy.is_some();
+        let buf = copy.map_or_else(|| src.extent(want.page, want.npages.into()), Ok)?;
         if buf.len() != usize::from(want.npages) * PAGE_BYTES {
             return Err(bad(
                 "bytes of an extent",
@@ -220,9 +224,11 @@ impl ExtentBuf {
             ));
         }
         let (crc, birth) = want.sum_and_birth(&buf);
-        let verified = src.is_verified(want.page);
+        let verified = !is_copy && src.is_verified(want.page);
         if !verified {
-            src.probe(want.page, 1)?;
+            if !is_copy {
+                src.probe(want.page, 1)?;
+            }
             let sum = crc::header_page(crc::salt(ctx.uuid, want.page, birth), &buf[..PAGE_BYTES]);
             if sum != crc && !planted("tree-parent-checksum-ignored") {
                 return Err(bad("checksum of a header page", crc.into(), sum.into()));
@@ -239,10 +245,10 @@ impl ExtentBuf {
         if !same {
             return Err(want.mismatch(ctx, &head));
         }
-        if !verified {
+        if !verified && !is_copy {
             src.set_verified(want.page);
         }
-        Ok(ExtentBuf { buf, head, touched: Cell::new(1), probed: Cell::new(false) })
+        Ok(ExtentBuf { buf, head, touched: Cell::new(1), probed: Cell::new(is_copy), is_copy })
     }
 
     /// Probes all pages with one call, for a caller that will read them all. If that fails, `touch` later finds the
@@ -253,7 +259,9 @@ impl ExtentBuf {
     {
         let npages = u32::from(self.head.npages);
         let unverified = |page: &u32| !src.is_verified(self.head.page.plus((*page).into()));
-        if let Some(first) = (1..npages).find(unverified) {
+        if !self.is_copy
+            && let Some(first) = (1..npages).find(unverified)
+        {
             let found = src.probe(self.head.page.plus(first.into()), npages - first);
             self.probed.set(found.is_ok());
         }
@@ -286,7 +294,7 @@ impl ExtentBuf {
         S: PageSource + ?Sized,
     {
         let id = self.head.page.plus(page as u64);
-        if page > 0 && !src.is_verified(id) {
+        if page > 0 && (self.is_copy || !src.is_verified(id)) {
             let at = page * PAGE_BYTES;
             let stated = page_crc(&self.buf[..PAGE_BYTES], page);
             let (Some(bytes), Some(stated)) = (self.buf.get(at..at + PAGE_BYTES), stated) else {
@@ -304,7 +312,9 @@ impl ExtentBuf {
                     self.fault(ctx, DecodeError::new("checksum of a page", at, stated.into(), sum.into()))
                 );
             }
-            src.set_verified(id);
+            if !self.is_copy {
+                src.set_verified(id);
+            }
         }
         if page < 64 {
             self.touched.set(self.touched.get() | 1 << page);

@@ -155,6 +155,10 @@ impl<S: PageSource + ?Sized> PageSource for UncachedSource<'_, S> {
         self.0.extent(first, npages)
     }
 
+    fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
+        self.0.uncached_copy(first, npages)
+    }
+
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
         self.0.probe(first, npages)
     }

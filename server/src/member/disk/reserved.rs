@@ -96,6 +96,14 @@ impl VFile for ReservedFile {
         self.inner.read_medium(bytes, offset)
     }
 
+    fn read_uncached(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        self.inner.read_uncached(bytes, offset)
+    }
+
+    fn evict(&self, offset: u64, bytes: u64) {
+        self.inner.evict(offset, bytes);
+    }
+
     fn write_at(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         self.inner.write_at(bytes, offset)
     }
