@@ -113,6 +113,13 @@ impl Db {
         View(self.shared().published())
     }
 
+    /// Returns true if a read has missed a page in memory within the last ten seconds. Only reads inside
+    /// [`io::waiting`](crate::io::waiting) and [`io::without_waiting`](crate::io::without_waiting) count.
+    #[inline]
+    pub fn is_cold(&self, now_ms: u64) -> bool {
+        self.0.file.residency.is_cold(now_ms)
+    }
+
     /// Returns the id that identifies the current content of the data directory.
     pub fn install_id(&self) -> InstallId {
         self.0.install

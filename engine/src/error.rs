@@ -51,6 +51,9 @@ pub enum Error {
     /// The caller of a read has gone, so the read did not finish.
     #[error("nobody waits for this read any more")]
     Abandoned,
+    /// A read that must not wait for the disk needs a page that is not in memory. Another thread can repeat it.
+    #[error("a page of the store is not in memory, and this read must not wait for the disk")]
+    NotResident,
     /// The caller promised keys of a tree in order, and they were not. None of the writes count.
     #[error(
         "keys given to tree {tree} are out of order: report this as a bug; the store on disk is as before"

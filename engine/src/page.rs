@@ -259,6 +259,12 @@ pub trait PageSource {
         Ok(None)
     }
 
+    /// Begins to load pages that the reader will need, if they are not in memory. Returns true if it did.
+    fn read_ahead(&self, first: PageId, npages: u32) -> bool {
+        let _ = (first, npages);
+        false
+    }
+
     /// Called before the first access to pages for which [`is_verified`](PageSource::is_verified) returned false. A
     /// mapped source uses it to turn a fault that would kill the process into an error.
     ///
@@ -270,7 +276,7 @@ pub trait PageSource {
     }
 
     /// Returns true if the page passed its checksum since it was last written. A source that reads afresh each time
-    /// returns false.
+    /// returns false. So may one that knows that the page has left memory.
     fn is_verified(&self, page: PageId) -> bool;
 
     /// Records that the page passed its checksum.
@@ -284,6 +290,10 @@ impl<S: PageSource + ?Sized> PageSource for &S {
 
     fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
         (**self).uncached_copy(first, npages)
+    }
+
+    fn read_ahead(&self, first: PageId, npages: u32) -> bool {
+        (**self).read_ahead(first, npages)
     }
 
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
@@ -306,6 +316,10 @@ impl<S: PageSource + ?Sized> PageSource for Arc<S> {
 
     fn uncached_copy(&self, first: PageId, npages: u32) -> Result<Option<PageBuf>, Error> {
         (**self).uncached_copy(first, npages)
+    }
+
+    fn read_ahead(&self, first: PageId, npages: u32) -> bool {
+        (**self).read_ahead(first, npages)
     }
 
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {

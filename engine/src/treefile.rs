@@ -13,10 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::error::{Corruption, Error, Result};
-use crate::io::mode::{self, FileVersion, ReadMode};
+use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
 use crate::io::{MapView, VFile};
 use crate::mutants::planted;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
+use crate::residency::Residency;
 use crate::verified::VerifiedBits;
 
 /// How often a read is tried before its failure counts.
@@ -58,6 +59,7 @@ pub(crate) struct TreeFile {
     verified: VerifiedBits,
     /// Changes with each sync, and so between the last write of a checkpoint and its first reader.
     generation: AtomicU64,
+    pub(crate) residency: Residency,
     pub(crate) counters: FileCounters,
 }
 
@@ -69,6 +71,7 @@ impl TreeFile {
             poisoned: OnceLock::new(),
             verified: VerifiedBits::new(),
             generation: AtomicU64::new(next_generation()),
+            residency: Residency::default(),
             counters: FileCounters::default(),
         }
     }
@@ -278,10 +281,21 @@ impl FileSource {
             return Ok(None);
         }
         let version: FileVersion = (self.file.generation.load(Ordering::Relaxed), written);
-        let read = |out: &mut [u8]| self.file.read_uncached(first, out);
+        let read = |out: &mut [u8]| mode::wait_for_disk(|| self.file.read_uncached(first, out));
         let bytes = mode::with_window(version, |window| window.read(offset..offset + len as u64, read))?;
         count(&self.file.counters.extents_read, 1);
         Ok(Some(bytes.into()))
+    }
+
+    /// Returns true if one of the pages is not in memory. The disk may then return other bytes than before, so the
+    /// pages need a new check.
+    fn misses(&self, map: &MapView, first: PageId, npages: u32, now_ms: u64) -> bool {
+        if self.file.residency.contains(map, first, npages, now_ms) {
+            return false;
+        }
+        self.file.residency.note_miss(now_ms);
+        self.file.forget(first, npages.into());
+        true
     }
 
     fn map_of(&self, first: PageId, npages: u32) -> Option<&MapView> {
@@ -332,6 +346,10 @@ impl PageSource for CountingSource<'_> {
         self.source.uncached_copy(first, npages)
     }
 
+    fn read_ahead(&self, first: PageId, npages: u32) -> bool {
+        self.source.read_ahead(first, npages)
+    }
+
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
         self.source.probe(first, npages)
     }
@@ -357,13 +375,48 @@ impl PageSource for FileSource {
         self.copy_if_absent(first, npages, 0)
     }
 
-    fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
-        let Some(map) = self.map_of(first, npages) else { return Ok(()) };
-        self.file.with_retries(first.byte_offset(), |offset| map.probe(offset, npages as usize * PAGE_BYTES))
+    fn read_ahead(&self, first: PageId, npages: u32) -> bool {
+        let Some(map) = self.map_of(first, npages) else { return false };
+        let (offset, len) = (first.byte_offset(), npages as usize * PAGE_BYTES);
+        let is_absent = match mode::current() {
+            ReadMode::Waiting(now_ms) | ReadMode::Requesting(now_ms) => {
+                self.misses(map, first, npages, now_ms)
+            }
+            ReadMode::Cached => !self.file.verified.get(first.get()) && !map.is_resident(offset, len),
+            // Even a request can wait for the disk.
+            ReadMode::Uncached | ReadMode::Refusing(_) => false,
+        };
+        // Without the hint, the kernel reads one page at a time.
+        is_absent && map.will_need(offset, len).is_ok()
     }
 
+    fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
+        let Some(map) = self.map_of(first, npages) else { return Ok(()) };
+        let (offset, len) = (first.byte_offset(), npages as usize * PAGE_BYTES);
+        let load = || self.file.with_retries(offset, |offset| map.probe(offset, len));
+        let mode = mode::current();
+        if !mode.now_ms().is_some_and(|now_ms| self.misses(map, first, npages, now_ms)) {
+            return load();
+        }
+        match mode {
+            ReadMode::Refusing(_) => Err(Error::NotResident),
+            ReadMode::Requesting(_) => {
+                // If the hint fails, the wait for the request loads the pages.
+                map.will_need(offset, len).ok();
+                mode::note_request(PageRequest { map: map.clone(), offset, len });
+                Err(Error::NotResident)
+            }
+            ReadMode::Waiting(_) | ReadMode::Cached | ReadMode::Uncached => mode::wait_for_disk(load),
+        }
+    }
+
+    #[inline]
     fn is_verified(&self, page: PageId) -> bool {
-        self.map_of(page, 1).is_some() && self.file.verified.get(page.get())
+        let Some(map) = self.map_of(page, 1) else { return false };
+        self.file.verified.get(page.get())
+            && mode::current()
+                .now_ms()
+                .is_none_or(|now_ms| self.file.residency.contains(map, page, 1, now_ms))
     }
 
     fn set_verified(&self, page: PageId) {

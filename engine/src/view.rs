@@ -15,8 +15,10 @@ use std::sync::Arc;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::cursor::Cursor;
 use crate::error::Result;
+use crate::io::mode::{self, ReadMode};
 use crate::prefetch::{self, READS_TOGETHER};
 use crate::published::{PublishedState, Value};
+use crate::readahead::load_together;
 use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::Bounds;
@@ -48,6 +50,7 @@ impl View {
                 .overlays()
                 .map(|layer| (layer.overlay.append_log(tree_index), layer.append_lens[tree_index]))
         };
+        self.load_ahead(tree, keys);
         for keys in keys.chunks(READS_TOGETHER) {
             let mut leaves = [const { None }; READS_TOGETHER];
             for (key, leaf) in keys.iter().zip(&mut leaves) {
@@ -66,6 +69,22 @@ impl View {
             keys.iter().zip(prefetch::values(&values)).try_for_each(|(key, value)| see(key, value))?;
         }
         Ok(())
+    }
+
+    /// Loads the values of these keys from the disk together, if [`View::reads_ahead`].
+    #[inline]
+    pub fn load_ahead(&self, tree: &TreeDef, keys: &[AppendKey]) {
+        if self.reads_ahead() {
+            load_together(keys, |key| self.get(tree, key).map(drop));
+        }
+    }
+
+    /// Returns true if this thread runs inside [`io::waiting`](crate::io::waiting), and the store
+    /// [is cold](crate::Db::is_cold).
+    #[inline]
+    pub fn reads_ahead(&self) -> bool {
+        let residency = &self.0.checkpoint.source().file().residency;
+        matches!(mode::current(), ReadMode::Waiting(now_ms) if residency.is_cold(now_ms))
     }
 
     /// Returns a cursor before the first entry of `tree`.

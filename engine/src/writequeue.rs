@@ -169,6 +169,10 @@ impl PageSource for BuildSource<'_> {
         if self.queued(first) { Ok(None) } else { self.source.copy_if_absent(first, npages, written) }
     }
 
+    fn read_ahead(&self, first: PageId, npages: u32) -> bool {
+        !self.queued(first) && self.source.read_ahead(first, npages)
+    }
+
     fn probe(&self, first: PageId, npages: u32) -> Result<()> {
         if self.queued(first) { Ok(()) } else { self.source.probe(first, npages) }
     }

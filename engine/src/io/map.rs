@@ -133,8 +133,13 @@ impl MapView {
 
     /// Returns true if all of the range is in the page cache, or if the kernel does not tell. Costs one system call.
     pub(crate) fn is_resident(&self, offset: u64, len: usize) -> bool {
+        self.absent(offset, len).is_empty()
+    }
+
+    /// Returns the runs of kernel pages that the range touches and that are not in the page cache.
+    pub(crate) fn absent(&self, offset: u64, len: usize) -> Vec<Range<usize>> {
         let at = self.0.checked(offset, len);
-        absent_ranges(&self.0.map, at..at + len).is_empty()
+        absent_ranges(&self.0.map, at..at + len)
     }
 
     /// Asks the processor for the range, if it is in memory. The range needs no probe, and may lie anywhere.

@@ -21,7 +21,7 @@ pub(crate) mod window;
 
 pub use self::aligned::AlignedBuffer;
 pub use self::map::{MapBytes, MapView};
-pub use self::mode::{cached, uncached};
+pub use self::mode::{DiskWaiter, cached, uncached, waiting, without_waiting};
 pub use self::pace::{Budget, Pacer, Progress};
 pub use self::std::StdVfs;
 pub(crate) use self::sys::prefetch;

@@ -8,7 +8,9 @@
 //! Never     reads a file or a clock.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
+use super::MapView;
 use super::window::ReadWindow;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +19,38 @@ pub(crate) enum ReadMode {
     Cached,
     /// The thread reads a leaf or a blob into memory of its own.
     Uncached,
+    /// As `Cached`, but the thread reads ahead, and tells its [`DiskWaiter`]. The number is the time in milliseconds.
+    Waiting(u64),
+    /// The read fails.
+    Refusing(u64),
+    /// The read fails, and the kernel begins to load the page.
+    Requesting(u64),
+}
+
+impl ReadMode {
+    /// Returns the time, if the mode looks out for absent pages.
+    #[inline]
+    pub(crate) fn now_ms(self) -> Option<u64> {
+        match self {
+            ReadMode::Cached | ReadMode::Uncached => None,
+            ReadMode::Waiting(now_ms) | ReadMode::Refusing(now_ms) | ReadMode::Requesting(now_ms) => {
+                Some(now_ms)
+            }
+        }
+    }
+}
+
+/// Lets the owner of a thread give away what the thread does not need while it waits for the disk.
+pub trait DiskWaiter: Send + Sync {
+    /// Calls `load` once. It blocks until the disk has answered.
+    fn wait(&self, load: &mut dyn FnMut());
+}
+
+/// Bytes that the kernel has begun to load.
+pub(crate) struct PageRequest {
+    pub(crate) map: MapView,
+    pub(crate) offset: u64,
+    pub(crate) len: usize,
 }
 
 /// Names one state of one file. A window is valid for one state.
@@ -25,6 +59,29 @@ pub(crate) type FileVersion = (u64, u64);
 thread_local! {
     static MODE: Cell<ReadMode> = const { Cell::new(ReadMode::Cached) };
     static WINDOW: RefCell<Option<(FileVersion, ReadWindow)>> = const { RefCell::new(None) };
+    static WAITER: RefCell<Option<Arc<dyn DiskWaiter>>> = const { RefCell::new(None) };
+    static REQUESTS: RefCell<Vec<PageRequest>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Runs `read` on a thread that must not wait for the disk. If it needs a page of a mapped store that is not in
+/// memory, it gets [`Error::NotResident`](crate::Error::NotResident). The engine cannot notice a page that the kernel
+/// evicts within two seconds after it was seen. `now_ms` comes from a clock that never goes back.
+#[inline]
+pub fn without_waiting<T>(now_ms: u64, read: impl FnOnce() -> T) -> T {
+    in_mode(ReadMode::Refusing(now_ms), read)
+}
+
+/// Runs `read` on a thread that may wait for the disk. It reads ahead where pages are absent, and each wait passes
+/// through `waiter`. `now_ms` comes from the same clock as for [`without_waiting`].
+pub fn waiting<T>(now_ms: u64, waiter: Option<Arc<dyn DiskWaiter>>, read: impl FnOnce() -> T) -> T {
+    struct WaiterGuard(Option<Arc<dyn DiskWaiter>>);
+    impl Drop for WaiterGuard {
+        fn drop(&mut self) {
+            WAITER.set(self.0.take());
+        }
+    }
+    let _guard = WaiterGuard(WAITER.replace(waiter));
+    in_mode(ReadMode::Waiting(now_ms), read)
 }
 
 /// Runs `walk` so that the leaves and blobs that it reads push nothing out of the page cache.
@@ -40,6 +97,24 @@ pub fn uncached<T>(walk: impl FnOnce() -> T) -> T {
 /// Runs `read` through the page cache, even inside [`uncached`].
 pub fn cached<T>(read: impl FnOnce() -> T) -> T {
     in_mode(ReadMode::Cached, read)
+}
+
+/// Runs `reads`, and returns the requests that they have made.
+pub(crate) fn requesting(now_ms: u64, reads: impl FnOnce()) -> Vec<PageRequest> {
+    in_mode(ReadMode::Requesting(now_ms), reads);
+    REQUESTS.take()
+}
+
+pub(crate) fn note_request(request: PageRequest) {
+    REQUESTS.with_borrow_mut(|requests| requests.push(request));
+}
+
+/// Runs `load`, which blocks until the disk has answered.
+pub(crate) fn wait_for_disk<T>(mut load: impl FnMut() -> T) -> T {
+    let Some(waiter) = WAITER.with_borrow(Clone::clone) else { return load() };
+    let mut loaded = None;
+    waiter.wait(&mut || loaded = Some(load()));
+    loaded.unwrap_or_else(load)
 }
 
 #[inline]

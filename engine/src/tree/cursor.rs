@@ -7,6 +7,8 @@
 //!           2. after an error every further call returns that error, so no entry is skipped silently.
 //! Never     copies a value. Allocates nothing once its key buffer has the size of the longest key.
 
+use std::iter::successors;
+
 use super::TreeContext;
 use super::read::{Node, ValueRef, open_root};
 use crate::error::Error;
@@ -24,6 +26,8 @@ pub struct Cursor<S> {
     key: Vec<u8>,
     /// The index of the last returned entry in the leaf at the end of `path`.
     current: Option<usize>,
+    /// How often the cursor has moved to a neighbouring leaf since its last seek.
+    leaves_passed: usize,
     failed: Option<Error>,
 }
 
@@ -88,7 +92,16 @@ impl<'c, S: PageSource> CursorEntry<'c, S> {
 impl<S: PageSource> Cursor<S> {
     pub fn new(src: S, ctx: &TreeContext, root: &TreeRoot) -> Cursor<S> {
         let ctx = ctx.clone();
-        Cursor { src, ctx, root: *root, path: Vec::new(), key: Vec::new(), current: None, failed: None }
+        Cursor {
+            src,
+            ctx,
+            root: *root,
+            path: Vec::new(),
+            key: Vec::new(),
+            current: None,
+            leaves_passed: 0,
+            failed: None,
+        }
     }
 
     /// Moves to just before the first entry whose key is not below `key`.
@@ -169,6 +182,7 @@ impl<S: PageSource> Cursor<S> {
         locate: impl Fn(&Node, &S, &TreeContext) -> Result<usize, Error>,
     ) -> Result<(), Error> {
         self.path.clear();
+        self.leaves_passed = 0;
         let Some((mut node, mut level)) = open_root(&self.src, &self.ctx, &self.root)? else { return Ok(()) };
         while level > 0 {
             level -= 1;
@@ -188,8 +202,7 @@ impl<S: PageSource> Cursor<S> {
             self.descend(|_, _, _| Ok(0), |_, _, _| Ok(0))?;
         }
         if self.path.last().is_some_and(|leaf| leaf.index == leaf.node.count())
-            && !self
-                .next_leaf(|step| (step.index + 1 < step.node.count()).then_some(step.index + 1), |_| 0)?
+            && !self.next_leaf(|node, index| (index + 1 < node.count()).then_some(index + 1), |_| 0)?
         {
             return Ok(());
         }
@@ -202,7 +215,7 @@ impl<S: PageSource> Cursor<S> {
 
     fn step_back(&mut self) -> Result<(), Error> {
         if self.path.last().is_none_or(|leaf| leaf.index == 0)
-            && !self.next_leaf(|step| step.index.checked_sub(1), |node| node.count())?
+            && !self.next_leaf(|_, index| index.checked_sub(1), |node| node.count())?
         {
             return Ok(());
         }
@@ -217,17 +230,23 @@ impl<S: PageSource> Cursor<S> {
     /// Moves to the neighbouring leaf. Without one, returns `false` and does not move.
     fn next_leaf(
         &mut self,
-        sideways: impl Fn(&PathStep) -> Option<usize>,
+        sideways: impl Fn(&Node, usize) -> Option<usize>,
         enter: impl Fn(&Node) -> usize,
     ) -> Result<bool, Error> {
         let Some(above) = self.path.len().checked_sub(1) else { return Ok(false) };
-        let turn = (0..above).rev().find_map(|depth| sideways(&self.path[depth]).map(|index| (depth, index)));
+        let mut steps = self.path[..above].iter().enumerate().rev();
+        let turn = steps.find_map(|(depth, step)| Some((depth, sideways(&step.node, step.index)?)));
         let Some((depth, index)) = turn else { return Ok(false) };
         self.path.truncate(depth + 1);
         self.path[depth].index = index;
         loop {
             let Some(step) = self.path.last() else { return Ok(false) };
             let Some(level) = step.node.level().checked_sub(1) else { return Ok(true) };
+            if level == 0 {
+                let children = successors(Some(step.index), |index| sideways(&step.node, *index));
+                step.node.read_children_ahead(&self.src, &self.ctx, children, self.leaves_passed);
+                self.leaves_passed += 1;
+            }
             let ptr = step.node.child(&self.ctx, step.index)?;
             let node = Node::open(&self.src, &self.ctx, &ptr, level, step.node.birth())?;
             if level == 0 {

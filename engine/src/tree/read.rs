@@ -180,6 +180,12 @@ impl ExpectedExtent {
 /// The first bytes of a node hold its arrays and keys. They are loaded together, before the search needs them.
 const AHEAD_BYTES: usize = 640;
 
+/// A leaf of at most this many pages is read from the disk as a whole.
+const WHOLE_LEAF_PAGES_MAX: u16 = 2;
+
+/// Most nodes that a walk reads ahead.
+const SIBLINGS_AHEAD_MAX: usize = 32;
+
 /// The bytes of an extent. Its header is checked, and each page is verified when it is touched.
 pub(super) struct ExtentBuf {
     buf: PageBuf,
@@ -188,6 +194,8 @@ pub(super) struct ExtentBuf {
     touched: Cell<u64>,
     /// All pages are known to be readable.
     probed: Cell<bool>,
+    /// The page after those that were last read ahead.
+    requested_end: Cell<usize>,
     /// The bytes are an uncached copy, so what the source remembers about its pages does not apply.
     is_copy: bool,
 }
@@ -227,6 +235,10 @@ impl ExtentBuf {
         let verified = !is_copy && src.is_verified(want.page);
         if !verified {
             if !is_copy {
+                // Of a large leaf a reader may need only one value.
+                if want.npages > 1 && (want.blob || want.level > 0 || want.npages <= WHOLE_LEAF_PAGES_MAX) {
+                    src.read_ahead(want.page, want.npages.into());
+                }
                 src.probe(want.page, 1)?;
             }
             let sum = crc::header_page(crc::salt(ctx.uuid, want.page, birth), &buf[..PAGE_BYTES]);
@@ -248,7 +260,14 @@ impl ExtentBuf {
         if !verified && !is_copy {
             src.set_verified(want.page);
         }
-        Ok(ExtentBuf { buf, head, touched: Cell::new(1), probed: Cell::new(is_copy), is_copy })
+        Ok(ExtentBuf {
+            buf,
+            head,
+            touched: Cell::new(1),
+            probed: Cell::new(is_copy),
+            requested_end: Cell::new(0),
+            is_copy,
+        })
     }
 
     /// Probes all pages with one call, for a caller that will read them all. If that fails, `touch` later finds the
@@ -262,6 +281,7 @@ impl ExtentBuf {
         if !self.is_copy
             && let Some(first) = (1..npages).find(unverified)
         {
+            src.read_ahead(self.head.page.plus(first.into()), npages - first);
             let found = src.probe(self.head.page.plus(first.into()), npages - first);
             self.probed.set(found.is_ok());
         }
@@ -281,15 +301,16 @@ impl ExtentBuf {
             let wanted = (u64::MAX >> (63 - last)) & (u64::MAX << first);
             let mut missing = wanted & !self.touched.get();
             while missing != 0 {
-                self.touch_page(src, ctx, missing.trailing_zeros() as usize)?;
+                self.touch_page(src, ctx, missing.trailing_zeros() as usize, last)?;
                 missing &= missing - 1;
             }
             return Ok(());
         }
-        (first..=last).try_for_each(|page| self.touch_page(src, ctx, page))
+        (first..=last).try_for_each(|page| self.touch_page(src, ctx, page, last))
     }
 
-    fn touch_page<S>(&self, src: &S, ctx: &TreeContext, page: usize) -> Result<(), Error>
+    /// Verifies one page. The caller needs the pages up to `last` too.
+    fn touch_page<S>(&self, src: &S, ctx: &TreeContext, page: usize, last: usize) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
     {
@@ -304,6 +325,10 @@ impl ExtentBuf {
                 ));
             };
             if !self.probed.get() {
+                let end = usize::from(self.head.npages).min(last + 1);
+                if end > page + 1 && self.requested_end.replace(end) != end {
+                    src.read_ahead(id, (end - page) as u32);
+                }
                 src.probe(id, 1)?;
             }
             let sum = crc::page(crc::salt(ctx.uuid, id, self.head.birth), bytes);
@@ -383,6 +408,28 @@ impl Node {
     #[inline]
     pub fn child(&self, ctx: &TreeContext, index: usize) -> Result<NodePtr, Error> {
         self.layout.child(self.extent.bytes(), index).map_err(|fault| self.extent.fault(ctx, fault))
+    }
+
+    /// Begins to load the first of these children if it is not in memory, and then one more for each of the `passed`
+    /// nodes that the walk has behind it. So a walk reads at most twice what it needs.
+    pub fn read_children_ahead<S>(
+        &self,
+        src: &S,
+        ctx: &TreeContext,
+        children: impl Iterator<Item = usize>,
+        passed: usize,
+    ) where
+        S: PageSource + ?Sized,
+    {
+        let children = children.take(1 + passed.min(SIBLINGS_AHEAD_MAX));
+        let pointers = children.map_while(|index| self.child(ctx, index).ok());
+        // `open` reports a damaged pointer.
+        let mut requests = pointers.map(|ptr| {
+            (1..=NODE_PAGES_MAX).contains(&ptr.npages) && src.read_ahead(ptr.page, ptr.npages.into())
+        });
+        if requests.next() == Some(true) {
+            requests.for_each(drop);
+        }
     }
 
     /// Returns what the node stores for the value: the value's place, or its blob reference.

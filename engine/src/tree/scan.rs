@@ -44,6 +44,9 @@ impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
         };
         let (first, last) = (child_at(low, 0)?, child_at(high, node.count() - 1)?);
         for index in first..=last {
+            if index > first {
+                node.read_children_ahead(src, ctx, index..=last, index - first);
+            }
             let child = Node::open(src, ctx, &node.child(ctx, index)?, below, node.birth())?;
             let only_in = |edge, bound| if index == edge { bound } else { Bound::Unbounded };
             if !self.node(&child, (only_in(first, low), only_in(last, high)))? {

@@ -159,6 +159,10 @@ impl<S: PageSource + ?Sized> PageSource for UncachedSource<'_, S> {
         self.0.uncached_copy(first, npages)
     }
 
+    fn read_ahead(&self, first: PageId, npages: u32) -> bool {
+        self.0.read_ahead(first, npages)
+    }
+
     fn probe(&self, first: PageId, npages: u32) -> Result<(), Error> {
         self.0.probe(first, npages)
     }
