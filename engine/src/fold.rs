@@ -152,8 +152,8 @@ impl CheckpointBuild {
         match self.at.clone() {
             FoldAt::Append(tree_index, from) => self.fold_append(tools, tree_index, from)?,
             FoldAt::Ordered(tree_index, after) => self.fold_ordered(tools, tree_index, after)?,
-            FoldAt::Purges => return self.purge(tools),
-            FoldAt::Relocation => self.relocate(tools)?,
+            FoldAt::Purges => return crate::io::uncached(|| self.purge(tools)),
+            FoldAt::Relocation => crate::io::uncached(|| self.relocate(tools))?,
             FoldAt::Done => {}
         }
         Ok(0)

@@ -100,7 +100,7 @@ impl Db {
         scrubbed: &mut ScrubStep,
     ) -> Option<Vec<u8>> {
         let name = self.shared().trees().schema()[tree_index].name;
-        let medium = DirectSource(checkpoint.source().file());
+        let medium = DirectSource::new(checkpoint.source().file());
         let mut visitor = DamageCollector { tree: name, scrubbed };
         let (ctx, root) = (checkpoint.ctx(tree_index), &checkpoint.roots[tree_index]);
         let done = tree::scrub(&medium, ctx, root, part, &mut visitor);

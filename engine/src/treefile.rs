@@ -6,14 +6,16 @@
 //!           2. a page's verified bit is cleared before the page is written, never after.
 //! Never     knows what a page contains.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::{ErrorKind, IoSlice};
+use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use crate::error::{Corruption, Error, Result};
 use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
+use crate::io::window::ReadWindow;
 use crate::io::{MapView, VFile};
 use crate::mutants::planted;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
@@ -27,6 +29,10 @@ const REREADS_MAX: u32 = 3;
 
 /// Most pages to cut off the file in one call: a few milliseconds of work for the file system.
 const CUT_PAGES_MAX: u64 = (16 << 20) / PAGE_BYTES as u64;
+
+/// Most bytes in one write to a mapped file. Linux caches a write in folios as large as the write. A later write of
+/// one page then counts the whole folio as dirty, and one busy page keeps all of it in memory.
+const FOLIO_BYTES_MAX: usize = 64 << 10;
 
 /// Returns a number that no file of this process has had as its generation.
 fn next_generation() -> u64 {
@@ -59,6 +65,10 @@ pub(crate) struct TreeFile {
     verified: VerifiedBits,
     /// Changes with each sync, and so between the last write of a checkpoint and its first reader.
     generation: AtomicU64,
+    /// Readers use the file through the page cache.
+    is_mapped: AtomicBool,
+    /// Ranges of bytes that leave the page cache after the next sync. Only the writer takes this lock.
+    cold_writes: Mutex<Vec<Range<u64>>>,
     pub(crate) residency: Residency,
     pub(crate) counters: FileCounters,
 }
@@ -71,6 +81,8 @@ impl TreeFile {
             poisoned: OnceLock::new(),
             verified: VerifiedBits::new(),
             generation: AtomicU64::new(next_generation()),
+            is_mapped: AtomicBool::new(false),
+            cold_writes: Mutex::default(),
             residency: Residency::default(),
             counters: FileCounters::default(),
         }
@@ -150,7 +162,45 @@ impl TreeFile {
         self.forget(first, bytes.div_ceil(PAGE_BYTES as u64));
         let offset = first.byte_offset();
         count(&self.counters.bytes_written, bytes);
-        self.file.write_at(parts, offset).map_err(|source| self.fatal("write", Some(offset), source))
+        let written = if bytes > FOLIO_BYTES_MAX as u64 && self.is_mapped.load(Ordering::Relaxed) {
+            self.write_in_folios(parts, offset)
+        } else {
+            self.file.write_at(parts, offset)
+        };
+        written.map_err(|source| self.fatal("write", Some(offset), source))
+    }
+
+    /// Ends a write at each multiple of [`FOLIO_BYTES_MAX`].
+    fn write_in_folios(&self, parts: &[IoSlice<'_>], mut offset: u64) -> std::io::Result<()> {
+        let (mut pieces, mut end) = (Vec::new(), offset);
+        for mut part in parts.iter().map(|part| &part[..]) {
+            while !part.is_empty() {
+                let room = FOLIO_BYTES_MAX - (end % FOLIO_BYTES_MAX as u64) as usize;
+                let piece;
+                (piece, part) = part.split_at(room.min(part.len()));
+                pieces.push(IoSlice::new(piece));
+                end += piece.len() as u64;
+                if piece.len() == room {
+                    self.file.write_at(&pieces, offset)?;
+                    pieces.clear();
+                    offset = end;
+                }
+            }
+        }
+        self.file.write_at(&pieces, offset)
+    }
+
+    /// Lets pages that are about to be written leave the page cache after the next sync.
+    pub(crate) fn evict_after_sync(&self, first: PageId, bytes: u64) {
+        let (mut ranges, start) = (self.cold_writes(), first.byte_offset());
+        match ranges.last_mut() {
+            Some(last) if last.end == start => last.end += bytes,
+            _ => ranges.push(start..start + bytes),
+        }
+    }
+
+    fn cold_writes(&self) -> MutexGuard<'_, Vec<Range<u64>>> {
+        self.cold_writes.lock().expect("nothing fails under this lock")
     }
 
     /// Starts writing the pages back to the disk. The next sync, which other users of the same disk wait for, then
@@ -174,7 +224,10 @@ impl TreeFile {
         self.healthy()?;
         count(&self.counters.syncs, 1);
         self.generation.store(next_generation(), Ordering::Relaxed);
-        self.file.sync_data().map_err(|source| self.fatal("sync", None, source))
+        self.file.sync_data().map_err(|source| self.fatal("sync", None, source))?;
+        let cold = std::mem::take(&mut *self.cold_writes());
+        cold.into_iter().for_each(|range| self.file.evict(range.start, range.end - range.start));
+        Ok(())
     }
 
     /// Reserves disk space for the pages from `from` to `to`. A full disk does not poison the file, because no byte
@@ -229,7 +282,9 @@ impl TreeFile {
 
     /// Maps the file with `reserve` bytes of addresses. Returns `None` if this kind of file has no map.
     pub(crate) fn map(&self, reserve: u64) -> Result<Option<MapView>> {
-        self.file.map(reserve).map_err(|source| Error::io("map", &self.path, None, source))
+        let map = self.file.map(reserve).map_err(|source| Error::io("map", &self.path, None, source))?;
+        self.is_mapped.fetch_or(map.is_some(), Ordering::Relaxed);
+        Ok(map)
     }
 
     /// Makes the error for a failed write or sync, and stops all later ones.
@@ -277,7 +332,9 @@ impl FileSource {
             return Ok(None);
         }
         let (offset, len) = (first.byte_offset(), npages as usize * PAGE_BYTES);
-        if self.map_of(first, npages).is_none_or(|map| map.is_resident(offset, len)) {
+        let is_absent = self.map_of(first, npages).is_some_and(|map| !map.is_resident(offset, len));
+        mode::set_reads_cold_data(is_absent);
+        if !is_absent {
             return Ok(None);
         }
         let version: FileVersion = (self.file.generation.load(Ordering::Relaxed), written);
@@ -427,15 +484,28 @@ impl PageSource for FileSource {
 
 /// Reads pages from the disk itself, past the page cache. Earlier checksum results no longer count: the kernel may
 /// have dropped a page and read other bytes since then. The next reader of the map checks the page again.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DirectSource<'f>(pub(crate) &'f TreeFile);
+#[derive(Debug)]
+pub(crate) struct DirectSource<'f> {
+    file: &'f TreeFile,
+    window: RefCell<ReadWindow>,
+}
+
+impl<'f> DirectSource<'f> {
+    /// The source reads ahead, so it serves only a checkpoint that exists already.
+    pub(crate) fn new(file: &'f TreeFile) -> Self {
+        DirectSource { file, window: RefCell::default() }
+    }
+}
 
 impl PageSource for DirectSource<'_> {
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
-        self.0.forget(first, npages.into());
-        let mut buf = vec![0; npages as usize * PAGE_BYTES];
-        self.0.read_medium(first, &mut buf)?;
-        Ok(buf.into())
+        self.file.forget(first, npages.into());
+        // A file without a map may be a simulated one, whose faults belong to single reads.
+        if !self.file.is_mapped.load(Ordering::Relaxed) {
+            self.window.take();
+        }
+        let range = first.byte_offset()..first.byte_offset() + u64::from(npages) * PAGE_BYTES as u64;
+        Ok(self.window.borrow_mut().read(range, |out| self.file.read_medium(first, out))?.into())
     }
 
     fn is_verified(&self, _: PageId) -> bool {
@@ -458,7 +528,7 @@ mod tests {
         let handle = vfs.open(path, OpenHow::CreateNew).expect("memory");
         let file = TreeFile::new(handle, path);
         for first in [PageId::MAX, PageId::new(PageId::MAX.get() - 1)] {
-            let read = DirectSource(&file).extent(first, 16);
+            let read = DirectSource::new(&file).extent(first, 16);
             assert!(matches!(read, Err(Error::Io { .. })), "{first:?}: {read:?}");
         }
     }

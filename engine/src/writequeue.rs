@@ -15,6 +15,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use crate::error::Result;
+use crate::format::header::PageHeader;
+use crate::io::mode;
 use crate::options::Growth;
 use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSink, PageSource};
 use crate::space::SpaceMap;
@@ -131,6 +133,10 @@ impl PageSink for QueueSink<'_> {
     fn write(&mut self, first: PageId, bytes: Vec<u8>) -> Result<()> {
         self.output.set(self.output.get() + bytes.len() as u64);
         self.file.forget(first, (bytes.len() / PAGE_BYTES) as u64);
+        // Nobody was reading the old leaf, so its successor must not take the place of pages that are in use.
+        if mode::reads_cold_data() && PageHeader::decode(&bytes).is_ok_and(|head| head.level == 0) {
+            self.file.evict_after_sync(first, bytes.len() as u64);
+        }
         self.queue.borrow_mut().push(first, bytes);
         Ok(())
     }

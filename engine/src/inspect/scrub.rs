@@ -76,7 +76,7 @@ impl Store {
         let mut found = Findings::default();
         let mut visitor = ScrubReporter { store: self, tree: tree.name, findings: &mut found };
         let (ctx, root) = (self.checkpoint.ctx(tree_index), &self.checkpoint.roots[tree_index]);
-        let scrubbed = tree::scrub(&DirectSource(&self.file), ctx, root, part, &mut visitor)?;
+        let scrubbed = tree::scrub(&DirectSource::new(&self.file), ctx, root, part, &mut visitor)?;
         for (error, keys) in found.damage {
             findings.add(error, keys);
         }

@@ -59,6 +59,7 @@ pub(crate) type FileVersion = (u64, u64);
 thread_local! {
     static MODE: Cell<ReadMode> = const { Cell::new(ReadMode::Cached) };
     static WINDOW: RefCell<Option<(FileVersion, ReadWindow)>> = const { RefCell::new(None) };
+    static READS_COLD_DATA: Cell<bool> = const { Cell::new(false) };
     static WAITER: RefCell<Option<Arc<dyn DiskWaiter>>> = const { RefCell::new(None) };
     static REQUESTS: RefCell<Vec<PageRequest>> = const { RefCell::new(Vec::new()) };
 }
@@ -91,6 +92,7 @@ pub fn waiting<T>(now_ms: u64, waiter: Option<Arc<dyn DiskWaiter>>, read: impl F
 pub fn uncached<T>(walk: impl FnOnce() -> T) -> T {
     let done = in_mode(ReadMode::Uncached, walk);
     WINDOW.take();
+    READS_COLD_DATA.set(false);
     done
 }
 
@@ -133,6 +135,15 @@ fn in_mode<T>(mode: ReadMode, work: impl FnOnce() -> T) -> T {
     }
     let _guard = ModeGuard(MODE.replace(mode));
     work()
+}
+
+/// Returns true inside [`uncached`] if the last leaf or blob was not in the page cache.
+pub(crate) fn reads_cold_data() -> bool {
+    READS_COLD_DATA.get()
+}
+
+pub(crate) fn set_reads_cold_data(is_cold: bool) {
+    READS_COLD_DATA.set(is_cold);
 }
 
 /// Calls `read` with this thread's window on the file.

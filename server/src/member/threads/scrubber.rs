@@ -2,7 +2,7 @@
 //! The scrub, which reads a member's store in the background to find damage.
 //!
 //! Owns      the position and the pace of the scrub, and the request for the alarm.
-//! Holds     1. in any second the scrub reads no more than its rate and one step;
+//! Holds     1. in any second the scrub reads no more than its rate and the steps that it owes;
 //!           2. damage is logged and counted. If the other members can do without this one, it ends and gets a new
 //!              store from a peer. If they cannot, it raises CORRUPT for itself, again after each pass that finds
 //!              damage.
@@ -24,6 +24,8 @@ use tracing::error;
 const PASS_EVERY_MS: u64 = 3_600_000;
 /// Steps in a second, if the thread looks for work that often.
 const STEPS_S: u64 = 10;
+/// A step that is late makes up for at most this many, because checkpoints keep the thread busy for long.
+const STEPS_OWED_MAX: u64 = 8;
 const STEP_BYTES_MAX: u64 = 16 << 20;
 /// How long the scrub waits for the alarm before it asks for it again.
 const ALARM_EVERY_MS: u64 = 5_000;
@@ -32,7 +34,7 @@ const LOGGED_KEY_BYTES_MAX: usize = 128;
 
 pub(super) struct Scrubber {
     pacer: Pacer,
-    step: Budget,
+    step_bytes: u64,
     scrub: Scrub,
     /// When the next step is due. `began_ms` is when the pass began.
     due_ms: u64,
@@ -47,8 +49,8 @@ impl Scrubber {
         (bytes_s > 0).then(|| {
             let step = (bytes_s / STEPS_S).clamp(1, STEP_BYTES_MAX);
             Scrubber {
-                pacer: Pacer::new(bytes_s, step, now_ms),
-                step: Budget::bytes(step),
+                pacer: Pacer::new(bytes_s, step * STEPS_OWED_MAX, now_ms),
+                step_bytes: step,
                 scrub: Scrub::default(),
                 due_ms: now_ms,
                 began_ms: now_ms,
@@ -68,7 +70,9 @@ impl Scrubber {
     }
 
     fn step(&mut self, shared: &SharedState, now_ms: u64) {
-        let step = shared.disk.db.scrub(&mut self.scrub, self.step);
+        let steps = (((now_ms - self.due_ms) * STEPS_S).div_ceil(1000)).clamp(1, STEPS_OWED_MAX);
+        let budget = Budget::bytes((steps * self.step_bytes).min(STEP_BYTES_MAX));
+        let step = shared.disk.db.scrub(&mut self.scrub, budget);
         self.due_ms = now_ms + self.pacer.take(step.bytes, now_ms);
         if step.pass_ended {
             self.began_ms = self.due_ms.max(self.began_ms + PASS_EVERY_MS);
