@@ -5,6 +5,7 @@
 //! Holds     `cargo xtask test` runs each of these modules in a process of its own.
 //! Never     has a test itself.
 
+mod cold;
 mod configurations;
 mod disk;
 mod flags;

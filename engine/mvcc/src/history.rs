@@ -20,6 +20,7 @@ use crate::keyset::KeySet;
 use crate::kv::KvRef;
 use crate::ops::KeyRange;
 use crate::outcome::{Event, EventKind, OpError, RevisionEvents};
+use crate::preload::load_history;
 use crate::read::Reader;
 use crate::revision::Revision;
 use crate::trees::{HIST, damaged};
@@ -128,7 +129,7 @@ impl HistoryScan<'_> {
         let mut cursor = view.cursor(&HIST);
         cursor.seek(&Revision::new(from.max(0), 0).to_key());
         let mut main = from;
-        let mut events = Vec::new();
+        let (mut events, mut loaded) = (Vec::new(), None);
         while let Some((key, value)) = cursor.next()? {
             let revision = revision_of("hist", key)?;
             if revision.main > to {
@@ -143,6 +144,9 @@ impl HistoryScan<'_> {
                 if spent {
                     return Ok(main);
                 }
+            }
+            if view.reads_ahead() && loaded < Some(revision) {
+                loaded = Some(load_history(&view, &self.ranges, revision, to)?);
             }
             self.entries += 1;
             self.snapshot.count_scanned()?;

@@ -40,6 +40,7 @@ mod ops;
 mod outcome;
 mod pairs;
 mod parts;
+mod preload;
 mod purge;
 mod range;
 mod read;
@@ -75,6 +76,7 @@ pub use outcome::{
 };
 pub use pairs::Pairs;
 pub use parts::RangeParts;
+pub use preload::Preload;
 pub use purge::{PurgeBudget, PurgeProgress};
 pub use read::Reader;
 pub use revision::Revision;

@@ -67,6 +67,12 @@ impl Reader {
         sweep.delegate(Box::new(wake)).then_some(PurgeWorker { db, counters, sweep })
     }
 
+    /// Returns a reader for a request that was counted already. Its reads leave [`Reader::counts`] as they are.
+    pub fn uncounted(&self) -> Reader {
+        let shared = SharedStore { counters: Arc::default(), ..self.shared.clone() };
+        Reader { shared, scheduler: self.scheduler.clone() }
+    }
+
     /// Waits for the next turn of a long read. Returns `false` if the caller no longer waits for the read.
     pub(crate) fn may_go_on(&self) -> bool {
         self.scheduler.as_deref().is_none_or(ReadScheduler::next)

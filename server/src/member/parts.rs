@@ -15,10 +15,12 @@ use super::{
     peers::{Peers, leases::LeaseForwarder},
     requests::{
         admission::AdmissionQueue,
+        disk_reads::DiskReadPool,
         kv::KvHandler,
         lease::{LeaseHandler, LeaseTable},
         linearizer::Linearizer,
         maintenance::MaintenanceHandler,
+        preloader::Preloader,
         proposer::Proposer,
         reads::StoreReader,
     },
@@ -155,9 +157,12 @@ fn build_shared(
     let life = Arc::new(Lifecycle::new(cluster.clone(), admission.clone(), queues.clone()));
     let linearizer = part!(Linearizer: config, cluster, life, queues);
     let auth = part!(Authorizer: config, clock, cluster, linearizer, users, jwt);
-    let proposer = part!(Proposer: config, observer, cluster, life, queues, linearizer, auth, admission, ids, reader);
+    let disk_reads = DiskReadPool::new(clock);
+    let preloader = Arc::new(Preloader::new(clock, reader.clone(), disk_reads.clone()));
+    let proposer =
+        part!(Proposer: config, observer, cluster, life, queues, linearizer, auth, admission, ids, reader, preloader);
     let reads = Arc::new(StoreReader {
-        observer: observer.clone(), cluster: cluster.clone(), life: life.clone(), reader,
+        observer: observer.clone(), cluster: cluster.clone(), life: life.clone(), reader, clock, disk_reads,
         scans: Default::default(),
         hashing: Default::default(),
         purged: watch::Sender::new(state.store_mut().purged_revision()),

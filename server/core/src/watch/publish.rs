@@ -116,6 +116,12 @@ impl Hub {
         Ok(())
     }
 
+    /// Returns true if a watcher wants the old values of its keys.
+    pub fn wants_old_values(&self) -> bool {
+        let [_, with_before] = &self.ranges;
+        !with_before.is_empty()
+    }
+
     /// Finds the events that need their old value.
     pub fn prepare(&self, revisions: &[Arc<RevisionEvents>]) -> PendingEvents {
         let revisions: VecDeque<Arc<EncodedRevision>> =

@@ -61,8 +61,9 @@ impl KvHandler {
     ) -> Result<usize, RpcError> {
         validate::check_range(&request)?;
         let measure = |request: pb::RangeRequest| {
-            let is_long = !request.range_end.is_empty();
-            self.reads.read(client.id, is_long, move |reader| reader.range_bytes(&convert::range_op(request)))
+            let cost = if request.range_end.is_empty() { ReadCost::Short } else { ReadCost::Long };
+            let op = convert::range_op(request);
+            self.reads.read_repeatable(client.id, cost, move |reader| reader.range_bytes(&op))
         };
         Ok(usize::try_from(self.auth.guarded(client, request, needs::range, measure).await?)
             .unwrap_or(usize::MAX))
@@ -130,8 +131,8 @@ impl KvHandler {
         let done = self.txn_done(client, request).await?;
         let header = self.cluster.header_at(done.revision);
         self.reads
-            .read_with_cost(client.id, ReadCost::for_responses(&done), move |reader| {
-                convert::txn_response(done, header, &mut |deferred| reader.range_deferred(&deferred))
+            .read_repeatable(client.id, ReadCost::for_responses(&done), move |reader| {
+                convert::txn_response(done.clone(), header, &mut |deferred| reader.range_deferred(&deferred))
             })
             .await
     }
@@ -169,7 +170,7 @@ impl KvHandler {
                     }
                     let read = |request| {
                         let op = convert::txn_op(request);
-                        self.reads.read_with_cost(client.id, ReadCost::for_compares(&op), move |reader| {
+                        self.reads.read_repeatable(client.id, ReadCost::for_compares(&op), move |reader| {
                             reader.txn(&op)
                         })
                     };

@@ -6,7 +6,11 @@
 //!           (LEASE-13).
 //! Never     measures time: the lessor does.
 
-use super::{linearizer::Linearizer, proposer::Proposer, reads::StoreReader};
+use super::{
+    linearizer::Linearizer,
+    proposer::Proposer,
+    reads::{ReadCost, StoreReader},
+};
 use crate::{
     member::{
         ClientContext, RpcError,
@@ -142,11 +146,15 @@ impl LeaseHandler {
     async fn check_attached(&self, client: &ClientContext, id: i64) -> Result<(), RpcError> {
         let Some(auth_context) = self.auth.auth_context(client).await? else { return Ok(()) };
         self.auth.check_known(client).await?;
-        let mut next = |lease, from: &[u8]| {
-            let key = self.reads.reader.next_key_of_lease(lease, from);
-            key.map_err(|error| self.reads.rpc_error(error))
+        let check = move |reader: &Reader| {
+            let mut next = |lease, from: &[u8]| Ok(reader.next_key_of_lease(lease, from)?);
+            match AccessChecker::new(&auth_context.grants(), &mut next).write_attached(id) {
+                Ok(()) => Ok(Ok(())),
+                Err(KeyCheckError::Refused(error)) => Ok(Err(error)),
+                Err(KeyCheckError::Failed(error)) => Err(error),
+            }
         };
-        AccessChecker::new(&auth_context.grants(), &mut next).write_attached(id)
+        self.reads.read_repeatable(client.id, ReadCost::Short, check).await?
     }
 
     async fn renew(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {

@@ -6,6 +6,7 @@
 //! Never     knows gRPC or HTTP: `api` does.
 
 pub(super) mod admission;
+pub(super) mod disk_reads;
 mod fair_semaphore;
 pub(super) mod hashing;
 pub(super) mod image;
@@ -14,6 +15,7 @@ pub(super) mod lease;
 pub(super) mod linearizer;
 pub(super) mod maintenance;
 mod mirror;
+pub(super) mod preloader;
 pub(super) mod proposer;
 pub(super) mod reads;
 pub(super) mod scans;

@@ -5,7 +5,7 @@
 //! Holds     a request is proposed at most once, and stays proposed if its caller stops waiting (LIMIT-8).
 //! Never     knows what a request means.
 
-use super::{admission::AdmissionQueue, linearizer::Linearizer};
+use super::{admission::AdmissionQueue, linearizer::Linearizer, preloader::Preloader};
 use crate::member::{
     ClientContext, RpcError,
     auth::Authorizer,
@@ -51,6 +51,7 @@ pub(in crate::member) struct Proposer {
     pub admission: Arc<AdmissionQueue>,
     pub ids: Arc<RequestIds>,
     pub reader: Reader,
+    pub preloader: Arc<Preloader>,
 }
 
 impl Proposer {
@@ -62,6 +63,7 @@ impl Proposer {
         if self.auth.users.enabled() {
             Box::pin(self.auth.check_write(client, &command, by.as_ref())).await?;
         }
+        self.preloader.before_proposal(client.id, &command).await;
         self.propose_encoded(client.id, Some(command), by, encoded).await
     }
 

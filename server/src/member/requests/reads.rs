@@ -5,20 +5,23 @@
 //!           read at a time.
 //! Holds     1. a read that may look at many keys never runs on the threads that serve connections, because these
 //!              also receive the heartbeats of peers;
-//!           2. a long read ends soon after its caller has gone.
+//!           2. nor does a read that waits for the disk;
+//!           3. a long read ends soon after its caller has gone.
 //! Never     writes, or decides who may read.
 
 use super::{
+    disk_reads::{DiskReadPool, run_blocking},
     hashing::{HashRequest, HashScheduler},
     scans::ScanScheduler,
 };
 use crate::member::{
     Member, Observer, RpcError,
     auth::AuthContext,
-    shared::{ClusterState, Lifecycle},
+    shared::{ClusterState, Lifecycle, MemberClock},
     stages::{self, RequestStage},
 };
 use cairn_core::{admission::ClientId, auth::needs, convert, validate};
+use cairn_engine::{Error as EngineError, io};
 use cairn_mvcc::{
     HashDone, Op, OpDone, OpError, Pairs, RangeChunk, RangeEnd, RangeOp, RangeParts, RangeStream,
     RangeTotals, Reader, SortTarget, TxnDone, TxnOp,
@@ -33,7 +36,7 @@ const PAIRS_ON_THE_SPOT: i64 = 64;
 /// How much a read may look at, however little it returns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::member) enum ReadCost {
-    /// So little that the read is done on the spot.
+    /// So little that the read is done on the spot if its pages are in memory.
     Short,
     /// Each key of an interval.
     Long,
@@ -84,6 +87,8 @@ pub(in crate::member) struct StoreReader {
     pub cluster: Arc<ClusterState>,
     pub life: Arc<Lifecycle>,
     pub reader: Reader,
+    pub clock: MemberClock,
+    pub disk_reads: DiskReadPool,
     pub scans: ScanScheduler,
     pub hashing: Arc<HashScheduler>,
     /// Everything up to this compact revision is purged.
@@ -114,9 +119,12 @@ impl StoreReader {
         first_bytes_max: usize,
     ) -> Result<RangeParts, RpcError> {
         let (cost, since) = (ReadCost::for_range(&op), Instant::now());
-        let done = self
-            .read_with_cost(client, cost, move |reader| reader.range_in_parts(&op, first_bytes_max))
-            .await;
+        let mut is_counted = false;
+        let read = move |reader: &Reader| {
+            let uncounted = std::mem::replace(&mut is_counted, true).then(|| reader.uncounted());
+            uncounted.as_ref().unwrap_or(reader).range_in_parts(&op, first_bytes_max)
+        };
+        let done = self.read_repeatable(client, cost, read).await;
         self.observer.ranged(done.is_ok(), since.elapsed().as_secs_f64());
         done
     }
@@ -129,15 +137,39 @@ impl StoreReader {
         first_bytes_max: usize,
     ) -> Result<TxnResult, RpcError> {
         let (header, cost) = (self.cluster.header_at(done.revision), ReadCost::for_responses(&done));
+        let mut done = Some(done);
         let read = move |reader: &Reader| {
             let mut range_reader = TxnRangeReader { reader, first_bytes_max, scanned: 0, ranges: Vec::new() };
-            let complete = range_reader.read(&done)?;
-            Ok(complete.then_some(TxnResult { header, ranges: range_reader.ranges, done }))
+            let complete = range_reader.read(done.as_ref().expect("only a read that failed is repeated"))?;
+            Ok(done.take().filter(|_| complete).map(|done| TxnResult {
+                header,
+                ranges: range_reader.ranges,
+                done,
+            }))
         };
-        self.read_with_cost(client, cost, read).await?.ok_or(TXN_SCANS_TOO_MUCH)
+        self.read_repeatable(client, cost, read).await?.ok_or(TXN_SCANS_TOO_MUCH)
     }
 
-    /// Reads from a view. A long read runs outside the runtime's own threads.
+    /// Reads from a view. A short read runs on the spot. If it needs the disk it fails there and runs again on
+    /// another thread, so a failure must leave `read` as it was.
+    pub async fn read_repeatable<T: Send + 'static>(
+        &self,
+        client: ClientId,
+        cost: ReadCost,
+        mut read: impl FnMut(&Reader) -> Result<T, OpError> + Send + 'static,
+    ) -> Result<T, RpcError> {
+        if cost == ReadCost::Short {
+            stages::enter(RequestStage::Apply);
+            match io::without_waiting(self.clock.now_ms(), || read(&self.reader)) {
+                Err(OpError::Engine(EngineError::NotResident)) => {}
+                done => return done.map_err(|error| self.rpc_error(error)),
+            }
+        }
+        // The box keeps the future of a get small.
+        Box::pin(self.read_with_cost(client, cost, read)).await
+    }
+
+    /// Reads from a view, outside the runtime's own threads.
     pub fn read<T: Send + 'static>(
         &self,
         client: ClientId,
@@ -147,7 +179,8 @@ impl StoreReader {
         self.read_with_cost(client, if long { ReadCost::Long } else { ReadCost::Short }, read)
     }
 
-    /// Reads from a view, where `cost` decides how. A long read ends soon after its caller has gone.
+    /// Reads from a view outside the runtime's own threads, where `cost` decides how. A long read ends soon after its
+    /// caller has gone.
     pub async fn read_with_cost<T: Send + 'static>(
         &self,
         client: ClientId,
@@ -156,19 +189,21 @@ impl StoreReader {
     ) -> Result<T, RpcError> {
         stages::enter(RequestStage::Apply);
         if cost == ReadCost::Short {
-            return read(&self.reader).map_err(|error| self.rpc_error(error));
+            let reader = self.reader.clone();
+            return self
+                .disk_reads
+                .run(client, move || read(&reader))
+                .await
+                .map_err(|error| self.rpc_error(error));
         }
         let permit = self.scans.acquire(client, cost == ReadCost::Sorting).await;
         let (scan, _waiting) = self.scans.begin(client);
-        let reader = self.reader.with_scheduler(scan.clone());
-        let task = tokio::task::spawn_blocking(move || {
+        let (reader, clock) = (self.reader.with_scheduler(scan.clone()), self.clock);
+        let done = run_blocking(move || {
             let _permit = permit;
-            scan.run(|| read(&reader))
+            scan.run(|| io::waiting(clock.now_ms(), Some(scan.clone()), || read(&reader)))
         });
-        match task.await {
-            Ok(done) => done.map_err(|error| self.rpc_error(error)),
-            Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
-        }
+        done.await.map_err(|error| self.rpc_error(error))
     }
 
     /// Returns the hash at a revision, where 0 is the current one. One hash is made at a time, and callers with the
@@ -319,9 +354,8 @@ impl RangeChunks {
         let op = convert::range_op(request);
         let (count_only, counts_long) = (op.count_only, op.revision > 0);
         let source = if op.sort_target == SortTarget::Key {
-            ChunkSource::InKeyOrder(
-                kv.reads.read(client.id, false, move |reader| reader.range_stream(&op)).await?,
-            )
+            let begin = move |reader: &Reader| reader.range_stream(&op);
+            ChunkSource::InKeyOrder(kv.reads.read_repeatable(client.id, ReadCost::Short, begin).await?)
         } else {
             ChunkSource::Ranked(kv.reads.read_range(client.id, op, 0).await?)
         };
@@ -343,11 +377,10 @@ impl RangeChunks {
 
     /// Returns the next message, or `None` after the last one. Only the last one has header, count and `more`.
     pub async fn next(&mut self) -> Option<Result<serve::RangeStreamResponse, RpcError>> {
-        let mut source = self.source.take()?;
+        let source = self.source.take()?;
         let keys = self.keys;
         let long = self.counts_long || keys > PAIRS_ON_THE_SPOT as usize;
-        let read = move |reader: &Reader| Ok((source.chunk(reader, keys)?, source));
-        let chunk = self.member.shared().reads.read(self.member.client.id, long, read).await;
+        let chunk = self.read(source, long, move |source, reader| source.chunk(reader, keys)).await;
         let (chunk, source) = match chunk {
             Ok((Some(chunk), source)) => (chunk, source),
             Ok((None, _)) => return None,
@@ -374,6 +407,24 @@ impl RangeChunks {
             None => self.source = Some(source),
         }
         Some(Ok(serve::RangeStreamResponse { range_response: Some(response) }))
+    }
+
+    /// Reads from the source, and returns it with the result. Only a stream is cheap to copy for a read on the spot.
+    async fn read<T: Send + 'static>(
+        &self,
+        source: ChunkSource,
+        long: bool,
+        read: impl Fn(&mut ChunkSource, &Reader) -> Result<T, OpError> + Send + 'static,
+    ) -> Result<(T, ChunkSource), RpcError> {
+        let (reads, client) = (&self.member.shared().reads, self.member.client.id);
+        let read = move |mut source, reader: &Reader| Ok((read(&mut source, reader)?, source));
+        match source {
+            ChunkSource::InKeyOrder(stream) if !long => {
+                let read = move |reader: &Reader| read(ChunkSource::InKeyOrder(stream.clone()), reader);
+                reads.read_repeatable(client, ReadCost::Short, read).await
+            }
+            source => reads.read(client, long, move |reader| read(source, reader)).await,
+        }
     }
 
     /// Doubles the keys of a chunk while chunks are small, and halves them after a large one (KV-30).

@@ -6,11 +6,13 @@
 //! Holds     1. at most [`SCANS_MAX`] and [`SPARE_SCANS`] long reads have begun, and half of the processors are free
 //!              for other work;
 //!           2. clients take turns, however many reads each has: a new one waits for a turn, and not for an end;
-//!           3. a read whose caller has gone ends with its turn.
+//!           3. a read whose caller has gone ends with its turn;
+//!           4. a read that waits for the disk gives up its turn.
 //! Never     reads anything itself.
 
 use super::fair_semaphore::{FairPermit, FairSemaphore};
 use cairn_core::admission::{ClientId, FairQueue};
+use cairn_engine::io::DiskWaiter;
 use cairn_mvcc::ReadScheduler;
 use std::{
     sync::{
@@ -105,6 +107,21 @@ impl ReadScheduler for LongScan {
         }
         self.fair_lock.pass(self.client);
         true
+    }
+}
+
+impl DiskWaiter for LongScan {
+    fn wait(&self, load: &mut dyn FnMut()) {
+        /// Begins the next turn, even if the load panics, because `run` ends one.
+        struct TurnGuard<'r>(&'r LongScan);
+        impl Drop for TurnGuard<'_> {
+            fn drop(&mut self) {
+                self.0.fair_lock.begin(self.0.client);
+            }
+        }
+        self.fair_lock.end();
+        let _guard = TurnGuard(self);
+        load();
     }
 }
 
@@ -204,6 +221,17 @@ mod tests {
         });
         let turns = turns.into_inner().expect("nobody panics");
         assert_eq!((turns.len(), &turns[..8]), (24, "gmgmgmgm"));
+    }
+
+    #[test]
+    fn a_read_that_waits_for_the_disk_leaves_its_turn_to_others() {
+        let scans = ScanScheduler { fair_lock: Arc::new(FairLock::new(1)), ..ScanScheduler::default() };
+        let (scan, _waiting) = scans.begin(ClientId::default());
+        let free = || scans.fair_lock.lock().free;
+        scan.run(|| {
+            scan.wait(&mut || assert_eq!(free(), 1));
+            assert_eq!(free(), 0);
+        });
     }
 
     #[test]

@@ -239,6 +239,7 @@ impl StateStage {
     ) -> Result<(), FatalError> {
         let started = Instant::now();
         let (entries, bytes) = (batch.len(), batch.iter().map(|one| one.entry.data.len() as u64).sum());
+        self.shared.proposer.preloader.before_apply(&batch, || self.shared.hub().wants_old_values());
         let mut outcome = BatchOutcome::default();
         let mut since = started;
         self.state.apply(self.shared.now_ms(), batch, &mut outcome, |kind, succeeded| {
