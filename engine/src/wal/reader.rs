@@ -33,15 +33,33 @@ impl Wal {
     /// # Panics
     /// If the range ends past the last index.
     pub fn read(&self, lo: u64, hi: u64, bytes_max: usize) -> Result<Vec<Entry>> {
+        let last = self.last_index();
+        assert!(lo >= hi || hi <= last + 1, "entries {lo} to {hi} of a log that ends at {last}");
+        self.read_below(lo, hi, bytes_max)
+    }
+
+    /// Reads as [`Wal::read`] does, up to the end of the log. Another thread may replace entries meanwhile.
+    ///
+    /// # Errors
+    /// As [`Wal::read`].
+    pub fn read_from(&self, lo: u64, bytes_max: usize) -> Result<Vec<Entry>> {
+        self.read_below(lo, u64::MAX, bytes_max)
+    }
+
+    /// Returns true if a read from this entry on needs no disk.
+    pub fn is_in_memory(&self, index: u64) -> bool {
+        self.shared().cache.get(index).is_some()
+    }
+
+    fn read_below(&self, lo: u64, mut hi: u64, bytes_max: usize) -> Result<Vec<Entry>> {
         let mut out: Vec<Entry> = Vec::new();
         let mut left = bytes_max;
         let mut next = lo;
         while next < hi {
             let source = {
                 let shared = self.shared();
-                let last = shared.index.last();
-                assert!(hi <= last + 1, "entries {lo} to {hi} of a log that ends at {last}");
-                if next < shared.index.first() {
+                hi = hi.min(shared.index.last() + 1);
+                if !(shared.index.first()..hi).contains(&next) {
                     return Ok(out);
                 }
                 shared.locate(next, hi, left)

@@ -9,6 +9,7 @@ mod auth;
 mod cluster;
 mod data_dir_owner;
 mod etcd;
+mod fetch;
 mod force;
 mod mirror;
 mod replica;

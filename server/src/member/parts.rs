@@ -33,7 +33,7 @@ use super::{
 use cairn_core::{
     boot::{BootError, BootedMember, draw},
     ids::RequestIds,
-    replica::Replica,
+    replica::{Input, Replica},
     state::State,
     watch::{Hub, HubOptions},
 };
@@ -181,8 +181,17 @@ fn build_shared(
 fn start_threads(
     shared: &Arc<SharedState>,
     state: State,
-    replica: MemberReplica,
+    mut replica: MemberReplica,
 ) -> io::Result<Vec<JoinHandle<()>>> {
+    let (runtime, queues) = (Handle::current(), shared.queues.clone());
+    replica.read_log_in_background(move |read| {
+        let queues = queues.clone();
+        runtime.spawn_blocking(move || {
+            read();
+            // Any input makes the replica settle.
+            queues.replica.extend([Input::Propose(Vec::new()).into()]);
+        });
+    });
     let threads = vec![
         spawn(shared, "checkpointer", threads::checkpointer::run)?,
         spawn(shared, "catchup", threads::catchup::run)?,

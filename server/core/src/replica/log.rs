@@ -5,8 +5,9 @@
 //! Holds     1. an appended entry is readable at once, before it is durable;
 //!           2. the index before the first entry has a known term. The commit index is never above the last entry nor
 //!              below the applied index. Otherwise raft-rs panics.
-//! Never     waits for a disk.
+//! Never     waits for a disk on behalf of a follower, if the host runs reads in the background.
 
+use super::fetch::EntryFetcher;
 use bytes::Bytes;
 use cairn_engine::wal::{self, Record, Wal};
 use raft::{
@@ -88,6 +89,17 @@ pub trait RaftLog: Send + Sync {
     /// # Errors
     /// If they cannot be read.
     fn entries(&self, low: u64, high: u64, bytes_max: usize) -> Result<Vec<LogEntry>, LogError>;
+    /// Returns entries from `low` on, up to about `bytes_max`. Another thread may change the log meanwhile.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    fn entries_from(&self, low: u64, bytes_max: usize) -> Result<Vec<LogEntry>, LogError> {
+        self.entries(low, self.last_index() + 1, bytes_max)
+    }
+    /// Returns true if a read from this entry on needs no disk.
+    fn is_in_memory(&self, _index: u64) -> bool {
+        true
+    }
     /// Returns the term of an entry, or of the index before the first entry.
     fn term(&self, index: u64) -> Option<u64>;
     fn first_index(&self) -> u64;
@@ -116,6 +128,14 @@ impl RaftLog for Wal {
 
     fn entries(&self, low: u64, high: u64, bytes_max: usize) -> Result<Vec<LogEntry>, LogError> {
         self.read(low, high, bytes_max)?.into_iter().map(LogEntry::try_from).collect()
+    }
+
+    fn entries_from(&self, low: u64, bytes_max: usize) -> Result<Vec<LogEntry>, LogError> {
+        self.read_from(low, bytes_max)?.into_iter().map(LogEntry::try_from).collect()
+    }
+
+    fn is_in_memory(&self, index: u64) -> bool {
+        Wal::is_in_memory(self, index)
     }
 
     fn term(&self, index: u64) -> Option<u64> {
@@ -162,6 +182,8 @@ pub(super) struct LogStorage {
     failed: RefCell<Option<LogError>>,
     /// Members that need entries from before the start of the log.
     behind: RefCell<BTreeSet<u64>>,
+    /// Without it, old entries are read on the spot.
+    pub fetcher: Option<RefCell<EntryFetcher>>,
 }
 
 impl LogStorage {
@@ -178,6 +200,7 @@ impl LogStorage {
             initial: RaftState::new(hard_state, conf_state),
             failed: RefCell::default(),
             behind: RefCell::default(),
+            fetcher: None,
         }
     }
 
@@ -202,13 +225,20 @@ impl Storage for LogStorage {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         if low < self.log.first_index() {
             return Err(Error::Store(StorageError::Compacted));
         }
         let bytes_max = max_size.into().map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-        match self.log.entries(low, high, bytes_max) {
+        let read = match &self.fetcher {
+            Some(fetcher) if context.can_async() && !self.log.is_in_memory(low) => {
+                let read = fetcher.borrow_mut().entries(&self.log, (low, high), bytes_max, context);
+                read.ok_or(Error::Store(StorageError::LogTemporarilyUnavailable))?
+            }
+            _ => self.log.entries(low, high, bytes_max),
+        };
+        match read {
             Ok(entries) => Ok(entries.into_iter().map(to_raft).collect()),
             Err(error) => {
                 self.failed.borrow_mut().get_or_insert(error);

@@ -11,6 +11,7 @@
 
 pub mod conf;
 mod election;
+mod fetch;
 #[cfg(feature = "mutants")]
 mod invariants;
 mod io;
@@ -27,6 +28,8 @@ use crate::{EntryId, LogIndex, MemberId, Term, mutants::planted};
 use bytes::Bytes;
 use cairn_proto::errors;
 use conf::ConfChange;
+use fetch::EntryFetcher;
+pub use fetch::LogRead;
 pub use io::{CommittedEntry, Effects, Input, Leadership, Proposal, ReplicaError};
 use log::{EntryKind, LogEntry, LogStorage, Promise, RaftLog, from_raft};
 use message::{PeerEntry, PeerMessage, gather};
@@ -224,6 +227,12 @@ impl<W, R> Replica<W, R> {
         Ok(replica)
     }
 
+    /// Makes the replica pass reads of old entries for followers to `spawn`. The host runs each on another thread,
+    /// and then calls [`Replica::settle`].
+    pub fn read_log_in_background(&mut self, spawn: impl Fn(LogRead) + Send + 'static) {
+        self.node.mut_store().fetcher = Some(EntryFetcher::new(Box::new(spawn)).into());
+    }
+
     pub fn leadership(&self) -> Leadership {
         self.leadership
     }
@@ -315,6 +324,10 @@ impl<W, R> Replica<W, R> {
     pub fn settle(&mut self, now_ms: u64, effects: &mut Effects<W, R>) {
         if self.installing {
             return;
+        }
+        while let Some(append) = self.node.mut_store().fetcher.as_mut().and_then(|f| f.get_mut().take_ready())
+        {
+            self.node.on_entries_fetched(append);
         }
         loop {
             self.campaign_if_alone();
