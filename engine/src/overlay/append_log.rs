@@ -19,10 +19,12 @@ use crate::sync::{AtomicUsize, OnceLock};
 const WIDTH: usize = if cfg!(all(test, loom)) { 2 } else { 256 };
 const CHUNK: usize = WIDTH;
 const TABLE_CHUNKS: usize = WIDTH;
-const TABLES: usize = WIDTH;
+const TABLES: usize = if cfg!(test) { 2 } else { WIDTH };
+/// The tables after those. Only a transaction of millions of changes needs them, so they have no places before.
+const MORE_TABLES: usize = WIDTH * WIDTH - TABLES;
 
-/// Most entries in one overlay. A checkpoint is due at about a hundredth of this.
-pub(crate) const APPEND_ENTRIES_MAX: usize = CHUNK * TABLE_CHUNKS * TABLES;
+/// Most entries in one overlay. They would take hundreds of gigabytes of memory.
+pub(crate) const APPEND_ENTRIES_MAX: usize = CHUNK * TABLE_CHUNKS * (TABLES + MORE_TABLES);
 
 #[derive(Debug)]
 pub(crate) struct AppendEntry {
@@ -55,13 +57,14 @@ fn empty<T>(n: usize) -> Box<[OnceLock<T>]> {
 #[derive(Debug)]
 pub(crate) struct AppendLog {
     tables: Box<[OnceLock<ChunkTable>]>,
+    more_tables: OnceLock<Box<[OnceLock<ChunkTable>]>>,
     len: AtomicUsize,
     weight: fn(&[u8], &[u8]) -> u64,
 }
 
 impl AppendLog {
     pub(crate) fn new(weight: fn(&[u8], &[u8]) -> u64) -> Self {
-        Self { tables: empty(TABLES), len: AtomicUsize::new(0), weight }
+        Self { tables: empty(TABLES), more_tables: OnceLock::new(), len: AtomicUsize::new(0), weight }
     }
 
     /// Returns the number of published entries.
@@ -81,7 +84,7 @@ impl AppendLog {
             assert!(last.is_none_or(|l| l < key), "append keys go back: {last:?} to {key:?}");
             assert!(at < APPEND_ENTRIES_MAX, "an overlay of {at} entries was never folded");
             let weight = (self.weight)(&key, &value);
-            let table = self.tables[at / CHUNK / TABLE_CHUNKS].get_or_init(|| empty(TABLE_CHUNKS));
+            let table = self.table(at).get_or_init(|| empty(TABLE_CHUNKS));
             let chunk = table[at / CHUNK % TABLE_CHUNKS].get_or_init(EntryChunk::new);
             let fresh = chunk.entries[at % CHUNK].set(AppendEntry { key, value, weight_before });
             assert!(fresh.is_ok(), "two writers append to one overlay");
@@ -101,11 +104,18 @@ impl AppendLog {
         self.chunk(i).entries[i % CHUNK].get().expect("entries below a published length are set")
     }
 
+    /// Returns the place of the table that has entry `i`.
+    #[inline]
+    fn table(&self, i: usize) -> &OnceLock<ChunkTable> {
+        let at = i / CHUNK / TABLE_CHUNKS;
+        self.tables
+            .get(at)
+            .unwrap_or_else(|| &self.more_tables.get_or_init(|| empty(MORE_TABLES))[at - TABLES])
+    }
+
     #[inline]
     fn chunk(&self, i: usize) -> &EntryChunk {
-        let chunk = self.tables[i / CHUNK / TABLE_CHUNKS]
-            .get()
-            .and_then(|table| table[i / CHUNK % TABLE_CHUNKS].get());
+        let chunk = self.table(i).get().and_then(|table| table[i / CHUNK % TABLE_CHUNKS].get());
         chunk.expect("chunks below a published length are set")
     }
 
@@ -213,6 +223,19 @@ mod tests {
                 None,
                 "a hint that leads to another key"
             );
+        }
+    }
+
+    #[test]
+    fn a_log_grows_past_its_first_tables() {
+        let (log, first) = (AppendLog::new(by_len), CHUNK * TABLE_CHUNKS * TABLES);
+        let entry = |n: usize| (key(n as u64), Bytes::from_static(b"v"));
+        log.extend((0..first).map(entry));
+        assert!(log.more_tables.get().is_none(), "an ordinary log does not pay for more");
+        log.extend((first..first + CHUNK + 1).map(entry));
+        for n in [0, first - 1, first, first + CHUNK] {
+            assert_eq!((log.rank(log.len(), &key(n as u64)), log.weight_below(n)), (n, n as u64));
+            assert!(log.get(log.len(), &key(n as u64)).is_some(), "entry {n}");
         }
     }
 
