@@ -92,7 +92,10 @@ pub async fn lease_ttls(client: &Client, ids: impl IntoIterator<Item = i64>) -> 
 }
 
 pub async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse> {
-    client.with_long_timeout().soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
+    client
+        .with_long_timeout()
+        .after_whole_store(client.maintenance().hash_kv(pb::HashKvRequest { revision }))
+        .await
 }
 
 /// Returns the hash at a revision and the compact revision, or `None` if a compaction prevents it.

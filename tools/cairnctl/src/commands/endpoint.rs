@@ -320,10 +320,23 @@ async fn status(call: Invocation) -> Outcome {
     ended(failed.is_some())
 }
 
+/// Waits for a call whose time grows with the store. A `--command-timeout` that the user has set does not grow.
+async fn whole_store<T>(
+    call: &Invocation,
+    client: &Client,
+    response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Outcome<T> {
+    if call.values.is_set("command-timeout") {
+        client.soon(response).await
+    } else {
+        client.after_whole_store(response).await
+    }
+}
+
 async fn hash_kv(call: Invocation) -> Outcome {
     let revision = call.values.number("rev");
     let query = async |client: &Client| {
-        client.soon(client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
+        whole_store(&call, client, client.maintenance().hash_kv(pb::HashKvRequest { revision })).await
     };
     let (responses, failed) = query_each(&call, "hash", query).await?;
     let row = |(name, hash): &(String, pb::HashKvResponse)| {
@@ -417,7 +430,9 @@ pub async fn defrag(call: Invocation) -> Outcome {
         let since = Instant::now();
         let done = match connector.connect_to(endpoint).await {
             Ok(client) => {
-                client.soon(client.maintenance().defragment(pb::DefragmentRequest {})).await.map(drop)
+                whole_store(&call, &client, client.maintenance().defragment(pb::DefragmentRequest {}))
+                    .await
+                    .map(drop)
             }
             Err(failure) => Err(failure),
         };

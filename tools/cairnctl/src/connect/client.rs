@@ -8,13 +8,16 @@ use super::{FIRST_KEY, LONG_CALL_TIMEOUT};
 use crate::failure::{Failure, Outcome};
 use cairn_client::{Backoff, Channel, Endpoint, ResumingWatcher};
 use cairn_proto::etcdserverpb::{
-    RangeRequest, ResponseHeader, WatchCreateRequest, auth_client::AuthClient, cluster_client::ClusterClient,
-    kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
-    watch_client::WatchClient,
+    RangeRequest, ResponseHeader, StatusRequest, WatchCreateRequest, auth_client::AuthClient,
+    cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
+    maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
+
+/// A member that reads its whole store is expected to read at least this many bytes a second.
+const STORE_BYTES_A_SECOND_MIN: u64 = 8 << 20;
 
 /// The bounds of each call.
 #[derive(Clone, Copy)]
@@ -119,6 +122,22 @@ impl Client {
         }
     }
 
+    /// Like [`Client::soon`], for a call whose time grows with the store. If the member tells the size of its store
+    /// meanwhile, the call gets the time to read that too.
+    pub async fn after_whole_store<T>(
+        &self,
+        response: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Outcome<T> {
+        let store_bytes = async {
+            let status = self.maintenance().status(StatusRequest {}).await.ok()?;
+            u64::try_from(status.get_ref().db_size).ok()
+        };
+        tokio::select! {
+            response = response => Ok(response?.into_inner()),
+            () = store_timeout(self.limits.timeout, store_bytes) => Err(Failure::deadline()),
+        }
+    }
+
     /// Like [`Client::soon`], for a read that begins again whenever its member is unavailable.
     pub async fn read<T>(&self, read: impl AsyncFn() -> Result<Response<T>, Status>) -> Outcome<T> {
         let mut backoff = Backoff::new(self.limits.timeout);
@@ -145,5 +164,34 @@ impl Client {
             return Err(Status::resource_exhausted(reason).into());
         }
         self.soon(response).await
+    }
+}
+
+/// Ends after `limit`, and the time to read the store. Asks for its size only once half of `limit` has passed.
+async fn store_timeout(limit: Duration, store_bytes: impl Future<Output = Option<u64>>) {
+    let half = limit / 2;
+    sleep(half).await;
+    let (store_bytes, ()) = tokio::join!(timeout(half, store_bytes), sleep(half));
+    let store_bytes = store_bytes.ok().flatten().unwrap_or_default();
+    sleep(Duration::from_secs(store_bytes / STORE_BYTES_A_SECOND_MIN)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::{pending, ready};
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_large_store_makes_the_timeout_longer() {
+        let limit = Duration::from_secs(5);
+        for (store_bytes, seconds) in [(None, 5), (Some(1 << 20), 5), (Some(30 << 30), 5 + 3840)] {
+            let began = Instant::now();
+            store_timeout(limit, ready(store_bytes)).await;
+            assert_eq!(began.elapsed().as_secs(), seconds, "{store_bytes:?}");
+        }
+        let began = Instant::now();
+        store_timeout(limit, pending()).await;
+        assert_eq!(began.elapsed().as_secs(), 5, "a silent member");
     }
 }
