@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BinaryHeap};
 
+use cairn_engine::io::uncached;
 use cairn_engine::{Db, Error, Result, View};
 
 use crate::counts::Counts;
@@ -26,7 +27,7 @@ use crate::scheduler::SCANNED_PER_SLICE;
 use crate::trees::{HIST, REV, damaged};
 
 /// With more live bytes than this, a compaction leaves no hash, because the hash would read the whole store each
-/// time.
+/// time. [`Reader::hash_slice`] serves to compare stores of any size.
 pub const HASHED_STORE_BYTES_MAX: i64 = 256 << 20;
 
 /// The most superseded revisions in one window.
@@ -98,7 +99,7 @@ impl Reader {
             let mut scan = begin()?;
             let ended = loop {
                 let scanned = scan.scanned;
-                let done = scan.step(SCANNED_PER_SLICE as usize);
+                let done = uncached(|| scan.step(SCANNED_PER_SLICE as usize));
                 self.shared.counters.add(&Counts { looked: scan.scanned - scanned, ..Counts::default() });
                 match done {
                     Ok(None) if self.may_go_on() => {}
@@ -301,12 +302,12 @@ impl HashScan {
     }
 }
 
-fn hashed(record: &RevisionRecord, revision: Revision) -> Result<&[u8]> {
+pub(crate) fn hashed(record: &RevisionRecord, revision: Revision) -> Result<&[u8]> {
     record.hashed().ok_or_else(|| Error::from(damaged("rev", format!("record of revision {revision}"))))
 }
 
 /// Adds an entry in the form of etcd's file: the revision as key, a mark on tombstones, and the message.
-fn add(hash: u32, revision: Revision, tombstone: bool, message: &[u8]) -> u32 {
+pub(crate) fn add(hash: u32, revision: Revision, tombstone: bool, message: &[u8]) -> u32 {
     let mut key = [0; 18];
     key[..8].copy_from_slice(&revision.main.to_be_bytes());
     key[8] = b'_';

@@ -309,7 +309,7 @@ pub const FLAGS: &[Flag] = &[
         "ADDRESS:PORT of the DNS server that is asked for the SRV records; the system's otherwise"),
     flag("corrupt-check-time", Clustering, Duration, "0s", "corrupt-check-time", AsEtcd,
         "period of the leader comparing KV hashes of all members; 0 = off"),
-    flag("compact-hash-check-time", Clustering, Duration, "1m0s", "compact-hash-check-time", Maps("members are compared after each compaction, too"),
+    flag("compact-hash-check-time", Clustering, Duration, "1m0s", "compact-hash-check-time", Maps("members are compared after each compaction too, and in paced slices each period"),
         "period of the compaction hash comparison (gate CompactHashCheck); must be positive"),
     flag("downgrade-check-time", Clustering, Duration, "5s", "downgrade-check-time", AsEtcd,
         "period of the check that ends a finished downgrade; 0 = off"),
@@ -464,7 +464,7 @@ pub const FLAGS: &[Flag] = &[
 #[rustfmt::skip]
 pub const GATES: &[FeatureGate] = &[
     gate("StopGRPCServiceOnDefrag", false, "alpha", AsEtcd),
-    gate("InitialCorruptCheck", false, "alpha", Maps("without it stores below 256 MiB are compared, and a majority of other data is needed to refuse a start")),
+    gate("InitialCorruptCheck", false, "alpha", Maps("without it the newest revisions and stores below 256 MiB are compared, and a majority of other data is needed to refuse a start")),
     gate("CompactHashCheck", false, "alpha", Maps("on by default")),
     gate("TxnModeWriteWithSharedBuffer", true, "beta", NoEffect("the storage engine has no such buffer")),
     gate("LeaseCheckpoint", false, "alpha", Maps("on by default")),

@@ -328,6 +328,10 @@ pub trait Observer: Send + Sync + 'static {
     fn scrubbed(&self, _step: &ScrubStep) {}
     /// This member's data were compared with its peers'.
     fn compared(&self, _differ: bool) {}
+    /// This many bytes of the store were hashed for the comparison in slices.
+    fn slice_hashed(&self, _bytes: u64) {}
+    /// The round of that comparison is this far. The last one with all members ended at this Unix time, or 0.
+    fn comparison_advanced(&self, _percent: u8, _finished_s: i64) {}
     /// A slice of a purge held up the state's stage for this time.
     fn purge_slice(&self, _seconds: f64) {}
     /// A compaction was purged, this long after it was applied.

@@ -41,7 +41,7 @@ pub use threads::defragment::DefragmentError;
 use crate::process::failpoints::pass;
 use cairn_core::{admission::ClientId, boot::draw, repair};
 use cairn_engine::{InstallId, failpoints::failpoint};
-use cluster::compare;
+use cluster::startup_check::StartupCheck;
 use disk::slow;
 use parts::MemberParts;
 use shared::SharedState;
@@ -109,7 +109,7 @@ impl Member {
             Ok(opened) => opened?,
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         };
-        let startup_check = compare::StartupCheck::new(&opened);
+        let startup_check = StartupCheck::new(&opened);
         if let Some(startup_check) = startup_check {
             startup_check.check().await?;
         }

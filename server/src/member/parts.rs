@@ -23,6 +23,7 @@ use super::{
         preloader::Preloader,
         proposer::Proposer,
         reads::StoreReader,
+        slices::SliceHasher,
     },
     shared::{
         ClusterState, Lifecycle, LocalProposal, MemberClock, MemberDisk, RaftStatus, ReadWaiter, SharedState,
@@ -114,6 +115,7 @@ impl MemberParts {
         let forwarder = part!(LeaseForwarder: config, cluster);
         let limiter = part!(LimitHandler: clock, cluster, linearizer, auth, proposer, limits);
         let membership = part!(MembershipHandler: config, cluster, life, queues, linearizer, auth, proposer);
+        let slices = Arc::new(SliceHasher::new(reads.clone()));
         MemberParts {
             kv: part!(KvHandler: config, observer, cluster, life, linearizer, auth, reads, proposer, quota),
             leases: part!(LeaseHandler:
@@ -121,7 +123,7 @@ impl MemberParts {
             users: part!(AuthHandler: config, cluster, linearizer, auth, reads, proposer, passwords),
             maintenance: part!(MaintenanceHandler: cluster, queues, auth, reads, proposer),
             versions: part!(VersionHandler: config, cluster, life, queues, linearizer, auth, reads, proposer, limiter),
-            checker: part!(CorruptionChecker: config, observer, cluster, life, linearizer, reads, proposer),
+            checker: part!(CorruptionChecker: config, observer, cluster, life, linearizer, reads, proposer, slices),
             full_disk: part!(FullDiskMonitor: config, cluster, life, proposer, membership, disk),
             linearizer: linearizer.clone(),
             auth: auth.clone(),

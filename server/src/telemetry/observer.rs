@@ -40,6 +40,15 @@ impl Observer for MetricsObserver {
         self.metrics.differences.add(differ.into());
     }
 
+    fn slice_hashed(&self, bytes: u64) {
+        self.metrics.compared_bytes.add(bytes);
+    }
+
+    fn comparison_advanced(&self, percent: u8, finished_s: i64) {
+        self.metrics.round_percent.set(percent.into());
+        self.metrics.round_finished_s.set(finished_s);
+    }
+
     fn scrubbed(&self, step: &ScrubStep) {
         self.metrics.scrub_read_bytes.add(step.bytes);
         self.metrics.scrub_passes.add(step.pass_ended.into());

@@ -36,7 +36,7 @@ async fn call<T: Debug>(
 }
 
 /// Asks again until the answer is as wanted.
-async fn seen<T: Debug, F: Future<Output = T>>(
+pub async fn seen<T: Debug, F: Future<Output = T>>(
     what: &str,
     mut ask: impl FnMut() -> F,
     wanted: impl Fn(&T) -> bool,
@@ -52,7 +52,7 @@ async fn seen<T: Debug, F: Future<Output = T>>(
     }
 }
 
-async fn put(urls: &MemberUrls, key: &str, value: &str) -> Result<i64, Status> {
+pub async fn put(urls: &MemberUrls, key: &str, value: &str) -> Result<i64, Status> {
     let put =
         pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
     let done = call("put", urls.kv().await.put(put)).await?;
@@ -60,7 +60,7 @@ async fn put(urls: &MemberUrls, key: &str, value: &str) -> Result<i64, Status> {
 }
 
 /// Repeats a put until it succeeds, because the cluster may have no leader for a while. Returns the revision.
-async fn put_somehow(urls: &MemberUrls, key: &str) -> i64 {
+pub async fn put_somehow(urls: &MemberUrls, key: &str) -> i64 {
     let done = seen("a put", || put(urls, key, "v"), Result::is_ok).await;
     done.expect("just seen")
 }
@@ -71,20 +71,20 @@ async fn delete_all(urls: &MemberUrls) -> Option<i64> {
     Some(done.header.expect("a header").revision)
 }
 
-async fn compact(urls: &MemberUrls, revision: i64) -> Result<(), Status> {
+pub async fn compact(urls: &MemberUrls, revision: i64) -> Result<(), Status> {
     let compact = pb::CompactionRequest { revision, physical: false };
     call("compact", urls.kv().await.compact(compact)).await.map(drop)
 }
 
 /// Returns the alarms that are on.
-async fn alarms(urls: &MemberUrls) -> Vec<(u64, AlarmType)> {
+pub async fn alarms(urls: &MemberUrls) -> Vec<(u64, AlarmType)> {
     let get = pb::AlarmRequest::default();
     let response = call("alarms", urls.maintenance().await.alarm(get)).await.expect("a list");
     response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect()
 }
 
 /// Makes a checkpoint of everything that the member has applied.
-async fn fold(urls: &MemberUrls) {
+pub async fn fold(urls: &MemberUrls) {
     let folded = call("defragment", urls.maintenance().await.defragment(pb::DefragmentRequest {})).await;
     folded.expect("folded");
 }
@@ -157,7 +157,7 @@ fn the_member_that_holds_something_else_is_named_after_a_compaction_and_writes_e
 }
 
 /// Waits until the member is refused. Fails early if it starts after all.
-fn wait_for_refusal(daemon: &mut Daemon) {
+pub fn wait_for_refusal(daemon: &mut Daemon) {
     let began = Instant::now();
     while !daemon.has_logged("found data inconsistency with peers") {
         let starts = daemon.has_logged("ready to serve") || began.elapsed() > WAIT;

@@ -38,6 +38,7 @@ mod repair;
 mod restarts;
 mod rpc;
 mod secure;
+mod slices;
 mod streams;
 mod support;
 mod tls;

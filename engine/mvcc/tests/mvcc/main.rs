@@ -11,6 +11,7 @@ mod large;
 mod model;
 mod random;
 mod script;
+mod slices;
 mod threads;
 mod txn;
 mod world;

@@ -1,30 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Compares a member's data with its peers': before it starts, after compactions, and on a schedule.
+//! Compares a running member's data with its peers': after compactions, in slices, and on a schedule.
 //!
-//! Owns      when peers are asked, and what happens if their data differ: the alarm CORRUPT, or no start.
+//! Owns      when peers are asked, and what happens if their data differ: the alarm CORRUPT.
 //! Holds     1. a running member compares only while it leads and has applied everything before its term (CO-3,
 //!              CO-4);
-//!           2. each finding is acted on once: if an operator ends an alarm, the same finding does not raise it
-//!              again;
-//!           3. a member that starts waits a bounded time for its peers, and starts if they do not answer.
+//!           2. the hashes of a compaction are acted on once: if an operator ends the alarm, they do not raise it
+//!              again.
 //! Never     judges the hashes, which `cairn_core::divergence` does, and never repairs data.
 
+use super::rounds;
 use crate::member::{
-    config::{MemberConfig, Observer, StartError},
-    open::OpenMember,
-    peers::{
-        dialer::PeerDialer,
-        hashes::{HashKind, HashQuery, PeerAddress, other_members},
-    },
-    requests::{linearizer::Linearizer, proposer::Proposer, reads::StoreReader},
+    config::{MemberConfig, Observer},
+    peers::hashes::{HashKind, HashQuery, PeerAddress, other_members},
+    requests::{linearizer::Linearizer, proposer::Proposer, reads::StoreReader, slices::SliceHasher},
     shared::{ClusterState, Lifecycle},
 };
 use cairn_core::{
-    ClusterId, Command, MemberId, RpcError,
+    Command, MemberId, RpcError,
     admission::ClientId,
-    divergence::{HashComparison, compare_at_start, compare_compaction, compare_stores},
+    divergence::{HashComparison, compare_compaction, compare_stores},
 };
-use cairn_mvcc::{HASHED_STORE_BYTES_MAX, HashDone, OpError, Reader};
+use cairn_mvcc::HashDone;
 use cairn_proto::etcdserverpb as pb;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
@@ -34,7 +30,7 @@ use tracing::{debug, error, info, warn};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CompareConfig {
     /// `--compact-hash-check-time`: how often the hashes that compactions left are compared. They are also compared
-    /// after each compaction. `None` without the gate `CompactHashCheck`.
+    /// after each compaction. It is the period of the comparison in slices too. `None` without the gate `CompactHashCheck`.
     pub compactions_every: Option<Duration>,
     /// `--corrupt-check-time`: how often whole stores are compared.
     pub stores_every: Option<Duration>,
@@ -46,7 +42,8 @@ pub struct CompareConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AtStart {
     Never,
-    /// Compares a store below 256 MiB. The member does not start if a majority of the members holds other data.
+    /// Compares the newest revisions, and all of a store below 256 MiB. The member does not start if a majority of the
+    /// members holds other data.
     Majority,
     /// Compares a store of any size. The member does not start if any other member holds other data.
     Anyone,
@@ -68,8 +65,6 @@ const SETTLE: Duration = Duration::from_secs(1);
 const REMEMBERED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for an answer that needs the peer to read its whole store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a member that starts waits for its peers to hash stores below 256 MiB.
-const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the data of a running member with its peers'.
 pub(in crate::member) struct CorruptionChecker {
@@ -80,13 +75,19 @@ pub(in crate::member) struct CorruptionChecker {
     pub linearizer: Arc<Linearizer>,
     pub reads: Arc<StoreReader>,
     pub proposer: Arc<Proposer>,
+    pub slices: Arc<SliceHasher>,
 }
 
 impl CorruptionChecker {
     /// Compares this member's data with its peers' whenever it leads, until the caller drops this future.
     pub async fn compare_with_peers(&self) {
-        // Both run at the same time, because a peer needs long to hash its whole store.
-        tokio::join!(self.watch_compactions(), self.watch_stores());
+        // All run at the same time, because a peer needs long to hash its whole store.
+        tokio::join!(self.watch_compactions(), self.watch_slices(), self.watch_stores());
+    }
+
+    async fn watch_slices(&self) {
+        let Some(period) = self.config.compare.compactions_every else { return };
+        rounds::run(self, period).await;
     }
 
     async fn watch_compactions(&self) {
@@ -132,7 +133,7 @@ impl CorruptionChecker {
                 continue;
             }
             self.log_decision("finished compaction hash check", &own, &decision);
-            return if self.raise_alarms(&decision, &own, &peer_hashes).await {
+            return if self.raise_alarms(&decision, &own, &peer_hashes, None).await {
                 own.hash_revision
             } else {
                 checked
@@ -160,7 +161,7 @@ impl CorruptionChecker {
             Ok((first, second, peer_hashes)) => {
                 let decision = compare_stores((self.cluster.member_id.0, first), second, &peer_hashes);
                 self.log_decision("finished peer corruption check", &first, &decision);
-                self.raise_alarms(&decision, &first, &peer_hashes).await;
+                self.raise_alarms(&decision, &first, &peer_hashes, None).await;
             }
             Err(error) => {
                 warn!(error = error.text, "failed to check hash KV");
@@ -168,7 +169,7 @@ impl CorruptionChecker {
         }
     }
 
-    fn peers_to_compare(&self) -> Vec<PeerAddress> {
+    pub(super) fn peers_to_compare(&self) -> Vec<PeerAddress> {
         other_members(&self.cluster.view(), self.cluster.member_id.0)
     }
 
@@ -208,12 +209,14 @@ impl CorruptionChecker {
         self.observer.compared(!decision.blamed().is_empty());
     }
 
-    /// Raises the alarm for the members with wrong data. Returns false if the caller should try again.
-    async fn raise_alarms(
+    /// Raises the alarm for the members with wrong data. Returns false if the caller should try again. `from` is the
+    /// first revision of a slice.
+    pub(super) async fn raise_alarms(
         &self,
         decision: &HashComparison,
         own: &HashDone,
         peer_hashes: &[(u64, Option<HashDone>)],
+        from: Option<i64>,
     ) -> bool {
         let blamed = decision.blamed();
         if blamed.is_empty() {
@@ -230,6 +233,8 @@ impl CorruptionChecker {
         error!(
             "corrupt-member-ids" = blamed.iter().map(hex).collect::<Vec<_>>().join(","),
             hashes = hashes.collect::<Vec<_>>().join(", "),
+            "from-revision" = from,
+            "to-revision" = own.hash_revision,
             "members hold different data"
         );
         for &member_id in blamed {
@@ -252,103 +257,8 @@ impl CorruptionChecker {
     }
 }
 
-fn every(period: Duration) -> Interval {
+pub(super) fn every(period: Duration) -> Interval {
     let mut interval = interval_at(Instant::now() + period, period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
-}
-
-/// What a member compares before it starts.
-pub(in crate::member) struct StartupCheck {
-    member_id: MemberId,
-    cluster_id: ClusterId,
-    at_start: AtStart,
-    timeout: Duration,
-    reader: Reader,
-    dialer: PeerDialer,
-    peers: Vec<PeerAddress>,
-}
-
-impl StartupCheck {
-    /// Returns `None` if there is nothing to compare: the member is alone, or has applied nothing yet.
-    pub(in crate::member) fn new(opened: &OpenMember) -> Option<StartupCheck> {
-        let (config, booted) = (&opened.config, &opened.booted);
-        let at_start = config.compare.at_start;
-        let timeout = match at_start {
-            AtStart::Never => return None,
-            AtStart::Majority => START_TIMEOUT,
-            AtStart::Anyone => config.request_timeout(),
-        };
-        let (member_id, cluster_id) = (booted.member_id, booted.cluster_id);
-        let cluster = booted.state.cluster();
-        let peers = other_members(cluster, member_id.0);
-        let is_member = cluster.members.get(member_id.0).is_some();
-        let reader = booted.state.reader();
-        (is_member && !peers.is_empty()).then_some(StartupCheck {
-            member_id,
-            cluster_id,
-            at_start,
-            timeout,
-            reader,
-            dialer: config.reach.clone(),
-            peers,
-        })
-    }
-
-    /// Compares the store with those of the peers (CO-1).
-    ///
-    /// # Errors
-    /// [`StartError::Diverged`] if the member must not start.
-    pub(in crate::member) async fn check(self) -> Result<(), StartError> {
-        let (reader, strict) = (self.reader.clone(), self.at_start == AtStart::Anyone);
-        let hashing = move || -> Result<Option<HashDone>, OpError> {
-            let wanted = strict || reader.live_bytes()? < HASHED_STORE_BYTES_MAX;
-            wanted.then(|| reader.hash_kv_anew(0)).transpose()
-        };
-        let own = match tokio::task::spawn_blocking(hashing).await {
-            Ok(Ok(Some(own))) => own,
-            Ok(Ok(None)) => return Ok(()),
-            // A later read of the same data fails again, and ends the member.
-            Ok(Err(error)) => {
-                warn!(%error, "failed to hash the store before the start");
-                return Ok(());
-            }
-            Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
-        };
-        let query = HashQuery {
-            reach: self.dialer,
-            cluster: self.cluster_id,
-            own: self.member_id,
-            revision: own.hash_revision,
-            which: HashKind::Anew,
-            patience: self.timeout,
-        };
-        let mut peer_hashes = Vec::new();
-        for (id, response) in query.fetch(&self.peers).await {
-            if let Err(error) = &response {
-                warn!("remote-peer-id" = %MemberId(id), %error, "a peer told no hash to compare with");
-            }
-            peer_hashes.push((id, response.ok()));
-        }
-        let decision = compare_at_start(&own, &peer_hashes, strict);
-        let differs_from: Vec<String> = decision.differs_from.iter().map(|id| format!("{id:x}")).collect();
-        let differs_from = differs_from.join(", ");
-        if decision.refuses {
-            return Err(StartError::Diverged {
-                member_id: self.member_id,
-                differs_from,
-                revision: own.hash_revision,
-            });
-        }
-        if decision.differs_from.is_empty() {
-            info!("initial corruption checking passed; no corruption");
-        } else {
-            error!(
-                peers = differs_from,
-                revision = own.hash_revision,
-                "members hold different data; this one is not known to be wrong"
-            );
-        }
-        Ok(())
-    }
 }

@@ -9,5 +9,8 @@ pub(super) mod compare;
 pub(super) mod events;
 pub(super) mod first_election;
 pub(super) mod membership;
+pub(super) mod progress;
 pub(super) mod removed;
+mod rounds;
+pub(super) mod startup_check;
 pub(super) mod version;

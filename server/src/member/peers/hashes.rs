@@ -109,14 +109,7 @@ impl HashQuery {
     }
 
     fn read(&self, response: &PeerResponse) -> Result<HashDone, HashError> {
-        if response.status != StatusCode::OK {
-            let text = String::from_utf8_lossy(&response.body[..response.body.len().min(QUOTED_BYTES_MAX)]);
-            return Err(HashError::Rejected { status: response.status, text: text.trim_end().to_owned() });
-        }
-        let of = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
-        if of != Some(&self.cluster.to_string()) {
-            return Err(HashError::OtherCluster(of.unwrap_or("unknown").to_owned()));
-        }
+        check_response(response, self.cluster)?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let done = || {
             Some(HashDone {
@@ -132,6 +125,19 @@ impl HashQuery {
         }
         Ok(done)
     }
+}
+
+/// Checks that a response is a success, and comes from this cluster.
+pub(super) fn check_response(response: &PeerResponse, cluster: ClusterId) -> Result<(), HashError> {
+    if response.status != StatusCode::OK {
+        let text = String::from_utf8_lossy(&response.body[..response.body.len().min(QUOTED_BYTES_MAX)]);
+        return Err(HashError::Rejected { status: response.status, text: text.trim_end().to_owned() });
+    }
+    let of = response.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
+    if of != Some(&cluster.to_string()) {
+        return Err(HashError::OtherCluster(of.unwrap_or("unknown").to_owned()));
+    }
+    Ok(())
 }
 
 /// Most bytes that an error quotes of a refusal.

@@ -10,6 +10,7 @@ use super::{
     dialer::{ConnectError, PeerDialer},
     hashes::HashKind,
     http::{self, PeerResponse, reply},
+    slices::{self, HASH_SLICE},
 };
 use crate::net::transport::upload::IncomingBody;
 use crate::{
@@ -33,13 +34,14 @@ const PROMOTE: &str = "/members/promote";
 pub(super) const HASH_KV: &str = "/members/hashkv";
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-const REQUEST_BYTES_MAX: usize = 64 << 10;
+pub(super) const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Time for a promotion, which goes through the leader's log.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether this module serves `path`. The path of the records itself is served elsewhere.
 pub fn is_ours(path: &str) -> bool {
-    path == HASH_KV || path == PROMOTE || path.strip_prefix(PROMOTE).is_some_and(|id| id.starts_with('/'))
+    [HASH_KV, HASH_SLICE, PROMOTE].contains(&path)
+        || path.strip_prefix(PROMOTE).is_some_and(|id| id.starts_with('/'))
 }
 
 /// Serves a request of a peer.
@@ -57,6 +59,9 @@ pub(crate) async fn serve_to(
         }
         Some(id) if request.method() == Method::POST => {
             promote(member, caller_kind, &id[1..], request.headers()).await
+        }
+        None if request.method() == Method::GET && path == HASH_SLICE => {
+            slices::serve(&member.parts.checker.slices, caller_kind, request).await
         }
         None if request.method() == Method::GET => hash_kv(member, request).await,
         promote => {
@@ -149,7 +154,7 @@ fn hash_json(done: &HashDone) -> Value {
     })
 }
 
-fn json_reply(body: impl Into<Bytes>) -> Response<ResponseBody> {
+pub(super) fn json_reply(body: impl Into<Bytes>) -> Response<ResponseBody> {
     let mut response = reply(StatusCode::OK, body);
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response

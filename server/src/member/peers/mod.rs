@@ -24,6 +24,7 @@ pub mod members;
 mod pending;
 mod removal;
 pub mod repair;
+pub(super) mod slices;
 mod snapshot;
 mod stats;
 mod to_leader;

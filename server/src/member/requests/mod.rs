@@ -19,6 +19,7 @@ pub(super) mod preloader;
 pub(super) mod proposer;
 pub(super) mod reads;
 pub(super) mod scans;
+pub(super) mod slices;
 pub(super) mod status;
 pub(super) mod timeouts;
 pub(super) mod watch;

@@ -72,6 +72,10 @@ pub struct Metrics {
     pub scrub_damage: Counter,
     pub comparisons: Counter,
     pub differences: Counter,
+    pub(crate) compared_bytes: Counter,
+    pub(crate) round_percent: Gauge,
+    /// Unix time at which the last round of comparisons with all members ended; 0 if there was none.
+    pub(crate) round_finished_s: Gauge,
     /// By [`CertificateRole`]: the number of whole days until a certificate expires.
     pub certificate_days: [Gauge; 3],
     /// By [`CertificateRole`]: the same for the authority that ends first.
@@ -166,6 +170,9 @@ impl Metrics {
             scrub_damage,
             comparisons: Counter::default(),
             differences: Counter::default(),
+            compared_bytes: Counter::default(),
+            round_percent: Gauge::default(),
+            round_finished_s: Gauge::default(),
             certificate_days: Default::default(),
             authority_days: Default::default(),
             client_days: OptionalGauge::default(),
@@ -270,9 +277,20 @@ impl Metrics {
             ("cairn_scrub_damage_total", "Damage found, counted in each pass.", &self.scrub_damage),
             ("cairn_compare_total", "Comparisons of members' data, as their leader.", &self.comparisons),
             ("cairn_compare_different_total", "Comparisons that found members to differ.", &self.differences),
+            ("cairn_compare_read_bytes_total", "Bytes read for comparisons in slices.", &self.compared_bytes),
         ] {
             text.counter(name, help, counter.get());
         }
+        text.gauge(
+            "cairn_compare_round_percent",
+            "How far the round of comparisons is.",
+            self.round_percent.get(),
+        );
+        text.gauge(
+            "cairn_compare_last_round_timestamp_seconds",
+            "Unix time at which a round last compared all data of all members; 0 if none has.",
+            self.round_finished_s.get(),
+        );
         text.gauge(
             "cairn_store_last_repair_timestamp_seconds",
             "Unix time at which a damaged store was set aside; 0 if none is kept.",
