@@ -23,7 +23,7 @@ use crate::index::{TreeSource, WriterView, cell_of, record_at, small_scan};
 use crate::kv::{KvRef, StoredPair};
 use crate::meta::StoreMeta;
 use crate::meters::{Meters, PrefixUsage};
-use crate::ops::{DeleteOp, KeyRange, PutOp, RangeOp};
+use crate::ops::{DeleteOp, KeyRange, PutOp, RangeEnd, RangeOp};
 use crate::outcome::{
     Changes, DeferredRange, DeleteDone, Event, EventKind, OpError, PutDone, RevisionEvents, StoredChange,
 };
@@ -391,6 +391,11 @@ impl<'s> Batch<'s> {
             self.tally.ranges(1);
         }
         self.tally.delete();
+        if let ([KeyRange { key, end: RangeEnd::Single }], false) = (parts, op.prev_kv) {
+            // One key needs no walk.
+            let deleted = i64::from(self.delete_key(key)?);
+            return Ok(DeleteDone { revision: self.revision_under_way(), deleted, prev_kvs: Vec::new() });
+        }
         let mut keys = Vec::new();
         let mut prev_kvs = Vec::new();
         let trees = self.trees();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::SimVfs;
 use cairn_engine::{ShrinkStep, ShrinkUrgency};
-use cairn_mvcc::PutOp;
+use cairn_mvcc::{DeleteOp, KeyRange, PutOp, RangeEnd};
 
 use crate::alloc::allocations;
 use crate::member::{GROUP, KEY_BYTES, Member, VALUE_BYTES, key, scatter};
@@ -64,7 +64,7 @@ fn a_put_allocates_a_bounded_number_of_times() {
     churn(&mut member, KEYS, 0..KEYS * 2);
     member.checkpoint();
     for (name, keys, most) in
-        [("of a key in the tree", 0..1000, 14.0), ("of a new key", KEYS..KEYS + 1000, 14.0)]
+        [("of a key in the tree", 0..1000, 11.0), ("of a new key", KEYS..KEYS + 1000, 11.0)]
     {
         let value = Some(Bytes::from_static(&[9; VALUE_BYTES]));
         let put = |n| PutOp { key: key(n), value: value.clone(), lease: Some(0), prev_kv: false };
@@ -109,4 +109,19 @@ fn a_store_after_churn_takes_little_more_than_what_lives_in_it() {
     );
     assert!(of_content <= 1.25, "{of_content} bytes on disk a byte in trees");
     assert!(of_pairs <= 1.5, "{of_pairs} bytes on disk a byte of live pairs");
+}
+
+#[test]
+fn the_deletion_of_one_key_looks_it_up_once() {
+    let (_, vfs) = disk();
+    let mut member = Member::new(&vfs, Path::new("/member"));
+    member.put(0..GROUP);
+    let reader = member.store.reader();
+    let (before, mut batch) = (reader.counts().looked, member.store.batch().expect("begins"));
+    let deleted = [3, 3, GROUP].map(|n| {
+        let op = DeleteOp { keys: KeyRange { key: key(n), end: RangeEnd::Single }, prev_kv: false };
+        batch.delete_range(&op).expect("applies").deleted
+    });
+    batch.commit(GROUP, 1).expect("commits");
+    assert_eq!((deleted, reader.counts().looked - before), ([1, 0, 0], 3));
 }
