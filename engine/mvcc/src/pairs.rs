@@ -19,7 +19,7 @@ const KVS: u8 = 2 << 3 | 2;
 /// A buffer that outgrows the first size gets the size of its part at once, up to the second size. Growing in steps
 /// would copy a list several times.
 const LIST_BYTES_MIN: usize = 16 << 10;
-const LIST_BYTES: usize = 1 << 20;
+pub(crate) const LIST_BYTES: usize = 1 << 20;
 
 /// The encoded pairs of a response, in one buffer.
 #[derive(Default)]
@@ -60,7 +60,8 @@ impl Pairs {
         self.count
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    /// Returns the length of the encoded field.
+    pub fn bytes(&self) -> usize {
         self.field.len()
     }
 

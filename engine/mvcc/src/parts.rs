@@ -4,8 +4,8 @@
 //! Owns      the list of remaining pairs, and the length of the whole answer, which is known before the first part
 //!           leaves.
 //! Holds     1. all parts have the same revision, which is held until the end. Together they equal one whole answer;
-//!           2. no pair stays in memory between two parts. A range in key order keeps only the next key, and other
-//!              ranges keep a revision for each pair.
+//!           2. no pair stays in memory between two parts. A range in key order keeps a key and at most
+//!              [`NOTED_PAIRS_MAX`] revisions, and other ranges keep a revision for each pair.
 //! Never     chooses the size of a part.
 
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use crate::counts::Counts;
 use crate::index::{KeyVersion, ReaderView};
 use crate::ops::{KeyRange, RangeEnd, RangeOp};
 use crate::outcome::{DeferredRange, OpError, RangeDone, end};
-use crate::pairs::{PairCollector, Pairs};
+use crate::pairs::{LIST_BYTES, PairCollector, Pairs};
 use crate::range::{LazyPair, PairOrder, SortedPairs, count_of, each_pair, ranked};
 use crate::read::Reader;
 use crate::revision::Revision;
@@ -25,6 +25,9 @@ use crate::trees::damaged;
 
 /// The most memory that a part takes before its pairs are read. A damaged cell may state any size.
 const RESERVED_BYTES_MAX: usize = 16 << 20;
+/// The walk that measures a list notes the revisions of this many further pairs, so that their parts need no walk. It
+/// does so only for a caller with memory for a first part of [`LIST_BYTES`], of which the notes take three eighths.
+const NOTED_PAIRS_MAX: usize = 16 << 10;
 
 /// The response to a range, whose pairs are read in parts.
 pub struct RangeParts {
@@ -37,7 +40,10 @@ struct PartialRange {
     /// The totals, without pairs.
     done: RangeDone,
     first: Pairs,
-    rest: RemainingPairs,
+    /// The revision and length of the next pairs.
+    noted: VecDeque<(Revision, usize)>,
+    /// The keys after those, for a range in key order, forwards or backwards.
+    rest: Option<KeyRange>,
     /// The number of remaining pairs, and the most bytes in one of them.
     left: usize,
     largest: usize,
@@ -46,15 +52,6 @@ struct PartialRange {
     left_bytes: usize,
     /// How many keys and records this answer looked at.
     scanned: u64,
-}
-
-/// The remaining pairs.
-enum RemainingPairs {
-    Nothing,
-    /// A range in key order, forwards or backwards.
-    Keys(KeyRange),
-    /// The revision and length of each pair.
-    Ranked(VecDeque<(Revision, usize)>),
 }
 
 impl Reader {
@@ -190,8 +187,19 @@ pub(crate) fn read_range(
     at: Revision,
     revision: i64,
 ) -> Result<RangeDone> {
+    let (pairs, done) = read_pairs(snapshot, op, at, revision)?;
+    Ok(RangeDone { kvs: pairs.into_messages(), ..done })
+}
+
+/// Does the same, and returns the pairs in one buffer, apart from the totals.
+pub(crate) fn read_pairs(
+    snapshot: &ReaderView<'_>,
+    op: &RangeOp,
+    at: Revision,
+    revision: i64,
+) -> Result<(Pairs, RangeDone)> {
     let PartialRange { done, first, .. } = measure(snapshot, op, at, revision, usize::MAX)?;
-    Ok(RangeDone { kvs: first.into_messages(), ..done })
+    Ok((first, done))
 }
 
 fn measure(
@@ -205,7 +213,8 @@ fn measure(
     let mut measured = PartialRange {
         done,
         first: Pairs::default(),
-        rest: RemainingPairs::Nothing,
+        noted: VecDeque::new(),
+        rest: None,
         left: 0,
         largest: 0,
         field_bytes: 0,
@@ -222,31 +231,32 @@ fn measure(
     if order == PairOrder::Ranked {
         let SortedPairs { pairs, count, more } = ranked(snapshot, op, at)?;
         (measured.done.count, measured.done.more) = (count, more);
-        let mut rest = VecDeque::new();
         for (revision, bytes) in pairs {
             if first.admit(Pairs::bytes_of(bytes)) {
                 pair_at(revision).add_to(snapshot, op, &mut kvs)?;
             } else {
-                rest.push_back((revision, bytes));
+                measured.noted.push_back((revision, bytes));
             }
             measured.add(bytes, first.ended);
         }
         measured.first = kvs.finish()?.trimmed();
-        measured.rest = RemainingPairs::Ranked(rest);
         measured.scanned = snapshot.scanned();
         return Ok(measured);
     }
     let back = order == PairOrder::Back;
     let limit = op.limit().unwrap_or(usize::MAX);
+    // A list of keys reads no record, so revisions would not help it.
+    let noted_max = if first_bytes_max >= LIST_BYTES && !op.keys_only { NOTED_PAIRS_MAX } else { 0 };
     let (count, more) = each_pair(snapshot, op, at, back, limit, |pair| {
         let bytes = pair.sent_bytes(snapshot, op)?;
-        if !first.ended && !first.admit(Pairs::bytes_of(bytes)) {
-            measured.rest = RemainingPairs::Keys(from(op, pair.key, back));
+        if first.admit(Pairs::bytes_of(bytes)) {
+            pair.add_to(snapshot, op, &mut kvs)?;
+        } else if measured.noted.len() < noted_max {
+            measured.noted.push_back((pair.found.revision, bytes));
+        } else if measured.rest.is_none() {
+            measured.rest = Some(from(op, pair.key, back));
         }
         measured.add(bytes, first.ended);
-        if !first.ended {
-            pair.add_to(snapshot, op, &mut kvs)?;
-        }
         Ok(true)
     })?;
     measured.first = kvs.finish()?.trimmed();
@@ -311,30 +321,26 @@ impl PartialRange {
             return kvs.finish();
         }
         let mut budget = PartBudget { bytes_max, bytes: 0, ended: false };
-        match &mut self.rest {
-            RemainingPairs::Nothing => {}
-            RemainingPairs::Ranked(pairs) => {
-                while let Some((revision, bytes)) = pairs.front()
-                    && (budget.admit(Pairs::bytes_of(*bytes)) || kvs.count() == 0)
-                {
-                    pair_at(*revision).add_to(snapshot, op, &mut kvs)?;
-                    pairs.pop_front();
+        while let Some((revision, bytes)) = self.noted.front()
+            && (budget.admit(Pairs::bytes_of(*bytes)) || kvs.count() == 0)
+        {
+            pair_at(*revision).add_to(snapshot, op, &mut kvs)?;
+            self.noted.pop_front();
+        }
+        if let (0, Some(keys)) = (kvs.count(), &mut self.rest) {
+            self.noted = VecDeque::new();
+            let back = PairOrder::from(op) == PairOrder::Back;
+            let rest = RangeOp { keys: keys.clone(), ..op.clone() };
+            let left = self.left;
+            let take = |pair: &mut LazyPair<'_>| {
+                if !budget.admit(Pairs::bytes_of(pair.sent_bytes(snapshot, op)?)) && kvs.count() > 0 {
+                    *keys = from(op, pair.key, back);
+                    return Ok(false);
                 }
-            }
-            RemainingPairs::Keys(keys) => {
-                let back = PairOrder::from(op) == PairOrder::Back;
-                let rest = RangeOp { keys: keys.clone(), ..op.clone() };
-                let left = self.left;
-                let take = |pair: &mut LazyPair<'_>| {
-                    if !budget.admit(Pairs::bytes_of(pair.sent_bytes(snapshot, op)?)) && kvs.count() > 0 {
-                        *keys = from(op, pair.key, back);
-                        return Ok(false);
-                    }
-                    pair.add_to(snapshot, op, &mut kvs)?;
-                    Ok(kvs.count() < left)
-                };
-                each_pair(snapshot, &rest, at, back, left, take)?;
-            }
+                pair.add_to(snapshot, op, &mut kvs)?;
+                Ok(kvs.count() < left)
+            };
+            each_pair(snapshot, &rest, at, back, left, take)?;
         }
         let kvs = kvs.finish()?;
         if kvs.count() == 0 {

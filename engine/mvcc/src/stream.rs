@@ -15,8 +15,8 @@ use crate::counts::Counts;
 use crate::index::{self, ReaderView};
 use crate::ops::{KeyRange, RangeEnd, RangeOp, SortOrder, SortTarget};
 use crate::outcome::OpError;
-use crate::pairs::PairCollector;
-use crate::parts::read_range;
+use crate::pairs::{PairCollector, Pairs};
+use crate::parts::read_pairs;
 use crate::range::LazyPair;
 use crate::read::Reader;
 use crate::revision::Revision;
@@ -98,6 +98,17 @@ impl Reader {
         keys_max: usize,
         bytes_max: usize,
     ) -> Result<Option<RangeChunk>, OpError> {
+        let part = self.next_stream_part(stream, keys_max, bytes_max)?;
+        Ok(part.map(|(pairs, totals)| RangeChunk { kvs: pairs.into_messages(), totals }))
+    }
+
+    /// Does the same as [`Reader::range_chunk_within`], and leaves the pairs in one buffer.
+    pub fn next_stream_part(
+        &self,
+        stream: &mut RangeStream,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Result<Option<(Pairs, Option<RangeTotals>)>, OpError> {
         if stream.ended {
             return Ok(None);
         }
@@ -112,14 +123,14 @@ impl RangeStream {
         snapshot: &ReaderView<'_>,
         keys_max: usize,
         bytes_max: usize,
-    ) -> Result<RangeChunk, Error> {
+    ) -> Result<(Pairs, Option<RangeTotals>), Error> {
         let at = Revision::end_of(self.main);
         let op = &self.op;
         if op.count_only || op.keys.end == RangeEnd::Single {
             self.ended = true;
-            let done = read_range(snapshot, op, at, self.revision)?;
+            let (pairs, done) = read_pairs(snapshot, op, at, self.revision)?;
             let totals = RangeTotals { revision: done.revision, count: done.count, more: done.more };
-            return Ok(RangeChunk { kvs: done.kvs, totals: Some(totals) });
+            return Ok((pairs, Some(totals)));
         }
 
         let left = op.limit().map_or(usize::MAX, |limit| limit - self.sent);
@@ -139,10 +150,9 @@ impl RangeStream {
         })?;
         let pairs = pairs.finish()?.trimmed();
         self.chunk_bytes = pairs.bytes();
-        let kvs = pairs.into_messages();
-        let sent = self.sent + kvs.len();
+        let sent = self.sent + pairs.count();
         let totals = match beyond {
-            Some(key) if kvs.len() < left => {
+            Some(key) if pairs.count() < left => {
                 self.rest.key = key;
                 None
             }
@@ -157,6 +167,6 @@ impl RangeStream {
             }
         };
         self.sent = sent;
-        Ok(RangeChunk { kvs, totals })
+        Ok((pairs, totals))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::{Db, Stats};
-use cairn_mvcc::{KeyRange, RangeEnd, RangeOp, Reader, SCHEMA, Store};
+use cairn_mvcc::{KeyRange, RangeEnd, RangeOp, Reader, SCHEMA, SortOrder, Store};
 
 use crate::alloc::allocations;
 use crate::member::{GROUP, Member, get, key, options, scatter};
@@ -96,4 +96,26 @@ fn a_page_and_a_count_cost_what_they_give_and_a_descent() {
     show("count", &counts);
     assert!(counts.extents <= 4.0, "{} extents", counts.extents);
     assert!(counts.allocations <= 10.5, "{} allocations", counts.allocations);
+}
+
+#[test]
+fn a_list_in_large_parts_walks_its_keys_once_as_far_as_its_notes_reach() {
+    const PART_BYTES: usize = 1 << 20;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (_db, reader) = opened(&dir);
+    for (limit, sort_order, walked_again_max) in
+        [(10_000, SortOrder::None, 2), (10_000, SortOrder::Descend, 2), (0, SortOrder::None, 2000)]
+    {
+        let op = RangeOp { limit, sort_order, ..RangeOp::new(KeyRange::all()) };
+        let (whole, before) = (reader.range(&op).expect("reads").kvs, reader.counts().looked);
+        let mut parts = reader.range_in_parts(&op, PART_BYTES).expect("reads");
+        let mut listed = parts.take_first();
+        while parts.left() > 0 {
+            listed.extend(reader.next_pairs(&mut parts, PART_BYTES).expect("reads"));
+        }
+        assert!(listed == whole, "{op:?}");
+        // Each pair has a key and a record.
+        let walked_again = reader.counts().looked - before - 2 * whole.len() as u64;
+        assert!(walked_again <= walked_again_max, "{walked_again} keys: {op:?}");
+    }
 }

@@ -11,6 +11,7 @@
 
 use super::{
     UnaryResponse,
+    chunk::ChunkMessage,
     large_response::{AMPLE_READ_BYTES, ReverseEncoder},
     message::{MessageEncoding, RequestStream},
     prev_kv::PreviousPairs,
@@ -25,7 +26,7 @@ use cairn_core::convert;
 use cairn_mvcc::{OpDone, RangeDone, RangeParts, TxnDone};
 use cairn_proto::{
     etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest},
-    serve::{RangeResponse, RangeStreamResponse, TxnResponse},
+    serve::{RangeResponse, TxnResponse},
 };
 use futures_util::{Stream, stream};
 use prost::Message as _;
@@ -163,11 +164,11 @@ fn txn_fields(
 }
 
 /// Streams the chunks of a range (KV-27 to KV-31). The member decides where to cut them.
-pub async fn range_stream(
+pub(super) async fn range_stream(
     member: &Member,
     account: Account,
     mut messages: RequestStream<RangeRequest>,
-) -> Result<impl Stream<Item = Result<RangeStreamResponse, RpcStatus>> + use<>, RpcStatus> {
+) -> Result<impl Stream<Item = Result<ChunkMessage, RpcStatus>> + use<>, RpcStatus> {
     let chunks = member.range_stream(messages.only().await?).await?;
     Ok(stream::unfold(Some(chunks), move |chunks: Option<RangeChunks>| {
         let account = account.clone();
@@ -175,8 +176,10 @@ pub async fn range_stream(
             let mut chunks = chunks?;
             // This covers the read. The stream's body reserves the chunk again, until the client has read it.
             let _share = account.reserve_response(chunks.next_bytes()).await;
-            match chunks.next().await? {
-                Ok(chunk) => Some((Ok(chunk), Some(chunks))),
+            match chunks.next_part().await? {
+                Ok((pairs, others)) => {
+                    Some((Ok(ChunkMessage::new(pairs.into_field(), others)), Some(chunks)))
+                }
                 Err(error) => Some((Err(error.into()), None)),
             }
         }

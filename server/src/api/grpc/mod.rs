@@ -7,6 +7,7 @@
 //! Never     holds a lock across an await, or more of a response than the client reads.
 
 pub mod auth;
+mod chunk;
 mod dispatch;
 mod kv;
 mod large_response;

@@ -12,7 +12,7 @@ use super::{
     recorder::CallRecorder,
     routes::Rpc,
     status::RpcStatus,
-    writer::{MessageWriter, WriterSettings},
+    writer::{MessageWriter, StreamMessage, WriterSettings},
 };
 use crate::{
     api::wait_until_true,
@@ -47,7 +47,7 @@ impl GrpcCall {
     ) -> BoxFuture<'a, Result<ResponseBody, RpcStatus>>
     where
         Q: Message + Default + 'static,
-        M: Message + 'static,
+        M: StreamMessage,
         S: Stream<Item = Result<M, RpcStatus>> + Send + 'static,
         F: Future<Output = Result<(WhenUnread, S), RpcStatus>> + Send + 'a,
     {

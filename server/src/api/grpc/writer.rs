@@ -8,13 +8,14 @@
 //!           3. each batch has a buffer of its own, so an idle stream keeps nothing of a large one.
 //! Never     knows a service.
 
-use super::message::{BATCH_BYTES, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
+use super::message::{BATCH_BYTES, EncodedMessage, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
 use crate::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{body::WhenUnread, reply, response_memory::FREE_BYTES},
     telemetry::metrics::Metrics,
 };
 use bytes::Bytes;
+use cairn_proto::{etcdserverpb::LeaseKeepAliveResponse, serve::WatchResponse};
 use futures_util::{
     FutureExt as _, StreamExt as _,
     future::BoxFuture,
@@ -31,6 +32,18 @@ use std::{
 };
 use tonic::{Status, codec::EncodeBody};
 
+/// A message of a stream.
+pub(super) trait StreamMessage: Message + 'static {
+    /// Takes the last bytes out of the message, if they are worth sending without a copy.
+    fn take_tail(&mut self) -> Option<Bytes> {
+        None
+    }
+}
+
+impl StreamMessage for EncodedMessage {}
+impl StreamMessage for LeaseKeepAliveResponse {}
+impl StreamMessage for WatchResponse {}
+
 pub(super) struct MessageWriter<M> {
     /// `None` after the last message.
     messages: Option<BoxStream<'static, Result<M, Status>>>,
@@ -38,6 +51,8 @@ pub(super) struct MessageWriter<M> {
     outcome: Option<Result<(), Box<Status>>>,
     /// A message that was too large for the last batch.
     large: Option<Box<M>>,
+    /// The end of the last message of the last batch, with its reservation.
+    tail: Option<Bytes>,
     reserving: Option<BoxFuture<'static, Reservation>>,
     /// True from the first poll for a message until it comes.
     is_making: bool,
@@ -55,13 +70,21 @@ pub(super) struct WriterSettings {
     pub method: usize,
 }
 
-impl<M: Message + 'static> MessageWriter<M> {
+impl<M: StreamMessage> MessageWriter<M> {
     pub fn new(
         messages: BoxStream<'static, Result<M, Status>>,
         settings: WriterSettings,
     ) -> MessageWriter<M> {
         let (messages, outcome) = (Some(messages), Some(Ok(())));
-        MessageWriter { messages, outcome, large: None, reserving: None, is_making: false, settings }
+        MessageWriter {
+            messages,
+            outcome,
+            large: None,
+            tail: None,
+            reserving: None,
+            is_making: false,
+            settings,
+        }
     }
 
     /// Returns true if the stream must not be polled while its connection has used up its share. A stream that ends
@@ -102,6 +125,7 @@ impl<M: Message + 'static> MessageWriter<M> {
     fn fill(&mut self, context: &mut Context<'_>, is_reserved: bool) -> Vec<u8> {
         let mut batch = Vec::new();
         while batch.len() < BATCH_BYTES
+            && self.tail.is_none()
             && let Some(message) =
                 self.large.take().map(|large| *large).or_else(|| self.ready_message(context))
         {
@@ -112,7 +136,7 @@ impl<M: Message + 'static> MessageWriter<M> {
                 self.large = Some(Box::new(message));
                 break;
             }
-            if let Err(status) = self.encode(&message, len, &mut batch) {
+            if let Err(status) = self.encode(message, len, &mut batch) {
                 self.end(Err(status));
             }
         }
@@ -134,11 +158,14 @@ impl<M: Message + 'static> MessageWriter<M> {
         (self.messages, self.outcome) = (None, Some(outcome.map_err(Box::new)));
     }
 
-    fn encode(&self, message: &M, len: usize, batch: &mut Vec<u8>) -> Result<(), Status> {
-        let WriterSettings { encoding, metrics, method, .. } = &self.settings;
+    fn encode(&mut self, mut message: M, len: usize, batch: &mut Vec<u8>) -> Result<(), Status> {
+        let WriterSettings { account, encoding, metrics, method, .. } = &self.settings;
         let head = frame_header(len as u64)?;
         if *encoding == MessageEncoding::Identity {
-            batch.reserve(HEAD_BYTES + len);
+            self.tail = message
+                .take_tail()
+                .map(|tail| account.charge(MemoryPool::Responses, tail.len()).attach(tail));
+            batch.reserve(HEAD_BYTES + len - self.tail.as_ref().map_or(0, Bytes::len));
             batch.extend_from_slice(&head);
             message.encode_raw(batch);
         } else {
@@ -168,7 +195,7 @@ pub(super) fn compress(message: Bytes, encoding: MessageEncoding) -> Result<Byte
     frame.into_data().map_err(|_| Status::internal("grpc: cannot compress the response"))
 }
 
-impl<M: Message + 'static> http_body::Body for MessageWriter<M> {
+impl<M: StreamMessage> http_body::Body for MessageWriter<M> {
     type Data = Bytes;
     type Error = Status;
 
@@ -176,6 +203,9 @@ impl<M: Message + 'static> http_body::Body for MessageWriter<M> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(tail) = self.tail.take() {
+            return Poll::Ready(Some(Ok(Frame::data(tail))));
+        }
         loop {
             let reservation = ready!(self.poll_permission(context));
             let batch = self.fill(context, reservation.is_some());

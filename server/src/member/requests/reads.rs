@@ -23,8 +23,8 @@ use crate::member::{
 use cairn_core::{admission::ClientId, auth::needs, convert, validate};
 use cairn_engine::{Error as EngineError, io};
 use cairn_mvcc::{
-    HashDone, Op, OpDone, OpError, Pairs, RangeChunk, RangeEnd, RangeOp, RangeParts, RangeStream,
-    RangeTotals, Reader, SortTarget, TxnDone, TxnOp,
+    HashDone, Op, OpDone, OpError, Pairs, RangeEnd, RangeOp, RangeParts, RangeStream, RangeTotals, Reader,
+    SortTarget, TxnDone, TxnOp,
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
 use std::{sync::Arc, time::Instant};
@@ -323,14 +323,18 @@ enum ChunkSource {
 }
 
 impl ChunkSource {
-    fn chunk(&mut self, reader: &Reader, keys_max: usize) -> Result<Option<RangeChunk>, OpError> {
+    fn chunk(
+        &mut self,
+        reader: &Reader,
+        keys_max: usize,
+    ) -> Result<Option<(Pairs, Option<RangeTotals>)>, OpError> {
         match self {
-            ChunkSource::InKeyOrder(stream) => reader.range_chunk_within(stream, keys_max, CHUNK_BYTES),
+            ChunkSource::InKeyOrder(stream) => reader.next_stream_part(stream, keys_max, CHUNK_BYTES),
             ChunkSource::Ranked(parts) => {
-                let kvs = reader.next_pairs(parts, CHUNK_BYTES)?;
+                let pairs = reader.next_part(parts, CHUNK_BYTES)?;
                 let totals =
                     RangeTotals { revision: parts.revision(), count: parts.count(), more: parts.more() };
-                Ok(Some(RangeChunk { kvs, totals: (parts.left() == 0).then_some(totals) }))
+                Ok(Some((pairs, (parts.left() == 0).then_some(totals))))
             }
         }
     }
@@ -377,11 +381,18 @@ impl RangeChunks {
 
     /// Returns the next message, or `None` after the last one. Only the last one has header, count and `more`.
     pub async fn next(&mut self) -> Option<Result<serve::RangeStreamResponse, RpcError>> {
+        Some(self.next_part().await?.map(|(pairs, others)| serve::RangeStreamResponse {
+            range_response: Some(serve::RangeResponse { kvs: pairs.into_messages(), ..others }),
+        }))
+    }
+
+    /// Does the same, and returns the pairs in one buffer, apart from the other fields.
+    pub(crate) async fn next_part(&mut self) -> Option<Result<(Pairs, serve::RangeResponse), RpcError>> {
         let source = self.source.take()?;
         let keys = self.keys;
         let long = self.counts_long || keys > PAIRS_ON_THE_SPOT as usize;
         let chunk = self.read(source, long, move |source, reader| source.chunk(reader, keys)).await;
-        let (chunk, source) = match chunk {
+        let ((pairs, totals), source) = match chunk {
             Ok((Some(chunk), source)) => (chunk, source),
             Ok((None, _)) => return None,
             Err(error) => return Some(Err(error)),
@@ -395,10 +406,10 @@ impl RangeChunks {
                 return Some(Err(error));
             }
         }
-        self.bytes = chunk.kvs.iter().map(|kv| kv.len()).sum();
+        self.bytes = pairs.bytes();
         self.adapt();
-        let mut response = serve::RangeResponse { kvs: chunk.kvs, ..Default::default() };
-        match chunk.totals {
+        let mut response = serve::RangeResponse::default();
+        match totals {
             Some(totals) => {
                 response.header = Some(self.member.shared().cluster.header_at(totals.revision));
                 response.count = totals.count;
@@ -406,7 +417,7 @@ impl RangeChunks {
             }
             None => self.source = Some(source),
         }
-        Some(Ok(serve::RangeStreamResponse { range_response: Some(response) }))
+        Some(Ok((pairs, response)))
     }
 
     /// Reads from the source, and returns it with the result. Only a stream is cheap to copy for a read on the spot.
